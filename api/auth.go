@@ -16,6 +16,7 @@ type authService struct {
 	gate       *gate.Gate
 	passwords  *passwords
 	regulars   *limit.Regulars
+	guesses    *limit.Budget
 	federation *federation.Federation
 }
 

@@ -2,7 +2,10 @@ package api
 
 import (
 	"context"
+	"net/netip"
+	"time"
 
+	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/limit"
@@ -30,9 +33,21 @@ func (s *authService) Login(ctx context.Context, req *hizov1.LoginRequest) (*hiz
 				return false, err
 			}
 			if from := gate.ClientAddr(ctx); !s.regulars.Has(from) {
-				return s.passwords.hasher.VerifyForStranger(ctx, limit.Network(from), hash, password)
+				return s.verifyForStranger(ctx, from, hash, password)
 			}
 			return s.passwords.hasher.Verify(ctx, hash, password)
 		},
 	})
+}
+
+// verifyForStranger checks a password if the client's network has processor time left. Only wrong passwords are charged.
+func (s *authService) verifyForStranger(ctx context.Context, from netip.Addr, hash string, password []byte) (bool, error) {
+	if !s.guesses.Allows(from) {
+		return false, apierror.RateLimited(10 * time.Second)
+	}
+	right, err := s.passwords.hasher.VerifyForStranger(ctx, limit.Network(from), hash, password)
+	if err == nil && !right {
+		s.guesses.Charge(from, limit.CostPassword)
+	}
+	return right, err
 }

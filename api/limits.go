@@ -40,6 +40,7 @@ type Limits struct {
 
 	Arrival  time.Duration // the message of a call must have arrived by then
 	Errand   time.Duration // a call without a login ends so long after its message
+	Credit   time.Duration // processor time that a network of strangers may use at once; as much again for passwords
 	Incoming int           // bytes of messages that are being received, for clients with a login
 
 	Principal limit.Rate          // requests of one principal
@@ -79,6 +80,7 @@ var defaultLimits = Limits{
 
 	Arrival:  10 * time.Second,
 	Errand:   2 * time.Minute,
+	Credit:   time.Second,
 	Incoming: 128 << 20,
 
 	Principal: limit.Rate{Every: 20 * time.Microsecond, Burst: 20_000},
@@ -115,7 +117,7 @@ func (l Limits) withDefaults() Limits {
 		Ceremonies: cmp.Or(l.Ceremonies, d.Ceremonies), Health: cmp.Or(l.Health, d.Health),
 		Arrival: cmp.Or(l.Arrival, d.Arrival), Errand: cmp.Or(l.Errand, d.Errand), Incoming: cmp.Or(l.Incoming, d.Incoming),
 		Principal: cmp.Or(l.Principal, d.Principal), Self: cmp.Or(l.Self, d.Self), Denials: cmp.Or(l.Denials, d.Denials),
-		Anonymous: anonymous(l.Anonymous, d.Anonymous), Hashing: cmp.Or(l.Hashing, d.Hashing),
+		Anonymous: anonymous(l.Anonymous, d.Anonymous), Hashing: cmp.Or(l.Hashing, d.Hashing), Credit: cmp.Or(l.Credit, d.Credit),
 	}
 }
 

@@ -119,7 +119,7 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 	s.health = &healthService{node: node, ctx: s.ctx}
 	s.audit = &auditService{gate: g, limits: limits, log: s.log, ctx: s.ctx, open: make(places, limits.Tails)}
 	s.watch = newWatchService(s.ctx, g, node, limits, s.log)
-	hizov1.RegisterAuthServiceServer(r, &authService{gate: g, passwords: p, regulars: s.regulars, federation: s.federation})
+	hizov1.RegisterAuthServiceServer(r, &authService{gate: g, passwords: p, regulars: s.regulars, guesses: s.crowds.guesses, federation: s.federation})
 	hizov1.RegisterVaultServiceServer(r, &vaultService{gate: g})
 	hizov1.RegisterSecretServiceServer(r, &secretService{gate: g, limits: limits, versions: newReservations()})
 	hizov1.RegisterIdentityServiceServer(r, &identityService{gate: g, passwords: p, certificates: node.Keys()})
@@ -142,6 +142,7 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 
 // Serve serves clients on listener until Shutdown. It may be called for several listeners. Their clients share the limits.
 func (s *Server) Serve(listener net.Listener) error {
+	listener = s.crowds.work.Listener(listener, func(addr netip.Addr) { s.gate.CountRefused(addr, "", gate.TooMuchWork) })
 	bounded := &connections{Listener: listener, open: s.crowds.connections, refused: func(addr netip.Addr) {
 		s.gate.CountRefused(addr, "", gate.TooManyConnections)
 	}}

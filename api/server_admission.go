@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/cluster/limit"
 )
 
-// This file bounds what clients can make a node hold before the gate looks at their calls: connections, signatures of the HSM, and
-// calls. Every place has an end, and clients that have logged in lately have places that strangers can't take.
+// This file bounds what clients can make a node hold before the gate looks at their calls: connections, signatures of the HSM, calls, and
+// processor time. Every place has an end, and clients that have logged in lately have places that strangers can't take.
 
 // crowds are the places of clients without a login. Each kind of call has its own, so a flood of logins keeps nobody from unsealing.
 type crowds struct {
@@ -27,12 +27,16 @@ type crowds struct {
 	strangers   *limit.Places // calls that no other line names
 	ceremonies  *limit.Places // what operators need to initialise and unseal
 	health      *limit.Places // for load balancers and probes, with a login or without
+
+	work    *limit.Budget // for connections, bytes and calls
+	guesses *limit.Budget // for passwords, on its own: somebody who mistypes keeps the connection
 }
 
 func newCrowds(l *Limits, known *limit.Regulars) crowds {
 	return crowds{
 		connections: limit.NewPlaces(l.Connections, known), strangers: limit.NewPlaces(l.Strangers, known),
 		ceremonies: limit.NewPlaces(l.Ceremonies, known), health: limit.NewPlaces(l.Health, known),
+		work: limit.NewBudget(l.Credit, known), guesses: limit.NewBudget(l.Credit, known),
 	}
 }
 
@@ -63,7 +67,7 @@ func (l *connections) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		addr := gate.AddrOf(conn.RemoteAddr())
+		addr := limit.AddrOf(conn.RemoteAddr())
 		place, ok := l.open.Take(addr, func() {
 			l.refused(addr)
 			go func() { _ = conn.Close() }()
@@ -132,6 +136,8 @@ func (s *Server) admit(ctx context.Context, call *tap.Info) (context.Context, er
 	addr, places := gate.ClientAddr(ctx), s.crowds.of(call.FullMethodName)
 	if principal != "" {
 		s.regulars.Add(addr)
+	} else {
+		s.crowds.work.Charge(addr, limit.CostCall) // above the budget, the next read ends the connection
 	}
 	ctx, end := context.WithCancelCause(ctx)
 	refuse := func(why string) *apierror.Error {

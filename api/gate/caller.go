@@ -2,7 +2,6 @@ package gate
 
 import (
 	"context"
-	"net"
 	"net/netip"
 	"strings"
 	"sync"
@@ -18,6 +17,7 @@ import (
 	"github.com/hizo/hizo/api/auth/federation"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/fsm"
 )
@@ -88,15 +88,7 @@ func ClientAddr(ctx context.Context) netip.Addr {
 	if !ok {
 		return netip.Addr{}
 	}
-	return AddrOf(p.Addr)
-}
-
-// AddrOf is the IP address of a connection's end.
-func AddrOf(a net.Addr) netip.Addr {
-	if tcp, ok := a.(*net.TCPAddr); ok {
-		return tcp.AddrPort().Addr().Unmap()
-	}
-	return netip.Addr{}
+	return limit.AddrOf(p.Addr)
 }
 
 // requestID demands a UUIDv7 (RFC 9562, section 5.7): the state machine reads its time. now is cluster time, in Unix

@@ -112,10 +112,10 @@ const (
 	detailElsewhere = "of more principals than are told apart"
 )
 
-// Strangers write to a log that is kept for ever. A node writes at most this many records of what they did, which is below 20 MB
+// Strangers write to a log that is kept for ever. A node writes at most this many records of what they did, which is below 5 MB
 // a day. More of them in a row is enough to see each kind of attempt at once.
 var (
-	strangersPace = limit.Rate{Every: 3 * time.Second, Burst: 30}
+	strangersPace = limit.Rate{Every: 15 * time.Second, Burst: 30}
 	failedLogins  = limit.LimiterConfig{
 		Address: limit.Rate{Every: time.Minute, Burst: 20}, Total: limit.Rate{Every: 5 * time.Second, Burst: 200},
 	}
@@ -192,6 +192,7 @@ const (
 	TooManyConnections = "too many connections are open"
 	TooManyCalls       = "too many calls are under way"
 	TooManyBytes       = "too many large messages are being received"
+	TooMuchWork        = "the network has used up its share of the processor"
 	TooLate            = "the call took too long to arrive or to finish"
 )
 

@@ -1,4 +1,4 @@
-// Package limit shares the connections, calls, memory and login attempts of a node among its clients.
+// Package limit shares the connections, calls, memory, processor time and login attempts of a node among its clients.
 //
 // A limit counts for a client and not for an address, because a client can have many addresses. Half of the places are kept for
 // clients that have logged in lately, so that strangers cannot use them up.
@@ -38,12 +38,12 @@ func Principal(name string) Client { return Client{{Name: name}} }
 func Network(addr netip.Addr) Client {
 	addr = addr.Unmap().WithZone("")
 	if !addr.Is6() {
-		return Client{{Net: net(addr, addr.BitLen())}}
+		return Client{{Net: prefix(addr, addr.BitLen())}}
 	}
-	return Client{{Net: net(addr, 48)}, {Net: net(addr, 56)}, {Net: net(addr, 64)}}
+	return Client{{Net: prefix(addr, 48)}, {Net: prefix(addr, 56)}, {Net: prefix(addr, 64)}}
 }
 
-func net(addr netip.Addr, bits int) netip.Prefix {
+func prefix(addr netip.Addr, bits int) netip.Prefix {
 	p, err := addr.Prefix(bits)
 	if err != nil {
 		return netip.Prefix{}

@@ -33,7 +33,7 @@ func (r Rate) half() Rate { return Rate{Every: 2 * r.Every, Burst: (r.Burst + 1)
 type LimiterConfig struct {
 	Address Rate // attempts from one IPv4 address or IPv6 /64; a /56 and a /48 have twice as much, except for regulars
 	Pair    Rate // attempts on one account from one address
-	Account Rate // attempts on one account from all addresses; higher than Pair, so that one address can't use it up
+	Account Rate // attempts on one account from all strangers, and from all regulars; higher than Pair, so that one address can't use it up
 	Total   Rate // attempts altogether, half of them kept for regulars
 	Entries int  // how many addresses, accounts and pairs of them are remembered
 	Now     func() time.Time
@@ -96,6 +96,7 @@ type Limiter struct {
 	others   entry // total of everybody else
 	address  table
 	wide     table // IPv6 /56 and /48
+	scarce   table // what each network may take of the second half of a total
 	pairs    table
 	accounts table
 }
@@ -117,6 +118,7 @@ func NewLimiter(c LimiterConfig, known *Regulars) *Limiter {
 		others:   entry{bucket: c.Total.half().Limiter()},
 		address:  newTable(c.Address, c.Entries),
 		wide:     newTable(c.Address.times(2), c.Entries),
+		scarce:   newTable(Rate{Every: 100 * c.Address.Every, Burst: 5}, c.Entries),
 		pairs:    newTable(c.Pair, c.Entries),
 		accounts: newTable(c.Account, c.Entries),
 	}
@@ -144,11 +146,23 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 			return v
 		}
 	}
-	if account != "" && total.bucket.TokensAt(now) >= 1 {
-		if v := l.pairs.take(account, source, ByPair, source, now); !v.OK {
+	// Many networks can use up a total, although each stays within its rate. So its second half is for those that try seldom.
+	if !regular && total.bucket.TokensAt(now) < float64(total.bucket.Burst())/2 {
+		if v := l.scarce.take(who[0].String(), "", ByTotal, source, now); !v.OK {
 			return v
 		}
-		if v := l.accounts.take(account, "", ByAccount, source, now); !v.OK {
+	}
+	if account != "" && total.bucket.TokensAt(now) >= 1 {
+		// All addresses of a stranger count as one, and strangers can't use up the attempts of regulars. Otherwise guesses would lock the
+		// owner of the account out.
+		at, among := who[0].String(), ""
+		if regular {
+			at, among = source, "regulars"
+		}
+		if v := l.pairs.take(account, at, ByPair, source, now); !v.OK {
+			return v
+		}
+		if v := l.accounts.take(account, among, ByAccount, source, now); !v.OK {
 			return v
 		}
 	}
@@ -172,7 +186,7 @@ func (l *Limiter) Drain() []Flood {
 	for _, t := range []struct {
 		by LimitedBy
 		*table
-	}{{ByAddress, &l.address}, {ByAddress, &l.wide}, {ByPair, &l.pairs}, {ByAccount, &l.accounts}} {
+	}{{ByAddress, &l.address}, {ByAddress, &l.wide}, {ByTotal, &l.scarce}, {ByPair, &l.pairs}, {ByAccount, &l.accounts}} {
 		collect(t.by, &t.overflow)
 		for _, e := range t.entries {
 			collect(t.by, e)

@@ -1,0 +1,81 @@
+package limit
+
+import (
+	"errors"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"time"
+)
+
+// What a node's work for a stranger counts in a Budget. Go can't measure the processor time of one connection, so these are
+// generous estimates.
+const (
+	CostCall       = 100 * time.Microsecond // a call that is refused or answered from memory
+	CostPassword   = 200 * time.Millisecond // an argon2id hash
+	costConnection = 2 * time.Millisecond   // a TLS handshake
+	costRead       = 20 * time.Microsecond  // waking up for a packet
+	costByte       = 500 * time.Nanosecond  // in the smallest frames of HTTP/2
+)
+
+// ErrOverBudget is what a read returns when the network of a stranger has used up its processor time.
+var ErrOverBudget = errors.New("the network of this client has used up its share of the processor")
+
+// AddrOf is the IP address of a connection's end.
+func AddrOf(a net.Addr) netip.Addr {
+	if tcp, ok := a.(*net.TCPAddr); ok {
+		return tcp.AddrPort().Addr().Unmap()
+	}
+	return netip.Addr{}
+}
+
+// Listener charges strangers for their connections and for the bytes that they send. It closes a connection that is above the budget, and
+// calls refused with its address.
+func (b *Budget) Listener(l net.Listener, refused func(netip.Addr)) net.Listener {
+	return &chargingListener{Listener: l, budget: b, refused: refused}
+}
+
+type chargingListener struct {
+	net.Listener
+	budget  *Budget
+	refused func(netip.Addr)
+}
+
+func (l *chargingListener) Accept() (net.Conn, error) {
+	for {
+		conn, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		addr := AddrOf(conn.RemoteAddr())
+		if l.budget.Allows(addr) {
+			l.budget.Charge(addr, costConnection)
+			return &chargedConn{Conn: conn, of: l, addr: addr}, nil
+		}
+		l.refused(addr)
+		_ = conn.Close()
+	}
+}
+
+type chargedConn struct {
+	net.Conn
+	of   *chargingListener
+	addr netip.Addr
+	free atomic.Bool // its network has been a regular, so nothing is counted any more
+}
+
+func (c *chargedConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	switch b := c.of.budget; {
+	case n == 0 || c.free.Load():
+	case b.known.Has(c.addr):
+		c.free.Store(true)
+	case b.Charge(c.addr, costRead):
+		b.Charge(c.addr, time.Duration(n)*costByte)
+	default:
+		c.of.refused(c.addr)
+		_ = c.Close()
+		return 0, ErrOverBudget
+	}
+	return n, err
+}
