@@ -186,6 +186,10 @@ chaos-smoke: hizod ## The same for two seeds, under two minutes
 	$(GO) run ./chaos/probed -o $(TOOLS)/hizod-probed
 	$(TOOLS)/chaos -hizod bin/hizod -probed $(TOOLS)/hizod-probed -dir build/chaos-smoke -seed 1 -seeds 2 -duration 10s $(CHAOSFLAGS)
 
+.PHONY: test-crowds
+test-crowds: ## Check that clients are served while strangers attack a real cluster (a short bench-crowds)
+	@$(MAKE) bench-crowds BENCHFLAGS='-each=false -growth 0 -rounds 35'
+
 .PHONY: chaos-fast
 chaos-fast: ## Run 20,000 seeds of random faults in simulated time; SIMFLAGS='-sim.seed 5 -sim.seeds 1'
 	GOGC=400 $(GO) test ./cluster -run 'Test(Sim|Exact)$$' -count=1 -timeout 60m -v -sim.seeds 10000 $(SIMFLAGS) | grep -v '^ *\(---\|===\) .*\(PASS\|RUN\|CONT\|PAUSE\|NAME\)'
@@ -227,6 +231,12 @@ bench: hizod ## Compare the speed with etcd and write docs/bench.md (installs et
 	@mkdir -p $(TOOLS) docs
 	@$(GO) -C tools/bench build -o ../../$(TOOLS)/bench .
 	$(TOOLS)/bench -hizod bin/hizod -dir build/bench -out docs/bench.md $(BENCHFLAGS)
+
+.PHONY: bench-crowds
+bench-crowds: hizod ## Measure what strangers can do to a cluster, and fail outside the limits of docs/crowds.md (15 minutes)
+	@tools/install-deps.sh softhsm2 iproute2 nftables
+	$(GO) build -o $(TOOLS)/crowdbench ./chaos/crowdbench
+	$(TOOLS)/crowdbench $(BENCHFLAGS)
 
 .PHONY: bench-failover
 bench-failover: hizod ## Measure pauses when the leader dies or changes, and write docs/failover.md; BENCHFLAGS='-trials 5'

@@ -2,18 +2,22 @@ package lab
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"text/template"
 	"time"
 
 	"filippo.io/age"
+	"filippo.io/age/armor"
 
 	"github.com/hizo/hizo/api/bootstrap"
 	"github.com/hizo/hizo/api/client"
@@ -33,7 +37,14 @@ type Config struct {
 	Probed bool
 	// Disks puts each data directory on a simulated disk that can fail (package disk).
 	Disks bool
+	// Splice makes followers pass their clients on to the leader.
+	Splice bool
+	// SnapshotMiB is raft.snapshot_mib. The default is 1, so that a short run has snapshots.
+	SnapshotMiB int
 }
+
+// Threshold is how many of the three operators unseal the cluster.
+const Threshold = 2
 
 // Cluster is a cluster in the lab.
 type Cluster struct {
@@ -46,21 +57,26 @@ type Cluster struct {
 	Admin *client.Client
 	token string
 
+	Password string   // of the user admin
+	Shares   []string // of the operators
+
+	newcomers atomic.Int32
+
 	mu      sync.Mutex
 	wrecked map[*Node]string // nodes whose disk was destroyed, with the fault; see member.go
 }
 
 var nodeConfig = template.Must(template.New("config").Parse(`node: {{.Name}}
 data_dir: {{.Dir}}/data
-peers: {listen: "{{.Addr}}:{{.Peer}}"}
-clients: {listen: "{{.Addr}}:{{.Client}}"}
+peers: {listen: ":{{.Peer}}", advertise: "{{.Addr}}:{{.Peer}}"}
+clients: {listen: ":{{.Client}}", advertise: "{{.Addr}}:{{.Client}}", splice: {{.Splice}}}
 gossip: {listen: "{{.Addr}}:{{.Gossip}}", allowed_cidrs: [10.77.0.0/24]}
 {{if .Label}}seal:
   type: pkcs11
   pkcs11: {module: "{{.Module}}", token_label: {{.Label}}, pin_file: "{{.PIN}}"}
 {{else}}seal: {type: software}
 {{end}}{{if .Join}}join: {token_file: "{{.Dir}}/join-token"}
-{{end}}raft: {snapshot_mib: 1}
+{{end}}raft: {snapshot_mib: {{.Snapshot}} }
 backup: {directory: "{{.Backups}}"}
 log: {level: info}
 `))
@@ -71,7 +87,7 @@ func New(cfg Config) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Cluster{Config: cfg, Net: net, wrecked: map[*Node]string{}}
+	c := &Cluster{Config: cfg, Net: net, Password: rand.Text(), wrecked: map[*Node]string{}}
 	if err := os.MkdirAll(c.Backups(), 0o700); err != nil {
 		return nil, err
 	}
@@ -97,7 +113,7 @@ func New(cfg Config) (*Cluster, error) {
 		}
 		values := map[string]any{
 			"Name": n.Name, "Dir": n.Dir, "Addr": Addr(i), "Peer": PeerPort, "Client": ClientPort, "Gossip": GossipPort, "Join": i > 1, "Backups": c.Backups(),
-			"Label": "", "Module": "", "PIN": "",
+			"Label": "", "Module": "", "PIN": "", "Splice": cfg.Splice, "Snapshot": cmp.Or(cfg.SnapshotMiB, 1),
 		}
 		if cfg.HSM == "softhsm" {
 			token, err := softhsm.Provision(n.Path("hsm"), "hizo-"+n.Name)
@@ -178,23 +194,35 @@ func (c *Cluster) Up(ctx context.Context) error {
 		return err
 	}
 	var operators []string
+	var identities []age.Identity
 	for range 3 {
 		id, err := age.GenerateHybridIdentity()
 		if err != nil {
 			return err
 		}
-		operators = append(operators, id.Recipient().String())
+		operators, identities = append(operators, id.Recipient().String()), append(identities, id)
 	}
 	pinned, err := client.New(client.Config{Addrs: []string{first.ClientAddr()}, PinnedKey: &pin})
 	if err != nil {
 		return err
 	}
 	defer pinned.Close()
-	init, err := pinned.Cluster().Init(ctx, &hizov1.InitRequest{BootstrapToken: file.Token, Name: "chaos", Operators: operators, Threshold: 2})
+	init, err := pinned.Cluster().Init(ctx, &hizov1.InitRequest{BootstrapToken: file.Token, Name: "chaos", Operators: operators, Threshold: Threshold})
 	if err != nil {
 		return fmt.Errorf("init: %w", err)
 	}
 	c.CA, c.Trust = init.GetCaPem(), init.GetTrust()
+	for _, file := range init.GetOperatorShares() {
+		opened, err := age.Decrypt(armor.NewReader(bytes.NewReader(file)), identities...)
+		if err != nil {
+			return err
+		}
+		share, err := io.ReadAll(opened)
+		if err != nil {
+			return err
+		}
+		c.Shares = append(c.Shares, string(bytes.TrimSpace(share)))
+	}
 	anonymous, err := c.Client("")
 	if err != nil {
 		return err
@@ -204,7 +232,7 @@ func (c *Cluster) Up(ctx context.Context) error {
 	rand.Read(key)
 	var login *hizov1.LoginResponse
 	if err := Await(ctx, "the administrator is enrolled", func(ctx context.Context) (err error) {
-		login, err = anonymous.Auth().Enrol(ctx, &hizov1.EnrolRequest{Code: init.GetEnrolmentCode(), User: "admin", Password: []byte(rand.Text()), ClientKey: key})
+		login, err = anonymous.Auth().Enrol(ctx, &hizov1.EnrolRequest{Code: init.GetEnrolmentCode(), User: "admin", Password: []byte(c.Password), ClientKey: key})
 		return err
 	}); err != nil {
 		return err

@@ -37,7 +37,10 @@ func NewNetwork(nodes int) (*Network, error) {
 	steps := [][]string{
 		{"link", "add", "br0", "type", "bridge"},
 		{"addr", "add", "10.77.0.254/24", "dev", "br0"},
+		{"addr", "add", Addr6(254) + "/64", "dev", "br0", "nodad"},
 		{"link", "set", "br0", "up"},
+		{"route", "replace", "local", strangers, "dev", "lo"},
+		{"route", "replace", "local", strangers6, "dev", "lo"},
 	}
 	for i := 1; i <= nodes; i++ {
 		ns, veth := namespace(i), fmt.Sprintf("veth%d", i)
@@ -46,7 +49,10 @@ func NewNetwork(nodes int) (*Network, error) {
 			[]string{"link", "add", veth, "type", "veth", "peer", "name", "eth0", "netns", ns},
 			[]string{"link", "set", veth, "master", "br0", "up"},
 			[]string{"-n", ns, "addr", "add", Addr(i) + "/24", "dev", "eth0"},
+			[]string{"-n", ns, "addr", "add", Addr6(i) + "/64", "dev", "eth0", "nodad"},
 			[]string{"-n", ns, "link", "set", "eth0", "up"},
+			[]string{"-n", ns, "route", "add", strangers, "via", Addr(254)},
+			[]string{"-n", ns, "route", "add", strangers6, "via", Addr6(254)},
 			[]string{"-n", ns, "link", "set", "lo", "up"},
 		)
 	}

@@ -81,7 +81,8 @@ func (n *Node) Start(extra ...string) error {
 	}
 	defer log.Close()
 	// The program ip replaces itself with hizod, so cmd.Process is hizod.
-	cmd := exec.Command("ip", "netns", "exec", namespace(n.Number), n.hizod, "server", "--config", n.Path("config.yaml"))
+	args := append(n.Within(), n.hizod, "server", "--config", n.Path("config.yaml"))
+	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = append(append([]string{"PATH=" + os.Getenv("PATH")}, n.env...), extra...)
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
@@ -108,6 +109,22 @@ func (n *Node) Start(extra ...string) error {
 		close(done)
 	}()
 	return nil
+}
+
+// Within returns the start of a command line that runs a program in the node's network namespace.
+func (n *Node) Within() []string { return []string{"ip", "netns", "exec", namespace(n.Number)} }
+
+// Proc returns a number from a file about the running process (proc(5)), such as VmHWM from status.
+func (n *Node) Proc(file, key string) (value int64, err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", n.cmd.Process.Pid, file))
+	if err != nil {
+		return 0, err
+	}
+	_, rest, _ := bytes.Cut(text, []byte(key+":"))
+	_, err = fmt.Sscan(string(rest), &value)
+	return value, err
 }
 
 func (n *Node) runs() bool {

@@ -1,0 +1,105 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/hizo/hizo/chaos/crowd"
+	"github.com/hizo/hizo/chaos/lab"
+)
+
+// role is the task of another process of this program: a dummy server, or a crowd.
+type role struct {
+	Dummy  bool
+	Origin crowd.Origin
+	Attack string
+	Port   int
+}
+
+const (
+	allAttacks = "all at once"
+	dummyPort  = 7999
+)
+
+func (r role) crowd() *crowd.Crowd {
+	attacks := slices.DeleteFunc(crowd.Attacks(), func(a crowd.Attack) bool { return r.Attack != allAttacks && a.Name != r.Attack })
+	return &crowd.Crowd{Origin: r.Origin, Attacks: attacks, Nodes: []int{1, 2, 3}, Port: r.Port}
+}
+
+func play(ctx context.Context, text string) error {
+	var r role
+	if err := json.Unmarshal([]byte(text), &r); err != nil {
+		return err
+	}
+	if r.Dummy {
+		return dummy()
+	}
+	c := r.crowd()
+	c.Run(ctx)
+	if c.Connected.Load() == 0 || r.Port == lab.ClientPort && c.Answered.Load() == 0 {
+		return fmt.Errorf("the crowd has not reached port %d", r.Port)
+	}
+	return nil
+}
+
+// dummy is the cheapest possible server: it closes every connection. So all work that a node does for strangers counts against the node.
+func dummy() error {
+	l, err := net.Listen("tcp", fmt.Sprint(":", dummyPort))
+	for err == nil {
+		var conn net.Conn
+		if conn, err = l.Accept(); err == nil {
+			_ = conn.Close()
+		}
+	}
+	return err
+}
+
+type process struct {
+	*exec.Cmd
+	ran time.Duration // without its pauses
+}
+
+// start starts a process that may use one core. prefix goes in front of its command line.
+func start(r role, prefix ...string) (*process, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	text, _ := json.Marshal(r)
+	args := append(prefix, self, "-role", string(text))
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Env, cmd.Stderr = append(os.Environ(), "GOMAXPROCS=1"), os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return &process{Cmd: cmd}, cmd.Start()
+}
+
+// during lets the process run while f runs, and pauses it afterwards. Its connections stay open.
+func (p *process) during(f func()) {
+	begun := time.Now()
+	_ = p.Process.Signal(syscall.SIGCONT)
+	f()
+	_ = p.Process.Signal(syscall.SIGSTOP)
+	p.ran += time.Since(begun)
+}
+
+// finish stops a crowd, and returns its share of a core.
+func (p *process) finish() (float64, error) {
+	_ = p.Process.Signal(syscall.SIGTERM)
+	_ = p.Process.Signal(syscall.SIGCONT)
+	if err := p.Wait(); err != nil {
+		return 0, err
+	}
+	return float64(p.ProcessState.UserTime()+p.ProcessState.SystemTime()) / float64(p.ran), nil
+}
+
+func (p *process) end() {
+	_ = p.Process.Kill()
+	_ = p.Wait()
+}
