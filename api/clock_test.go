@@ -10,15 +10,15 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// All clocks were two hours ahead. An operator sets cluster time back.
+// All clocks were more than a day ahead. An operator sets cluster time back.
 func TestCorrectTime(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Clock: clock}})
-	clock.Advance(2 * time.Hour)
+	clock.Advance(30 * time.Hour)
 	ahead := clock.Now().UnixMilli()
 	c.Await("cluster time to follow", func() bool { return c.Leader().Store().Time() >= ahead })
-	clock.Advance(-2 * time.Hour)
+	clock.Advance(-30 * time.Hour)
 
 	operator := c.Login("alice") // the first login has ended by the wrong time
 	out, err := operator.Cluster().CorrectTime(t.Context(), &hizov1.CorrectTimeRequest{Reason: "bad time server"})
@@ -28,7 +28,47 @@ func TestCorrectTime(t *testing.T) {
 	if off := time.Until(time.UnixMilli(out.GetNowUnixMs())).Abs(); off > 5*time.Second || out.GetBeforeUnixMs() < ahead {
 		t.Errorf("cluster time went from %v to %v", time.UnixMilli(out.GetBeforeUnixMs()), time.UnixMilli(out.GetNowUnixMs()))
 	}
+	operator = c.Login("alice") // the second login began at the wrong time
 	if _, err := operator.Cluster().CorrectTime(t.Context(), &hizov1.CorrectTimeRequest{}); err == nil || !strings.Contains(err.Error(), "nothing to correct") {
 		t.Errorf("cluster time that is right: %v", err)
 	}
+}
+
+// Sealed values that were revoked, had expired, or whose key had ended stay closed when cluster time is set back.
+func TestCorrectionOpensNoSealedValue(t *testing.T) {
+	t.Parallel()
+	ctx, clock := t.Context(), &clustertest.Clock{}
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Clock: clock}})
+	p := &pipelines{Cluster: c, t: t, owner: c.Engineer, audit: c.User("audrey", "Auditor")}
+	must := func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	rotate := func() {
+		must(p.owner.Pipelines().RotatePipelineKey(ctx, &hizov1.RotatePipelineKeyRequest{Vault: "ml", Name: "train", KeepSeconds: 300}))
+	}
+	brief := func() string { return sealUntil(t, p.key("train"), "A", "x", time.Now().Add(5*time.Minute).Unix()) }
+	c.Vault("ml")
+	p.train = c.Workload("train", "")
+	p.create("train", "train")
+	p.mustSet("train", "A")
+	ofOldKey := p.seal("train", "A", "x")
+	rotate()
+	revoked, expired, lasting := brief(), brief(), p.seal("train", "A", "x")
+	must(p.owner.Pipelines().RevokeSeal(ctx, &hizov1.RevokeSealRequest{Vault: "ml", Name: "train", Seal: revoked}))
+
+	clock.Advance(10 * time.Minute) // the logins last longer
+	c.Vault("ahead")
+	clock.Advance(-10 * time.Minute)
+	must(c.Engineer.Cluster().CorrectTime(ctx, &hizov1.CorrectTimeRequest{}))
+
+	const denied = hizov1.ReasonPermissionDenied
+	p.refused("revoked", p.train, sealed("A", revoked), denied, "counts as expired")
+	p.refused("expired", p.train, sealed("A", expired), denied, "counts as expired")
+	p.refused("its key had ended", p.train, sealed("A", ofOldKey), denied, "opens nothing since")
+	rotate()
+	must(fetch(ctx, p.train, sealed("A", lasting)))
+	must(fetch(ctx, p.train, sealed("A", brief())))
 }

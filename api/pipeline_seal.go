@@ -213,19 +213,27 @@ func openSealed(r *gate.Round, p *fsm.Pipeline, variable, text string) (*opened,
 	if !ok {
 		return refuse("the value was not sealed to a key of the pipeline %s/%s: seal it for this pipeline (`hizo pipeline key %s/%s`)", p.Vault, p.Name, p.Vault, p.Name)
 	}
-	if k.Until != 0 && r.Now >= k.Until {
+	// Apply drops a revocation when its value expires. So the revocation is read first, then the time, then the mark of a correction.
+	digest := sealed.Digest()
+	revocation := fsm.ObjSealedValueRevocation(p.Vault, p.Name, digest[:])
+	r.DependOn(revocation)
+	revoked := r.Store.Index(revocation) != 0
+	now := max(r.Now, r.Store.Time())
+	mark := r.Store.KeyMark(p.Vault, p.Name, k.ID)
+	if mark.Ended || k.Until != 0 && now >= k.Until {
 		return refuse("the value was sealed to the key %x, which opens nothing since %s: seal it anew (`hizo pipeline key %s/%s`)", k.ID, day(k.Until), p.Vault, p.Name)
 	}
-	if r.Now >= sealed.Expires*1000 {
+	if now >= sealed.Expires*1000 {
 		return refuse("the sealed value has expired at %s: seal it anew", day(sealed.Expires*1000))
+	}
+	if mark.Latest >= sealed.Expires*1000 {
+		return refuse("the sealed value counts as expired, because cluster time had reached %s before it was set back: "+
+			"seal it anew with a later expiry, or to a new key (`hizo pipeline key %s/%s --rotate`)", day(mark.Latest), p.Vault, p.Name)
 	}
 	if sealed.Expires*1000 > r.Now+(seal.MaxLifetime+24*time.Hour).Milliseconds() { // a day for clocks that differ
 		return refuse("the sealed value expires in more than %d days: seal it anew with an earlier expiry", int(seal.MaxLifetime/(24*time.Hour)))
 	}
-	digest := sealed.Digest()
-	revocation := fsm.ObjSealedValueRevocation(p.Vault, p.Name, digest[:])
-	r.DependOn(revocation)
-	if r.Store.Index(revocation) != 0 {
+	if revoked {
 		return refuse("the sealed value was revoked: seal a new one")
 	}
 	key, err := pipelineKey(r.View, p, &k)

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
 	"crypto"
 	"crypto/rand"
@@ -15,8 +16,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A leader compares its clock with those of a majority when its term starts, and every clockEvery. One wrong clock could
-// otherwise end everything that expires, for good: cluster time never goes back.
+// A leader compares its clock with those of a majority when its term starts, every clockEvery, and when its clock was set
+// forward. One wrong clock could otherwise end everything that expires, for good.
 const (
 	maxClockSkew = 2 * time.Second
 	clockEvery   = 10 * time.Second
@@ -27,19 +28,62 @@ const (
 // clocks reads this node's clock, and compares it with those of the other voters.
 type clocks struct {
 	*common
-	offset atomic.Int64 // of a majority's clocks to this one at the last comparison, in milliseconds
+	sign  func(digest []byte) ([]byte, error)                                          // with this node's identity key
+	ask   func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) // calls read on another node
+	began time.Time                                                                    // for the monotonic clock, which nobody can set
+
+	offset    atomic.Int64 // of a majority's clocks to this one at the last comparison, in milliseconds
+	confirmed atomic.Int64 // the setting of this clock that a majority confirmed last
 }
 
-// read signs what this node's clock says. A reading that somebody keeps for later does no harm: it is too old, and cluster time
-// does not go back.
-func (n *clocks) read() (fsm.ClockReading, error) {
+func newClocks(n *common) *clocks {
+	return &clocks{
+		common: n, began: time.Now(),
+		sign: func(digest []byte) ([]byte, error) {
+			return n.cfg.Seal.Identity().Sign(rand.Reader, digest, crypto.SHA256)
+		},
+		ask: func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) {
+			reply, err := n.peers.of(id).Clock(ctx, &peerpb.ClockRequest{State: state})
+			if err != nil {
+				return fsm.ClockReading{}, peerError(err)
+			}
+			return fsm.ClockReading{Node: id, Time: reply.Time, Signature: reply.Signature}, nil
+		},
+	}
+}
+
+// setting returns the difference of now to the monotonic clock, in milliseconds. It changes only when the clock is set, or the
+// machine is suspended.
+func (n *clocks) setting(now int64) int64 { return now - time.Since(n.began).Milliseconds() }
+
+// stepped says whether the clock, which shows now, was set forward since a majority confirmed it.
+func (n *clocks) stepped(now int64) bool {
+	return n.setting(now)-n.confirmed.Load() > maxClockSkew.Milliseconds()
+}
+
+// read signs what this node's clock says. With a state (fsm.Store.ClockState), the reading can move cluster time. The node then waits
+// up to clockAnswers until that state is its own, because a leader could otherwise collect readings for states to come.
+func (n *clocks) read(ctx context.Context, state []byte) (fsm.ClockReading, error) {
+	ctx, cancel := context.WithTimeout(ctx, clockAnswers)
+	defer cancel()
+	for len(state) > 0 {
+		changed := n.store.Changed()
+		if bytes.Equal(state, n.store.ClockState()) {
+			break
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return fsm.ClockReading{}, fmt.Errorf("this node is at another cluster time than the leader asks for: %w", ctx.Err())
+		}
+	}
 	cl, ok := n.store.Cluster()
 	if !ok {
 		return fsm.ClockReading{}, ErrNotInitialised
 	}
 	r := fsm.ClockReading{Node: n.cfg.ID, Time: n.cfg.Clock().UnixMilli()}
 	var err error
-	r.Signature, err = n.cfg.Seal.Identity().Sign(rand.Reader, r.Digest(cl.ID), crypto.SHA256)
+	r.Signature, err = n.sign(r.Digest(cl.ID, state))
 	if err != nil {
 		return fsm.ClockReading{}, fmt.Errorf("sign the clock reading: %w", err)
 	}
@@ -97,13 +141,16 @@ func (c comparison) offset() int64 {
 func abs(n int64) int64 { return max(n, -n) }
 
 // compare asks every voter at once. It returns as soon as a majority of the voters has confirmed this node's clock, so that a
-// dead voter does not slow a fail-over down, and otherwise with all answers that arrive in time.
-func (n *clocks) compare(ctx context.Context) (comparison, error) {
+// dead voter does not slow a fail-over down, and otherwise with all answers that arrive in time. state is that of read.
+func (n *clocks) compare(ctx context.Context, state []byte) (comparison, error) {
+	// All answers are compared with this one look at the clock, so that a clock that is set meanwhile is not confirmed.
+	setting := n.setting(n.cfg.Clock().UnixMilli())
 	cl, ok := n.store.Cluster()
 	if !ok { // there is nobody to ask before the cluster is initialised
+		n.confirmed.Store(setting)
 		return comparison{voters: 1, readings: []fsm.ClockReading{{}}, offsets: map[string]int64{"": 0}}, nil
 	}
-	own, err := n.read()
+	own, err := n.read(ctx, state)
 	if err != nil {
 		return comparison{}, err
 	}
@@ -125,16 +172,15 @@ func (n *clocks) compare(ctx context.Context) (comparison, error) {
 		}
 		asked++
 		go func() {
-			before := n.cfg.Clock()
-			start := time.Now()
-			reply, err := n.peers.of(id).Clock(ctx, &peerpb.ClockRequest{})
+			start := time.Since(n.began)
+			r, err := n.ask(ctx, id, state)
 			if err != nil {
-				answers <- answer{err: fmt.Errorf("%s: %w", id, peerError(err))}
+				answers <- answer{err: fmt.Errorf("%s: %w", id, err)}
 				return
 			}
-			r := fsm.ClockReading{Node: id, Time: reply.Time, Signature: reply.Signature}
 			// The reading is taken to be from the middle of the round trip.
-			answers <- answer{r, reply.Time - before.Add(time.Since(start)/2).UnixMilli(), verifySignature(m, r.Digest(cl.ID), r.Signature)}
+			middle := setting + (start+time.Since(n.began)).Milliseconds()/2
+			answers <- answer{r, r.Time - middle, verifySignature(m, r.Digest(cl.ID, state), r.Signature)}
 		}()
 	}
 	var errs []error
@@ -148,10 +194,23 @@ func (n *clocks) compare(ctx context.Context) (comparison, error) {
 		c.offsets[a.reading.Node] = a.offset
 	}
 	n.offset.Store(c.offset())
+	if c.fine() {
+		n.confirmed.Store(setting)
+	}
 	if len(c.readings) < quorum(c.voters) {
 		return c, fmt.Errorf("%d of %d clocks could be read: %w", len(c.readings), c.voters, errors.Join(errs...))
 	}
 	return c, nil
+}
+
+// prove collects readings that can move cluster time, as long as no other entry moves it first. The error is ErrClockSkew if no
+// majority of the clocks agrees with this node's.
+func (n *clocks) prove(ctx context.Context) (comparison, error) {
+	c, err := n.compare(ctx, n.store.ClockState())
+	if err == nil && !c.fine() {
+		err = ErrClockSkew
+	}
+	return c, err
 }
 
 // correctTime sets cluster time back to the time that the clocks of a majority of the voters show. The record has an entry of its
@@ -160,10 +219,11 @@ func (n *Node) correctTime(ctx context.Context, cmd fsm.Command) (fsm.Result, er
 	if !n.IsLeader() {
 		return fsm.Result{}, &NotLeaderError{Leader: n.leaderInfo()}
 	}
-	c, err := n.clock.compare(ctx)
-	if err == nil && !c.fine() {
-		err = ErrClockSkew
+	defer n.proposer.undrain()
+	if err := n.proposer.drain(ctx); err != nil {
+		return fsm.Result{}, fmt.Errorf("nothing was proposed: %w", err)
 	}
+	c, err := n.clock.prove(ctx)
 	if err != nil {
 		return fsm.Result{}, err
 	}
@@ -171,10 +231,6 @@ func (n *Node) correctTime(ctx context.Context, cmd fsm.Command) (fsm.Result, er
 	record, err := encodeRecord(cmd)
 	if err != nil {
 		return fsm.Result{}, err
-	}
-	defer n.proposer.undrain()
-	if err := n.proposer.drain(ctx); err != nil {
-		return fsm.Result{}, fmt.Errorf("nothing was proposed: %w", err)
 	}
 	result, err := n.proposer.direct(ctx, record, n.store.Time())
 	if err == nil && result.Code == fsm.CodeOK {
@@ -186,14 +242,17 @@ func (n *Node) correctTime(ctx context.Context, cmd fsm.Command) (fsm.Result, er
 // clockDuty keeps the proposer closed while this leader's clock is not confirmed, and moves cluster time on. After a long time
 // off, such as a year, cluster time jumps if a majority's signed readings say so.
 type clockDuty struct {
-	n    *Node
-	term *Term
+	n        *clocks
+	proposer *proposer
+	term     *Term
+	handOver func(to string) // tries to make another voter the leader
 
 	recheck chan struct{} // capacity 1
 }
 
-func newClockDuty(n *Node, t *Term) *clockDuty {
-	return &clockDuty{n: n, term: t, recheck: make(chan struct{}, 1)}
+func newClockDuty(n *clocks, p *proposer, t *Term, handOver func(to string)) *clockDuty {
+	p.holdIf(n.stepped)
+	return &clockDuty{n: n, proposer: p, term: t, handOver: handOver, recheck: make(chan struct{}, 1)}
 }
 
 // again asks for a check now. The proposer holds all records until it has been made.
@@ -211,23 +270,23 @@ func (d *clockDuty) open(ctx context.Context) error {
 	refused := first
 	for {
 		wait := first
-		c, err := d.n.clock.compare(ctx)
+		c, err := d.n.compare(ctx, nil)
 		switch {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
 		case err != nil:
 			d.n.log.Info("no majority of clocks yet", "error", err)
 		case !c.fine():
-			d.n.proposer.closeWith(ErrClockSkew)
+			d.proposer.closeWith(ErrClockSkew)
 			if right := c.right(); right != "" {
 				d.n.log.Error("this node's clock differs from a majority's: it proposes nothing and hands leadership over", "offset_ms", c.offset(), "to", right)
-				d.n.handover.try(ctx, "clock skew", right)
+				d.handOver(right)
 			} else {
 				d.n.log.Error("the clocks of the voters differ and no majority shows the same time, so this leader proposes nothing: set the clocks", "offsets_ms", c.offsets)
 			}
 		default:
-			if err := d.jump(ctx, c); err == nil {
-				d.n.proposer.openAt(d.n.store.Time(), d.again)
+			if err := d.jump(ctx); err == nil {
+				d.proposer.openAt(d.n.store.Time(), d.again)
 				return nil
 			} else if ctx.Err() == nil {
 				d.n.log.Warn("cluster time was not moved on", "error", err)
@@ -244,13 +303,17 @@ func (d *clockDuty) open(ctx context.Context) error {
 
 // jump moves cluster time to what a majority of the clocks shows, if this node's clock is further ahead than one entry may move
 // it.
-func (d *clockDuty) jump(ctx context.Context, c comparison) error {
+func (d *clockDuty) jump(ctx context.Context) error {
 	n := d.n
 	last := n.store.Time()
-	to, ok := fsm.Reached(c.readings, c.voters)
-	if !n.Initialised() || !ok || n.cfg.Clock().UnixMilli()-last <= fsm.MaxClockStep.Milliseconds() {
+	if !n.Initialised() || n.cfg.Clock().UnixMilli()-last <= fsm.MaxClockStep.Milliseconds() {
 		return nil
 	}
+	c, err := n.prove(ctx)
+	if err != nil {
+		return err
+	}
+	to, _ := fsm.Reached(c.readings, c.voters) // prove has a majority
 	cmd := nodeCommand(n.cfg.ID, &fsm.ClockJump{To: to, Readings: c.readings}, fsm.Audit{
 		Action: "clock.jump", Resource: "cluster", Decision: fsm.Allowed,
 		Detail: fmt.Sprintf("from=%d to=%d", last, to),
@@ -260,7 +323,7 @@ func (d *clockDuty) jump(ctx context.Context, c comparison) error {
 	if err != nil {
 		return err
 	}
-	result, err := n.proposer.direct(ctx, record, last)
+	result, err := d.proposer.direct(ctx, record, last)
 	if err == nil {
 		err = codeError(result)
 	}
@@ -286,12 +349,12 @@ func (d *clockDuty) run(ctx context.Context) {
 			continue
 		case <-check.C:
 		}
-		c, err := d.n.clock.compare(ctx)
+		c, err := d.n.compare(ctx, nil)
 		if err != nil || ctx.Err() != nil {
 			continue // without a majority nothing commits, and Raft ends the term
 		}
 		if !c.fine() {
-			d.n.proposer.closeWith(ErrClockSkew)
+			d.proposer.closeWith(ErrClockSkew)
 			if d.open(ctx) != nil {
 				return
 			}

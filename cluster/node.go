@@ -246,7 +246,7 @@ func Open(cfg Config) (_ *Node, err error) {
 // makeParts makes the parts that do not need the state yet.
 func (n *Node) makeParts() error {
 	n.peers = newPeerClients(n.cfg.Transport)
-	n.clock = &clocks{common: n.common}
+	n.clock = newClocks(n.common)
 	n.recovery = newSealFile[recoveryFile](n.common, recoveryName, recoveryName)
 	n.checkpoints = &checkpoints{common: n.common, head: newSealFile[head](n.common, headFile, headName)}
 	n.keys = &Custody{common: n.common, node: n, known: &knownMembers{file: newSealFile[knownFile](n.common, knownName, knownName)}}

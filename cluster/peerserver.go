@@ -156,11 +156,11 @@ func (s *peerServer) Status(ctx context.Context, req *peerpb.StatusRequest) (*pe
 	return reply, err
 }
 
-func (s *peerServer) Clock(ctx context.Context, _ *peerpb.ClockRequest) (*peerpb.ClockReply, error) {
+func (s *peerServer) Clock(ctx context.Context, req *peerpb.ClockRequest) (*peerpb.ClockReply, error) {
 	if _, err := s.worker(ctx); err != nil {
 		return nil, err
 	}
-	reading, err := s.n.clock.read()
+	reading, err := s.n.clock.read(ctx, req.GetState())
 	return &peerpb.ClockReply{Time: reading.Time, Signature: reading.Signature}, err
 }
 

@@ -65,6 +65,8 @@ type proposer struct {
 	jump   func() // called when the clock is too far ahead of last, once for each openAt
 	ended  bool   // shut down
 
+	stepped func(now int64) bool // whether the clock was set forward since a majority confirmed it; nil: nobody confirms it
+
 	draining bool
 	parting  bool          // leadership ended while draining: undrain answers the queue
 	landed   chan struct{} // closed when an entry is answered; nil while no drain waits
@@ -150,6 +152,13 @@ func (p *proposer) openAt(since int64, jump func()) {
 	p.state, p.last, p.jump, p.parting = proposerOpen, since, jump, false
 	p.mu.Unlock()
 	p.signal()
+}
+
+// holdIf makes the proposer also hold, and call the jump of openAt, when stepped is true of the local clock.
+func (p *proposer) holdIf(stepped func(now int64) bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.stepped = stepped
 }
 
 // setBack lets the next entry have an earlier cluster time. The caller must have drained the proposer.
@@ -373,8 +382,9 @@ func (p *proposer) take() (*flight, int64) {
 		p.mu.Unlock()
 		return nil, 0
 	}
-	at := max(p.last, p.now())
-	if p.last != 0 && at-p.last > fsm.MaxClockStep.Milliseconds() {
+	now := p.now()
+	at := max(p.last, now)
+	if p.last != 0 && at-p.last > fsm.MaxClockStep.Milliseconds() || p.stepped != nil && p.stepped(now) {
 		// The process was stopped for long, or the clock was set. Hold until a majority confirms the clock.
 		p.state = proposerHolding
 		jump := p.jump

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -69,6 +70,8 @@ type world struct {
 
 	duty func(ctx context.Context, n *simNode, term uint64) // of a leader; nil: none
 	pin  func(at, of *simNode) bool                         // does a node let another one in; nil: all
+
+	dutyOpens bool // duty opens the proposer
 }
 
 // simNode is a node. Its log survives crashes, because the real one syncs each entry. Of its state, the synced data survives,
@@ -78,6 +81,7 @@ type simNode struct {
 	id     raft.ServerID
 	fs     *vfs.MemFS
 	log    simLog
+	ahead  atomic.Int64 // of its clock, in nanoseconds
 
 	store    *fsm.Store
 	raft     *raft.Raft
@@ -87,6 +91,8 @@ type simNode struct {
 	wg       sync.WaitGroup
 	up       bool
 }
+
+func (n *simNode) now() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) }
 
 // simLog is slow, like a disk, so that other things happen between two entries.
 type simLog struct{ *raft.InmemStore }
@@ -138,7 +144,7 @@ func (w *world) start(n *simNode, bootstrap bool) {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	p := newProposer(r, func() int64 { return time.Now().UnixMilli() }, func() LeaderInfo {
+	p := newProposer(r, func() int64 { return n.now().UnixMilli() }, func() LeaderInfo {
 		_, id := r.LeaderWithID()
 		return LeaderInfo{ID: string(id)}
 	}, func() bool { return r.State() == raft.Leader })
@@ -166,7 +172,9 @@ func (w *world) follow(n *simNode, notify <-chan bool, stop <-chan struct{}) {
 			n.proposer.hold()
 			term := n.raft.CurrentTerm()
 			if n.raft.Barrier(0).Error() == nil {
-				n.proposer.openAt(n.store.Time(), nil)
+				if !w.dutyOpens {
+					n.proposer.openAt(n.store.Time(), nil)
+				}
 				if w.duty != nil {
 					ctx, cancel := context.WithCancel(context.Background())
 					var wg sync.WaitGroup

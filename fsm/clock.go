@@ -22,7 +22,7 @@ type ClockJump struct {
 	Readings []ClockReading
 }
 
-// ClockCorrect sets cluster time back to the time that a majority of the voters has reached. Before that, everything ends that
+// ClockCorrect sets cluster time back to a time that a majority of the voters has not passed. Before that, everything ends that
 // had expired by the wrong time: nobody gets back what was called over.
 type ClockCorrect struct{ Readings []ClockReading }
 
@@ -33,10 +33,29 @@ type ClockReading struct {
 	Signature []byte
 }
 
-// Digest is what the node signs.
-func (r ClockReading) Digest(cluster [16]byte) []byte {
+// ClockState returns what makes a reading fresh: the index of the last correction and cluster time, 8 bytes each. A node signs its
+// own state with its clock, and Apply accepts the reading only in that state. No state returns once cluster time has moved, so a
+// leader can't keep readings for later. Below feature level 3 the state is empty.
+func (s *Store) ClockState() []byte {
+	m, _ := read[clockMark](s, ObjClock) // before the time: a correction in between then gives a state that is over
+	return clockState(s.Level(), m.Changed, s.Time())
+}
+
+func clockState(level uint32, corrected uint64, now int64) []byte {
+	if level < 3 {
+		return nil
+	}
+	return append(be64(corrected), be64(uint64(now))...)
+}
+
+// Digest is what the node signs. state is the node's Store.ClockState, or empty if the reading only serves to compare clocks.
+func (r ClockReading) Digest(cluster [16]byte, state []byte) []byte {
+	fields := [][]byte{[]byte("hizo/clock/v1"), cluster[:], []byte(r.Node), be64(uint64(r.Time))}
+	if len(state) > 0 {
+		fields = append(fields, state)
+	}
 	var b []byte
-	for _, field := range [][]byte{[]byte("hizo/clock/v1"), cluster[:], []byte(r.Node), be64(uint64(r.Time))} {
+	for _, field := range fields {
 		b = append(binary.BigEndian.AppendUint32(b, uint32(len(field))), field...)
 	}
 	digest := sha256.Sum256(b)
@@ -49,12 +68,16 @@ func Reached(readings []ClockReading, voters int) (int64, bool) {
 	if len(readings) < majority {
 		return 0, false
 	}
+	return sortedTimes(readings)[len(readings)-majority], true
+}
+
+func sortedTimes(readings []ClockReading) []int64 {
 	times := make([]int64, len(readings))
 	for i, r := range readings {
 		times[i] = r.Time
 	}
 	slices.Sort(times)
-	return times[len(times)-majority], true
+	return times
 }
 
 // ObjVoters names the voters of Raft's configuration, as of the last change that has applied.
@@ -85,6 +108,14 @@ type clockMark struct {
 	Corrected int64 // what cluster time was set to last
 }
 
+// correction returns the last correction of cluster time, or zeros.
+func (t *tx) correction() clockMark {
+	if m := find[clockMark](t, ObjClock); m != nil {
+		return *m
+	}
+	return clockMark{}
+}
+
 // forgotten returns the time up to which request ids may have been forgotten. After a correction, that includes ids from before it
 // that were forgotten by the wrong time.
 func (t *tx) forgotten() int64 {
@@ -112,66 +143,11 @@ func (b *ClockJump) apply(t *tx) outcome {
 	return done()
 }
 
-// apply sets cluster time back. Only the first record of an entry may, as with ClockJump.
-func (b *ClockCorrect) apply(t *tx) outcome {
-	if !t.first {
-		return refuse(CodeClock)
-	}
-	now, ok := t.reached(b.Readings)
-	if !ok || now <= 0 {
-		return refuse(CodeInvalid)
-	}
-	if now >= t.time {
-		return refuse(CodeConflict)
-	}
-	t.sweep(math.MaxInt)
-	t.sweepLeases(math.MaxInt)
-	t.dropEnded()
-	if a := find[Access](t, ObjAccess); a != nil && len(a.Approvals) > 0 {
-		t.del(ObjAccess) // operators approve again
-	}
-	latest := t.time
-	if m := find[clockMark](t, ObjClock); m != nil {
-		latest = max(latest, m.Latest)
-	}
-	t.put(ObjClock, &clockMark{Latest: latest, Corrected: now, Changed: t.index})
-	t.time = now
-	return done()
-}
-
-// dropEnded drops the credentials that have ended and are still stored, to tell those who use them late. With an earlier cluster time
-// they would be good again.
-func (t *tx) dropEnded() {
-	var ended []string
-	for k := range t.s.keys(prefixExpiry, prefixExpiry) {
-		var expires int64
-		switch o := t.lookup(string(k[len(prefixExpiry)+8:])).(type) {
-		case *storedToken:
-			expires = o.Token.Expires
-		case *SecretID:
-			expires = o.Expires
-		case *Enrolment:
-			expires = o.Expires
-		case *JoinToken:
-			expires = o.Expires
-		default:
-			continue
-		}
-		if expires <= t.time {
-			ended = append(ended, string(k))
-		}
-	}
-	for _, key := range ended {
-		t.del(key)
-		t.dropExpired(key[len(prefixExpiry)+8:])
-		t.accept()
-	}
-}
-
 // reached checks readings, and returns the time that a majority of the voters has reached. A cluster that does not know its
 // voters takes any time that approved members name: there the proposer has checked the majority and the signatures.
 func (t *tx) reached(readings []ClockReading) (int64, bool) {
 	known := find[voters](t, ObjVoters)
+	state := clockState(t.level(), t.correction().Changed, t.s.time)
 	named := make(map[string]bool, len(readings))
 	for _, r := range readings {
 		m := find[Member](t, ObjMember(r.Node))
@@ -179,7 +155,7 @@ func (t *tx) reached(readings []ClockReading) (int64, bool) {
 			return 0, false
 		}
 		named[m.ID] = true
-		if known != nil && (!slices.Contains(known.IDs, m.ID) || !m.Signed(r.Digest(t.cluster().ID), r.Signature)) {
+		if known != nil && (!slices.Contains(known.IDs, m.ID) || !m.Signed(r.Digest(t.cluster().ID, state), r.Signature)) {
 			return 0, false
 		}
 	}

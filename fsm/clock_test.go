@@ -12,13 +12,18 @@ import (
 // clockWorld has a cluster that knows its voters: n1, n2 and n3, and the approved member n4 without a vote.
 func clockWorld(t *testing.T) *world {
 	t.Helper()
+	return clockWorldAt(t, fsm.HighestLevel)
+}
+
+func clockWorldAt(t *testing.T, level uint32) *world {
+	t.Helper()
 	w := emptyWorld(t)
 	genesis := w.Genesis()
-	genesis.Body.(*fsm.Genesis).Level = 2
+	genesis.Body.(*fsm.Genesis).Level = level
 	w.ok(genesis, w.Enrol("alice", "t"))
 	var c raft.Configuration
 	for _, id := range []string{"n2", "n3", "n4"} {
-		w.ok(w.joinToken(id), w.join(id, func(b *fsm.MemberJoin) { b.Member.Level = 2 }), w.approve(id))
+		w.ok(w.joinToken(id), w.join(id, func(b *fsm.MemberJoin) { b.Member.Level = level }), w.approve(id))
 	}
 	for _, id := range []string{"n1", "n2", "n3", "n4"} {
 		suffrage := raft.Voter
@@ -43,7 +48,7 @@ func TestJumpNeedsAMajorityOfVoters(t *testing.T) {
 	to := start + 2*hour
 	at := func(ms int64, nodes ...string) (list []fsm.ClockReading) {
 		for _, n := range nodes {
-			list = append(list, fsmtest.Reading(n, ms))
+			list = append(list, fsmtest.Reading(w.s, n, ms))
 		}
 		return list
 	}
@@ -74,7 +79,7 @@ func TestCorrectedTime(t *testing.T) {
 	w := clockWorld(t)
 	start := w.s.Time()
 	majority := func(ms int64) []fsm.ClockReading {
-		return []fsm.ClockReading{fsmtest.Reading("n1", ms), fsmtest.Reading("n3", ms)}
+		return []fsm.ClockReading{fsmtest.Reading(w.s, "n1", ms), fsmtest.Reading(w.s, "n3", ms)}
 	}
 	early := w.user("early")
 	w.ok(early)
@@ -102,7 +107,7 @@ func TestVotersDoNotGoBack(t *testing.T) {
 	w := clockWorld(t)
 	w.s.StoreConfiguration(1, raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}})
 	to := w.s.Time() + hour
-	w.want(fsm.CodeInvalid, w.clock(&fsm.ClockJump{To: to, Readings: []fsm.ClockReading{fsmtest.Reading("n1", to)}}))
+	w.want(fsm.CodeInvalid, w.clock(&fsm.ClockJump{To: to, Readings: []fsm.ClockReading{fsmtest.Reading(w.s, "n1", to)}}))
 }
 
 // A token that has just ended is still stored, to tell those who use it late. The correction must not make it good again.
@@ -110,7 +115,7 @@ func TestCorrectionRevivesNoToken(t *testing.T) {
 	w := clockWorld(t)
 	to := w.s.Time() + hour + 1000
 	majority := func(ms int64) []fsm.ClockReading {
-		return []fsm.ClockReading{fsmtest.Reading("n1", ms), fsmtest.Reading("n2", ms)}
+		return []fsm.ClockReading{fsmtest.Reading(w.s, "n1", ms), fsmtest.Reading(w.s, "n2", ms)}
 	}
 	w.want(fsm.CodeOK, w.clock(&fsm.ClockJump{To: to, Readings: majority(to)}))
 	w.want(fsm.CodeOK, w.clock(&fsm.ClockCorrect{Readings: majority(to - hour)}))

@@ -109,6 +109,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 		ObjPipeline("v", "p"), ObjRunner("workload/x"), ObjSealedValueRevocation("v", "p", nil), "event/x", keyEvents,
 		ObjIssuer("x"), ObjClaimBinding("x"), ObjAssertion(nil),
 		"consumer/x", keyConsumers,
+		ObjVoters, ObjClock, objIssuerMark("x"), objPipelineMark("v", "p"),
 		ObjLeaseRole("v", "r"), "leaseterms/x", "lease/x", "leasemark/x",
 		ObjRotation("v", "p"), "rotated/x", ObjRotations,
 		ObjKeyRenewal("root"), ObjOperatorsNext, "signers/x", ObjLevel, ObjRecovered, "givenup/x", ObjBackup, ObjMembership,

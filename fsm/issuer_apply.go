@@ -29,6 +29,7 @@ func (b *IssuerPut) apply(t *tx) outcome {
 }
 
 func (b *IssuerDelete) apply(t *tx) outcome {
+	t.del(objIssuerMark(b.Name))
 	return t.remove(ObjIssuer(b.Name), ObjIssuers)
 }
 
@@ -95,7 +96,7 @@ func (t *tx) checkFederated(b *Login) outcome {
 	if !find[Issuer](t, ObjIssuer(token.Issuer)).Once {
 		return done()
 	}
-	if !isHash(b.Assertion) || b.AssertionExpires <= t.time || b.AssertionIssued <= t.forgottenUntil() {
+	if !isHash(b.Assertion) || b.AssertionExpires <= t.time || b.AssertionIssued <= t.forgottenUntil() || !t.admitAssertion(b) {
 		return refuse(CodeExpired)
 	}
 	out := done()

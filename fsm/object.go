@@ -58,7 +58,8 @@ var stored = map[string]storedKind{
 	"issuers":       {object: &changeMark{}, readable: true},
 	"claimbinding":  {object: &ClaimBinding{}, readable: true}, // NAME
 	"claimbindings": {object: &changeMark{}, readable: true},
-	"assertion":     {object: &assertion{}}, // HASH
+	"issuermark":    {object: &issuerMark{}}, // NAME
+	"assertion":     {object: &assertion{}},  // HASH
 
 	"vault":       {object: &Vault{}, readable: true},       // NAME
 	"key":         {object: &keyHead{}, readable: true},     // PURPOSE
@@ -73,6 +74,7 @@ var stored = map[string]storedKind{
 	"rotations":      {object: &changeMark{}, readable: true},
 	"rotated":        {object: &RotationRecord{}, uncached: true},        // VAULT / PATH NUL NUMBER
 	"pipeline":       {object: &Pipeline{}, readable: true},              // VAULT / NAME
+	"pipelinemark":   {object: &pipelineMark{}},                          // VAULT / NAME
 	"runner":         {object: &runner{}, readable: true},                // PRINCIPAL
 	"sealrevocation": {object: &SealedValueRevocation{}, readable: true}, // VAULT / PIPELINE / HASH
 

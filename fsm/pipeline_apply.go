@@ -97,6 +97,7 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 		t.del(name)
 	}
 	t.del(ObjPipeline(b.Vault, b.Name))
+	t.del(objPipelineMark(b.Vault, b.Name))
 	t.emit(Event{Kind: EventPipelineChanged, Vault: b.Vault, Path: b.Name})
 	return done()
 }

@@ -2,6 +2,9 @@ package fault
 
 import (
 	"context"
+	"errors"
+	"slices"
+	"syscall"
 	"time"
 
 	"github.com/hizo/hizo/chaos/lab"
@@ -13,20 +16,52 @@ func clocks() []Fault {
 		{Name: "clock-one", Needs: Probes, Set: func(ctx context.Context, s *Scene) (Lift, error) {
 			return stepClock(s, s.steps()[s.Rand.IntN(6)], s.victim(ctx))
 		}},
-		{Name: "clock-minority", Needs: Probes, Set: func(ctx context.Context, s *Scene) (Lift, error) {
-			// A minority of the nodes has a wrong clock, as with a bad time server in one region. This must not change cluster time,
-			// even if the leader belongs to them.
-			wrong := s.C.Nodes[:(len(s.C.Nodes)-1)/2]
-			if s.Rand.IntN(2) == 0 {
-				wrong = s.C.Nodes[len(s.C.Nodes)-len(wrong):]
-			}
-			return stepClock(s, s.steps()[s.Rand.IntN(6)], wrong...)
-		}},
+		{Name: "clock-minority", Needs: Probes, Set: wrongMinority},
 		{Name: "clock-all", Needs: Probes, Set: func(_ context.Context, s *Scene) (Lift, error) {
 			// Jumps above the limit are recorded in the audit log. Use jumps below and above it.
 			return stepClock(s, []time.Duration{3 * time.Second, 4 * time.Minute, 6 * time.Minute}[s.Rand.IntN(3)], s.C.Nodes...)
 		}},
 	}
+}
+
+// wrongMinority gives any minority of the nodes the same wrong clock, as a bad time server in one region does. Some of that minority
+// may be dead instead. Cluster time must not follow, even if the leader's clock is wrong.
+func wrongMinority(ctx context.Context, s *Scene) (Lift, error) {
+	nodes := slices.Clone(s.C.Nodes)
+	s.Rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+	first := slices.Index(nodes, s.victim(ctx))
+	nodes[0], nodes[first] = nodes[first], nodes[0]
+	minority := max(1, (len(nodes)-1)/2)
+	wrong := 1 + s.Rand.IntN(minority)
+
+	// Together with another fault, these nodes may be part of a majority of the voters.
+	before, all := timeAhead(ctx, s.C, nodes)
+	judge := all && s.alone && len(s.C.Wrecked()) == 0
+	start, endErr := s.end(syscall.SIGKILL, nodes[wrong:minority]...)
+	reset, stepErr := stepClock(s, s.steps()[s.Rand.IntN(6)], nodes[:wrong]...)
+	return func(ctx context.Context) error {
+		if judge {
+			s.Also(1, "checks of cluster time")
+			if after, _ := timeAhead(ctx, s.C, nodes[minority:]); after > before+2*time.Second {
+				s.wrong("%d wrong clocks of %d took cluster time %v ahead", wrong, len(nodes), after)
+			}
+		}
+		return errors.Join(reset(ctx), start(ctx))
+	}, errors.Join(endErr, stepErr)
+}
+
+// timeAhead returns how far cluster time is ahead of the machine's clock at these nodes, at least 0, and whether all have answered.
+func timeAhead(ctx context.Context, c *lab.Cluster, nodes []*lab.Node) (ahead time.Duration, all bool) {
+	all = true
+	for _, n := range nodes {
+		st, err := c.Status(ctx, n)
+		if err != nil {
+			all = false
+			continue
+		}
+		ahead = max(ahead, time.Until(time.UnixMilli(st.GetClusterTimeUnixMs())))
+	}
+	return ahead, all
 }
 
 // steps returns errors for one clock: small ones, some just below and above MaxClockStep, and some longer than a login lasts, each ahead
@@ -58,12 +93,7 @@ func rightClocks(ctx context.Context, c *lab.Cluster) {
 	if c.Nodes[0].Control == nil {
 		return
 	}
-	ahead := time.Duration(0)
-	for _, n := range c.Nodes {
-		if st, err := c.Status(ctx, n); err == nil {
-			ahead = max(ahead, time.Until(time.UnixMilli(st.GetClusterTimeUnixMs())))
-		}
-	}
+	ahead, _ := timeAhead(ctx, c, c.Nodes)
 	for _, n := range c.Nodes {
 		n.Control.SetClock(ahead)
 	}

@@ -45,8 +45,9 @@ type Scene struct {
 	C    *lab.Cluster
 	Rand *rand.Rand
 
-	plan *Plan
-	name string
+	plan  *Plan
+	name  string
+	alone bool // no other fault is set at the same time
 }
 
 // Took counts n effects of the fault. what describes them.
@@ -203,10 +204,11 @@ func (p *Plan) Run(ctx context.Context, c *lab.Cluster) error {
 		var set []string
 		var lifts, patient []Lift
 		// Never set the same fault twice at a time, because lifting one would end the other.
-		for _, at := range p.rng.Perm(len(p.faults))[:min(1+p.rng.IntN(2), len(p.faults))] {
+		chosen := p.rng.Perm(len(p.faults))[:min(1+p.rng.IntN(2), len(p.faults))]
+		for _, at := range chosen {
 			f := p.faults[at]
 			p.Log("fault %s", f.Name)
-			s := &Scene{C: c, Rand: rand.New(rand.NewPCG(p.rng.Uint64(), 1)), plan: p, name: f.Name} // with its own random numbers, because faults run concurrently
+			s := &Scene{C: c, Rand: rand.New(rand.NewPCG(p.rng.Uint64(), 1)), plan: p, name: f.Name, alone: len(chosen) == 1} // with its own random numbers, because faults run concurrently
 			lift, err := f.Set(ctx, s)
 			switch {
 			case lift == nil:

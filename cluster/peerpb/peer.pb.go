@@ -138,6 +138,7 @@ func (x *StatusReply) GetDiskLow() bool {
 
 type ClockRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	State         []byte                 `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"` // if set, the node waits until this is its own fsm.Store.ClockState, and signs it too
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -172,10 +173,17 @@ func (*ClockRequest) Descriptor() ([]byte, []int) {
 	return file_peerpb_peer_proto_rawDescGZIP(), []int{2}
 }
 
+func (x *ClockRequest) GetState() []byte {
+	if x != nil {
+		return x.State
+	}
+	return nil
+}
+
 type ClockReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Time          int64                  `protobuf:"varint,1,opt,name=time,proto3" json:"time,omitempty"`          // Unix milliseconds
-	Signature     []byte                 `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"` // by the identity key, over cluster, node and time
+	Signature     []byte                 `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"` // by the identity key, over cluster, node, time and state
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1175,8 +1183,9 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\x06sealed\x18\x01 \x01(\bR\x06sealed\x12\x18\n" +
 	"\aapplied\x18\x02 \x01(\x04R\aapplied\x12\x14\n" +
 	"\x05deals\x18\x03 \x03(\x04R\x05deals\x12\x19\n" +
-	"\bdisk_low\x18\x04 \x01(\bR\adiskLow\"\x0e\n" +
-	"\fClockRequest\">\n" +
+	"\bdisk_low\x18\x04 \x01(\bR\adiskLow\"$\n" +
+	"\fClockRequest\x12\x14\n" +
+	"\x05state\x18\x01 \x01(\fR\x05state\">\n" +
 	"\n" +
 	"ClockReply\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x1c\n" +

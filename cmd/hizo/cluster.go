@@ -204,7 +204,7 @@ type clusterTimeCmd struct {
 func (c *clusterTimeCmd) Run(s *session, cl *client.Client) error {
 	r, err := cl.Cluster().CorrectTime(s.ctx, &hizov1.CorrectTimeRequest{Reason: c.Reason})
 	if err == nil {
-		s.note("logins and other things that had ended by the wrong time stay ended")
+		s.note("what had ended by the wrong time stays ended, and logins that began more than five minutes ahead have ended too: `hizo login`")
 	}
 	return s.showResult(r, err, table{rows: [][]string{{"before", clockMilli(r.GetBeforeUnixMs())}, {"now", clockMilli(r.GetNowUnixMs())}}})
 }

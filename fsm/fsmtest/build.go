@@ -156,8 +156,8 @@ func HashOf(credential string) []byte {
 	return sum[:]
 }
 
-// nodeKey is the key that a node has in its HSM. It follows from the node's name.
-func nodeKey(node string) *ecdsa.PrivateKey {
+// NodeKey is the key that a node has in its HSM. It follows from the node's name.
+func NodeKey(node string) *ecdsa.PrivateKey {
 	key, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), HashOf("key of "+node))
 	if err != nil {
 		panic(err)
@@ -167,17 +167,17 @@ func nodeKey(node string) *ecdsa.PrivateKey {
 
 // Key is a node's public key (PKIX).
 func Key(node string) []byte {
-	public, err := x509.MarshalPKIXPublicKey(nodeKey(node).Public())
+	public, err := x509.MarshalPKIXPublicKey(NodeKey(node).Public())
 	if err != nil {
 		panic(err)
 	}
 	return public
 }
 
-// Reading is what the clock of a node shows, signed by the node. The cluster is that of Genesis.
-func Reading(node string, ms int64) fsm.ClockReading {
+// Reading is what the clock of a node shows, signed by the node in the present state of store. The cluster is that of Genesis.
+func Reading(store *fsm.Store, node string, ms int64) fsm.ClockReading {
 	r := fsm.ClockReading{Node: node, Time: ms}
-	signature, err := nodeKey(node).Sign(nil, r.Digest(clusterID), crypto.SHA256)
+	signature, err := NodeKey(node).Sign(nil, r.Digest(clusterID, store.ClockState()), crypto.SHA256)
 	if err != nil {
 		panic(err)
 	}

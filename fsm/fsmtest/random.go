@@ -390,7 +390,7 @@ func (r *Random) member(who string) fsm.Command {
 // readings returns signed clocks: that of the only voter if the state knows it, otherwise those of all approved members.
 func (r *Random) readings(at int64) (list []fsm.ClockReading) {
 	if r.store.Index(fsm.ObjVoters) != 0 {
-		return []fsm.ClockReading{Reading("n1", at)}
+		return []fsm.ClockReading{Reading(r.store, "n1", at)}
 	}
 	for _, m := range r.store.Members() {
 		if m.Approved {

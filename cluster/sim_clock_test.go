@@ -1,0 +1,197 @@
+package cluster
+
+import (
+	"context"
+	"crypto"
+	"errors"
+	"fmt"
+	"math/bits"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/fsm/fsmtest"
+)
+
+// TestSimClocks takes every minority of three and of five voters, with n1 as the leader. Each voter of the minority has a wrong clock
+// or is dead, in every combination. Cluster time must stay right, and the cluster must go on.
+func TestSimClocks(t *testing.T) {
+	for _, size := range []int{3, 5} {
+		for _, by := range []time.Duration{2 * time.Hour, 4 * time.Minute, -2 * time.Hour} {
+			t.Run(fmt.Sprintf("%d voters, %v", size, by), func(t *testing.T) {
+				t.Parallel()
+				synctest.Test(t, func(t *testing.T) {
+					w := newClockWorld(t, size)
+					for wrong := uint(1); wrong < 1<<size; wrong++ {
+						for dead := range uint(1) << size {
+							if wrong&dead == 0 && bits.OnesCount(wrong|dead) <= size/2 {
+								w.wrongClocks(wrong, dead, by)
+							}
+						}
+					}
+				})
+			})
+		}
+	}
+}
+
+// When all clocks have moved on, a bare majority of the voters is enough for the jump.
+func TestSimClocksJump(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newClockWorld(t, 5)
+		w.crash(w.nodes[3])
+		w.crash(w.nodes[4])
+		for _, n := range w.nodes {
+			n.ahead.Store(int64(time.Hour))
+		}
+		if ahead := w.tick(); (ahead - time.Hour).Abs() > maxClockSkew {
+			t.Errorf("cluster time has moved by %v", ahead)
+		}
+	})
+}
+
+// A leader must not get readings for a state that it could bring about later.
+func TestSimClocksSignOwnStateOnly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newClockWorld(t, 3)
+		state := w.nodes[0].store.ClockState()
+		if _, err := w.clocks(w.nodes[1]).read(t.Context(), state); err != nil {
+			t.Error(err)
+		}
+		state[len(state)-4]++
+		if _, err := w.clocks(w.nodes[1]).read(t.Context(), state); err == nil {
+			t.Error("a follower has signed a state that is not its own")
+		}
+	})
+}
+
+// newClockWorld starts a cluster whose leaders run clockDuty. n1 leads.
+func newClockWorld(t *testing.T, size int) *world {
+	w := newWorld(t, 1, size)
+	w.dutyOpens = true
+	w.duty = func(ctx context.Context, n *simNode, term uint64) {
+		// The term needs no Leader: that is for ticks, and this world is never idle.
+		d := newClockDuty(w.clocks(n), n.proposer, &Term{number: term}, func(to string) { n.handOver(raft.ServerID(to)) })
+		if d.open(ctx) == nil {
+			d.run(ctx)
+		}
+	}
+	for _, n := range w.nodes {
+		w.start(n, true)
+		t.Cleanup(func() { w.crash(n) })
+	}
+	w.firstLeads()
+	b := fsmtest.Builder{Time: time.Now().UnixMilli()}
+	founding := []fsm.Command{b.Genesis()}
+	founding[0].Body.(*fsm.Genesis).Level = fsm.HighestLevel
+	for _, n := range w.nodes[1:] {
+		id := string(n.id)
+		token, key := fsmtest.HashOf(id), fsmtest.Key(id)
+		for _, body := range []fsm.Body{
+			&fsm.JoinTokenPut{JoinToken: fsm.JoinToken{Hash: token, Node: id, Fingerprint: fsmtest.Fingerprint(id), Expires: b.Now() + 60_000}},
+			&fsm.MemberJoin{Token: token, Member: fsm.Member{ID: id, PeerAddr: id + ":1", Key: key, SealKind: "pkcs11", Level: fsm.HighestLevel}},
+			&fsm.MemberApprove{ID: id, Key: key, MAC: []byte("mac")},
+		} {
+			founding = append(founding, b.Command("node/"+id, "test", id, body))
+		}
+	}
+	for _, cmd := range founding {
+		if r, err := w.call(t.Context(), func(*fsm.Store) fsm.Command { return cmd }); err != nil || r.Code != fsm.CodeOK {
+			t.Fatalf("%T: %v, code %d", cmd.Body, err, r.Code)
+		}
+	}
+	if err := w.nodes[0].raft.AddVoter("n1", "n1", 0, 0).Error(); err != nil { // tells the state who votes
+		t.Fatal(err)
+	}
+	return w
+}
+
+// handOver tries once. Its callers try again.
+func (n *simNode) handOver(to raft.ServerID) {
+	n.raft.LeadershipTransferToServer(to, raft.ServerAddress(to))
+}
+
+func (w *world) firstLeads() {
+	for range 100 {
+		if w.nodes[0].raft.State() == raft.Leader {
+			return
+		}
+		for _, n := range w.nodes[1:] {
+			if n.raft.State() == raft.Leader {
+				n.handOver("n1")
+			}
+		}
+		time.Sleep(200 * time.Millisecond) // virtual
+	}
+	w.t.Fatal("n1 does not lead")
+}
+
+// clocks returns the clocks of a node. Wrong clocks answer first, and dead nodes never.
+func (w *world) clocks(n *simNode) *clocks {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	c := newClocks(&common{cfg: Config{ID: string(n.id), Clock: n.now}, log: w.log, store: n.store, raft: n.raft})
+	c.sign = func(digest []byte) ([]byte, error) {
+		return fsmtest.NodeKey(string(n.id)).Sign(nil, digest, crypto.SHA256)
+	}
+	c.ask = func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) {
+		other := w.nodes[slices.IndexFunc(w.nodes, func(o *simNode) bool { return string(o.id) == id })]
+		w.mu.Lock()
+		up := other.up
+		w.mu.Unlock()
+		if !up {
+			<-ctx.Done()
+			return fsm.ClockReading{}, errors.New("no answer")
+		}
+		r, err := w.clocks(other).read(ctx, state)
+		if other.ahead.Load() == 0 {
+			Pause(ctx, time.Duration(1+rand.IntN(20))*time.Millisecond)
+		}
+		return r, err
+	}
+	return c
+}
+
+// tick commits an entry, and returns how far cluster time is ahead of the right time.
+func (w *world) tick() time.Duration {
+	for range 5 {
+		r, err := w.call(w.t.Context(), func(*fsm.Store) fsm.Command { return nodeCommand("n1", &fsm.Tick{}) })
+		if err == nil {
+			return time.Until(time.UnixMilli(r.Time))
+		}
+	}
+	w.t.Fatal("liveness: nothing commits")
+	return 0
+}
+
+// wrongClocks sets clocks and stops nodes for a while. wrong and dead have a bit for each node.
+func (w *world) wrongClocks(wrong, dead uint, by time.Duration) {
+	w.firstLeads()
+	w.tick()
+	for i, n := range w.nodes {
+		if dead>>i&1 == 1 {
+			w.crash(n)
+		}
+		if wrong>>i&1 == 1 {
+			n.ahead.Store(int64(by))
+		}
+	}
+	if ahead := w.tick(); ahead > maxClockSkew {
+		w.t.Fatalf("wrong clocks %05b, dead %05b: cluster time is %v ahead", wrong, dead, ahead)
+	}
+	time.Sleep(clockEvery + 2*clockAnswers) // virtual
+	if ahead := w.tick(); ahead.Abs() > maxClockSkew {
+		w.t.Fatalf("wrong clocks %05b, dead %05b: after a comparison, cluster time is off by %v", wrong, dead, ahead)
+	}
+	for _, n := range w.nodes {
+		n.ahead.Store(0)
+		if !n.up {
+			w.start(n, false)
+		}
+	}
+}

@@ -1,0 +1,110 @@
+package fsm_test
+
+import (
+	"testing"
+
+	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/fsm/fsmtest"
+)
+
+func (w *world) readings(ms int64) []fsm.ClockReading {
+	return []fsm.ClockReading{fsmtest.Reading(w.s, "n1", ms), fsmtest.Reading(w.s, "n2", ms)}
+}
+
+// moveTime lets cluster time jump, or sets it back.
+func (w *world) moveTime(to int64) {
+	w.t.Helper()
+	if to > w.s.Time() {
+		w.ok(w.clock(&fsm.ClockJump{To: to, Readings: w.readings(to)}))
+	} else {
+		w.ok(w.clock(&fsm.ClockCorrect{Readings: w.readings(to)}))
+	}
+	w.Time = to
+}
+
+// A leader keeps signed readings, and uses them later.
+func TestOldReadingsMoveNoTime(t *testing.T) {
+	w := clockWorld(t)
+	start := w.s.Time()
+	early, ahead := w.readings(start), w.readings(start+2*hour)
+	w.moveTime(start + 2*hour)
+	w.want(fsm.CodeInvalid, w.clock(&fsm.ClockCorrect{Readings: early}))
+	w.moveTime(start) // the same cluster time at which the clocks were read
+	w.want(fsm.CodeInvalid, w.clock(&fsm.ClockJump{To: start + 2*hour, Readings: ahead}))
+}
+
+// Logs of level 2 have readings without a state.
+func TestReadingsOfLevel2(t *testing.T) {
+	w := clockWorldAt(t, 2)
+	early := w.readings(w.s.Time())
+	w.moveTime(w.s.Time() + hour)
+	w.want(fsm.CodeOK, w.clock(&fsm.ClockCorrect{Readings: early}))
+}
+
+// A leader puts its own early reading beside a right one.
+func TestMinorityDoesNotSetTimeBack(t *testing.T) {
+	w := clockWorld(t)
+	now := w.s.Time()
+	readings := []fsm.ClockReading{fsmtest.Reading(w.s, "n1", now-9*hour), fsmtest.Reading(w.s, "n2", now)}
+	w.want(fsm.CodeConflict, w.clock(&fsm.ClockCorrect{Readings: readings}))
+}
+
+func TestCorrectionRevivesNoAssertion(t *testing.T) {
+	for name, issuerAhead := range map[string]int64{"the issuer's clock was right": 0, "the issuer's clock was ahead too": hour} {
+		t.Run(name, func(t *testing.T) {
+			w := clockWorld(t)
+			issuer := fsmtest.Issuer("ci")
+			issuer.Once = true
+			w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}), w.do(&fsm.IssuerPut{Issuer: issuer}),
+				w.do(&fsm.ClaimBindingPut{Binding: fsmtest.Binding("b", "ci", "train")}))
+			start := w.s.Time()
+			w.later(issuerAhead)
+			w.ok(w.Federated(w.s, "b", "first", "jwt"))
+			w.moveTime(start + 3*hour)
+			w.moveTime(start)
+			w.later(issuerAhead)
+			w.want(fsm.CodeExpired, w.Federated(w.s, "b", "second", "jwt"))
+			w.later(2000)
+			w.want(fsm.CodeOK, w.Federated(w.s, "b", "third", "a new jwt"))
+		})
+	}
+}
+
+// A login for an hour must not last longer because it began at a wrong time.
+func TestCorrectionEndsLoginsFromAhead(t *testing.T) {
+	w := clockWorld(t)
+	start := w.s.Time()
+	w.moveTime(start + hour/2)
+	w.ok(w.login("user/alice", "ahead"))
+	w.moveTime(start)
+	if _, ok := w.s.Token(fsmtest.HashOf("ahead")); ok {
+		t.Error("a login lasts longer than was granted")
+	}
+	if _, ok := w.s.Token(fsmtest.HashOf("t")); !ok {
+		t.Error("a login that began at the right time has ended")
+	}
+}
+
+func TestCorrectionKeepsDroppingUsers(t *testing.T) {
+	w := clockWorld(t)
+	w.ok(w.Vault("ml"), w.Put("ml", "db", 1))
+	w.ok(w.LeaseRole("ml", "db", "rev1", "db1"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}))
+	l, start := w.active("one"), w.s.Time()
+	w.moveTime(l.Expires + hour)
+	w.moveTime(start)
+	if due, _ := w.s.LeaseQueue(l.Server, start, "", 10); len(due) != 1 {
+		t.Errorf("the user of an ended lease is dropped in %d ms", w.lease("one").NextTry-start)
+	}
+}
+
+func TestCorrectionRevivesNoConsumer(t *testing.T) {
+	w := clockWorld(t)
+	w.ok(w.Vault("ml"), w.Put("ml", "db", 1), w.Put("ml", "db", 2))
+	w.ok(w.do(&fsm.ConsumerPut{ID: "c", TTL: 60_000, Uses: []fsm.Use{{Vault: "ml", Path: "db", Version: 1}}}))
+	start := w.s.Time()
+	w.moveTime(start + 120_000)
+	w.moveTime(start)
+	if lagging := w.s.Lagging("ml", "db", 2); len(lagging) != 0 {
+		t.Errorf("a rotation waits again for %+v", lagging)
+	}
+}
