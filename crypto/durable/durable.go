@@ -3,7 +3,7 @@
 //	crash before the rename   the old content; a temporary file remains, and the next write replaces it
 //	crash after the rename    the new content, or the old one if the directory was not synced yet
 //
-// When WriteFile has returned without an error, the new content survives a crash.
+// When WriteFile has returned without an error, the new content survives a crash. Writer is for large files.
 package durable
 
 import (

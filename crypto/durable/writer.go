@@ -1,0 +1,32 @@
+package durable
+
+import "io"
+
+// File is a file that is being written, such as an *os.File or a vfs.File of Pebble.
+type File interface {
+	io.Writer
+	Sync() error
+}
+
+// Writer writes a large file and syncs it in small steps. One sync of gigabytes would hold up all other syncs on the same disk for
+// seconds, among them those of the Raft log. The caller syncs the file once more at the end, and closes it.
+type Writer struct {
+	file           File
+	step, unsynced int
+}
+
+// NewWriter returns a writer that syncs f after every step bytes. step must be positive.
+func NewWriter(f File, step int) *Writer { return &Writer{file: f, step: step} }
+
+// Write implements io.Writer. It also returns the error of a sync. The file is useless after an error.
+func (w *Writer) Write(p []byte) (written int, err error) {
+	for written < len(p) && err == nil {
+		var n int
+		n, err = w.file.Write(p[written:min(len(p), written+w.step-w.unsynced)])
+		written += n
+		if w.unsynced += n; w.unsynced == w.step && err == nil {
+			w.unsynced, err = 0, w.file.Sync()
+		}
+	}
+	return written, err
+}
