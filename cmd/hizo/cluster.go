@@ -74,14 +74,13 @@ func memberState(m *hizov1.Member) string {
 
 // answers says whether the leader still gets answers from a member.
 func answers(m *hizov1.Member) string {
-	switch {
+	switch behind := time.Duration(m.GetBehindMs()) * time.Millisecond; {
 	case m.GetSilentMs() > 0:
 		return "silent " + (time.Duration(m.GetSilentMs()) * time.Millisecond).Round(time.Second).String()
+	case behind >= 2*time.Second:
+		return behind.Round(time.Second).String() + " behind"
 	case m.GetAppliedIndex() == 0:
 		return "-" // not asked yet
-	}
-	if behind := time.Duration(m.GetBehindMs()) * time.Millisecond; behind >= 2*time.Second {
-		return behind.Round(time.Second).String() + " behind"
 	}
 	return "yes"
 }
