@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/fsm"
 )
@@ -88,7 +90,7 @@ func (l *grants) credentials() {
 		object, until, allows := fsm.ObjSecretID(id.Hash), id.Expires, "workload/"+id.Workload+" logs in once"
 		if id.Used {
 			token, _ := l.store.Token(id.UsedToken)
-			until, allows = token.Expires, "workload/"+id.Workload+" is logged in"
+			until, allows = max(token.Expires, id.RetryUntil()), "workload/"+id.Workload+" has logged in"
 		}
 		if until > l.now {
 			l.add(l.maker(object, id.Changed, "workload/"+id.Workload, policy.WorkloadSecretID), &hizov1.Grant{
@@ -112,11 +114,12 @@ func (l *grants) credentials() {
 	}
 }
 
-// passwords finds users whose password the person set and who have not changed it since.
+// passwords finds users whose password the person set and who have not changed it since. A disabled user counts too: the password
+// works again when somebody enables the user.
 func (l *grants) passwords() {
 	for _, u := range l.store.Users() {
 		object := fsm.ObjUser(u.Name)
-		if object != l.person && !u.Disabled && len(u.Password) > 0 {
+		if object != l.person && len(u.Password) > 0 {
 			l.add(l.maker(object, u.Changed, object, policy.UserCreate, policy.PasswordSet, enrolled), &hizov1.Grant{
 				Name: grantPassword + "/" + u.Name, Allows: object + " logs in with a password that somebody else set", UsedUnix: l.used(object),
 			})
@@ -194,6 +197,17 @@ func (l *grants) maker(object string, changed uint64, resource string, by ...pol
 
 func grantName(kind string, hash []byte) string { return kind + "/" + hex.EncodeToString(hash) }
 
+// credentialEnd returns the name of a stored credential, and the command that ends it.
+func credentialEnd(kind string, hash []byte) (string, *fsm.CredentialEnd) {
+	switch kind {
+	case grantSecretID:
+		return fsm.ObjSecretID(hash), &fsm.CredentialEnd{SecretID: hash}
+	case grantCertificate:
+		return fsm.ObjCertificate(hash), &fsm.CredentialEnd{Certificate: hash}
+	}
+	return fsm.ObjJoinToken(hash), &fsm.CredentialEnd{JoinToken: hash}
+}
+
 // EndGrant ends something that a person made, and the logins by it.
 func (s *identityService) EndGrant(ctx context.Context, req *hizov1.EndGrantRequest) (*hizov1.EndGrantResponse, error) {
 	maker, err := user(req.GetUser())
@@ -214,20 +228,23 @@ func (s *identityService) EndGrant(ctx context.Context, req *hizov1.EndGrantRequ
 	switch kind {
 	case grantSecretID, grantCertificate, grantJoinToken:
 		hash, err := hex.DecodeString(id)
-		if err != nil {
-			return nil, none
+		if err != nil || len(hash) != sha256.Size {
+			return nil, apierror.Invalid("grant", "the name of a %s ends with 64 hex digits", kind)
 		}
 		subject := gate.OnIdentity(policy.TokenRevoke, maker)
 		subject.Detail = kind + "/" + hex.EncodeToString(hash)
 		call.Subjects = []gate.Subject{subject}
-		call.Body = func(*gate.Round) (fsm.Body, error) {
-			switch kind {
-			case grantSecretID:
-				return &fsm.CredentialEnd{SecretID: hash}, nil
-			case grantCertificate:
-				return &fsm.CredentialEnd{Certificate: hash}, nil
+		call.Body = func(r *gate.Round) (fsm.Body, error) {
+			// The policies let everybody revoke their own tokens, but these credentials let others in.
+			if !slices.Contains(r.Caller.Roles, policy.SecurityEngineer) {
+				return nil, gate.Deny("only the role %s ends what a person made", policy.SecurityEngineer)
 			}
-			return &fsm.CredentialEnd{JoinToken: hash}, nil
+			object, body := credentialEnd(kind, hash)
+			r.DependOn(object)
+			if by := r.Store.Origin(object).By; by != "" && by != maker.String() {
+				return nil, none
+			}
+			return body, nil
 		}
 	case grantPassword:
 		p, err := user(id)
@@ -246,16 +263,25 @@ func (s *identityService) EndGrant(ctx context.Context, req *hizov1.EndGrantRequ
 			return body, err
 		}
 	case grantBinding:
+		if _, err := name.Binding(id); err != nil {
+			return nil, err
+		}
 		call.Subjects = []gate.Subject{onBinding(policy.BindingDelete, id)}
 		call.Body = func(r *gate.Round) (fsm.Body, error) {
 			return rule(r, fsm.ObjClaimBinding(id), func() string { b, _ := r.Store.ClaimBinding(id); return b.By }, &fsm.ClaimBindingDelete{Name: id})
 		}
 	case grantIssuer:
+		if _, err := name.Issuer(id); err != nil {
+			return nil, err
+		}
 		call.Subjects = []gate.Subject{onIssuer(policy.IssuerDelete, id)}
 		call.Body = func(r *gate.Round) (fsm.Body, error) {
 			return rule(r, fsm.ObjIssuer(id), func() string { i, _ := r.Store.Issuer(id); return i.By }, &fsm.IssuerDelete{Name: id})
 		}
 	case grantPolicy:
+		if _, err := name.Policy(id); err != nil {
+			return nil, err
+		}
 		call.Subjects = []gate.Subject{onPolicy(policy.PolicyDelete, id)}
 		call.Body = func(r *gate.Round) (fsm.Body, error) {
 			var p fsm.Policy

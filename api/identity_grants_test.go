@@ -187,3 +187,50 @@ func TestMakersOfOlderGrants(t *testing.T) {
 		}
 	}
 }
+
+// Everybody may revoke their own tokens. That is no right to end what lets others in.
+func TestOnlySecurityEngineersEndGrants(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
+	ctx := t.Context()
+	m, bob := startLeaver(t, c), c.User("bob")
+	grants := grantsOf(t, c, "mallory")
+	for _, g := range grants {
+		end := &hizov1.EndGrantRequest{User: "bob", Grant: g.GetName()}
+		if _, err := bob.Identities().EndGrant(ctx, end); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+			t.Errorf("a user without a role ends %s: %v", g.GetName(), err)
+		}
+		if _, err := c.Engineer.Identities().EndGrant(ctx, end); apitest.Reason(err) != hizov1.ReasonNotFound {
+			t.Errorf("%s ends as a grant of somebody else: %v", g.GetName(), err)
+		}
+	}
+	if left := grantsOf(t, c, "mallory"); len(left) != len(grants) || alive(t, m.byCertificate) != "" {
+		t.Errorf("left are: %s", kindsOf(left))
+	}
+	// A text that is no name does not reach the log.
+	for _, kind := range []string{"certificate", "binding", "issuer", "policy", "password"} {
+		_, err := bob.Identities().EndGrant(ctx, &hizov1.EndGrantRequest{User: "bob", Grant: kind + "/" + strings.Repeat("ab", 200)})
+		if apitest.Reason(err) != hizov1.ReasonInvalid {
+			t.Errorf("a %s with a long name: %s", kind, apitest.Reason(err))
+		}
+	}
+}
+
+// The list also has what lets nobody in at the moment, and can do so again.
+func TestDormantGrantsAreListed(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
+	m := startLeaver(t, c)
+	want := kindsOf(grantsOf(t, c, "mallory"))
+	// A retry of the login gets a new token.
+	if _, err := m.bySecretID.Auth().Logout(t.Context(), &hizov1.LogoutRequest{}); err != nil {
+		t.Fatal(err)
+	}
+	// The password works again when somebody enables the user.
+	if _, err := m.Identities().DisableUser(t.Context(), &hizov1.DisableRequest{Name: "dave"}); err != nil {
+		t.Fatal(err)
+	}
+	if got := kindsOf(grantsOf(t, c, "mallory")); got != want {
+		t.Errorf("listed are %s, want %s", got, want)
+	}
+}

@@ -19,6 +19,12 @@ type SecretID struct {
 
 func (o *SecretID) changed() uint64 { return o.Changed }
 
+// RetryUntil is the cluster time up to which a retry of the login that used the secret id gets a new token.
+func (s SecretID) RetryUntil() int64 {
+	made, _ := requestTime(s.UsedRequest)
+	return min(s.Expires, made+millis(RequestMemory))
+}
+
 // Enrolment lets a person make a user for themselves once, with the roles that it names.
 type Enrolment struct {
 	Hash    []byte
