@@ -77,6 +77,9 @@ func (s *issuerService) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequ
 			if err := valid(); err != nil {
 				return nil, err
 			}
+			if err := checkBindings(r, &record); err != nil {
+				return nil, err
+			}
 			record.By, record.Created = r.Caller.Name, r.Now
 			var err error
 			record.MAC, err = r.MAC(record)

@@ -142,17 +142,17 @@ func claimText(s string) bool {
 // match an owner that a stranger can create.
 //
 // GitHub's job_workflow_ref is not one of them, because everybody can call a public reusable workflow. sub can have the same content: the
-// owner of a repository chooses what it is made of.
+// owner of a repository chooses what it is made of. At Google only a whole address counts, because strangers share many domains.
 var shared = map[string]map[string]*regexp.Regexp{
 	"https://token.actions.githubusercontent.com": {
 		"repository": wholeOwner, "repository_id": wholeOwner, "repository_owner": wholeOwner, "repository_owner_id": wholeOwner, "workflow_ref": wholeOwner,
-		"sub": regexp.MustCompile(`(^|:)(repo|repository|repository_id|repository_owner|repository_owner_id):[^:/*]+[:/\n]`),
+		"sub": regexp.MustCompile(`^([^*]*:)?(repo|repository|repository_id|repository_owner|repository_owner_id):[^:/*]+[:/\n]`),
 	},
 	"https://gitlab.com": {
 		"project_path": wholeOwner, "project_id": wholeOwner, "namespace_path": wholeOwner, "namespace_id": wholeOwner,
 		"sub": regexp.MustCompile(`^project_path:[^/*]+/`),
 	},
-	"https://accounts.google.com": {"sub": wholeOwner, "email": regexp.MustCompile(`\n$|@[^@*]+$`)},
+	"https://accounts.google.com": {"sub": wholeOwner, "hd": wholeOwner, "email": regexp.MustCompile(`\n$`)},
 	"https://agent.buildkite.com": {
 		"organization_slug": wholeOwner, "organization_id": wholeOwner, "sub": regexp.MustCompile(`^organization:[^:*]+[:\n]`),
 	},
@@ -177,18 +177,38 @@ func tenant(url string, match []fsm.Claim, c *policy.Condition) error {
 
 // warning says what is wrong with a binding that an older release accepted. It is empty if nothing is.
 func warning(store *fsm.Store, b fsm.ClaimBinding) string {
-	i, ok := store.Issuer(b.Issuer)
-	if !ok || shared[strings.TrimSuffix(i.URL, "/")] == nil {
-		return ""
+	i, _ := store.Issuer(b.Issuer)
+	if err := storedTenant(i.URL, b); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+// storedTenant is tenant for a stored binding.
+func storedTenant(url string, b fsm.ClaimBinding) error {
+	if shared[strings.TrimSuffix(url, "/")] == nil {
+		return nil
 	}
 	var c *policy.Condition
 	if b.Condition != "" {
 		c, _ = policy.ParseCondition(b.Condition) // a condition that is no longer valid holds for nobody, and demands nothing here
 	}
-	if err := tenant(i.URL, b.Match, c); err != nil {
-		return err.Error()
+	return tenant(url, b.Match, c)
+}
+
+// checkBindings refuses a new URL of an issuer if strangers could then fulfil one of its bindings. Bindings outlast their issuer.
+func checkBindings(r *gate.Round, next *fsm.Issuer) error {
+	r.DependOn(fsm.ObjIssuer(next.Name))
+	if old, _ := r.Store.Issuer(next.Name); old.URL == next.URL {
+		return nil
 	}
-	return ""
+	r.DependOn(fsm.ObjClaimBindings)
+	for _, b := range r.Store.ClaimBindings() {
+		if b.Issuer == next.Name && storedTenant(next.URL, b) != nil {
+			return apierror.Invalid("url", "this issuer signs for everybody who has an account there, and strangers could fulfil the binding %s: change or delete the binding first", b.Name)
+		}
+	}
+	return nil
 }
 
 func bindingOut(store *fsm.Store, b fsm.ClaimBinding) *hizov1.Binding {

@@ -1,0 +1,55 @@
+package api_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// A binding that is safe with one's own provider is open to strangers if its issuer becomes one that signs for everybody.
+func TestAnotherIssuerOpensNoBinding(t *testing.T) {
+	t.Parallel()
+	c := startCI(t)
+	ctx, issuers := t.Context(), c.Engineer.Issuers()
+	c.bind(&hizov1.Binding{Name: "branch", Issuer: "ci", Workload: "train", Match: match("ref", "refs/heads/main")})
+	github := &hizov1.PutIssuerRequest{Issuer: &hizov1.Issuer{Name: "ci", Url: "https://token.actions.githubusercontent.com", Keys: c.JWKS()}}
+	if _, err := issuers.PutIssuer(ctx, github); apitest.Reason(err) != hizov1.ReasonInvalid {
+		t.Errorf("the issuer gets another URL: %v", err)
+	}
+	if _, err := issuers.DeleteIssuer(ctx, &hizov1.DeleteIssuerRequest{Name: "ci"}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := issuers.PutIssuer(ctx, github); apitest.Reason(err) != hizov1.ReasonInvalid {
+		t.Errorf("the issuer is made anew: %v", err)
+	}
+	if _, err := issuers.DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "branch"}); err != nil {
+		t.Fatal(err)
+	}
+	c.issuer(github.GetIssuer())
+}
+
+func TestPatternsNameTheOwner(t *testing.T) {
+	t.Parallel()
+	c := startCI(t)
+	c.issuer(&hizov1.Issuer{Name: "github", Url: "https://token.actions.githubusercontent.com", Keys: c.JWKS()})
+	c.issuer(&hizov1.Issuer{Name: "google", Url: "https://accounts.google.com", Keys: c.JWKS()})
+	for _, a := range []struct{ issuer, claim, comparison, reason string }{
+		{"github", "sub", `like "repo:org/*"`, ""},
+		{"github", "sub", `like "environment:prod:repo:org/*"`, ""},
+		{"github", "sub", `like "*:repo:org/*"`, hizov1.ReasonInvalid},
+		{"google", "email", `== "train@project.iam.gserviceaccount.com"`, ""},
+		{"google", "hd", `== "example.org"`, ""},
+		{"google", "email", `like "*@gmail.com"`, hizov1.ReasonInvalid},
+		{"google", "email", `like "*@developer.gserviceaccount.com"`, hizov1.ReasonInvalid},
+	} {
+		_, err := c.Engineer.Issuers().PutBinding(t.Context(), &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
+			Name: "b", Issuer: a.issuer, Workload: "train",
+			Condition: fmt.Sprintf("context.claims.hasTag(%[1]q) && context.claims.getTag(%[1]q) %s", a.claim, a.comparison),
+		}})
+		if apitest.Reason(err) != a.reason {
+			t.Errorf("%s %s: %v", a.claim, a.comparison, err)
+		}
+	}
+}
