@@ -419,3 +419,18 @@ func TestStatus(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+// A command without variables gets none. The environment of this process has its credentials.
+func TestNoVariablesAreNone(t *testing.T) {
+	t.Setenv("HIZO_TOKEN", "of the parent")
+	k := child.NewKeeper(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
+	defer k.Close()
+	c, err := k.Start(child.Command{Path: "/bin/sh", Argv: []string{"sh", "-c", `test -z "$HIZO_TOKEN"`}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	<-c.Done()
+	if c.Status().ExitCode() != 0 {
+		t.Error("the command has inherited the token")
+	}
+}

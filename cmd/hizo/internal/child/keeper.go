@@ -94,7 +94,8 @@ func (k *Keeper) Start(cmd Command) (*Child, error) {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	p, err := os.StartProcess(cmd.Path, cmd.Argv, &os.ProcAttr{Env: cmd.Env, Files: files, Sys: attr})
+	env := append([]string{}, cmd.Env...) // for nil, the child would inherit the environment of this process
+	p, err := os.StartProcess(cmd.Path, cmd.Argv, &os.ProcAttr{Env: env, Files: files, Sys: attr})
 	if err != nil {
 		c.outputs.close()
 		return nil, &StartError{err}

@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -34,19 +35,25 @@ func Identity(variable string) string {
 // WithoutCredentials returns an environment without the variables by which a command could log in to the cluster. more names further
 // ones. keepIdentity leaves those of the platform.
 func WithoutCredentials(env []string, keepIdentity bool, more ...string) []string {
+	var secrets []string // a job may have copied them into other variables
+	for _, entry := range env {
+		name, value, _ := strings.Cut(entry, "=")
+		if value = strings.TrimSpace(value); value != "" && (name == GitHubBearer || slices.Contains(more, name)) {
+			secrets = append(secrets, value)
+		}
+	}
 	return slices.DeleteFunc(slices.Clone(env), func(entry string) bool {
 		name, value, _ := strings.Cut(entry, "=")
-		if slices.Contains(own, name) || isToken(value) {
+		if slices.Contains(own, name) || tokenText.MatchString(value) {
 			return true
 		}
-		return !keepIdentity && (slices.Contains(platform, name) || slices.Contains(more, name) || isForCluster(value))
+		copied := slices.Contains(secrets, strings.TrimSpace(value))
+		return !keepIdentity && (copied || slices.Contains(platform, name) || slices.Contains(more, name) || isForCluster(value))
 	})
 }
 
-// isToken reports whether a value is a token, a secret id or an enrolment code of Hizo.
-func isToken(value string) bool {
-	return strings.HasPrefix(value, "hizo_") || strings.HasPrefix(value, "hizos_") || strings.HasPrefix(value, "hizoe_")
-}
+// tokenText finds a token, a secret id or an enrolment code of Hizo (auth.TokenKind).
+var tokenText = regexp.MustCompile(`hizo[se]?_[0-9A-Za-z]{49}`)
 
 // isForCluster reports whether a value is a JWT for a Hizo cluster. GitLab puts one into a variable whose name the job chooses.
 func isForCluster(value string) bool {

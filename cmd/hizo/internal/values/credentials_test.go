@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/hizo/hizo/api/auth"
 )
 
 // A command inherits nothing that it could log in with, whatever the platform and however the variable is called.
@@ -18,9 +20,14 @@ func TestCredentialsAreNotInherited(t *testing.T) {
 	ofPlatform := []string{
 		"ACTIONS_ID_TOKEN_REQUEST_URL=https://github", "ACTIONS_ID_TOKEN_REQUEST_TOKEN=of-the-job", "HIZO_KUBERNETES_TOKEN_FILE=f",
 		"SPIFFE_ENDPOINT_SOCKET=unix:///s", "MY_ID_TOKEN=" + jwt(`{"aud":["hizo:00ff"]}`), "NAMED=by --gitlab",
+		"COPY=by --gitlab", "BEARER=of-the-job\n",
 	}
-	ofHizo := []string{"HIZO_TOKEN=t", "HIZO_TOKEN_FILE=f", "HIZO_SECRET_ID=s", "HIZO_SECRET_ID_FILE=f", "X=hizo_0123", "Y=hizos_0123"}
-	others := []string{"PATH=/bin", "HIZO_ADDRS=n1:7300", "VAULT_ID_TOKEN=" + jwt(`{"aud":"https://vault.example"}`), "KEY=hizo:v1:abc", "VERSION=1.2.3"}
+	ofHizo := []string{
+		"HIZO_TOKEN=t", "HIZO_TOKEN_FILE=f", "HIZO_SECRET_ID=s", "HIZO_SECRET_ID_FILE=f", "X=" + auth.NewToken(auth.AccessToken).Reveal(),
+		"Y=" + auth.NewToken(auth.SecretID).Reveal(), "Z= " + auth.NewToken(auth.EnrolmentCode).Reveal(),
+		"HEADER=Bearer " + auth.NewToken(auth.AccessToken).Reveal(),
+	}
+	others := []string{"PATH=/bin", "HIZO_ADDRS=n1:7300", "VAULT_ID_TOKEN=" + jwt(`{"aud":"https://vault.example"}`), "KEY=hizo:v1:abc", "VERSION=1.2.3", "DB=hizo_prod", "EMPTY="}
 	env := slices.Concat(ofPlatform, ofHizo, others)
 	if got := WithoutCredentials(env, false, "NAMED"); !slices.Equal(got, others) {
 		t.Errorf("a command inherits %q", got)
