@@ -34,7 +34,52 @@ func (c *userDisableCmd) Run(s *session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(s.showIdentity(i, nil), c.endGrants(s, cl, end))
+	return errors.Join(s.showIdentity(i, nil), c.endGrants(s, cl, end), c.showLeft(s, cl))
+}
+
+// showLeft lists what still works. Only this list is final, because the person can't make anything any more.
+func (c *userDisableCmd) showLeft(s *session, cl *client.Client) error {
+	l, err := cl.Identities().ListGrants(s.ctx, &hizov1.ListGrantsRequest{User: c.Name})
+	if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == hizov1.ReasonUnauthenticated {
+		s.note("your login has ended: another SecurityEngineer sees what is left with `hizo user disable %s`", c.Name)
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("%s is disabled: list what is left: %w", c.Name, err)
+	}
+	if len(l.GetGrants()) > 0 {
+		showGrants(s, l.GetGrants())
+		s.note("these still work: end them with `hizo user disable %s --end NAME`", c.Name)
+	}
+	if l.GetMore() {
+		s.note("warning: there are more than the list holds")
+	}
+	return c.showToCheck(s, cl)
+}
+
+// showToCheck names what the person set up for others. Each could be a way back in: a second account of the person, or a server of the
+// person that gets values. --end leaves them, because ending them all would lock colleagues out and stop rotations.
+func (c *userDisableCmd) showToCheck(s *session, cl *client.Client) error {
+	person := "user/" + c.Name
+	roles, errRoles := cl.Identities().ListRoles(s.ctx, &hizov1.ListRolesRequest{})
+	for _, b := range roles.GetBindings() {
+		if b.GetBy() == person && b.GetPrincipal() != person {
+			s.note("check: %s gave the role %s to %s. Is that another person?", c.Name, b.GetRole(), b.GetPrincipal())
+		}
+	}
+	rotations, errRotations := cl.Rotations().List(s.ctx, &hizov1.ListRotationsRequest{})
+	for _, r := range rotations.GetRotations() {
+		if r.GetBy() == person {
+			s.note("check: %s set the rotation of %s/%s. Is its target yours?", c.Name, r.GetVault(), r.GetPath())
+		}
+	}
+	return errors.Join(errRoles, errRotations)
+}
+
+func showGrants(s *session, grants []*hizov1.Grant) {
+	var list strings.Builder
+	grantTable(grants).write(&list)
+	fmt.Fprint(s.stderr, list.String())
 }
 
 func (c *userDisableCmd) grants(s *session, cl *client.Client) ([]*hizov1.Grant, error) {
@@ -50,16 +95,10 @@ func (c *userDisableCmd) choose(s *session, grants []*hizov1.Grant) ([]string, e
 		return nil, nil
 	case len(c.End) > 0:
 		return find(grants, c.End)
-	case len(grants) == 0:
+	case !made:
 		return nil, nil
 	}
-	var list strings.Builder
-	grantTable(grants).write(&list)
-	fmt.Fprint(s.stderr, list.String())
-	if !made {
-		s.note("the cluster doesn't know who made these: if it was %s, end them with --end NAME", c.Name)
-		return nil, nil
-	}
+	showGrants(s, grants)
 	if !s.interactive() {
 		return nil, fmt.Errorf("nothing was changed: %s made what is listed above, and it still works when %s is disabled. Pass --end all, --end NAME, or --keep", c.Name, c.Name)
 	}
