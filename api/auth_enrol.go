@@ -38,6 +38,15 @@ func (s *authService) Enrol(ctx context.Context, req *hizov1.EnrolRequest) (*hiz
 			roles = stored.Roles
 			return true, r.VerifyMAC(stored, stored.MAC, fsm.ObjEnrolment(hash[:]))
 		},
+		Spent: func(r *gate.Round) fsm.Code {
+			switch stored, _ := r.Store.Enrolment(hash[:]); {
+			case stored.Used:
+				return fsm.CodeUsed
+			case stored.Expires <= r.Store.Time():
+				return fsm.CodeExpired
+			}
+			return fsm.CodeOK
+		},
 		Body: func(r *gate.Round, token fsm.Token) (fsm.Body, error) {
 			u := fsm.User{Name: account.Name, Created: r.Now}
 			if err := password.set(r.View, &u); err != nil {

@@ -37,6 +37,12 @@ func (s *authService) LoginToken(ctx context.Context, req *hizov1.LoginTokenRequ
 		return nil, err
 	}
 	l.Mutation = req
+	l.Spent = func(r *gate.Round) fsm.Code {
+		if l.Proof.Issuer.Once && r.Store.AssertionUsed(l.Proof.Assertion.ID[:]) {
+			return fsm.CodeUsed
+		}
+		return fsm.CodeOK
+	}
 	l.Body = func(_ *gate.Round, token fsm.Token) (fsm.Body, error) {
 		a := l.Proof.Assertion
 		return &fsm.Login{

@@ -42,6 +42,15 @@ func (s *authService) LoginWorkload(ctx context.Context, req *hizov1.LoginWorklo
 			}
 			return r.Enabled(account)
 		},
+		Spent: func(r *gate.Round) fsm.Code {
+			switch stored, _ := r.Store.SecretID(hash[:]); {
+			case stored.Expires <= r.Store.Time():
+				return fsm.CodeExpired
+			case stored.Used:
+				return fsm.CodeUsed
+			}
+			return fsm.CodeOK
+		},
 		Body: func(_ *gate.Round, token fsm.Token) (fsm.Body, error) {
 			return &fsm.Login{Token: token, SecretID: hash[:], ClientKey: client}, nil
 		},

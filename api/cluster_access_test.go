@@ -162,3 +162,34 @@ func TestOperatorsApprovalsEnd(t *testing.T) {
 		t.Errorf("%d approvals after a day, the code works: %t", have, works)
 	}
 }
+
+// The notice comes with the next call, whichever that is.
+func TestEveryCallBringsTheNotice(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
+	ctx := t.Context()
+	auditor, x := c.User("audrey", "Auditor"), newCeremony(t, c)
+	x.approve(0)
+	x.approve(1)
+	notice := ""
+	cl, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Token: client.Token(auditor.Token), Notice: func(text string) { notice = text }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cl.Close()
+	check := func(what string, told bool, err error) {
+		t.Helper()
+		if (notice != "") != told {
+			t.Errorf("%s brings the notice %q (%v)", what, notice, err)
+		}
+		notice = ""
+	}
+	check("a login", true, errorOf(cl.Auth().Login(ctx, &hizov1.LoginRequest{User: "audrey", Password: []byte(apitest.Password)})))
+	check("a failed login", false, errorOf(cl.Auth().Login(ctx, &hizov1.LoginRequest{User: "audrey", Password: []byte("a wrong password")})))
+	check("a refused call", true, errorOf(cl.Identities().ListUsers(ctx, &hizov1.ListIdentitiesRequest{})))
+	stream, err := cl.Audit().Export(ctx, &hizov1.ExportRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	check("a stream", true, errorOf(stream.Recv()))
+}

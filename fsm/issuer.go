@@ -103,6 +103,12 @@ func ObjClaimBinding(name string) string { return "claimbinding/" + name }
 // ObjAssertion names an assertion by its hash.
 func ObjAssertion(hash []byte) string { return "assertion/" + hex.EncodeToString(hash) }
 
+// AssertionUsed reports whether an assertion that logs in once has done so.
+func (s *Store) AssertionUsed(hash []byte) bool {
+	_, used := read[assertion](s, ObjAssertion(hash))
+	return used
+}
+
 // Issuer returns an issuer.
 func (s *Store) Issuer(name string) (Issuer, bool) { return read[Issuer](s, ObjIssuer(name)) }
 

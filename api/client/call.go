@@ -84,9 +84,7 @@ func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []g
 	}
 	var header metadata.MD
 	err = n.grpc.Invoke(out, k.method, args, reply, append(slices.Clip(opts), grpc.Header(&header))...)
-	if text := header.Get(hizov1.MetaNotice); len(text) > 0 && c.cfg.Notice != nil {
-		c.cfg.Notice(text[0])
-	}
+	c.notice(header)
 	if err != nil {
 		if bad := unsendable(args, err); bad != nil {
 			return false, bad
@@ -94,6 +92,13 @@ func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []g
 		k.movedBy(ctx)
 	}
 	return true, err
+}
+
+// notice passes on what the cluster has to tell the user.
+func (c *Client) notice(header metadata.MD) {
+	if text := header.Get(hizov1.MetaNotice); len(text) > 0 && c.cfg.Notice != nil {
+		c.cfg.Notice(text[0])
+	}
 }
 
 // call is the state of one call during all its attempts.

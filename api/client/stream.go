@@ -58,6 +58,10 @@ func (s *stream) RecvMsg(m any) error {
 		}
 		err := s.inner.RecvMsg(m)
 		s.trust()
+		if !s.begun {
+			header, _ := s.inner.Header() // has arrived by now, or never will
+			s.c.notice(header)
+		}
 		switch {
 		case err == nil:
 			if !s.begun {

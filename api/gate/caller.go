@@ -78,7 +78,10 @@ func (g *Gate) KnowsToken(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	_, err = g.authenticate(ctx, &Round{View: v, gate: g, origin: originOf(ctx), Now: g.now(v.Store)})
+	c, err := g.authenticate(ctx, &Round{View: v, gate: g, origin: originOf(ctx), Now: g.now(v.Store)})
+	if err == nil {
+		notify(ctx, v.Store, c.Principal, c.Roles)
+	}
 	return err == nil
 }
 

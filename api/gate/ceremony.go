@@ -12,6 +12,7 @@ import (
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/fsm"
 )
@@ -20,6 +21,8 @@ import (
 // its audit records. Without a command there is nothing to record.
 func (g *Gate) Ceremony(ctx context.Context, body func(r *Round) (fsm.Body, []fsm.Audit, error)) error {
 	from := originOf(ctx)
+	ctx, done := outliving(ctx)
+	defer done()
 	for range rounds {
 		r, err := g.begin(&Call{}, from)
 		if err != nil {
@@ -50,12 +53,12 @@ func (g *Gate) Ceremony(ctx context.Context, body func(r *Round) (fsm.Body, []fs
 
 // notify tells everybody with a role that operators have let a SecurityEngineer in. If the operators did that without a good reason,
 // somebody will notice. Clients show the notice once.
-func (g *Gate) notify(ctx context.Context, r *Round) {
-	if len(r.Caller.Roles) == 0 {
+func notify(ctx context.Context, store *fsm.Store, who name.Principal, roles []string) {
+	if len(roles) == 0 {
 		return
 	}
-	a, _ := r.Store.Access()
-	if u, _ := r.Store.User(r.Caller.Principal.Name); a.Enrolled == 0 || u.Created > a.Enrolled { // who came later may be that engineer
+	a, _ := store.Access()
+	if u, _ := store.User(who.Name); a.Enrolled == 0 || u.Created > a.Enrolled { // who came later may be that engineer
 		return
 	}
 	text := fmt.Sprintf("%s: %s let a new SecurityEngineer in. If you don't know why, ask them, and look at `hizo role list`",

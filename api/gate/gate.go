@@ -131,13 +131,11 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Answer, error) {
 			if err := g.limit(r, r.Caller.budget.all); err != nil {
 				return nil, err
 			}
+			notify(ctx, r.Store, r.Caller.Principal, r.Caller.Roles)
 		}
 		r.counted = counted
 		a, err := g.try(ctx, c, r)
 		counted = r.counted
-		if err == nil {
-			g.notify(ctx, r)
-		}
 		if !errors.Is(err, ErrSuperseded) {
 			return a, named(err, r.Subjects)
 		}
@@ -302,6 +300,7 @@ func (g *Gate) try(ctx context.Context, c *Call, r *Round) (*Answer, error) {
 	}
 	result, err := g.traced(ctx, func(ctx context.Context) (fsm.Result, error) { return g.propose(ctx, c, r, cmd) })
 	if err != nil {
+		g.countAbandoned(ctx, r, err)
 		return nil, err
 	}
 	if err := g.settle(r, result); err != nil {
@@ -367,6 +366,17 @@ func outliving(ctx context.Context) (context.Context, context.CancelFunc) {
 	own, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
 	return own, func() { stop(); cancel() }
+}
+
+// countAbandoned counts an allowed call whose client hung up before the command was proposed. The command is dropped, because nobody
+// wants its effect any more.
+func (g *Gate) countAbandoned(ctx context.Context, r *Round, err error) {
+	if _, proposed := errors.AsType[*cluster.UnknownOutcomeError](err); proposed || ctx.Err() == nil {
+		return
+	}
+	g.floods.count(floodKey{
+		principal: r.Caller.Name, action: string(r.Subjects[0].Action), decision: fsm.Failed, detail: "not carried out: the client hung up",
+	}, r.origin.addr, names(r.Subjects)...)
 }
 
 // refuse records a denial, and then returns it.

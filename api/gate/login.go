@@ -47,6 +47,9 @@ type Login struct {
 	Mutation proto.Message
 	// Prove reports whether the caller has proven to be the owner of the account. It calls DependOn for everything that it reads.
 	Prove func(ctx context.Context, r *Round) (bool, error)
+	// Spent is for credentials that work once. After a proof, it returns the code with which Apply would refuse a new login, or
+	// fsm.CodeOK. It may be nil.
+	Spent func(r *Round) fsm.Code
 	// Body makes the command that stores the token. nil: an fsm.Login.
 	Body func(r *Round, token fsm.Token) (fsm.Body, error)
 
@@ -121,7 +124,7 @@ func (g *Gate) limitLogin(r *Round, l *Login) error {
 	return err
 }
 
-// countUndecided counts an attempt that ended before anybody knew whether its proof is good. The client has hung up, for example.
+// countUndecided counts an attempt that ended before it was accepted or refused. The client has hung up, for example.
 func (g *Gate) countUndecided(r *Round, l *Login, err error) {
 	why := apierror.From(err).Reason
 	if why == hizov1.ReasonInvalid || errors.Is(err, keyring.ErrMAC) {
@@ -172,8 +175,31 @@ func (l *Login) detail() string {
 	return l.Method + ": " + l.Refusal
 }
 
+// limitSpent treats attempts with a used or expired one-time credential like other failed logins. Apply refuses the first few of a
+// network, each on record. limitSpent counts the others, and returns the same error.
+func (g *Gate) limitSpent(l *Login, r *Round) error {
+	if l.Spent == nil {
+		return nil
+	}
+	code := l.Spent(r)
+	if code == fsm.CodeOK {
+		return nil
+	}
+	if first, retry := r.Store.Remembered(l.Account.String(), r.RequestID); retry && first.Code == fsm.CodeOK {
+		return nil
+	}
+	if g.floods.failures.Allow(r.origin.addr, "").OK {
+		return nil
+	}
+	g.floods.count(floodKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.Method + ": used or expired"}, r.origin.addr, l.Account.String())
+	return loginResult(fsm.Result{Code: code})
+}
+
 // logIn records the login, and then returns its token.
 func (g *Gate) logIn(ctx context.Context, l *Login, r *Round) (*hizov1.LoginResponse, error) {
+	if err := g.limitSpent(l, r); err != nil {
+		return nil, err
+	}
 	text := auth.NewToken(auth.AccessToken)
 	hash := text.Hash()
 	who := l.Account.String()
@@ -200,6 +226,7 @@ func (g *Gate) logIn(ctx context.Context, l *Login, r *Round) (*hizov1.LoginResp
 	cmd := fsm.Command{Principal: who, Request: r.RequestID, Body: &fsm.Login{Token: token, Certificate: l.Certificate}}
 	if l.Body != nil {
 		if cmd.Body, err = l.Body(r, token); err != nil {
+			g.countUndecided(r, l, err)
 			return nil, err
 		}
 	}
@@ -227,6 +254,7 @@ func (g *Gate) logIn(ctx context.Context, l *Login, r *Round) (*hizov1.LoginResp
 	for _, b := range r.Store.Roles(who) {
 		out.Roles = append(out.Roles, b.Role)
 	}
+	notify(ctx, r.Store, l.Account, out.GetRoles())
 	return out, nil
 }
 

@@ -223,3 +223,31 @@ func TestMetricsWithoutANode(t *testing.T) {
 		}
 	}
 }
+
+// Two metrics tell how many SecurityEngineers there are, and that operators have let one in.
+func TestMetricsOfSecurityEngineers(t *testing.T) {
+	c := apitest.Start(t, apitest.Options{})
+	n := c.Leader()
+	s := listen(t, n.ID)
+	s.Attach(n.Node, observe.Parts{Calls: c.Server(n.ID).Server, Seal: n.Seal})
+	check := func(engineers float64, enrolled bool) {
+		t.Helper()
+		families, _ := scrape(t, s)
+		count, at := value(t, families, "hizo_security_engineers"), value(t, families, "hizo_enrolled_by_operators_timestamp_seconds")
+		if count != engineers || (at > 0) != enrolled {
+			t.Errorf("%v SecurityEngineers and an enrolment at %v, want %v and %t", count, at, engineers, enrolled)
+		}
+	}
+	check(1, false)
+	c.User("bob", "SecurityEngineer")
+	for i := range 2 {
+		share, err := c.Shares[i].Text()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := c.Client().Cluster().ApproveAccess(t.Context(), &hizov1.ApproveAccessRequest{CodeHash: make([]byte, 32), Share: share}); err != nil {
+			t.Fatal(err)
+		}
+		check(2, i == 1)
+	}
+}

@@ -50,6 +50,7 @@ func (c *loginCmd) Run(s *session) error {
 		}
 	}
 	before := s.whoIsIn(cfg, path)
+	cfg.Notice = s.noticeOnce(path + ".notice")
 	answer, err := c.login(s, cfg)
 	if err != nil {
 		return err

@@ -1,0 +1,102 @@
+package api_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/api"
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/fsm"
+)
+
+// hangingUp has the client hang up between the decision about its call and the record.
+type hangingUp struct {
+	api.Node
+	cancel atomic.Pointer[context.CancelFunc]
+}
+
+func (h *hangingUp) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
+	if cancel := h.cancel.Swap(nil); cancel != nil {
+		(*cancel)()
+		select {
+		case <-ctx.Done():
+		case <-time.After(time.Second): // the record has a context of its own
+		}
+	}
+	return h.Node.Propose(ctx, cmd)
+}
+
+// What was allowed is on record like what was denied, also if the client has hung up.
+func TestHangingUpHidesNoPermission(t *testing.T) {
+	t.Parallel()
+	node := &hangingUp{}
+	c := apitest.Start(t, apitest.Options{
+		Options:   clustertest.Options{Nodes: 1},
+		Configure: func(conf *api.Config) { node.Node, conf.Node = conf.Node, node },
+	})
+	hurried := func() context.Context {
+		ctx, cancel := context.WithCancel(t.Context())
+		node.cancel.Store(&cancel)
+		return ctx
+	}
+	if _, err := c.Engineer.Identities().ListUsers(hurried(), &hizov1.ListIdentitiesRequest{}); err == nil {
+		t.Fatal("a client that hung up got an answer")
+	}
+	c.Await("the call on record", func() bool { return counted(t, c, "user/alice", "user.list", fsm.Failed) == 1 })
+
+	share, err := c.Shares[0].Text()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Client().Cluster().ApproveAccess(hurried(), &hizov1.ApproveAccessRequest{CodeHash: make([]byte, 32), Share: share}); err == nil {
+		t.Fatal("an operator who hung up got an answer")
+	}
+	c.Await("the approval on record", func() bool { return counted(t, c, "anonymous", "access.approve", fsm.Allowed) == 1 })
+}
+
+// Nobody guards a one-time credential after its use. Whoever finds one is a stranger, and writes as few records.
+func TestSpentCredentialsAreCounted(t *testing.T) {
+	t.Parallel()
+	c := startCI(t)
+	ctx, logins := t.Context(), c.Cluster.Client().Auth()
+	c.issuer(&hizov1.Issuer{Name: "ci", Url: c.URL, Keys: c.JWKS(), Once: true})
+	jwt, x := c.GitHub(c.audience, nil), newCeremony(t, c.Cluster)
+	x.approve(0)
+	x.approve(1)
+	id, err := c.Engineer.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "train"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const attempts = 60
+	for kind, login := range map[string]func() error{
+		"secret id": func() error {
+			return errorOf(logins.LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey()}))
+		},
+		"enrolment code": func() error {
+			return errorOf(logins.Enrol(ctx, &hizov1.EnrolRequest{Code: x.code.Reveal(), User: "erin", Password: []byte(apitest.Password), ClientKey: apitest.ClientKey()}))
+		},
+		"JWT": func() error {
+			return errorOf(logins.LoginToken(ctx, &hizov1.LoginTokenRequest{Token: jwt, ClientKey: apitest.ClientKey()}))
+		},
+	} {
+		if err := login(); err != nil {
+			t.Fatal(err)
+		}
+		before := c.Leader().Store().AuditSize()
+		for range attempts {
+			if err := login(); apitest.Reason(err) != hizov1.ReasonUsed {
+				t.Fatalf("a used %s: %v", kind, err)
+			}
+		}
+		if n := c.Leader().Store().AuditSize() - before; n > attempts*2/3 {
+			t.Errorf("%d attempts with a used %s are %d records", attempts, kind, n)
+		}
+	}
+	if !t.Failed() {
+		c.Await("the others counted", func() bool { return counted(t, c.Cluster, "anonymous", "login", fsm.Failed) >= 2*attempts })
+	}
+}
