@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"filippo.io/age"
+	"golang.org/x/time/rate"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/auth"
@@ -30,6 +31,7 @@ type clusterService struct {
 	node   clusterNode
 	limits *Limits
 	log    *slog.Logger
+	lines  *rate.Limiter // about refused shares
 
 	bootstrapToken string // see Config
 	development    bool
@@ -226,7 +228,9 @@ func (s *clusterService) Unseal(ctx context.Context, req *hizov1.UnsealRequest) 
 	}
 	p, err := s.submit(ctx, req.GetShare())
 	if err != nil {
-		s.log.Warn("a share was refused", "client", gate.ClientAddr(ctx), "reason", apierror.From(err).Reason)
+		if s.lines.Allow() {
+			s.log.Warn("a share was refused", "client", gate.ClientAddr(ctx), "reason", apierror.From(err).Reason)
+		}
 		s.gate.CountRefusedShare(ctx)
 		return nil, err
 	}

@@ -2,6 +2,11 @@ package api
 
 import (
 	"context"
+	"net"
+	"net/netip"
+
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/tap"
 
 	"github.com/hizo/hizo/fsm"
 )
@@ -21,3 +26,15 @@ func (s *Server) FlushBeats(ctx context.Context) { s.watch.flushBeats(ctx) }
 
 // Incoming is how much of the memory for messages clients with a login hold, in bytes.
 func (s *Server) Incoming() int { return s.incoming.Used() }
+
+// Begin admits a call without a login from an address. If whole is set, its message has arrived too.
+func (s *Server) Begin(ctx context.Context, from net.IP, method string, whole bool) (context.Context, error) {
+	ctx, err := s.admit(peer.NewContext(ctx, &peer.Peer{Addr: &net.TCPAddr{IP: from}}), &tap.Info{FullMethodName: method})
+	if err == nil && whole {
+		s.arrived(ctx.Value(admissionKey{}).(*admission))
+	}
+	return ctx, err
+}
+
+// IsRegular reports whether an address has the share of clients that have logged in lately.
+func (s *Server) IsRegular(addr string) bool { return s.regulars.Has(netip.MustParseAddr(addr)) }

@@ -129,7 +129,7 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 	hizov1.RegisterAuditServiceServer(r, s.audit)
 	hizov1.RegisterRotationServiceServer(r, &rotationService{gate: g, engine: c.Rotations, ctx: s.ctx})
 	hizov1.RegisterClusterServiceServer(r, &clusterService{
-		gate: g, node: node, limits: limits, log: s.log,
+		gate: g, node: node, limits: limits, log: s.log, lines: limit.LogLines(),
 		bootstrapToken: c.BootstrapToken, development: c.Development, version: c.Version,
 	})
 	hizov1.RegisterLeaseServiceServer(r, newLeaseService(g, node, limits, s.log, c.Leases))
@@ -143,9 +143,9 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 // Serve serves clients on listener until Shutdown. It may be called for several listeners. Their clients share the limits.
 func (s *Server) Serve(listener net.Listener) error {
 	listener = s.crowds.work.Listener(listener, func(addr netip.Addr) { s.gate.CountRefused(addr, "", gate.TooMuchWork) })
-	bounded := &connections{Listener: listener, open: s.crowds.connections, refused: func(addr netip.Addr) {
+	bounded := s.crowds.connections.Listener(listener, func(addr netip.Addr) {
 		s.gate.CountRefused(addr, "", gate.TooManyConnections)
-	}}
+	})
 	if err := s.grpc.Serve(bounded); !errors.Is(err, grpc.ErrServerStopped) {
 		return err
 	}

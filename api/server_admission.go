@@ -5,8 +5,6 @@ import (
 	"crypto"
 	"errors"
 	"io"
-	"net"
-	"net/netip"
 	"strings"
 	"time"
 
@@ -53,43 +51,6 @@ func (c *crowds) of(method string) *limit.Places {
 	return c.strangers
 }
 
-// connections is a listener with a limited number of connections. Above it, either the client that has most of them loses one, or
-// the new connection is closed.
-type connections struct {
-	net.Listener
-	open    *limit.Places
-	refused func(addr netip.Addr)
-}
-
-func (l *connections) Accept() (net.Conn, error) {
-	for {
-		conn, err := l.Listener.Accept()
-		if err != nil {
-			return nil, err
-		}
-		addr := limit.AddrOf(conn.RemoteAddr())
-		place, ok := l.open.Take(addr, func() {
-			l.refused(addr)
-			go func() { _ = conn.Close() }()
-		})
-		if ok {
-			return &connection{Conn: conn, place: place}, nil
-		}
-		l.refused(addr)
-		_ = conn.Close()
-	}
-}
-
-type connection struct {
-	net.Conn
-	place *limit.Place
-}
-
-func (c *connection) Close() error {
-	c.place.Leave()
-	return c.Conn.Close()
-}
-
 // boundedSigner limits how many TLS handshakes use the HSM at a time. A handshake holds its place only while the HSM signs, so
 // connections that send nothing hold none.
 type boundedSigner struct {
@@ -122,6 +83,7 @@ type admission struct {
 	timer  *time.Timer             // ends the call
 	known  bool                    // the cluster has the token of the call
 	stays  bool                    // the call may last for as long as the client listens
+	brief  bool                    // it ends at once unless an operator makes it
 	errand bool                    // its time has begun
 }
 
@@ -148,6 +110,7 @@ func (s *Server) admit(ctx context.Context, call *tap.Info) (context.Context, er
 	}
 	stop := func(why string) func() { return func() { refuse(why) } }
 	a := &admission{client: limit.Network(addr), bytes: s.strangersIncoming, stop: stop, stays: places == s.crowds.health}
+	a.brief = places == s.crowds.ceremonies
 	var ok bool
 	if principal != "" && !a.stays && !strings.HasPrefix(call.FullMethodName, "/grpc.reflection.") { // whose streams have no other end
 		a.known, a.client, a.bytes = true, limit.Principal(principal), s.incoming
@@ -178,6 +141,9 @@ func (s *Server) arrived(a *admission) {
 	case !a.errand: // further messages of the call give it no more time
 		a.errand = true
 		a.timer.Reset(s.limits.Errand)
+		if a.brief {
+			a.place.Leave() // so that no newcomer ends the call of an operator
+		}
 	}
 }
 

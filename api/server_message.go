@@ -41,6 +41,9 @@ func (s *Server) receive(ctx context.Context, m any, single bool) error {
 			err = nil
 		}
 	}
+	if single && errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) { // no fault of this node, so not for its log
+		err = status.Error(codes.Internal, "the call ended before its message was complete")
+	}
 	if err != nil {
 		if why, ok := errors.AsType[*apierror.Error](context.Cause(ctx)); ok {
 			return why

@@ -9,9 +9,11 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -344,4 +346,82 @@ func TestRefusalOfACallWithoutTime(t *testing.T) {
 		}
 	}
 	c.Login("alice")
+}
+
+func TestRunningCeremonyIsNotPushedOut(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, alone(api.Limits{Ceremonies: 8}))
+	server := c.Server(c.Leader().ID)
+	unseal, err := server.Begin(t.Context(), net.IPv4(192, 0, 2, 1), hizov1.ClusterService_Unseal_FullMethodName, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range byte(100) {
+		if _, err := server.Begin(t.Context(), net.IPv4(10, 0, 0, i), hizov1.ClusterService_Unseal_FullMethodName, false); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := context.Cause(unseal); err != nil {
+		t.Errorf("silent calls ended the call of an operator: %v", err)
+	}
+}
+
+func TestExpiredTokenMakesNoRegular(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, alone(api.Limits{}))
+	ctx, leader := t.Context(), c.Leader().ID
+	home := hizov1.NewAuthServiceClient(dial(t, c, leader))
+	login, err := home.Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password), TtlSeconds: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Await("the end of the token", func() bool {
+		_, err := home.WhoAmI(bearer(ctx, login.GetToken()), &hizov1.WhoAmIRequest{})
+		return reasonOf(err) == hizov1.ReasonUnauthenticated
+	})
+	elsewhere := hizov1.NewAuthServiceClient(dial(t, c, leader, fromAddr("127.0.1.1")))
+	for _, token := range []string{login.GetToken(), c.Engineer.Token} {
+		_, err := elsewhere.WhoAmI(bearer(ctx, token), &hizov1.WhoAmIRequest{})
+		if regular := c.Server(leader).IsRegular("127.0.1.1"); regular != (token == c.Engineer.Token) {
+			t.Errorf("regular: %t, after a call that ended with %v", regular, err)
+		}
+	}
+}
+
+// lineCount counts the lines of a log.
+type lineCount struct{ atomic.Int64 }
+
+func (l *lineCount) Write(p []byte) (int, error) { l.Add(1); return len(p), nil }
+
+func TestStrangersWriteFewLogLines(t *testing.T) {
+	t.Parallel()
+	var lines lineCount
+	opts := alone(api.Limits{})
+	opts.Logger = slog.New(slog.NewTextHandler(&lines, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	c := apitest.Start(t, opts)
+	conn := dial(t, c, c.Leader().ID, fromAddr("127.0.1.1"))
+	for what, call := range map[string]func() error{
+		"wrong shares": func() error {
+			_, err := hizov1.NewClusterServiceClient(conn).Unseal(t.Context(), &hizov1.UnsealRequest{Share: "x"})
+			return err
+		},
+		"streams without a message": func() error {
+			s, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true}, hizov1.AuditService_Tail_FullMethodName)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_ = s.CloseSend()
+			return s.RecvMsg(new(hizov1.LoginResponse))
+		},
+	} {
+		lines.Store(0)
+		for range 50 {
+			if call() == nil {
+				t.Fatalf("%s are accepted", what)
+			}
+		}
+		if n := lines.Load(); n > 25 {
+			t.Errorf("50 %s are %d lines", what, n)
+		}
+	}
 }

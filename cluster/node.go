@@ -32,6 +32,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/cluster/logstore"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/crypto/seal"
@@ -50,6 +51,7 @@ type Transport interface {
 	PeerOf(ctx context.Context) (Peer, bool)
 	Warm(ctx context.Context, ids []string)
 	Drop(id string)
+	Limited() limit.Flood
 }
 
 // Config of a node. The node closes neither Transport nor Seal.

@@ -31,7 +31,8 @@ func (n *Node) serve() {
 	}
 	peers := grpc.NewServer(options(64, maxPeerMessage)...)
 	peerpb.RegisterPeersServer(peers, &peerServer{n: n})
-	joiners := grpc.NewServer(options(4, maxJoinMessage)...)
+	joiners := grpc.NewServer(append(options(4, maxJoinMessage), // what a stranger can make this node hold
+		grpc.MaxHeaderListSize(8<<10), grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10))...)
 	n.joins = newJoinServer(n.roster, n.ForwardRecord)
 	peerpb.RegisterJoiningServer(joiners, n.joins)
 	n.wg.Go(func() { n.joins.countLoop(n.ctx) })

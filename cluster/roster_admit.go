@@ -6,12 +6,12 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc/peer"
 
 	"github.com/hizo/hizo/cluster/limit"
@@ -25,10 +25,12 @@ import (
 // own. The others are counted.
 type joinServer struct {
 	peerpb.UnimplementedJoiningServer
-	r        *Roster
-	forward  func(ctx context.Context, cmd fsm.Command) (fsm.Result, error) // records by way of the leader
-	attempts *limit.Limiter
-	records  *limit.Limiter // refusals with a record of their own
+	r         *Roster
+	forward   func(ctx context.Context, cmd fsm.Command) (fsm.Result, error) // records by way of the leader
+	attempts  *limit.Limiter
+	records   *limit.Limiter // refusals with a record of their own
+	malformed limit.Refusals
+	lines     *rate.Limiter // in the log of the process
 }
 
 var (
@@ -36,8 +38,9 @@ var (
 		Address: limit.Rate{Every: time.Second, Burst: 10}, Total: limit.Rate{Every: 50 * time.Millisecond, Burst: 160},
 	}
 	joinRecords = limit.LimiterConfig{
-		Address: limit.Rate{Every: time.Minute, Burst: 5}, Total: limit.Rate{Every: 5 * time.Second, Burst: 100},
+		Address: limit.Rate{Every: time.Minute, Burst: 5}, Total: limit.Rate{Every: 30 * time.Second, Burst: 100},
 	}
+	joinCounts = limit.Rate{Every: time.Minute, Burst: 10} // records of counts, while attempts go on
 )
 
 const (
@@ -47,7 +50,10 @@ const (
 
 func newJoinServer(r *Roster, forward func(context.Context, fsm.Command) (fsm.Result, error)) *joinServer {
 	nobody := limit.NewRegulars(nil) // members don't join
-	return &joinServer{r: r, forward: forward, attempts: limit.NewLimiter(joinAttempts, nobody), records: limit.NewLimiter(joinRecords, nobody)}
+	return &joinServer{
+		r: r, forward: forward, lines: limit.LogLines(),
+		attempts: limit.NewLimiter(joinAttempts, nobody), records: limit.NewLimiter(joinRecords, nobody),
+	}
 }
 
 // refusedJoin is a refusal that the audit log shows.
@@ -59,9 +65,7 @@ func (e *refusedJoin) Unwrap() error { return ErrJoinToken }
 func (s *joinServer) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
 	var from netip.Addr
 	if p, ok := peer.FromContext(ctx); ok {
-		if tcp, ok := p.Addr.(*net.TCPAddr); ok {
-			from = tcp.AddrPort().Addr().Unmap()
-		}
+		from = limit.AddrOf(p.Addr)
 	}
 	if !s.attempts.Allow(from, "").OK {
 		return nil, ErrOverloaded
@@ -79,7 +83,12 @@ func (s *joinServer) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb
 			return nil, lost
 		}
 	}
-	s.r.log.Warn("refused a join", "node", req.Node[:min(len(req.Node), 64)], "key", shortHex(caller.Key[:]), "from", from, "error", err)
+	if errors.Is(err, ErrNotAllowed) {
+		s.malformed.Add(from)
+	}
+	if s.lines.Allow() {
+		s.r.log.Warn("refused a join", "node", req.Node[:min(len(req.Node), 64)], "key", shortHex(caller.Key[:]), "from", from, "error", err)
+	}
 	return nil, err
 }
 
@@ -116,10 +125,12 @@ func (s *joinServer) record(ctx context.Context, resource, detail string, count 
 	return codeError(result)
 }
 
-// countLoop records the attempts that have no record of their own. What can't be recorded now is kept.
+// countLoop records the attempts that have no record of their own, and the connections that a limit of the transport has closed.
+// What can't be recorded now is kept.
 func (s *joinServer) countLoop(ctx context.Context) {
 	tick := time.NewTicker(joinCountEvery)
 	defer tick.Stop()
+	pace := joinCounts.Limiter()
 	var count uint64
 	var sources []string
 	for {
@@ -128,7 +139,7 @@ func (s *joinServer) countLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		for _, flood := range slices.Concat(s.attempts.Drain(), s.records.Drain()) {
+		for _, flood := range slices.Concat(s.attempts.Drain(), s.records.Drain(), []limit.Flood{s.malformed.Drain(), s.r.cfg.Transport.Limited()}) {
 			count += flood.Count
 			for _, from := range flood.Sources {
 				if !slices.Contains(sources, from) && len(sources) < 8 {
@@ -136,7 +147,7 @@ func (s *joinServer) countLoop(ctx context.Context) {
 				}
 			}
 		}
-		if count == 0 {
+		if count == 0 || !pace.Allow() {
 			continue
 		}
 		if err := s.record(ctx, "", "refused, and counted", uint32(min(count, 1<<32-1)), sources); err != nil {
@@ -202,6 +213,13 @@ func (r *Roster) admit(ctx context.Context, key [32]byte, req *peerpb.JoinReques
 	}
 	if m, ok := r.store.Member(req.Node); ok {
 		return refuse("a member has this name, with " + sameKey(m, req.PublicKey) + " key: if its disk is gone, hizo cluster remove " + req.Node + " and make a new token")
+	}
+	// Apply checks these too, but it writes a record each time.
+	if token.Used {
+		return refuse("token was used")
+	}
+	if token.Expires <= r.store.Time() {
+		return refuse("token has expired")
 	}
 	member := fsm.Member{ID: req.Node, PeerAddr: req.PeerAddr, ClientAddr: req.ClientAddr, Key: req.PublicKey, SealKind: req.SealKind, NonVoter: token.NonVoter, Level: req.Level}
 	if member.MAC, err = makeMAC(ring, cl, member); err != nil {

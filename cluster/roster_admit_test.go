@@ -4,8 +4,11 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"log/slog"
 	"net"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/peer"
 
@@ -70,4 +73,70 @@ func TestStrangersKeepNoNodeOut(t *testing.T) {
 	if records > 30 {
 		t.Errorf("401 attempts are %d records", records)
 	}
+}
+
+// joinRecords returns how many records there are of attempts to join, and of how many attempts.
+func joinRecords(t *testing.T, n *clustertest.Node) (records int, attempts uint32) {
+	t.Helper()
+	for rec, err := range n.Store().AuditRecords(0, n.Store().AuditSize()) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		if rec.Action == "join" {
+			records, attempts = records+1, attempts+rec.Count
+		}
+	}
+	return records, attempts
+}
+
+func TestExpiredJoinTokenWritesFewRecords(t *testing.T) {
+	t.Parallel()
+	clock := &clustertest.Clock{}
+	c := clustertest.New(t, clustertest.Options{Nodes: 2, Clock: clock})
+	c.Init()
+	token := c.Token(c.Nodes[1], time.Minute)
+	clock.Advance(2 * time.Minute)
+	for range 10 {
+		if err := c.Nodes[1].Roster().Join(t.Context(), token); !errors.Is(err, cluster.ErrJoinToken) {
+			t.Fatal(err)
+		}
+	}
+	if records, _ := joinRecords(t, c.Nodes[0]); records > 8 {
+		t.Errorf("10 attempts are %d records", records)
+	}
+}
+
+// lineCount counts the lines of a log.
+type lineCount struct{ atomic.Int64 }
+
+func (l *lineCount) Write(p []byte) (int, error) { l.Add(1); return len(p), nil }
+
+func TestRefusalsOfThePeerPortAreCounted(t *testing.T) {
+	t.Parallel()
+	var lines lineCount
+	c := clustertest.New(t, clustertest.Options{Nodes: 1, Logger: slog.New(slog.NewTextHandler(&lines, &slog.HandlerOptions{Level: slog.LevelWarn}))})
+	c.Init()
+	n := c.Nodes[0]
+	lines.Store(0)
+	for i := range byte(60) {
+		ctx := peer.NewContext(t.Context(), &peer.Peer{Addr: &net.TCPAddr{IP: net.IPv4(192, 0, 2, i)}, AuthInfo: transport.AuthInfo{}})
+		if _, err := n.Joining().Join(ctx, &peerpb.JoinRequest{}); !errors.Is(err, cluster.ErrNotAllowed) {
+			t.Fatal(err)
+		}
+	}
+	if got := lines.Load(); got > 30 {
+		t.Errorf("60 attempts are %d lines in the log", got)
+	}
+	stranger := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}
+	for range 64 + 30 {
+		conn, err := stranger.Dial("tcp", n.Mux.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+	}
+	c.Await("attempts without form, and connections that gave way, on record", func() bool {
+		_, attempts := joinRecords(t, n)
+		return attempts == 60+30
+	})
 }

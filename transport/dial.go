@@ -43,6 +43,7 @@ func (m *Mux) dialMember(ctx context.Context, id, proto string) (*Stream, error)
 		s.cut()
 		return nil, fmt.Errorf("dial %q: %w", id, ErrNotMember)
 	}
+	m.members.Add(addrOf(s))
 	return s, nil
 }
 
@@ -93,7 +94,7 @@ func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error
 		return fail(err)
 	}
 	s := &Stream{Conn: tc, peer: peer, proto: proto, registry: &m.streams}
-	if err := m.streams.add(s, 0); err != nil {
+	if err := m.streams.add(s); err != nil {
 		s.cut()
 		return fail(err)
 	}

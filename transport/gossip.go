@@ -77,7 +77,10 @@ func NewGossip(cfg GossipConfig) (*Gossip, error) {
 	if err != nil {
 		return nil, err
 	}
-	if g.list, err = memberlist.Create(mc); err != nil {
+	if mc.Transport, err = listenForGossip(mc); err == nil {
+		g.list, err = memberlist.Create(mc)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("start gossip on %s: %w", cfg.BindAddr, err)
 	}
 	return g, nil

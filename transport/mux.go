@@ -21,6 +21,8 @@ import (
 
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
+
+	"github.com/hizo/hizo/cluster/limit"
 )
 
 // ALPN names (RFC 7301) of the kinds of streams on the peer port.
@@ -40,7 +42,7 @@ type Config struct {
 	Logger    *slog.Logger
 
 	HandshakeTimeout time.Duration // from accept to admission; default 5 s
-	MaxHandshakes    int           // under way at once; default 64
+	MaxHandshakes    int           // under way at once, of strangers and of members each; default 64
 	MaxJoiners       int           // streams of strangers at once; default 64
 	JoinerLifetime   time.Duration // how long the stream of a stranger may last; default 5 min
 }
@@ -58,7 +60,12 @@ type Mux struct {
 	passServer           *grpc.Server // serves them
 	clients              *lane        // the clients on these streams
 
-	pending  pending
+	members        *limit.Regulars // addresses at which a member has proven its key
+	pendingMembers pending         // handshakes from these addresses
+	pending        pending         // all other handshakes
+	joining        *limit.Places
+	limited        limit.Refusals
+
 	streams  registry
 	warm     warmth
 	refusals *rate.Limiter // bounds the log lines that strangers can cause
@@ -101,11 +108,14 @@ func Listen(cfg Config) (*Mux, error) {
 	m := &Mux{
 		cfg:      cfg,
 		log:      cfg.Logger.With("component", "transport"),
-		tcp:      tcp,
 		cert:     cert,
-		pending:  pending{limit: cfg.MaxHandshakes},
+		members:  limit.NewRegulars(nil),
 		refusals: rate.NewLimiter(1, 20),
 	}
+	m.tcp = limit.NewBudget(strangersCredit, m.members).Listener(tcp, m.limited.Add)
+	m.pending = pending{limit: cfg.MaxHandshakes, refused: m.limited.Add}
+	m.pendingMembers = pending{limit: cfg.MaxHandshakes, refused: m.limited.Add}
+	m.joining = limit.NewPlaces(2*cfg.MaxJoiners, m.members) // members use join streams to find each other
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
 	m.server = &tls.Config{
 		MinVersion:             tls.VersionTLS13,
@@ -121,17 +131,20 @@ func Listen(cfg Config) (*Mux, error) {
 	closer := func(proto string) func() {
 		return func() { m.streams.cut(func(s *Stream) bool { return s.proto == proto }) }
 	}
-	m.raft = newLane(nodeAddr(cfg.ID), closer(protoRaft))
-	m.peers = newLane(tcp.Addr(), closer(protoPeer))
-	m.joiners = newLane(tcp.Addr(), closer(protoJoin))
-	m.passing = newLane(tcp.Addr(), closer(protoClients))
-	m.clients = newLane(tcp.Addr(), func() {})
+	m.raft = newLane(nodeAddr(cfg.ID), laneBacklog, closer(protoRaft))
+	m.peers = newLane(tcp.Addr(), laneBacklog, closer(protoPeer))
+	m.joiners = newLane(tcp.Addr(), laneBacklog, closer(protoJoin))
+	m.passing = newLane(tcp.Addr(), laneBacklog, closer(protoClients))
+	m.clients = newLane(tcp.Addr(), maxPassed, func() {}) // after a fail-over all clients come at once
 	m.passServer = m.newPassServer()
 	m.warm.init()
 	m.wg.Go(func() { _ = m.passServer.Serve(m.passing) }) // ends with Close
 	m.wg.Go(m.serve)
 	return m, nil
 }
+
+// strangersCredit is the processor time that a network without a member may use at once.
+const strangersCredit = time.Second
 
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
 
@@ -143,6 +156,9 @@ func (m *Mux) Peers() net.Listener { return m.peers }
 
 // Joiners accepts streams of any node. The node has proven its key, which PeerOf returns, but need not be a member.
 func (m *Mux) Joiners() net.Listener { return m.joiners }
+
+// Limited returns how many connections the limits of this port and of a Splicer have closed since the last call.
+func (m *Mux) Limited() limit.Flood { return m.limited.Drain() }
 
 // Drop cuts all streams from and to a member. Change the Directory before: it keeps the member from opening new ones.
 func (m *Mux) Drop(id string) {
@@ -160,6 +176,7 @@ func (m *Mux) Close() error {
 		err = nil
 	}
 	m.pending.closeAll()
+	m.pendingMembers.closeAll()
 	m.warm.close()
 	for _, l := range []*lane{m.raft, m.peers, m.joiners, m.clients} {
 		_ = l.Close()
@@ -191,12 +208,16 @@ func (m *Mux) serve() {
 			continue
 		}
 		pause = 0
-		if !m.pending.add(conn) {
+		waiting := &m.pending
+		if m.members.Has(addrOf(conn)) {
+			waiting = &m.pendingMembers
+		}
+		if !waiting.add(conn) {
 			_ = conn.Close()
 			return
 		}
 		m.wg.Go(func() {
-			defer m.pending.remove(conn)
+			defer waiting.remove(conn)
 			m.handshake(conn)
 		})
 	}
@@ -239,13 +260,23 @@ func (m *Mux) deliver(s *Stream, deadline time.Time) error {
 	case protoJoin:
 		lane = m.joiners
 	}
-	limit := 0
+	from := addrOf(s)
 	if s.proto == protoJoin {
 		// The streams of strangers end after a while, so that they do not keep others out. A node that still joins dials again.
-		limit = m.cfg.MaxJoiners
+		var ok bool
+		s.place, ok = m.joining.Take(from, func() {
+			m.limited.Add(from)
+			_ = s.NetConn().Close()
+		})
+		if !ok {
+			m.limited.Add(from)
+			return errTooManyJoiners
+		}
 		s.expire = time.AfterFunc(m.cfg.JoinerLifetime, s.cut)
+	} else {
+		m.members.Add(from)
 	}
-	if err := m.streams.add(s, limit); err != nil {
+	if err := m.streams.add(s); err != nil {
 		return err
 	}
 	if again, err := m.admit(s.ConnectionState()); err != nil || again.ID != s.peer.ID {

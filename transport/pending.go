@@ -2,18 +2,23 @@ package transport
 
 import (
 	"net"
+	"net/netip"
+	"slices"
 	"sync"
+
+	"github.com/hizo/hizo/cluster/limit"
 )
 
 // pending holds the connections whose handshake is under way, oldest first. If there are too many, the newest one is accepted
-// nevertheless, and the address with the most handshakes loses its oldest. So an attacker who opens connections and sends
+// nevertheless, and the network with the most handshakes loses its oldest. So an attacker who opens connections and sends
 // nothing pushes out only his own, and a member, whose handshake takes milliseconds, gets through.
 type pending struct {
-	mu     sync.Mutex
-	limit  int
-	conns  []net.Conn
-	closed bool
-	peak   int // most at once, for tests
+	mu      sync.Mutex
+	limit   int
+	refused func(netip.Addr) // is told of each connection that gave way; may be nil
+	conns   []net.Conn
+	closed  bool
+	peak    int // most at once, for tests
 }
 
 func (p *pending) add(c net.Conn) bool {
@@ -30,22 +35,25 @@ func (p *pending) add(c net.Conn) bool {
 	return true
 }
 
+// evict closes the oldest connection of the network that has most. The same rule chooses among the smaller networks inside it.
 func (p *pending) evict() {
-	count := make(map[string]int)
-	greedy := ""
-	for _, c := range p.conns {
-		host := hostOf(c)
-		count[host]++
-		if greedy == "" || count[host] > count[greedy] {
-			greedy = host
+	among := slices.Clone(p.conns)
+	for level := 0; level < len(networkOf(among[0])); level++ {
+		count := make(map[limit.Key]int)
+		var greedy limit.Key
+		for _, c := range among {
+			k := networkOf(c)[level]
+			if count[k]++; count[k] > count[greedy] {
+				greedy = k
+			}
 		}
+		among = slices.DeleteFunc(among, func(c net.Conn) bool { return networkOf(c)[level] != greedy })
 	}
-	for i, c := range p.conns {
-		if hostOf(c) == greedy {
-			_ = c.Close()
-			p.conns = append(p.conns[:i:i], p.conns[i+1:]...)
-			return
-		}
+	oldest := among[0]
+	_ = oldest.Close()
+	p.conns = slices.DeleteFunc(p.conns, func(c net.Conn) bool { return c == oldest })
+	if p.refused != nil {
+		p.refused(addrOf(oldest))
 	}
 }
 
@@ -71,9 +79,6 @@ func (p *pending) closeAll() {
 	p.conns = nil
 }
 
-func hostOf(c net.Conn) string {
-	if tcp, ok := c.RemoteAddr().(*net.TCPAddr); ok {
-		return tcp.AddrPort().Addr().Unmap().String()
-	}
-	return c.RemoteAddr().String()
-}
+func addrOf(c net.Conn) netip.Addr { return limit.AddrOf(c.RemoteAddr()) }
+
+func networkOf(c net.Conn) limit.Client { return limit.Network(addrOf(c)) }

@@ -12,6 +12,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/hizo/hizo/cluster/limit"
 )
 
 // SpliceConfig configures a Splicer.
@@ -38,7 +40,7 @@ type Splicer struct {
 	cfg      SpliceConfig
 	log      *slog.Logger
 	warnings *rate.Limiter
-	places   chan struct{} // one for each connection that is passed on
+	places   *limit.Pool // one for each connection that is passed on
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
@@ -57,7 +59,7 @@ func NewSplicer(ln net.Listener, cfg SpliceConfig) *Splicer {
 	}
 	s := &Splicer{
 		Listener: ln, cfg: cfg, log: cfg.Logger.With("component", "splice"),
-		warnings: rate.NewLimiter(1, 5), places: make(chan struct{}, cfg.MaxConns),
+		warnings: rate.NewLimiter(1, 5), places: limit.NewPool(cfg.MaxConns, cfg.MaxConns),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	go s.follow()
@@ -99,19 +101,31 @@ func (s *Splicer) Accept() (net.Conn, error) {
 			s.warn("the leader's client address leads back to this node; correct the advertised client addresses", "leader", p.port)
 			return conn, nil
 		}
-		select {
-		case s.places <- struct{}{}:
-			go func() {
-				defer func() { <-s.places }()
-				if err := p.pass(conn); err != nil && p.ctx.Err() == nil {
-					s.warn("cannot pass a client on to the leader", "leader", p.id, "error", err)
-				}
-			}()
-		default:
-			_ = conn.Close()
-			s.warn("too many client connections", "limit", s.cfg.MaxConns)
-		}
+		s.passOn(p, conn)
 	}
+}
+
+// passOn passes a connection on in the background. If there is no room, the client that has most connections loses one.
+func (s *Splicer) passOn(p *path, conn net.Conn) {
+	ctx, cancel := context.WithCancel(p.ctx)
+	refuse := func() {
+		cancel()
+		_ = conn.Close()
+		s.cfg.Mux.limited.Add(addrOf(conn))
+		s.warn("too many client connections", "limit", s.cfg.MaxConns)
+	}
+	place, ok := s.places.Take(networkOf(conn), 1, refuse)
+	if !ok {
+		refuse()
+		return
+	}
+	go func() {
+		defer cancel()
+		defer place.Leave()
+		if err := p.pass(ctx, conn); err != nil && ctx.Err() == nil {
+			s.warn("cannot pass a client on to the leader", "leader", p.id, "error", err)
+		}
+	}()
 }
 
 func (s *Splicer) warn(text string, args ...any) {
@@ -187,9 +201,9 @@ func (p *path) close() {
 // passTimeout limits how long a client waits for a stream to the leader.
 const passTimeout = 5 * time.Second
 
-// pass joins a client with the leader until one of them ends the connection.
-func (p *path) pass(client net.Conn) error {
-	ctx, cancel := context.WithCancel(p.ctx)
+// pass joins a client with the leader until one of them ends the connection, or ctx ends.
+func (p *path) pass(ctx context.Context, client net.Conn) error {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { _ = client.Close() })
 	slow := time.AfterFunc(passTimeout, cancel)

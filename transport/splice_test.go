@@ -262,7 +262,7 @@ func TestSpliceMovesEveryByte(t *testing.T) {
 	if err != nil || !bytes.Equal(got, append(bytes.Clone(data), sum[:]...)) {
 		t.Errorf("bytes have changed on the way (%d came), %v", len(got), err)
 	}
-	eventually(t, "the connection is given back", func() bool { return len(s.places) == 0 })
+	eventually(t, "the connection is given back", func() bool { return s.places.Used() == 0 })
 }
 
 // A client that hangs up is gone for the leader too.
@@ -281,7 +281,7 @@ func TestSpliceEndsWithTheClient(t *testing.T) {
 	if err := <-over; !errors.Is(err, io.EOF) {
 		t.Errorf("the leader reads %v", err)
 	}
-	eventually(t, "the connection is given back", func() bool { return len(s.places) == 0 })
+	eventually(t, "the connection is given back", func() bool { return s.places.Used() == 0 })
 }
 
 func TestSpliceOfADeadLeader(t *testing.T) {
@@ -297,7 +297,7 @@ func TestSpliceOfADeadLeader(t *testing.T) {
 		s := splicer(t, n0, &leadership{id: "n1", port: port}, 0)
 		serve(s, name("0"))
 		ended(t, "a client of a dead leader", tcp(t, s.Addr()))
-		eventually(t, "the connection is given back", func() bool { return len(s.places) == 0 })
+		eventually(t, "the connection is given back", func() bool { return s.places.Used() == 0 })
 	}
 }
 
@@ -315,7 +315,7 @@ func TestSpliceIsBounded(t *testing.T) {
 		ended(t, "a connection over the limit", tcp(t, s.Addr()))
 	}
 	_ = first.Close()
-	eventually(t, "room again", func() bool { return len(s.places) == 1 })
+	eventually(t, "room again", func() bool { return s.places.Used() == 1 })
 	if got := says(t, tcp(t, s.Addr())); got != "1" {
 		t.Errorf("%q answers", got)
 	}
@@ -369,7 +369,7 @@ func TestSpliceDialsInTheBackground(t *testing.T) {
 	s := splicer(t, n0, &leader, 0)
 	serve(s, name("0"))
 	stuck := tcp(t, s.Addr())
-	eventually(t, "the first is being passed on", func() bool { return len(s.places) == 1 })
+	eventually(t, "the first is being passed on", func() bool { return s.places.Used() == 1 })
 	leader.set("", "")
 	if got := says(t, tcp(t, s.Addr())); got != "0" {
 		t.Errorf("%q answers", got)
@@ -377,7 +377,7 @@ func TestSpliceDialsInTheBackground(t *testing.T) {
 	ended(t, "a client of a leader that has gone", stuck)
 	leader.set("n1", "")
 	stuck = tcp(t, s.Addr())
-	eventually(t, "one is being passed on", func() bool { return len(s.places) == 1 })
+	eventually(t, "one is being passed on", func() bool { return s.places.Used() == 1 })
 	_ = s.Close()
 	ended(t, "a client that was waiting at Close", stuck)
 	if _, err := s.Accept(); err == nil {

@@ -6,6 +6,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/hizo/hizo/cluster/limit"
 )
 
 // admitted is the byte that a Mux sends first on a stream that it has admitted. In TLS 1.3, the handshake ends for the dialler
@@ -19,7 +21,8 @@ type Stream struct {
 	peer     Peer
 	proto    string
 	registry *registry
-	expire   *time.Timer // join streams only
+	expire   *time.Timer  // join streams only
+	place    *limit.Place // the same
 }
 
 // Peer returns the node at the other end.
@@ -39,6 +42,7 @@ func (s *Stream) cut() {
 
 func (s *Stream) leave() {
 	s.registry.remove(s)
+	s.place.Leave()
 	if s.expire != nil {
 		s.expire.Stop()
 	}
@@ -53,23 +57,12 @@ type registry struct {
 	closed  bool
 }
 
-// add registers a stream. limit is how many streams of its protocol there may be; 0: any number.
-func (r *registry) add(s *Stream, limit int) error {
+// add registers a stream.
+func (r *registry) add(s *Stream) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed {
 		return net.ErrClosed
-	}
-	if limit > 0 {
-		n := 0
-		for other := range r.streams {
-			if other.proto == s.proto {
-				n++
-			}
-		}
-		if n >= limit {
-			return errTooManyJoiners
-		}
 	}
 	if r.streams == nil {
 		r.streams = make(map[*Stream]struct{})
@@ -116,11 +109,11 @@ type lane struct {
 	onClose func()
 }
 
-// laneBacklog is how many connections may wait for Accept.
+// laneBacklog is how many streams may wait for Accept.
 const laneBacklog = 64
 
-func newLane(addr net.Addr, onClose func()) *lane {
-	return &lane{addr: addr, queue: make(chan net.Conn, laneBacklog), done: make(chan struct{}), onClose: onClose}
+func newLane(addr net.Addr, backlog int, onClose func()) *lane {
+	return &lane{addr: addr, queue: make(chan net.Conn, backlog), done: make(chan struct{}), onClose: onClose}
 }
 
 var errBacklog = errors.New("nobody accepts the streams of this protocol fast enough")

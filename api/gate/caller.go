@@ -58,13 +58,14 @@ func readOrigin(ctx context.Context, headers []string) origin {
 }
 
 // ReadToken reads the token from the headers of a call, before its message arrives. It returns whose token it is, or "" if the
-// cluster has no such token. Whether the token is genuine, in force and sufficient is decided later.
+// cluster has no such token, or if it has expired. Whether the token is genuine and sufficient is decided later.
 func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Context, principal string) {
 	o := readOrigin(ctx, headers)
 	if o.bears {
-		var t fsm.Token
-		t, o.known = g.node.Store().Token(o.token[:])
-		principal = t.Principal
+		store := g.node.Store()
+		if t, ok := store.Token(o.token[:]); ok && !expired(store, g.now(store), t.Expires) {
+			o.known, principal = true, t.Principal
+		}
 	}
 	return context.WithValue(ctx, originKey{}, o), principal
 }
@@ -225,13 +226,18 @@ func (g *Gate) authenticate(ctx context.Context, r *Round) (*Caller, error) {
 		}
 		g.callers.put(c)
 	}
-	if min(r.Now, r.Store.Time()+fsm.MaxClockStep.Milliseconds()) >= c.Expires {
+	if expired(r.Store, r.Now, c.Expires) {
 		return nil, g.stranger(ctx, r.origin)
 	}
 	if !r.origin.known && g.vouched != nil {
 		g.vouched(ctx)
 	}
 	return c, nil
+}
+
+// expired reports whether the end of a token has come. Times are Unix milliseconds.
+func expired(store *fsm.Store, now, end int64) bool {
+	return min(now, store.Time()+fsm.MaxClockStep.Milliseconds()) >= end
 }
 
 // stranger counts a call without a valid token, and answers it. The answer needs no record, so the gate has to ask whether this

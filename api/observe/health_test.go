@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"io"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -177,4 +178,28 @@ func (h *hanging) Store() *fsm.Store {
 	h.asked <- struct{}{}
 	<-h.release
 	return h.Node.Store()
+}
+
+// Connections to this port are open files of the whole node.
+func TestConnectionsAreShared(t *testing.T) {
+	s := listen(t, "n1")
+	stranger := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1)}}
+	answered := 0
+	for range 200 {
+		conn, err := stranger.Dial("tcp", s.Addr())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		_, _ = io.WriteString(conn, "GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n")
+		if _, err := conn.Read(make([]byte, 1)); err == nil {
+			answered++
+		}
+	}
+	if answered != 128 {
+		t.Errorf("one address holds %d connections", answered)
+	}
+	if code, body := get(t, s, "/healthz"); code != http.StatusOK {
+		t.Errorf("a probe from elsewhere: %d %s", code, body)
+	}
 }

@@ -13,12 +13,14 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -29,6 +31,9 @@ type Node interface {
 	LeaderPosition(ctx context.Context) (uint64, error)
 	Store() *fsm.Store
 }
+
+// maxConnections keeps clients of this port from using up the open files of the node.
+const maxConnections = 128
 
 // Config of a Server.
 type Config struct {
@@ -96,6 +101,7 @@ func Listen(cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("observe.listen: %w", err)
 	}
+	l = limit.NewPublicPlaces(maxConnections).Listener(l, func(netip.Addr) {})
 	s := &Server{cfg: cfg, log: cfg.Logger.With("component", "observe"), addr: l.Addr(), lag: newLag(cfg.Clock)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	mux := http.NewServeMux()

@@ -27,7 +27,7 @@ type debt struct {
 
 const (
 	sharedPart  = 40  // all networks together get 1/40 of a core
-	leastPart   = 500 // but each gets 1/500, which is enough for the health checks of a load balancer
+	leastPart   = 500 // but each gets 1/500, which is enough for a health check on a new connection every 2 s
 	maxDebts    = 8192
 	settleEvery = 100 * time.Millisecond
 )

@@ -59,19 +59,22 @@ func (c Client) narrowest() Key { return c[len(c)-1] }
 
 // Regulars remembers the networks from which clients have called with a login lately.
 //
-// It forgets a network between one and two weeks after its last call, or sooner if there are more networks than it holds.
+// It forgets a network between one and two weeks after its last call, or sooner if there are more networks than it holds. A /48
+// with logins from many of its /64 is remembered as a whole. Otherwise its owner could push all others out with one login.
 type Regulars struct {
 	now func() time.Time
 
 	mu     sync.RWMutex
 	recent map[Key]struct{}
 	older  map[Key]struct{}
-	since  time.Time // when recent was made
+	within map[Key]int // how many entries of recent each /48 has
+	since  time.Time   // when recent was made
 }
 
 const (
 	regularFor  = 7 * 24 * time.Hour
 	maxRegulars = 8192 // in each of the two maps
+	maxWithin   = 256  // of one /48
 )
 
 // NewRegulars makes an empty memory. A nil clock is the clock of the machine.
@@ -79,15 +82,14 @@ func NewRegulars(now func() time.Time) *Regulars {
 	if now == nil {
 		now = time.Now
 	}
-	return &Regulars{now: now, recent: make(map[Key]struct{}), since: now()}
+	return &Regulars{now: now, recent: make(map[Key]struct{}), within: make(map[Key]int), since: now()}
 }
 
 // Add remembers where a client with a login has called from.
 func (r *Regulars) Add(addr netip.Addr) {
-	k, now := Network(addr).narrowest(), r.now()
+	who, now := Network(addr), r.now()
 	r.mu.RLock()
-	_, known := r.recent[k]
-	known = known && now.Sub(r.since) < regularFor
+	known := listed(r.recent, who) && now.Sub(r.since) < regularFor
 	r.mu.RUnlock()
 	if known {
 		return
@@ -96,16 +98,30 @@ func (r *Regulars) Add(addr netip.Addr) {
 	defer r.mu.Unlock()
 	if len(r.recent) >= maxRegulars || now.Sub(r.since) >= regularFor {
 		r.older, r.recent, r.since = r.recent, make(map[Key]struct{}), now
+		clear(r.within)
+	}
+	if listed(r.recent, who) {
+		return
+	}
+	k := who.narrowest()
+	if r.within[who[0]]++; r.within[who[0]] > maxWithin {
+		k = who[0]
 	}
 	r.recent[k] = struct{}{}
 }
 
 // Has tells whether a client has called with a login from the network of this address.
 func (r *Regulars) Has(addr netip.Addr) bool {
-	k := Network(addr).narrowest()
+	who := Network(addr)
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	_, recent := r.recent[k]
-	_, older := r.older[k]
-	return recent || older
+	return listed(r.recent, who) || listed(r.older, who)
+}
+
+func listed(in map[Key]struct{}, who Client) bool {
+	_, ok := in[who.narrowest()]
+	if !ok {
+		_, ok = in[who[0]]
+	}
+	return ok
 }

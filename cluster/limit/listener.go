@@ -79,3 +79,52 @@ func (c *chargedConn) Read(p []byte) (int, error) {
 	}
 	return n, err
 }
+
+// Hold gives a connection a place until it is closed. If there is none, or if another client gets the place later, Hold closes the
+// connection and calls refused with its address.
+func (p *Places) Hold(conn net.Conn, refused func(netip.Addr)) (net.Conn, bool) {
+	addr := AddrOf(conn.RemoteAddr())
+	place, ok := p.Take(addr, func() {
+		refused(addr)
+		go func() { _ = conn.Close() }()
+	})
+	if !ok {
+		refused(addr)
+		_ = conn.Close()
+		return nil, false
+	}
+	return &heldConn{Conn: conn, place: place}, true
+}
+
+type heldConn struct {
+	net.Conn
+	place *Place
+}
+
+func (c *heldConn) Close() error {
+	c.place.Leave()
+	return c.Conn.Close()
+}
+
+// Listener accepts the connections that get a place by Hold.
+func (p *Places) Listener(l net.Listener, refused func(netip.Addr)) net.Listener {
+	return &holdingListener{Listener: l, places: p, refused: refused}
+}
+
+type holdingListener struct {
+	net.Listener
+	places  *Places
+	refused func(netip.Addr)
+}
+
+func (l *holdingListener) Accept() (net.Conn, error) {
+	for {
+		conn, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		if held, ok := l.places.Hold(conn, l.refused); ok {
+			return held, nil
+		}
+	}
+}

@@ -185,6 +185,9 @@ func NewPlaces(size int, known *Regulars) *Places {
 	return p
 }
 
+// NewPublicPlaces makes places for a port at which nobody logs in.
+func NewPublicPlaces(size int) *Places { return NewPlaces(2*size, NewRegulars(nil)) }
+
 // Take asks for one place for the client at an address.
 func (p *Places) Take(addr netip.Addr, end func()) (*Place, bool) {
 	who := Network(addr)

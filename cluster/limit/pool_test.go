@@ -163,3 +163,17 @@ func TestOneClientHasALimit(t *testing.T) {
 		t.Error("one place is larger than a client's share")
 	}
 }
+
+func TestOneNetworkPushesNoRegularsOut(t *testing.T) {
+	known := NewRegulars(nil)
+	known.Add(addr("192.0.2.1"))
+	for i := range 3 * maxRegulars {
+		a := addr(fmt.Sprintf("2001:db8:6:%x::1", i))
+		if known.Add(a); !known.Has(a) {
+			t.Fatalf("%s has logged in and is no regular", a)
+		}
+	}
+	if !known.Has(addr("192.0.2.1")) {
+		t.Error("one login from the addresses of a /48 made the node forget another client")
+	}
+}

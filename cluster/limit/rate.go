@@ -82,6 +82,31 @@ type Flood struct {
 // maxSources bounds Flood.Sources.
 const maxSources = 8
 
+// Refusals counts what was refused, until an audit record tells of it. The zero value is ready for use.
+type Refusals struct {
+	mu    sync.Mutex
+	flood Flood
+}
+
+// Add counts one refusal of the client at an address.
+func (r *Refusals) Add(addr netip.Addr) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.flood.add(Flood{Count: 1, Sources: []string{Network(addr).String()}})
+}
+
+// Drain returns the count and the sources since the last Drain.
+func (r *Refusals) Drain() Flood {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	out := r.flood
+	r.flood = Flood{}
+	return out
+}
+
+// LogLines bounds one kind of line that strangers can cause in the log of the process.
+func LogLines() *rate.Limiter { return Rate{Every: 10 * time.Second, Burst: 20}.Limiter() }
+
 // Limiter limits attempts without a login, before they cost an argon2id hash or an audit record.
 //
 // Its memory is limited too. It forgets an entry only when the entry's bucket is full again, which is the same as no entry. So

@@ -12,7 +12,8 @@ type layer string
 //
 //	cmd, chaos → api → cluster → fsm;  cluster → crypto
 //
-// A layer may import itself, and everything that it can reach in this direction. crypto, transport, fsm and api/hizov1 import no other layer.
+// A layer may import itself, and everything that it can reach in this direction. crypto, transport, fsm and api/hizov1 import no other layer,
+// but see mayImportPackage.
 // cluster uses transport through the interface raft.Transport. Only cmd and the test kit clustertest import both. The test kit apitest adds the
 // API to clustertest.
 var mayImport = map[layer][]layer{
@@ -35,6 +36,9 @@ var mayImport = map[layer][]layer{
 // notPackage has packages that a layer must not import, although it may import others of their layer. The gate does not know the
 // services in api, because all calls go from them through the gate.
 var notPackage = map[layer]string{"api/gate": "api"}
+
+// mayImportPackage has single packages that a layer may import, although it must not import the rest of their layer.
+var mayImportPackage = map[layer]string{"transport": "cluster/limit"}
 
 // mayImportInTests has additional layers for _test.go files.
 var mayImportInTests = map[layer][]layer{
@@ -104,7 +108,7 @@ func breach(folder string, test bool, path string) string {
 		return "folder " + folder + " is not part of the layout; name it in tools/importrule/rule.go"
 	case to == "":
 		return "folder " + target + " is not part of the layout; name it in tools/importrule/rule.go"
-	case from == to, slices.Contains(mayImport[from], to), test && slices.Contains(mayImportInTests[from], to):
+	case from == to, mayImportPackage[from] == target, slices.Contains(mayImport[from], to), test && slices.Contains(mayImportInTests[from], to):
 		return ""
 	}
 	return "imports go cmd, chaos → api → cluster → fsm and cluster → crypto; " +

@@ -43,6 +43,8 @@ func TestBreach(t *testing.T) {
 		{"nor in its tests", "fsm/fsmtest", true, m + "crypto/keyring", false},
 		{"fsm never reaches up", "fsm", false, m + "cluster", false},
 		{"crypto imports none of the others", "crypto/shares", false, m + "fsm", false},
+		{"transport shares its places", "transport", false, m + "cluster/limit", true},
+		{"and knows no more of the cluster", "transport", false, m + "cluster", false},
 		{"transport neither", "transport", false, m + "crypto/seal", false},
 		{"the wire format neither", "api/hizov1", false, m + "api/name", false},
 		{"nothing imports a command", "api", false, m + "cmd/hizo", false},

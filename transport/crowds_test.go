@@ -1,0 +1,135 @@
+package transport
+
+import (
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+)
+
+// enter opens a stream on a connection with the key of a node, and waits for its admission.
+func enter(conn net.Conn, as *Mux, proto string) error {
+	tc := tls.Client(conn, &tls.Config{Certificates: []tls.Certificate{as.cert}, NextProtos: []string{proto}, InsecureSkipVerify: true})
+	_, err := io.ReadFull(tc, make([]byte, 1))
+	return err
+}
+
+func TestHandshakesOfOneNetworkCountTogether(t *testing.T) {
+	p := &pending{limit: 8}
+	others := []*fakeConn{{host: "10.0.0.1"}, {host: "2001:db8:6:ff00::1"}}
+	for _, c := range others {
+		p.add(c)
+	}
+	for i := range 50 {
+		p.add(&fakeConn{host: fmt.Sprintf("2001:db8:6:%x::1", i)})
+	}
+	for _, c := range others {
+		if c.closed {
+			t.Errorf("%s gave way to the addresses of one /56", c.host)
+		}
+	}
+}
+
+func TestMembersHaveHandshakesOfTheirOwn(t *testing.T) {
+	t.Parallel()
+	dir := &members{}
+	a := listen(t, "a", dir)
+	b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: dir, HandshakeTimeout: time.Minute, MaxHandshakes: 4}, dir)
+	if err := enter(tcp(t, b.Addr()), a, protoPeer); err != nil {
+		t.Fatal(err)
+	}
+	slow, first := tcp(t, b.Addr()), tcpFrom(t, "127.0.1.1", b.Addr())
+	for i := range 8 {
+		tcpFrom(t, fmt.Sprintf("127.0.2.%d", i+1), b.Addr())
+	}
+	ended(t, "the oldest handshake of a stranger", first)
+	if err := enter(slow, a, protoPeer); err != nil {
+		t.Errorf("strangers pushed out the handshake of a member: %v", err)
+	}
+}
+
+func TestJoinersShareTheirPlaces(t *testing.T) {
+	t.Parallel()
+	b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: &members{}, MaxJoiners: 2})
+	stranger := listen(t, "x", &members{})
+	for _, from := range []string{"127.0.1.1", "127.0.1.1", "127.0.2.1"} {
+		if err := enter(tcpFrom(t, from, b.Addr()), stranger, protoJoin); err != nil {
+			t.Errorf("%s: %v", from, err)
+		}
+	}
+}
+
+func TestPeerPortHasABudgetForStrangers(t *testing.T) {
+	t.Parallel()
+	dir := &members{}
+	a, b := listen(t, "a", dir), listen(t, "b", dir)
+	serve(b.Joiners(), func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
+	serve(b.Peers(), func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
+	send := func(c net.Conn, err error) error {
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = c.Write(make([]byte, 48<<20))
+		return err
+	}
+	if send(a.DialJoin(t.Context(), b.Addr().String(), b.Key())) == nil {
+		t.Error("the node read 48 MiB of a stranger")
+	}
+	// The address is in debt now. A member that proves its key there ends that, even if this node has dialled.
+	if _, err := b.DialPeer(t.Context(), "a"); err != nil {
+		t.Fatal(err)
+	}
+	if err := send(a.DialPeer(t.Context(), "b")); err != nil {
+		t.Errorf("a member: %v", err)
+	}
+}
+
+func TestSpliceSharesItsPlaces(t *testing.T) {
+	t.Parallel()
+	var dir members
+	n0, n1 := listen(t, "n0", &dir), listen(t, "n1", &dir)
+	serve(n1.Clients(), name("1"))
+	s := splicer(t, n0, &leadership{id: "n1"}, 2)
+	serve(s, name("0"))
+	first := tcpFrom(t, "127.0.1.1", s.Addr())
+	says(t, first)
+	says(t, tcpFrom(t, "127.0.1.1", s.Addr()))
+	says(t, tcpFrom(t, "127.0.2.1", s.Addr()))
+	ended(t, "the oldest connection of the client that has most", first)
+}
+
+// After a fail-over all clients connect at once, faster than the leader accepts them.
+func TestSpliceKeepsABurstOfClients(t *testing.T) {
+	t.Parallel()
+	var dir members
+	n0, n1 := listen(t, "n0", &dir), listen(t, "n1", &dir)
+	s := splicer(t, n0, &leadership{id: "n1"}, 0)
+	serve(s, name("0"))
+	var clients []net.Conn
+	for range 200 {
+		clients = append(clients, tcp(t, s.Addr()))
+	}
+	eventually(t, "all clients wait at the leader", func() bool { return len(n1.clients.queue) == len(clients) })
+	serve(n1.Clients(), name("1"))
+	for _, c := range clients {
+		says(t, c)
+	}
+}
+
+func TestGossipSharesItsConnections(t *testing.T) {
+	t.Parallel()
+	a := gossip(t, GossipConfig{ID: "a", tune: func(mc *memberlist.Config) { mc.TCPTimeout = time.Minute }})
+	addr := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(a.list.LocalNode().Port)}
+	var last net.Conn
+	for range 40 {
+		last = tcpFrom(t, "127.0.1.1", addr)
+	}
+	ended(t, "a connection above the limit", last)
+	if _, err := gossip(t, GossipConfig{ID: "b"}).list.Join([]string{addr.String()}); err != nil {
+		t.Errorf("a member: %v", err)
+	}
+}

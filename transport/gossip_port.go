@@ -1,0 +1,78 @@
+package transport
+
+import (
+	"io"
+	"net"
+	"net/netip"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/hizo/hizo/cluster/limit"
+)
+
+// Bounds of the TCP connections to the gossip port. Only a whole message shows whether its sender has the key.
+const (
+	gossipConnections = 32
+	gossipBytes       = 256 << 10 // of one connection; the state of one member has a few hundred bytes
+)
+
+// gossipPort is memberlist's transport with these bounds.
+type gossipPort struct {
+	*memberlist.NetTransport
+	streams chan net.Conn
+	done    chan struct{}
+}
+
+// listenForGossip opens the port of a configuration, and enters its number there.
+func listenForGossip(mc *memberlist.Config) (*gossipPort, error) {
+	cfg := &memberlist.NetTransportConfig{BindAddrs: []string{mc.BindAddr}, BindPort: mc.BindPort, Logger: mc.Logger}
+	inner, err := memberlist.NewNetTransport(cfg)
+	for try := 0; err != nil && mc.BindPort == 0 && try < 10; try++ { // a free TCP port may be taken for UDP
+		inner, err = memberlist.NewNetTransport(cfg)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if mc.BindPort == 0 {
+		mc.BindPort = inner.GetAutoBindPort()
+		mc.AdvertisePort = mc.BindPort
+	}
+	p := &gossipPort{NetTransport: inner, streams: make(chan net.Conn), done: make(chan struct{})}
+	go p.serve()
+	return p, nil
+}
+
+func (p *gossipPort) serve() {
+	places := limit.NewPublicPlaces(gossipConnections)
+	for {
+		select {
+		case conn := <-p.NetTransport.StreamCh():
+			if held, ok := places.Hold(conn, func(netip.Addr) {}); ok {
+				select {
+				case p.streams <- shortConn{Conn: held, rest: io.LimitReader(held, gossipBytes)}:
+				case <-p.done:
+					_ = held.Close()
+				}
+			}
+		case <-p.done:
+			return
+		}
+	}
+}
+
+// StreamCh implements memberlist.Transport.
+func (p *gossipPort) StreamCh() <-chan net.Conn { return p.streams }
+
+// Shutdown implements memberlist.Transport. memberlist calls it once.
+func (p *gossipPort) Shutdown() error {
+	defer close(p.done)
+	return p.NetTransport.Shutdown()
+}
+
+// shortConn is a connection that ends after a number of bytes.
+type shortConn struct {
+	net.Conn
+	rest io.Reader
+}
+
+func (c shortConn) Read(b []byte) (int, error) { return c.rest.Read(b) }
