@@ -75,6 +75,8 @@ type grants struct {
 	person string
 	found  []*hizov1.Grant
 	err    error
+
+	searched int // audit records that earlierMaker has read
 }
 
 // add adds a grant that the person made, or of which nobody knows who did. by is empty if that is not known.
@@ -167,7 +169,7 @@ func (l *grants) rules() error {
 func (l *grants) used(object string) int64 { return l.store.Origin(object).Used / 1000 }
 
 // maker says who made an object, empty if that is not known. Older objects don't say so. For them it asks the audit records of the
-// log entry that changed the object last.
+// log entry that changed the object last, and then earlier ones.
 func (l *grants) maker(object string, changed uint64, resource string, by ...policy.Action) string {
 	if o := l.store.Origin(object); o.By != "" {
 		return o.By
@@ -182,18 +184,52 @@ func (l *grants) maker(object string, changed uint64, resource string, by ...pol
 		}
 		return r
 	}
+	makes := func(r fsm.AuditRecord) bool {
+		action := policy.Action(r.Action)
+		return r.Resource == resource && r.Decision == fsm.Allowed && r.Outcome == fsm.CodeOK && slices.Contains(by, action) &&
+			(action != enrolled || r.Detail == gate.MethodEnrolment)
+	}
 	size, found := int(l.store.AuditSize()), ""
-	for seq := sort.Search(size, func(seq int) bool { return record(seq).Index >= changed }); seq < size && l.err == nil; seq++ {
+	first := sort.Search(size, func(seq int) bool { return record(seq).Index >= changed })
+	for seq := first; seq < size && l.err == nil; seq++ {
 		r := record(seq)
 		if r.Index != changed {
 			break
 		}
-		if r.Outcome == fsm.CodeOK && r.Resource == resource && slices.Contains(by, policy.Action(r.Action)) && found != l.person {
+		if makes(r) && found != l.person {
 			found = r.Principal // if two people made one in the same moment, it may be the one's or the other's
+		}
+	}
+	if found == "" {
+		return l.earlierMaker(uint64(first), makes, object == resource)
+	}
+	return found
+}
+
+// earlierMaker searches the records before a sequence number for the maker of an object that was used or changed since. If each such
+// object replaces the last, as passwords do, the newest record counts. Otherwise records don't say which object they made, so the maker
+// is known only if they all name the same person.
+func (l *grants) earlierMaker(before uint64, makes func(fsm.AuditRecord) bool, replaces bool) (found string) {
+	for r, err := range l.store.AuditRecordsBackward(0, before) {
+		if l.searched++; err != nil || l.searched > maxMakerSearch {
+			l.err = cmp.Or(l.err, err)
+			return ""
+		}
+		switch {
+		case !makes(r):
+		case replaces:
+			return r.Principal
+		case found != "" && found != r.Principal:
+			return ""
+		default:
+			found = r.Principal
 		}
 	}
 	return found
 }
+
+// maxMakerSearch is how many audit records one call reads for earlierMaker. That takes about two seconds.
+const maxMakerSearch = 2_000_000
 
 func grantName(kind string, hash []byte) string { return kind + "/" + hex.EncodeToString(hash) }
 

@@ -174,6 +174,9 @@ func TestMakersOfOlderGrants(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Levels: map[string]uint32{"n1": 1}}})
 	startLeaver(t, c)
 	c.User("erin")
+	if _, err := c.Engineer.Identities().DisableUser(t.Context(), &hizov1.DisableRequest{Name: "dave"}); err != nil {
+		t.Fatal(err)
+	}
 	if _, err := c.Engineer.Identities().CreateSecretID(t.Context(), &hizov1.CreateSecretIDRequest{Workload: "job"}); err != nil {
 		t.Fatal(err)
 	}
@@ -181,8 +184,8 @@ func TestMakersOfOlderGrants(t *testing.T) {
 	if got := kindsOf(grants); got != "certificate join-token password policy secret-id secret-id" {
 		t.Fatalf("made: %s", got)
 	}
-	for i, g := range grants { // a secret id that was used says when, and not any more when it was made
-		if g.GetMakerUnknown() != (i == len(grants)-1) {
+	for _, g := range grants { // also of the secret id that was used since, and of the password of a user who was disabled since
+		if g.GetMakerUnknown() {
 			t.Errorf("%v", g)
 		}
 	}
