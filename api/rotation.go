@@ -237,19 +237,8 @@ func (s *rotationService) awaitRotation(ctx context.Context, store *fsm.Store, r
 	}
 	ctx, cancel := context.WithTimeout(ctx, maxShowWait)
 	defer cancel()
-	for {
-		changed := store.Changed()
-		if store.Index(fsm.ObjRotation(req.GetVault(), req.GetPath())) != req.GetAfter() {
-			return
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return
-		case <-s.ctx.Done():
-			return
-		}
-	}
+	defer context.AfterFunc(s.ctx, cancel)()
+	store.WaitOutdated(ctx, fsm.Read{Object: fsm.ObjRotation(req.GetVault(), req.GetPath()), Index: req.GetAfter()})
 }
 
 // Run asks for an attempt.

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -31,6 +32,7 @@ type watchService struct {
 	streams *streams
 	hub     *hub
 	beats   beats
+	led     atomic.Pointer[time.Time] // when this node last knew a leader; nil: never
 }
 
 func newWatchService(ctx context.Context, g *gate.Gate, node Node, limits *Limits, log *slog.Logger) *watchService {
@@ -44,14 +46,47 @@ func newWatchService(ctx context.Context, g *gate.Gate, node Node, limits *Limit
 func (s *watchService) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() { s.hub.follow(ctx) })
+	wg.Go(func() { s.look(ctx) })
 	wg.Go(func() { s.recordBeats(ctx) })
 	wg.Wait()
 }
 
 const (
-	watchLook = time.Second      // how often a stream without events checks the caller's rights and the leader
-	watchBeat = 10 * time.Second // how often a stream without events sends its cursor
+	watchLook = time.Second // how often the service looks at the time, the leader and the keys
+
+	// A stream without events sends its cursor when this much time and this many events of others have passed. So a client that
+	// comes back finds its place in the memory of a hub, and streams on a quiet cluster send nothing.
+	watchBeat       = 10 * time.Second
+	watchBeatEvents = hubRing / 2
 )
+
+// look checks once for all watches what can end them without a change of the state, until ctx ends.
+func (s *watchService) look(ctx context.Context) {
+	tick := time.NewTicker(watchLook)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		if s.lone() || !s.gate.Unsealed() {
+			s.hub.wakeAll()
+		} else {
+			s.hub.wakeDue(time.Now(), s.gate.ClusterTime())
+		}
+	}
+}
+
+// lone reports whether this node has known no leader for longer than an election.
+func (s *watchService) lone() bool {
+	if _, known := s.node.Leader(); known {
+		s.led.Store(new(time.Now()))
+		return false
+	}
+	led := s.led.Load()
+	return led == nil || time.Since(*led) > s.limits.LoneWatch
+}
 
 // watched says what one stream is about.
 type watched struct {
@@ -62,6 +97,20 @@ type watched struct {
 }
 
 type watchedPrefix struct{ vault, path string }
+
+func (w *watched) topics() (topics []topic) {
+	for secret := range w.exact {
+		vault, path, _ := strings.Cut(secret, "/")
+		topics = append(topics, topic{topicPath, vault, path})
+	}
+	for _, p := range w.prefixes {
+		topics = append(topics, topic{topicPrefix, p.vault, p.path})
+	}
+	if w.pipeline {
+		topics = append(topics, topic{kind: topicPipelines})
+	}
+	return topics
+}
 
 // watchSecret is the subject of watching one secret.
 func watchSecret(vault, path string) gate.Subject {
@@ -112,9 +161,10 @@ type watch struct {
 	a      *gate.Answer
 	at     fsm.Cursor
 	out    *sender
-	silent time.Time // when something was last sent
-	led    time.Time // when this node last knew a leader
-	own    string    // VAULT/NAME of the caller's pipeline, as it was at the last look
+	alarm  alarm
+	basis  []fsm.Read // what the last check of the rights depends on
+	roused time.Time  // when a change to the basis last woke the stream
+	own    string     // VAULT/NAME of the caller's pipeline, as it was at the last look
 }
 
 // Watch streams events until the caller loses the right to see them.
@@ -150,7 +200,8 @@ func (s *watchService) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreami
 	if err != nil {
 		return err
 	}
-	k := &watch{watched: w, s: s, call: open, a: a, out: newSender(ctx, stream, s.limits.SlowWatch), silent: time.Now(), led: time.Now()}
+	k := &watch{watched: w, s: s, call: open, a: a, out: newSender(ctx, stream, s.limits.SlowWatch)}
+	k.alarm.beatTime = time.Now().Add(watchBeat) // the first heartbeat needs no events: it tells the client that its cursor was accepted
 	if w.pipeline {
 		k.own = ownPipeline(a.Store, a.Caller.Name)
 	}
@@ -191,10 +242,10 @@ func (k *watch) begin(ctx context.Context, cursor string) error {
 
 // run sends what there is until the stream has to end.
 func (k *watch) run(ctx context.Context) error {
-	look := time.NewTicker(watchLook)
-	defer look.Stop()
+	sub := k.s.hub.subscribe(k.topics())
+	defer k.s.hub.unsubscribe(sub)
 	for {
-		more := k.s.hub.more()
+		count := k.s.hub.count.Load()
 		events, next, ok := k.s.hub.read(k.at)
 		if !ok {
 			k.at = next
@@ -208,7 +259,7 @@ func (k *watch) run(ctx context.Context) error {
 			return err
 		}
 		k.at = next
-		if len(told) > 0 || time.Since(k.silent) >= watchBeat {
+		if len(told) > 0 || k.alarm.beatDue(time.Now(), count) {
 			if err := k.send(&hizov1.WatchResponse{Events: told}); err != nil {
 				return err
 			}
@@ -216,20 +267,39 @@ func (k *watch) run(ctx context.Context) error {
 		if len(events) > 0 {
 			continue
 		}
-		select {
-		case <-more:
-		case <-look.C:
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-k.s.ctx.Done():
-			return apierror.New(hizov1.ReasonShutdown)
+		if err := k.sleep(ctx, sub, count); err != nil {
+			return err
 		}
 	}
 }
 
+// sleep waits until there is something to send, or a reason to check the rights again. count is as for hub.sleep.
+func (k *watch) sleep(ctx context.Context, sub *subscriber, count uint64) error {
+	var outdated <-chan struct{}
+	if time.Since(k.roused) < watchLook {
+		k.alarm.recheck = 0 // at the next look. Otherwise each of 500 policies in a row would wake every watch
+	} else {
+		var stop func()
+		outdated, stop = k.a.Store.Outdated(k.basis...)
+		defer stop()
+	}
+	k.s.hub.sleep(sub, k.at, count, k.alarm)
+	select {
+	case <-sub.woken:
+	case <-outdated:
+		k.roused = time.Now()
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-k.s.ctx.Done():
+		return apierror.New(hizov1.ReasonShutdown)
+	}
+	k.at = k.s.hub.resume(sub)
+	return nil
+}
+
 func (k *watch) send(m *hizov1.WatchResponse) error {
 	m.Cursor = cursorText(k.a.Cluster.ID, k.at)
-	k.silent = time.Now()
+	k.alarm.beatTime, k.alarm.beatCount = time.Now().Add(watchBeat), k.s.hub.count.Load()+watchBeatEvents
 	return k.out.send(m)
 }
 
@@ -253,15 +323,14 @@ func (k *watch) position(ctx context.Context, startOver bool) error {
 // permitted picks the events that the stream is about and that its caller may see. It is an error if the caller may not have the
 // stream any more.
 func (k *watch) permitted(ctx context.Context, events []fsm.Event) ([]*hizov1.WatchResponse_Event, error) {
-	if _, known := k.s.node.Leader(); known {
-		k.led = time.Now()
-	} else if time.Since(k.led) > k.s.limits.LoneWatch { // longer than an election
+	if k.s.lone() {
 		return nil, apierror.New(hizov1.ReasonBehind)
 	}
 	r, err := k.s.gate.Recheck(ctx, k.a, k.call)
 	if err != nil {
 		return nil, err
 	}
+	k.basis, k.alarm.recheck = r.Validity()
 	var told []*hizov1.WatchResponse_Event
 	for i := range events {
 		e := &events[i]

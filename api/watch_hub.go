@@ -4,12 +4,13 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hizo/hizo/fsm"
 )
 
 // hub reads the events of this node's state once for all watches. It keeps the newest events in memory. A watch that is further
-// behind reads the store. The hub stores nothing for a watch: each watch knows its own place.
+// behind reads the store. The hub queues nothing for a watch: it wakes those that an event is about (watch_wake.go).
 type hub struct {
 	store *fsm.Store
 
@@ -17,17 +18,19 @@ type hub struct {
 	ring    []fsm.Event
 	from    fsm.Cursor    // ring begins after this event
 	to      fsm.Cursor    // ring ends with this event
-	changed chan struct{} // closed when there is more to read, or from moved
+	count   atomic.Uint64 // of events and new beginnings so far; may be read without mu
+	all     map[*subscriber]struct{}
+	byTopic map[topic]map[*subscriber]struct{}
 }
 
 const (
-	hubRing  = 4096 // events in memory
+	hubRing  = 8192 // events in memory
 	hubBatch = 256  // events read at a time
 )
 
 func newHub(store *fsm.Store) *hub {
 	at := store.EventsEnd()
-	return &hub{store: store, from: at, to: at, changed: make(chan struct{})}
+	return &hub{store: store, from: at, to: at, all: make(map[*subscriber]struct{}), byTopic: make(map[topic]map[*subscriber]struct{})}
 }
 
 // follow runs until ctx ends.
@@ -50,10 +53,15 @@ func (h *hub) step() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !ok { // a restore, or very many events at once
+		h.wakeEach(h.all)
+		h.count.Add(1)
 		h.ring, h.from, h.to = nil, next, next
-		h.wake()
 		return false
 	}
+	for i := range events {
+		h.wakeFor(&events[i])
+	}
+	h.count.Add(uint64(len(events)))
 	h.to = next
 	if len(events) == 0 {
 		return false
@@ -63,20 +71,7 @@ func (h *hub) step() bool {
 		h.from = h.ring[over-1].At(next.History)
 		h.ring = slices.Clone(h.ring[over:])
 	}
-	h.wake()
 	return len(events) == hubBatch
-}
-
-func (h *hub) wake() {
-	close(h.changed)
-	h.changed = make(chan struct{})
-}
-
-// more returns a channel that is closed when there is more to read. Take it before reading.
-func (h *hub) more() <-chan struct{} {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	return h.changed
 }
 
 // read returns up to hubBatch events after a place, and the place to go on from. It returns false if the events after the place are
@@ -84,7 +79,7 @@ func (h *hub) more() <-chan struct{} {
 func (h *hub) read(at fsm.Cursor) (events []fsm.Event, next fsm.Cursor, ok bool) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	if at.History != h.to.History || at.Index < h.from.Index || at.Index == h.from.Index && at.Ordinal < h.from.Ordinal {
+	if at.History != h.to.History || at.Before(h.from) {
 		return h.store.Events(at, hubBatch)
 	}
 	i, _ := slices.BinarySearchFunc(h.ring, at, func(e fsm.Event, at fsm.Cursor) int {
@@ -97,7 +92,7 @@ func (h *hub) read(at fsm.Cursor) (events []fsm.Event, next fsm.Cursor, ok bool)
 	if len(events) > hubBatch {
 		return events[:hubBatch:hubBatch], events[hubBatch-1].At(at.History), true
 	}
-	if h.to.Index < at.Index || h.to.Index == at.Index && h.to.Ordinal < at.Ordinal {
+	if h.to.Before(at) {
 		return nil, at, true // this node is behind
 	}
 	return events[:len(events):len(events)], h.to, true

@@ -1,9 +1,7 @@
 package api
 
 import (
-	"context"
 	"io"
-	"runtime"
 	"slices"
 	"testing"
 	"time"
@@ -156,12 +154,12 @@ func TestHubTellsTheSameFromMemoryAndStore(t *testing.T) {
 	h := newHub(n.store)
 	near, far := &reader{h: h, at: h.to}, &reader{h: h, at: h.to}
 	var want []uint32
-	for range 5 {
+	for range 3 {
 		want = append(want, n.put(hubRing/2)...)
 		step(h)
 		near.drain()
 	}
-	if h.from == near.at || len(h.ring) > 2*hubRing {
+	if h.from == near.at || len(h.ring) > hubRing+hubRing/4 {
 		t.Fatalf("the ring holds %d events from %+v on", len(h.ring), h.from)
 	}
 	near.want(t, 0, want...)
@@ -217,43 +215,86 @@ func TestHubAfterRestores(t *testing.T) {
 	}
 }
 
-// Watchers that wait are woken by events, and by nothing else.
-func TestHubWakes(t *testing.T) {
-	n := newHistory(t).begin()
-	h := newHub(n.store)
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		h.follow(ctx)
-	}()
-	more := h.more()
-	n.apply(n.Entry(n.Command("user/alice", "list", "ml", nil)))
-	target := n.store.EventsEnd()
-	waitFor(t, func() bool {
-		h.mu.RLock()
-		defer h.mu.RUnlock()
-		return h.to == target
-	})
-	select {
-	case <-more:
-		t.Error("woken by an entry without events")
-	default:
-	}
-	n.put(1)
-	<-more
-	cancel()
-	<-done
+// asleep adds a watch that has read everything.
+func asleep(h *hub, a alarm, topics ...topic) *subscriber {
+	s := h.subscribe(topics)
+	h.sleep(s, h.to, h.count.Load(), a)
+	return s
 }
 
-// waitFor waits until something that happens elsewhere holds.
-func waitFor(t *testing.T, holds func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(30 * time.Second); !holds(); runtime.Gosched() {
-		if time.Now().After(deadline) {
-			t.Fatal("it never came")
+// An event wakes the watches that it is about, before the event. The others go on behind it without reading it.
+func TestHubWakesByTopic(t *testing.T) {
+	n := newHistory(t).begin()
+	h := newHub(n.store)
+	for about, wakes := range map[topic]bool{
+		{topicPath, "ml", "db"}: true, {topicPrefix, "ml", ""}: true, {topicPrefix, "ml", "d"}: true, {topicPrefix, "ml", "db"}: true,
+		{topicPath, "ml", "d"}: false, {topicPath, "hr", "db"}: false, {topicPrefix, "ml", "db/"}: false, {topicPrefix, "hr", ""}: false,
+		{kind: topicPipelines}: false,
+	} {
+		s := asleep(h, alarm{}, about)
+		n.apply(n.Entry(n.Command("user/alice", "list", "ml", nil)))
+		if step(h); len(s.woken) > 0 {
+			t.Errorf("%v: woken by an entry without events", about)
+		}
+		made := n.put(hubBatch + 1)
+		if step(h); (len(s.woken) > 0) != wakes {
+			t.Errorf("%v: woken is %v", about, !wakes)
+		}
+		if !wakes {
+			made = nil
+		}
+		(&reader{h: h, at: h.resume(s)}).want(t, 0, made...)
+		h.unsubscribe(s)
+	}
+	if len(h.all)+len(h.byTopic) > 0 {
+		t.Errorf("ended watches have left %v and %v", h.all, h.byTopic)
+	}
+}
+
+func TestHubLosesNoEventBetweenReadAndSleep(t *testing.T) {
+	n := newHistory(t).begin()
+	h := newHub(n.store)
+	s, at, count := h.subscribe([]topic{{topicPath, "ml", "db"}}), h.to, h.count.Load()
+	made := n.put(1)
+	step(h)
+	if h.sleep(s, at, count, alarm{}); len(s.woken) == 0 {
+		t.Error("the watch sleeps")
+	}
+	(&reader{h: h, at: h.resume(s)}).want(t, 0, made...)
+}
+
+func TestHubAlarms(t *testing.T) {
+	h, now := newHub(newHistory(t).begin().store), time.Now()
+	for a, wakes := range map[alarm]bool{
+		{recheck: 100, beatTime: now, beatCount: 1}: true,
+		{recheck: 101, beatTime: now, beatCount: 1}: false,
+		{recheck: 101, beatTime: now.Add(1)}:        false,
+		{recheck: 101, beatTime: now}:               true,
+	} {
+		s := asleep(h, a)
+		if h.wakeDue(now, 100); (len(s.woken) > 0) != wakes {
+			t.Errorf("%+v: woken is %v", a, !wakes)
 		}
 	}
+}
+
+// Entries about other objects wake nobody. A restore may have changed anything, so it wakes everybody.
+func TestRestoreWakesEverybody(t *testing.T) {
+	n := newHistory(t).begin()
+	h := newHub(n.store)
+	s := asleep(h, alarm{}, topic{topicPath, "ml", "other"})
+	user := fsm.ObjUser("alice")
+	outdated, stop := n.store.Outdated(fsm.Read{Object: user, Index: n.store.Index(user)})
+	defer stop()
+	n.put(1)
+	if step(h); len(outdated)+len(s.woken) > 0 {
+		t.Error("woken by a put")
+	}
+	n.restore(newHistory(t).begin(), 50, 5)
+	if step(h); len(outdated) == 0 || len(s.woken) == 0 {
+		t.Errorf("%d signals of the store, %d of the hub", len(outdated), len(s.woken))
+	}
+	(&reader{h: h, at: h.resume(s)}).want(t, 1)
 }
 
 func TestCursorText(t *testing.T) {

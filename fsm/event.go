@@ -52,8 +52,8 @@ type Cursor struct {
 	Ordinal uint32
 }
 
-// before says whether a is a place before b of the same history.
-func (a Cursor) before(b Cursor) bool {
+// Before says whether a is a place before b of the same history.
+func (a Cursor) Before(b Cursor) bool {
 	return a.Index < b.Index || a.Index == b.Index && a.Ordinal < b.Ordinal
 }
 
@@ -96,11 +96,11 @@ func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok 
 	if have := find[eventMark](s, keyEvents); have != nil {
 		mark = *have
 	}
-	if s.closed || from.History != end.History || from.before(Cursor{Index: mark.FloorIndex, Ordinal: mark.FloorOrdinal}) {
+	if s.closed || from.History != end.History || from.Before(Cursor{Index: mark.FloorIndex, Ordinal: mark.FloorOrdinal}) {
 		s.mu.RUnlock()
 		return nil, end, false
 	}
-	if !from.before(end) || limit <= 0 {
+	if !from.Before(end) || limit <= 0 {
 		s.mu.RUnlock()
 		return nil, from, true
 	}

@@ -14,7 +14,7 @@ func (v *verifier) events() {
 		}
 		count++
 		if name != objEvent(e.Index, e.Ordinal) || e.Index > v.s.Position().Index || e.Time > v.now || e.Kind == 0 ||
-			!(Cursor{Index: mark.FloorIndex, Ordinal: mark.FloorOrdinal}).before(e.At(0)) {
+			!(Cursor{Index: mark.FloorIndex, Ordinal: mark.FloorOrdinal}).Before(e.At(0)) {
 			v.problem("event %+v is out of place", *e)
 		}
 	}

@@ -37,6 +37,7 @@ func (s *Store) StoreConfiguration(index uint64, configuration raft.Configuratio
 	}
 	s.mu.Unlock()
 	t.must(batchOf(t).Close())
+	s.waiters.signal(ObjVoters)
 	s.wake()
 }
 

@@ -38,7 +38,7 @@ func indexOf(f finder, name string) uint64 {
 }
 
 // Changed returns a channel that is closed when the next entry or Raft configuration has applied. Call it before you look at the
-// state, so that you miss no change.
+// state, so that you miss no change. Every entry wakes every caller, so calls of clients wait by Outdated where they can.
 func (s *Store) Changed() <-chan struct{} {
 	s.listeners.Lock()
 	defer s.listeners.Unlock()

@@ -74,6 +74,7 @@ type Store struct {
 
 	listeners sync.Mutex
 	notify    chan struct{} // closed when the next entry has applied; nil: nobody waits
+	waiters   waiters
 
 	exporting sync.Mutex // one Export at a time
 
@@ -200,6 +201,7 @@ func (s *Store) adopt(db *database) error {
 	s.history = history
 	s.sweeps = sweeps{}
 	s.cache = newCache(s.cache.limit)
+	s.waiters.signalAll()
 	return nil
 }
 

@@ -149,6 +149,7 @@ func (t *tx) commit() {
 	if t.changesMembers() {
 		t.must(pebbleOf(s.db).Flush())
 	}
+	s.waiters.signal(t.order...)
 	s.wake()
 }
 

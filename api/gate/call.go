@@ -75,6 +75,7 @@ type Round struct {
 	gate    *Gate
 	origin  origin
 	guessed bool       // the caller has given a password
+	timed   bool       // set by Recheck: a policy has read the time
 	counted bool       // a call that needs no right was taken from its budget
 	reads   []fsm.Read // what the decision depends on; shared by many rounds, do not append
 	more    []fsm.Read // what the service added to that (DependOn)

@@ -147,46 +147,24 @@ func allow(l *rate.Limiter, now time.Time) (time.Duration, bool) {
 // callers remembers the owners of tokens. An entry counts only while nothing that it was read from has changed. An old entry
 // would do no harm: the command carries its indexes, and Apply refuses the command.
 type callers struct {
-	mu      sync.RWMutex
-	byToken map[[32]byte]*Caller
-	budgets map[string]*budget
+	cache[[32]byte, *Caller] // by the hash of the token
+
+	budgeting sync.Mutex
+	budgets   map[string]*budget
 }
 
-const (
-	maxCallers  = 16 << 10
-	maxLimiters = 16 << 10
-)
+// maxLimiters bounds each table of rates by principal. Names are short, so this is a bound in bytes too.
+const maxLimiters = 16 << 10
 
 func newCallers() *callers {
-	return &callers{byToken: make(map[[32]byte]*Caller), budgets: make(map[string]*budget)}
-}
-
-func (cs *callers) get(token [32]byte) *Caller {
-	cs.mu.RLock()
-	defer cs.mu.RUnlock()
-	return cs.byToken[token]
-}
-
-func (cs *callers) put(c *Caller) {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	if len(cs.byToken) >= maxCallers {
-		clear(cs.byToken) // the next call of each caller costs a few more reads
-	}
-	cs.byToken[c.TokenHash] = c
-}
-
-func (cs *callers) drop(token [32]byte) {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	delete(cs.byToken, token)
+	return &callers{cache: cache[[32]byte, *Caller]{limit: callersBytes}, budgets: make(map[string]*budget)}
 }
 
 // budget returns the budget of a principal. Principals are authenticated, so strangers can't fill the table. If there are more
 // principals than it holds, all start anew with a full budget.
 func (cs *callers) budget(principal string, l Limits) *budget {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
+	cs.budgeting.Lock()
+	defer cs.budgeting.Unlock()
 	b, ok := cs.budgets[principal]
 	if !ok {
 		if len(cs.budgets) >= maxLimiters {
@@ -224,7 +202,7 @@ func (g *Gate) authenticate(ctx context.Context, r *Round) (*Caller, error) {
 		if c, err = g.identify(ctx, r); err != nil {
 			return nil, err
 		}
-		g.callers.put(c)
+		g.callers.put(c.TokenHash, c)
 	}
 	if expired(r.Store, r.Now, c.Expires) {
 		return nil, g.stranger(ctx, r.origin)

@@ -38,32 +38,6 @@ type verdictKey struct {
 	granted  bool
 }
 
-// verdicts remembers decisions. An entry counts only while its reads are current. The command carries the reads, so Apply
-// refuses a decision that is out of date.
-type verdicts struct {
-	mu    sync.RWMutex
-	byKey map[verdictKey]*verdict
-}
-
-const maxVerdicts = 32 << 10
-
-func newVerdicts() *verdicts { return &verdicts{byKey: make(map[verdictKey]*verdict)} }
-
-func (vs *verdicts) get(k *verdictKey) *verdict {
-	vs.mu.RLock()
-	defer vs.mu.RUnlock()
-	return vs.byKey[*k]
-}
-
-func (vs *verdicts) put(k *verdictKey, v *verdict) {
-	vs.mu.Lock()
-	defer vs.mu.Unlock()
-	if len(vs.byKey) >= maxVerdicts {
-		clear(vs.byKey)
-	}
-	vs.byKey[*k] = v
-}
-
 // forget has the caller looked up anew in the next round.
 func (g *Gate) forget(r *Round) { g.callers.drop(r.Caller.TokenHash) }
 
@@ -74,6 +48,23 @@ type policies struct {
 	index uint64
 	err   error
 	known bool
+
+	// verdicts are decisions by set. An entry counts only while its reads are current. The command carries the reads, so Apply
+	// refuses a decision that is out of date. Reading them does not need mu.
+	verdicts cache[verdictKey, *verdict]
+}
+
+func newPolicies() *policies {
+	return &policies{verdicts: cache[verdictKey, *verdict]{limit: verdictsBytes}}
+}
+
+// remember keeps a verdict, unless the policies have changed meanwhile. Such a verdict would keep its whole set in memory.
+func (p *policies) remember(k verdictKey, v *verdict) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if v.set == p.set {
+		p.verdicts.put(k, v)
+	}
 }
 
 // get compiles the policies of the state, once after each change. If one of them does not compile or has a wrong MAC, the gate
@@ -86,6 +77,7 @@ func (p *policies) get(v View) (*policy.Set, uint64, error) {
 		return p.set, p.index, p.err
 	}
 	p.known, p.index = true, index
+	p.verdicts.clear()
 	p.set, p.err = v.compilePolicies()
 	return p.set, p.index, p.err
 }
@@ -128,7 +120,7 @@ func (g *Gate) authorise(r *Round) ([]*verdict, error) {
 func (g *Gate) decide(r *Round, t *Subject) (*verdict, error) {
 	key := verdictKey{token: r.Caller.TokenHash, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail, granted: t.Granted}
 	// Decisions also depend on the caller's roles, so the remembered one must be for the roles of now.
-	if v := g.verdicts.get(&key); v != nil && slices.Equal(v.reads[:len(v.reads)-1], r.Caller.reads) && current(r.Store, v.reads) {
+	if v := g.policies.verdicts.get(key); v != nil && slices.Equal(v.reads[:len(v.reads)-1], r.Caller.reads) && current(r.Store, v.reads) {
 		return v, nil
 	}
 	set, index, err := g.policies.get(r.View)
@@ -139,10 +131,11 @@ func (g *Gate) decide(r *Round, t *Subject) (*verdict, error) {
 	if t.Fallback != "" && !decision.Allowed && len(decision.Policies) == 0 {
 		q, before := r.question(t), decision
 		q.Action = t.Fallback
-		if decision = set.Decide(q); !decision.Allowed {
-			decision = before // explains better what is missing
+		second := set.Decide(q)
+		if second.Allowed { // otherwise the first explains better what is missing
+			decision = second
 		}
-		decision.Cacheable = decision.Cacheable && before.Cacheable
+		decision.Cacheable, decision.ReadsTime = before.Cacheable && second.Cacheable, before.ReadsTime || second.ReadsTime
 	}
 	v := &verdict{
 		decision: decision,
@@ -159,7 +152,7 @@ func (g *Gate) decide(r *Round, t *Subject) (*verdict, error) {
 		g.log.Warn("a policy failed while deciding", "policy", e)
 	}
 	if v.decision.Cacheable {
-		g.verdicts.put(&key, v)
+		g.policies.remember(key, v)
 	}
 	return v, nil
 }

@@ -76,8 +76,7 @@ type Gate struct {
 	clock      func() time.Time
 	log        *slog.Logger
 	callers    *callers
-	verdicts   *verdicts
-	policies   policies
+	policies   *policies
 	federation *federation.Federation
 	floods     *floods
 	meters     *meters
@@ -88,7 +87,7 @@ type Gate struct {
 // New makes a gate. Call Run in the background.
 func New(c Config) *Gate {
 	return &Gate{
-		node: c.Node, limits: c.Limits, clock: c.Clock, log: c.Logger, callers: newCallers(), verdicts: newVerdicts(),
+		node: c.Node, limits: c.Limits, clock: c.Clock, log: c.Logger, callers: newCallers(), policies: newPolicies(),
 		federation: c.Federation, floods: newFloods(c.Limits, c.Regulars), meters: newMeters(), tracer: c.Tracer, vouched: c.Vouched,
 	}
 }
@@ -188,9 +187,19 @@ func (g *Gate) Recheck(ctx context.Context, a *Answer, c *Call) (*Round, error) 
 		if v := firstDenied(verdicts); v != nil {
 			return nil, v.denied(r)
 		}
+		r.timed = slices.ContainsFunc(verdicts, func(v *verdict) bool { return v.decision.ReadsTime })
 		return r, nil
 	}
 	return nil, apierror.New(hizov1.ReasonSuperseded)
+}
+
+// Validity says how long the answer of Recheck holds on an unsealed node: while the objects keep their indexes, and before a cluster
+// time in Unix milliseconds. That time is 0 if a policy has read the time.
+func (r *Round) Validity() (basis []fsm.Read, until int64) {
+	if r.timed {
+		return r.basis(), 0
+	}
+	return r.basis(), r.Caller.Expires
 }
 
 // Allows decides about one more subject for the caller of a long call, without a record.
@@ -452,17 +461,7 @@ func (g *Gate) awaitToken(ctx context.Context, r *Round) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, followerLag)
 	defer cancel()
-	for {
-		changed := r.Store.Changed()
-		if _, ok := r.Store.Token(r.origin.token[:]); ok {
-			return
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return
-		}
-	}
+	r.Store.WaitOutdated(ctx, fsm.Read{Object: fsm.ObjToken(r.origin.token[:])}) // index 0: absent
 }
 
 // catchUp waits until a follower has applied what the leader decided on, so that the next round is not out of date again.

@@ -58,6 +58,12 @@ func (g *Gate) localView() (View, error) {
 	return View{Store: store, Keys: keys, Cluster: c, log: g.log}, nil
 }
 
+// Unsealed reports whether this node has a state and the keys to decide on it.
+func (g *Gate) Unsealed() bool {
+	_, err := g.localView()
+	return err == nil
+}
+
 // now is cluster time as the next entry will have it, in Unix milliseconds. It is never before the time of the state.
 func (g *Gate) now(store *fsm.Store) int64 { return max(store.Time(), g.clock().UnixMilli()) }
 

@@ -66,6 +66,7 @@ type rule struct {
 	forbid      bool
 	readsFacts  bool // reads the context of the request
 	varies      bool // reads more of the context than "granted", so its result may differ between two equal requests
+	readsTime   bool // reads the time, or the context as a whole
 	readsFields bool // reads attributes of entities
 }
 
@@ -167,21 +168,31 @@ func newRule(id string, p *cedar.Policy) *rule {
 			switch n := n.(type) {
 			case ast.NodeTypeVariable:
 				if n.Name == "context" {
-					r.readsFacts, r.varies = true, true
+					r.readsFacts, r.varies, r.readsTime = true, true, true
 				}
 			case ast.NodeTypeAccess:
-				if v, ok := n.Arg.(ast.NodeTypeVariable); ok && v.Name == "context" && n.Value == "granted" {
-					r.readsFacts = true
-					return false
-				}
-				r.readsFields = true
+				return r.noteField(n.Arg, string(n.Value))
 			case ast.NodeTypeHas:
-				r.readsFields = true
+				return r.noteField(n.Arg, string(n.Value))
 			}
 			return true
 		})
 	}
 	return r
+}
+
+// noteField notes that the rule reads a field of a value. It reports whether the value has to be inspected too.
+func (r *rule) noteField(of ast.IsNode, field string) bool {
+	if v, ok := of.(ast.NodeTypeVariable); !ok || v.Name != "context" {
+		r.readsFields = true
+		return true
+	}
+	r.readsFacts = true
+	if field != "granted" {
+		r.varies, r.readsFields = true, true
+	}
+	r.readsTime = r.readsTime || field == "time"
+	return false
 }
 
 // add adds a rule to the lists of all actions that it can match.

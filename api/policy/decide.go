@@ -21,6 +21,7 @@ func (s *Set) Decide(r Request) Decision {
 		rules  = rulesInQuestion(buffer[:0])
 		facts  bool
 		varies bool
+		timed  bool
 		fields bool
 	)
 	for _, rule := range s.byAction[r.Action] {
@@ -28,11 +29,12 @@ func (s *Set) Decide(r Request) Decision {
 			rules = append(rules, rule)
 			facts = facts || rule.readsFacts
 			varies = varies || rule.varies
+			timed = timed || rule.readsTime
 			fields = fields || rule.readsFields
 		}
 	}
 	d := w.authorize(rules, facts, fields)
-	d.Cacheable = !varies
+	d.Cacheable, d.ReadsTime = !varies, timed
 	return d
 }
 

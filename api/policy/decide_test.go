@@ -90,6 +90,7 @@ func TestFacts(t *testing.T) {
 		{`context has addr && context.addr.isInRange(ip("10.0.0.0/8"))`, base, with(func(r *Request) { r.Addr = netip.MustParseAddr("192.0.2.1") }), false},
 		{`context has addr && context.addr.isInRange(ip("10.0.0.0/8"))`, with(func(r *Request) { r.Addr = netip.MustParseAddr("::ffff:10.0.0.1") }), with(func(r *Request) { r.Addr = netip.Addr{} }), false},
 		{`context has addr && context.addr.isIpv6()`, with(func(r *Request) { r.Addr = netip.MustParseAddr("fe80::1%eth0") }), base, false},
+		{`{"c": context}.c.time < datetime("2024-01-01")`, base, with(func(r *Request) { r.Time = time.Unix(1_800_000_000, 0) }), false},
 		{`context.method == "secret-id"`, base, with(func(r *Request) { r.Method = "password" }), false},
 		{`context.claims.hasTag("repository") && context.claims.getTag("repository") == "acme/train"`, base, with(func(r *Request) { r.Claims = nil }), false},
 		{`resource.path like "train/*" && resource.vault == "ml"`, base, with(func(r *Request) { r.Resource = Secret("ml", "other/db") }), true},
@@ -107,6 +108,9 @@ func TestFacts(t *testing.T) {
 			d := set.Decide(r)
 			if d.Allowed != want || len(d.Errors) > 0 {
 				t.Errorf("%s: %+v, want %v", c.when, d, want)
+			}
+			if d.ReadsTime != strings.Contains(c.when, ".time") {
+				t.Errorf("%s: ReadsTime is %v", c.when, d.ReadsTime)
 			}
 			if d.Cacheable != c.cacheable {
 				t.Errorf("%s: cacheable is %v", c.when, d.Cacheable)

@@ -93,6 +93,8 @@ type Decision struct {
 	// Cacheable is true if the decision depends only on principal, roles, action, resource, Granted and the policies. Then no
 	// policy has read the time, the address, the method of login or the claims.
 	Cacheable bool
+	// ReadsTime is true if the same request may get another decision at another time.
+	ReadsTime bool
 }
 
 func principalUID(p name.Principal) types.EntityUID {

@@ -1,0 +1,92 @@
+package gate
+
+import (
+	"sync"
+
+	"github.com/hizo/hizo/fsm"
+)
+
+// Bounds of the gate's caches in bytes. docs/limits.md lists them.
+const (
+	callersBytes  = 32 << 20
+	verdictsBytes = 32 << 20
+)
+
+// cache is a map with a bound in bytes. When it is full, it begins empty again: its entries are cheap to make, and an order of use
+// would need an exclusive lock for every read. It is safe for concurrent use.
+type cache[K comparable, V interface{ size() int }] struct {
+	limit int
+
+	mu      sync.RWMutex
+	entries map[K]V
+	used    int
+}
+
+// get returns the zero value if there is no entry.
+func (c *cache[K, V]) get(k K) V {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.entries[k]
+}
+
+func (c *cache[K, V]) put(k K, v V) {
+	size := v.size()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.remove(k)
+	if c.entries == nil || c.used+size > c.limit {
+		c.entries, c.used = make(map[K]V), 0
+	}
+	c.entries[k] = v
+	c.used += size
+}
+
+func (c *cache[K, V]) drop(k K) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.remove(k)
+}
+
+func (c *cache[K, V]) remove(k K) {
+	if old, ok := c.entries[k]; ok {
+		c.used -= old.size()
+		delete(c.entries, k)
+	}
+}
+
+func (c *cache[K, V]) clear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.entries, c.used = nil, 0
+}
+
+// size is an upper estimate of the bytes that a caller holds as an entry of a cache.
+func (c *Caller) size() int {
+	n := 1024 + cap(c.private) + readsSize(c.reads) + textsSize(c.Roles...) + textsSize(c.Name, c.Method, c.Issuer, c.Binding)
+	for name, value := range c.Claims {
+		n += 16 + textsSize(name, value)
+	}
+	return n
+}
+
+// size is an upper estimate of the bytes that a verdict holds as an entry of a cache. The key has the resource's name twice more. The
+// policies are not counted: all verdicts of the cache share one set.
+func (v *verdict) size() int {
+	return 640 + cap(v.bind) + readsSize(v.reads) + 3*textsSize(v.audit.Resource) + textsSize(v.audit.Detail) +
+		textsSize(v.decision.Policies...) + textsSize(v.decision.Errors...)
+}
+
+func readsSize(reads []fsm.Read) (n int) {
+	for _, r := range reads {
+		n += textsSize(r.Object)
+	}
+	return n
+}
+
+// textsSize counts strings with their headers, and with what the allocator rounds up.
+func textsSize(texts ...string) (n int) {
+	for _, s := range texts {
+		n += 32 + len(s) + len(s)/8
+	}
+	return n
+}

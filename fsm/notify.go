@@ -1,0 +1,108 @@
+package fsm
+
+import (
+	"context"
+	"sync"
+)
+
+// Outdated returns a channel that receives a value when an object may no longer have the index that it was read at, and at once if it
+// has another index already. Unlike Changed, it costs nothing for entries about other objects. Call stop when you no longer wait.
+func (s *Store) Outdated(reads ...Read) (outdated <-chan struct{}, stop func()) {
+	w := make(waiter, 1)
+	s.mu.RLock() // no entry commits between reading and registering
+	defer s.mu.RUnlock()
+	// An index can depend on other objects: a token is revoked by a change to a count of its principal.
+	used := &lookups{finder: s}
+	for _, r := range reads {
+		if indexOf(used, r.Object) != r.Index {
+			w.signal()
+			return w, func() {}
+		}
+	}
+	s.waiters.add(w, used.names)
+	return w, func() { s.waiters.remove(w, used.names) }
+}
+
+// WaitOutdated waits until an object has another index than it was read at, or until ctx ends.
+func (s *Store) WaitOutdated(ctx context.Context, r Read) {
+	for ctx.Err() == nil && s.Index(r.Object) == r.Index {
+		outdated, stop := s.Outdated(r)
+		select {
+		case <-outdated:
+		case <-ctx.Done():
+		}
+		stop()
+	}
+}
+
+// lookups is a finder that notes the names that it is asked for.
+type lookups struct {
+	finder
+	names []string
+}
+
+func (l *lookups) lookup(name string) object {
+	l.names = append(l.names, name)
+	return l.finder.lookup(name)
+}
+
+type waiter chan struct{}
+
+func (w waiter) signal() {
+	select {
+	case w <- struct{}{}:
+	default:
+	}
+}
+
+// waiters are the callers of Outdated.
+type waiters struct {
+	mu       sync.Mutex
+	byObject map[string]map[waiter]struct{}
+}
+
+func (ws *waiters) add(w waiter, objects []string) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	if ws.byObject == nil {
+		ws.byObject = make(map[string]map[waiter]struct{})
+	}
+	for _, name := range objects {
+		if ws.byObject[name] == nil {
+			ws.byObject[name] = make(map[waiter]struct{})
+		}
+		ws.byObject[name][w] = struct{}{}
+	}
+}
+
+func (ws *waiters) remove(w waiter, objects []string) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	for _, name := range objects {
+		if delete(ws.byObject[name], w); len(ws.byObject[name]) == 0 {
+			delete(ws.byObject, name)
+		}
+	}
+}
+
+// signal tells the waiters of objects that were written.
+func (ws *waiters) signal(objects ...string) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	for _, name := range objects {
+		for w := range ws.byObject[name] {
+			w.signal()
+		}
+	}
+}
+
+// signalAll tells all waiters, because the state was replaced.
+func (ws *waiters) signalAll() {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	for _, all := range ws.byObject {
+		for w := range all {
+			w.signal()
+		}
+	}
+}
