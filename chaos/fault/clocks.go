@@ -79,10 +79,13 @@ func stepClock(s *Scene, by time.Duration, nodes ...*lab.Node) (Lift, error) {
 		n.Control.SetClock(by)
 	}
 	return func(context.Context) error {
+		readings := 0
 		for _, n := range nodes {
 			n.Control.SetClock(0)
-			s.Took(int(n.Control.Skewed()-before[n]), "wrong readings")
+			readings += int(n.Control.Skewed() - before[n])
 		}
+		s.Took(readings, "wrong readings")
+		s.Log("%d wrong readings", readings)
 		return nil
 	}, nil
 }

@@ -117,11 +117,9 @@ var edits = []overlay.Edit{
 		New:  "hook: func(at string) { probe.Hit(\"rotation/\" + at) },",
 	},
 
-	// The clock.
-	imports("cluster/node.go"),
-	{File: "cluster/node.go", Old: "		cfg.Clock = time.Now\n", New: "		cfg.Clock = probe.Now\n"},
-	imports("api/server.go"),
-	{File: "api/server.go", Old: "		c.Clock = time.Now\n", New: "		c.Clock = probe.Now\n"},
+	// The clock, which hizod hands to the node and to the API.
+	imports("cmd/hizod/config.go"),
+	{File: "cmd/hizod/config.go", Old: "	c.clock = time.Now\n", New: "	c.clock = probe.Now\n"},
 
 	// Silent members are removed within a run.
 	{File: "api/cluster_members.go", Old: "	minCleanUp   = 30 * time.Second ", New: "	minCleanUp   = time.Second "},
