@@ -25,7 +25,7 @@ func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (f
 	if err != nil {
 		return fsm.Backup{}, err
 	}
-	e, err := n.store.Export()
+	e, err := n.store.Export(fsm.ExportOptions{Snapshots: n.snaps, Pace: backup.Pace(ctx)})
 	if err != nil {
 		return fsm.Backup{}, err
 	}
@@ -42,7 +42,7 @@ func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (f
 	if err != nil {
 		return fsm.Backup{}, err
 	}
-	if _, err := io.Copy(out, untilDone{ctx, e}); err != nil {
+	if _, err := io.Copy(out, e); err != nil {
 		return fsm.Backup{}, fmt.Errorf("write the backup: %w", err)
 	}
 	digest, size, err := out.End()
@@ -63,17 +63,4 @@ func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (f
 		return fsm.Backup{}, err
 	}
 	return made, out.Prove(proof)
-}
-
-// untilDone ends a long copy when ctx ends.
-type untilDone struct {
-	ctx context.Context
-	io.Reader
-}
-
-func (r untilDone) Read(p []byte) (int, error) {
-	if r.ctx.Err() != nil {
-		return 0, context.Cause(r.ctx)
-	}
-	return r.Reader.Read(p)
 }

@@ -451,3 +451,16 @@ func holdsMore(dir, name string) (bool, error) {
 	_, has := store.Cluster()
 	return has || store.Position().Index > 0, store.Close()
 }
+
+// untilDone ends a long copy when ctx ends.
+type untilDone struct {
+	ctx context.Context
+	io.Reader
+}
+
+func (r untilDone) Read(p []byte) (int, error) {
+	if r.ctx.Err() != nil {
+		return 0, context.Cause(r.ctx)
+	}
+	return r.Reader.Read(p)
+}

@@ -4,8 +4,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
-	"fmt"
-	"io"
 	"slices"
 	"strconv"
 	"strings"
@@ -100,76 +98,6 @@ type Restore struct {
 }
 
 const restoreIDSize = 8
-
-// Export is the whole state as of one entry, as the stream that Store.Restore reads.
-type Export struct {
-	io.ReadCloser
-	At      Position
-	Time    int64  // cluster time
-	Records uint64 // audit records
-	Bytes   int64
-}
-
-const exportDir = "export" + tmpSuffix
-
-// Export exports the state. There is one export at a time; the caller has to close it.
-func (s *Store) Export() (*Export, error) {
-	s.exporting.Lock()
-	e, err := s.export()
-	if err != nil {
-		s.exporting.Unlock()
-		return nil, fmt.Errorf("export the state: %w", err)
-	}
-	return e, nil
-}
-
-func (s *Store) export() (*Export, error) {
-	at := s.Position()
-	db, err := s.flushed(at.RestoreID, 0, 0) // writes most of the state while Apply goes on
-	if err != nil {
-		return nil, err
-	}
-	defer db.release()
-	dir := s.fs.PathJoin(s.dir, exportDir)
-	if err := s.fs.RemoveAll(dir); err != nil {
-		return nil, err
-	}
-	e, err := s.freeze(db, dir)
-	if err != nil {
-		return nil, errors.Join(err, s.fs.RemoveAll(dir))
-	}
-	files, err := describe(s.fs, dir, func(string, int64) []byte { return nil })
-	if err != nil {
-		return nil, errors.Join(err, s.fs.RemoveAll(dir))
-	}
-	cluster, _ := s.Cluster()
-	m := manifest{Cluster: cluster.ID, Index: e.At.Index, Term: e.At.Term, Files: files}
-	head := streamHead(&m, m.Index, m.Term)
-	e.Bytes = int64(len(head)) + m.size()
-	e.ReadCloser = &streamReader{fs: s.fs, dir: dir, lead: head, files: files, done: func() {
-		if err := s.fs.RemoveAll(dir); err != nil {
-			s.log.Error("remove the files of an export; the next start tries again", "error", err)
-		}
-		s.exporting.Unlock()
-	}}
-	return e, nil
-}
-
-// freeze copies the database as of exactly one entry. Meanwhile Apply waits for a small flush and some hard links.
-func (s *Store) freeze(db *database, dir string) (*Export, error) {
-	s.applying.Lock()
-	defer s.applying.Unlock()
-	if s.db != db || s.closed {
-		return nil, errors.New("the state was replaced by a restore in the meantime; try again")
-	}
-	if err := pebbleOf(db).Flush(); err != nil {
-		return nil, err
-	}
-	if err := pebbleOf(db).Checkpoint(dir); err != nil {
-		return nil, err
-	}
-	return &Export{At: s.position, Time: s.time, Records: s.size}, nil
-}
 
 // Anew says how a cluster begins anew with a restored state.
 type Anew struct {

@@ -13,7 +13,7 @@ import (
 // restored reads the export of a store into an empty store, as a restore does.
 func restored(t *testing.T, from *fsm.Store) *fsm.Store {
 	t.Helper()
-	e, err := from.Export()
+	e, err := from.Export(fsm.ExportOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +55,7 @@ func TestExportedStateBeginsAnew(t *testing.T) {
 	if after, err := fsmtest.Hash(s); err != nil || after != before {
 		t.Fatalf("the restored state is another one: %v", err)
 	}
-	if _, err := r.store.Export(); err != nil {
+	if _, err := r.store.Export(fsm.ExportOptions{}); err != nil {
 		t.Fatalf("a second export: %v", err)
 	}
 	size := s.AuditSize()

@@ -33,6 +33,7 @@ import (
 	"fmt"
 	"hash"
 	"io"
+	"slices"
 
 	"github.com/hizo/hizo/crypto/aad"
 	"github.com/hizo/hizo/crypto/aesgcm"
@@ -162,6 +163,7 @@ type Writer struct {
 	cipher *aesgcm.Cipher
 	header [32]byte
 	buf    []byte
+	sealed []byte // reused, so that a backup causes no garbage collections
 	number uint64
 	bytes  uint64
 }
@@ -221,10 +223,11 @@ func (e *Writer) Write(p []byte) (int, error) {
 }
 
 func (e *Writer) chunk(last bool) error {
-	sealed := e.cipher.Seal(e.buf, chunkAAD(e.header, e.number, last))
+	e.sealed = e.cipher.AppendSeal(append(e.sealed[:0], 0, 0, 0, 0), e.buf, chunkAAD(e.header, e.number, last))
 	e.number++
 	e.buf = e.buf[:0]
-	return e.put(binary.BigEndian.AppendUint32(nil, uint32(len(sealed))), sealed)
+	binary.BigEndian.PutUint32(e.sealed, uint32(len(e.sealed)-4))
+	return e.put(e.sealed)
 }
 
 // End ends the state. It returns the digest of the backup, and the number of bytes so far.
@@ -266,6 +269,7 @@ type Reader struct {
 	header Header
 	sum    [32]byte // SHA-256 of the header's line
 	number uint64
+	chunks [2][]byte // used in turn
 	ended  bool
 	digest [32]byte
 }
@@ -324,7 +328,7 @@ func (e *Reader) line(limit int) ([]byte, error) {
 	}
 }
 
-// next returns the ciphertext of the next chunk, or nil after the last one.
+// next returns the ciphertext of the next chunk, or nil after the last one. The call after the next overwrites it.
 func (e *Reader) next() ([]byte, error) {
 	var head [4]byte
 	if _, err := io.ReadFull(e.in, head[:]); err != nil {
@@ -342,7 +346,8 @@ func (e *Reader) next() ([]byte, error) {
 	if n < aesgcm.Overhead || n > chunkSize+aesgcm.Overhead {
 		return nil, damaged("a chunk has the impossible length of %d bytes", n)
 	}
-	b := make([]byte, n)
+	b := slices.Grow(e.chunks[e.number%2][:0], int(n))[:n]
+	e.chunks[e.number%2] = b
 	if _, err := io.ReadFull(e.in, b); err != nil {
 		return nil, e.short(err, "it ends in a chunk")
 	}

@@ -69,31 +69,41 @@ const unfinished = ".tmp"
 // stale is the age after which an unfinished file is deleted: the node that wrote it must have crashed.
 const stale = 24 * time.Hour
 
+// The directory may share its disk with the Raft log. A sync of the log then waits for at most one of these steps, in bytes.
+const (
+	syncStep = 512 << 10
+	freeStep = 4 << 20
+)
+
 // Create implements Place.
-func (d Dir) Create(_ context.Context, name string) (File, error) {
-	d.tidy()
+func (d Dir) Create(ctx context.Context, name string) (File, error) {
+	d.tidy(ctx)
 	f, err := os.OpenFile(filepath.Join(d.path, name+unfinished), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("backup: %w", err)
 	}
-	return &dirFile{File: f, to: filepath.Join(d.path, name)}, nil
+	return &dirFile{Writer: durable.NewWriter(&uncached{file: f}, syncStep), file: f, to: filepath.Join(d.path, name)}, nil
 }
 
-func (d Dir) tidy() {
+func (d Dir) tidy(ctx context.Context) {
 	list, err := os.ReadDir(d.path)
 	if err != nil {
 		return // Create reports the error
 	}
 	for _, e := range list {
 		if info, err := e.Info(); err == nil && strings.HasSuffix(e.Name(), Suffix+unfinished) && time.Since(info.ModTime()) > stale {
-			_ = os.Remove(filepath.Join(d.path, e.Name()))
+			_ = d.Remove(ctx, e.Name())
 		}
 	}
 }
 
 // Open implements Place.
 func (d Dir) Open(_ context.Context, name string) (io.ReadCloser, error) {
-	return os.Open(filepath.Join(d.path, name))
+	f, err := os.Open(filepath.Join(d.path, name))
+	if err != nil {
+		return nil, err
+	}
+	return &uncached{file: f}, nil
 }
 
 // List implements Place.
@@ -115,27 +125,72 @@ func (d Dir) List(context.Context) ([]Entry, error) {
 }
 
 // Remove implements Place.
-func (d Dir) Remove(_ context.Context, name string) error {
-	return os.Remove(filepath.Join(d.path, name))
+func (d Dir) Remove(ctx context.Context, name string) error {
+	return remove(ctx, filepath.Join(d.path, name))
 }
 
+// remove deletes a file, and then frees its blocks in steps: freeing gigabytes at once holds up the file system. If a step fails
+// or ctx ends, closing the file frees the rest.
+func remove(ctx context.Context, path string) error {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return os.Remove(path)
+	}
+	defer f.Close()
+	if err := os.Remove(path); err != nil {
+		return err
+	}
+	if info, err := f.Stat(); err == nil && orphan(f) {
+		pace := Pace(ctx)
+		for size := info.Size() - freeStep; size > 0 && err == nil; size -= freeStep {
+			err = errors.Join(f.Truncate(size), f.Sync(), pace())
+		}
+	}
+	return nil
+}
+
+// uncached is a file that stays out of the page cache. So a backup does not push the state out of memory, and reading it back reads
+// the disk.
+type uncached struct {
+	file *os.File
+	read int64
+}
+
+func (u *uncached) Write(p []byte) (int, error) { return u.file.Write(p) }
+
+func (u *uncached) Sync() error {
+	defer uncache(u.file, 0)
+	return u.file.Sync()
+}
+
+func (u *uncached) Read(p []byte) (int, error) {
+	n, err := u.file.Read(p)
+	if u.read += int64(n); u.read%syncStep < int64(n) {
+		uncache(u.file, u.read)
+	}
+	return n, err
+}
+
+func (u *uncached) Close() error { return u.file.Close() }
+
 type dirFile struct {
-	*os.File
+	*durable.Writer
+	file   *os.File
 	to     string
 	closed bool
 }
 
 // Commit implements File.
 func (f *dirFile) Commit() error {
-	err := f.Sync()
+	err := f.file.Sync()
 	f.closed = true
-	if err := errors.Join(err, f.Close()); err != nil {
+	if err := errors.Join(err, f.file.Close()); err != nil {
 		return err
 	}
 	if _, err := os.Lstat(f.to); !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("backup: %s exists already", f.to)
 	}
-	if err := os.Rename(f.Name(), f.to); err != nil {
+	if err := os.Rename(f.file.Name(), f.to); err != nil {
 		return err
 	}
 	return durable.SyncDir(filepath.Dir(f.to))
@@ -145,7 +200,7 @@ func (f *dirFile) Commit() error {
 func (f *dirFile) Abort() {
 	if !f.closed {
 		f.closed = true
-		_ = f.Close()
+		_ = f.file.Close()
 	}
-	_ = os.Remove(f.Name())
+	_ = remove(context.Background(), f.file.Name())
 }

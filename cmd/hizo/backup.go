@@ -20,8 +20,8 @@ type backupCmd struct {
 	Verify backupVerifyCmd `cmd:"" help:"Verify a backup offline. To restore one, run \"hizod restore\" on a node."`
 }
 
-// backupTimeout replaces a shorter --timeout: the whole state is read, encrypted, written and read back.
-const backupTimeout = time.Hour
+// backupTimeout replaces a shorter --timeout: the whole state is read, encrypted, written and read back, with rests.
+const backupTimeout = 6 * time.Hour
 
 type backupCreateCmd struct{}
 

@@ -158,7 +158,20 @@ func (k *Keeper) check(ctx context.Context, n *cluster.Node, name string) error 
 	if err != nil {
 		return err
 	}
-	return errors.Join(k.cfg.Check(r, n.Store()), r.Close())
+	return errors.Join(k.cfg.Check(paced{r, backup.Pace(ctx)}, n.Store()), r.Close())
+}
+
+// paced reads at the pace of a backup.
+type paced struct {
+	io.Reader
+	pace func() error
+}
+
+func (p paced) Read(b []byte) (int, error) {
+	if err := p.pace(); err != nil {
+		return 0, err
+	}
+	return p.Reader.Read(b)
 }
 
 // Kept is a file in the place for backups.
