@@ -60,6 +60,12 @@ endif
 	$(GO) -C tools/bench test ./...
 	$(GO) -C tools/manifests test -count=1 ./... # it reads files outside of its module, whose changes Go's test cache does not notice
 
+.PHONY: test-landscapes
+test-landscapes: ## Rotate at real servers with replicas, poolers, fail-overs and limits; `make test` runs the shortest of each kind
+	@mkdir -p build
+	CI=true $(GO) test ./cluster/rotate -run '^TestLandscape' -landscapes -count=1 -timeout 30m -v | tee build/landscapes.txt | grep -v '^=== \|landscape tried'
+	@tried=$$(grep -c 'landscape tried' build/landscapes.txt); echo "$$tried combinations"; [ "$$tried" -ge 60 ]
+
 .PHONY: test-compose
 test-compose: build ## Test the cluster in containers of deploy/compose (root; installs podman); under two minutes
 	@tools/install-deps.sh --require softhsm2 debootstrap podman runc podman-compose netavark aardvark-dns iptables

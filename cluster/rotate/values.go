@@ -14,7 +14,8 @@ import (
 
 // attempt releases the values that a step needs, with one audit record for each. wipe clears them.
 func (t *turn) attempt(ctx context.Context, r *fsm.Rotation, step string) (a target.Attempt, wipe func(), err error) {
-	a = target.Attempt{ID: r.Attempt.ID, Vault: r.Vault, Path: r.Path, Config: r.Options.Map()}
+	cl, _ := t.Store().Cluster()
+	a = target.Attempt{ID: r.Attempt.ID, Cluster: cl.ID, Vault: r.Vault, Path: r.Path, Config: r.Options.Map()}
 	body := fsm.RotationUse{Vault: r.Vault, Path: r.Path}
 	var into []*target.Value
 	want := func(v *target.Value, ref fsm.Ref) { body.Refs, into = append(body.Refs, ref), append(into, v) }

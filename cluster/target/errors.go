@@ -47,16 +47,22 @@ func (s step) network(ctx context.Context, a address, err error) error {
 	return s.passing(nil, "the connection to %s broke", a)
 }
 
-// errRefused marks a login that the server refused. The administrator's login may work at the next try, because that password
-// may be rotating too.
-var errRefused = errors.New("refused")
-
-func refused(err error) bool { return errors.Is(err, errRefused) }
+// refused reports whether a password was refused. The administrator's login may work at the next try, because that password may be
+// rotating too.
+func refused(err error) bool { return errors.Is(err, ErrRefused) }
 
 // final makes a refused login permanent. Verify uses it: the new password had been set, so no further try helps.
 func final(err error) error {
 	if e, ok := errors.AsType[*Error](err); ok && refused(err) {
-		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: ErrPermanent}
+		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(ErrPermanent, ErrRefused)}
+	}
+	return err
+}
+
+// unchanged marks an error of Apply with ErrUnchanged.
+func unchanged(err error) error {
+	if e, ok := errors.AsType[*Error](err); ok {
+		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(e.Err, ErrUnchanged)}
 	}
 	return err
 }

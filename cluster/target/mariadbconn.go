@@ -231,13 +231,13 @@ func myError(ctx context.Context, s step, a address, err error, account string) 
 		}
 		if errors.Is(err, mysql.ErrMalformPkt) && ctx.Err() == nil {
 			// The driver reports this when the server asks a third time.
-			return s.passing(errRefused, "%s refuses the login of %s, or the account has more than two passwords", a, account)
+			return s.passing(ErrRefused, "%s refuses the login of %s, or the account has more than two passwords", a, account)
 		}
 		return s.network(ctx, a, err)
 	}
 	switch n := e.Number; n {
 	case 1045, 1698, 4151:
-		return s.passing(errRefused, "%s refuses the login of %s (error %d)", a, account, n)
+		return s.passing(ErrRefused, "%s refuses the login of %s (error %d)", a, account, n)
 	case 1044, 1142, 1143, 1227, 1370:
 		return s.permanent("the administrator may not do this to %s (error %d): it needs CREATE USER on *.* and SELECT on mysql.global_priv", account, n)
 	case 1396:

@@ -124,7 +124,7 @@ func pgError(ctx context.Context, s step, a address, err error, role string) err
 	}
 	switch code := refused.Code; code {
 	case "28P01", "28000":
-		return s.passing(errRefused, "%s refuses the login of %s (SQLSTATE %s)", a, role, code)
+		return s.passing(ErrRefused, "%s refuses the login of %s (SQLSTATE %s)", a, role, code)
 	case "42501":
 		return s.permanent("the administrator may not do this to %s (SQLSTATE %s): it needs CREATEROLE and, since PostgreSQL 16, ADMIN OPTION on the role", role, code)
 	case "42704":

@@ -156,7 +156,7 @@ func redisError(ctx context.Context, s step, a address, err error, about string)
 	word, _, _ := strings.Cut(text, " ")
 	switch word {
 	case "WRONGPASS", "NOAUTH":
-		return s.passing(errRefused, "%s refuses the login (%s)", a, word)
+		return s.passing(ErrRefused, "%s refuses the login (%s)", a, word)
 	case "NOPERM":
 		return s.permanent("the login may not do this to %s (NOPERM): an administrator needs +acl|getuser +acl|setuser +acl|deluser +acl|save +client|list +client|kill +client|setname", about)
 	case "READONLY", "MASTERDOWN":

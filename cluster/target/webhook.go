@@ -186,7 +186,7 @@ func (w webhook) post(ctx context.Context, a Attempt, action string) error {
 	case code >= 200 && code < 300:
 		return nil
 	case code == http.StatusUnauthorized, code == http.StatusForbidden:
-		return s.passing(errRefused, "%s does not accept the signature (status %d): check that both sides have the same key", c.url.Host, code)
+		return s.passing(ErrRefused, "%s does not accept the signature (status %d): check that both sides have the same key", c.url.Host, code)
 	case code >= 500, code == http.StatusRequestTimeout, code == http.StatusTooEarly, code == http.StatusTooManyRequests:
 		return s.passing(nil, "%s answers with status %d", c.url.Host, code)
 	case code >= 300 && code < 400:
