@@ -64,6 +64,7 @@ func (b *Budget) charge(addr netip.Addr, cost time.Duration) (highest time.Durat
 		} else {
 			d.Duration += cost / 2
 		}
+		d.Duration = min(d.Duration, 3*b.credit) // so that a network is served again soon after an attack
 		// A full table lets further networks pass. If they shared one debt, whoever fills the table could refuse all newcomers.
 		if cost > 0 && (listed || len(b.debts) < maxDebts) {
 			b.debts[k] = d

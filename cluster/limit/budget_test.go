@@ -56,7 +56,7 @@ func TestBudgetRemembersFewNetworks(t *testing.T) {
 	}
 }
 
-// A stranger who sends without end loses the connection, and gets no new one.
+// A stranger who sends without end loses the connection, and gets few new ones. By these, a client at the same address can show its login.
 func TestBytesAreCharged(t *testing.T) {
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -82,10 +82,33 @@ func TestBytesAreCharged(t *testing.T) {
 	if n, err := io.Copy(io.Discard, conn); !errors.Is(err, ErrOverBudget) || n > 5<<20 {
 		t.Errorf("%d bytes were read: %v", n, err)
 	}
-	dial("127.0.0.2")
-	dial("127.0.0.3")
-	if conn, err = l.Accept(); err != nil || AddrOf(conn.RemoteAddr()).String() != "127.0.0.3" || refused != 2 {
-		t.Errorf("the next connection: %v, %v, after %d refusals", conn, err, refused)
+	const tries = 1500
+	go func() {
+		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP("127.0.0.2")}}
+		for i := range tries + 1 {
+			if i == tries {
+				d.LocalAddr = &net.TCPAddr{IP: net.ParseIP("127.0.0.3")}
+			}
+			if c, err := d.Dial("tcp", tcp.Addr().String()); err == nil {
+				_, _ = c.Write(make([]byte, 4<<10))
+				_ = c.Close()
+			}
+		}
+	}()
+	lucky := 0
+	for ; ; lucky++ {
+		if conn, err = l.Accept(); err != nil {
+			t.Fatal(err)
+		}
+		if n, err := io.Copy(io.Discard, conn); n != 4<<10 || conn.Close() != nil {
+			t.Errorf("%d bytes were read of a new connection: %v", n, err)
+		}
+		if AddrOf(conn.RemoteAddr()).String() == "127.0.0.3" {
+			break
+		}
+	}
+	if lucky == 0 || lucky > tries/20 || lucky+refused != tries+1 {
+		t.Errorf("%d connections have passed, and %d were refused", lucky, refused)
 	}
 }
 

@@ -2,6 +2,7 @@ package limit
 
 import (
 	"errors"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"sync/atomic"
@@ -35,6 +36,13 @@ func (b *Budget) Listener(l net.Listener, refused func(netip.Addr)) net.Listener
 	return &chargingListener{Listener: l, budget: b, refused: refused}
 }
 
+// A node that has just started knows no regulars. So an attacker could shut out all clients that share its address, and none could show
+// its login. Therefore a few connections pass by chance, and may send a handshake and a call. They cost about as much as refusing the others.
+const (
+	luckyOneIn = 64
+	luckyBytes = 6 << 10
+)
+
 type chargingListener struct {
 	net.Listener
 	budget  *Budget
@@ -52,6 +60,9 @@ func (l *chargingListener) Accept() (net.Conn, error) {
 			l.budget.Charge(addr, costConnection)
 			return &chargedConn{Conn: conn, of: l, addr: addr}, nil
 		}
+		if rand.N(luckyOneIn) == 0 {
+			return &chargedConn{Conn: conn, of: l, addr: addr, gift: luckyBytes}, nil
+		}
 		l.refused(addr)
 		_ = conn.Close()
 	}
@@ -61,10 +72,16 @@ type chargedConn struct {
 	net.Conn
 	of   *chargingListener
 	addr netip.Addr
+	gift int         // bytes that it may still send above the budget; owned by the reader
 	free atomic.Bool // its network has been a regular, so nothing is counted any more
 }
 
 func (c *chargedConn) Read(p []byte) (int, error) {
+	if c.gift > 0 {
+		n, err := c.Conn.Read(p[:min(len(p), c.gift)])
+		c.gift -= n
+		return n, err
+	}
 	n, err := c.Conn.Read(p)
 	switch b := c.of.budget; {
 	case n == 0 || c.free.Load():
