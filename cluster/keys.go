@@ -28,6 +28,7 @@ type Custody struct {
 	heldKeys
 
 	node     recorder
+	caughtUp func() bool    // with the leader
 	files    *shareFiles    // this node's shares
 	known    *knownMembers  // whom a sealed node may give its share
 	calls    callKeys       // for messages from other members

@@ -45,6 +45,13 @@ func (c *Custody) unsealLoop() {
 			}
 			continue
 		}
+		if !c.caughtUp() { // it would wait in vain for the record of its unsealing, and each try leaves records
+			Pause(c.ctx, first)
+			continue
+		}
+		if now, possible := c.unsealProspect(); !possible || now != prospect || !c.sealed() {
+			continue // by the entries that have come meanwhile
+		}
 		ctx, cancel := context.WithTimeout(c.ctx, 20*time.Second)
 		err := c.unsealByQuorum(ctx)
 		cancel()

@@ -87,6 +87,9 @@ type Config struct {
 	// SnapshotBytes is the size of the log after a snapshot at which the next one is taken; default 64 MiB.
 	SnapshotBytes int64
 
+	// CatchUpBytes is the most log that is kept for a member that is catching up; default 2 GiB.
+	CatchUpBytes int64
+
 	// DiskReserve is how many bytes of disk space are kept for this node, but at most a twentieth of the file system. 0: none.
 	DiskReserve uint64
 
@@ -121,6 +124,9 @@ func (cfg *Config) fill() {
 	if cfg.SnapshotBytes <= 0 {
 		cfg.SnapshotBytes = snapshotBytes
 	}
+	if cfg.CatchUpBytes <= 0 {
+		cfg.CatchUpBytes = catchUpBytes
+	}
 	if cfg.Exit == nil {
 		log := cfg.Logger
 		cfg.Exit = func(code int, why error) {
@@ -142,6 +148,7 @@ func (cfg *Config) halt(err error) { cfg.Exit(1, err) }
 //	proposer     commits records in groups (propose.go)
 //	handover     hands leadership to another node (handover.go)
 //	clock        compares the clocks of the members (clock.go)
+//	catchUp      keeps the log for members that are behind (catchup.go)
 //	disk         watches the free disk space (disk.go)
 //	gossip       spreads the members' addresses (gossip.go)
 type Node struct {
@@ -153,6 +160,7 @@ type Node struct {
 	proposer    *proposer
 	handover    *handover
 	clock       *clocks
+	catchUp     *catchUp
 	disk        *disk
 	gossip      *gossiper
 
@@ -228,7 +236,9 @@ func Open(cfg Config) (_ *Node, err error) {
 
 	trans := raftTransport(cfg.Transport.Raft(), cfg.Logger)
 	undo = append(undo, func() { _ = trans.Close() })
-	if n.raft, err = raft.NewRaft(rc, n.store, n.logs, n.logs, n.snaps, trans); err != nil {
+	n.catchUp.logs = n.logs
+	logs := keptLog{Store: n.logs, catchUp: n.catchUp, snapshot: n.snaps.Newest}
+	if n.raft, err = raft.NewRaft(rc, n.store, logs, n.logs, n.snaps, snapshotSender{trans, n.catchUp}); err != nil {
 		return nil, fmt.Errorf("start raft: %w", err)
 	}
 	n.proposer = newProposer(n.raft, func() int64 { return cfg.Clock().UnixMilli() }, n.leaderInfo, n.IsLeader)
@@ -237,7 +247,7 @@ func Open(cfg Config) (_ *Node, err error) {
 
 	n.leaders.follow(n.raft, &n.meter.leaderChanges)
 	for _, loop := range []func(){
-		n.followState, n.followFiles, n.followLeadership, n.snapshotLoop, n.diskLoop,
+		n.followState, n.followFiles, n.followLeadership, n.snapshotLoop, n.catchUp.loop, n.diskLoop,
 		n.keys.unsealLoop, n.roster.announceLoop, n.roster.locateLoop, n.gossip.loop,
 	} {
 		n.wg.Go(loop)
@@ -257,6 +267,8 @@ func (n *Node) makeParts() error {
 	n.handover = &handover{common: n.common, keys: n.keys, leaders: &n.leaders}
 	n.roster = &Roster{common: n.common, leader: n, handover: n.handover, keys: n.keys, gossip: n.gossip, seed: newSealFile[seedFile](n.common, seedName, seedName)}
 	n.roster.census = &census{probe: n.roster.askApplied}
+	n.catchUp = &catchUp{common: n.common, disk: n.disk, needs: map[string]uint64{}}
+	n.keys.caughtUp = n.catchUp.caughtUp
 	var err error
 	n.keys.files, err = openShareFiles(n.path("shares"), n.cfg.Seal, n.cfg.ID)
 	return err

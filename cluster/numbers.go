@@ -32,6 +32,8 @@ type Numbers struct {
 
 	LogBytes         int64 // approximate size of the log
 	LogBytesAfter    int64 // of the log after the newest snapshot
+	CatchUpBytes     int64 // of the log that a member needs which is catching up
+	CatchUpBound     int64 // Config.CatchUpBytes
 	Snapshots        int
 	SnapshotIndex    uint64
 	SnapshotBytes    int64
@@ -49,6 +51,7 @@ func (n *Node) Numbers() Numbers {
 		Committed: m.committed.Load(), Refused: m.refused.Load(), Overloaded: m.overloaded.Load(), Unknown: m.unknown.Load(),
 		Commit: m.latency.Load(), EntryRecords: m.records.Load(), EntryBytes: m.bytes.Load(),
 		Appends: n.meter.appends.Load(), LeaderChanges: n.meter.leaderChanges.Load(),
+		CatchUpBytes: n.catchUp.bytes(), CatchUpBound: n.cfg.CatchUpBytes,
 		LogBytes: n.logs.Bytes(), SnapshotFailures: n.meter.snapshotFailures.Load(),
 	}
 	if !n.IsLeader() {

@@ -145,7 +145,7 @@ func (s *peerServer) worker(ctx context.Context) (fsm.Member, error) {
 func (s *peerServer) Status(ctx context.Context, req *peerpb.StatusRequest) (*peerpb.StatusReply, error) {
 	// A node that has just joined has no state yet when the leader calls it. But its Directory knows the leader.
 	p, _ := s.n.cfg.Transport.PeerOf(ctx)
-	if now, ok := s.n.cfg.Directory.ByKey(p.Key); !ok || !now.Raft {
+	if now, ok := s.n.cfg.Directory.ByKey(p.Key); !ok || !now.Raft && !req.GetBrief() {
 		return nil, ErrNotAllowed
 	}
 	reply := &peerpb.StatusReply{Sealed: s.n.keys.sealed(), Applied: s.n.store.Position().Index, DiskLow: s.n.disk.Status().Low}

@@ -28,6 +28,7 @@ const (
 	snapshotBytes = 64 << 20
 	trailingBytes = 32 << 20
 	maxTrailing   = 10240
+	catchUpBytes  = 2 << 30
 )
 
 // maxAppendEntries is how many entries a leader sends at once. A distant follower gets that many in each round trip.

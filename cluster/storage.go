@@ -44,8 +44,7 @@ func (n *Node) openStorage(rc *raft.Config, undo *[]func()) error {
 }
 
 // snapshotLoop takes a snapshot when the log has grown by many bytes. Raft itself counts only entries. The loop also tells Raft
-// how many entries to keep after a snapshot. They must last while a follower restores a snapshot, or it never catches up
-// (hashicorp/raft#452).
+// how many entries to keep after a snapshot. They are for a member that was away shortly. catchUp keeps more if that is needed.
 func (n *Node) snapshotLoop() {
 	for range Every(n.ctx, time.Second) {
 		trailing := min(n.logs.EntriesWithin(trailingBytes), maxTrailing)

@@ -347,8 +347,7 @@ func (k *sink) receive(r io.Reader) error {
 		return ErrOtherCluster
 	}
 	if k.snaps.room != nil {
-		// It takes its size twice: unpacked here, and then as the state.
-		if err := k.snaps.room(2 * m.size()); err != nil {
+		if err := k.snaps.room(m.size()); err != nil {
 			return err
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/hashicorp/raft"
 )
 
 // A snapshot as a stream is
@@ -140,7 +141,13 @@ func unpack(r io.Reader, fs vfs.FS, dir string, m *manifest) error {
 		return err
 	}
 	for _, f := range m.Files {
-		if err := unpackFile(r, fs, fs.PathJoin(dir, f.Name), f); err != nil {
+		var err error
+		if path := fs.PathJoin(dir, f.Name); linkTable(r, fs, path, f.Name) {
+			err = copyChecked(io.Discard, r, f)
+		} else {
+			err = unpackFile(r, fs, path, f)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -153,11 +160,30 @@ func unpack(r io.Reader, fs vfs.FS, dir string, m *manifest) error {
 	return syncDir(fs, dir)
 }
 
+// linkTable makes a hard link to a table file if r reads a snapshot of this node, and reports whether it did. Tables never change, so
+// the state can share them with the snapshot.
+func linkTable(r io.Reader, fs vfs.FS, path, name string) bool {
+	if w, ok := r.(raft.ReadCloserWrapper); ok {
+		r = w.WrappedReadCloser()
+	}
+	stored, ok := r.(*streamReader)
+	return ok && stored.fs == fs && strings.HasSuffix(name, ".sst") && fs.Link(fs.PathJoin(stored.dir, name), path) == nil
+}
+
 func unpackFile(r io.Reader, fs vfs.FS, path string, f manifestFile) error {
 	out, err := fs.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}
+	out = vfs.NewSyncingFile(out, vfs.SyncingFileOptions{BytesPerSync: 1 << 20}) // one large sync would hold up the log's syncs
+	if err = copyChecked(out, r, f); err == nil {
+		err = out.Sync()
+	}
+	return errors.Join(err, out.Close())
+}
+
+// copyChecked copies one file of a stream, and checks its size and checksum.
+func copyChecked(out io.Writer, r io.Reader, f manifestFile) error {
 	sum := sha256.New()
 	n, err := io.Copy(io.MultiWriter(sum, out), io.LimitReader(r, f.Size)) // sum comes first, because vfs.File.Write may change the data
 	switch {
@@ -167,10 +193,8 @@ func unpackFile(r io.Reader, fs vfs.FS, path string, f manifestFile) error {
 		err = fmt.Errorf("%w: it ends within file %q", ErrDamaged, f.Name)
 	case !bytes.Equal(sum.Sum(nil), f.Sum):
 		err = fmt.Errorf("%w: the checksum of file %q is wrong", ErrDamaged, f.Name)
-	default:
-		err = out.Sync()
 	}
-	return errors.Join(err, out.Close())
+	return err
 }
 
 // describe lists the files of dir with their checksums. known returns checksums that don't have to be computed, or nil.

@@ -52,6 +52,8 @@ func Families() []Family {
 		g("hizo_snapshots", "Number of snapshots on this node."),
 		g("hizo_snapshot_index", "Index that the newest snapshot has reached."),
 		g("hizo_snapshot_bytes", "Size of the newest snapshot."),
+		g("hizo_log_catch_up_bytes", "Log that is kept for a member that is catching up; 0 if there is none."),
+		g("hizo_log_catch_up_limit_bytes", "The most log that is kept for such a member (raft.catch_up_mib)."),
 		c("hizo_snapshot_failures_total", "Snapshots that could not be taken when they were due."),
 
 		g("hizo_state_disk_bytes", "Size of the state's tables on disk."),

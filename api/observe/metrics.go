@@ -174,6 +174,8 @@ func (s sheet) node(node *attached, r Readiness) {
 	s.put("hizo_snapshots", float64(n.Snapshots))
 	s.put("hizo_snapshot_index", float64(n.SnapshotIndex))
 	s.put("hizo_snapshot_bytes", float64(n.SnapshotBytes))
+	s.put("hizo_log_catch_up_bytes", float64(n.CatchUpBytes))
+	s.put("hizo_log_catch_up_limit_bytes", float64(n.CatchUpBound))
 	s.put("hizo_snapshot_failures_total", float64(n.SnapshotFailures))
 
 	s.put("hizo_disk_free_bytes", float64(st.Disk.Free))

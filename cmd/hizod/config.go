@@ -103,6 +103,8 @@ type RaftConfig struct {
 	Profile string `yaml:"profile"` // lan (default) or wan
 	// SnapshotMiB is how much log, in MiB, is written between two snapshots; default 64.
 	SnapshotMiB int `yaml:"snapshot_mib"`
+	// CatchUpMiB is the most log, in MiB, that is kept for a member that is catching up; default 2048.
+	CatchUpMiB int `yaml:"catch_up_mib"`
 }
 
 // RotationConfig limits what rotations may do on this node. The leader runs them, so it must be the same on all nodes.
@@ -297,6 +299,9 @@ func (c *Config) check() error {
 	}
 	if c.Raft.Profile != "lan" && c.Raft.Profile != "wan" {
 		bad("raft.profile: %q is unknown; lan or wan", c.Raft.Profile)
+	}
+	if c.Raft.CatchUpMiB < 0 || c.Raft.CatchUpMiB > 1<<20 {
+		bad("raft.catch_up_mib: %d is not a size from 1 to 1048576, or 0 for the default", c.Raft.CatchUpMiB)
 	}
 	if c.Raft.SnapshotMiB < 0 || c.Raft.SnapshotMiB > 4096 {
 		bad("raft.snapshot_mib: %d is not a size from 1 to 4096, or 0 for the default", c.Raft.SnapshotMiB)

@@ -213,6 +213,13 @@ groups:
         annotations:
           summary: 'The CA that clients pin ends within a year'
           description: 'Plan for a new one.'
+      - alert: HizoCatchUpNearLimit
+        expr: 'hizo_log_catch_up_bytes / hizo_log_catch_up_limit_bytes > 0.75'
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} keeps {{ $value | humanizePercentage }} of the log that it may keep for a member that is behind'
+          description: 'Above the limit, that member is sent the whole state again. hizo cluster members names it. Repair or remove it, or raise raft.catch_up_mib.'
       - alert: HizoSnapshotsMissing
         expr: 'hizo_log_bytes_after_snapshot > 512 * 1024 * 1024'
         for: 15m

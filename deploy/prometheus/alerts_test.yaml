@@ -125,3 +125,17 @@ tests:
             exp_annotations:
               summary: One more node lost and nothing commits
               description: Bring the missing nodes back. If a disk is gone for good, replace the node.
+  - name: a member needs most of the log that may be kept for it
+    interval: 15s
+    input_series:
+      - {series: 'hizo_log_catch_up_bytes{job="hizo",instance="n1"}', values: '500x20 800x20'}
+      - {series: 'hizo_log_catch_up_limit_bytes{job="hizo",instance="n1"}', values: '1000x41'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: HizoCatchUpNearLimit, exp_alerts: []}
+      - eval_time: 9m
+        alertname: HizoCatchUpNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hizo, instance: n1}
+            exp_annotations:
+              summary: 'n1 keeps 80% of the log that it may keep for a member that is behind'
+              description: 'Above the limit, that member is sent the whole state again. hizo cluster members names it. Repair or remove it, or raise raft.catch_up_mib.'

@@ -1,0 +1,116 @@
+package cluster_test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/hizo/hizo/cluster/clustertest"
+)
+
+// installations is a log handler that counts installed snapshots, and holds the node inside of each installation until release.
+type installations struct {
+	count   atomic.Int32
+	held    chan struct{}
+	release func()
+}
+
+func (i *installations) Enabled(context.Context, slog.Level) bool { return true }
+func (i *installations) WithAttrs([]slog.Attr) slog.Handler       { return i }
+func (i *installations) WithGroup(string) slog.Handler            { return i }
+func (i *installations) Handle(_ context.Context, r slog.Record) error {
+	if r.Message == "state restored from a snapshot" {
+		i.count.Add(1)
+		<-i.held
+	}
+	return nil
+}
+
+// slowReturn lets a node return whose installation lasts while the others write and take snapshots. The node is still held afterwards.
+// since is the size of the audit log at its start.
+func slowReturn(t *testing.T, bound int64) (c *clustertest.Cluster, away *clustertest.Node, seen *installations, since uint64) {
+	seen = &installations{held: make(chan struct{})}
+	seen.release = sync.OnceFunc(func() { close(seen.held) })
+	c = clustertest.Start(t, clustertest.Options{Logger: slog.New(seen), CatchUpBytes: bound})
+	t.Cleanup(seen.release)
+	if away = c.Nodes[2]; away.IsLeader() {
+		away = c.Nodes[1]
+	}
+	write := func() {
+		for i := range 80 {
+			cmd := record(fmt.Sprint("r", i))
+			cmd.Audits[0].Generation, cmd.Audits[0].Private = 1, make([]byte, 16<<10) // the time-out of an installation grows with its size
+			c.Must(cmd)
+		}
+	}
+	compact := func() {
+		for _, n := range c.Running() {
+			if n != away {
+				c.Await("a snapshot", func() bool { c.Must(record("more")); return n.Compact() == nil })
+			}
+		}
+	}
+	c.Kill(away)
+	behind := away.Store().Position().Index
+	write()
+	c.Await("the log to begin after what the node has", func() bool { compact(); return c.Leader().FirstLog() > behind+1 })
+	write()
+	since = c.Leader().Store().AuditSize()
+	c.Restart(away)
+	c.Await("the installation", func() bool { return seen.count.Load() == 1 })
+	for range 2 {
+		write()
+		compact()
+	}
+	return c, away, seen, since
+}
+
+func TestOneInstallationIsEnough(t *testing.T) {
+	t.Parallel()
+	c, away, seen, since := slowReturn(t, 0)
+	installed := away.Store().Position().Index
+	for _, n := range c.Running() { // also the follower, which may be the next leader
+		if n != away && n.FirstLog() > installed+maxCompactionGap {
+			t.Errorf("the log of %s begins at %d, and the node needs it from %d", n.ID, n.FirstLog(), installed)
+		}
+	}
+	if held := c.Leader().Numbers().CatchUpBytes; held < 3<<20 {
+		t.Errorf("the metric says that %d bytes are kept", held)
+	}
+	for r, err := range c.Leader().Store().AuditRecords(since, c.Leader().Store().AuditSize()) {
+		if err != nil || r.Action == "unseal" || r.Action == "share.release" {
+			t.Errorf("before the node has caught up: %s, %v", r.Action, err)
+		}
+	}
+	seen.release()
+	c.AwaitReady()
+	if n := seen.count.Load(); n != 1 {
+		t.Errorf("%d installations", n)
+	}
+	c.Await("the kept log to go", func() bool {
+		c.Must(record("more"))
+		leader := c.Leader()
+		return leader.Compact() == nil && leader.Numbers().CatchUpBytes == 0 && leader.Numbers().LogBytes < 1<<20
+	})
+}
+
+// maxCompactionGap is how many entries later than the leader a follower may have deleted its log in slowReturn.
+const maxCompactionGap = 10
+
+func TestKeptLogHasABound(t *testing.T) {
+	t.Parallel()
+	c, _, seen, _ := slowReturn(t, 1<<20)
+	c.Await("a log of the size of the bound", func() bool {
+		c.Must(record("more"))
+		leader := c.Leader()
+		return leader.Compact() == nil && leader.Numbers().LogBytes>>16 == 15
+	})
+	seen.release()
+	c.AwaitReady()
+	if n := seen.count.Load(); n != 2 {
+		t.Errorf("%d installations", n)
+	}
+}
