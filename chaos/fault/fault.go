@@ -23,6 +23,8 @@ type Fault struct {
 	// Patient means that the fault waits for the cluster when it is lifted. Patient faults are lifted after the others, and all at the
 	// same time, because one may wait for the end of another.
 	Patient bool
+	// Alone means that the fault is over when Set returns, and that no other fault is in force meanwhile.
+	Alone bool
 	// Set begins the fault. It returns the function that ends it, or nil.
 	Set func(ctx context.Context, s *Scene) (lift Lift, err error)
 }
@@ -207,6 +209,9 @@ func (p *Plan) Run(ctx context.Context, c *lab.Cluster) error {
 		chosen := p.rng.Perm(len(p.faults))[:min(1+p.rng.IntN(2), len(p.faults))]
 		for _, at := range chosen {
 			f := p.faults[at]
+			if f.Alone && len(set) > 0 {
+				continue
+			}
 			p.Log("fault %s", f.Name)
 			s := &Scene{C: c, Rand: rand.New(rand.NewPCG(p.rng.Uint64(), 1)), plan: p, name: f.Name, alone: len(chosen) == 1} // with its own random numbers, because faults run concurrently
 			lift, err := f.Set(ctx, s)

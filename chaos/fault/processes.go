@@ -17,6 +17,7 @@ func processes() []Fault {
 		{Name: "kill-all", Set: func(_ context.Context, s *Scene) (Lift, error) { return s.end(syscall.SIGKILL, s.C.Nodes...) }},
 		{Name: "stop-one", Set: func(_ context.Context, s *Scene) (Lift, error) { return s.end(syscall.SIGTERM, s.any()) }},
 		{Name: "pause-leader", Set: pauseLeader},
+		{Name: "absent-node", Needs: Probes, Alone: true, Set: absentNode},
 		{Name: "restart-storm", Set: restartStorm},
 	}
 }

@@ -246,6 +246,9 @@ func (c *Cluster) Up(ctx context.Context) error {
 			return err
 		}
 	}
+	if _, err := c.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ballast"}); err != nil {
+		return err
+	}
 	// A run is short, so members become voters sooner than usual.
 	if _, err := c.Admin.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{StabiliseMs: new(int64(500))}); err != nil {
 		return err
@@ -316,6 +319,12 @@ func (c *Cluster) Leader(ctx context.Context) *Node {
 		}
 	}
 	return nil
+}
+
+// Ballast makes the log grow by a value of this many bytes, in a vault of its own.
+func (c *Cluster) Ballast(ctx context.Context, size int) error {
+	_, err := c.Admin.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ballast", Path: "zeros", Fields: map[string][]byte{"f": make([]byte, size)}})
+	return err
 }
 
 // Token returns the token of the administrator.

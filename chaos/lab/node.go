@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/hizo/hizo/chaos/disk"
 	"github.com/hizo/hizo/chaos/probe"
 )
@@ -125,6 +127,24 @@ func (n *Node) Proc(file, key string) (value int64, err error) {
 	_, rest, _ := bytes.Cut(text, []byte(key+":"))
 	_, err = fmt.Sscan(string(rest), &value)
 	return value, err
+}
+
+// ProcessorTime returns how much processor time the running process has used (clock_getcpuclockid(3)).
+func (n *Node) ProcessorTime() (time.Duration, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	var t unix.Timespec
+	err := unix.ClockGettime(int32(^n.cmd.Process.Pid<<3|2), &t)
+	return time.Duration(t.Nano()), err
+}
+
+// Received returns how many bytes the network has brought to this node.
+func (n *Node) Received() (int64, error) {
+	text, err := os.ReadFile(fmt.Sprintf("/sys/class/net/veth%d/statistics/tx_bytes", n.Number))
+	if err != nil {
+		return 0, err
+	}
+	return strconv.ParseInt(string(bytes.TrimSpace(text)), 10, 64)
 }
 
 func (n *Node) runs() bool {

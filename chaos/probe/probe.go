@@ -22,6 +22,7 @@ type Control struct {
 	clock atomic.Int64  // nanoseconds that are added to the time
 	armed atomic.Uint64 // number of the point in Points, from 1; 0: none
 	pass  atomic.Int64  // how often the process still passes the armed point before it kills itself
+	held  atomic.Uint64 // number of the point at which the process waits; 0: none
 	fired atomic.Uint64 // how often the process has killed itself
 	wrong atomic.Uint64 // how often the process has read a changed clock
 	hits  [maxPoints]atomic.Uint64
@@ -56,6 +57,9 @@ func (c *Control) Arm(point string, pass int) {
 	c.pass.Store(int64(pass))
 	c.armed.Store(uint64(numbers()[point]))
 }
+
+// Hold makes the goroutine wait that comes to a point, until Hold("").
+func (c *Control) Hold(point string) { c.held.Store(uint64(numbers()[point])) }
 
 // Disarm undoes Arm.
 func (c *Control) Disarm() { c.armed.Store(0) }
@@ -102,6 +106,9 @@ func Hit(point string) {
 	}
 	number := numbers()[point]
 	c.hits[number].Add(1)
+	for number != 0 && c.held.Load() == uint64(number) {
+		time.Sleep(10 * time.Millisecond)
+	}
 	if number == 0 || c.armed.Load() != uint64(number) || c.pass.Add(-1) >= 0 {
 		return
 	}

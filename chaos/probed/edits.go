@@ -126,5 +126,5 @@ var edits = []overlay.Edit{
 
 	// Most of the log is deleted after a snapshot.
 	{File: "cluster/raft.go", Old: "	trailingBytes = 32 << 20\n", New: "	trailingBytes = 256 << 10\n"},
-	{File: "cluster/raft.go", Old: "	maxTrailing   = 10240\n", New: "	maxTrailing   = 128\n"},
+	{File: "cluster/raft.go", Old: "	maxTrailing   = 10240\n", New: "	maxTrailing   = 8\n"},
 }

@@ -1,0 +1,232 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/chaos/lab"
+)
+
+func (b *bench) start(ctx context.Context) error {
+	var seconds []float64
+	for range rounds {
+		took, err := b.restart(ctx)
+		if err != nil {
+			return err
+		}
+		seconds = append(seconds, took.Seconds())
+	}
+	b.add(figure{name: "start until unsealed", unit: "s", value: quantile(seconds, 0.5), compared: true})
+	return nil
+}
+
+func (b *bench) calls(ctx context.Context) error {
+	return errors.Join(b.cost(ctx, "reveal", 1000, 16, b.reveal), b.cost(ctx, "put", 1000, 16, b.put))
+}
+
+// watches measures puts while the leader has 10 and 2,000 watches of other secrets, in turns.
+func (b *bench) watches(ctx context.Context) error {
+	var tokens []string
+	for _, name := range []string{"w1", "w2", "w3", "w4"} { // one principal may not have that many watches
+		password := []byte(b.Password)
+		_, err1 := b.Admin.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: name, Password: password})
+		_, err2 := b.Admin.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: name})
+		login, err := b.Admin.Auth().Login(ctx, &hizov1.LoginRequest{User: name, Password: password})
+		if err := errors.Join(err1, err2, err); err != nil {
+			return err
+		}
+		tokens = append(tokens, login.GetToken())
+	}
+	var few, many costs
+	var ratios []float64
+	for i := range 2*rounds + 1 {
+		if err := errors.Join(b.watched(ctx, &few, tokens, 10), b.watched(ctx, &many, tokens, 2000)); err != nil {
+			return err
+		}
+		ratios = append(ratios, many.micros[i]/few.micros[i])
+	}
+	b.add(figure{name: "put with 2,000 watches: processor time", unit: "µs", value: quantile(many.micros, 0.5), compared: true})
+	b.add(figure{name: "the same, against 10 watches", unit: "×", value: quantile(ratios, 0.5), most: 1.1})
+	b.add(figure{name: "puts a second with 2,000 watches", value: quantile(many.perSecond, 0.5)})
+	return nil
+}
+
+func (b *bench) watched(ctx context.Context, c *costs, tokens []string, n int) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	leader, err := b.leader(ctx)
+	if err != nil {
+		return err
+	}
+	var clients [20]*client.Client
+	for i := range clients {
+		clients[i], err = client.New(client.Config{Addrs: []string{leader.ClientAddr()}, CA: b.CA, Token: client.Token(tokens[i%len(tokens)])})
+		if err != nil {
+			return err
+		}
+		defer clients[i].Close()
+	}
+	err = times(ctx, n, 100, func(ctx context.Context, i int) error {
+		filter := &hizov1.WatchRequest_Filter{Vault: "ml", Path: path(secrets - 1 - i)}
+		stream, err := clients[i%len(clients)].Watches().Watch(ctx, &hizov1.WatchRequest{Filters: []*hizov1.WatchRequest_Filter{filter}})
+		if err == nil {
+			_, err = stream.Recv()
+		}
+		return err
+	})
+	// The first puts are not counted: the leader is still closing the watches of the round before.
+	return errors.Join(err, times(ctx, 100, 16, b.put), b.round(ctx, c, 1500, 16, b.put))
+}
+
+func (b *bench) audit(ctx context.Context) error {
+	if err := b.signed(ctx); err != nil {
+		return err
+	}
+	prove := func(ctx context.Context, i int) error {
+		_, err := b.Admin.Audit().Prove(ctx, &hizov1.ProveRequest{Sequence: uint64(b.records / 50 * i)})
+		return err
+	}
+	search := func(ctx context.Context, _ int) error {
+		req := &hizov1.SearchRequest{UntilUnixMs: b.early, Limit: 100}
+		for {
+			page, err := b.Admin.Audit().Search(ctx, req)
+			if err != nil || len(page.GetRecords()) > 0 {
+				return err
+			}
+			if req.Before = page.GetNextBefore(); req.Before == 0 {
+				return errors.New("the search has found nothing")
+			}
+		}
+	}
+	if err := errors.Join(b.cost(ctx, "prove", 50, 1, prove), b.cost(ctx, "search with --until", 2, 1, search), b.verify(ctx, 0)); err != nil {
+		return err
+	}
+	var c costs
+	for range 3 {
+		if err := errors.Join(times(ctx, 1000, 64, b.reveal), b.signed(ctx), b.round(ctx, &c, 1, 1, b.verify)); err != nil {
+			return err
+		}
+	}
+	b.addCosts("verify 1,000 new records", c)
+	return nil
+}
+
+// signed waits for the next checkpoint.
+func (b *bench) signed(ctx context.Context) error {
+	first, _ := b.Admin.Audit().LatestCheckpoint(ctx, &hizov1.CheckpointRequest{})
+	return lab.Await(ctx, "the next checkpoint", func(ctx context.Context) error {
+		now, err := b.Admin.Audit().LatestCheckpoint(ctx, &hizov1.CheckpointRequest{})
+		if err == nil && now.GetSize() == first.GetSize() {
+			return errors.New("there is none")
+		}
+		return err
+	})
+}
+
+// verify runs `hizo audit verify --state`.
+func (b *bench) verify(ctx context.Context, _ int) error {
+	args := []string{"audit", "verify", "--addrs", strings.Join(b.Addrs(), ","), "--state", filepath.Join(b.Dir, "verified")}
+	for flag, content := range map[string]string{"trust": b.Trust, "cacert": string(b.CA), "token-file": b.Token()} {
+		file := filepath.Join(b.Dir, flag)
+		if err := os.WriteFile(file, []byte(content), 0o600); err != nil {
+			return err
+		}
+		args = append(args, "--"+flag, file)
+	}
+	if out, err := exec.CommandContext(ctx, b.hizo, args...).CombinedOutput(); err != nil {
+		return fmt.Errorf("hizo audit verify: %w: %s", err, out)
+	}
+	return nil
+}
+
+// backup times reads during backups, which go on for at least half a minute, and then for equally long without one.
+func (b *bench) backup(ctx context.Context) error {
+	const pause = 5 * time.Millisecond
+	begun, made := time.Now(), 0
+	during, err := beside(ctx, pause, b.reveal, func() (err error) {
+		for ; err == nil && time.Since(begun) < 30*time.Second; made++ {
+			_, err = b.Admin.Backups().CreateBackup(ctx, &hizov1.CreateBackupRequest{})
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	took := time.Since(begun)
+	without, err := beside(ctx, pause, b.reveal, func() error { time.Sleep(took); return nil })
+	b.add(figure{name: "a backup takes", unit: "s", value: took.Seconds() / float64(made)})
+	b.add(figure{name: "reads during a backup: p99.9", unit: "ms", value: quantile(during, 0.999), compared: true})
+	b.add(figure{name: "reads without a backup: p99.9", unit: "ms", value: quantile(without, 0.999)})
+	b.add(figure{name: "slowest read during a backup", unit: "ms", value: slices.Max(during)})
+	b.add(figure{name: "the same, against the slowest without one", unit: "×", value: slices.Max(during) / slices.Max(without), most: 2})
+	return errors.Join(err, os.RemoveAll(b.Backups()))
+}
+
+// absent lets a node return that needs a snapshot, while the log grows by up to 5 MB a second.
+func (b *bench) absent(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
+	defer cancel()
+	leader, err := b.leader(ctx)
+	if err != nil {
+		return err
+	}
+	away := b.Nodes[leader.Number%len(b.Nodes)]
+	installations := func() int { return bytes.Count(away.LogText(), []byte("state restored from a snapshot")) }
+	snapshots := func() int { return bytes.Count(leader.LogText(), []byte("snapshot complete up to")) }
+	ballast := func(ctx context.Context, _ int) error { return b.Ballast(ctx, 500_000) }
+	err = away.End(syscall.SIGKILL)
+	for want := snapshots() + 2; snapshots() < want && err == nil; {
+		err = ballast(ctx, 0)
+	}
+	received, err1 := away.Received()
+	installed, taken, begun := installations(), snapshots(), time.Now()
+	if err := errors.Join(err, err1, away.Start()); err != nil {
+		return err
+	}
+	if _, err := beside(ctx, 100*time.Millisecond, ballast, func() error { return b.AwaitWhole(ctx) }); err != nil {
+		return err
+	}
+	if installations() == installed {
+		return errors.New("the node has not needed a snapshot")
+	}
+	receivedAfter, err1 := away.Received()
+	written, err2 := away.Proc("io", "wchar")
+	b.add(figure{name: "return of a node: installations", value: float64(installations() - installed), most: 1})
+	b.add(figure{name: "return of a node: bytes sent to it", unit: "MB", value: float64(receivedAfter-received) / 1e6})
+	b.add(figure{name: "return of a node: bytes that it wrote", unit: "MB", value: float64(written) / 1e6})
+	b.add(figure{name: "return of a node: until unsealed", unit: "s", value: time.Since(begun).Seconds()})
+	b.add(figure{name: "return of a node: snapshots of the leader meanwhile", value: float64(snapshots() - taken), least: 1})
+	return errors.Join(err1, err2)
+}
+
+// policies puts 500 policies twice into a cluster that has just started.
+func (b *bench) policies(ctx context.Context) error {
+	if _, err := b.restart(ctx); err != nil {
+		return err
+	}
+	if err := times(ctx, 1000, 1, func(ctx context.Context, i int) error {
+		text := fmt.Sprintf(`permit (principal == Hizo::Workload::"w%d", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`, i)
+		_, err := b.Admin.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: fmt.Sprint("p", i%500), Text: text})
+		return err
+	}); err != nil {
+		return err
+	}
+	leader, err := b.leader(ctx)
+	if err != nil {
+		return err
+	}
+	kib, err := leader.Proc("status", "RssAnon")
+	b.add(figure{name: "memory of the leader after 1,000 policy puts", unit: "MiB", value: float64(kib >> 10)})
+	return err
+}
