@@ -124,3 +124,19 @@ func TestCorrectTime(t *testing.T) {
 		t.Errorf("cluster time went from %v to %v", before, after)
 	}
 }
+
+// Sealed nodes need records to unseal, and a leader with a wrong clock takes none. So it has to hand over to one of them.
+func TestWrongClockYieldsToSealedVoters(t *testing.T) {
+	t.Parallel()
+	clocks := map[string]*clustertest.Clock{"n1": {}, "n2": {}, "n3": {}}
+	c := clustertest.Start(t, clustertest.Options{Clocks: clocks})
+	wrong := c.Leader()
+	clocks[wrong.ID].Advance(2 * time.Hour)
+	for _, n := range c.Nodes {
+		if n != wrong {
+			n.DropKeys()
+		}
+	}
+	c.AwaitReady()
+	c.Must(record("afterwards"))
+}

@@ -168,3 +168,6 @@ func RaftTransport(stream raft.StreamLayer) interface {
 
 // Joining is the service that nodes call which want to join.
 func (n *Node) Joining() peerpb.JoiningServer { return n.joins }
+
+// DropKeys seals this node alone, as a renewal of the root key can.
+func (n *Node) DropKeys() { n.keys.seal() }

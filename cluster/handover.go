@@ -54,6 +54,10 @@ func (n *Node) TransferLeadership(ctx context.Context, to string) error {
 	return n.handover.to(ctx, "asked for", to)
 }
 
+// whyClock is the reason of a leader whose clock is wrong. It also hands over to a sealed voter: it takes no records, so no node can unseal
+// while it leads.
+const whyClock = "clock skew"
+
 // try hands leadership over if that is possible. Duties call it, and nothing depends on its success.
 func (h *handover) try(ctx context.Context, why, to string) {
 	if h.IsLeader() && len(h.voters()) > 1 {
@@ -77,7 +81,7 @@ func (h *handover) to(ctx context.Context, why, to string) (err error) {
 			h.log.Info("handed leadership over", "why", why, "to", chosen, "took", time.Since(begun))
 		}
 	}()
-	successors, err := h.successors(ctx, to)
+	successors, err := h.successors(ctx, to, h.keys.sealed() || why == whyClock)
 	if err != nil {
 		return err
 	}
@@ -90,7 +94,7 @@ func (h *handover) to(ctx context.Context, why, to string) (err error) {
 }
 
 // successors lists the voters that could lead, best first, or the one that is named.
-func (h *handover) successors(ctx context.Context, to string) ([]string, error) {
+func (h *handover) successors(ctx context.Context, to string, evenSealed bool) ([]string, error) {
 	voters := h.voters()
 	if to != "" {
 		if to == h.cfg.ID {
@@ -102,7 +106,7 @@ func (h *handover) successors(ctx context.Context, to string) ([]string, error) 
 		if !slices.Contains(voters, to) {
 			return nil, fmt.Errorf("%w: %s has no vote (hizo cluster members shows who has)", ErrHandOver, to)
 		}
-		return []string{to}, h.awaitFit(ctx, to)
+		return []string{to}, h.awaitFit(ctx, to, evenSealed)
 	}
 	found := h.candidates(ctx)
 	if len(found) == 0 {
@@ -152,8 +156,8 @@ func (h *handover) candidates(ctx context.Context) []candidate {
 }
 
 // awaitFit waits until a voter can lead. A sealed voter could not serve clients, and one that is far behind would take so long
-// to catch up, while all requests wait, that Raft gives the transfer up. A sealed leader may hand over to a sealed voter.
-func (h *handover) awaitFit(ctx context.Context, id string) error {
+// to catch up, while all requests wait, that Raft gives the transfer up. evenSealed is for a leader that can't serve either.
+func (h *handover) awaitFit(ctx context.Context, id string, evenSealed bool) error {
 	if m, ok := h.store.Member(id); !ok || !trusted(m) {
 		return fmt.Errorf("%w: %s is not approved, or quarantined", ErrHandOver, id)
 	}
@@ -166,7 +170,7 @@ func (h *handover) awaitFit(ctx context.Context, id string) error {
 		switch {
 		case err != nil:
 			err = fmt.Errorf("%w: %s does not answer: %v", ErrHandOver, id, peerError(err))
-		case status.Sealed && !h.keys.sealed():
+		case status.Sealed && !evenSealed:
 			err = fmt.Errorf("%w: %s is sealed", ErrHandOver, id)
 		case status.DiskLow:
 			err = fmt.Errorf("%w: the disk of %s is nearly full", ErrHandOver, id)

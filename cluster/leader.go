@@ -72,7 +72,7 @@ func (n *Node) lead(ctx context.Context) {
 	n.begun.Store(term.number)
 	n.leaders.tell()
 	n.recordRecovery(ctx, term)
-	clock := newClockDuty(n.clock, n.proposer, term, func(to string) { n.handover.try(ctx, "clock skew", to) })
+	clock := newClockDuty(n.clock, n.proposer, term, func(to string) { n.handover.try(ctx, whyClock, to) })
 	if err := clock.open(ctx); err != nil {
 		return
 	}

@@ -264,7 +264,7 @@ func TestRecoverBehindAnUnappliedRemoval(t *testing.T) {
 	for _, n := range slices.Clone(c.Nodes) {
 		if n != keep {
 			lost = append(lost, n.ID)
-			c.Kill(n)
+			c.Cut(n) // Kill could take longer than the leader stays without a majority
 		}
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -277,7 +277,9 @@ func TestRecoverBehindAnUnappliedRemoval(t *testing.T) {
 	if now := keep.Status().LastIndex; now == before {
 		t.Fatal("the removal is not in the log")
 	}
-	c.Kill(keep)
+	for _, n := range c.Nodes {
+		c.Kill(n)
+	}
 	recovered(t, c, keep, lost)
 }
 

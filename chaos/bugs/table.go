@@ -186,6 +186,11 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 		faults: "gossip-only", seeds: 3, says: `refused: .* PERMISSION_DENIED`,
 	},
 	{
+		name: "log-not-kept", promise: "a node that was away comes back after one installation",
+		edits: []edit{{"cluster/catchup.go", "to > at || c.disk", "at > 0 || c.disk"}},
+		test:  []string{"./cluster", "-run", "TestOneInstallationIsEnough"}, says: `2 installations`,
+	},
+	{
 		name: "position-outside-the-batch", promise: "3: state and position agree after a crash",
 		edits:  []edit{{"fsm/tx.go", "	t.must(batchOf(t).Set([]byte(localPosition), position.encode(), nil))\n", "	t.must(pebbleOf(s.db).Set([]byte(localPosition), position.encode(), pebble.NoSync))\n	if t.index%3 == 0 {\n		t.must(pebbleOf(s.db).Flush())\n	}\n"}},
 		faults: "kill-all,restart-storm,kill-one", seeds: 3, says: `state: `,
