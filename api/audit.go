@@ -9,6 +9,7 @@ import (
 
 	"github.com/google/uuid"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/audit"
@@ -115,7 +116,7 @@ func (s *auditService) Tail(req *hizov1.TailRequest, stream grpc.ServerStreaming
 }
 
 // Search returns the records that match, newest first. One call looks at a limited number of records. The answer says where the
-// next call goes on.
+// next call goes on. All pages of a question share the audit record of the first.
 func (s *auditService) Search(ctx context.Context, req *hizov1.SearchRequest) (*hizov1.SearchResponse, error) {
 	limit, err := s.limits.page(req.GetLimit())
 	if err != nil {
@@ -127,35 +128,55 @@ func (s *auditService) Search(ctx context.Context, req *hizov1.SearchRequest) (*
 		}
 	}
 	search := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.AuditRead)}, Detail: "search"}
-	a, err := s.gate.Do(ctx, search)
+	question := proto.CloneOf(req)
+	question.Limit, question.Continuation = 0, nil
+	a, err := s.gate.Continue(ctx, *search, question, req.GetContinuation())
 	if err != nil {
 		return nil, err
 	}
-	to := a.Store.AuditSize()
-	if b := req.GetBefore(); b > 0 {
-		to = min(to, b)
+	out, err := s.searchPage(a, question, limit)
+	if err != nil {
+		return nil, err
 	}
-	from := to - min(to, searchBudget)
-	out := &hizov1.SearchResponse{NextBefore: from}
-	for rec, err := range a.Store.AuditRecordsBackward(from, to) {
-		if err != nil {
+	if question.Before = out.GetNextBefore(); question.GetBefore() != 0 {
+		if out.Continuation, err = a.Continuation(question); err != nil {
 			return nil, err
-		}
-		if since := req.GetSinceUnixMs(); since > 0 && rec.Time < since {
-			out.NextBefore = 0 // cluster time never goes back: nothing older can match
-			break
-		}
-		if !matches(req, &rec) {
-			continue
-		}
-		out.Records = append(out.Records, s.record(a, rec))
-		if len(out.Records) == limit {
-			out.NextBefore = rec.Seq
-			break
 		}
 	}
 	if _, err := s.gate.Recheck(ctx, a, search); err != nil {
 		return nil, err
+	}
+	return out, nil
+}
+
+// searchPage reads records of the time in question, until the page is full or searchBudget is used up.
+func (s *auditService) searchPage(a *gate.Answer, req *hizov1.SearchRequest, limit int) (*hizov1.SearchResponse, error) {
+	spans, err := a.Store.AuditSpans(req.GetSinceUnixMs(), req.GetUntilUnixMs())
+	if err != nil {
+		return nil, err
+	}
+	out, budget, size := &hizov1.SearchResponse{}, searchBudget, 0
+	for _, span := range spans {
+		if before := req.GetBefore(); before > 0 {
+			span.To = min(span.To, before)
+		}
+		for rec, err := range a.Store.AuditRecordsBackward(span.From, span.To) {
+			if err != nil {
+				return nil, err
+			}
+			if matches(req, &rec) {
+				shown := s.record(a, rec)
+				if size += proto.Size(shown); size > s.limits.Message && len(out.Records) > 0 {
+					out.NextBefore = rec.Seq + 1
+					return out, nil
+				}
+				out.Records = append(out.Records, shown)
+			}
+			if budget--; budget == 0 || len(out.Records) == limit {
+				out.NextBefore = rec.Seq
+				return out, nil
+			}
+		}
 	}
 	return out, nil
 }
@@ -168,7 +189,7 @@ func matches(req *hizov1.SearchRequest, rec *fsm.AuditRecord) bool {
 	}
 	until := req.GetUntilUnixMs()
 	return resource && is(req.GetPrincipal(), rec.Principal) && is(req.GetAction(), rec.Action) &&
-		is(req.GetDecision(), audit.DecisionText(uint8(rec.Decision))) && (until == 0 || rec.Time < until)
+		is(req.GetDecision(), audit.DecisionText(uint8(rec.Decision))) && rec.Time >= req.GetSinceUnixMs() && (until == 0 || rec.Time < until)
 }
 
 // Prove proves that a record is in the log that the newest checkpoint signs.

@@ -49,25 +49,18 @@ func (k signers) note(c fsm.Checkpoint) (string, error) {
 	return n.Format(), nil
 }
 
-// signersBefore reads every record of membership below seq.
+// signersBefore reads the records of membership below seq, and no others.
 func signersBefore(store *fsm.Store, seq uint64) (signers, error) {
 	k := make(signers)
-	for rec, err := range store.AuditRecords(0, seq) {
-		if err != nil {
-			return nil, err
+	for _, change := range store.SignerChanges(0) {
+		for rec, err := range store.AuditRecords(change, min(change+1, seq)) {
+			if err != nil {
+				return nil, err
+			}
+			k.add(&rec)
 		}
-		k.add(&rec)
 	}
 	return k, nil
-}
-
-// currentSigners are the keys of the present members.
-func currentSigners(store *fsm.Store) signers {
-	k := make(signers)
-	for _, m := range store.Members() {
-		k[m.ID] = [][]byte{m.Key}
-	}
-	return k
 }
 
 // chunks makes messages of an export's bytes.
@@ -164,17 +157,11 @@ func (s *auditService) Export(req *hizov1.ExportRequest, stream grpc.ServerStrea
 	return out.flush()
 }
 
-// noteOf writes a recent checkpoint.
+// noteOf writes a checkpoint.
 func noteOf(store *fsm.Store, c fsm.Checkpoint) (string, error) {
-	known := currentSigners(store)
-	for _, sig := range c.Signatures {
-		if _, ok := known[sig.Node]; !ok { // removed since
-			all, err := signersBefore(store, c.Size)
-			if err != nil {
-				return "", err
-			}
-			return all.note(c)
-		}
+	known, err := signersBefore(store, c.Size)
+	if err != nil {
+		return "", err
 	}
 	return known.note(c)
 }

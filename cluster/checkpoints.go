@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sort"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -122,7 +121,7 @@ func (c *checkpoints) forgotten(cl fsm.Cluster, last head) error {
 	if !ok {
 		return ErrUnknownMember
 	}
-	joined, err := c.auditSeqOf(me.Joined)
+	joined, err := c.store.AuditBefore(me.Joined)
 	if err != nil {
 		return err
 	}
@@ -139,21 +138,6 @@ func (c *checkpoints) forgotten(cl fsm.Cluster, last head) error {
 			"remove this node from the cluster and join it with an empty data directory (one node alone: see docs/running.md)", ErrCheckpoint, cp.Size, c.head.path, last.Size)
 	}
 	return nil
-}
-
-// auditSeqOf counts the audit records of entries before a Raft index.
-func (c *checkpoints) auditSeqOf(index uint64) (uint64, error) {
-	var failed error
-	seq := sort.Search(int(c.store.AuditSize()), func(i int) bool {
-		for r, err := range c.store.AuditRecords(uint64(i), uint64(i)+1) {
-			if err != nil {
-				failed = err
-			}
-			return r.Index >= index
-		}
-		return true
-	})
-	return uint64(seq), failed
 }
 
 // extends returns an error unless a checkpoint extends the last one that this node signed.

@@ -34,6 +34,7 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 		t.requeueLeases(now)
 		t.markPipelines()
 		t.markIssuers()
+		t.put(objClockBefore(t.index), new(t.correction()))
 	}
 	if a := find[Access](t, ObjAccess); a != nil && len(a.Approvals) > 0 {
 		t.del(ObjAccess) // operators approve again

@@ -29,7 +29,7 @@ var stored = map[string]storedKind{
 	"cluster":    {object: &Cluster{}, readable: true},
 	"level":      {object: &level{}},
 	"voters":     {object: &voters{}, readable: true},
-	"clock":      {object: &clockMark{}},
+	"clock":      {object: &clockMark{}}, // the last correction; INDEX: the one before that at this index
 	"recovered":  {object: &Recovery{}},
 	"backup":     {object: &Backup{}},
 	"member":     {object: &Member{}, readable: true}, // ID

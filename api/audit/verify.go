@@ -67,9 +67,15 @@ const maxLine = 4 << 20
 // members signed, and that earlier records made them members. Every changed byte is found. The error is a *Fault if the
 // export is not genuine, or an error of the reader.
 func Verify(r io.Reader, from State) (Report, error) {
+	return VerifyInSteps(r, from, func(State) error { return nil })
+}
+
+// VerifyInSteps is Verify, and calls reached after each verified checkpoint. Another verification can begin with that state, whatever
+// follows in this export. An error of reached ends the verification.
+func VerifyInSteps(r io.Reader, from State, reached func(State) error) (Report, error) {
 	v := &verifier{
 		in: bufio.NewReaderSize(r, 64<<10), out: Writer{w: io.Discard},
-		state: from, live: maps.Clone(from.Signers),
+		state: from, live: maps.Clone(from.Signers), reached: reached,
 		tree: tree{size: from.Size, edge: append([]tlog.Hash(nil), from.Edge...)},
 	}
 	if v.live == nil {
@@ -87,6 +93,8 @@ type verifier struct {
 	state State   // at the newest verified checkpoint
 	live  Signers // the members after the newest record
 	tree  tree
+
+	reached func(State) error
 }
 
 func (v *verifier) fault(format string, args ...any) error {
@@ -294,6 +302,11 @@ func (v *verifier) checkpoint(line []byte) error {
 	}
 	v.state.Size, v.state.Edge, v.state.Time = v.tree.size, append([]tlog.Hash(nil), v.tree.edge...), n.Time
 	v.state.Signers = maps.Clone(v.live)
+	state := v.state
+	state.Signers = maps.Clone(v.live) // later records must not change it
+	if err := v.reached(state); err != nil {
+		return err
+	}
 	return v.out.Checkpoint(l.Note)
 }
 

@@ -49,7 +49,7 @@ type Call struct {
 	Detail   string // further text of all audit records of the call
 	// Anywhere lets a follower take the call as well. Such a call releases no value. Its audit record goes through the leader.
 	Anywhere bool
-	// Unrecorded calls leave a record only if they are denied. They release and change nothing.
+	// Unrecorded calls leave a record only if they are denied. They release no value and change nothing.
 	Unrecorded bool
 	// Afresh has a retry decided again, because nobody has stored the first answer. It may have held a password.
 	Afresh bool

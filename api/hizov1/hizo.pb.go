@@ -3450,15 +3450,17 @@ func (x *TailRequest) GetFollow() bool {
 }
 
 type SearchRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	Resource      string                 `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"` // exact, or a prefix that ends in "/"
-	Action        string                 `protobuf:"bytes,3,opt,name=action,proto3" json:"action,omitempty"`
-	Decision      string                 `protobuf:"bytes,4,opt,name=decision,proto3" json:"decision,omitempty"`
-	SinceUnixMs   int64                  `protobuf:"varint,5,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
-	UntilUnixMs   int64                  `protobuf:"varint,6,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
-	Limit         uint32                 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`   // 0: 1000, the maximum
-	Before        uint64                 `protobuf:"varint,8,opt,name=before,proto3" json:"before,omitempty"` // continue below this sequence; 0: from the newest
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Principal   string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	Resource    string                 `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"` // exact, or a prefix that ends in "/"
+	Action      string                 `protobuf:"bytes,3,opt,name=action,proto3" json:"action,omitempty"`
+	Decision    string                 `protobuf:"bytes,4,opt,name=decision,proto3" json:"decision,omitempty"`
+	SinceUnixMs int64                  `protobuf:"varint,5,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
+	UntilUnixMs int64                  `protobuf:"varint,6,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
+	Limit       uint32                 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`   // 0: 1000, the maximum
+	Before      uint64                 `protobuf:"varint,8,opt,name=before,proto3" json:"before,omitempty"` // continue below this sequence; 0: from the newest
+	// From the page before. With it, the same filters and the same login, this call leaves no further audit record.
+	Continuation  []byte `protobuf:"bytes,9,opt,name=continuation,proto3" json:"continuation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3549,10 +3551,18 @@ func (x *SearchRequest) GetBefore() uint64 {
 	return 0
 }
 
+func (x *SearchRequest) GetContinuation() []byte {
+	if x != nil {
+		return x.Continuation
+	}
+	return nil
+}
+
 type SearchResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Records       []*AuditRecord         `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`                          // newest first
 	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // 0: no more
+	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`          // for the request that continues at next_before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3599,6 +3609,13 @@ func (x *SearchResponse) GetNextBefore() uint64 {
 		return x.NextBefore
 	}
 	return 0
+}
+
+func (x *SearchResponse) GetContinuation() []byte {
+	if x != nil {
+		return x.Continuation
+	}
+	return nil
 }
 
 type ExportRequest struct {
@@ -6305,7 +6322,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\vTailRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\rR\x04last\x12\x16\n" +
-	"\x06follow\x18\x03 \x01(\bR\x06follow\"\xf3\x01\n" +
+	"\x06follow\x18\x03 \x01(\bR\x06follow\"\x97\x02\n" +
 	"\rSearchRequest\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x16\n" +
@@ -6314,11 +6331,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\rsince_unix_ms\x18\x05 \x01(\x03R\vsinceUnixMs\x12\"\n" +
 	"\runtil_unix_ms\x18\x06 \x01(\x03R\vuntilUnixMs\x12\x14\n" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x16\n" +
-	"\x06before\x18\b \x01(\x04R\x06before\"a\n" +
+	"\x06before\x18\b \x01(\x04R\x06before\x12\"\n" +
+	"\fcontinuation\x18\t \x01(\fR\fcontinuation\"\x9b\x01\n" +
 	"\x0eSearchResponse\x12.\n" +
 	"\arecords\x18\x01 \x03(\v2\x14.hizo.v1.AuditRecordR\arecords\x12\x1f\n" +
 	"\vnext_before\x18\x02 \x01(\x04R\n" +
-	"nextBefore\"3\n" +
+	"nextBefore\x12'\n" +
+	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01B\x0f\n" +
+	"\r_continuation\"3\n" +
 	"\rExportRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\"!\n" +
@@ -6813,6 +6833,7 @@ func file_hizov1_hizo_proto_init() {
 		return
 	}
 	file_hizov1_hizo_proto_msgTypes[16].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[62].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[84].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

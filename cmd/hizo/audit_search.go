@@ -17,16 +17,18 @@ type auditSearchCmd struct {
 
 func (c *auditSearchCmd) Run(s *session, cl *client.Client) error {
 	found := &hizov1.SearchResponse{}
+	var continuation []byte
 	for {
 		page, err := cl.Audit().Search(s.ctx, &hizov1.SearchRequest{
 			Principal: c.Principal, Resource: c.Resource, Action: c.Action, Decision: c.Decision,
 			SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until), Limit: pageSize(c.Limit, len(found.Records)), Before: found.NextBefore,
+			Continuation: continuation,
 		})
 		if err != nil {
 			return err
 		}
 		found.Records = append(found.Records, page.GetRecords()...)
-		found.NextBefore = page.GetNextBefore()
+		found.NextBefore, continuation = page.GetNextBefore(), page.GetContinuation()
 		if found.NextBefore == 0 || c.Limit > 0 && len(found.Records) >= c.Limit {
 			break
 		}

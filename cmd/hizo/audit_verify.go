@@ -1,11 +1,13 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"time"
 
 	"github.com/hizo/hizo/api/audit"
 )
@@ -37,14 +39,8 @@ func (c *auditVerifyCmd) Run(s *session) error {
 	if n := len(report.State.Signers); n < 3 && c.MinSigners < 2 {
 		s.note("the cluster has only %d members: whoever holds the keys of a majority of them could have written this log; compare it with the state of an earlier verification (--state)", n)
 	}
-	if c.State != "" {
-		b, err := json.Marshal(report.State)
-		if err != nil {
-			return err
-		}
-		if err := writePrivate(c.State, append(b, '\n')); err != nil {
-			return fmt.Errorf("the log is verified, but its state can't be written to %s: %w", c.State, err)
-		}
+	if err := c.keep(report.State); err != nil {
+		return err
 	}
 	return s.showValue(struct {
 		Verified    bool   `json:"verified"`
@@ -138,7 +134,16 @@ func (c *auditVerifyCmd) verify(s *session, from audit.State) (audit.Report, err
 		r, w := io.Pipe()
 		go func() { w.CloseWithError(s.export(cl, from.Size, 0, w)) }()
 		defer r.Close()
-		return audit.Verify(r, from)
+		// Only the cluster can send the rest from any record. A file is verified as a whole.
+		p := progress{cmd: c, written: time.Now()}
+		report, err := audit.VerifyInSteps(r, from, p.reached)
+		if err == nil {
+			return report, nil
+		}
+		if errors.Is(err, context.Canceled) {
+			err = errors.New("interrupted")
+		}
+		return report, p.cutOff(err)
 	}
 	f, err := os.Open(c.Export)
 	if err != nil {

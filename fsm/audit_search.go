@@ -1,0 +1,63 @@
+package fsm
+
+import (
+	"cmp"
+	"sort"
+)
+
+// AuditSpan is the audit records [From, To).
+type AuditSpan struct{ From, To uint64 }
+
+// objClockBefore names what ObjClock was before the correction at a Raft index; zeros before the first. Since feature level 3.
+func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(index)) }
+
+// AuditSpans returns where the records are whose time t has since <= t < until (Unix milliseconds; 0: no bound), newest span first.
+// Cluster time only goes back at a correction, so there is one binary search between each two corrections. Feature level 2 did not
+// keep the earlier corrections. So all records before a correction of that level are one span, whatever their times.
+func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
+	var spans []AuditSpan
+	end := s.AuditSize() // before the mark, so that no correction below it is missed
+	mark, _ := read[clockMark](s, ObjClock)
+	for known := true; end > 0; mark, known = read[clockMark](s, objClockBefore(mark.Changed)) {
+		if !known {
+			return append(spans, AuditSpan{0, end}), nil
+		}
+		begin, err := s.AuditBefore(mark.Changed)
+		begin = min(begin, end)
+		span := AuditSpan{begin, end}
+		if since != 0 && err == nil {
+			span.From, err = s.firstRecord(span, func(r AuditRecord) bool { return r.Time >= since })
+		}
+		if until != 0 && err == nil {
+			span.To, err = s.firstRecord(span, func(r AuditRecord) bool { return r.Time >= until })
+		}
+		if err != nil {
+			return nil, err
+		}
+		if span.From < span.To {
+			spans = append(spans, span)
+		}
+		end = begin
+	}
+	return spans, nil
+}
+
+// AuditBefore counts the audit records of the entries before a Raft index, by binary search.
+func (s *Store) AuditBefore(index uint64) (uint64, error) {
+	if index == 0 {
+		return 0, nil
+	}
+	return s.firstRecord(AuditSpan{0, s.AuditSize()}, func(r AuditRecord) bool { return r.Index >= index })
+}
+
+// firstRecord finds the record from which on reached is true, or in.To.
+func (s *Store) firstRecord(in AuditSpan, reached func(AuditRecord) bool) (seq uint64, failed error) {
+	n := sort.Search(int(in.To-in.From), func(i int) bool {
+		for r, err := range s.AuditRecords(in.From+uint64(i), in.From+uint64(i)+1) {
+			failed = cmp.Or(failed, err)
+			return reached(r)
+		}
+		return true
+	})
+	return in.From + uint64(n), failed
+}
