@@ -21,6 +21,8 @@ type Limits struct {
 	Versions int // version numbers of one Delete, Undelete or Destroy
 	Policy   int // bytes of one policy
 
+	Rotations int // bytes of all rotations, which the leader keeps in memory
+
 	Streams    uint32        // concurrent calls per connection
 	Handshakes int           // HSM signatures for TLS handshakes at a time, all connections together
 	Handshake  time.Duration // each handshake must be done by then
@@ -62,6 +64,8 @@ var defaultLimits = Limits{
 	Refs:     64,
 	Versions: 100,
 	Policy:   policy.MaxText,
+
+	Rotations: 64 << 20,
 
 	Streams:    128,
 	Handshakes: 64,
@@ -107,7 +111,7 @@ func (l Limits) withDefaults() Limits {
 		Message: cmp.Or(l.Message, d.Message), Small: cmp.Or(l.Small, d.Small), Value: cmp.Or(l.Value, d.Value),
 		Fields: cmp.Or(l.Fields, d.Fields), Text: cmp.Or(l.Text, d.Text),
 		ListPage: cmp.Or(l.ListPage, d.ListPage), Refs: cmp.Or(l.Refs, d.Refs),
-		Versions: cmp.Or(l.Versions, d.Versions), Policy: cmp.Or(l.Policy, d.Policy),
+		Versions: cmp.Or(l.Versions, d.Versions), Policy: cmp.Or(l.Policy, d.Policy), Rotations: cmp.Or(l.Rotations, d.Rotations),
 		Streams: cmp.Or(l.Streams, d.Streams), Handshakes: cmp.Or(l.Handshakes, d.Handshakes),
 		Handshake: cmp.Or(l.Handshake, d.Handshake), Tails: cmp.Or(l.Tails, d.Tails),
 		Waits: cmp.Or(l.Waits, d.Waits), Wait: cmp.Or(l.Wait, d.Wait),

@@ -5,9 +5,12 @@ import (
 	"runtime"
 	"testing"
 
+	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/cluster/rotate"
+	"github.com/hizo/hizo/cluster/target"
 )
 
 // liveHeap is how many bytes the process can still reach. Tests that use it are not parallel.
@@ -17,6 +20,26 @@ func liveHeap() int {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int(m.HeapAlloc)
+}
+
+func TestRotationsAreBounded(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Nodes: 1}, Limits: api.Limits{Rotations: 3000},
+		Configure: func(conf *api.Config) {
+			conf.Rotations = rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": target.NewGenerated()}})
+		},
+	})
+	c.Vault("ml")
+	for _, tc := range []struct{ path, reason string }{{"a", ""}, {"b", ""}, {"c", hizov1.ReasonLimit}, {"a", ""}} {
+		c.Put("ml", tc.path, "password", "first")
+		_, err := c.Engineer.Rotations().Set(t.Context(), &hizov1.SetRotationRequest{
+			Vault: "ml", Path: tc.path, Target: "generated", Options: map[string]string{"field": "password"}, EverySeconds: 3600,
+		})
+		if apitest.Reason(err) != tc.reason {
+			t.Errorf("%s: %v, want %q", tc.path, err, tc.reason)
+		}
+	}
 }
 
 func TestPolicyPutsLeaveNoMemoryBehind(t *testing.T) {

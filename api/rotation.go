@@ -29,6 +29,7 @@ type Rotations interface {
 type rotationService struct {
 	hizov1.UnimplementedRotationServiceServer
 	gate   *gate.Gate
+	limits *Limits
 	engine Rotations       // nil: this node has no targets
 	ctx    context.Context // ends with the server
 }
@@ -78,6 +79,9 @@ func (s *rotationService) Set(ctx context.Context, req *hizov1.SetRotationReques
 			if !ok {
 				return nil, apierror.Invalid("cron", "the schedule has no next run")
 			}
+			if err := s.checkRoom(round.Store, &r.Rotation); err != nil {
+				return nil, err
+			}
 			body := r.Rotation
 			body.NextRun, body.By = next.UnixMilli(), round.Caller.Name
 			body.MAC, err = round.MAC(body)
@@ -94,6 +98,33 @@ func (s *rotationService) Set(ctx context.Context, req *hizov1.SetRotationReques
 type planned struct {
 	fsm.Rotation
 	schedule *schedule.Schedule
+}
+
+// checkRoom refuses a new or larger rotation if all rotations together would pass their limit. Concurrent calls don't see each other,
+// so they may pass it by their own size.
+func (s *rotationService) checkRoom(store *fsm.Store, r *fsm.Rotation) error {
+	size := rotationSize(r)
+	if old, ok := store.Rotation(r.Vault, r.Path); ok {
+		if size -= rotationSize(&old); size <= 0 {
+			return nil
+		}
+	}
+	for _, have := range store.Rotations() {
+		size += rotationSize(&have)
+	}
+	if size > s.limits.Rotations {
+		return apierror.Newf(hizov1.ReasonLimit, "all rotations together may have %d bytes: delete one that is not needed any more", s.limits.Rotations)
+	}
+	return nil
+}
+
+// rotationSize is about how many bytes a rotation takes in the leader's memory.
+func rotationSize(r *fsm.Rotation) int {
+	size := 1024 + 2*(len(r.Vault)+len(r.Path)) + len(r.Cron) + len(r.Zone) + len(r.Window)
+	for _, o := range r.Options {
+		size += 32 + len(o.Name) + len(o.Value)
+	}
+	return size
 }
 
 // rotation checks everything of a request that does not depend on the state.

@@ -161,7 +161,9 @@ func (b *beats) add(c fsm.ConsumerName) {
 	if b.pending == nil {
 		b.pending = make(map[fsm.ConsumerName]bool)
 	}
-	b.pending[c] = true // c is registered, so the number is bounded
+	if len(b.pending) < 2*fsm.MaxConsumers { // room for all consumers, and for as many that have left since their heartbeat
+		b.pending[c] = true
+	}
 }
 
 // take returns as many heartbeats as fit one record.

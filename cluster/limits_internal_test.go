@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"fmt"
 	"testing"
 )
 
@@ -27,5 +28,20 @@ func TestLimitsAreEachMembersOwn(t *testing.T) {
 	}
 	if err := s.forwards.allow("n2", forwardRate, forwardBurst, maxForwarded); err != nil {
 		t.Errorf("another member: %v", err)
+	}
+}
+
+func TestLimitsForgetQuietMembers(t *testing.T) {
+	var l limits
+	if err := l.allow("busy", 0.001, 1, 1); err != nil {
+		t.Fatal(err)
+	}
+	for i := range 100 {
+		if err := l.allow(fmt.Sprint("n", i), 1, 1, 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if len(l.each) != 2 || l.each["busy"] == nil {
+		t.Errorf("%d members are remembered, want the busy one and the newest", len(l.each))
 	}
 }

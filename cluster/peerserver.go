@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"sync"
 	"time"
@@ -119,6 +120,8 @@ func (l *limits) allow(id string, every rate.Limit, burst, cost int) error {
 	}
 	limiter := l.each[id]
 	if limiter == nil {
+		// A full bucket is the same as none. So members that were removed don't stay here.
+		maps.DeleteFunc(l.each, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
 		limiter = rate.NewLimiter(every, burst)
 		l.each[id] = limiter
 	}

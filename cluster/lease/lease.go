@@ -60,7 +60,13 @@ type Engine struct {
 	log *slog.Logger
 
 	mu    sync.Mutex
-	slots map[string]chan struct{} // by server: one place for each user that is being made
+	slots map[string]*slots // by server, while it has calls
+}
+
+// slots limit the calls to one server.
+type slots struct {
+	taken chan struct{} // one place for each user that is being made
+	calls int           // running or waiting; Engine.mu guards it
 }
 
 // New makes an engine.
@@ -73,7 +79,7 @@ func New(cfg Config) *Engine {
 	cfg.Workers = cmp.Or(cfg.Workers, 4)
 	cfg.Batch = min(cmp.Or(cfg.Batch, 64), fsm.MaxLeaseBatch)
 	cfg.Pause = cmp.Or(cfg.Pause, 200*time.Millisecond)
-	return &Engine{cfg: cfg, log: cfg.Logger.With("component", "lease"), slots: map[string]chan struct{}{}}
+	return &Engine{cfg: cfg, log: cfg.Logger.With("component", "lease"), slots: map[string]*slots{}}
 }
 
 func (e *Engine) users(kind string) (target.Users, error) {
@@ -185,17 +191,25 @@ func (e *Engine) call(ctx context.Context, role fsm.LeaseRole, do func(context.C
 		return err
 	}
 	e.mu.Lock()
-	slots, ok := e.slots[role.Server]
+	s, ok := e.slots[role.Server]
 	if !ok {
-		slots = make(chan struct{}, 2*e.cfg.Workers)
-		e.slots[role.Server] = slots
+		s = &slots{taken: make(chan struct{}, 2*e.cfg.Workers)}
+		e.slots[role.Server] = s
 	}
+	s.calls++
 	e.mu.Unlock()
+	defer func() {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		if s.calls--; s.calls == 0 {
+			delete(e.slots, role.Server)
+		}
+	}()
 	ctx, cancel := context.WithTimeout(ctx, e.cfg.Making)
 	defer cancel()
 	select {
-	case slots <- struct{}{}:
-		defer func() { <-slots }()
+	case s.taken <- struct{}{}:
+		defer func() { <-s.taken }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}

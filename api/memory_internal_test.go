@@ -1,0 +1,37 @@
+package api
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/hizo/hizo/fsm"
+)
+
+func TestPendingHeartbeatsAreBounded(t *testing.T) {
+	var b beats
+	for i := range 3 * fsm.MaxConsumers {
+		b.add(fsm.ConsumerName{ID: fmt.Sprint(i)})
+	}
+	if len(b.pending) != 2*fsm.MaxConsumers {
+		t.Errorf("%d heartbeats wait", len(b.pending))
+	}
+}
+
+func TestEndedCallsLeaveNoEntries(t *testing.T) {
+	puts, watches := newReservations(), newStreams(1, 1)
+	for i := range 10 {
+		r, err := puts.reserve(t.Context(), fmt.Sprint(i), false, func() uint32 { return 1 })
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.done(i%2 == 0)
+		leave, err := watches.enter(fmt.Sprint(i))
+		if err != nil {
+			t.Fatal(err)
+		}
+		leave()
+	}
+	if len(puts.lines)+len(watches.by) > 0 {
+		t.Errorf("%d paths and %d principals are left", len(puts.lines), len(watches.by))
+	}
+}
