@@ -3,6 +3,8 @@ package api
 import (
 	"context"
 	"errors"
+	"fmt"
+	"math"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
@@ -23,6 +25,7 @@ type Backups interface {
 type backupService struct {
 	hizov1.UnimplementedBackupServiceServer
 	gate    *gate.Gate
+	limits  *Limits
 	backups Backups // nil: there is no place for them
 }
 
@@ -43,7 +46,7 @@ func (s *backupService) CreateBackup(ctx context.Context, _ *hizov1.CreateBackup
 }
 
 // ListBackups lists the backups. What it says of each comes from the backup's file. It verifies nothing of that.
-func (s *backupService) ListBackups(ctx context.Context, _ *hizov1.ListBackupsRequest) (*hizov1.ListBackupsResponse, error) {
+func (s *backupService) ListBackups(ctx context.Context, req *hizov1.ListBackupsRequest) (*hizov1.ListBackupsResponse, error) {
 	if err := s.asked(ctx, policy.BackupList); err != nil {
 		return nil, err
 	}
@@ -51,8 +54,10 @@ func (s *backupService) ListBackups(ctx context.Context, _ *hizov1.ListBackupsRe
 	if err != nil {
 		return nil, ofPlace(err)
 	}
-	out := &hizov1.ListBackupsResponse{Place: s.backups.Place()}
-	for _, k := range list {
+	newestFirst := sortedAfter(list, req.GetAfter(), func(k keeper.Kept) string {
+		return fmt.Sprintf("%019d %s", math.MaxInt64-max(k.Header.Created, 0), k.Name)
+	})
+	items, next, err := pageOrAll(s.limits, req.After, newestFirst, func(k keeper.Kept) *hizov1.Backup {
 		b := &hizov1.Backup{
 			Name: k.Name, Size: k.Size, CreatedUnixMs: k.Header.Created, AuditRecords: k.Header.Records, Index: k.Header.Index,
 			Cluster: k.Header.Cluster, OperatorsNeeded: uint32(k.Header.Threshold), Operators: uint32(k.Header.Operators),
@@ -60,9 +65,9 @@ func (s *backupService) ListBackups(ctx context.Context, _ *hizov1.ListBackupsRe
 		if k.Err != nil {
 			b.Problem = k.Err.Error()
 		}
-		out.Backups = append(out.Backups, b)
-	}
-	return out, nil
+		return b
+	})
+	return &hizov1.ListBackupsResponse{Backups: items, Place: s.backups.Place(), Next: next}, err
 }
 
 // ofPlace tells the client what went wrong at the place of the backups.

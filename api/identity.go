@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -22,6 +21,7 @@ import (
 type identityService struct {
 	hizov1.UnimplementedIdentityServiceServer
 	gate         *gate.Gate
+	limits       *Limits
 	passwords    *passwords
 	certificates interface {
 		IssueClientCertificate(principal string, request []byte, ttl time.Duration) ([]byte, fsm.Certificate, error)
@@ -83,32 +83,22 @@ func identityOut(store *fsm.Store, p name.Principal) *hizov1.Identity {
 }
 
 // ListUsers lists the users.
-func (s *identityService) ListUsers(ctx context.Context, _ *hizov1.ListIdentitiesRequest) (*hizov1.ListIdentitiesResponse, error) {
-	return s.list(ctx, policy.UserList, name.KindUser, func(store *fsm.Store) (names []string) {
-		for _, u := range store.Users() {
-			names = append(names, u.Name)
-		}
-		return names
+func (s *identityService) ListUsers(ctx context.Context, req *hizov1.ListIdentitiesRequest) (*hizov1.ListIdentitiesResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.UserList)}}, func(a *gate.Answer) (*hizov1.ListIdentitiesResponse, error) {
+		items, next, err := pageOrAll(s.limits, req.After, a.Store.UsersAfter(req.GetAfter()), func(u fsm.User) *hizov1.Identity {
+			return identityOut(a.Store, name.Principal{Kind: name.KindUser, Name: u.Name})
+		})
+		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, err
 	})
 }
 
 // ListWorkloads lists the workloads.
-func (s *identityService) ListWorkloads(ctx context.Context, _ *hizov1.ListIdentitiesRequest) (*hizov1.ListIdentitiesResponse, error) {
-	return s.list(ctx, policy.WorkloadList, name.KindWorkload, func(store *fsm.Store) (names []string) {
-		for _, w := range store.Workloads() {
-			names = append(names, w.Name)
-		}
-		return names
-	})
-}
-
-func (s *identityService) list(ctx context.Context, action policy.Action, kind name.Kind, names func(*fsm.Store) []string) (*hizov1.ListIdentitiesResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}}, func(answer *gate.Answer) (*hizov1.ListIdentitiesResponse, error) {
-		out := &hizov1.ListIdentitiesResponse{}
-		for _, n := range names(answer.Store) {
-			out.Identities = append(out.Identities, identityOut(answer.Store, name.Principal{Kind: kind, Name: n}))
-		}
-		return out, nil
+func (s *identityService) ListWorkloads(ctx context.Context, req *hizov1.ListIdentitiesRequest) (*hizov1.ListIdentitiesResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.WorkloadList)}}, func(a *gate.Answer) (*hizov1.ListIdentitiesResponse, error) {
+		items, next, err := pageOrAll(s.limits, req.After, a.Store.WorkloadsAfter(req.GetAfter()), func(w fsm.Workload) *hizov1.Identity {
+			return identityOut(a.Store, name.Principal{Kind: name.KindWorkload, Name: w.Name})
+		})
+		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, err
 	})
 }
 
@@ -322,18 +312,13 @@ func (s *identityService) role(ctx context.Context, action policy.Action, req *h
 }
 
 // ListRoles lists who holds which role.
-func (s *identityService) ListRoles(ctx context.Context, _ *hizov1.ListRolesRequest) (*hizov1.ListRolesResponse, error) {
+func (s *identityService) ListRoles(ctx context.Context, req *hizov1.ListRolesRequest) (*hizov1.ListRolesResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.RoleList)}}, func(answer *gate.Answer) (*hizov1.ListRolesResponse, error) {
-		out := &hizov1.ListRolesResponse{}
-		for _, b := range answer.Store.Bindings() {
-			out.Bindings = append(out.Bindings, &hizov1.ListRolesResponse_Binding{
-				Role: b.Role, Principal: b.Principal, By: b.By, CreatedUnix: b.Created / 1000,
-			})
-		}
-		slices.SortStableFunc(out.Bindings, func(a, b *hizov1.ListRolesResponse_Binding) int {
-			return cmp.Or(strings.Compare(a.Role, b.Role), strings.Compare(a.Principal, b.Principal))
+		bindings := sortedAfter(answer.Store.Bindings(), req.GetAfter(), func(b fsm.RoleBinding) string { return b.Role + " " + b.Principal })
+		items, next, err := pageOrAll(s.limits, req.After, bindings, func(b fsm.RoleBinding) *hizov1.ListRolesResponse_Binding {
+			return &hizov1.ListRolesResponse_Binding{Role: b.Role, Principal: b.Principal, By: b.By, CreatedUnix: b.Created / 1000}
 		})
-		return out, nil
+		return &hizov1.ListRolesResponse{Bindings: items, Next: next}, err
 	})
 }
 

@@ -29,10 +29,7 @@ const (
 	grantPolicy      = "policy"
 )
 
-const (
-	maxGrants = 1000                   // of one answer
-	enrolled  = policy.Action("login") // the record of an enrolment, which sets the first password
-)
+const enrolled = policy.Action("login") // the record of an enrolment, which sets the first password
 
 // ListGrants lists what a person made that still lets somebody in, or permits something. Who leaves may have kept a copy of each
 // credential, and may have written rules with a way back in.
@@ -52,20 +49,15 @@ func (s *identityService) ListGrants(ctx context.Context, req *hizov1.ListGrants
 		if err := l.rules(); err != nil {
 			return nil, err
 		}
-		slices.SortStableFunc(l.found, func(a, b *hizov1.Grant) int { // those of unknown makers last
-			return cmp.Or(bit(a.GetMakerUnknown())-bit(b.GetMakerUnknown()), strings.Compare(a.GetName(), b.GetName()))
+		sorted := sortedAfter(l.found, req.GetAfter(), func(g *hizov1.Grant) string {
+			if g.GetMakerUnknown() {
+				return "~" + g.GetName() // behind all others
+			}
+			return g.GetName()
 		})
-		out := &hizov1.ListGrantsResponse{Grants: l.found, More: len(l.found) > maxGrants}
-		out.Grants = out.Grants[:min(len(out.Grants), maxGrants)]
-		return out, l.err
+		items, next, err := pageOrAll(s.limits, req.After, sorted, asIs)
+		return &hizov1.ListGrantsResponse{Grants: items, Next: next}, cmp.Or(l.err, err)
 	})
-}
-
-func bit(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
 }
 
 // grants collects what one person made.

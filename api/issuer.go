@@ -23,6 +23,7 @@ import (
 type issuerService struct {
 	hizov1.UnimplementedIssuerServiceServer
 	gate       *gate.Gate
+	limits     *Limits
 	federation *federation.Federation
 }
 
@@ -117,15 +118,14 @@ func issuerOut(i fsm.Issuer) *hizov1.Issuer {
 }
 
 // ListIssuers lists the issuers by name.
-func (s *issuerService) ListIssuers(ctx context.Context, _ *hizov1.ListIssuersRequest) (*hizov1.ListIssuersResponse, error) {
+func (s *issuerService) ListIssuers(ctx context.Context, req *hizov1.ListIssuersRequest) (*hizov1.ListIssuersResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.IssuerList)}}, func(answer *gate.Answer) (*hizov1.ListIssuersResponse, error) {
-		out := &hizov1.ListIssuersResponse{}
-		for _, i := range answer.Store.Issuers() {
+		items, next, err := pageOrAll(s.limits, req.After, answer.Store.IssuersAfter(req.GetAfter()), func(i fsm.Issuer) *hizov1.Issuer {
 			one := issuerOut(i)
-			one.Keys, one.Ca = nil, nil // with those of 64 issuers the message would be too large
-			out.Issuers = append(out.Issuers, one)
-		}
-		return out, nil
+			one.Keys, one.Ca = nil, nil // GetIssuer has them
+			return one
+		})
+		return &hizov1.ListIssuersResponse{Issuers: items, Next: next}, err
 	})
 }
 

@@ -227,15 +227,14 @@ func claimsOut(in []fsm.Claim) []*hizov1.Claim {
 }
 
 // ListBindings lists the bindings by name.
-func (s *issuerService) ListBindings(ctx context.Context, _ *hizov1.ListBindingsRequest) (*hizov1.ListBindingsResponse, error) {
+func (s *issuerService) ListBindings(ctx context.Context, req *hizov1.ListBindingsRequest) (*hizov1.ListBindingsResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.BindingList)}}, func(answer *gate.Answer) (*hizov1.ListBindingsResponse, error) {
-		out := &hizov1.ListBindingsResponse{}
-		for _, b := range answer.Store.ClaimBindings() {
+		items, next, err := pageOrAll(s.limits, req.After, answer.Store.ClaimBindingsAfter(req.GetAfter()), func(b fsm.ClaimBinding) *hizov1.Binding {
 			one := bindingOut(answer.Store, b)
-			one.Condition = shorten(one.Condition, 80) // with 2,048 long conditions the message would be too large
-			out.Bindings = append(out.Bindings, one)
-		}
-		return out, nil
+			one.Condition = shorten(one.Condition, 80) // GetBinding has all of it
+			return one
+		})
+		return &hizov1.ListBindingsResponse{Bindings: items, Next: next}, err
 	})
 }
 

@@ -3,9 +3,10 @@ package api
 import (
 	"context"
 	"errors"
-	"slices"
 	"strings"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
@@ -21,8 +22,9 @@ import (
 // keyService renews the cluster's own keys. It only records what is to be done, and the leader's duties do it.
 type keyService struct {
 	hizov1.UnimplementedKeyServiceServer
-	gate *gate.Gate
-	keys interface {
+	gate   *gate.Gate
+	limits *Limits
+	keys   interface {
 		Renewable(subject string) error
 		VaultKeyBody(vault string) (fsm.KeyAdd, error)
 		OperatorsBody(recipients []string, threshold int) (fsm.OperatorsPropose, error)
@@ -184,11 +186,11 @@ func rotationOut(k fsm.KeyRenewal) *hizov1.KeyRotation {
 
 // ListKeyRotations lists renewals that are scheduled, under way or done, and how many data keys of each vault still need the old
 // key.
-func (s *keyService) ListKeyRotations(ctx context.Context, _ *hizov1.ListKeyRotationsRequest) (*hizov1.ListKeyRotationsResponse, error) {
+func (s *keyService) ListKeyRotations(ctx context.Context, req *hizov1.ListKeyRotationsRequest) (*hizov1.ListKeyRotationsResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{onKeys(policy.KeysList, "")}}, func(a *gate.Answer) (*hizov1.ListKeyRotationsResponse, error) {
-		out := &hizov1.ListKeyRotationsResponse{}
+		var all []proto.Message // the answer has two lists, which share its pages
 		for _, k := range a.Store.KeyRenewals() {
-			out.Rotations = append(out.Rotations, rotationOut(k))
+			all = append(all, rotationOut(k))
 		}
 		vaults := make(map[string]*hizov1.VaultKeys)
 		for _, k := range a.Store.Keys() {
@@ -200,7 +202,7 @@ func (s *keyService) ListKeyRotations(ctx context.Context, _ *hizov1.ListKeyRota
 			if v == nil {
 				v = &hizov1.VaultKeys{Vault: vault}
 				vaults[vault] = v
-				out.Vaults = append(out.Vaults, v)
+				all = append(all, v)
 			}
 			if k.Generation > v.KeyGeneration { // they come in the order of their numbers
 				v.StaleDataKeys += v.DataKeys
@@ -210,8 +212,23 @@ func (s *keyService) ListKeyRotations(ctx context.Context, _ *hizov1.ListKeyRota
 				v.KeyGeneration, v.DataKeys = k.Generation, k.Live
 			}
 		}
-		slices.SortFunc(out.Vaults, func(a, b *hizov1.VaultKeys) int { return strings.Compare(a.Vault, b.Vault) })
-		return out, nil
+		sorted := sortedAfter(all, req.GetAfter(), func(m proto.Message) string {
+			if v, ok := m.(*hizov1.VaultKeys); ok {
+				return "vault " + v.GetVault()
+			}
+			return "rotation " + m.(*hizov1.KeyRotation).GetSubject()
+		})
+		items, next, err := pageOrAll(s.limits, req.After, sorted, asIs)
+		out := &hizov1.ListKeyRotationsResponse{Next: next}
+		for _, m := range items {
+			switch m := m.(type) {
+			case *hizov1.KeyRotation:
+				out.Rotations = append(out.Rotations, m)
+			case *hizov1.VaultKeys:
+				out.Vaults = append(out.Vaults, m)
+			}
+		}
+		return out, err
 	})
 }
 

@@ -71,12 +71,9 @@ func (s *leaseService) list(ctx context.Context, t gate.Subject, after string, l
 		return nil, apierror.Invalid("after", "this is not the field \"next\" of an earlier page")
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(answer *gate.Answer) (*hizov1.ListLeasesResponse, error) {
-		leases, next := read(answer.Store, after, n)
-		out := &hizov1.ListLeasesResponse{Next: next}
-		for _, l := range leases {
-			out.Leases = append(out.Leases, leaseOf(l))
-		}
-		return out, nil
+		leases := oneByOne(after, func(after string, limit int) ([]fsm.Lease, string) { return read(answer.Store, after, limit) })
+		items, next := fillPage(s.limits.room(n), leases, leaseOf)
+		return &hizov1.ListLeasesResponse{Leases: items, Next: next}, nil
 	})
 }
 

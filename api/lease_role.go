@@ -109,13 +109,16 @@ func shownRole(store *fsm.Store, vault, role string) (*hizov1.LeaseRole, error) 
 	if !ok {
 		return nil, apierror.New(hizov1.ReasonNotFound)
 	}
+	return leaseRoleOut(store, r), nil
+}
+
+func leaseRoleOut(store *fsm.Store, r fsm.LeaseRole) *hizov1.LeaseRole {
 	_, leases, _ := store.LeaseTerms(r.Revision)
-	out := &hizov1.LeaseRole{
+	return &hizov1.LeaseRole{
 		Vault: r.Vault, Name: r.Name, Kind: r.Target, Config: r.Config.Map(),
 		Admin: r.AdminVault + "/" + r.AdminPath, TtlSeconds: r.DefaultTTL / 1000, MaxTtlSeconds: r.MaxTTL / 1000,
 		Limit: r.Limit, By: r.By, ChangedUnix: r.Created / 1000, Leases: leases,
 	}
-	return out, nil
 }
 
 // ListRoles lists the roles of a vault.
@@ -126,15 +129,9 @@ func (s *leaseService) ListRoles(ctx context.Context, req *hizov1.ListLeaseRoles
 	t := gate.OnSystem(policy.LeaseRoleList)
 	t.Name = req.GetVault()
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(answer *gate.Answer) (*hizov1.ListLeaseRolesResponse, error) {
-		out := &hizov1.ListLeaseRolesResponse{}
-		for _, r := range answer.Store.LeaseRoles(req.GetVault()) {
-			shown, err := shownRole(answer.Store, r.Vault, r.Name)
-			if err != nil {
-				continue // deleted in between
-			}
-			out.Roles = append(out.Roles, shown)
-		}
-		return out, nil
+		roles := answer.Store.LeaseRolesAfter(req.GetVault(), req.GetAfter())
+		items, next, err := pageOrAll(s.limits, req.After, roles, func(r fsm.LeaseRole) *hizov1.LeaseRole { return leaseRoleOut(answer.Store, r) })
+		return &hizov1.ListLeaseRolesResponse{Roles: items, Next: next}, err
 	})
 }
 

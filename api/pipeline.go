@@ -276,8 +276,8 @@ func (s *pipelineService) ListPipelines(ctx context.Context, req *hizov1.ListPip
 	t := gate.Subject{Action: policy.PipelineList, Resource: policy.System(), Name: vault}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(a *gate.Answer) (*hizov1.ListPipelinesResponse, error) {
 		found := a.Store.Pipelines(vault, req.GetAfter(), limit+1)
-		out := &hizov1.ListPipelinesResponse{More: len(found) > limit}
-		for _, p := range found[:min(limit, len(found))] {
+		list := sortedAfter(found, req.GetAfter(), func(p fsm.Pipeline) string { return p.Vault + "/" + p.Name })
+		items, next := fillPage(s.limits.room(limit), list, func(p fsm.Pipeline) *hizov1.ListPipelinesResponse_Item {
 			item := &hizov1.ListPipelinesResponse_Item{
 				Vault: p.Vault, Name: p.Name, Identities: uint32(len(p.Identities)), Variables: uint32(len(p.Variables)), CreatedUnix: p.Created / 1000,
 			}
@@ -286,9 +286,9 @@ func (s *pipelineService) ListPipelines(ctx context.Context, req *hizov1.ListPip
 					item.Unconfirmed++
 				}
 			}
-			out.Items = append(out.Items, item)
-		}
-		return out, nil
+			return item
+		})
+		return &hizov1.ListPipelinesResponse{Items: items, More: next != ""}, nil
 	})
 }
 

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"iter"
 	"slices"
 	"strings"
 	"sync"
@@ -74,17 +75,27 @@ func (s *policyService) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequ
 	return &hizov1.Policy{Name: req.GetName(), Text: req.GetText(), By: answer.Caller.Name, CreatedUnix: answer.Time / 1000}, nil
 }
 
+// policiesAfter is the list of all policies. The cursors of shipped ones begin with a space, which sorts before every name.
+func policiesAfter(store *fsm.Store, after string) iter.Seq2[string, *hizov1.Policy] {
+	return func(yield func(string, *hizov1.Policy) bool) {
+		for cursor, p := range sortedAfter(policy.Shipped(), after, func(p policy.Source) string { return " " + p.Name }) {
+			if !yield(cursor, &hizov1.Policy{Name: p.Name, Text: p.Text, Shipped: true}) {
+				return
+			}
+		}
+		for cursor, p := range store.PoliciesAfter(after) {
+			if !yield(cursor, policyOut(p)) {
+				return
+			}
+		}
+	}
+}
+
 // ListPolicies lists the shipped policies, then the others by name.
-func (s *policyService) ListPolicies(ctx context.Context, _ *hizov1.ListPoliciesRequest) (*hizov1.ListPoliciesResponse, error) {
+func (s *policyService) ListPolicies(ctx context.Context, req *hizov1.ListPoliciesRequest) (*hizov1.ListPoliciesResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.PolicyList)}}, func(answer *gate.Answer) (*hizov1.ListPoliciesResponse, error) {
-		out := &hizov1.ListPoliciesResponse{}
-		for _, p := range policy.Shipped() {
-			out.Policies = append(out.Policies, &hizov1.Policy{Name: p.Name, Text: p.Text, Shipped: true})
-		}
-		for _, p := range answer.Store.Policies() {
-			out.Policies = append(out.Policies, policyOut(p))
-		}
-		return out, nil
+		items, next, err := pageOrAll(s.limits, req.After, policiesAfter(answer.Store, req.GetAfter()), asIs)
+		return &hizov1.ListPoliciesResponse{Policies: items, Next: next}, err
 	})
 }
 
@@ -144,7 +155,9 @@ func (s *policyService) Explain(ctx context.Context, req *hizov1.ExplainRequest)
 	asked := gate.Subject{Action: policy.Action(req.GetAction()), Resource: resource, Name: req.GetResource()}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(answer *gate.Answer) (*hizov1.ExplainResponse, error) {
 		e, err := s.gate.Explain(answer, p, asked)
-		return &hizov1.ExplainResponse{Allowed: e.Allowed, Policies: e.Policies, Errors: e.Errors, Missing: e.Missing}, err
+		return &hizov1.ExplainResponse{
+			Allowed: e.Allowed, Policies: s.limits.abridge(e.Policies), Errors: s.limits.abridge(e.Errors), Missing: s.limits.abridge(e.Missing),
+		}, err
 	})
 }
 

@@ -4,10 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
 	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
@@ -91,7 +95,7 @@ func (s *rotationService) Set(ctx context.Context, req *hizov1.SetRotationReques
 	if err != nil {
 		return nil, err
 	}
-	return s.shown(answer, req.GetVault(), req.GetPath())
+	return s.shown(ctx, answer, req.GetVault(), req.GetPath())
 }
 
 // planned is a rotation that a request asks for, with its schedule.
@@ -184,12 +188,14 @@ func (s *rotationService) rotation(req *hizov1.SetRotationRequest) (*planned, er
 }
 
 // shown describes the rotation as it is now.
-func (s *rotationService) shown(a *gate.Answer, vault, path string) (*hizov1.Rotation, error) {
+func (s *rotationService) shown(ctx context.Context, a *gate.Answer, vault, path string) (*hizov1.Rotation, error) {
 	r, ok := a.Store.Rotation(vault, path)
 	if !ok {
 		return nil, apierror.New(hizov1.ReasonNotFound) // deleted in between
 	}
-	return describeRotation(a.Store, &r), nil
+	out := s.describe(a.Store, &r)
+	noteOmitted(ctx, out)
+	return out, nil
 }
 
 var stateText = map[fsm.RotationState]string{
@@ -198,7 +204,19 @@ var stateText = map[fsm.RotationState]string{
 	fsm.RotationRetired: "finished", fsm.RotationGivenUp: "given up", fsm.RotationDropped: "dropped",
 }
 
-func describeRotation(store *fsm.Store, r *fsm.Rotation) *hizov1.Rotation {
+// noteOmitted sends a notice if an answer does not name all lagging consumers. Older clients don't know the field that says so.
+func noteOmitted(ctx context.Context, shown ...*hizov1.Rotation) {
+	var omitted uint32
+	for _, r := range shown {
+		omitted += r.GetLaggingOmitted()
+	}
+	if omitted > 0 {
+		text := fmt.Sprintf("%d more consumers lag behind than are shown: `hizo consumers --old` lists all", omitted)
+		_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, text)) // fails only if there is no client
+	}
+}
+
+func (s *rotationService) describe(store *fsm.Store, r *fsm.Rotation) *hizov1.Rotation {
 	a := &r.Attempt
 	out := &hizov1.Rotation{
 		Vault: r.Vault, Path: r.Path, Target: r.Target, Options: r.Options.Map(), EverySeconds: r.Every / 1000, Cron: r.Cron,
@@ -221,7 +239,10 @@ func describeRotation(store *fsm.Store, r *fsm.Rotation) *hizov1.Rotation {
 		}
 		out.RetiresUnix = (a.Promoted + after) / 1000
 	}
-	for _, c := range store.Lagging(r.Vault, r.Path, a.Version) {
+	lagging := store.Lagging(r.Vault, r.Path, a.Version)
+	named := min(len(lagging), s.limits.ListPage)
+	out.LaggingOmitted = uint32(len(lagging) - named)
+	for _, c := range lagging[:named] {
 		out.Lagging = append(out.Lagging, &hizov1.LaggingConsumer{
 			Principal: c.Principal, Id: c.ID, Version: c.Version, SeenUnix: c.Seen / 1000,
 		})
@@ -239,13 +260,10 @@ func (s *rotationService) List(ctx context.Context, req *hizov1.ListRotationsReq
 		t = gate.Subject{Action: policy.RotationList, Resource: policy.Vault(vault), Name: vault}
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(a *gate.Answer) (*hizov1.ListRotationsResponse, error) {
-		out := &hizov1.ListRotationsResponse{}
-		for _, r := range a.Store.Rotations() {
-			if req.GetVault() == "" || req.GetVault() == r.Vault {
-				out.Rotations = append(out.Rotations, describeRotation(a.Store, &r))
-			}
-		}
-		return out, nil
+		rotations := a.Store.RotationsAfter(req.GetVault(), req.GetAfter())
+		items, next, err := pageOrAll(s.limits, req.After, rotations, func(r fsm.Rotation) *hizov1.Rotation { return s.describe(a.Store, &r) })
+		noteOmitted(ctx, items...)
+		return &hizov1.ListRotationsResponse{Rotations: items, Next: next}, err
 	})
 }
 
@@ -257,7 +275,7 @@ func (s *rotationService) Show(ctx context.Context, req *hizov1.ShowRotationRequ
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(a *gate.Answer) (*hizov1.Rotation, error) {
 		s.awaitRotation(ctx, a.Store, req)
-		return s.shown(a, req.GetVault(), req.GetPath())
+		return s.shown(ctx, a, req.GetVault(), req.GetPath())
 	})
 }
 
@@ -326,7 +344,7 @@ func (s *rotationService) pause(ctx context.Context, req *hizov1.RotationRequest
 	if err != nil {
 		return nil, err
 	}
-	return s.shown(answer, req.GetVault(), req.GetPath())
+	return s.shown(ctx, answer, req.GetVault(), req.GetPath())
 }
 
 // History lists ended attempts.

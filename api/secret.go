@@ -184,15 +184,15 @@ func (s *secretService) List(ctx context.Context, req *hizov1.ListSecretsRequest
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
 		found := answer.Store.Secrets(vault, req.GetPrefix(), req.GetAfter(), limit+1)
-		out := &hizov1.ListSecretsResponse{More: len(found) > limit}
-		for _, sec := range found[:min(limit, len(found))] {
+		list := sortedAfter(found, req.GetAfter(), func(sec fsm.Secret) string { return sec.Path })
+		items, next := fillPage(s.limits.room(limit), list, func(sec fsm.Secret) *hizov1.ListSecretsResponse_Item {
 			item := &hizov1.ListSecretsResponse_Item{Path: sec.Path, Current: sec.Current}
 			if versions := answer.Store.Versions(vault, sec.Path); len(versions) > 0 {
 				item.UpdatedUnix = versions[len(versions)-1].Created / 1000
 			}
-			out.Items = append(out.Items, item)
-		}
-		return out, nil
+			return item
+		})
+		return &hizov1.ListSecretsResponse{Items: items, More: next != ""}, nil
 	})
 }
 

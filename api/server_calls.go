@@ -27,7 +27,7 @@ func (s *Server) options() []grpc.ServerOption {
 		// workers are busy, a call gets a goroutine of its own.
 		grpc.NumStreamWorkers(256),
 		grpc.ConnectionTimeout(s.limits.Handshake),
-		grpc.MaxSendMsgSize(2 * s.limits.Message), // an answer holds names and proofs beside the value
+		grpc.MaxSendMsgSize(s.limits.answer()),
 		grpc.MaxConcurrentStreams(s.limits.Streams),
 		// What may arrive before it is read. The window of a connection is no memory of its own: it is free again at once.
 		grpc.StaticStreamWindowSize(64 << 10),

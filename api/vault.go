@@ -14,7 +14,8 @@ import (
 // vaultService makes and lists vaults.
 type vaultService struct {
 	hizov1.UnimplementedVaultServiceServer
-	gate *gate.Gate
+	gate   *gate.Gate
+	limits *Limits
 }
 
 // CreateVault makes a vault with a key of its own.
@@ -51,12 +52,11 @@ func wrapped(k keyring.WrappedKey, now int64) fsm.WrappedKey {
 }
 
 // ListVaults lists the vaults.
-func (s *vaultService) ListVaults(ctx context.Context, _ *hizov1.ListVaultsRequest) (*hizov1.ListVaultsResponse, error) {
+func (s *vaultService) ListVaults(ctx context.Context, req *hizov1.ListVaultsRequest) (*hizov1.ListVaultsResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.VaultList)}}, func(answer *gate.Answer) (*hizov1.ListVaultsResponse, error) {
-		out := &hizov1.ListVaultsResponse{}
-		for _, v := range answer.Store.Vaults() {
-			out.Vaults = append(out.Vaults, &hizov1.Vault{Name: v.Name, KeyGeneration: v.Generation, CreatedUnix: v.Created / 1000})
-		}
-		return out, nil
+		items, next, err := pageOrAll(s.limits, req.After, answer.Store.VaultsAfter(req.GetAfter()), func(v fsm.Vault) *hizov1.Vault {
+			return &hizov1.Vault{Name: v.Name, KeyGeneration: v.Generation, CreatedUnix: v.Created / 1000}
+		})
+		return &hizov1.ListVaultsResponse{Vaults: items, Next: next}, err
 	})
 }

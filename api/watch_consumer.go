@@ -260,17 +260,17 @@ func (s *watchService) ListConsumers(ctx context.Context, req *hizov1.ListConsum
 		if _, ok := a.Store.Vault(vault); !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
-		out := &hizov1.ListConsumersResponse{}
 		now := a.Store.Time()
-		list, next := a.Store.VaultConsumers(vault, path, string(after), limit)
-		for _, c := range list {
+		list := oneByOne(string(after), func(after string, limit int) ([]fsm.Consumer, string) {
+			return a.Store.VaultConsumers(vault, path, after, limit)
+		})
+		items, next := fillPage(s.limits.room(limit), list, func(c fsm.Consumer) *hizov1.ListConsumersResponse_Consumer {
 			head, _ := a.Store.Secret(vault, c.Path)
-			out.Consumers = append(out.Consumers, &hizov1.ListConsumersResponse_Consumer{
+			return &hizov1.ListConsumersResponse_Consumer{
 				Principal: c.Principal, Id: c.ID, Vault: vault, Path: c.Path, Version: c.Version, Current: head.Current,
 				Stale: c.Expires <= now, SinceUnixMs: c.Since, SeenUnixMs: c.Seen, ExpiresUnixMs: c.Expires,
-			})
-		}
-		out.Next = base64.RawURLEncoding.EncodeToString([]byte(next))
-		return out, nil
+			}
+		})
+		return &hizov1.ListConsumersResponse{Consumers: items, Next: base64.RawURLEncoding.EncodeToString([]byte(next))}, nil
 	})
 }

@@ -81,6 +81,3 @@ func (s *Store) Users() []User { return list[User](s, ObjUser("")) }
 
 // Workload returns a workload.
 func (s *Store) Workload(name string) (Workload, bool) { return read[Workload](s, ObjWorkload(name)) }
-
-// Workloads lists all workloads by name.
-func (s *Store) Workloads() []Workload { return list[Workload](s, ObjWorkload("")) }

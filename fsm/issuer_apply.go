@@ -45,7 +45,7 @@ func (b *ClaimBindingPut) apply(t *tx) outcome {
 	c.Created, c.Made, c.Changed = t.time, t.index, t.index
 	if have := find[ClaimBinding](t, name); have != nil {
 		c.Created, c.Made = have.Created, have.Made
-	} else if len(all[ClaimBinding](t, ObjClaimBinding(""))) >= MaxClaimBindings {
+	} else if t.count(ObjClaimBinding("")) >= MaxClaimBindings {
 		return refuse(CodeLimit)
 	}
 	t.put(name, &c)

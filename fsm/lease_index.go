@@ -66,11 +66,6 @@ func (s *Store) LeaseRole(vault, name string) (LeaseRole, bool) {
 	return read[LeaseRole](s, ObjLeaseRole(vault, name))
 }
 
-// LeaseRoles lists the roles of a vault by name.
-func (s *Store) LeaseRoles(vault string) []LeaseRole {
-	return list[LeaseRole](s, ObjLeaseRole(vault, ""))
-}
-
 // LeaseTerms returns a role as it was in a revision, and how many leases that revision has.
 func (s *Store) LeaseTerms(revision [16]byte) (LeaseRole, uint32, bool) {
 	terms, ok := read[leaseTerms](s, objLeaseTerms(revision))

@@ -52,7 +52,7 @@ func (b *PipelinePut) apply(t *tx) outcome {
 		return refuse(CodeNotFound)
 	}
 	if b.Create {
-		if len(all[Pipeline](t, "pipeline/")) >= MaxPipelines {
+		if t.count("pipeline/") >= MaxPipelines {
 			return refuse(CodeLimit)
 		}
 		have = &Pipeline{Created: t.time}

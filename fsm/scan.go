@@ -162,3 +162,11 @@ func (t *tx) names(prefix, from string) iter.Seq[string] {
 		}
 	}
 }
+
+// count returns how many names begin with prefix, before this record changes anything.
+func (t *tx) count(prefix string) (n int) {
+	for range t.names(prefix, "") {
+		n++
+	}
+	return n
+}

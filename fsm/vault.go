@@ -47,7 +47,7 @@ func (b *VaultCreate) apply(t *tx) outcome {
 	if t.lookup(name) != nil || t.lookup(ObjKey(b.Key.Purpose)) != nil {
 		return refuse(CodeExists)
 	}
-	if len(all[WrappedKey](t, prefixKeyGen)) >= MaxKeys {
+	if t.count(prefixKeyGen) >= MaxKeys {
 		return refuse(CodeLimit)
 	}
 	vault := b.Vault

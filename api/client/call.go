@@ -26,8 +26,8 @@ func WithRequestID(ctx context.Context, id string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, hizov1.MetaRequestID, id)
 }
 
-// Invoke implements grpc.ClientConnInterface.
-func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+// invoke gets one answer, in as many attempts as that takes.
+func (c *Client) invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.cfg.Timeout)

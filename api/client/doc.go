@@ -26,6 +26,14 @@
 // A call ends at the deadline of its context, or after Config.Timeout if the context has none. When the context is cancelled,
 // the call ends immediately.
 //
+// # Lists
+//
+// If the field After of a request is a pointer and nil, the call returns the whole list. The client gets it page by page, and
+// Config.Timeout holds for each page. Set After to get a single page.
+//
+// Lists of secrets, pipelines, leases, consumers and audit records always come as single pages. Their answers say whether there
+// is more.
+//
 // # Errors
 //
 // An *Error means that the call has changed nothing. Its Reason is one of hizov1's reasons, or UNREACHABLE or TIMEOUT.

@@ -185,6 +185,7 @@ func (x *Backup) GetPlace() string {
 
 type ListBackupsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -219,10 +220,18 @@ func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_backup_proto_rawDescGZIP(), []int{2}
 }
 
+func (x *ListBackupsRequest) GetAfter() string {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return ""
+}
+
 type ListBackupsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Backups       []*Backup              `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
 	Place         string                 `protobuf:"bytes,2,opt,name=place,proto3" json:"place,omitempty"`
+	Next          *string                `protobuf:"bytes,3,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -271,6 +280,13 @@ func (x *ListBackupsResponse) GetPlace() string {
 	return ""
 }
 
+func (x *ListBackupsResponse) GetNext() string {
+	if x != nil && x.Next != nil {
+		return *x.Next
+	}
+	return ""
+}
+
 var File_hizov1_backup_proto protoreflect.FileDescriptor
 
 const file_hizov1_backup_proto_rawDesc = "" +
@@ -289,11 +305,15 @@ const file_hizov1_backup_proto_rawDesc = "" +
 	"\toperators\x18\t \x01(\rR\toperators\x12\x18\n" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12\x14\n" +
-	"\x05place\x18\v \x01(\tR\x05place\"\x14\n" +
-	"\x12ListBackupsRequest\"V\n" +
+	"\x05place\x18\v \x01(\tR\x05place\"9\n" +
+	"\x12ListBackupsRequest\x12\x19\n" +
+	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x06_after\"x\n" +
 	"\x13ListBackupsResponse\x12)\n" +
 	"\abackups\x18\x01 \x03(\v2\x0f.hizo.v1.BackupR\abackups\x12\x14\n" +
-	"\x05place\x18\x02 \x01(\tR\x05place2\x9d\x01\n" +
+	"\x05place\x18\x02 \x01(\tR\x05place\x12\x17\n" +
+	"\x04next\x18\x03 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
+	"\x05_next2\x9d\x01\n" +
 	"\rBackupService\x12=\n" +
 	"\fCreateBackup\x12\x1c.hizo.v1.CreateBackupRequest\x1a\x0f.hizo.v1.Backup\x12M\n" +
 	"\vListBackups\x12\x1b.hizo.v1.ListBackupsRequest\x1a\x1c.hizo.v1.ListBackupsResponse\"\x03\x90\x02\x01B(Z&github.com/hizo/hizo/api/hizov1;hizov1b\x06proto3"
@@ -335,6 +355,8 @@ func file_hizov1_backup_proto_init() {
 	if File_hizov1_backup_proto != nil {
 		return
 	}
+	file_hizov1_backup_proto_msgTypes[2].OneofWrappers = []any{}
+	file_hizov1_backup_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

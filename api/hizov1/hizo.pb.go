@@ -844,6 +844,7 @@ func (x *Vault) GetCreatedUnix() int64 {
 
 type ListVaultsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -878,9 +879,17 @@ func (*ListVaultsRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_hizo_proto_rawDescGZIP(), []int{14}
 }
 
+func (x *ListVaultsRequest) GetAfter() string {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return ""
+}
+
 type ListVaultsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vaults        []*Vault               `protobuf:"bytes,1,rep,name=vaults,proto3" json:"vaults,omitempty"`
+	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -920,6 +929,13 @@ func (x *ListVaultsResponse) GetVaults() []*Vault {
 		return x.Vaults
 	}
 	return nil
+}
+
+func (x *ListVaultsResponse) GetNext() string {
+	if x != nil && x.Next != nil {
+		return *x.Next
+	}
+	return ""
 }
 
 type PutRequest struct {
@@ -1678,6 +1694,7 @@ func (x *ChangeVersionsResponse) GetVersions() []uint32 {
 type ListGrantsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1715,6 +1732,13 @@ func (*ListGrantsRequest) Descriptor() ([]byte, []int) {
 func (x *ListGrantsRequest) GetUser() string {
 	if x != nil {
 		return x.User
+	}
+	return ""
+}
+
+func (x *ListGrantsRequest) GetAfter() string {
+	if x != nil && x.After != nil {
+		return *x.After
 	}
 	return ""
 }
@@ -1799,7 +1823,8 @@ func (x *Grant) GetMakerUnknown() bool {
 type ListGrantsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Grants        []*Grant               `protobuf:"bytes,1,rep,name=grants,proto3" json:"grants,omitempty"`
-	More          bool                   `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"` // there are more than one answer holds: end some of these, and ask again
+	More          bool                   `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`      // only from releases without pages: end some of these, and ask again
+	Next          *string                `protobuf:"bytes,3,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1846,6 +1871,13 @@ func (x *ListGrantsResponse) GetMore() bool {
 		return x.More
 	}
 	return false
+}
+
+func (x *ListGrantsResponse) GetNext() string {
+	if x != nil && x.Next != nil {
+		return *x.Next
+	}
+	return ""
 }
 
 type EndGrantRequest struct {
@@ -2118,6 +2150,7 @@ func (x *Identity) GetRoles() []string {
 
 type ListIdentitiesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2152,9 +2185,17 @@ func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
 }
 
+func (x *ListIdentitiesRequest) GetAfter() string {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return ""
+}
+
 type ListIdentitiesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Identities    []*Identity            `protobuf:"bytes,1,rep,name=identities,proto3" json:"identities,omitempty"`
+	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2194,6 +2235,13 @@ func (x *ListIdentitiesResponse) GetIdentities() []*Identity {
 		return x.Identities
 	}
 	return nil
+}
+
+func (x *ListIdentitiesResponse) GetNext() string {
+	if x != nil && x.Next != nil {
+		return *x.Next
+	}
+	return ""
 }
 
 type DisableRequest struct {
@@ -2346,6 +2394,7 @@ func (x *RoleResponse) GetRoles() []string {
 
 type ListRolesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2380,9 +2429,17 @@ func (*ListRolesRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
 }
 
+func (x *ListRolesRequest) GetAfter() string {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return ""
+}
+
 type ListRolesResponse struct {
 	state         protoimpl.MessageState       `protogen:"open.v1"`
 	Bindings      []*ListRolesResponse_Binding `protobuf:"bytes,1,rep,name=bindings,proto3" json:"bindings,omitempty"`
+	Next          *string                      `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2422,6 +2479,13 @@ func (x *ListRolesResponse) GetBindings() []*ListRolesResponse_Binding {
 		return x.Bindings
 	}
 	return nil
+}
+
+func (x *ListRolesResponse) GetNext() string {
+	if x != nil && x.Next != nil {
+		return *x.Next
+	}
+	return ""
 }
 
 type CreateWorkloadRequest struct {
@@ -2894,6 +2958,7 @@ func (x *Policy) GetCreatedUnix() int64 {
 
 type ListPoliciesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2928,9 +2993,17 @@ func (*ListPoliciesRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
 }
 
+func (x *ListPoliciesRequest) GetAfter() string {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return ""
+}
+
 type ListPoliciesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Policies      []*Policy              `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
+	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2970,6 +3043,13 @@ func (x *ListPoliciesResponse) GetPolicies() []*Policy {
 		return x.Policies
 	}
 	return nil
+}
+
+func (x *ListPoliciesResponse) GetNext() string {
+	if x != nil && x.Next != nil {
+		return *x.Next
+	}
+	return ""
 }
 
 type GetPolicyRequest struct {
@@ -6109,10 +6189,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x05Vault\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
 	"\x0ekey_generation\x18\x02 \x01(\rR\rkeyGeneration\x12!\n" +
-	"\fcreated_unix\x18\x03 \x01(\x03R\vcreatedUnix\"\x13\n" +
-	"\x11ListVaultsRequest\"<\n" +
+	"\fcreated_unix\x18\x03 \x01(\x03R\vcreatedUnix\"8\n" +
+	"\x11ListVaultsRequest\x12\x19\n" +
+	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x06_after\"^\n" +
 	"\x12ListVaultsResponse\x12&\n" +
-	"\x06vaults\x18\x01 \x03(\v2\x0e.hizo.v1.VaultR\x06vaults\"\xc9\x01\n" +
+	"\x06vaults\x18\x01 \x03(\v2\x0e.hizo.v1.VaultR\x06vaults\x12\x17\n" +
+	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
+	"\x05_next\"\xc9\x01\n" +
 	"\n" +
 	"PutRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
@@ -6201,18 +6285,22 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1a\n" +
 	"\bversions\x18\x03 \x03(\rR\bversions\"4\n" +
 	"\x16ChangeVersionsResponse\x12\x1a\n" +
-	"\bversions\x18\x01 \x03(\rR\bversions\"'\n" +
+	"\bversions\x18\x01 \x03(\rR\bversions\"L\n" +
 	"\x11ListGrantsRequest\x12\x12\n" +
-	"\x04user\x18\x01 \x01(\tR\x04user\"\x98\x01\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x19\n" +
+	"\x05after\x18\x02 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x06_after\"\x98\x01\n" +
 	"\x05Grant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06allows\x18\x02 \x01(\tR\x06allows\x12!\n" +
 	"\fexpires_unix\x18\x03 \x01(\x03R\vexpiresUnix\x12\x1b\n" +
 	"\tused_unix\x18\x04 \x01(\x03R\busedUnix\x12#\n" +
-	"\rmaker_unknown\x18\x05 \x01(\bR\fmakerUnknown\"P\n" +
+	"\rmaker_unknown\x18\x05 \x01(\bR\fmakerUnknown\"r\n" +
 	"\x12ListGrantsResponse\x12&\n" +
 	"\x06grants\x18\x01 \x03(\v2\x0e.hizo.v1.GrantR\x06grants\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\";\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\x12\x17\n" +
+	"\x04next\x18\x03 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
+	"\x05_next\";\n" +
 	"\x0fEndGrantRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x14\n" +
 	"\x05grant\x18\x02 \x01(\tR\x05grant\"\x12\n" +
@@ -6228,12 +6316,16 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x1a\n" +
 	"\bdisabled\x18\x02 \x01(\bR\bdisabled\x12!\n" +
 	"\fcreated_unix\x18\x03 \x01(\x03R\vcreatedUnix\x12\x14\n" +
-	"\x05roles\x18\x04 \x03(\tR\x05roles\"\x17\n" +
-	"\x15ListIdentitiesRequest\"K\n" +
+	"\x05roles\x18\x04 \x03(\tR\x05roles\"<\n" +
+	"\x15ListIdentitiesRequest\x12\x19\n" +
+	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x06_after\"m\n" +
 	"\x16ListIdentitiesResponse\x121\n" +
 	"\n" +
 	"identities\x18\x01 \x03(\v2\x11.hizo.v1.IdentityR\n" +
-	"identities\"<\n" +
+	"identities\x12\x17\n" +
+	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
+	"\x05_next\"<\n" +
 	"\x0eDisableRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06enable\x18\x02 \x01(\bR\x06enable\"5\n" +
@@ -6241,15 +6333,19 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"$\n" +
 	"\fRoleResponse\x12\x14\n" +
-	"\x05roles\x18\x01 \x03(\tR\x05roles\"\x12\n" +
-	"\x10ListRolesRequest\"\xc3\x01\n" +
+	"\x05roles\x18\x01 \x03(\tR\x05roles\"7\n" +
+	"\x10ListRolesRequest\x12\x19\n" +
+	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x06_after\"\xe5\x01\n" +
 	"\x11ListRolesResponse\x12>\n" +
-	"\bbindings\x18\x01 \x03(\v2\".hizo.v1.ListRolesResponse.BindingR\bbindings\x1an\n" +
+	"\bbindings\x18\x01 \x03(\v2\".hizo.v1.ListRolesResponse.BindingR\bbindings\x12\x17\n" +
+	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01\x1an\n" +
 	"\aBinding\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x1c\n" +
 	"\tprincipal\x18\x02 \x01(\tR\tprincipal\x12\x0e\n" +
 	"\x02by\x18\x03 \x01(\tR\x02by\x12!\n" +
-	"\fcreated_unix\x18\x04 \x01(\x03R\vcreatedUnix\"+\n" +
+	"\fcreated_unix\x18\x04 \x01(\x03R\vcreatedUnixB\a\n" +
+	"\x05_next\"+\n" +
 	"\x15CreateWorkloadRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"T\n" +
 	"\x15CreateSecretIDRequest\x12\x1a\n" +
@@ -6278,10 +6374,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x18\n" +
 	"\ashipped\x18\x03 \x01(\bR\ashipped\x12\x0e\n" +
 	"\x02by\x18\x04 \x01(\tR\x02by\x12!\n" +
-	"\fcreated_unix\x18\x05 \x01(\x03R\vcreatedUnix\"\x15\n" +
-	"\x13ListPoliciesRequest\"C\n" +
+	"\fcreated_unix\x18\x05 \x01(\x03R\vcreatedUnix\":\n" +
+	"\x13ListPoliciesRequest\x12\x19\n" +
+	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x06_after\"e\n" +
 	"\x14ListPoliciesResponse\x12+\n" +
-	"\bpolicies\x18\x01 \x03(\v2\x0f.hizo.v1.PolicyR\bpolicies\"&\n" +
+	"\bpolicies\x18\x01 \x03(\v2\x0f.hizo.v1.PolicyR\bpolicies\x12\x17\n" +
+	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
+	"\x05_next\"&\n" +
 	"\x10GetPolicyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\")\n" +
 	"\x13DeletePolicyRequest\x12\x12\n" +
@@ -6832,7 +6932,17 @@ func file_hizov1_hizo_proto_init() {
 	if File_hizov1_hizo_proto != nil {
 		return
 	}
+	file_hizov1_hizo_proto_msgTypes[14].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[15].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[16].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[28].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[30].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[36].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[37].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[41].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[42].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[52].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[53].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[62].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[84].OneofWrappers = []any{}
 	type x struct{}

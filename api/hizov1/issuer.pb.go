@@ -217,6 +217,7 @@ func (x *PutIssuerRequest) GetEndLogins() bool {
 
 type ListIssuersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -251,9 +252,17 @@ func (*ListIssuersRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_issuer_proto_rawDescGZIP(), []int{2}
 }
 
+func (x *ListIssuersRequest) GetAfter() string {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return ""
+}
+
 type ListIssuersResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Issuers       []*Issuer              `protobuf:"bytes,1,rep,name=issuers,proto3" json:"issuers,omitempty"`
+	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -293,6 +302,13 @@ func (x *ListIssuersResponse) GetIssuers() []*Issuer {
 		return x.Issuers
 	}
 	return nil
+}
+
+func (x *ListIssuersResponse) GetNext() string {
+	if x != nil && x.Next != nil {
+		return *x.Next
+	}
+	return ""
 }
 
 type GetIssuerRequest struct {
@@ -633,6 +649,7 @@ func (x *PutBindingRequest) GetBinding() *Binding {
 
 type ListBindingsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -667,9 +684,17 @@ func (*ListBindingsRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_issuer_proto_rawDescGZIP(), []int{10}
 }
 
+func (x *ListBindingsRequest) GetAfter() string {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return ""
+}
+
 type ListBindingsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Bindings      []*Binding             `protobuf:"bytes,1,rep,name=bindings,proto3" json:"bindings,omitempty"`
+	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -709,6 +734,13 @@ func (x *ListBindingsResponse) GetBindings() []*Binding {
 		return x.Bindings
 	}
 	return nil
+}
+
+func (x *ListBindingsResponse) GetNext() string {
+	if x != nil && x.Next != nil {
+		return *x.Next
+	}
+	return ""
 }
 
 type GetBindingRequest struct {
@@ -1033,10 +1065,14 @@ const file_hizov1_issuer_proto_rawDesc = "" +
 	"\x10PutIssuerRequest\x12'\n" +
 	"\x06issuer\x18\x01 \x01(\v2\x0f.hizo.v1.IssuerR\x06issuer\x12\x1d\n" +
 	"\n" +
-	"end_logins\x18\x02 \x01(\bR\tendLogins\"\x14\n" +
-	"\x12ListIssuersRequest\"@\n" +
+	"end_logins\x18\x02 \x01(\bR\tendLogins\"9\n" +
+	"\x12ListIssuersRequest\x12\x19\n" +
+	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x06_after\"b\n" +
 	"\x13ListIssuersResponse\x12)\n" +
-	"\aissuers\x18\x01 \x03(\v2\x0f.hizo.v1.IssuerR\aissuers\"&\n" +
+	"\aissuers\x18\x01 \x03(\v2\x0f.hizo.v1.IssuerR\aissuers\x12\x17\n" +
+	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
+	"\x05_next\"&\n" +
 	"\x10GetIssuerRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\")\n" +
 	"\x13DeleteIssuerRequest\x12\x12\n" +
@@ -1058,10 +1094,14 @@ const file_hizov1_issuer_proto_rawDesc = "" +
 	"\awarning\x18\n" +
 	" \x01(\tR\awarning\"?\n" +
 	"\x11PutBindingRequest\x12*\n" +
-	"\abinding\x18\x01 \x01(\v2\x10.hizo.v1.BindingR\abinding\"\x15\n" +
-	"\x13ListBindingsRequest\"D\n" +
+	"\abinding\x18\x01 \x01(\v2\x10.hizo.v1.BindingR\abinding\":\n" +
+	"\x13ListBindingsRequest\x12\x19\n" +
+	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x06_after\"f\n" +
 	"\x14ListBindingsResponse\x12,\n" +
-	"\bbindings\x18\x01 \x03(\v2\x10.hizo.v1.BindingR\bbindings\"'\n" +
+	"\bbindings\x18\x01 \x03(\v2\x10.hizo.v1.BindingR\bbindings\x12\x17\n" +
+	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
+	"\x05_next\"'\n" +
 	"\x11GetBindingRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"*\n" +
 	"\x14DeleteBindingRequest\x12\x12\n" +
@@ -1162,6 +1202,10 @@ func file_hizov1_issuer_proto_init() {
 	if File_hizov1_issuer_proto != nil {
 		return
 	}
+	file_hizov1_issuer_proto_msgTypes[2].OneofWrappers = []any{}
+	file_hizov1_issuer_proto_msgTypes[3].OneofWrappers = []any{}
+	file_hizov1_issuer_proto_msgTypes[10].OneofWrappers = []any{}
+	file_hizov1_issuer_proto_msgTypes[11].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

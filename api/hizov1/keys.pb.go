@@ -378,6 +378,7 @@ func (x *KeyRotation) GetLastUnix() int64 {
 
 type ListKeyRotationsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -412,10 +413,18 @@ func (*ListKeyRotationsRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_keys_proto_rawDescGZIP(), []int{6}
 }
 
+func (x *ListKeyRotationsRequest) GetAfter() string {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return ""
+}
+
 type ListKeyRotationsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rotations     []*KeyRotation         `protobuf:"bytes,1,rep,name=rotations,proto3" json:"rotations,omitempty"`
 	Vaults        []*VaultKeys           `protobuf:"bytes,2,rep,name=vaults,proto3" json:"vaults,omitempty"`
+	Next          *string                `protobuf:"bytes,3,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -462,6 +471,13 @@ func (x *ListKeyRotationsResponse) GetVaults() []*VaultKeys {
 		return x.Vaults
 	}
 	return nil
+}
+
+func (x *ListKeyRotationsResponse) GetNext() string {
+	if x != nil && x.Next != nil {
+		return *x.Next
+	}
+	return ""
 }
 
 type VaultKeys struct {
@@ -880,11 +896,15 @@ const file_hizov1_keys_proto_rawDesc = "" +
 	"\tnext_unix\x18\x03 \x01(\x03R\bnextUnix\x12\x1d\n" +
 	"\n" +
 	"since_unix\x18\x04 \x01(\x03R\tsinceUnix\x12\x1b\n" +
-	"\tlast_unix\x18\x05 \x01(\x03R\blastUnix\"\x19\n" +
-	"\x17ListKeyRotationsRequest\"z\n" +
+	"\tlast_unix\x18\x05 \x01(\x03R\blastUnix\">\n" +
+	"\x17ListKeyRotationsRequest\x12\x19\n" +
+	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x06_after\"\x9c\x01\n" +
 	"\x18ListKeyRotationsResponse\x122\n" +
 	"\trotations\x18\x01 \x03(\v2\x14.hizo.v1.KeyRotationR\trotations\x12*\n" +
-	"\x06vaults\x18\x02 \x03(\v2\x12.hizo.v1.VaultKeysR\x06vaults\"\xba\x01\n" +
+	"\x06vaults\x18\x02 \x03(\v2\x12.hizo.v1.VaultKeysR\x06vaults\x12\x17\n" +
+	"\x04next\x18\x03 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
+	"\x05_next\"\xba\x01\n" +
 	"\tVaultKeys\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12%\n" +
 	"\x0ekey_generation\x18\x02 \x01(\rR\rkeyGeneration\x12\x1b\n" +
@@ -981,6 +1001,8 @@ func file_hizov1_keys_proto_init() {
 	if File_hizov1_keys_proto != nil {
 		return
 	}
+	file_hizov1_keys_proto_msgTypes[6].OneofWrappers = []any{}
+	file_hizov1_keys_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -269,7 +269,8 @@ func (x *ShowRotationRequest) GetAfter() uint64 {
 
 type ListRotationsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`       // empty: of all vaults
+	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -311,9 +312,17 @@ func (x *ListRotationsRequest) GetVault() string {
 	return ""
 }
 
+func (x *ListRotationsRequest) GetAfter() string {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return ""
+}
+
 type ListRotationsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rotations     []*Rotation            `protobuf:"bytes,1,rep,name=rotations,proto3" json:"rotations,omitempty"`
+	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -353,6 +362,13 @@ func (x *ListRotationsResponse) GetRotations() []*Rotation {
 		return x.Rotations
 	}
 	return nil
+}
+
+func (x *ListRotationsResponse) GetNext() string {
+	if x != nil && x.Next != nil {
+		return *x.Next
+	}
+	return ""
 }
 
 type DeleteRotationRequest struct {
@@ -525,7 +541,8 @@ type Rotation struct {
 	RetryUnix        int64                  `protobuf:"varint,26,opt,name=retry_unix,json=retryUnix,proto3" json:"retry_unix,omitempty"`
 	Failure          string                 `protobuf:"bytes,27,opt,name=failure,proto3" json:"failure,omitempty"` // of the last try
 	FailedUnix       int64                  `protobuf:"varint,28,opt,name=failed_unix,json=failedUnix,proto3" json:"failed_unix,omitempty"`
-	Lagging          []*LaggingConsumer     `protobuf:"bytes,29,rep,name=lagging,proto3" json:"lagging,omitempty"` // live consumers that use an older version than the attempt's
+	Lagging          []*LaggingConsumer     `protobuf:"bytes,29,rep,name=lagging,proto3" json:"lagging,omitempty"`                                      // live consumers that use an older version than the attempt's; the first 1000
+	LaggingOmitted   uint32                 `protobuf:"varint,30,opt,name=lagging_omitted,json=laggingOmitted,proto3" json:"lagging_omitted,omitempty"` // how many more there are; ListConsumers has them all
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -761,6 +778,13 @@ func (x *Rotation) GetLagging() []*LaggingConsumer {
 		return x.Lagging
 	}
 	return nil
+}
+
+func (x *Rotation) GetLaggingOmitted() uint32 {
+	if x != nil {
+		return x.LaggingOmitted
+	}
+	return 0
 }
 
 type LaggingConsumer struct {
@@ -1019,18 +1043,22 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x13ShowRotationRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
-	"\x05after\x18\x03 \x01(\x04R\x05after\",\n" +
+	"\x05after\x18\x03 \x01(\x04R\x05after\"Q\n" +
 	"\x14ListRotationsRequest\x12\x14\n" +
-	"\x05vault\x18\x01 \x01(\tR\x05vault\"H\n" +
+	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x19\n" +
+	"\x05after\x18\x02 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x06_after\"j\n" +
 	"\x15ListRotationsResponse\x12/\n" +
-	"\trotations\x18\x01 \x03(\v2\x11.hizo.v1.RotationR\trotations\"W\n" +
+	"\trotations\x18\x01 \x03(\v2\x11.hizo.v1.RotationR\trotations\x12\x17\n" +
+	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
+	"\x05_next\"W\n" +
 	"\x15DeleteRotationRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
 	"\x05force\x18\x03 \x01(\bR\x05force\"\x18\n" +
 	"\x16DeleteRotationResponse\"/\n" +
 	"\x13RunRotationResponse\x12\x18\n" +
-	"\aattempt\x18\x01 \x01(\rR\aattempt\"\xd1\a\n" +
+	"\aattempt\x18\x01 \x01(\rR\aattempt\"\xfa\a\n" +
 	"\bRotation\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
@@ -1064,7 +1092,8 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\afailure\x18\x1b \x01(\tR\afailure\x12\x1f\n" +
 	"\vfailed_unix\x18\x1c \x01(\x03R\n" +
 	"failedUnix\x122\n" +
-	"\alagging\x18\x1d \x03(\v2\x18.hizo.v1.LaggingConsumerR\alagging\x1a:\n" +
+	"\alagging\x18\x1d \x03(\v2\x18.hizo.v1.LaggingConsumerR\alagging\x12'\n" +
+	"\x0flagging_omitted\x18\x1e \x01(\rR\x0elaggingOmitted\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"v\n" +
@@ -1162,6 +1191,8 @@ func file_hizov1_rotation_proto_init() {
 	if File_hizov1_rotation_proto != nil {
 		return
 	}
+	file_hizov1_rotation_proto_msgTypes[3].OneofWrappers = []any{}
+	file_hizov1_rotation_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

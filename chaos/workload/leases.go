@@ -159,6 +159,10 @@ func (w *Workload) Leased(ctx context.Context, events []history.Event) (issued i
 	defer cancel()
 	err = lab.Await(ctx, "all leases are over", func(ctx context.Context) error {
 		list, err := c.Leases().List(ctx, &hizov1.ListLeasesRequest{})
+		for page := list; err == nil && page.GetNext() != ""; {
+			page, err = c.Leases().List(ctx, &hizov1.ListLeasesRequest{After: page.GetNext()})
+			list.Leases = append(list.Leases, page.GetLeases()...)
+		}
 		if err != nil {
 			return err
 		}

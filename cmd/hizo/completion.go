@@ -166,7 +166,7 @@ func (s *session) liveValues(p *kong.Positional, last string) []string {
 // A call that fails gives no candidates: there is nobody to read its error.
 
 func listPipelines(ctx context.Context, cl *client.Client, _ string) (out []string) {
-	l, _ := cl.Pipelines().ListPipelines(ctx, &hizov1.ListPipelinesRequest{})
+	l, _ := allPipelines(ctx, cl, "")
 	for _, i := range l.GetItems() {
 		out = append(out, i.GetVault()+"/"+i.GetName())
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -92,7 +93,7 @@ type pipelineListCmd struct {
 }
 
 func (c *pipelineListCmd) Run(s *session, cl *client.Client) error {
-	all, err := s.pipelines(cl, c.Vault)
+	all, err := allPipelines(s.ctx, cl, c.Vault)
 	if err != nil {
 		return err
 	}
@@ -103,11 +104,11 @@ func (c *pipelineListCmd) Run(s *session, cl *client.Client) error {
 	return s.show(all, t)
 }
 
-// pipelines returns all pipelines of a vault, or of all vaults if vault is empty.
-func (s *session) pipelines(cl *client.Client, vault string) (*hizov1.ListPipelinesResponse, error) {
+// allPipelines returns all pipelines of a vault, or of all vaults if vault is empty.
+func allPipelines(ctx context.Context, cl *client.Client, vault string) (*hizov1.ListPipelinesResponse, error) {
 	all := &hizov1.ListPipelinesResponse{}
 	for after := ""; ; {
-		page, err := cl.Pipelines().ListPipelines(s.ctx, &hizov1.ListPipelinesRequest{Vault: vault, After: after})
+		page, err := cl.Pipelines().ListPipelines(ctx, &hizov1.ListPipelinesRequest{Vault: vault, After: after})
 		if err != nil {
 			return nil, err
 		}

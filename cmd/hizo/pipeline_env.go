@@ -21,7 +21,7 @@ type pipelineEnvCmd struct {
 type pipelineEnvListCmd struct{}
 
 func (pipelineEnvListCmd) Run(s *session, cl *client.Client) error {
-	all, err := s.pipelines(cl, "")
+	all, err := allPipelines(s.ctx, cl, "")
 	if err != nil {
 		return err
 	}

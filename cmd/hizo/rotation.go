@@ -143,6 +143,9 @@ func rotationTable(r *hizov1.Rotation) table {
 	for _, c := range r.GetLagging() {
 		t.add("lags behind", fmt.Sprintf("%s %s at version %d, seen %s", c.GetPrincipal(), c.GetId(), c.GetVersion(), clock(c.GetSeenUnix())))
 	}
+	if n := r.GetLaggingOmitted(); n > 0 {
+		t.add("lags behind", fmt.Sprintf("and %d more", n))
+	}
 	return t
 }
 

@@ -1,0 +1,59 @@
+package client
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// Invoke implements grpc.ClientConnInterface. If the request asks for a whole list, Invoke gets it page by page.
+func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	request, ok := args.(listRequest)
+	all, paged := reply.(listResponse)
+	if ok && paged {
+		if after := fieldOf(request, "after"); after.HasPresence() && !request.ProtoReflect().Has(after) {
+			return joinPages(request, all, func(request, page proto.Message) error { return c.invoke(ctx, method, request, page, opts...) })
+		}
+	}
+	return c.invoke(ctx, method, args, reply, opts...)
+}
+
+type listRequest interface {
+	proto.Message
+	GetAfter() string
+}
+
+type listResponse interface {
+	proto.Message
+	GetNext() string
+}
+
+func fieldOf(m proto.Message, name protoreflect.Name) protoreflect.FieldDescriptor {
+	return m.ProtoReflect().Descriptor().Fields().ByName(name)
+}
+
+// joinPages gets the pages of a list and joins them in all. It does not change request.
+func joinPages(request, all proto.Message, get func(request, page proto.Message) error) error {
+	after, next := fieldOf(request, "after"), fieldOf(all, "next")
+	ask := request.ProtoReflect().New()
+	proto.Merge(ask.Interface(), request)
+	for cursor := ""; ; {
+		ask.Set(after, protoreflect.ValueOfString(cursor))
+		page := all.ProtoReflect().New()
+		if err := get(ask.Interface(), page.Interface()); err != nil {
+			return err
+		}
+		// A node of a release without pages sends the whole list. During an upgrade it may become the leader between two pages.
+		if cursor == "" || !page.Has(next) {
+			proto.Reset(all)
+		}
+		cursor = page.Get(next).String()
+		page.Clear(next)
+		proto.Merge(all, page.Interface())
+		if cursor == "" {
+			return nil
+		}
+	}
+}

@@ -1,0 +1,219 @@
+package api_test
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/api"
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster/backup"
+	"github.com/hizo/hizo/cluster/backup/keeper"
+	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/fsm"
+)
+
+// filler fills the lists of a cluster. It proposes commands itself where the API would need a server or much time.
+type filler struct {
+	*apitest.Cluster
+	t       *testing.T
+	backups string // directory
+}
+
+func newFiller(t *testing.T) *filler {
+	f := &filler{t: t, backups: filepath.Join(t.TempDir(), "backups")}
+	f.check(os.Mkdir(f.backups, 0o700))
+	dir, err := backup.OpenDir(f.backups)
+	f.check(err)
+	k, err := keeper.New(keeper.Config{Place: dir})
+	f.check(err)
+	f.Cluster = apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Nodes: 1}, Configure: func(c *api.Config) { c.Backups = keeperOf{k, f} },
+	})
+	f.Vault("ml")
+	return f
+}
+
+// keeperOf binds a keeper to the node, as hizod does.
+type keeperOf struct {
+	*keeper.Keeper
+	f *filler
+}
+
+func (k keeperOf) Create(ctx context.Context) (fsm.Backup, error) {
+	return k.Keeper.Create(ctx, k.f.Leader().Node)
+}
+
+func (f *filler) check(err error) {
+	f.t.Helper()
+	if err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+// padded returns a name of size bytes. Names sort as their numbers do.
+func padded(i, size int) string { return fmt.Sprintf("n%0*d", size-1, i) }
+
+func idOf(i int) [16]byte { return [16]byte([]byte(padded(i, 16))) }
+
+func errOf[T any](_ T, err error) error { return err }
+
+// each calls do for 0 to n-1, many at a time, so that entries of the log are large.
+func (f *filler) each(n int, do func(i int) error) {
+	f.t.Helper()
+	const workers = 256
+	errs := make([]error, workers)
+	var wg sync.WaitGroup
+	for w := range workers {
+		wg.Go(func() {
+			for i := w; i < n && errs[w] == nil; i += workers {
+				errs[w] = do(i)
+			}
+		})
+	}
+	wg.Wait()
+	for _, err := range errs {
+		f.check(err)
+	}
+}
+
+func (f *filler) propose(principal string, body fsm.Body) error {
+	n := f.Nodes[0]
+	r, err := n.Propose(f.t.Context(), fsm.Command{
+		Principal: principal, Term: n.Status().Term, Body: body, Audits: []fsm.Audit{{Action: "fill", Decision: fsm.Allowed}},
+	})
+	if err == nil && r.Code != fsm.CodeOK {
+		err = fmt.Errorf("%T was refused: %v", body, r.Code)
+	}
+	return err
+}
+
+func (f *filler) apply(n int, body func(i int) fsm.Body) {
+	f.t.Helper()
+	f.each(n, func(i int) error { return f.propose("user/alice", body(i)) })
+}
+
+func (f *filler) workloads(n int) {
+	f.apply(n, func(i int) fsm.Body {
+		return &fsm.WorkloadPut{Workload: fsm.Workload{Name: padded(i, name.MaxWorkload)}}
+	})
+}
+
+// users makes users with one role each.
+func (f *filler) users(n int) {
+	f.apply(n, func(i int) fsm.Body { return &fsm.UserPut{User: fsm.User{Name: padded(i, name.MaxUser)}} })
+	f.apply(n, func(i int) fsm.Body {
+		return &fsm.RoleBinding{Role: []string{"Auditor", "Operator"}[i%2], Principal: "user/" + padded(i, name.MaxUser), By: "user/" + padded(0, name.MaxUser)}
+	})
+}
+
+// policies makes as many and as long policies as there may be. Each statement is about the workload train.
+func (f *filler) policies() {
+	keys, err := f.Leader().Keyring()
+	f.check(err)
+	cluster, _ := f.Leader().Store().Cluster()
+	text := strings.Repeat(`permit(principal == Hizo::Workload::"train", action, resource);`, policy.MaxStatements) + "\n//"
+	text += padded(0, policy.MaxText-len(text))
+	f.each(policy.MaxPolicies, func(i int) (err error) {
+		p := fsm.Policy{Name: padded(i, name.MaxPolicy), Text: text, By: "user/alice"}
+		if p.MAC, err = keys.MAC(cluster.MACGeneration, p.MACDomain(), p.MACBody()); err != nil {
+			return err
+		}
+		return f.propose(p.By, &fsm.PolicyPut{Policy: p})
+	})
+}
+
+// federation makes as many issuers and bindings as there may be.
+func (f *filler) federation() {
+	f.workloads(1)
+	f.apply(fsm.MaxIssuers, func(i int) fsm.Body {
+		in := fsm.Issuer{Name: padded(i, 64), Kind: fsm.IssuerOIDC, URL: "https://example.org/" + padded(i, 400), By: "user/alice"}
+		for a := range 16 {
+			in.Audiences = append(in.Audiences, padded(a, 256))
+		}
+		return &fsm.IssuerPut{Issuer: in}
+	})
+	f.apply(fsm.MaxClaimBindings, func(i int) fsm.Body {
+		return &fsm.ClaimBindingPut{Binding: fsm.ClaimBinding{
+			Name: padded(i, 64), Issuer: padded(0, 64), Workload: padded(0, name.MaxWorkload), MaxTTL: 1000, By: "user/alice",
+			Match: []fsm.Claim{{Name: padded(0, 256), Value: padded(i, 1024)}},
+		}}
+	})
+}
+
+// vaults makes vaults until there are as many keys as there may be, each with a schedule.
+func (f *filler) vaults() {
+	n := fsm.MaxKeys - len(f.Leader().Store().Keys())
+	f.each(n, func(i int) error {
+		return errOf(f.Engineer.Vaults().CreateVault(f.t.Context(), &hizov1.CreateVaultRequest{Name: padded(i, name.MaxVault)}))
+	})
+	f.apply(n, func(i int) fsm.Body {
+		return &fsm.KeySchedule{Name: "vault/" + padded(i, name.MaxVault), Cron: strings.Repeat("0,", 123) + "0 0 1 1 *", Zone: "America/Argentina/Buenos_Aires", Next: f.tomorrow()}
+	})
+}
+
+func (f *filler) tomorrow() int64 { return f.Nodes[0].Store().Time() + 24*time.Hour.Milliseconds() }
+
+// rotations makes rotations with as many and as long options as there may be.
+func (f *filler) rotations(n int) {
+	var options fsm.TargetOptions
+	for i := range fsm.MaxRotationOptions {
+		options = append(options, fsm.TargetOption{Name: padded(i, 64), Value: padded(i, fsm.MaxRotationOption)})
+	}
+	f.apply(n, func(i int) fsm.Body {
+		return &fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: padded(i, name.MaxPath), Target: "command", Every: 1000, Options: options}}
+	})
+}
+
+// consumers registers as many consumers as there may be. All use the first version of path.
+func (f *filler) consumers(path string) {
+	f.workloads(fsm.MaxConsumers / fsm.MaxConsumersEach)
+	f.each(fsm.MaxConsumers, func(i int) error {
+		return f.propose("workload/"+padded(i/fsm.MaxConsumersEach, name.MaxWorkload), &fsm.ConsumerPut{
+			ID: padded(i, fsm.MaxConsumerID), TTL: time.Hour.Milliseconds(), Uses: []fsm.Use{{Vault: "ml", Path: path, Version: 1}},
+		})
+	})
+}
+
+// attempt begins a rotation of path from its first version to this one.
+func (f *filler) attempt(path string, version int) {
+	some := sha256.Sum256(nil)
+	f.check(f.propose("node/n1", &fsm.RotationBegin{
+		Vault: "ml", Path: path, ID: idOf(version), Version: uint32(version), Old: 1,
+		Data: fsm.EncryptedValue{Generation: 1, Ciphertext: some[:], WrappedKey: some[:]},
+	}))
+}
+
+// deadLeases makes roles, and leases of the first role whose users could not be dropped.
+func (f *filler) deadLeases(roles, leases int) {
+	server := padded(0, 800)
+	f.apply(roles, func(i int) fsm.Body {
+		return &fsm.LeaseRolePut{Role: fsm.LeaseRole{
+			Vault: "ml", Name: padded(i, name.MaxLease), Revision: idOf(i), Target: "redis", Server: server, AdminVault: "ml", AdminPath: "admin",
+			Config: fsm.TargetOptions{{Name: "a", Value: padded(0, 8191)}, {Name: "b", Value: padded(0, 8191)}}, DefaultTTL: 1000, MaxTTL: 1000, Limit: fsm.MaxRoleLeases,
+		}}
+	})
+	until := f.tomorrow()
+	f.apply(leases, func(i int) fsm.Body {
+		return &fsm.LeaseCreate{Lease: fsm.Lease{
+			ID: idOf(i), Vault: "ml", Role: padded(0, name.MaxLease), Revision: idOf(0), Server: server, Principal: "user/alice",
+			Username: padded(i, 63), Expires: until, MaxExpires: until,
+		}}
+	})
+	f.apply(leases, func(i int) fsm.Body { return &fsm.LeaseRevoke{ID: idOf(i)} })
+	for range fsm.LeasePermanentTries {
+		f.apply(leases, func(i int) fsm.Body {
+			l, _ := f.Nodes[0].Store().Lease(idOf(i))
+			return &fsm.LeaseOutcomes{Outcomes: []fsm.LeaseOutcome{{ID: l.ID, Changed: l.Changed, Error: padded(0, 256), Permanent: true}}}
+		})
+	}
+}

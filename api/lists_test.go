@@ -1,0 +1,310 @@
+package api_test
+
+import (
+	"fmt"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster/backup"
+	"github.com/hizo/hizo/fsm"
+)
+
+// fullList is a field of a method's answer, a request in JSON, and how many different items the list then has.
+type fullList struct {
+	method, field, request string
+	want                   int
+}
+
+const (
+	inML       = `{"vault": "ml"}`
+	ofDB       = `{"vault": "ml", "path": "db"}`
+	ofPipeline = `{"vault": "ml", "name": "full"}`
+	otherKeys  = 8 // key generations of a new cluster that belong to no vault
+)
+
+// fullLists fills lists to their limits. A list without a limit gets several pages.
+var fullLists = map[string]struct {
+	fill  func(*filler)
+	lists []fullList
+}{
+	"identities": {func(f *filler) { f.workloads(37_000); f.users(2500) }, []fullList{
+		{"IdentityService.ListWorkloads", "identities", "{}", 37_000},
+		{"IdentityService.ListUsers", "identities", "{}", 2500 + 1},
+		{"IdentityService.ListRoles", "bindings", "{}", 2500 + 3},
+	}},
+	"policies": {fillPolicies, []fullList{
+		{"PolicyService.ListPolicies", "policies", "{}", policy.MaxPolicies + len(policy.Shipped())},
+	}},
+	"federation": {(*filler).federation, []fullList{
+		{"IssuerService.ListIssuers", "issuers", "{}", fsm.MaxIssuers},
+		{"IssuerService.ListBindings", "bindings", "{}", fsm.MaxClaimBindings},
+		{"IdentityService.ListGrants", "grants", `{"user": "alice"}`, fsm.MaxIssuers + fsm.MaxClaimBindings},
+	}},
+	"vaults": {(*filler).vaults, []fullList{
+		{"VaultService.ListVaults", "vaults", "{}", fsm.MaxKeys - otherKeys},
+		{"KeyService.ListKeyRotations", "vaults", "{}", fsm.MaxKeys - otherKeys},
+		{"KeyService.ListKeyRotations", "rotations", "{}", fsm.MaxKeys - otherKeys - 1},
+	}},
+	"secrets": {fillSecrets, []fullList{
+		{"SecretService.List", "items", inML, 2500 + 1},
+		{"SecretService.Versions", "items", ofDB, fsm.MaxVersions},
+	}},
+	"pipelines": {fillPipelines, []fullList{
+		{"PipelineService.ListPipelines", "items", "{}", fsm.MaxPipelines},
+		{"PipelineService.GetPipeline", "identities", ofPipeline, fsm.MaxPipelineIdentities},
+		{"PipelineService.GetPipeline", "variables", ofPipeline, fsm.MaxPipelineVariables},
+		{"PipelineService.GetPipeline", "keys", ofPipeline, fsm.MaxPipelineKeys},
+	}},
+	"rotations": {fillRotations, []fullList{
+		{"RotationService.List", "rotations", "{}", 10 + 1},
+		{"RotationService.List", "rotations", inML, 10 + 1},
+		{"RotationService.History", "attempts", ofDB, fsm.MaxRotationRecords},
+		{"RotationService.Show", "lagging", ofDB, 1000},
+		{"WatchService.ListConsumers", "consumers", inML, fsm.MaxConsumers},
+	}},
+	"leases": {func(f *filler) { f.deadLeases(150, 2500) }, []fullList{
+		{"LeaseService.ListRoles", "roles", inML, 150},
+		{"LeaseService.List", "leases", "{}", 2500},
+		{"LeaseService.List", "leases", `{"identity": "user/alice"}`, 2500},
+		{"LeaseService.ListDead", "leases", "{}", 2500},
+	}},
+	"backups": {fillBackups, []fullList{{"BackupService.ListBackups", "backups", "{}", 2500}}},
+	"audit":   {fillAudit, []fullList{{"AuditService.Search", "records", `{"action": "long"}`, 1100}}},
+}
+
+// shortLists are all other lists in answers, by the reason why they need no pages.
+var shortLists = map[string]string{
+	"there are four roles": "LoginResponse.roles WhoAmIResponse.roles Identity.roles RoleResponse.roles",
+	"the claims of one token of 16 KiB, and the checks of one binding": "WhoAmIResponse.claims TestBindingResponse.claims TestBindingResponse.checks",
+	"part of one record of the log, which has at most 1 MiB": "RevealResponse.fields Issuer.audiences Issuer.algorithms Binding.match " +
+		"Binding.carry LeaseRole.config Rotation.options AuditRecord.policies AuditRecord.claims ChangeVersionsResponse.versions",
+	"as many as the request or the pipeline names": "InjectResponse.values InjectResponse.variables InjectResponse.missing " +
+		"ResealResponse.items WatchResponse.Position.secrets",
+	"a stream sends 256 at a time":         "WatchResponse.events",
+	"one hash for each level of the tree":  "ProveResponse.path",
+	"one for each of at most 32 operators": "InitResponse.operator_shares OperatorSharesResponse.shares",
+	"a few for each node":                  "MembersResponse.members StatusResponse.warnings",
+	"abridged, see fillPolicies":           "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing",
+}
+
+func TestListsReachTheirLimits(t *testing.T) {
+	for topic, tt := range fullLists {
+		t.Run(topic, func(t *testing.T) {
+			f := newFiller(t)
+			tt.fill(f)
+			for _, l := range tt.lists {
+				items, err := f.read(l)
+				got := len(items)
+				slices.Sort(items)
+				if different := len(slices.Compact(items)); err != nil || got != l.want || different != l.want {
+					t.Errorf("%s has %d %s, %d different ones, want %d: %v", l.method, got, l.field, different, l.want, err)
+				}
+			}
+		})
+	}
+}
+
+// A new list in any answer, however deep, needs a line in fullLists or in shortLists.
+func TestNoListIsForgotten(t *testing.T) {
+	known := make(map[protoreflect.FullName]bool)
+	for _, tt := range fullLists {
+		for _, l := range tt.lists {
+			m := methodNamed(t, l.method)
+			known[m.FullName()], known[m.Output().FullName().Append(protoreflect.Name(l.field))] = true, true
+		}
+	}
+	for _, fields := range shortLists {
+		for field := range strings.FieldsSeq(fields) {
+			known[protoreflect.FullName("hizo.v1."+field)] = true
+		}
+	}
+	var walk func(protoreflect.MessageDescriptor)
+	walk = func(m protoreflect.MessageDescriptor) {
+		if m == nil || known[m.FullName()] {
+			return
+		}
+		known[m.FullName()] = true
+		for i := range m.Fields().Len() {
+			field := m.Fields().Get(i)
+			if field.Cardinality() == protoreflect.Repeated && !known[field.FullName()] {
+				t.Errorf("%s is in neither fullLists nor shortLists", field.FullName())
+			}
+			walk(field.Message())
+		}
+	}
+	protoregistry.GlobalFiles.RangeFilesByPackage("hizo.v1", func(file protoreflect.FileDescriptor) bool {
+		for i := range file.Services().Len() {
+			methods := file.Services().Get(i).Methods()
+			for j := range methods.Len() {
+				m := methods.Get(j)
+				if strings.HasPrefix(string(m.Name()), "List") && !known[m.FullName()] {
+					t.Errorf("%s is not in fullLists", m.FullName())
+				}
+				walk(m.Output())
+			}
+		}
+		return true
+	})
+}
+
+// A client that knows no pages gets the whole list or an error.
+func TestOlderClientsGetNoPartOfAList(t *testing.T) {
+	f := newFiller(t)
+	f.workloads(1500)
+	f.rotations(10)
+	older := &hizov1.WhoAmIRequest{} // has no fields
+	var workloads hizov1.ListIdentitiesResponse
+	f.check(f.Engineer.Invoke(t.Context(), hizov1.IdentityService_ListWorkloads_FullMethodName, older, &workloads))
+	if got := len(workloads.GetIdentities()); got != 1500 {
+		t.Errorf("%d workloads of 1500", got)
+	}
+	err := f.Engineer.Invoke(t.Context(), hizov1.RotationService_List_FullMethodName, older, &hizov1.ListRotationsResponse{})
+	if apitest.Reason(err) != hizov1.ReasonLimit || !strings.Contains(err.Error(), "upgrade this client") {
+		t.Errorf("a list above 2 MiB: %v", err)
+	}
+}
+
+func methodNamed(t *testing.T, method string) protoreflect.MethodDescriptor {
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName("hizo.v1." + method))
+	if err != nil {
+		t.Fatal(method, err)
+	}
+	return d.(protoreflect.MethodDescriptor)
+}
+
+func (f *filler) message(d protoreflect.MessageDescriptor) proto.Message {
+	kind, err := protoregistry.GlobalTypes.FindMessageByName(d.FullName())
+	f.check(err)
+	return kind.New().Interface()
+}
+
+// read returns the encoded items of a list. It follows the pages that the client leaves to its caller.
+func (f *filler) read(l fullList) (items []string, err error) {
+	m := methodNamed(f.t, l.method)
+	request := f.message(m.Input())
+	f.check(protojson.Unmarshal([]byte(l.request), request))
+	for len(items) <= l.want {
+		page := f.message(m.Output())
+		if err := f.Engineer.Invoke(f.t.Context(), path.Join("/", string(m.Parent().FullName()), string(m.Name())), request, page); err != nil {
+			return items, err
+		}
+		list := page.ProtoReflect().Get(m.Output().Fields().ByName(protoreflect.Name(l.field))).List()
+		for i := range list.Len() {
+			switch item := list.Get(i).Interface().(type) {
+			case protoreflect.Message:
+				encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(item.Interface())
+				f.check(err)
+				items = append(items, string(encoded))
+			default:
+				items = append(items, fmt.Sprint(item))
+			}
+		}
+		if !turnPage(request, page) {
+			break
+		}
+	}
+	return items, nil
+}
+
+// turnPage makes request ask for what follows page, and reports whether anything does.
+func turnPage(request, page proto.Message) bool {
+	switch p := page.(type) {
+	case *hizov1.ListSecretsResponse:
+		request.(*hizov1.ListSecretsRequest).After = p.Items[len(p.Items)-1].Path
+		return p.More
+	case *hizov1.ListPipelinesResponse:
+		request.(*hizov1.ListPipelinesRequest).After = "ml/" + p.Items[len(p.Items)-1].Name
+		return p.More
+	case *hizov1.SearchResponse:
+		request.(*hizov1.SearchRequest).Before = p.NextBefore
+		return p.NextBefore > 0
+	case *hizov1.ListLeasesResponse, *hizov1.ListConsumersResponse:
+		r, next := request.ProtoReflect(), p.(interface{ GetNext() string }).GetNext()
+		r.Set(r.Descriptor().Fields().ByName("after"), protoreflect.ValueOfString(next))
+		return next != ""
+	}
+	return false
+}
+
+func fillPolicies(f *filler) {
+	f.check(errOf(f.Engineer.Identities().CreateWorkload(f.t.Context(), &hizov1.CreateWorkloadRequest{Name: "train"})))
+	f.policies()
+	e, err := f.Engineer.Policies().Explain(f.t.Context(), &hizov1.ExplainRequest{Principal: "workload/train", Action: "inject", Resource: "ml/db"})
+	if rest := fmt.Sprintf("and %d more", policy.MaxPolicies*policy.MaxStatements-1000); !slices.Contains(e.GetPolicies(), rest) {
+		f.t.Errorf("an explanation has %d lines and does not say %q: %v", len(e.GetPolicies()), rest, err)
+	}
+}
+
+func fillSecrets(f *filler) {
+	put := func(path string) error {
+		return errOf(f.Engineer.Secrets().Put(f.t.Context(), &hizov1.PutRequest{Vault: "ml", Path: path, Fields: map[string][]byte{"a": {1}}}))
+	}
+	f.each(2500, func(i int) error { return put(padded(i, name.MaxPath)) })
+	for range fsm.MaxVersions {
+		f.check(put("db"))
+	}
+}
+
+func fillPipelines(f *filler) {
+	ctx, pipelines := f.t.Context(), f.Engineer.Pipelines()
+	f.workloads(fsm.MaxPipelineIdentities)
+	create, set := &hizov1.CreatePipelineRequest{Vault: "ml", Name: "full"}, &hizov1.SetVariablesRequest{Vault: "ml", Name: "full"}
+	for i := range fsm.MaxPipelineIdentities {
+		create.Identities = append(create.Identities, padded(i, name.MaxWorkload))
+	}
+	for i := range fsm.MaxPipelineVariables {
+		set.Set = append(set.Set, &hizov1.PipelineVariable{Name: padded(i, name.MaxVariable), Reference: "hizo://ml/" + padded(i, name.MaxPath) + "#a"})
+	}
+	f.check(errOf(pipelines.CreatePipeline(ctx, create)))
+	f.check(errOf(pipelines.SetVariables(ctx, set)))
+	for range fsm.MaxPipelineKeys - 1 {
+		f.check(errOf(pipelines.RotatePipelineKey(ctx, &hizov1.RotatePipelineKeyRequest{Vault: "ml", Name: "full", KeepSeconds: 3600})))
+	}
+	f.each(fsm.MaxPipelines-1, func(i int) error {
+		return errOf(pipelines.CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: padded(i, name.MaxPipeline)}))
+	})
+}
+
+func fillRotations(f *filler) {
+	f.rotations(10)
+	f.Put("ml", "db", "password", "first")
+	f.check(f.propose("user/alice", &fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: "db", Target: "generated", Every: 1000}}))
+	f.apply(fsm.MaxRotationRecords, func(i int) fsm.Body {
+		return &fsm.RotationFail{Vault: "ml", Path: "db", Message: padded(i, fsm.MaxRotationText), GiveUp: true}
+	})
+	f.consumers("db")
+	f.attempt("db", 2)
+	var header metadata.MD
+	_, err := f.Engineer.Rotations().Show(f.t.Context(), &hizov1.ShowRotationRequest{Vault: "ml", Path: "db"}, grpc.Header(&header))
+	if notice := strings.Join(header.Get(hizov1.MetaNotice), ""); !strings.HasPrefix(notice, "19000 more consumers") {
+		f.t.Errorf("the notice about consumers that are not shown is %q: %v", notice, err)
+	}
+}
+
+func fillBackups(f *filler) {
+	for i := range 2500 {
+		f.check(os.WriteFile(filepath.Join(f.backups, padded(i, 200)+backup.Suffix), nil, 0o600))
+	}
+}
+
+func fillAudit(f *filler) {
+	f.each(1100, func(i int) error {
+		long := fsm.Audit{Action: "long", Decision: fsm.Allowed, Detail: padded(i, 1024), Policies: slices.Repeat([]string{padded(i, 64)}, 32)}
+		return errOf(f.Nodes[0].Propose(f.t.Context(), fsm.Command{Principal: "user/alice", Audits: []fsm.Audit{long}}))
+	})
+}
