@@ -155,7 +155,7 @@ func (s *auditService) searchPage(a *gate.Answer, req *hizov1.SearchRequest, lim
 	if err != nil {
 		return nil, err
 	}
-	out, budget, size := &hizov1.SearchResponse{}, searchBudget, 0
+	out, budget, page := &hizov1.SearchResponse{}, searchBudget, s.limits.room(limit)
 	for _, span := range spans {
 		if before := req.GetBefore(); before > 0 {
 			span.To = min(span.To, before)
@@ -166,7 +166,7 @@ func (s *auditService) searchPage(a *gate.Answer, req *hizov1.SearchRequest, lim
 			}
 			if matches(req, &rec) {
 				shown := s.record(a, rec)
-				if size += proto.Size(shown); size > s.limits.Message && len(out.Records) > 0 {
+				if !page.take(proto.Size(shown)) {
 					out.NextBefore = rec.Seq + 1
 					return out, nil
 				}
