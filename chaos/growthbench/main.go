@@ -31,7 +31,7 @@ func main() {
 	flag.StringVar(&o.dir, "dir", "build/growth", "working directory; the folder cluster in it is deleted first; needs about 20 GB")
 	flag.IntVar(&o.small, "small", 100_000, "audit records of the small cluster")
 	flag.IntVar(&o.large, "large", 10_000_000, "audit records of the large cluster")
-	flag.StringVar(&o.only, "only", "", "only these steps, separated by commas: start, calls, watches, audit, backup, return, policies")
+	flag.StringVar(&o.only, "only", "", "only these steps, separated by commas: start, calls, watches, audit, backup, return, leak, policies")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
@@ -130,7 +130,7 @@ func measure(ctx context.Context, o options, hizod string, records int) ([]figur
 		do   func(context.Context) error
 	}{
 		{"start", b.start}, {"calls", b.calls}, {"watches", b.watches}, {"audit", b.audit}, {"backup", b.backup},
-		{"return", b.absent}, {"policies", b.policies},
+		{"return", b.absent}, {"leak", b.leak}, {"policies", b.policies},
 	} {
 		if o.only == "" || strings.Contains(o.only, step.name) {
 			if err := step.do(ctx); err != nil {

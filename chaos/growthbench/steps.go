@@ -50,7 +50,7 @@ func (b *bench) watches(ctx context.Context) error {
 	}
 	var few, many costs
 	var ratios []float64
-	for i := range 2*rounds + 1 {
+	for i := range rounds {
 		if err := errors.Join(b.watched(ctx, &few, tokens, 10), b.watched(ctx, &many, tokens, 2000)); err != nil {
 			return err
 		}
@@ -86,7 +86,7 @@ func (b *bench) watched(ctx context.Context, c *costs, tokens []string, n int) e
 		return err
 	})
 	// The first puts are not counted: the leader is still closing the watches of the round before.
-	return errors.Join(err, times(ctx, 100, 16, b.put), b.round(ctx, c, 1500, 16, b.put))
+	return errors.Join(err, times(ctx, 100, 16, b.put), b.round(ctx, c, 5000, 64, b.put))
 }
 
 func (b *bench) audit(ctx context.Context) error {
@@ -215,18 +215,36 @@ func (b *bench) policies(ctx context.Context) error {
 	if _, err := b.restart(ctx); err != nil {
 		return err
 	}
-	if err := times(ctx, 1000, 1, func(ctx context.Context, i int) error {
+	size, err := b.putPolicies(ctx, 1000, 500)
+	b.add(figure{name: "memory of the leader after 1,000 policy puts", unit: "MB", value: size})
+	return err
+}
+
+// leak compares the memory after 10 and after 10,000 policy puts. Reveals fill the leader's buffers before, as any requests do.
+func (b *bench) leak(ctx context.Context) error {
+	_, err := b.restart(ctx)
+	if err := errors.Join(err, times(ctx, 50_000, 64, b.reveal)); err != nil {
+		return err
+	}
+	few, err1 := b.putPolicies(ctx, 10, 50)
+	many, err2 := b.putPolicies(ctx, 9990, 50)
+	b.add(figure{name: "memory that 10,000 policy puts take more than 10", unit: "MB", value: many - few, least: 1, most: 20})
+	return errors.Join(err1, err2)
+}
+
+// putPolicies makes n puts to so many policies, and returns the memory of the leader in MB.
+func (b *bench) putPolicies(ctx context.Context, n, names int) (float64, error) {
+	if err := times(ctx, n, 1, func(ctx context.Context, i int) error {
 		text := fmt.Sprintf(`permit (principal == Hizo::Workload::"w%d", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`, i)
-		_, err := b.Admin.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: fmt.Sprint("p", i%500), Text: text})
+		_, err := b.Admin.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: fmt.Sprint("p", i%names), Text: text})
 		return err
 	}); err != nil {
-		return err
+		return 0, err
 	}
 	leader, err := b.leader(ctx)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	kib, err := leader.Proc("status", "RssAnon")
-	b.add(figure{name: "memory of the leader after 1,000 policy puts", unit: "MiB", value: float64(kib >> 10)})
-	return err
+	return float64(kib<<10) / 1e6, err
 }
