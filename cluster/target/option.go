@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -76,7 +77,7 @@ func (o *options) done() error {
 	if len(unknown) > 0 {
 		slices.Sort(unknown)
 		slices.Sort(o.known)
-		o.fail("unknown option %s; known are %s", strings.Join(unknown, ", "), strings.Join(o.known, ", "))
+		o.fail("unknown option %s; known are %s", strings.Join(unknown, ", "), strings.Join(slices.Compact(o.known), ", "))
 	}
 	if len(o.errs) == 0 {
 		return nil
@@ -89,17 +90,19 @@ type address struct {
 	host string
 	port int
 	tls  *tls.Config // nil: the connection is not encrypted
+
+	serverName string // option server_name
 }
 
 func (a address) String() string { return net.JoinHostPort(a.host, strconv.Itoa(a.port)) }
 
 // address reads the options host, port, tls, ca and server_name.
 func (o *options) address(port int) address {
-	a := address{host: o.text("host", ""), port: o.number("port", port, 1, 65535)}
+	a := address{host: o.text("host", ""), port: o.number("port", port, 1, 65535), serverName: o.text("server_name", "")}
 	if a.host == "" {
 		o.fail("option host is missing")
 	}
-	ca, name := o.text("ca", ""), o.text("server_name", a.host)
+	ca, name := o.text("ca", ""), cmp.Or(a.serverName, a.host)
 	switch o.choice("tls", "verify-full", "require", "disable") {
 	case "verify-full":
 		a.tls = &tls.Config{ServerName: name, MinVersion: tls.VersionTLS12, RootCAs: o.authority(ca)}
@@ -112,6 +115,37 @@ func (o *options) address(port int) address {
 		}
 	}
 	return a
+}
+
+// hosts reads the same options as address, with a list in option host: a,b:5433,[::1]:5434.
+func (o *options) hosts(port int) []address { return o.addresses("host", o.address(port)) }
+
+// addresses reads an option that lists HOST or HOST:PORT, such as verify_at. like is what address has returned: it gives the default port and
+// the settings of TLS.
+func (o *options) addresses(name string, like address) []address {
+	var all []address
+	for _, text := range o.list(name) {
+		a, ok := like.at(strings.TrimSpace(text))
+		if !ok {
+			o.fail("option %s: %q is neither HOST nor HOST:PORT", name, text)
+		}
+		all = append(all, a)
+	}
+	return all
+}
+
+// at returns the address HOST or HOST:PORT with the settings of a. Its certificate must have the name in option server_name, or else HOST.
+func (a address) at(text string) (_ address, ok bool) {
+	a.host = strings.Trim(text, "[]")
+	if host, port, err := net.SplitHostPort(text); err == nil {
+		a.host = host
+		a.port, _ = strconv.Atoi(port) // 0 is refused below
+	}
+	if a.tls != nil {
+		a.tls = a.tls.Clone()
+		a.tls.ServerName = cmp.Or(a.serverName, a.host)
+	}
+	return a, a.host != "" && a.port >= 1 && a.port <= 65535
 }
 
 // authority parses the value of option ca. It returns nil for the authorities of the node's system.
