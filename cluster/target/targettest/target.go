@@ -29,6 +29,11 @@ type Subject struct {
 
 	External bool // the target changes a server: Login fails with values that are not valid, and Fence undoes an attempt
 	Stride   int  // cut and freeze at each Stride-th answer; 0: at each. With HIZO_TEST_ALL=1 it is always each
+
+	// ServerMakes says that the server makes the value in Stage. The value is valid from then on, and Apply need not call the server.
+	ServerMakes bool
+	// Count returns how many values the account has at the server. With ServerMakes it shows values whose answers were lost. It may be nil.
+	Count func(testing.TB) int
 }
 
 // Target tests a rotation target. start returns a new account for each test, on the same server or on another one.
@@ -44,6 +49,7 @@ func Target(t *testing.T, start func(*testing.T) Subject) {
 		{"first value", first, false},
 		{"late calls change nothing", late, false},
 		{"given up", givenUp, false},
+		{"answers lost in stage", lostInStage, true},
 		{"answers lost in apply", lost(applying), true},
 		{"answers lost in retire", lost(retiring), true},
 		{"answers lost in fence", lost(fencing), true},
@@ -107,7 +113,22 @@ var (
 	verify = step{"verify", target.Target.Verify}
 	retire = step{"retire", target.Target.Retire}
 	fence  = step{"fence", target.Target.Fence}
+
+	// stage forgets the value, as a leader does whose record is lost.
+	stage = step{"stage", func(to target.Target, ctx context.Context, a target.Attempt) error {
+		a.New = nil
+		_, err := to.Stage(ctx, a)
+		return err
+	}}
 )
+
+// making returns the step that makes the new value valid.
+func (x *trial) making() step {
+	if x.ServerMakes {
+		return stage
+	}
+	return apply
+}
 
 // try makes a call and returns its error.
 func (x *trial) try(t *testing.T, s step, a target.Attempt, bound time.Duration) error {
@@ -139,6 +160,14 @@ func (x *trial) refused(t *testing.T, what string, v target.Value) {
 	}
 }
 
+// notApplied checks that a staged value is not valid yet, unless the server has made it.
+func (x *trial) notApplied(t *testing.T, a target.Attempt) {
+	t.Helper()
+	if !x.ServerMakes {
+		x.refused(t, "a staged value", a.New)
+	}
+}
+
 func rotates(t *testing.T, x *trial) {
 	if err := x.Target.Check(x.Config); err != nil {
 		t.Fatal(err)
@@ -149,7 +178,7 @@ func rotates(t *testing.T, x *trial) {
 	}
 	for range 3 {
 		a := x.attempt(t, old)
-		x.refused(t, "a staged value", a.New)
+		x.notApplied(t, a)
 		x.valid(t, "the old value, after stage", old)
 		x.do(t, a, apply, verify)
 		x.valid(t, "the new value", a.New)
@@ -317,6 +346,34 @@ func lost(l losing) func(*testing.T, *trial) {
 	}
 }
 
+// lostInStage cuts the connection at each answer to Stage in turn. The next attempt must leave no value that nobody knows.
+func lostInStage(t *testing.T, x *trial) {
+	if !x.ServerMakes {
+		t.Skip("Stage changes nothing at this server")
+	}
+	old := x.First
+	atEachAnswer(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
+		cut := proxy.Cut(n)
+		through := target.Attempt{ID: id(), Vault: "ml", Path: "db/train", Config: x.through(x.Config, proxy), Admin: x.Admin, Old: old}
+		err := x.try(t, stage, through, patience)
+		met := happened(cut)
+		proxy.Thaw()
+		if err != nil && (!met || errors.Is(err, target.ErrPermanent)) {
+			t.Fatalf("answer %d lost: %v", n, err)
+		}
+		x.valid(t, "the old value", old)
+		a := x.attempt(t, old)
+		x.do(t, a, apply, verify, retire)
+		x.valid(t, "the new value", a.New)
+		x.refused(t, "the old value", old)
+		if x.Count != nil && x.Count(t) != 1 {
+			t.Fatalf("answer %d lost: the account has %d values after the next rotation", n, x.Count(t))
+		}
+		old = a.New
+		return met
+	})
+}
+
 // frozen freezes a caller at each answer of the server in turn, with open connections. Meanwhile another caller finishes the
 // rotation.
 func frozen(t *testing.T, x *trial) {
@@ -387,7 +444,7 @@ func wrongAdmin(t *testing.T, x *trial) {
 		}
 	}
 	x.value(wrong.Admin)
-	for _, s := range []step{apply, retire, fence} {
+	for _, s := range []step{x.making(), retire, fence} {
 		if s.name == retire.name && !x.Overlap {
 			continue // nothing to do
 		}
@@ -397,9 +454,9 @@ func wrongAdmin(t *testing.T, x *trial) {
 		}
 		described(t, err, x.Kind)
 		x.valid(t, "the old value", x.First)
-		x.refused(t, "the new value", a.New)
+		x.notApplied(t, a)
 	}
-	if err := x.try(t, apply, empty, patience); !errors.Is(err, target.ErrPermanent) {
+	if err := x.try(t, x.making(), empty, patience); !errors.Is(err, target.ErrPermanent) {
 		t.Fatalf("apply with an administrator without password: %v", err)
 	}
 	x.do(t, a, apply, verify, retire)
@@ -408,7 +465,7 @@ func wrongAdmin(t *testing.T, x *trial) {
 
 func down(t *testing.T, x *trial) {
 	a := x.attempt(t, x.First)
-	for _, s := range []step{apply, verify, retire, fence} {
+	for _, s := range []step{x.making(), verify, retire, fence} {
 		if s.name == retire.name && !x.Overlap {
 			continue
 		}
