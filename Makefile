@@ -194,7 +194,7 @@ chaos-smoke: hizod ## The same for two seeds, under two minutes
 
 .PHONY: test-crowds
 test-crowds: ## Check that clients are served while strangers attack a real cluster (a short bench-crowds)
-	@$(MAKE) bench-crowds BENCHFLAGS='-each=false -growth 0 -rounds 35'
+	@$(MAKE) bench-crowds BENCHFLAGS='-each=false -growth 0 -rounds 45'
 
 .PHONY: chaos-fast
 chaos-fast: ## Run 20,000 seeds of random faults in simulated time; SIMFLAGS='-sim.seed 5 -sim.seeds 1'

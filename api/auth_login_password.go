@@ -43,7 +43,7 @@ func (s *authService) Login(ctx context.Context, req *hizov1.LoginRequest) (*hiz
 // verifyForStranger checks a password if the client's network has processor time left. Only wrong passwords are charged.
 func (s *authService) verifyForStranger(ctx context.Context, from netip.Addr, hash string, password []byte) (bool, error) {
 	if !s.guesses.Allows(from) {
-		return false, apierror.RateLimited(10 * time.Second)
+		return false, apierror.RateLimited(20 * time.Second)
 	}
 	right, err := s.passwords.hasher.VerifyForStranger(ctx, limit.Network(from), hash, password)
 	if err == nil && !right {

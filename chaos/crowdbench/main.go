@@ -38,7 +38,7 @@ func main() {
 	flag.StringVar(&o.Hizod, "hizod", "bin/hizod", "path of hizod")
 	flag.StringVar(&o.Dir, "dir", "build/crowds", "working directory; the folder cluster in it is deleted first")
 	flag.BoolVar(&o.Splice, "splice", false, "followers pass their clients on to the leader")
-	flag.IntVar(&o.rounds, "rounds", 25, "rounds for each line of the table; 0: no table")
+	flag.IntVar(&o.rounds, "rounds", 31, "rounds for each line of the table; 0: no table")
 	flag.BoolVar(&o.each, "each", true, "measure each attack alone too")
 	flag.DurationVar(&o.growth, "growth", 10*time.Minute, "how long to measure the growth of the audit log; 0: not at all")
 	role := flag.String("role", "", "for the processes that this program starts")

@@ -9,7 +9,7 @@ import (
 // Budget shares processor time among strangers. Work for a stranger is a debt of the stranger's network. The debts shrink as time
 // passes, and a network whose debt is above its credit gets no new work. Regulars have no debts.
 //
-// All debts shrink equally fast, and together by a fortieth of a core. So a few attackers get no more than one, and a network that
+// All debts shrink equally fast, and together by an eightieth of a core. So a few attackers get no more than one, and a network that
 // has asked for little is served at once, whatever the others do.
 type Budget struct {
 	credit time.Duration
@@ -26,7 +26,7 @@ type debt struct {
 }
 
 const (
-	sharedPart  = 40  // all networks together get 1/40 of a core
+	sharedPart  = 80  // all networks together get 1/80 of a core
 	leastPart   = 500 // but each gets 1/500, which is enough for a health check on a new connection every 2 s
 	maxDebts    = 8192
 	settleEvery = 100 * time.Millisecond

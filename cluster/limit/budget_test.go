@@ -16,10 +16,10 @@ func TestBudgetOfACrowd(t *testing.T) {
 		want     time.Duration // in 400 s: credits, and the share
 		innocent string
 	}{
-		"one address":    {func(int) netip.Addr { return netip.MustParseAddr("192.0.2.1") }, 11 * time.Second, "192.0.2.9"},
-		"four addresses": {func(i int) netip.Addr { return netip.AddrFrom4([4]byte{192, 0, 2, byte(i % 4)}) }, 14 * time.Second, "192.0.2.9"},
-		"one /64":        {func(i int) netip.Addr { return netip.AddrFrom16([16]byte{0xfd, 15: byte(i)}) }, 11 * time.Second, "fd00:0:0:1::1"},
-		"one /48":        {func(i int) netip.Addr { return netip.AddrFrom16([16]byte{0xfd, 6: byte(i), 7: byte(i >> 8)}) }, 22 * time.Second, "fd00:0:1::1"},
+		"one address":    {func(int) netip.Addr { return netip.MustParseAddr("192.0.2.1") }, 6 * time.Second, "192.0.2.9"},
+		"four addresses": {func(i int) netip.Addr { return netip.AddrFrom4([4]byte{192, 0, 2, byte(i % 4)}) }, 9 * time.Second, "192.0.2.9"},
+		"one /64":        {func(i int) netip.Addr { return netip.AddrFrom16([16]byte{0xfd, 15: byte(i)}) }, 6 * time.Second, "fd00:0:0:1::1"},
+		"one /48":        {func(i int) netip.Addr { return netip.AddrFrom16([16]byte{0xfd, 6: byte(i), 7: byte(i >> 8)}) }, 12 * time.Second, "fd00:0:1::1"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			known := NewRegulars(nil)
