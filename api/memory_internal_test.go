@@ -25,7 +25,7 @@ func TestEndedCallsLeaveNoEntries(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.done(i%2 == 0)
-		leave, err := watches.enter(fmt.Sprint(i))
+		leave, err := watches.enter(fmt.Sprint(i), 1)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -33,5 +33,15 @@ func TestEndedCallsLeaveNoEntries(t *testing.T) {
 	}
 	if len(puts.lines)+len(watches.by) > 0 {
 		t.Errorf("%d paths and %d principals are left", len(puts.lines), len(watches.by))
+	}
+}
+
+func TestWatchesAreBoundedInBytes(t *testing.T) {
+	watches := newStreams(4096, 1024)
+	for i := range 4096 {
+		_, _ = watches.enter(fmt.Sprint(i/512), 256<<10)
+	}
+	if watches.count() != 768 || watches.by["0"] != 192 {
+		t.Errorf("%d watches of 256 KiB are open, %d of one principal", watches.count(), watches.by["0"])
 	}
 }

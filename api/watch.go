@@ -182,7 +182,7 @@ func (s *watchService) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreami
 	open.Body = func(r *gate.Round) (fsm.Body, error) { // the call is allowed, and not on record yet
 		leave()
 		var err error
-		leave, err = s.streams.enter(r.Caller.Name)
+		leave, err = s.streams.enter(r.Caller.Name, watchSize(req))
 		return nil, err
 	}
 	defer func() { leave() }()
@@ -436,13 +436,27 @@ func (s *sender) send(m *hizov1.WatchResponse) error {
 type streams struct {
 	all, each int
 
-	mu   sync.Mutex
-	open int
-	by   map[string]int
+	mu     sync.Mutex
+	open   int
+	size   int // bytes of all open watches
+	sizeBy map[string]int
+	by     map[string]int
+}
+
+// maxWatchBytes bounds the memory of all watches of a node. One principal gets a quarter.
+const maxWatchBytes = 192 << 20
+
+// watchSize estimates the memory of a watch: its stream, and several copies of each path.
+func watchSize(req *hizov1.WatchRequest) int {
+	size := 32 << 10
+	for _, f := range req.GetFilters() {
+		size += 512 + 5*(len(f.GetVault())+len(f.GetPath()))
+	}
+	return size
 }
 
 func newStreams(all, each int) *streams {
-	return &streams{all: all, each: each, by: make(map[string]int)}
+	return &streams{all: all, each: each, by: make(map[string]int), sizeBy: make(map[string]int)}
 }
 
 func (s *streams) count() int {
@@ -451,20 +465,25 @@ func (s *streams) count() int {
 	return s.open
 }
 
-func (s *streams) enter(principal string) (leave func(), err error) {
+func (s *streams) enter(principal string, size int) (leave func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.open >= s.all || s.by[principal] >= s.each {
+	if s.open >= s.all || s.by[principal] >= s.each || s.size+size > maxWatchBytes || s.sizeBy[principal]+size > maxWatchBytes/4 {
 		return func() {}, apierror.Newf(hizov1.ReasonOverloaded, "too many watches are open on this node: close one, watch more secrets on one stream, or use another node")
 	}
 	s.open++
+	s.size += size
+	s.sizeBy[principal] += size
 	s.by[principal]++
 	return sync.OnceFunc(func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.open--
+		s.size -= size
+		s.sizeBy[principal] -= size
 		if s.by[principal]--; s.by[principal] == 0 {
 			delete(s.by, principal)
+			delete(s.sizeBy, principal)
 		}
 	}), nil
 }
