@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
@@ -93,6 +94,13 @@ func checkReference(variable, text string) error {
 	if text == "" {
 		return nil
 	}
+	if name.IsComposition(text) {
+		if len(text) > fsm.MaxName || strings.ContainsFunc(text, unicode.IsControl) {
+			return apierror.Invalid(variable, "the text of %s must be one line of at most %d bytes", variable, fsm.MaxName)
+		}
+		_, err := name.ParseComposition(text)
+		return err
+	}
 	if name.IsLeaseReference(text) {
 		_, err := name.ParseLeaseReference(text)
 		return err
@@ -105,6 +113,14 @@ func checkReference(variable, text string) error {
 		return apierror.Invalid(variable, "%s: there is no such version", text)
 	}
 	return nil
+}
+
+// referencesOf returns all references that a pipeline grants.
+func referencesOf(p *fsm.Pipeline) (list []string) {
+	for _, v := range p.Variables {
+		list = append(list, name.References(v.Reference)...)
+	}
+	return list
 }
 
 // variableSubjects says for each variable whether the change is a grant.
@@ -157,6 +173,9 @@ func (s *pipelineService) setVariables(r *gate.Round, next *fsm.Pipeline, req *h
 		}
 	}
 	for i, v := range req.GetSet() { // their subjects are the first, in this order
+		if name.IsComposition(v.GetReference()) && r.Store.Level() < 3 { // an older leader would not release its parts
+			return apierror.Conflict("a composed variable needs feature level 3: upgrade hizod on all nodes")
+		}
 		if v.GetSeal() == "" {
 			continue
 		}
@@ -185,6 +204,8 @@ func (s *pipelineService) setVariables(r *gate.Round, next *fsm.Pipeline, req *h
 	switch {
 	case len(next.Variables) > fsm.MaxPipelineVariables:
 		return apierror.Invalid("set", "a pipeline has at most %d variables", fsm.MaxPipelineVariables)
+	case len(referencesOf(next)) > fsm.MaxPipelineVariables:
+		return apierror.Invalid("set", "the variables of a pipeline have at most %d references in all", fsm.MaxPipelineVariables)
 	case sealed > fsm.MaxPipelineSealed:
 		return apierror.Invalid("set", "a pipeline keeps at most %d bytes of sealed values: leave them in the job's configuration (NAME=sealed), or use references", fsm.MaxPipelineSealed)
 	}

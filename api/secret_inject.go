@@ -49,7 +49,7 @@ type injection struct {
 	runs     bool
 	refs     []reference // those of the request, then those of the pipeline
 	seals    []sealedVariable
-	leases   []fsm.PipelineVariable
+	leases   []fsm.PipelineVariable // and composed variables: the client makes their values
 	missing  []string
 	values   []*opened // of seals
 }
@@ -58,6 +58,7 @@ type injection struct {
 type reference struct {
 	name.Reference
 	variable string
+	part     bool // of a composed variable; its value follows those of the request in the answer
 }
 
 func (r reference) read() fsm.Ref {
@@ -128,14 +129,13 @@ func (in *injection) prepare(r *gate.Round) error {
 		}
 	}
 	r.Subjects = nil
+	granted := referencesOf(&in.pipeline)
 	for _, ref := range in.refs {
 		t := gate.Subject{Action: policy.Inject, Resource: policy.Secret(ref.Vault, ref.Path), Name: ref.Resource.String(), Detail: "field " + ref.Field}
 		if ref.variable != "" {
 			t.Detail += " for the variable " + ref.variable
 		}
-		t.Granted = in.runs && slices.ContainsFunc(in.pipeline.Variables, func(v fsm.PipelineVariable) bool {
-			return v.Reference == ref.String() // with its field and version
-		})
+		t.Granted = in.runs && slices.Contains(granted, ref.String()) // with its field and version
 		t.Hint = notAPerson(r)
 		r.Subjects = append(r.Subjects, t)
 	}
@@ -160,7 +160,18 @@ func (in *injection) declared() error {
 			if ref.Version > math.MaxUint32 {
 				return apierror.New(hizov1.ReasonNotFound)
 			}
-			in.refs = append(in.refs, reference{ref, v.Name})
+			in.refs = append(in.refs, reference{Reference: ref, variable: v.Name})
+		case name.IsComposition(v.Reference):
+			c, err := name.ParseComposition(v.Reference)
+			if err != nil {
+				return err
+			}
+			for _, p := range c.Parts {
+				if p.Ref != nil {
+					in.refs = append(in.refs, reference{Reference: *p.Ref, variable: v.Name, part: true})
+				}
+			}
+			in.leases = append(in.leases, v)
 		case v.Reference != "":
 			in.leases = append(in.leases, v)
 		case len(v.SealedValue) > 0:
@@ -324,7 +335,7 @@ func (in *injection) releasedRefs(a *gate.Answer, out *hizov1.InjectResponse) (g
 		if !ok {
 			return nil, nil, noField(ref.Resource.String(), ref.Field)
 		}
-		if ref.variable != "" {
+		if ref.variable != "" && !ref.part {
 			v := &hizov1.InjectResponse_Variable{Name: ref.variable, Source: ref.String(), Version: d.Ref.Version, AuditSequence: sequence}
 			if err := in.sealVariable(out, v, b); err != nil {
 				return nil, nil, err

@@ -65,7 +65,9 @@ func (r *Round) SetSubjects(subjects []Subject) error {
 // secret one reference to it is enough here; the injection itself checks each reference with its field and version.
 func grants(p *fsm.Pipeline, action policy.Action, resource string) bool {
 	refers := func(prefix string) bool {
-		return slices.ContainsFunc(p.Variables, func(v fsm.PipelineVariable) bool { return strings.HasPrefix(v.Reference, prefix) })
+		return slices.ContainsFunc(p.Variables, func(v fsm.PipelineVariable) bool {
+			return slices.ContainsFunc(name.References(v.Reference), func(ref string) bool { return strings.HasPrefix(ref, prefix) })
+		})
 	}
 	switch action {
 	case policy.Open:

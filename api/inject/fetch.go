@@ -3,6 +3,7 @@ package inject
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
@@ -55,6 +56,10 @@ type Variable struct {
 	Source  string       // a reference as declared, or "seal:" and a digest
 	Version uint32       // of a reference
 	Lease   bool         // Source refers to a lease, which the caller has to request
+
+	// Composition is set if Source is one. Value is empty then, and Parts has the values of its references to secrets, in their order.
+	Composition *name.Composition
+	Parts       []Value
 }
 
 // Wipe overwrites the values.
@@ -64,6 +69,9 @@ func (v *Values) Wipe() {
 	}
 	for _, variable := range v.Variables {
 		variable.Value.Wipe()
+		for _, part := range variable.Parts {
+			part.Value.Wipe()
+		}
 	}
 }
 
@@ -97,10 +105,28 @@ func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 func open(key *hybrid.Key, r Request, answer *hizov1.InjectResponse) (*Values, error) {
 	out := &Values{Principal: answer.GetPrincipal(), Pipeline: answer.GetPipeline(), Missing: answer.GetMissing()}
 	out.Offline = time.Duration(answer.GetOfflineSeconds()) * time.Second
-	if len(answer.GetValues()) != len(r.References) || len(answer.GetVariables()) < len(r.Sealed) {
-		return out, fmt.Errorf("the cluster answered %d values for %d references: check that the server is of the same version", len(answer.GetValues()), len(r.References))
+	// The values of composed variables follow those that the request names.
+	refs, composed := slices.Clone(r.References), map[int]composedAt{}
+	for i, v := range answer.GetVariables() {
+		if !name.IsComposition(v.GetSource()) {
+			continue
+		}
+		c, err := name.ParseComposition(v.GetSource())
+		if err != nil {
+			return out, err
+		}
+		from := len(refs)
+		for _, p := range c.Parts {
+			if p.Ref != nil {
+				refs = append(refs, *p.Ref)
+			}
+		}
+		composed[i] = composedAt{&c, from, len(refs)}
 	}
-	for i, ref := range r.References {
+	if len(answer.GetValues()) != len(refs) || len(answer.GetVariables()) < len(r.Sealed) {
+		return out, fmt.Errorf("the cluster answered %d values for %d references: check that the server is of the same version", len(answer.GetValues()), len(refs))
+	}
+	for i, ref := range refs {
 		v := answer.GetValues()[i]
 		if ref.Version != 0 && uint64(v.GetVersion()) != ref.Version {
 			return out, fmt.Errorf("the cluster answered version %d for %s: this must not happen, do not trust the server", v.GetVersion(), ref)
@@ -125,7 +151,8 @@ func open(key *hybrid.Key, r Request, answer *hizov1.InjectResponse) (*Values, e
 		}
 		variable := Variable{Name: v.GetName(), Source: v.GetSource(), Version: v.GetVersion()}
 		if len(v.GetSealed()) == 0 {
-			variable.Lease = true
+			c := composed[i]
+			variable.Lease, variable.Composition, variable.Parts = c.text == nil, c.text, out.Values[c.from:c.to]
 			out.Variables = append(out.Variables, variable)
 			continue
 		}
@@ -139,5 +166,12 @@ func open(key *hybrid.Key, r Request, answer *hizov1.InjectResponse) (*Values, e
 		}
 		out.Variables = append(out.Variables, variable)
 	}
+	out.Values = out.Values[:len(r.References):len(r.References)]
 	return out, nil
+}
+
+// composedAt says where the values of a composed variable are in an answer.
+type composedAt struct {
+	text     *name.Composition
+	from, to int
 }

@@ -56,7 +56,7 @@ func (pipelineEnvListCmd) Run(s *session, cl *client.Client) error {
 
 type pipelineEnvSetCmd struct {
 	pipelineOf
-	Variable []string `arg:"" sep:"none" name:"variable" help:"NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, which only SecurityEngineers may grant. NAME=sealed expects a sealed value in the job's own configuration. NAME=hizo:v1:... stores this sealed value in the pipeline. NAME=@FILE reads one of these from a file."`
+	Variable []string `arg:"" sep:"none" name:"variable" help:"NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, which only SecurityEngineers may grant. So does a text with such references in braces. NAME=sealed expects a sealed value in the job's own configuration. NAME=hizo:v1:... stores this sealed value in the pipeline. NAME=@FILE reads one of these from a file."`
 }
 
 func (c *pipelineEnvSetCmd) Run(s *session, cl *client.Client) error {
@@ -96,7 +96,7 @@ func pipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
 			return nil, fmt.Errorf("%s: %w", n, err)
 		}
 		v.Seal = value
-	case isReference && strings.HasPrefix(scheme, "hizo"):
+	case isReference && strings.HasPrefix(scheme, "hizo"), name.IsComposition(value):
 		v.Reference = value
 	default:
 		return nil, fmt.Errorf("the value of %s is neither a reference (hizo://VAULT/PATH#FIELD), nor a sealed value, nor the word \"sealed\": encrypt a plain value with `hizo seal`, or store it with `hizo secret put`", n)

@@ -26,7 +26,7 @@ const (
 )
 
 type runCmd struct {
-	Env        []string `short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also takes a lease (hizo-lease://VAULT/ROLE#username) or a sealed value (hizo:v1:…)."`
+	Env        []string `short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also takes a lease (hizo-lease://VAULT/ROLE#username), a sealed value (hizo:v1:…), or a text with references in braces."`
 	EnvFile    []string `type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in a file, whose references and sealed values are replaced by their values. A later file wins over an earlier one, --env wins over files, and all of them win over the pipeline's variables."`
 	Pipeline   *bool    `negatable:"" help:"Set all variables of the pipeline that this workload runs (default: only if there is no --env, --env-file, --secret-file or --secret-fd)."`
 	SecretFile []string `sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value into a file in memory (tmpfs), and its path into the variable. The file is removed when the command ends."`

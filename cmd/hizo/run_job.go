@@ -121,7 +121,7 @@ func addVariable(cmd *child.Command, name string, value []byte) error {
 		return fmt.Errorf("the value of %s is larger than a variable can be (%d bytes): use --secret-file", name, maxVariable)
 	}
 	cmd.Env = append(cmd.Env, name+"="+string(value))
-	return nil
+	return values.Resolved(name, value)
 }
 
 // maskings collects the values to hide in the output: the current ones and all earlier ones, which the command may still
@@ -134,7 +134,7 @@ type maskings struct {
 
 func (m *maskings) with(set *values.Set) *mask.Patterns {
 	grown := m.made == nil
-	for _, v := range set.Values {
+	for _, v := range set.WithParts() {
 		b := v.Bytes.Reveal()
 		if slices.ContainsFunc(m.values, func(old []byte) bool { return bytes.Equal(old, b) }) {
 			continue

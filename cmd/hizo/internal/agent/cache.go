@@ -55,6 +55,24 @@ type storedValue struct {
 	Secret  string `json:"secret,omitempty"`
 	Version uint32 `json:"version,omitempty"`
 	Pinned  bool   `json:"pinned,omitempty"`
+
+	Parts []storedValue `json:"parts,omitempty"`
+}
+
+func toStored(v values.Value) storedValue {
+	s := storedValue{Name: v.Name, Value: v.Bytes.Reveal(), Secret: v.Secret, Version: v.Version, Pinned: v.Pinned}
+	for _, part := range v.Parts {
+		s.Parts = append(s.Parts, toStored(part))
+	}
+	return s
+}
+
+func (s storedValue) value() values.Value {
+	v := values.Value{Name: s.Name, Bytes: secret.New(s.Value), Secret: s.Secret, Version: s.Version, Pinned: s.Pinned}
+	for _, part := range s.Parts {
+		v.Parts = append(v.Parts, part.value())
+	}
+	return v
 }
 
 // Errors of the cache.
@@ -128,7 +146,7 @@ func (c *cache) store(set *values.Set) error {
 		if v.Leased {
 			continue // a lease ends with this run
 		}
-		s.Values = append(s.Values, storedValue{v.Name, v.Bytes.Reveal(), v.Secret, v.Version, v.Pinned})
+		s.Values = append(s.Values, toStored(v))
 	}
 	plain, err := json.Marshal(s)
 	if err != nil {
@@ -184,9 +202,7 @@ func (c *cache) decode(b []byte) (*values.Set, time.Time, error) {
 	}
 	set := &values.Set{Offline: time.Duration(s.Expires-s.Fetched) * time.Second}
 	for _, v := range s.Values {
-		set.Values = append(set.Values, values.Value{
-			Name: v.Name, Bytes: secret.New(v.Value), Secret: v.Secret, Version: v.Version, Pinned: v.Pinned,
-		})
+		set.Values = append(set.Values, v.value())
 	}
 	return set, expires, nil
 }

@@ -18,9 +18,11 @@ import (
 
 // Template of a file, in Go's text/template, with the functions
 //
-//	secret "hizo://VAULT/PATH#FIELD"   a value by its reference (hizo-lease://… too)
+//	secret "hizo://VAULT/PATH#FIELD"   a value by its reference (hizo-lease://… too), or a text with references in braces
 //	variable "NAME"                    a value by its name
 //	json, base64, shell                quote a value for JSON, encode it, quote it for a POSIX shell
+//	url, libpq                         quote a value for a part of a URL, or for a PostgreSQL connection string
+//	pgpass HOST PORT DB USER PASSWORD  a line of a .pgpass file; with one argument, one field
 //
 // The text after secret and variable must be a constant, so that the agent knows all values before it fetches them.
 type Template struct {
@@ -59,7 +61,23 @@ func functions(secret, variable func(string) (string, error)) template.FuncMap {
 			return strings.TrimSuffix(b.String(), "\n"), err
 		},
 		"base64": func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) },
-		"shell":  func(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" },
+		"shell":  quoted("shell"), "url": quoted("url"), "libpq": quoted("libpq"),
+		"pgpass": func(fields ...any) (_ string, err error) {
+			line := make([]string, len(fields))
+			for i, field := range fields {
+				if line[i], err = quoted("pgpass")(fmt.Sprint(field)); err != nil {
+					return "", err
+				}
+			}
+			return strings.Join(line, ":"), nil
+		},
+	}
+}
+
+func quoted(quoting string) func(string) (string, error) {
+	return func(s string) (string, error) {
+		b, err := name.Quotings[quoting](nil, []byte(s))
+		return string(b), err
 	}
 }
 
@@ -128,7 +146,7 @@ func (t *Template) uses(function, text string) error {
 	list := &t.Variables
 	if function == "secret" {
 		list = &t.References
-		if !name.IsReference(text) && !name.IsLeaseReference(text) {
+		if !name.HasReference(text) {
 			return errors.New("secret needs a reference: {{secret \"hizo://VAULT/PATH#FIELD\"}}")
 		}
 		if _, err := values.ParseWant(text, text); err != nil {

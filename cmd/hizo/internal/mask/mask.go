@@ -16,6 +16,8 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+
+	"github.com/hizo/hizo/api/name"
 )
 
 // Replacement is written for one value, or for several without a gap between them.
@@ -74,6 +76,16 @@ func derived(v []byte) [][]byte {
 		bytes.ToUpper([]byte(hex.EncodeToString(v))),
 	}
 	out = append(out, base64Forms(v)...)
+	for _, quoting := range []string{"url", "pgpass"} { // as composed variables have it
+		if quoted, err := name.Quotings[quoting](nil, v); err == nil {
+			out = append(out, quoted)
+		}
+	}
+	for _, quoting := range []string{"libpq", "shell", "json"} {
+		if quoted, err := name.Quotings[quoting](nil, v); err == nil {
+			out = append(out, quoted[1:len(quoted)-1])
+		}
+	}
 	if quoted, err := json.Marshal(string(v)); err == nil { // never fails for a string
 		out = append(out, quoted[1:len(quoted)-1])
 	}

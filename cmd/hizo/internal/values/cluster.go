@@ -83,6 +83,8 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 		case w.Ref != nil:
 			v := got.Values[at[i]]
 			c.add(set, w.Name, *w.Ref, v.Value, v.Version)
+		case w.Composed != nil:
+			err = c.compose(ctx, set, w.Name, w.Composed, got.Values[at[i]:])
 		case w.Sealed != "":
 			v := got.Variables[at[i]]
 			set.Values = append(set.Values, Value{Name: w.Name, Bytes: v.Value.Clone(), Text: v.Source})
@@ -121,6 +123,8 @@ func (c *Cluster) addPipeline(ctx context.Context, set *Set, variables []inject.
 		}
 		var err error
 		switch {
+		case v.Composition != nil:
+			err = c.compose(ctx, set, v.Name, v.Composition, v.Parts)
 		case v.Lease:
 			var ref name.LeaseReference
 			if ref, err = name.ParseLeaseReference(v.Source); err == nil {
@@ -148,6 +152,30 @@ func (c *Cluster) add(set *Set, variable string, ref name.Reference, value secre
 	if ref.Version == 0 {
 		c.have[ref.Resource.String()] = version
 	}
+}
+
+// compose adds a composed variable. fields begins with the values of its references to secrets.
+func (c *Cluster) compose(ctx context.Context, set *Set, variable string, text *name.Composition, fields []inject.Value) error {
+	var parts Set
+	var plain [][]byte
+	leased := false
+	for i, p := range text.Parts {
+		if p.Ref != nil {
+			c.add(&parts, variable, *p.Ref, fields[0].Value, fields[0].Version)
+			fields = fields[1:]
+		} else if err := c.lease(ctx, &parts, variable, *p.Lease); err != nil {
+			parts.Wipe()
+			return err
+		}
+		plain, leased = append(plain, parts.Values[i].Bytes.Reveal()), leased || p.Lease != nil
+	}
+	filled, err := text.Fill(plain)
+	if err != nil {
+		parts.Wipe()
+		return err
+	}
+	set.Values = append(set.Values, Value{Name: variable, Bytes: secret.New(filled), Leased: leased, Parts: parts.Values})
+	return nil
 }
 
 func (c *Cluster) lease(ctx context.Context, set *Set, variable string, ref name.LeaseReference) error {

@@ -24,6 +24,8 @@ type Value struct {
 	Leased bool
 	// Text is the reference or sealed value that the variable was set to. It is no secret.
 	Text string
+	// Parts are the values that a composed variable is made of.
+	Parts []Value
 }
 
 // Set holds all values of a job, as one call to the cluster returned them.
@@ -40,6 +42,14 @@ func (s *Set) Get(name string) (Value, bool) {
 		return Value{}, false
 	}
 	return s.Values[i], true
+}
+
+// WithParts returns all values, and the parts of composed ones.
+func (s *Set) WithParts() (all []Value) {
+	for _, v := range s.Values {
+		all = append(append(all, v), v.Parts...)
+	}
+	return all
 }
 
 // Only returns the values of some variables. The bytes are shared.
@@ -75,7 +85,7 @@ func (s *Set) Changed(old *Set) []string {
 // because no rotation waits for them.
 func (s *Set) Versions() map[string]uint32 {
 	out := map[string]uint32{}
-	for _, v := range s.Values {
+	for _, v := range s.WithParts() {
 		if v.Secret == "" || v.Pinned {
 			continue
 		}
@@ -88,7 +98,7 @@ func (s *Set) Versions() map[string]uint32 {
 
 // Wipe overwrites the values.
 func (s *Set) Wipe() {
-	for _, v := range s.Values {
+	for _, v := range s.WithParts() {
 		v.Bytes.Wipe()
 	}
 }

@@ -1,6 +1,7 @@
 package values
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"math"
@@ -13,14 +14,16 @@ import (
 // Want says which value a variable gets.
 type Want struct {
 	Name   string
-	Ref    *name.Reference // exactly one of Ref, Lease and Sealed is set
+	Ref    *name.Reference // exactly one of Ref, Lease, Sealed and Composed is set
 	Lease  *name.LeaseReference
 	Sealed string // hizo:v1:…
+
+	Composed *name.Composition `json:",omitempty"` // the agent binds its cache to the JSON of a Job
 }
 
-// Wanted reports whether a text is a reference or a sealed value. Any other text is a plain value.
+// Wanted reports whether a text has a reference or is a sealed value. Any other text is a plain value.
 func Wanted(text string) bool {
-	return name.IsReference(text) || name.IsLeaseReference(text) || seal.Is(text)
+	return name.HasReference(text) || seal.Is(text)
 }
 
 // Sealed reports whether a text is a sealed value.
@@ -29,7 +32,7 @@ func Sealed(text string) bool { return seal.Is(text) }
 // ErrPlain means that a text is a plain value. It does not repeat the text, which may be a secret.
 var ErrPlain = errors.New("neither a reference (hizo://VAULT/PATH#FIELD, hizo-lease://VAULT/ROLE#username) nor a sealed value (hizo:v1:…)")
 
-// ParseWant reads the reference or sealed value that a variable is set to.
+// ParseWant reads the reference, composition or sealed value that a variable is set to.
 func ParseWant(variable, text string) (Want, error) {
 	w := Want{Name: variable}
 	switch {
@@ -44,6 +47,10 @@ func ParseWant(variable, text string) (Want, error) {
 		ref, err := name.ParseLeaseReference(text)
 		w.Lease = &ref
 		return w, err
+	case name.IsComposition(text):
+		c, err := name.ParseComposition(text)
+		w.Composed = &c
+		return w, err
 	case seal.Is(text):
 		if _, err := seal.Parse(text); err != nil {
 			return w, err
@@ -52,6 +59,14 @@ func ParseWant(variable, text string) (Want, error) {
 		return w, nil
 	}
 	return w, ErrPlain
+}
+
+// Resolved returns an error if the value of a variable still has a reference. The program would take that for a password.
+func Resolved(variable string, value []byte) error {
+	if bytes.Contains(value, []byte(name.Scheme)) || bytes.Contains(value, []byte(name.LeaseScheme)) {
+		return fmt.Errorf("the value of %s has an unresolved reference: references count where the variable is declared, not inside of stored or sealed values", variable)
+	}
+	return nil
 }
 
 // Job names all values that one run gets.
@@ -64,7 +79,7 @@ type Job struct {
 // Empty reports whether the run gets no values.
 func (j Job) Empty() bool { return len(j.Wants) == 0 && !j.Pipeline }
 
-// request makes the request for all values. at holds the index in the answer for each of Wants.
+// request makes the request for all values. at holds the index in the answer for each of Wants, or that of its first part.
 func (j Job) request() (r inject.Request, at []int) {
 	r = inject.Request{Execution: j.Execution, Pipeline: j.Pipeline}
 	index := map[name.Reference]int{}
@@ -77,6 +92,13 @@ func (j Job) request() (r inject.Request, at []int) {
 				i = len(r.References)
 				index[*w.Ref] = i
 				r.References = append(r.References, *w.Ref)
+			}
+		case w.Composed != nil:
+			i = len(r.References)
+			for _, p := range w.Composed.Parts {
+				if p.Ref != nil {
+					r.References = append(r.References, *p.Ref)
+				}
 			}
 		case w.Sealed != "":
 			i = len(r.Sealed)

@@ -1,0 +1,115 @@
+package name
+
+import (
+	"fmt"
+	"math"
+	"regexp"
+	"strings"
+)
+
+// Composition is a text with references in braces, such as
+//
+//	postgres://{hizo://ml/pg#username}:{hizo://ml/pg#password}@db/iris
+//
+// Each value is quoted for the place where it stands. {REFERENCE|QUOTING} names a quoting instead.
+type Composition struct {
+	Text  string
+	Parts []Part
+}
+
+// Part is one reference of a Composition. Either Ref or Lease is set.
+type Part struct {
+	Ref     *Reference
+	Lease   *LeaseReference
+	quoting Quoting
+	from    int // where it stands in the text, with its braces
+	to      int
+}
+
+func (p Part) String() string {
+	if p.Ref != nil {
+		return p.Ref.String()
+	}
+	return p.Lease.String()
+}
+
+// HasReference reports whether a reference begins anywhere in a text. The reference may be invalid.
+func HasReference(s string) bool {
+	return strings.Contains(s, Scheme) || strings.Contains(s, LeaseScheme)
+}
+
+// IsComposition reports whether a text has a reference and is more than that. The text may still be invalid.
+func IsComposition(s string) bool { return HasReference(s) && !IsReference(s) && !IsLeaseReference(s) }
+
+// References returns the references in a reference or a composition, each in its one spelling.
+func References(s string) (list []string) {
+	if IsReference(s) || IsLeaseReference(s) {
+		return []string{s}
+	}
+	for _, m := range braced.FindAllStringSubmatch(s, -1) {
+		list = append(list, m[1])
+	}
+	return list
+}
+
+var braced = regexp.MustCompile(`\{(hizo(?:-lease)?://[^{}|]*)(\|[^{}]*)?\}`)
+
+// ParseComposition reads a composition. A reference outside of braces is an error, because a program would take it for the value. Errors
+// match ErrNotCanonical. They repeat references but no other text, which may be a secret.
+func ParseComposition(s string) (Composition, error) {
+	outline := func(s string) string { return braced.ReplaceAllLiteralString(s, "x") }
+	if HasReference(outline(s)) || !HasReference(s) || strings.Contains(s, "${hizo") {
+		return Composition{}, errUnresolved
+	}
+	c := Composition{Text: s}
+	for _, m := range braced.FindAllStringSubmatchIndex(s, maxParts+1) {
+		p, err := parsePart(s[m[2]:m[3]])
+		if err != nil {
+			return Composition{}, err
+		}
+		p.from, p.to = m[0], m[1]
+		if m[4] < 0 {
+			p.quoting = quotingAt(outline(s[:p.from]), outline(s[p.to:]))
+		} else if p.quoting = Quotings[s[m[4]+1:m[5]]]; p.quoting == nil {
+			return Composition{}, &Error{What: "reference", Input: p.String(), Reason: "is followed by an unknown quoting: use url, json, libpq, pgpass, shell or raw"}
+		}
+		if c.Parts = append(c.Parts, p); len(c.Parts) > maxParts {
+			return Composition{}, &Error{What: "reference", Input: p.String(), Reason: fmt.Sprintf("is one too many: a text may have %d", maxParts)}
+		}
+	}
+	return c, nil
+}
+
+const maxParts = 64
+
+var errUnresolved = &Error{What: "reference", Input: Scheme + "...", Reason: "would stay unresolved: inside of a text, write it as {hizo://VAULT/PATH#FIELD}, without a $"}
+
+func parsePart(text string) (Part, error) {
+	if IsLeaseReference(text) {
+		lease, err := ParseLeaseReference(text)
+		return Part{Lease: &lease}, err
+	}
+	ref, err := ParseReference(text)
+	if err == nil && ref.Version > math.MaxUint32 {
+		err = &Error{What: "reference", Input: text, Reason: "names a version that can't exist"}
+	}
+	return Part{Ref: &ref}, err
+}
+
+// Fill returns the text with one value for each part. It fails if a value can't be written at its place.
+func (c Composition) Fill(values [][]byte) ([]byte, error) {
+	size := len(c.Text)
+	for _, v := range values {
+		size += maxQuoted * len(v)
+	}
+	out, at := make([]byte, 0, size), 0 // it never grows, so no copy of a value stays behind
+	for i, p := range c.Parts {
+		next, err := p.quoting(append(out, c.Text[at:p.from]...), values[i])
+		if err != nil {
+			clear(out[:cap(out)])
+			return nil, fmt.Errorf("%s: %w", p, err)
+		}
+		out, at = next, p.to
+	}
+	return append(out, c.Text[at:]...), nil
+}

@@ -1,0 +1,134 @@
+package name
+
+import (
+	"bytes"
+	"errors"
+	"regexp"
+	"strings"
+	"unicode/utf8"
+)
+
+// Quoting appends a value to out, so that a reader of some format gets exactly this value back. Its errors hold no part of the value.
+type Quoting func(out, value []byte) ([]byte, error)
+
+// Quotings has the quotings that people can name.
+var Quotings = map[string]Quoting{
+	"raw":    raw,
+	"url":    percent(""),
+	"json":   within('"', jsonString),
+	"libpq":  within('\'', libpqString),
+	"pgpass": pgpass,
+	"shell":  within('\'', shellString),
+}
+
+// maxQuoted is the most bytes that a quoting writes for one.
+const maxQuoted = 6
+
+var (
+	inURL       = regexp.MustCompile(`://[^\s"]*$`)
+	inAuthority = regexp.MustCompile(`://[^\s"/?#]*$`)
+	beforeHost  = regexp.MustCompile(`^[^\s"/?#]*@`)
+	isJSON      = regexp.MustCompile(`^\s*[{\[][\s{\[]*"`)
+	isLibpq     = regexp.MustCompile(`^\s*(host|hostaddr|port|dbname|user|password|service|sslmode)\s*=[^;&]*$`)
+	escaped     = regexp.MustCompile(`\\.`)
+)
+
+// quotingAt returns the quoting for the place between two texts.
+func quotingAt(before, after string) Quoting {
+	open := func(quote string) bool { return strings.Count(escaped.ReplaceAllString(before, ""), quote)%2 == 1 }
+	libpq := isLibpq.MatchString(before + after)
+	switch {
+	case inAuthority.MatchString(before) && !beforeHost.MatchString(after):
+		return percent(":,[]") // hosts, with their ports
+	case inURL.MatchString(before):
+		return Quotings["url"]
+	case isJSON.MatchString(before) && open(`"`):
+		return jsonString
+	case isJSON.MatchString(before):
+		return Quotings["json"]
+	case libpq && !open("'") && strings.HasSuffix(strings.TrimSpace(before), "=") && (after == "" || after[0] == ' '):
+		return Quotings["libpq"]
+	case libpq && open("'"):
+		return libpqString
+	case libpq:
+		return libpqWord
+	}
+	return raw
+}
+
+func raw(out, value []byte) ([]byte, error) { return append(out, value...), nil }
+
+func within(quote byte, inner Quoting) Quoting {
+	return func(out, value []byte) ([]byte, error) {
+		out, err := inner(append(out, quote), value)
+		return append(out, quote), err
+	}
+}
+
+const hexDigits = "0123456789ABCDEF"
+
+// percent encodes all bytes but the unreserved ones and those in keep (RFC 3986, sections 2.1 and 2.3).
+func percent(keep string) Quoting {
+	return func(out, value []byte) ([]byte, error) {
+		for _, b := range value {
+			if 'a' <= b|0x20 && b|0x20 <= 'z' || '0' <= b && b <= '9' || strings.IndexByte("-._~"+keep, b) >= 0 {
+				out = append(out, b)
+			} else {
+				out = append(out, '%', hexDigits[b>>4], hexDigits[b&15])
+			}
+		}
+		return out, nil
+	}
+}
+
+// jsonString writes the inside of a string (RFC 8259, section 7).
+func jsonString(out, value []byte) ([]byte, error) {
+	if !utf8.Valid(value) {
+		return nil, errors.New("the value is not UTF-8, so JSON can't hold it")
+	}
+	for i, b := range value {
+		if b < ' ' {
+			out = append(out, '\\', 'u', '0', '0', hexDigits[b>>4], hexDigits[b&15])
+		} else {
+			out = backslashed(out, value[i:i+1], `"\`)
+		}
+	}
+	return out, nil
+}
+
+// libpqString writes the inside of a quoted value (PostgreSQL manual, "Keyword/Value Connection Strings").
+func libpqString(out, value []byte) ([]byte, error) {
+	return backslashed(out, value, `'\`), nil
+}
+
+// libpqWord writes a part of a value without quotes.
+func libpqWord(out, value []byte) ([]byte, error) {
+	return backslashed(out, value, "'\\ \t\n\v\f\r"), nil
+}
+
+// pgpass writes a field of a .pgpass file (PostgreSQL manual, "The Password File").
+func pgpass(out, value []byte) ([]byte, error) {
+	if bytes.ContainsAny(value, "\r\n\x00") {
+		return nil, errors.New("the value has a line break or a NUL byte, which a .pgpass file can't hold")
+	}
+	return backslashed(out, value, `:\`), nil
+}
+
+func shellString(out, value []byte) ([]byte, error) {
+	for _, b := range value {
+		if out = append(out, b); b == '\'' {
+			out = append(out, `\''`...)
+		}
+	}
+	return out, nil
+}
+
+func backslashed(out, value []byte, special string) []byte {
+	for _, b := range value {
+		if strings.IndexByte(special, b) >= 0 {
+			out = append(out, '\\')
+		}
+		out = append(out, b)
+	}
+	return out
+}
