@@ -201,6 +201,7 @@ func (t *tx) restart(a *Anew) {
 	for _, have := range all[Rotation](t, "rotation/") {
 		r := *have
 		r.Paused, r.Requested, r.Changed = true, false, t.index
+		r.Reset = r.Reset && r.underWay()
 		t.put(ObjRotation(r.Vault, r.Path), &r)
 	}
 	t.accept()

@@ -25,7 +25,7 @@ var firstNames = map[string]string{
 
 // laterFields are fields that the first release does not have. While they are empty, the lines of the first release stay as they
 // are. Forms that have them get a line of their own.
-var laterFields = map[string]bool{"Pipeline.Confirmed": true}
+var laterFields = map[string]bool{"Pipeline.Confirmed": true, "Rotation.Reset": true}
 
 // fill sets every field below v to a value that is not zero and differs from that of its neighbours.
 func fill(v reflect.Value, path string, n *int) {
@@ -148,6 +148,8 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 	add("object/pipeline+2", encodeObject(pipeline), pipeline, func(b []byte) (any, error) { return decodeObject(ObjPipeline("v", "p"), b) })
 	add("body/100+2", EncodeBody(put), put, func(b []byte) (any, error) { return kindByNumber[100].decodeBody(b) })
 	add("mac/hizo-mac-pipeline-1+2", pipeline.MACBody(), nil, nil)
+	reset := filled(&Rotation{Reset: true})
+	add("object/rotation+3", encodeObject(reset), reset, func(b []byte) (any, error) { return decodeObject(ObjRotation("v", "p"), b) })
 	add("checkpoint/note", filled(&Checkpoint{}).NoteText(), nil, nil)
 	return names, forms, back, values
 }
@@ -218,7 +220,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		"Issuer": "Created MAC Made Changed", "ClaimBinding": "Created MAC Made Changed",
 		"LeaseRole": "MAC Created Changed", "Lease": "MAC State Created Deadline Confirmed Drops Tries NextTry LastError Changed",
 		"OperatorSet": "Confirmed Proposed MAC Changed", "Access": "MAC Enrolled Operators Changed",
-		"Rotation": "MAC Paused Requested NextRun Number Attempt Tries RetryAt Failure FailedAt Created Changed",
+		"Rotation": "MAC Paused Requested NextRun Number Attempt Tries RetryAt Failure FailedAt Created Changed Reset",
 	}
 	domains := map[string]bool{}
 	for _, r := range []MACed{

@@ -92,6 +92,7 @@ var kinds = []Kind{
 	{Number: 125, Body: &RotationStep{}},
 	{Number: 126, Body: &RotationFail{}},
 	{Number: 127, Body: &RotationUse{}},
+	{Number: 128, Body: &RotationReset{}, Since: 3},
 
 	{Number: 130, Body: &ConsumerPut{}},
 	{Number: 131, Body: &ConsumerAck{}},

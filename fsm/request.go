@@ -68,8 +68,12 @@ func (t *tx) recall() outcome {
 	out := outcome{Result: Result{
 		Code: known.Code, Index: known.Index, Version: known.Version, Duplicate: true,
 	}}
-	if _, run := cmd.Body.(*RotationRun); known.Code == CodeOK && !run { // the answer to RotationRun is the number of an attempt, not a version
-		out.versions = []uint32{known.Version}
+	switch cmd.Body.(type) {
+	case *RotationRun, *RotationReset: // the answer is the number of an attempt, not a version
+	default:
+		if known.Code == CodeOK {
+			out.versions = []uint32{known.Version}
+		}
 	}
 	return out
 }

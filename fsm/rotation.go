@@ -74,6 +74,24 @@ type Rotation struct {
 	FailedAt int64
 	Created  int64
 	Changed  uint64
+
+	Reset bool // the attempt that is requested or under way does not prove the current value; since feature level 3
+}
+
+// firstForm implements grown.
+func (r *Rotation) firstForm() any {
+	if r.Reset {
+		return nil
+	}
+	return []any{
+		r.Vault, r.Path, r.Target, r.Options, r.Every, r.Cron, r.Zone, r.Window, r.Grace, r.Wait, r.Deadline, r.RevokeIssued, r.By, r.MAC,
+		r.Paused, r.Requested, r.NextRun, r.Number, r.Attempt, r.Tries, r.RetryAt, r.Failure, r.FailedAt, r.Created, r.Changed,
+	}
+}
+
+// Stuck reports whether an attempt is under way whose last try has failed. From feature level 3 on, a SecretPut ends such an attempt.
+func (r *Rotation) Stuck() bool {
+	return r.Attempt.State == RotationGivingUp || r.underWay() && r.Tries > 0
 }
 
 // RotationAttempt is the attempt under way. Without one, State is RotationIdle.
@@ -88,6 +106,11 @@ type RotationAttempt struct {
 	Failures  uint32
 	Requested bool   // a person asked for it, not the schedule
 	Why       string // in state RotationRetiring: why the old value may go
+}
+
+// Pending reports whether the attempt has a new value that is not current.
+func (a *RotationAttempt) Pending() bool {
+	return a.State != RotationIdle && a.State != RotationPromoted && a.State != RotationRetiring
 }
 
 // RotationRecord is an attempt that ended.
@@ -108,7 +131,7 @@ type RotationRecord struct {
 func (Rotation) MACDomain() string { return "hizo/mac/rotation/1" }
 
 // MACBody covers what a person set. It leaves out how far an attempt has come: whoever edits that on a disk can only make the
-// leader repeat a step, which does no harm.
+// leader repeat a step or leave one out, and gets no value.
 func (r Rotation) MACBody() []byte {
 	return tuple(nil).text(r.Vault).text(r.Path).text(r.Target).options(r.Options).
 		number(uint64(r.Every)).text(r.Cron).text(r.Zone).text(r.Window).number(uint64(r.Grace)).flag(r.Wait).
@@ -117,6 +140,13 @@ func (r Rotation) MACBody() []byte {
 
 // RotationSet stores the schedule of a secret. An attempt that is under way continues with the new settings.
 type RotationSet struct{ Rotation Rotation }
+
+// firstForm implements grown. Only Apply sets Reset, so the command never has it.
+func (b *RotationSet) firstForm() any {
+	r := b.Rotation
+	r.Reset = false
+	return []any{r.firstForm()}
+}
 
 // RotationDelete removes a schedule. While an attempt is under way this takes Force. The new value then stays as a version that
 // is not current, because the server may have it already.
@@ -134,6 +164,10 @@ type RotationPause struct {
 
 // RotationRun asks for an attempt now. Result.Version is the number of that attempt, or of the one under way.
 type RotationRun struct{ Vault, Path string }
+
+// RotationReset is RotationRun for an attempt that does not prove the current value. The answer is CodeRotating if an attempt is
+// under way.
+type RotationReset struct{ Vault, Path string }
 
 // RotationBegin begins an attempt and stores its value as a pending version. Version must be the path's next number. This and the
 // commands below come from the leader and carry its term.
@@ -161,7 +195,7 @@ type RotationFail struct {
 	Message     string // holds no secret value
 	RetryAt     int64
 	GiveUp      bool  // trying again will not help
-	NextRun     int64 // when the schedule is due next; for GiveUp without an attempt
+	NextRun     int64 // with GiveUp: when the next attempt is due. During an attempt it needs feature level 3, and 0 changes nothing
 }
 
 // RotationUse releases the values that the present step needs at the server. Result.Value is []VersionData in the order of Refs.

@@ -30,7 +30,9 @@ func (b *RotationSet) apply(t *tx) outcome {
 	}
 	r.Number, r.Attempt, r.Paused, r.Requested, r.Created = 0, RotationAttempt{}, false, false, t.time
 	r.Tries, r.RetryAt, r.Failure, r.FailedAt = 0, 0, "", 0 // the person may have mended what failed, so try at once
+	r.Reset = false
 	if have := find[Rotation](t, ObjRotation(r.Vault, r.Path)); have != nil {
+		r.Reset = have.Reset
 		r.Number, r.Attempt, r.Paused, r.Requested, r.Created = have.Number, have.Attempt, have.Paused, have.Requested, have.Created
 	}
 	t.putRotation(&r)
@@ -93,6 +95,39 @@ func (b *RotationRun) apply(t *tx) outcome {
 	return outcome{Result: Result{Code: CodeOK, Version: number}}
 }
 
+func (b *RotationReset) apply(t *tx) outcome {
+	have := find[Rotation](t, ObjRotation(b.Vault, b.Path))
+	switch {
+	case have == nil:
+		return refuse(CodeNotFound)
+	case have.underWay():
+		return refuse(CodeRotating)
+	}
+	r := *have
+	r.Reset = true
+	t.putRotation(&r)
+	return (*RotationRun)(b).apply(t)
+}
+
+// endStuckAttempt ends the attempt at a secret because a person stores a version. It returns the text for the audit record, or ""
+// if the attempt goes on.
+func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
+	have := find[Rotation](t, ObjRotation(vault, path))
+	if t.level() < 3 || have == nil || !have.Stuck() {
+		return ""
+	}
+	r := *have
+	r.Failure = fmt.Sprintf("version %d was stored by hand, which ended rotation %d; version %d is kept", version, r.Number, r.Attempt.Version)
+	r.FailedAt = t.time
+	t.endAttempt(&r, RotationDropped, r.Failure)
+	t.putRotation(&r)
+	t.mark(ObjRotations)
+	return r.Failure
+}
+
+// Full reports whether a further pending version would push the current one out. Attempts that were given up count as versions too.
+func (s *Secret) Full() bool { return s.Next+1-s.Oldest > MaxVersions && s.Oldest == s.Current }
+
 // attemptOf returns a copy of the rotation whose attempt a command of the leader names. If that attempt is in another state by
 // now, the leader has to look again. Such commands must carry a term, so that a deposed leader can't change an attempt.
 func (t *tx) attemptOf(vault, path string, id [16]byte, from RotationState) (*Rotation, outcome) {
@@ -124,8 +159,7 @@ func (b *RotationBegin) apply(t *tx) outcome {
 	if b.Version != head.Next || b.Old != head.Current {
 		return superseded(name)
 	}
-	if head.Next+1-head.Oldest > MaxVersions && head.Oldest == head.Current {
-		// Attempts that were given up count as versions too. They must not push out the only version that works.
+	if head.Full() {
 		return refuse(CodeLimit)
 	}
 	if out := t.appendVersion(&head, b.Version, &b.Data); out.Code != CodeOK {
@@ -290,7 +324,7 @@ func (t *tx) endAttempt(r *Rotation, state RotationState, detail string) {
 		State: state, Detail: detail, Failures: a.Failures, Requested: a.Requested,
 	})
 	r.Attempt = RotationAttempt{}
-	r.Tries, r.RetryAt = 0, 0
+	r.Tries, r.RetryAt, r.Reset = 0, 0, false
 	t.emit(Event{Kind: EventRotation, Vault: r.Vault, Path: r.Path, Version: a.Version})
 }
 
@@ -322,9 +356,12 @@ func (b *RotationFail) apply(t *tx) outcome {
 			Number: r.Number, Started: t.time, Ended: t.time, State: RotationGivenUp, Detail: out.note, Failures: r.Tries,
 			Requested: r.Requested,
 		})
-		r.Requested, r.NextRun, r.Tries, r.RetryAt = false, b.NextRun, 0, 0
+		r.Requested, r.Reset, r.NextRun, r.Tries, r.RetryAt = false, false, b.NextRun, 0, 0
 	case b.From == RotationStaged, b.From == RotationApplied, b.From == RotationVerified:
 		r.Attempt.State, r.Attempt.Since, r.Tries, r.RetryAt = RotationGivingUp, t.time, 0, 0
+		if b.NextRun != 0 && t.level() >= 3 {
+			r.NextRun = b.NextRun
+		}
 	default:
 		return refuse(CodeInvalid) // a promoted value is never given up
 	}

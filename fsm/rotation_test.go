@@ -391,3 +391,33 @@ func TestRotationWaitsForConsumers(t *testing.T) {
 		})
 	}
 }
+
+// Logs of earlier levels replay as they did: there, a put never ends an attempt.
+func TestWaysOutOfARotationNeedTheirLevel(t *testing.T) {
+	w := newRotated(t, nil)
+	put := func(cas int64) fsm.Command {
+		return w.do(&fsm.SecretPut{Vault: "ml", Path: "db", Version: 3, CAS: cas, Data: fsmtest.Sealed("ml", "db", 3)})
+	}
+	reset := &fsm.RotationReset{Vault: "ml", Path: "db"}
+	w.want(fsm.CodeLevel, w.do(reset))
+	w.ok(w.stage(2), w.fail(fsm.RotationStaged, false))
+	w.want(fsm.CodeRotating, put(-1))
+	w.ok(announce(w.Builder, "n1", 3), raise(w.Builder, 3), w.advance(1, 2))
+	w.want(fsm.CodeRotating, put(-1)) // the attempt gets on again
+	w.want(fsm.CodeRotating, w.do(reset))
+	w.ok(w.fail(fsm.RotationApplied, true))
+	w.want(fsm.CodeConflict, put(7))
+	if !w.head().Rotating {
+		t.Error("a put that was refused has ended the attempt")
+	}
+	w.ok(put(1))
+	if h := w.head(); h.Rotating || h.Current != 3 || !strings.Contains(w.last().Detail, "ended rotation 1") {
+		t.Errorf("%+v, on record: %q", h, w.last().Detail)
+	}
+	if w.ok(w.do(reset), w.stage(4)); !w.rotation().Reset {
+		t.Error("the attempt is no reset")
+	}
+	if w.ok(w.fail(fsm.RotationStaged, true), w.advance(fsm.RotationGivingUp, fsm.RotationGivenUp)); w.rotation().Reset {
+		t.Error("the next attempt would be a reset too")
+	}
+}

@@ -93,9 +93,13 @@ func (b *SecretPut) apply(t *tx) outcome {
 	if have := find[Secret](t, name); have != nil {
 		head = *have
 	}
+	out := wrote(b.Version)
 	if head.Rotating {
-		// The rotation has made another value valid at the server, which this version would replace.
-		return outcome{Result: Result{Code: CodeRotating, Version: head.Current}}
+		if out.note = t.endStuckAttempt(b.Vault, b.Path, b.Version); out.note == "" {
+			// The rotation has made another value valid at the server, which this version would replace.
+			return outcome{Result: Result{Code: CodeRotating, Version: head.Current}}
+		}
+		head = *find[Secret](t, name)
 	}
 	if b.CAS >= 0 && uint64(b.CAS) != uint64(head.Current) {
 		return outcome{Result: Result{Code: CodeConflict, Version: head.Current}}
@@ -110,7 +114,7 @@ func (b *SecretPut) apply(t *tx) outcome {
 	head.Changed = t.index
 	t.put(name, &head)
 	t.emit(Event{Kind: EventPut, Vault: b.Vault, Path: b.Path, Version: b.Version})
-	return wrote(b.Version)
+	return out
 }
 
 // appendVersion stores a version under the head's next number. If there are too many versions, it removes the oldest. The caller

@@ -48,6 +48,7 @@ var repeatable = map[string]bool{
 	PipelineService_Reseal_FullMethodName:         true,
 	RotationService_List_FullMethodName:           true,
 	RotationService_Show_FullMethodName:           true,
+	RotationService_Try_FullMethodName:            true,
 	RotationService_History_FullMethodName:        true,
 	WatchService_Watch_FullMethodName:             true,
 	WatchService_RegisterConsumer_FullMethodName:  true,

@@ -511,6 +511,110 @@ func (x *RunRotationResponse) GetAttempt() uint32 {
 	return 0
 }
 
+type TryRotationResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Findings      []*RotationFinding     `protobuf:"bytes,1,rep,name=findings,proto3" json:"findings,omitempty"`                     // at most 200
+	GapMillis     int64                  `protobuf:"varint,2,opt,name=gap_millis,json=gapMillis,proto3" json:"gap_millis,omitempty"` // how long jobs would be refused; 0: the account holds two values, or nothing could be measured
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TryRotationResponse) Reset() {
+	*x = TryRotationResponse{}
+	mi := &file_hizov1_rotation_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TryRotationResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TryRotationResponse) ProtoMessage() {}
+
+func (x *TryRotationResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_rotation_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TryRotationResponse.ProtoReflect.Descriptor instead.
+func (*TryRotationResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *TryRotationResponse) GetFindings() []*RotationFinding {
+	if x != nil {
+		return x.Findings
+	}
+	return nil
+}
+
+func (x *TryRotationResponse) GetGapMillis() int64 {
+	if x != nil {
+		return x.GapMillis
+	}
+	return 0
+}
+
+type RotationFinding struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Result        string                 `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"` // "ok", "warning", "fails", "not checked"
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RotationFinding) Reset() {
+	*x = RotationFinding{}
+	mi := &file_hizov1_rotation_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RotationFinding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RotationFinding) ProtoMessage() {}
+
+func (x *RotationFinding) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_rotation_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RotationFinding.ProtoReflect.Descriptor instead.
+func (*RotationFinding) Descriptor() ([]byte, []int) {
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *RotationFinding) GetResult() string {
+	if x != nil {
+		return x.Result
+	}
+	return ""
+}
+
+func (x *RotationFinding) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
 type Rotation struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	Vault            string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
@@ -541,15 +645,16 @@ type Rotation struct {
 	RetryUnix        int64                  `protobuf:"varint,26,opt,name=retry_unix,json=retryUnix,proto3" json:"retry_unix,omitempty"`
 	Failure          string                 `protobuf:"bytes,27,opt,name=failure,proto3" json:"failure,omitempty"` // of the last try
 	FailedUnix       int64                  `protobuf:"varint,28,opt,name=failed_unix,json=failedUnix,proto3" json:"failed_unix,omitempty"`
-	Lagging          []*LaggingConsumer     `protobuf:"bytes,29,rep,name=lagging,proto3" json:"lagging,omitempty"`                                      // live consumers that use an older version than the attempt's; the first 1000
-	LaggingOmitted   uint32                 `protobuf:"varint,30,opt,name=lagging_omitted,json=laggingOmitted,proto3" json:"lagging_omitted,omitempty"` // how many more there are; ListConsumers has them all
+	ServerMayHave    []uint32               `protobuf:"varint,40,rep,packed,name=server_may_have,json=serverMayHave,proto3" json:"server_may_have,omitempty"` // versions, while an attempt is stuck and after one was dropped
+	Lagging          []*LaggingConsumer     `protobuf:"bytes,29,rep,name=lagging,proto3" json:"lagging,omitempty"`                                            // live consumers that use an older version than the attempt's; the first 1000
+	LaggingOmitted   uint32                 `protobuf:"varint,30,opt,name=lagging_omitted,json=laggingOmitted,proto3" json:"lagging_omitted,omitempty"`       // how many more there are; ListConsumers has them all
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Rotation) Reset() {
 	*x = Rotation{}
-	mi := &file_hizov1_rotation_proto_msgTypes[8]
+	mi := &file_hizov1_rotation_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -561,7 +666,7 @@ func (x *Rotation) String() string {
 func (*Rotation) ProtoMessage() {}
 
 func (x *Rotation) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[8]
+	mi := &file_hizov1_rotation_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -574,7 +679,7 @@ func (x *Rotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rotation.ProtoReflect.Descriptor instead.
 func (*Rotation) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{8}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Rotation) GetVault() string {
@@ -773,6 +878,13 @@ func (x *Rotation) GetFailedUnix() int64 {
 	return 0
 }
 
+func (x *Rotation) GetServerMayHave() []uint32 {
+	if x != nil {
+		return x.ServerMayHave
+	}
+	return nil
+}
+
 func (x *Rotation) GetLagging() []*LaggingConsumer {
 	if x != nil {
 		return x.Lagging
@@ -799,7 +911,7 @@ type LaggingConsumer struct {
 
 func (x *LaggingConsumer) Reset() {
 	*x = LaggingConsumer{}
-	mi := &file_hizov1_rotation_proto_msgTypes[9]
+	mi := &file_hizov1_rotation_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +923,7 @@ func (x *LaggingConsumer) String() string {
 func (*LaggingConsumer) ProtoMessage() {}
 
 func (x *LaggingConsumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[9]
+	mi := &file_hizov1_rotation_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +936,7 @@ func (x *LaggingConsumer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaggingConsumer.ProtoReflect.Descriptor instead.
 func (*LaggingConsumer) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{9}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LaggingConsumer) GetPrincipal() string {
@@ -864,7 +976,7 @@ type RotationHistoryResponse struct {
 
 func (x *RotationHistoryResponse) Reset() {
 	*x = RotationHistoryResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[10]
+	mi := &file_hizov1_rotation_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -876,7 +988,7 @@ func (x *RotationHistoryResponse) String() string {
 func (*RotationHistoryResponse) ProtoMessage() {}
 
 func (x *RotationHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[10]
+	mi := &file_hizov1_rotation_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -889,7 +1001,7 @@ func (x *RotationHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotationHistoryResponse.ProtoReflect.Descriptor instead.
 func (*RotationHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{10}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RotationHistoryResponse) GetAttempts() []*Attempt {
@@ -917,7 +1029,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_hizov1_rotation_proto_msgTypes[11]
+	mi := &file_hizov1_rotation_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -929,7 +1041,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[11]
+	mi := &file_hizov1_rotation_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -942,7 +1054,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{11}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Attempt) GetNumber() uint32 {
@@ -1058,7 +1170,14 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x05force\x18\x03 \x01(\bR\x05force\"\x18\n" +
 	"\x16DeleteRotationResponse\"/\n" +
 	"\x13RunRotationResponse\x12\x18\n" +
-	"\aattempt\x18\x01 \x01(\rR\aattempt\"\xfa\a\n" +
+	"\aattempt\x18\x01 \x01(\rR\aattempt\"j\n" +
+	"\x13TryRotationResponse\x124\n" +
+	"\bfindings\x18\x01 \x03(\v2\x18.hizo.v1.RotationFindingR\bfindings\x12\x1d\n" +
+	"\n" +
+	"gap_millis\x18\x02 \x01(\x03R\tgapMillis\"=\n" +
+	"\x0fRotationFinding\x12\x16\n" +
+	"\x06result\x18\x01 \x01(\tR\x06result\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"\xa2\b\n" +
 	"\bRotation\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
@@ -1091,7 +1210,8 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"retry_unix\x18\x1a \x01(\x03R\tretryUnix\x12\x18\n" +
 	"\afailure\x18\x1b \x01(\tR\afailure\x12\x1f\n" +
 	"\vfailed_unix\x18\x1c \x01(\x03R\n" +
-	"failedUnix\x122\n" +
+	"failedUnix\x12&\n" +
+	"\x0fserver_may_have\x18( \x03(\rR\rserverMayHave\x122\n" +
 	"\alagging\x18\x1d \x03(\v2\x18.hizo.v1.LaggingConsumerR\alagging\x12'\n" +
 	"\x0flagging_omitted\x18\x1e \x01(\rR\x0elaggingOmitted\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
@@ -1117,12 +1237,14 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x06detail\x18\b \x01(\tR\x06detail\x12\x1a\n" +
 	"\bfailures\x18\t \x01(\rR\bfailures\x12\x1c\n" +
 	"\trequested\x18\n" +
-	" \x01(\bR\trequested2\x95\x04\n" +
+	" \x01(\bR\trequested2\x9a\x05\n" +
 	"\x0fRotationService\x125\n" +
 	"\x03Set\x12\x1b.hizo.v1.SetRotationRequest\x1a\x11.hizo.v1.Rotation\x12J\n" +
 	"\x04List\x12\x1d.hizo.v1.ListRotationsRequest\x1a\x1e.hizo.v1.ListRotationsResponse\"\x03\x90\x02\x01\x12<\n" +
 	"\x04Show\x12\x1c.hizo.v1.ShowRotationRequest\x1a\x11.hizo.v1.Rotation\"\x03\x90\x02\x01\x12=\n" +
-	"\x03Run\x12\x18.hizo.v1.RotationRequest\x1a\x1c.hizo.v1.RunRotationResponse\x124\n" +
+	"\x03Run\x12\x18.hizo.v1.RotationRequest\x1a\x1c.hizo.v1.RunRotationResponse\x12?\n" +
+	"\x05Reset\x12\x18.hizo.v1.RotationRequest\x1a\x1c.hizo.v1.RunRotationResponse\x12B\n" +
+	"\x03Try\x12\x18.hizo.v1.RotationRequest\x1a\x1c.hizo.v1.TryRotationResponse\"\x03\x90\x02\x01\x124\n" +
 	"\x05Pause\x12\x18.hizo.v1.RotationRequest\x1a\x11.hizo.v1.Rotation\x125\n" +
 	"\x06Resume\x12\x18.hizo.v1.RotationRequest\x1a\x11.hizo.v1.Rotation\x12J\n" +
 	"\aHistory\x12\x18.hizo.v1.RotationRequest\x1a .hizo.v1.RotationHistoryResponse\"\x03\x90\x02\x01\x12I\n" +
@@ -1140,7 +1262,7 @@ func file_hizov1_rotation_proto_rawDescGZIP() []byte {
 	return file_hizov1_rotation_proto_rawDescData
 }
 
-var file_hizov1_rotation_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_hizov1_rotation_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_hizov1_rotation_proto_goTypes = []any{
 	(*RotationRequest)(nil),         // 0: hizo.v1.RotationRequest
 	(*SetRotationRequest)(nil),      // 1: hizo.v1.SetRotationRequest
@@ -1150,40 +1272,47 @@ var file_hizov1_rotation_proto_goTypes = []any{
 	(*DeleteRotationRequest)(nil),   // 5: hizo.v1.DeleteRotationRequest
 	(*DeleteRotationResponse)(nil),  // 6: hizo.v1.DeleteRotationResponse
 	(*RunRotationResponse)(nil),     // 7: hizo.v1.RunRotationResponse
-	(*Rotation)(nil),                // 8: hizo.v1.Rotation
-	(*LaggingConsumer)(nil),         // 9: hizo.v1.LaggingConsumer
-	(*RotationHistoryResponse)(nil), // 10: hizo.v1.RotationHistoryResponse
-	(*Attempt)(nil),                 // 11: hizo.v1.Attempt
-	nil,                             // 12: hizo.v1.SetRotationRequest.OptionsEntry
-	nil,                             // 13: hizo.v1.Rotation.OptionsEntry
+	(*TryRotationResponse)(nil),     // 8: hizo.v1.TryRotationResponse
+	(*RotationFinding)(nil),         // 9: hizo.v1.RotationFinding
+	(*Rotation)(nil),                // 10: hizo.v1.Rotation
+	(*LaggingConsumer)(nil),         // 11: hizo.v1.LaggingConsumer
+	(*RotationHistoryResponse)(nil), // 12: hizo.v1.RotationHistoryResponse
+	(*Attempt)(nil),                 // 13: hizo.v1.Attempt
+	nil,                             // 14: hizo.v1.SetRotationRequest.OptionsEntry
+	nil,                             // 15: hizo.v1.Rotation.OptionsEntry
 }
 var file_hizov1_rotation_proto_depIdxs = []int32{
-	12, // 0: hizo.v1.SetRotationRequest.options:type_name -> hizo.v1.SetRotationRequest.OptionsEntry
-	8,  // 1: hizo.v1.ListRotationsResponse.rotations:type_name -> hizo.v1.Rotation
-	13, // 2: hizo.v1.Rotation.options:type_name -> hizo.v1.Rotation.OptionsEntry
-	9,  // 3: hizo.v1.Rotation.lagging:type_name -> hizo.v1.LaggingConsumer
-	11, // 4: hizo.v1.RotationHistoryResponse.attempts:type_name -> hizo.v1.Attempt
-	1,  // 5: hizo.v1.RotationService.Set:input_type -> hizo.v1.SetRotationRequest
-	3,  // 6: hizo.v1.RotationService.List:input_type -> hizo.v1.ListRotationsRequest
-	2,  // 7: hizo.v1.RotationService.Show:input_type -> hizo.v1.ShowRotationRequest
-	0,  // 8: hizo.v1.RotationService.Run:input_type -> hizo.v1.RotationRequest
-	0,  // 9: hizo.v1.RotationService.Pause:input_type -> hizo.v1.RotationRequest
-	0,  // 10: hizo.v1.RotationService.Resume:input_type -> hizo.v1.RotationRequest
-	0,  // 11: hizo.v1.RotationService.History:input_type -> hizo.v1.RotationRequest
-	5,  // 12: hizo.v1.RotationService.Delete:input_type -> hizo.v1.DeleteRotationRequest
-	8,  // 13: hizo.v1.RotationService.Set:output_type -> hizo.v1.Rotation
-	4,  // 14: hizo.v1.RotationService.List:output_type -> hizo.v1.ListRotationsResponse
-	8,  // 15: hizo.v1.RotationService.Show:output_type -> hizo.v1.Rotation
-	7,  // 16: hizo.v1.RotationService.Run:output_type -> hizo.v1.RunRotationResponse
-	8,  // 17: hizo.v1.RotationService.Pause:output_type -> hizo.v1.Rotation
-	8,  // 18: hizo.v1.RotationService.Resume:output_type -> hizo.v1.Rotation
-	10, // 19: hizo.v1.RotationService.History:output_type -> hizo.v1.RotationHistoryResponse
-	6,  // 20: hizo.v1.RotationService.Delete:output_type -> hizo.v1.DeleteRotationResponse
-	13, // [13:21] is the sub-list for method output_type
-	5,  // [5:13] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	14, // 0: hizo.v1.SetRotationRequest.options:type_name -> hizo.v1.SetRotationRequest.OptionsEntry
+	10, // 1: hizo.v1.ListRotationsResponse.rotations:type_name -> hizo.v1.Rotation
+	9,  // 2: hizo.v1.TryRotationResponse.findings:type_name -> hizo.v1.RotationFinding
+	15, // 3: hizo.v1.Rotation.options:type_name -> hizo.v1.Rotation.OptionsEntry
+	11, // 4: hizo.v1.Rotation.lagging:type_name -> hizo.v1.LaggingConsumer
+	13, // 5: hizo.v1.RotationHistoryResponse.attempts:type_name -> hizo.v1.Attempt
+	1,  // 6: hizo.v1.RotationService.Set:input_type -> hizo.v1.SetRotationRequest
+	3,  // 7: hizo.v1.RotationService.List:input_type -> hizo.v1.ListRotationsRequest
+	2,  // 8: hizo.v1.RotationService.Show:input_type -> hizo.v1.ShowRotationRequest
+	0,  // 9: hizo.v1.RotationService.Run:input_type -> hizo.v1.RotationRequest
+	0,  // 10: hizo.v1.RotationService.Reset:input_type -> hizo.v1.RotationRequest
+	0,  // 11: hizo.v1.RotationService.Try:input_type -> hizo.v1.RotationRequest
+	0,  // 12: hizo.v1.RotationService.Pause:input_type -> hizo.v1.RotationRequest
+	0,  // 13: hizo.v1.RotationService.Resume:input_type -> hizo.v1.RotationRequest
+	0,  // 14: hizo.v1.RotationService.History:input_type -> hizo.v1.RotationRequest
+	5,  // 15: hizo.v1.RotationService.Delete:input_type -> hizo.v1.DeleteRotationRequest
+	10, // 16: hizo.v1.RotationService.Set:output_type -> hizo.v1.Rotation
+	4,  // 17: hizo.v1.RotationService.List:output_type -> hizo.v1.ListRotationsResponse
+	10, // 18: hizo.v1.RotationService.Show:output_type -> hizo.v1.Rotation
+	7,  // 19: hizo.v1.RotationService.Run:output_type -> hizo.v1.RunRotationResponse
+	7,  // 20: hizo.v1.RotationService.Reset:output_type -> hizo.v1.RunRotationResponse
+	8,  // 21: hizo.v1.RotationService.Try:output_type -> hizo.v1.TryRotationResponse
+	10, // 22: hizo.v1.RotationService.Pause:output_type -> hizo.v1.Rotation
+	10, // 23: hizo.v1.RotationService.Resume:output_type -> hizo.v1.Rotation
+	12, // 24: hizo.v1.RotationService.History:output_type -> hizo.v1.RotationHistoryResponse
+	6,  // 25: hizo.v1.RotationService.Delete:output_type -> hizo.v1.DeleteRotationResponse
+	16, // [16:26] is the sub-list for method output_type
+	6,  // [6:16] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_rotation_proto_init() }
@@ -1199,7 +1328,7 @@ func file_hizov1_rotation_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_rotation_proto_rawDesc), len(file_hizov1_rotation_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

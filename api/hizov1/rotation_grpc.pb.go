@@ -25,6 +25,8 @@ const (
 	RotationService_List_FullMethodName    = "/hizo.v1.RotationService/List"
 	RotationService_Show_FullMethodName    = "/hizo.v1.RotationService/Show"
 	RotationService_Run_FullMethodName     = "/hizo.v1.RotationService/Run"
+	RotationService_Reset_FullMethodName   = "/hizo.v1.RotationService/Reset"
+	RotationService_Try_FullMethodName     = "/hizo.v1.RotationService/Try"
 	RotationService_Pause_FullMethodName   = "/hizo.v1.RotationService/Pause"
 	RotationService_Resume_FullMethodName  = "/hizo.v1.RotationService/Resume"
 	RotationService_History_FullMethodName = "/hizo.v1.RotationService/History"
@@ -42,6 +44,10 @@ type RotationServiceClient interface {
 	Show(ctx context.Context, in *ShowRotationRequest, opts ...grpc.CallOption) (*Rotation, error)
 	// Run begins an attempt now, whatever the schedule says.
 	Run(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error)
+	// Reset is Run without the proof that the current value logs in. It is refused while an attempt is under way.
+	Reset(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error)
+	// Try checks what a rotation needs, and changes nothing at the server. It takes 25 seconds at most.
+	Try(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*TryRotationResponse, error)
 	// Pause stops new attempts. Resume starts the schedule again.
 	Pause(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*Rotation, error)
 	Resume(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*Rotation, error)
@@ -92,6 +98,26 @@ func (c *rotationServiceClient) Run(ctx context.Context, in *RotationRequest, op
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RunRotationResponse)
 	err := c.cc.Invoke(ctx, RotationService_Run_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *rotationServiceClient) Reset(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RunRotationResponse)
+	err := c.cc.Invoke(ctx, RotationService_Reset_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *rotationServiceClient) Try(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*TryRotationResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TryRotationResponse)
+	err := c.cc.Invoke(ctx, RotationService_Try_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -149,6 +175,10 @@ type RotationServiceServer interface {
 	Show(context.Context, *ShowRotationRequest) (*Rotation, error)
 	// Run begins an attempt now, whatever the schedule says.
 	Run(context.Context, *RotationRequest) (*RunRotationResponse, error)
+	// Reset is Run without the proof that the current value logs in. It is refused while an attempt is under way.
+	Reset(context.Context, *RotationRequest) (*RunRotationResponse, error)
+	// Try checks what a rotation needs, and changes nothing at the server. It takes 25 seconds at most.
+	Try(context.Context, *RotationRequest) (*TryRotationResponse, error)
 	// Pause stops new attempts. Resume starts the schedule again.
 	Pause(context.Context, *RotationRequest) (*Rotation, error)
 	Resume(context.Context, *RotationRequest) (*Rotation, error)
@@ -176,6 +206,12 @@ func (UnimplementedRotationServiceServer) Show(context.Context, *ShowRotationReq
 }
 func (UnimplementedRotationServiceServer) Run(context.Context, *RotationRequest) (*RunRotationResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Run not implemented")
+}
+func (UnimplementedRotationServiceServer) Reset(context.Context, *RotationRequest) (*RunRotationResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Reset not implemented")
+}
+func (UnimplementedRotationServiceServer) Try(context.Context, *RotationRequest) (*TryRotationResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Try not implemented")
 }
 func (UnimplementedRotationServiceServer) Pause(context.Context, *RotationRequest) (*Rotation, error) {
 	return nil, status.Error(codes.Unimplemented, "method Pause not implemented")
@@ -282,6 +318,42 @@ func _RotationService_Run_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _RotationService_Reset_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RotationRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(RotationServiceServer).Reset(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: RotationService_Reset_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(RotationServiceServer).Reset(ctx, req.(*RotationRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _RotationService_Try_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RotationRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(RotationServiceServer).Try(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: RotationService_Try_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(RotationServiceServer).Try(ctx, req.(*RotationRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _RotationService_Pause_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RotationRequest)
 	if err := dec(in); err != nil {
@@ -376,6 +448,14 @@ var RotationService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Run",
 			Handler:    _RotationService_Run_Handler,
+		},
+		{
+			MethodName: "Reset",
+			Handler:    _RotationService_Reset_Handler,
+		},
+		{
+			MethodName: "Try",
+			Handler:    _RotationService_Try_Handler,
 		},
 		{
 			MethodName: "Pause",

@@ -204,6 +204,9 @@ func (t *turn) dispatch(ctx context.Context) time.Duration {
 func (t *turn) send(ctx context.Context, e *entry) {
 	kind := e.r.Target
 	retry := e.r.Tries > 0
+	if t.inGap(&e.r) { // jobs may be refused, so these have workers of their own
+		kind, retry = kind+" in a gap", false
+	}
 	if t.busy[kind] >= t.cfg.Workers || retry && t.retrying[kind] >= t.cfg.Workers/2 {
 		return
 	}
@@ -308,25 +311,27 @@ func (c *calls) end(key string) {
 }
 
 // bounded makes one call to a target and returns in time, whatever the target does. done is called when the call has returned.
-func (t *turn) bounded(ctx context.Context, r *fsm.Rotation, done func(), f func(ctx context.Context) error) error {
-	key := r.Vault + "/" + r.Path
+// Calls with the same key never overlap.
+func (t *turn) bounded(ctx context.Context, kind, key string, limit time.Duration, done func(), f func(ctx context.Context) error) error {
 	if !t.calls.begin(key) {
 		done()
-		return &target.Error{Kind: r.Target, Step: "call", Message: "an earlier call at the target has not returned yet"}
+		return &target.Error{Kind: kind, Step: "call", Message: "an earlier call at the target has not returned yet"}
 	}
-	ctx, cancel := context.WithTimeout(ctx, t.cfg.CallTimeout)
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	result := make(chan error, 1)
 	go func() {
+		var err error
 		defer cancel()
+		defer func() { result <- err }() // after the key is free, because the next call may follow at once
 		defer done()
 		defer t.calls.end(key)
 		defer func() {
 			if p := recover(); p != nil {
 				// The text of the panic may hold a value.
-				result <- &target.Error{Kind: r.Target, Step: "call", Message: "the target's code failed; this is a bug"}
+				err = &target.Error{Kind: kind, Step: "call", Message: "the target's code failed; this is a bug"}
 			}
 		}()
-		result <- f(ctx)
+		err = f(ctx)
 	}()
 	select {
 	case err := <-result:
@@ -336,7 +341,7 @@ func (t *turn) bounded(ctx context.Context, r *fsm.Rotation, done func(), f func
 	select {
 	case err := <-result: // the call has ended because of ctx, and its error says more
 		return err
-	case <-time.After(t.cfg.CallTimeout / 10):
+	case <-time.After(limit / 10):
 		return fmt.Errorf("the call has not returned: %w", ctx.Err())
 	}
 }

@@ -277,7 +277,7 @@ func TestGivingUp(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w, s := newWorld(t), newAccount("first")
 				w.put("db", "password", "first")
-				w.set("db", "account", nil)
+				w.set("db", "account", func(r *fsm.Rotation) { r.Every = 24 * time.Hour.Milliseconds() })
 				s.fails = c.fails(s)
 				stop := w.elect(engine(map[string]target.Target{"account": s}))
 				if c.state == 0 {

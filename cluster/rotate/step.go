@@ -6,8 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	mathrand "math/rand/v2"
-	"strings"
 	"time"
 
 	"github.com/hizo/hizo/cluster/schedule"
@@ -37,15 +35,6 @@ var stepAfter = map[fsm.RotationState]string{
 	fsm.RotationIdle: "stage", fsm.RotationStaged: "apply", fsm.RotationApplied: "verify", fsm.RotationVerified: "promote",
 	fsm.RotationPromoted: "grace", fsm.RotationRetiring: "retire", fsm.RotationGivingUp: "give-up",
 }
-
-// failure is an error at the server, or with the values for it. It is recorded, and the step is tried again later. Any other
-// error of a step means that the cluster could not be asked; the state then says how far the attempt is.
-type failure struct {
-	message   string
-	permanent bool
-}
-
-func (f *failure) Error() string { return f.message }
 
 // step does what is due next for one rotation, and records it.
 func (t *turn) step(ctx context.Context, r *fsm.Rotation) error {
@@ -77,14 +66,29 @@ func (t *turn) next(ctx context.Context, r *fsm.Rotation) error {
 	case fsm.RotationPromoted:
 		return t.advance(ctx, r, fsm.RotationRetiring)
 	case fsm.RotationRetiring:
-		if r.Attempt.Old == 0 {
-			return t.advance(ctx, r, fsm.RotationRetired)
-		}
-		return t.callThen(ctx, r, fsm.RotationRetired, target.Target.Retire)
+		return t.callThen(ctx, r, fsm.RotationRetired, retire)
 	case fsm.RotationGivingUp:
 		return t.giveUp(ctx, r)
 	}
 	return fmt.Errorf("unknown rotation state %d", r.Attempt.State)
+}
+
+// retire ends the old value, but only while the new one logs in: the grace may have been long.
+func retire(to target.Target, ctx context.Context, a target.Attempt) error {
+	err := to.Verify(ctx, a)
+	if a.Old == nil {
+		return err
+	}
+	if errors.Is(err, target.ErrRefused) && verifyOld(to, ctx, a) == nil {
+		// A restart or a fail-over has lost the change.
+		if err = to.Apply(ctx, a); err == nil {
+			err = to.Verify(ctx, a)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return to.Retire(ctx, a)
 }
 
 // authentic checks that the cluster made the schedule, because it says to which server values are sent.
@@ -97,10 +101,13 @@ func (t *turn) authentic(r *fsm.Rotation) error {
 	return err
 }
 
+// operation is a method of a target, or several of them.
+type operation func(target.Target, context.Context, target.Attempt) error
+
 // callThen calls the target and records the state that the call leads to.
-func (t *turn) callThen(ctx context.Context, r *fsm.Rotation, to fsm.RotationState, f func(target.Target, context.Context, target.Attempt) error) error {
+func (t *turn) callThen(ctx context.Context, r *fsm.Rotation, to fsm.RotationState, f operation) error {
 	step := stepAfter[r.Attempt.State]
-	if err := t.call(ctx, r, step, func(ctx context.Context, to target.Target, a target.Attempt) error { return f(to, ctx, a) }); err != nil {
+	if err := t.call(ctx, r, step, f); err != nil {
 		return err
 	}
 	t.hook("called " + step)
@@ -108,7 +115,7 @@ func (t *turn) callThen(ctx context.Context, r *fsm.Rotation, to fsm.RotationSta
 }
 
 // call calls a target with the values of the attempt, which are released on record for this step.
-func (t *turn) call(ctx context.Context, r *fsm.Rotation, step string, f func(context.Context, target.Target, target.Attempt) error) error {
+func (t *turn) call(ctx context.Context, r *fsm.Rotation, step string, f operation) error {
 	kind, ok := t.cfg.Targets[r.Target]
 	if !ok {
 		return &failure{message: fmt.Sprintf("the node %s knows no target of the kind %s: check its version and configuration", t.ID(), r.Target)}
@@ -117,7 +124,20 @@ func (t *turn) call(ctx context.Context, r *fsm.Rotation, step string, f func(co
 	if err != nil {
 		return err
 	}
-	err = t.bounded(ctx, r, wipe, func(ctx context.Context) error { return f(ctx, kind, a) })
+	limit := t.cfg.CallTimeout
+	if r.Attempt.State == fsm.RotationApplied && t.holdsOne(r) {
+		limit = min(limit, gapLimit)
+	}
+	secret := r.Vault + "/" + r.Path
+	ownAdmin := r.Attempt.Pending() && a.Config[target.OptionAdmin] == secret
+	err = t.bounded(ctx, r.Target, secret, limit, wipe, func(ctx context.Context) error {
+		err := f(kind, ctx, a)
+		if ownAdmin && errors.Is(err, target.ErrRefused) { // this attempt may have changed the administrator's password
+			a.Admin = a.New
+			return f(kind, ctx, a)
+		}
+		return err
+	})
 	if err != nil {
 		if ctx.Err() != nil {
 			return ctx.Err() // the term is over, and the target did not fail
@@ -127,24 +147,6 @@ func (t *turn) call(ctx context.Context, r *fsm.Rotation, step string, f func(co
 	return nil
 }
 
-// failureOf puts an error into words that hold no value. Only the text of a target.Error is safe.
-func failureOf(err error) *failure {
-	f := &failure{permanent: errors.Is(err, target.ErrPermanent)}
-	known, ok := errors.AsType[*target.Error](err)
-	switch {
-	case ok:
-		f.message = known.Error()
-	case errors.Is(err, context.DeadlineExceeded):
-		f.message = "the target did not answer in time"
-	default:
-		f.message = "the target failed, in words that are not shown because they could hold a value"
-	}
-	if len(f.message) > fsm.MaxRotationText {
-		f.message = strings.ToValidUTF8(f.message[:fsm.MaxRotationText], "")
-	}
-	return f
-}
-
 // stage makes the new value and records it. From then on it is the value of this attempt, whichever node leads.
 func (t *turn) stage(ctx context.Context, r *fsm.Rotation) error {
 	nextRun, err := t.nextRun(r)
@@ -152,13 +154,16 @@ func (t *turn) stage(ctx context.Context, r *fsm.Rotation) error {
 		return &failure{message: err.Error(), permanent: true}
 	}
 	head, _ := t.Store().Secret(r.Vault, r.Path)
+	if head.Full() { // before a server makes a key that nobody could store
+		return errFull()
+	}
 	body := fsm.RotationBegin{
 		Vault: r.Vault, Path: r.Path, ID: t.attemptID(), Version: max(head.Next, 1), Old: head.Current, NextRun: nextRun,
 	}
 	staged := *r
 	staged.Attempt = fsm.RotationAttempt{ID: body.ID, Old: head.Current}
 	var value target.Value
-	err = t.call(ctx, &staged, "stage", func(ctx context.Context, to target.Target, a target.Attempt) error {
+	err = t.call(ctx, &staged, "stage", func(to target.Target, ctx context.Context, a target.Attempt) error {
 		made, err := to.Stage(ctx, a)
 		if err == nil {
 			value, err = whole(r.Target, made)
@@ -223,88 +228,4 @@ func (t *turn) advance(ctx context.Context, r *fsm.Rotation, to fsm.RotationStat
 	return t.record(ctx, r, actionTo[to], "", &fsm.RotationStep{
 		Vault: r.Vault, Path: r.Path, ID: r.Attempt.ID, From: r.Attempt.State, To: to,
 	})
-}
-
-// verifyTries is how often the server may refuse a value that it has taken, before the attempt is given up: replicas lag.
-const verifyTries = 3
-
-// fail records a failed try.
-func (t *turn) fail(ctx context.Context, r *fsm.Rotation, f *failure) error {
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	from := r.Attempt.State
-	body := fsm.RotationFail{
-		Vault: r.Vault, Path: r.Path, ID: r.Attempt.ID, From: from, Message: f.message,
-		RetryAt: t.Now().Add(t.backoff(r.Tries)).UnixMilli(),
-	}
-	if f.permanent {
-		switch from {
-		case fsm.RotationIdle:
-			next, err := t.nextRun(r)
-			if err != nil {
-				next = t.Now().Add(t.cfg.BackoffMax).UnixMilli()
-			}
-			body.GiveUp, body.NextRun = true, next
-		case fsm.RotationStaged:
-			body.GiveUp = true
-		case fsm.RotationApplied:
-			body.GiveUp = r.Tries+1 >= verifyTries
-		}
-	}
-	t.log.Warn("a step of a rotation failed", "secret", r.Vault+"/"+r.Path, "step", stepAfter[from], "tries", r.Tries+1,
-		"gives_up", body.GiveUp, "error", f.message)
-	return t.record(ctx, r, ActionFail, stepAfter[from], &body)
-}
-
-// backoff grows with the number of tries, up to its bound. Half of it is random, so that rotations that failed together do not
-// come back together.
-func (t *turn) backoff(tries uint32) time.Duration {
-	d := t.cfg.BackoffMax
-	if tries < 30 {
-		d = min(d, t.cfg.BackoffMin<<tries)
-	}
-	return d/2 + mathrand.N(d/2+1)
-}
-
-// giveUp ends an attempt whose new value the server does not take. First the target stops everything that still runs for the
-// attempt. Then the value that logs in decides, so that no valid value is ever thrown away.
-func (t *turn) giveUp(ctx context.Context, r *fsm.Rotation) error {
-	err := t.call(ctx, r, "fence", func(ctx context.Context, to target.Target, a target.Attempt) error { return to.Fence(ctx, a) })
-	if err != nil {
-		return neverPermanent(err)
-	}
-	t.hook("called give-up")
-	logsIn := func(step string, of func(a target.Attempt) target.Attempt) (bool, error) {
-		err := t.call(ctx, r, step, func(ctx context.Context, to target.Target, a target.Attempt) error { return to.Verify(ctx, of(a)) })
-		if f, ok := errors.AsType[*failure](err); ok && f.permanent {
-			return false, nil
-		}
-		return err == nil, err
-	}
-	if r.Attempt.Old != 0 {
-		old, err := logsIn("verify the current value", func(a target.Attempt) target.Attempt { a.New = a.Old; return a })
-		if err != nil {
-			return neverPermanent(err)
-		}
-		if old {
-			return t.advance(ctx, r, fsm.RotationGivenUp)
-		}
-	}
-	fresh, err := logsIn("verify the new value", func(a target.Attempt) target.Attempt { return a })
-	if err != nil {
-		return neverPermanent(err)
-	}
-	if fresh {
-		return t.advance(ctx, r, fsm.RotationVerified)
-	}
-	return t.advance(ctx, r, fsm.RotationDropped)
-}
-
-// neverPermanent has a failure tried again: giving up is never given up itself.
-func neverPermanent(err error) error {
-	if f, ok := errors.AsType[*failure](err); ok {
-		return &failure{message: f.message}
-	}
-	return err
 }

@@ -15,7 +15,7 @@ import (
 // attempt releases the values that a step needs, with one audit record for each. wipe clears them.
 func (t *turn) attempt(ctx context.Context, r *fsm.Rotation, step string) (a target.Attempt, wipe func(), err error) {
 	cl, _ := t.Store().Cluster()
-	a = target.Attempt{ID: r.Attempt.ID, Cluster: cl.ID, Vault: r.Vault, Path: r.Path, Config: r.Options.Map()}
+	a = target.Attempt{ID: r.Attempt.ID, Cluster: cl.ID, Vault: r.Vault, Path: r.Path, Config: r.Options.Map(), Reset: r.Reset}
 	body := fsm.RotationUse{Vault: r.Vault, Path: r.Path}
 	var into []*target.Value
 	want := func(v *target.Value, ref fsm.Ref) { body.Refs, into = append(body.Refs, ref), append(into, v) }
@@ -89,11 +89,15 @@ func (t *turn) record(ctx context.Context, r *fsm.Rotation, action, detail strin
 	code, ok := errors.AsType[*cluster.CodeError](err)
 	switch {
 	case ok && code.Code == fsm.CodeLimit:
-		return &failure{permanent: true, message: "the secret has as many versions as are kept, all but one of attempts that were given up: mend the target, then put a version by hand"}
+		return errFull()
 	case ok && code.Code == fsm.CodeKeyExhausted:
 		return &failure{permanent: true, message: "the vault's key has wrapped as many data keys as is safe: rotate the vault's key"}
 	}
 	return err
+}
+
+func errFull() error {
+	return &failure{permanent: true, message: "the secret has as many versions as are kept, all but one of attempts that were given up: mend the target, then put a version by hand"}
 }
 
 // superseded says that the state has changed since the step was decided. It is read again.

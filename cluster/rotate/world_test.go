@@ -55,6 +55,7 @@ func newWorld(t *testing.T) *world {
 	})
 	w.build.Time = time.Now().UnixMilli()
 	genesis := w.build.Genesis()
+	genesis.Body.(*fsm.Genesis).Level = fsm.HighestLevel
 	id := genesis.Body.(*fsm.Genesis).Cluster.ID
 	if w.keys, err = keyring.Open(keyring.NewRoot(), 1, id, func(p string, g uint32) (keyring.WrappedKey, error) { return keyring.Static(w.wrapped...)(p, g) }); err != nil {
 		t.Fatal(err)
@@ -345,7 +346,7 @@ func (s *account) Apply(ctx context.Context, a target.Attempt) error {
 	return s.do(ctx, "apply", a, func() error { s.passwords[password(a.New)] = true; return nil })
 }
 
-var errRefused = &target.Error{Kind: "account", Step: "verify", Message: "the server refuses the password", Err: target.ErrPermanent}
+var errRefused = &target.Error{Kind: "account", Step: "verify", Message: "the server refuses the password", Err: errors.Join(target.ErrPermanent, target.ErrRefused)}
 
 func (s *account) Verify(ctx context.Context, a target.Attempt) error {
 	return s.do(ctx, "verify", a, func() error {

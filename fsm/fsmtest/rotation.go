@@ -20,6 +20,8 @@ func (r *Random) rotation(who string) fsm.Command {
 		return r.Command(who, "rotation.delete", on, &fsm.RotationDelete{Vault: have.Vault, Path: have.Path, Force: r.rng.IntN(2) == 0})
 	case 1:
 		return r.Command(who, "rotation.pause", on, &fsm.RotationPause{Vault: have.Vault, Path: have.Path, Paused: r.rng.IntN(2) == 0, NextRun: r.Time})
+	case 4, 5:
+		return r.Command(who, "rotation.run", on, &fsm.RotationReset{Vault: have.Vault, Path: have.Path})
 	case 2, 3:
 		return r.Command(who, "rotation.run", on, &fsm.RotationRun{Vault: have.Vault, Path: have.Path})
 	}

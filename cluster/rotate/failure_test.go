@@ -1,0 +1,201 @@
+package rotate_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/fsm"
+)
+
+var (
+	errAway     = &target.Error{Message: "the server is away"}
+	errNoRight  = &target.Error{Message: "the administrator may not", Err: target.ErrPermanent}
+	errNotBegun = &target.Error{Message: "the administrator may not", Err: errors.Join(target.ErrPermanent, target.ErrUnchanged)}
+)
+
+// onePassword is an account whose old password ends when the new one is set.
+type onePassword struct{ *account }
+
+func (onePassword) HoldsOne(map[string]string) bool { return true }
+
+func (s onePassword) Apply(ctx context.Context, a target.Attempt) error {
+	return s.do(ctx, "apply", a, func() error { s.passwords = map[string]bool{password(a.New): true}; return nil })
+}
+
+func (s onePassword) Fence(ctx context.Context, a target.Attempt) error {
+	return s.do(ctx, "fence", a, func() error { s.passwords = map[string]bool{password(a.Old): true}; return nil })
+}
+
+// rotateNow begins a rotation of ml/db, whose next scheduled run is a month away.
+func rotateNow(t *testing.T, to target.Target, options ...fsm.TargetOption) *world {
+	w := newWorld(t)
+	w.put("db", "password", "first")
+	w.set("db", "account", func(r *fsm.Rotation) {
+		r.Every, r.Grace, r.NextRun, r.Options = 720*time.Hour.Milliseconds(), 60_000, time.Now().UnixMilli(), options
+	})
+	w.elect(engine(map[string]target.Target{"account": to}))
+	return w
+}
+
+func pass(d time.Duration) { sleepUntil(time.Now().Add(d)) }
+
+func (w *world) ended(want ...fsm.RotationState) {
+	w.t.Helper()
+	history := w.history("db")
+	if len(history) != len(want) {
+		w.t.Fatalf("history %+v, want the states %v; the rotation is %+v", history, want, w.rotation("db"))
+	}
+	for i, h := range history {
+		if h.State != want[i] {
+			w.t.Errorf("%+v, want state %d", h, want[i])
+		}
+	}
+}
+
+func TestGapIsBounded(t *testing.T) {
+	for _, trouble := range []string{"verify fails", "verify hangs", "apply fails after its change"} {
+		t.Run(trouble, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newAccount("first")
+				s.fails = func(ctx context.Context, call string, a target.Attempt) (error, bool) {
+					if !strings.HasPrefix(trouble, call) || password(a.New) != "password-1" {
+						return nil, false
+					}
+					if trouble == "verify hangs" {
+						<-ctx.Done()
+					}
+					return errAway, true
+				}
+				w := rotateNow(t, onePassword{s})
+				if pass(12 * time.Second); !s.logsIn("first") {
+					t.Fatal("jobs are still refused")
+				}
+				w.ended(fsm.RotationGivenUp)
+				pass(7 * time.Minute)
+				w.ended(fsm.RotationGivenUp, fsm.RotationRetired)
+			})
+		})
+	}
+}
+
+// The secret is its own administrator here, so the way back needs the new password.
+func TestGapsDoNotRepeatForEver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newAccount("first")
+		s.fails = func(_ context.Context, call string, a target.Attempt) (error, bool) {
+			switch {
+			case call == "verify" && password(a.New) != "first":
+				return errAway, false
+			case !s.logsIn(password(a.Admin)):
+				return &target.Error{Message: "the administrator is refused", Err: target.ErrRefused}, false
+			}
+			return nil, false
+		}
+		w := rotateNow(t, onePassword{s}, fsm.TargetOption{Name: target.OptionAdmin, Value: "ml/db"})
+		pass(5 * time.Hour)
+		w.ended(fsm.RotationGivenUp, fsm.RotationGivenUp, fsm.RotationGivenUp, fsm.RotationGivenUp)
+	})
+}
+
+func TestOldValueIsBackWhenTheServerIs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, back := newAccount("first"), time.Now().Add(20*time.Minute)
+		s.fails = func(_ context.Context, call string, _ target.Attempt) (error, bool) {
+			if time.Now().Before(back) {
+				return map[string]error{"verify": errRefused, "fence": errAway}[call], false
+			}
+			return nil, false
+		}
+		w := rotateNow(t, onePassword{s})
+		if sleepUntil(back.Add(2 * time.Second)); !s.logsIn(w.value("db", "password")) {
+			t.Fatal("jobs are still refused")
+		}
+		if h := w.history("db")[0]; h.State != fsm.RotationGivenUp || !strings.Contains(h.Detail, errRefused.Message) {
+			t.Errorf("the history has lost the reason: %+v", h)
+		}
+	})
+}
+
+func TestGivingUpEndsWithoutTheRightToFence(t *testing.T) {
+	for answer, want := range map[error]fsm.RotationState{errNotBegun: fsm.RotationGivenUp, errNoRight: fsm.RotationDropped} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newAccount("first")
+			s.fails = func(_ context.Context, call string, _ target.Attempt) (error, bool) {
+				return map[string]error{"apply": answer, "fence": errNoRight}[call], false
+			}
+			w := rotateNow(t, onePassword{s})
+			pass(time.Second)
+			w.ended(want)
+		})
+	}
+}
+
+func TestRotationWaitsForAStandby(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, replayed := newAccount("first"), time.Now().Add(20*time.Minute)
+		s.fails = func(_ context.Context, call string, a target.Attempt) (error, bool) {
+			if call == "verify" && password(a.New) != "first" && time.Now().Before(replayed) {
+				return errRefused, false
+			}
+			return nil, false
+		}
+		w := rotateNow(t, s)
+		if pass(19 * time.Minute); w.value("db", "password") != "first" {
+			t.Error("jobs get a value that the standby refuses")
+		}
+		pass(20 * time.Minute)
+		w.finished(s)
+	})
+}
+
+// During the grace, a server that never got the new value takes over, or a person sets another password.
+func TestFinishedOnlyIfTheNewValueLogsIn(t *testing.T) {
+	for _, has := range []string{"first", "by hand"} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newAccount("first")
+			w := rotateNow(t, s)
+			pass(time.Second)
+			s.mu.Lock()
+			s.passwords = map[string]bool{has: true}
+			s.mu.Unlock()
+			if pass(5 * time.Minute); has == "first" {
+				w.finished(s)
+				return
+			}
+			if w.ended(); s.valid() != 1 || s.count("retire") != 0 {
+				t.Errorf("calls: %v", s.made())
+			}
+			w.put("db", "password", has)
+			w.ended(fsm.RotationDropped)
+		})
+	}
+}
+
+func TestPutEndsAnAttemptThatIsStuck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newAccount("first")
+		var mended atomic.Bool
+		s.fails = func(_ context.Context, call string, _ target.Attempt) (error, bool) {
+			if mended.Load() {
+				return nil, false
+			}
+			return map[string]error{"verify": errNoRight, "fence": errAway}[call], false
+		}
+		w := rotateNow(t, onePassword{s})
+		pass(time.Minute)
+		w.put("db", "password", "by hand")
+		w.ended(fsm.RotationDropped)
+		calls := len(s.made())
+		mended.Store(true)
+		pass(time.Hour)
+		if v := w.store.Versions("ml", "db"); v[1].Stage != fsm.StageOld || w.value("db", "password") != "by hand" || len(s.made()) != calls {
+			t.Errorf("versions %+v, later calls %v", v, s.made()[calls:])
+		}
+	})
+}
