@@ -194,6 +194,7 @@ func (s *rotationService) shown(ctx context.Context, a *gate.Answer, vault, path
 		return nil, apierror.New(hizov1.ReasonNotFound) // deleted in between
 	}
 	out := s.describe(a.Store, &r)
+	addRecipients(out, a.Store, &r)
 	noteOmitted(ctx, out)
 	return out, nil
 }
@@ -237,7 +238,7 @@ func (s *rotationService) describe(store *fsm.Store, r *fsm.Rotation) *hizov1.Ro
 		if r.Wait {
 			after = max(after, r.Deadline)
 		}
-		out.RetiresUnix = (a.Promoted + after) / 1000
+		out.RetiresUnix = max(a.Promoted+after, store.PromisedUntil(r)) / 1000
 	}
 	lagging := store.Lagging(r.Vault, r.Path, a.Version)
 	named := min(len(lagging), s.limits.ListPage)

@@ -127,7 +127,9 @@ func (s *secretService) Reveal(ctx context.Context, req *hizov1.RevealRequest) (
 	ref := fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: req.GetVersion()}
 	answer, err := s.gate.Do(ctx, &gate.Call{
 		Subjects: []gate.Subject{t}, Reason: req.GetReason(),
-		Body: func(*gate.Round) (fsm.Body, error) { return &fsm.ReadVersions{Refs: []fsm.Ref{ref}}, nil },
+		Body: func(r *gate.Round) (fsm.Body, error) {
+			return releaseBody(r.Store, fsm.Delivery{Injection: fsm.Injection{Refs: []fsm.Ref{ref}}}), nil
+		},
 	})
 	if err != nil {
 		return nil, err

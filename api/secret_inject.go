@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
@@ -74,6 +75,8 @@ func (s *secretService) injection(req *hizov1.InjectRequest) (*injection, error)
 	switch {
 	case len(req.GetRefs()) == 0 && len(req.GetSealed()) == 0 && !req.GetPipeline():
 		return nil, apierror.Invalid("refs", "name at least one reference, or ask for the pipeline's variables")
+	case in.lifetime() > fsm.MaxLifetime:
+		return nil, apierror.Invalid("lifetime_seconds", "a lifetime is at most %v", fsm.MaxLifetime)
 	case len(req.GetRefs()) > s.limits.Refs:
 		return nil, apierror.Invalid("refs", "at most %d references at a time: split the request", s.limits.Refs)
 	case len(req.GetSealed()) > s.limits.Refs:
@@ -239,16 +242,15 @@ func (in *injection) body(r *gate.Round) (fsm.Body, error) {
 	}
 	reads := make([]fsm.Ref, len(in.refs))
 	for i, ref := range in.refs {
+		if in.lifetime() > 0 && ref.Version != 0 {
+			return nil, apierror.Invalid("lifetime_seconds", "only the current version can have an end date, and %s names a version", ref.Reference)
+		}
 		reads[i] = ref.read()
 	}
-	switch {
-	case len(in.seals) > 0:
-	case len(reads) > 0:
-		return &fsm.ReadVersions{Refs: reads}, nil
-	default:
+	if len(in.seals)+len(reads) == 0 {
 		return nil, nil
 	}
-	body := &fsm.Injection{Vault: in.pipeline.Vault, Pipeline: in.pipeline.Name, Refs: reads}
+	body := fsm.Injection{Vault: in.pipeline.Vault, Pipeline: in.pipeline.Name, Refs: reads}
 	for i, v := range in.seals {
 		o, err := openSealed(r, &in.pipeline, v.variable, v.text)
 		if err != nil {
@@ -257,7 +259,12 @@ func (in *injection) body(r *gate.Round) (fsm.Body, error) {
 		in.values = append(in.values, o)
 		body.SealedValues = append(body.SealedValues, o.digest)
 	}
-	return body, nil
+	return releaseBody(r.Store, fsm.Delivery{Injection: body, Lifetime: in.lifetime().Milliseconds(), Consumer: in.req.GetConsumer()}), nil
+}
+
+// lifetime is the time from the release to its end date; 0: there is none.
+func (in *injection) lifetime() time.Duration {
+	return time.Duration(in.req.GetLifetimeSeconds()) * time.Second
 }
 
 func (in *injection) wipe() {
@@ -270,6 +277,9 @@ func (in *injection) wipe() {
 // answer encrypts what Apply has released to the key of the execution.
 func (in *injection) answer(a *gate.Answer) (*hizov1.InjectResponse, error) {
 	out := &hizov1.InjectResponse{ClusterId: inject.ClusterText(a.Cluster.ID), Principal: a.Caller.Name, Missing: in.missing}
+	if in.lifetime() > 0 {
+		out.UntilUnix = time.UnixMilli(a.Time).Add(in.lifetime()).Unix()
+	}
 	if in.runs {
 		out.OfflineSeconds = in.pipeline.Offline
 	}

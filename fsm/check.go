@@ -68,6 +68,7 @@ func (s *Store) Verify() error {
 	v.leases()
 	v.events()
 	v.consumers()
+	v.recipients()
 	v.pipelines()
 	v.tree()
 	return errors.Join(v.problems...)

@@ -183,18 +183,21 @@ func (b *ConsumerSeen) apply(t *tx) outcome {
 	return done()
 }
 
-// lagging lists the live consumers that use an older version of a secret, by principal and id. It scans, so it is for rare
-// commands.
-func (t *tx) lagging(vault, path string, version uint32) (list []*consumer) {
+// consumersOf lists the consumers of a secret, also stale ones, by principal and id. It scans, so it is for rare commands.
+func (t *tx) consumersOf(vault, path string) (list []*consumer) {
 	prefix := usingPrefix(vault, path)
 	for name := range t.scan(prefix) {
-		c := find[consumer](t, prefixConsumer+name[len(prefix):])
-		if c == nil || c.expires() <= t.time {
-			continue
-		}
-		if u := c.use(vault, path); u != nil && u.Version != 0 && u.Version < version {
+		if c := find[consumer](t, prefixConsumer+name[len(prefix):]); c != nil && c.use(vault, path) != nil {
 			list = append(list, c)
 		}
 	}
 	return list
+}
+
+// lagging lists the live consumers that use an older version of a secret, as consumersOf does.
+func (t *tx) lagging(vault, path string, version uint32) []*consumer {
+	return slices.DeleteFunc(t.consumersOf(vault, path), func(c *consumer) bool {
+		u := c.use(vault, path)
+		return c.expires() <= t.time || u.Version == 0 || u.Version >= version
+	})
 }

@@ -48,6 +48,7 @@ func (t *tx) sweep(limit int) {
 func (t *tx) dropExpired(name string) {
 	if strings.HasPrefix(name, prefixConsumer) {
 		if c := find[consumer](t, name); c != nil {
+			t.keepAsRecipient(c)
 			t.dropConsumer(c)
 		}
 		return

@@ -108,7 +108,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 		"checkpoint/x", "request/x",
 		ObjPipeline("v", "p"), ObjRunner("workload/x"), ObjSealedValueRevocation("v", "p", nil), "event/x", keyEvents,
 		ObjIssuer("x"), ObjClaimBinding("x"), ObjAssertion(nil),
-		"consumer/x", keyConsumers,
+		"consumer/x", keyConsumers, objRecipients("v", "p"),
 		ObjVoters, ObjClock, objIssuerMark("x"), objPipelineMark("v", "p"),
 		ObjLeaseRole("v", "r"), "leaseterms/x", "lease/x", "leasemark/x",
 		ObjRotation("v", "p"), "rotated/x", ObjRotations,

@@ -79,6 +79,7 @@ var kinds = []Kind{
 	{Number: 101, Body: &PipelineDelete{}},
 	{Number: 102, Body: &SealedValueRevocation{}},
 	{Number: 103, Body: &Injection{}, Unremembered: true},
+	{Number: 104, Body: &Delivery{}, Since: 3, Unremembered: true},
 	{Number: 110, Body: &IssuerPut{}},
 	{Number: 111, Body: &IssuerDelete{}},
 	{Number: 112, Body: &ClaimBindingPut{}},

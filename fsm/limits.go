@@ -21,6 +21,7 @@ const (
 	MaxConsumersEach = 2000   // of one principal
 	MaxConsumerID    = 128    // bytes
 	MaxUses          = 64     // secrets of one consumer
+	MaxRecipients    = 100    // named recipients of one value; further ones are counted together
 
 	MaxWraps = 1 << 31 // data keys that one key generation wraps (random 96-bit nonces, NIST SP 800-38D section 8.3)
 )
@@ -41,6 +42,9 @@ const (
 	ConsumerMemory = time.Hour // how long a stale consumer is shown
 
 	OneTimeMemory = 24 * time.Hour // how long an expired one-time credential is kept, for retries
+
+	MaxLifetime    = time.Hour   // from a release to its end date; a recipient can delay the end of an old value by this much
+	LifetimeMargin = time.Minute // how long an old value outlives its last end date, for requests that are under way
 )
 
 // RoleSecurityEngineer is the one role that Apply knows: at least one enabled user or workload must always have it.

@@ -93,6 +93,8 @@ var stored = map[string]storedKind{
 	"event":     {object: &Event{}},                  // INDEX ORDINAL
 	"events":    {object: &eventMark{}},
 
+	"recipients": {object: &Recipients{}}, // VAULT / PATH
+
 	"request": {object: &request{}, uncached: true}, // REQUEST ID, PRINCIPAL
 	"expiry":  {object: &marker{}, uncached: true},  // TIME, name of the object that expires
 }

@@ -35,6 +35,7 @@ func (b *RotationSet) apply(t *tx) outcome {
 		r.Reset = have.Reset
 		r.Number, r.Attempt, r.Paused, r.Requested, r.Created = have.Number, have.Attempt, have.Paused, have.Requested, have.Created
 	}
+	t.beginRecipients(r.Vault, r.Path)
 	t.putRotation(&r)
 	t.mark(ObjRotations)
 	return done()
@@ -243,6 +244,7 @@ func (t *tx) promote(r *Rotation) {
 	head.Changed = t.index
 	t.put(name, &head)
 	r.Attempt.Promoted = t.time
+	t.promoteRecipients(r)
 	t.emit(Event{Kind: EventPromoted, Vault: r.Vault, Path: r.Path, Version: head.Current})
 }
 
@@ -255,11 +257,16 @@ func (t *tx) canRetire(r *Rotation) (why string, due bool) {
 	if r.Wait {
 		behind = len(t.lagging(r.Vault, r.Path, r.Attempt.Version))
 	}
-	return CanRetire(r, t.time, behind)
+	if why, due = CanRetire(r, t.time, behind); !due || t.level() < 3 {
+		return why, due
+	}
+	return t.recipientsAllow(r, why)
 }
 
+const allMoved = "all consumers have moved"
+
 // CanRetire says whether the old value of a promoted attempt may go, and why. now is cluster time, and behind is how many
-// consumers still use an older version.
+// consumers still use an older version. End dates can keep the value longer (Store.PromisedUntil).
 func CanRetire(r *Rotation, now int64, behind int) (why string, due bool) {
 	a := &r.Attempt
 	switch {
@@ -270,7 +277,7 @@ func CanRetire(r *Rotation, now int64, behind int) (why string, due bool) {
 	case !r.Wait:
 		return "the grace is over", true
 	case behind == 0:
-		return "all consumers have moved", true
+		return allMoved, true
 	case now >= a.Promoted+r.Deadline:
 		return fmt.Sprintf("the deadline has passed; consumers that still use an older version: %d", behind), true
 	}

@@ -1204,14 +1204,18 @@ func (x *RevealResponse) GetAuditSequence() uint64 {
 }
 
 type InjectRequest struct {
-	state         protoimpl.MessageState  `protogen:"open.v1"`
-	Refs          []*InjectRequest_Ref    `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`                                     // answered in this order
-	ExecutionKey  []byte                  `protobuf:"bytes,2,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"` // HPKE public key (MLKEM768X25519) made for this one execution
-	Execution     string                  `protobuf:"bytes,3,opt,name=execution,proto3" json:"execution,omitempty"`                           // free text that names the run; encrypted in the audit record
-	Sealed        []*InjectRequest_Sealed `protobuf:"bytes,4,rep,name=sealed,proto3" json:"sealed,omitempty"`                                 // for variables that the caller's pipeline declares as sealed
-	Pipeline      bool                    `protobuf:"varint,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"`                            // all variables of the caller's pipeline
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state        protoimpl.MessageState  `protogen:"open.v1"`
+	Refs         []*InjectRequest_Ref    `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`                                     // answered in this order
+	ExecutionKey []byte                  `protobuf:"bytes,2,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"` // HPKE public key (MLKEM768X25519) made for this one execution
+	Execution    string                  `protobuf:"bytes,3,opt,name=execution,proto3" json:"execution,omitempty"`                           // free text that names the run; encrypted in the audit record
+	Sealed       []*InjectRequest_Sealed `protobuf:"bytes,4,rep,name=sealed,proto3" json:"sealed,omitempty"`                                 // for variables that the caller's pipeline declares as sealed
+	Pipeline     bool                    `protobuf:"varint,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"`                            // all variables of the caller's pipeline
+	// The caller uses the values for this long at most, up to 3600, and no rotation retires them before. No reference may name a
+	// version then. 0: the end is unknown.
+	LifetimeSeconds uint32 `protobuf:"varint,10,opt,name=lifetime_seconds,json=lifetimeSeconds,proto3" json:"lifetime_seconds,omitempty"`
+	Consumer        bool   `protobuf:"varint,11,opt,name=consumer,proto3" json:"consumer,omitempty"` // the caller registers as a consumer, so rotations do not list it as a recipient
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *InjectRequest) Reset() {
@@ -1279,11 +1283,26 @@ func (x *InjectRequest) GetPipeline() bool {
 	return false
 }
 
+func (x *InjectRequest) GetLifetimeSeconds() uint32 {
+	if x != nil {
+		return x.LifetimeSeconds
+	}
+	return 0
+}
+
+func (x *InjectRequest) GetConsumer() bool {
+	if x != nil {
+		return x.Consumer
+	}
+	return false
+}
+
 type InjectResponse struct {
 	state          protoimpl.MessageState     `protogen:"open.v1"`
 	Values         []*InjectResponse_Value    `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
 	ClusterId      string                     `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Principal      string                     `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"`                                  // the caller; part of the HPKE info
+	UntilUnix      int64                      `protobuf:"varint,10,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"`               // the end date that the cluster has recorded, if the request had a lifetime
 	Variables      []*InjectResponse_Variable `protobuf:"bytes,4,rep,name=variables,proto3" json:"variables,omitempty"`                                  // those of sealed in their order, then those of the pipeline by name
 	Pipeline       string                     `protobuf:"bytes,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"`                                    // VAULT/NAME, if the request had sealed or pipeline
 	Missing        []string                   `protobuf:"bytes,6,rep,name=missing,proto3" json:"missing,omitempty"`                                      // variables that the pipeline expects from the job, and that the request did not have
@@ -1341,6 +1360,13 @@ func (x *InjectResponse) GetPrincipal() string {
 		return x.Principal
 	}
 	return ""
+}
+
+func (x *InjectResponse) GetUntilUnix() int64 {
+	if x != nil {
+		return x.UntilUnix
+	}
+	return 0
 }
 
 func (x *InjectResponse) GetVariables() []*InjectResponse_Variable {
@@ -6223,13 +6249,16 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x0eaudit_sequence\x18\x04 \x01(\x04R\rauditSequence\x1a9\n" +
 	"\vFieldsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\xe8\x02\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\xaf\x03\n" +
 	"\rInjectRequest\x12.\n" +
 	"\x04refs\x18\x01 \x03(\v2\x1a.hizo.v1.InjectRequest.RefR\x04refs\x12#\n" +
 	"\rexecution_key\x18\x02 \x01(\fR\fexecutionKey\x12\x1c\n" +
 	"\texecution\x18\x03 \x01(\tR\texecution\x125\n" +
 	"\x06sealed\x18\x04 \x03(\v2\x1d.hizo.v1.InjectRequest.SealedR\x06sealed\x12\x1a\n" +
-	"\bpipeline\x18\x05 \x01(\bR\bpipeline\x1a_\n" +
+	"\bpipeline\x18\x05 \x01(\bR\bpipeline\x12)\n" +
+	"\x10lifetime_seconds\x18\n" +
+	" \x01(\rR\x0flifetimeSeconds\x12\x1a\n" +
+	"\bconsumer\x18\v \x01(\bR\bconsumer\x1a_\n" +
 	"\x03Ref\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -6237,12 +6266,15 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\aversion\x18\x04 \x01(\rR\aversion\x1a0\n" +
 	"\x06Sealed\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"\x97\x04\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"\xb6\x04\n" +
 	"\x0eInjectResponse\x125\n" +
 	"\x06values\x18\x01 \x03(\v2\x1d.hizo.v1.InjectResponse.ValueR\x06values\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x1c\n" +
-	"\tprincipal\x18\x03 \x01(\tR\tprincipal\x12>\n" +
+	"\tprincipal\x18\x03 \x01(\tR\tprincipal\x12\x1d\n" +
+	"\n" +
+	"until_unix\x18\n" +
+	" \x01(\x03R\tuntilUnix\x12>\n" +
 	"\tvariables\x18\x04 \x03(\v2 .hizo.v1.InjectResponse.VariableR\tvariables\x12\x1a\n" +
 	"\bpipeline\x18\x05 \x01(\tR\bpipeline\x12\x18\n" +
 	"\amissing\x18\x06 \x03(\tR\amissing\x12'\n" +

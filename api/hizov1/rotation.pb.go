@@ -634,22 +634,25 @@ type Rotation struct {
 	Paused           bool                   `protobuf:"varint,15,opt,name=paused,proto3" json:"paused,omitempty"`
 	NextRunUnix      int64                  `protobuf:"varint,16,opt,name=next_run_unix,json=nextRunUnix,proto3" json:"next_run_unix,omitempty"`
 	Revision         uint64                 `protobuf:"varint,17,opt,name=revision,proto3" json:"revision,omitempty"`
-	Attempts         uint32                 `protobuf:"varint,18,opt,name=attempts,proto3" json:"attempts,omitempty"`                       // begun so far
-	Stage            string                 `protobuf:"bytes,19,opt,name=stage,proto3" json:"stage,omitempty"`                              // "idle", "requested", "staged", "applied", "verified", "promoted", "retiring", "giving up"
-	Version          uint32                 `protobuf:"varint,20,opt,name=version,proto3" json:"version,omitempty"`                         // new version of the attempt under way
-	OldVersion       uint32                 `protobuf:"varint,21,opt,name=old_version,json=oldVersion,proto3" json:"old_version,omitempty"` // the current version when the attempt began
-	StartedUnix      int64                  `protobuf:"varint,22,opt,name=started_unix,json=startedUnix,proto3" json:"started_unix,omitempty"`
-	PromotedUnix     int64                  `protobuf:"varint,23,opt,name=promoted_unix,json=promotedUnix,proto3" json:"promoted_unix,omitempty"`
-	RetiresUnix      int64                  `protobuf:"varint,24,opt,name=retires_unix,json=retiresUnix,proto3" json:"retires_unix,omitempty"` // when the old value ends at the latest; earlier if all consumers have the new one
-	Tries            uint32                 `protobuf:"varint,25,opt,name=tries,proto3" json:"tries,omitempty"`                                // failed tries of the present step
-	RetryUnix        int64                  `protobuf:"varint,26,opt,name=retry_unix,json=retryUnix,proto3" json:"retry_unix,omitempty"`
-	Failure          string                 `protobuf:"bytes,27,opt,name=failure,proto3" json:"failure,omitempty"` // of the last try
-	FailedUnix       int64                  `protobuf:"varint,28,opt,name=failed_unix,json=failedUnix,proto3" json:"failed_unix,omitempty"`
-	ServerMayHave    []uint32               `protobuf:"varint,40,rep,packed,name=server_may_have,json=serverMayHave,proto3" json:"server_may_have,omitempty"` // versions, while an attempt is stuck and after one was dropped
-	Lagging          []*LaggingConsumer     `protobuf:"bytes,29,rep,name=lagging,proto3" json:"lagging,omitempty"`                                            // live consumers that use an older version than the attempt's; the first 1000
-	LaggingOmitted   uint32                 `protobuf:"varint,30,opt,name=lagging_omitted,json=laggingOmitted,proto3" json:"lagging_omitted,omitempty"`       // how many more there are; ListConsumers has them all
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Not in the answer of List.
+	Recipients          []*Recipient       `protobuf:"bytes,31,rep,name=recipients,proto3" json:"recipients,omitempty"`                                                 // of the old value, then of the current one; at most 102 of each
+	RecipientsSinceUnix int64              `protobuf:"varint,32,opt,name=recipients_since_unix,json=recipientsSinceUnix,proto3" json:"recipients_since_unix,omitempty"` // earlier releases may be missing; 0: none are
+	Attempts            uint32             `protobuf:"varint,18,opt,name=attempts,proto3" json:"attempts,omitempty"`                                                    // begun so far
+	Stage               string             `protobuf:"bytes,19,opt,name=stage,proto3" json:"stage,omitempty"`                                                           // "idle", "requested", "staged", "applied", "verified", "promoted", "retiring", "giving up"
+	Version             uint32             `protobuf:"varint,20,opt,name=version,proto3" json:"version,omitempty"`                                                      // new version of the attempt under way
+	OldVersion          uint32             `protobuf:"varint,21,opt,name=old_version,json=oldVersion,proto3" json:"old_version,omitempty"`                              // the current version when the attempt began
+	StartedUnix         int64              `protobuf:"varint,22,opt,name=started_unix,json=startedUnix,proto3" json:"started_unix,omitempty"`
+	PromotedUnix        int64              `protobuf:"varint,23,opt,name=promoted_unix,json=promotedUnix,proto3" json:"promoted_unix,omitempty"`
+	RetiresUnix         int64              `protobuf:"varint,24,opt,name=retires_unix,json=retiresUnix,proto3" json:"retires_unix,omitempty"` // when the old value ends at the latest; earlier if all consumers have the new one
+	Tries               uint32             `protobuf:"varint,25,opt,name=tries,proto3" json:"tries,omitempty"`                                // failed tries of the present step
+	RetryUnix           int64              `protobuf:"varint,26,opt,name=retry_unix,json=retryUnix,proto3" json:"retry_unix,omitempty"`
+	Failure             string             `protobuf:"bytes,27,opt,name=failure,proto3" json:"failure,omitempty"` // of the last try
+	FailedUnix          int64              `protobuf:"varint,28,opt,name=failed_unix,json=failedUnix,proto3" json:"failed_unix,omitempty"`
+	ServerMayHave       []uint32           `protobuf:"varint,40,rep,packed,name=server_may_have,json=serverMayHave,proto3" json:"server_may_have,omitempty"` // versions, while an attempt is stuck and after one was dropped
+	Lagging             []*LaggingConsumer `protobuf:"bytes,29,rep,name=lagging,proto3" json:"lagging,omitempty"`                                            // live consumers that use an older version than the attempt's; the first 1000
+	LaggingOmitted      uint32             `protobuf:"varint,30,opt,name=lagging_omitted,json=laggingOmitted,proto3" json:"lagging_omitted,omitempty"`       // how many more there are; ListConsumers has them all
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *Rotation) Reset() {
@@ -801,6 +804,20 @@ func (x *Rotation) GetRevision() uint64 {
 	return 0
 }
 
+func (x *Rotation) GetRecipients() []*Recipient {
+	if x != nil {
+		return x.Recipients
+	}
+	return nil
+}
+
+func (x *Rotation) GetRecipientsSinceUnix() int64 {
+	if x != nil {
+		return x.RecipientsSinceUnix
+	}
+	return 0
+}
+
 func (x *Rotation) GetAttempts() uint32 {
 	if x != nil {
 		return x.Attempts
@@ -899,6 +916,99 @@ func (x *Rotation) GetLaggingOmitted() uint32 {
 	return 0
 }
 
+// Recipient is a principal that was given a value and is no live consumer.
+type Recipient struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // empty: all for which the list had no room
+	Old           bool                   `protobuf:"varint,2,opt,name=old,proto3" json:"old,omitempty"`            // of the value that the attempt under way replaces, or else the last finished one
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`    // the newest that it was given
+	Count         uint64                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`        // of releases
+	FirstUnix     int64                  `protobuf:"varint,5,opt,name=first_unix,json=firstUnix,proto3" json:"first_unix,omitempty"`
+	LastUnix      int64                  `protobuf:"varint,6,opt,name=last_unix,json=lastUnix,proto3" json:"last_unix,omitempty"`
+	UntilUnix     int64                  `protobuf:"varint,7,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"` // the last end date; 0: the end is unknown
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Recipient) Reset() {
+	*x = Recipient{}
+	mi := &file_hizov1_rotation_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Recipient) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Recipient) ProtoMessage() {}
+
+func (x *Recipient) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_rotation_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Recipient.ProtoReflect.Descriptor instead.
+func (*Recipient) Descriptor() ([]byte, []int) {
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Recipient) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *Recipient) GetOld() bool {
+	if x != nil {
+		return x.Old
+	}
+	return false
+}
+
+func (x *Recipient) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *Recipient) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Recipient) GetFirstUnix() int64 {
+	if x != nil {
+		return x.FirstUnix
+	}
+	return 0
+}
+
+func (x *Recipient) GetLastUnix() int64 {
+	if x != nil {
+		return x.LastUnix
+	}
+	return 0
+}
+
+func (x *Recipient) GetUntilUnix() int64 {
+	if x != nil {
+		return x.UntilUnix
+	}
+	return 0
+}
+
 type LaggingConsumer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
@@ -911,7 +1021,7 @@ type LaggingConsumer struct {
 
 func (x *LaggingConsumer) Reset() {
 	*x = LaggingConsumer{}
-	mi := &file_hizov1_rotation_proto_msgTypes[11]
+	mi := &file_hizov1_rotation_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +1033,7 @@ func (x *LaggingConsumer) String() string {
 func (*LaggingConsumer) ProtoMessage() {}
 
 func (x *LaggingConsumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[11]
+	mi := &file_hizov1_rotation_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +1046,7 @@ func (x *LaggingConsumer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaggingConsumer.ProtoReflect.Descriptor instead.
 func (*LaggingConsumer) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{11}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LaggingConsumer) GetPrincipal() string {
@@ -976,7 +1086,7 @@ type RotationHistoryResponse struct {
 
 func (x *RotationHistoryResponse) Reset() {
 	*x = RotationHistoryResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[12]
+	mi := &file_hizov1_rotation_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -988,7 +1098,7 @@ func (x *RotationHistoryResponse) String() string {
 func (*RotationHistoryResponse) ProtoMessage() {}
 
 func (x *RotationHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[12]
+	mi := &file_hizov1_rotation_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1001,7 +1111,7 @@ func (x *RotationHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotationHistoryResponse.ProtoReflect.Descriptor instead.
 func (*RotationHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{12}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RotationHistoryResponse) GetAttempts() []*Attempt {
@@ -1029,7 +1139,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_hizov1_rotation_proto_msgTypes[13]
+	mi := &file_hizov1_rotation_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1041,7 +1151,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[13]
+	mi := &file_hizov1_rotation_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1054,7 +1164,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{13}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Attempt) GetNumber() uint32 {
@@ -1177,7 +1287,7 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"gap_millis\x18\x02 \x01(\x03R\tgapMillis\"=\n" +
 	"\x0fRotationFinding\x12\x16\n" +
 	"\x06result\x18\x01 \x01(\tR\x06result\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"\xa2\b\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"\x8a\t\n" +
 	"\bRotation\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
@@ -1196,7 +1306,11 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\fcreated_unix\x18\x0e \x01(\x03R\vcreatedUnix\x12\x16\n" +
 	"\x06paused\x18\x0f \x01(\bR\x06paused\x12\"\n" +
 	"\rnext_run_unix\x18\x10 \x01(\x03R\vnextRunUnix\x12\x1a\n" +
-	"\brevision\x18\x11 \x01(\x04R\brevision\x12\x1a\n" +
+	"\brevision\x18\x11 \x01(\x04R\brevision\x122\n" +
+	"\n" +
+	"recipients\x18\x1f \x03(\v2\x12.hizo.v1.RecipientR\n" +
+	"recipients\x122\n" +
+	"\x15recipients_since_unix\x18  \x01(\x03R\x13recipientsSinceUnix\x12\x1a\n" +
 	"\battempts\x18\x12 \x01(\rR\battempts\x12\x14\n" +
 	"\x05stage\x18\x13 \x01(\tR\x05stage\x12\x18\n" +
 	"\aversion\x18\x14 \x01(\rR\aversion\x12\x1f\n" +
@@ -1216,7 +1330,17 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x0flagging_omitted\x18\x1e \x01(\rR\x0elaggingOmitted\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"v\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc6\x01\n" +
+	"\tRecipient\x12\x1c\n" +
+	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x10\n" +
+	"\x03old\x18\x02 \x01(\bR\x03old\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\x12\x14\n" +
+	"\x05count\x18\x04 \x01(\x04R\x05count\x12\x1d\n" +
+	"\n" +
+	"first_unix\x18\x05 \x01(\x03R\tfirstUnix\x12\x1b\n" +
+	"\tlast_unix\x18\x06 \x01(\x03R\blastUnix\x12\x1d\n" +
+	"\n" +
+	"until_unix\x18\a \x01(\x03R\tuntilUnix\"v\n" +
 	"\x0fLaggingConsumer\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
@@ -1262,7 +1386,7 @@ func file_hizov1_rotation_proto_rawDescGZIP() []byte {
 	return file_hizov1_rotation_proto_rawDescData
 }
 
-var file_hizov1_rotation_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_hizov1_rotation_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_hizov1_rotation_proto_goTypes = []any{
 	(*RotationRequest)(nil),         // 0: hizo.v1.RotationRequest
 	(*SetRotationRequest)(nil),      // 1: hizo.v1.SetRotationRequest
@@ -1275,44 +1399,46 @@ var file_hizov1_rotation_proto_goTypes = []any{
 	(*TryRotationResponse)(nil),     // 8: hizo.v1.TryRotationResponse
 	(*RotationFinding)(nil),         // 9: hizo.v1.RotationFinding
 	(*Rotation)(nil),                // 10: hizo.v1.Rotation
-	(*LaggingConsumer)(nil),         // 11: hizo.v1.LaggingConsumer
-	(*RotationHistoryResponse)(nil), // 12: hizo.v1.RotationHistoryResponse
-	(*Attempt)(nil),                 // 13: hizo.v1.Attempt
-	nil,                             // 14: hizo.v1.SetRotationRequest.OptionsEntry
-	nil,                             // 15: hizo.v1.Rotation.OptionsEntry
+	(*Recipient)(nil),               // 11: hizo.v1.Recipient
+	(*LaggingConsumer)(nil),         // 12: hizo.v1.LaggingConsumer
+	(*RotationHistoryResponse)(nil), // 13: hizo.v1.RotationHistoryResponse
+	(*Attempt)(nil),                 // 14: hizo.v1.Attempt
+	nil,                             // 15: hizo.v1.SetRotationRequest.OptionsEntry
+	nil,                             // 16: hizo.v1.Rotation.OptionsEntry
 }
 var file_hizov1_rotation_proto_depIdxs = []int32{
-	14, // 0: hizo.v1.SetRotationRequest.options:type_name -> hizo.v1.SetRotationRequest.OptionsEntry
+	15, // 0: hizo.v1.SetRotationRequest.options:type_name -> hizo.v1.SetRotationRequest.OptionsEntry
 	10, // 1: hizo.v1.ListRotationsResponse.rotations:type_name -> hizo.v1.Rotation
 	9,  // 2: hizo.v1.TryRotationResponse.findings:type_name -> hizo.v1.RotationFinding
-	15, // 3: hizo.v1.Rotation.options:type_name -> hizo.v1.Rotation.OptionsEntry
-	11, // 4: hizo.v1.Rotation.lagging:type_name -> hizo.v1.LaggingConsumer
-	13, // 5: hizo.v1.RotationHistoryResponse.attempts:type_name -> hizo.v1.Attempt
-	1,  // 6: hizo.v1.RotationService.Set:input_type -> hizo.v1.SetRotationRequest
-	3,  // 7: hizo.v1.RotationService.List:input_type -> hizo.v1.ListRotationsRequest
-	2,  // 8: hizo.v1.RotationService.Show:input_type -> hizo.v1.ShowRotationRequest
-	0,  // 9: hizo.v1.RotationService.Run:input_type -> hizo.v1.RotationRequest
-	0,  // 10: hizo.v1.RotationService.Reset:input_type -> hizo.v1.RotationRequest
-	0,  // 11: hizo.v1.RotationService.Try:input_type -> hizo.v1.RotationRequest
-	0,  // 12: hizo.v1.RotationService.Pause:input_type -> hizo.v1.RotationRequest
-	0,  // 13: hizo.v1.RotationService.Resume:input_type -> hizo.v1.RotationRequest
-	0,  // 14: hizo.v1.RotationService.History:input_type -> hizo.v1.RotationRequest
-	5,  // 15: hizo.v1.RotationService.Delete:input_type -> hizo.v1.DeleteRotationRequest
-	10, // 16: hizo.v1.RotationService.Set:output_type -> hizo.v1.Rotation
-	4,  // 17: hizo.v1.RotationService.List:output_type -> hizo.v1.ListRotationsResponse
-	10, // 18: hizo.v1.RotationService.Show:output_type -> hizo.v1.Rotation
-	7,  // 19: hizo.v1.RotationService.Run:output_type -> hizo.v1.RunRotationResponse
-	7,  // 20: hizo.v1.RotationService.Reset:output_type -> hizo.v1.RunRotationResponse
-	8,  // 21: hizo.v1.RotationService.Try:output_type -> hizo.v1.TryRotationResponse
-	10, // 22: hizo.v1.RotationService.Pause:output_type -> hizo.v1.Rotation
-	10, // 23: hizo.v1.RotationService.Resume:output_type -> hizo.v1.Rotation
-	12, // 24: hizo.v1.RotationService.History:output_type -> hizo.v1.RotationHistoryResponse
-	6,  // 25: hizo.v1.RotationService.Delete:output_type -> hizo.v1.DeleteRotationResponse
-	16, // [16:26] is the sub-list for method output_type
-	6,  // [6:16] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	16, // 3: hizo.v1.Rotation.options:type_name -> hizo.v1.Rotation.OptionsEntry
+	11, // 4: hizo.v1.Rotation.recipients:type_name -> hizo.v1.Recipient
+	12, // 5: hizo.v1.Rotation.lagging:type_name -> hizo.v1.LaggingConsumer
+	14, // 6: hizo.v1.RotationHistoryResponse.attempts:type_name -> hizo.v1.Attempt
+	1,  // 7: hizo.v1.RotationService.Set:input_type -> hizo.v1.SetRotationRequest
+	3,  // 8: hizo.v1.RotationService.List:input_type -> hizo.v1.ListRotationsRequest
+	2,  // 9: hizo.v1.RotationService.Show:input_type -> hizo.v1.ShowRotationRequest
+	0,  // 10: hizo.v1.RotationService.Run:input_type -> hizo.v1.RotationRequest
+	0,  // 11: hizo.v1.RotationService.Reset:input_type -> hizo.v1.RotationRequest
+	0,  // 12: hizo.v1.RotationService.Try:input_type -> hizo.v1.RotationRequest
+	0,  // 13: hizo.v1.RotationService.Pause:input_type -> hizo.v1.RotationRequest
+	0,  // 14: hizo.v1.RotationService.Resume:input_type -> hizo.v1.RotationRequest
+	0,  // 15: hizo.v1.RotationService.History:input_type -> hizo.v1.RotationRequest
+	5,  // 16: hizo.v1.RotationService.Delete:input_type -> hizo.v1.DeleteRotationRequest
+	10, // 17: hizo.v1.RotationService.Set:output_type -> hizo.v1.Rotation
+	4,  // 18: hizo.v1.RotationService.List:output_type -> hizo.v1.ListRotationsResponse
+	10, // 19: hizo.v1.RotationService.Show:output_type -> hizo.v1.Rotation
+	7,  // 20: hizo.v1.RotationService.Run:output_type -> hizo.v1.RunRotationResponse
+	7,  // 21: hizo.v1.RotationService.Reset:output_type -> hizo.v1.RunRotationResponse
+	8,  // 22: hizo.v1.RotationService.Try:output_type -> hizo.v1.TryRotationResponse
+	10, // 23: hizo.v1.RotationService.Pause:output_type -> hizo.v1.Rotation
+	10, // 24: hizo.v1.RotationService.Resume:output_type -> hizo.v1.Rotation
+	13, // 25: hizo.v1.RotationService.History:output_type -> hizo.v1.RotationHistoryResponse
+	6,  // 26: hizo.v1.RotationService.Delete:output_type -> hizo.v1.DeleteRotationResponse
+	17, // [17:27] is the sub-list for method output_type
+	7,  // [7:17] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_rotation_proto_init() }
@@ -1328,7 +1454,7 @@ func file_hizov1_rotation_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_rotation_proto_rawDesc), len(file_hizov1_rotation_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

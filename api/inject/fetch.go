@@ -2,6 +2,7 @@ package inject
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -25,6 +26,12 @@ type Request struct {
 	References []name.Reference
 	Sealed     []Sealed // sealed values in the job's own configuration
 	Pipeline   bool     // all variables of the caller's pipeline
+
+	// Lifetime asks for an end date (Values.Until), before which no rotation retires the values: whole seconds, at most one hour.
+	// No reference may name a version then. 0: the end of their use is unknown.
+	Lifetime time.Duration
+	// Consumer says that the caller registers as a consumer, so rotations do not list it as a recipient.
+	Consumer bool
 }
 
 // Sealed is a sealed value with the name of the variable that it stood in.
@@ -40,6 +47,7 @@ type Values struct {
 	Values    []Value       // of References, in their order
 	Variables []Variable    // of Sealed, in their order, then those of the pipeline by name
 	Offline   time.Duration // how long this machine may keep the values; 0: not at all
+	Until     time.Time     // end date by the clock of this machine, if the request had a Lifetime
 	Missing   []string      // variables that the pipeline expects from the job, and that Sealed did not have
 }
 
@@ -89,14 +97,23 @@ func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 	for _, s := range r.Sealed {
 		request.Sealed = append(request.Sealed, &hizov1.InjectRequest_Sealed{Name: s.Name, Text: s.Text})
 	}
+	request.LifetimeSeconds, request.Consumer = uint32(r.Lifetime/time.Second), r.Consumer
+	asked := time.Now()
 	answer, err := cluster.Inject(ctx, request)
 	if err != nil {
 		return nil, err
+	}
+	if r.Lifetime != 0 && answer.GetUntilUnix() == 0 {
+		return nil, errors.New("the cluster has recorded no end date for the values: upgrade hizod")
 	}
 	values, err := open(key, r, answer)
 	if err != nil {
 		values.Wipe()
 		return nil, err
+	}
+	if r.Lifetime != 0 {
+		// A machine whose clock is behind would reach the cluster's date too late.
+		values.Until = time.Unix(min(answer.GetUntilUnix(), asked.Add(r.Lifetime).Unix()), 0)
 	}
 	return values, nil
 }

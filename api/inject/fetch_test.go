@@ -112,3 +112,21 @@ func TestFetchBelievesNothing(t *testing.T) {
 		}
 	}
 }
+
+// An end date is never later than the cluster has recorded, by either clock. An older server records none.
+func TestFetchNeedsTheEndDateOnRecord(t *testing.T) {
+	fetch := func(recorded int64) (*inject.Values, error) {
+		cluster := &liar{t: t, change: func(r *hizov1.InjectResponse) { r.UntilUnix = recorded }}
+		return inject.Fetch(t.Context(), cluster, inject.Request{Pipeline: true, Lifetime: time.Hour})
+	}
+	if _, err := fetch(0); err == nil {
+		t.Error("got values without an end date")
+	}
+	soon := time.Now().Unix() + 600
+	if got, err := fetch(soon); err != nil || got.Until.Unix() != soon {
+		t.Errorf("this clock is ahead: %+v, %v", got, err)
+	}
+	if got, err := fetch(soon + 7200); err != nil || time.Until(got.Until) > time.Hour {
+		t.Errorf("this clock is behind: %+v, %v", got, err)
+	}
+}

@@ -254,7 +254,7 @@ func (t *turn) due(r *fsm.Rotation) (at time.Time, ever bool) {
 		}
 	case fsm.RotationPromoted:
 		if r.Attempt.Old != 0 {
-			ms = max(ms, r.Attempt.Promoted+r.Grace)
+			ms = max(ms, r.Attempt.Promoted+r.Grace, t.Store().PromisedUntil(r))
 		}
 		if r.Wait && r.Attempt.Old != 0 && ms <= t.Now().UnixMilli() {
 			behind := len(t.Store().Lagging(r.Vault, r.Path, r.Attempt.Version))

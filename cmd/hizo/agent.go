@@ -54,6 +54,7 @@ func (c *agentCmd) Run(s *session) error {
 		return err
 	}
 	log := slog.New(slog.NewTextHandler(s.stderr, nil))
+	job.Consumer = true
 	source := values.NewCluster(job, cl, s.note)
 	defer s.closeSource(source)
 	a, err := agent.New(agent.Options{Config: cfg, Source: source, Away: away, CA: conf.CA, Log: log, Environ: c.inherited()})

@@ -50,6 +50,7 @@ var examples = map[string][]string{
 	"rotation set": {
 		"hizo rotation set ml/db --cron '0 3 * * *' --target postgresql --option host=db.example --option admin=ml/db-admin",
 	},
+	"s3-credentials": {"hizo s3-credentials ml/s3 --kubernetes      # after credential_process = in ~/.aws/config"},
 	"run": {
 		"hizo run -- python3 train.py      # with all variables of this workload's pipeline",
 		"hizo run --env DB_PASSWORD=hizo://ml/db#password -- python3 train.py",

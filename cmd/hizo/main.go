@@ -22,36 +22,37 @@ import (
 type cli struct {
 	Globals `group:"globals"`
 
-	Operator   operatorCmd   `cmd:"" help:"Make and renew the keys and shares with which operators unseal a cluster."`
-	Cluster    clusterCmd    `cmd:"" help:"Initialise, unseal and change the cluster."`
-	Login      loginCmd      `cmd:"" help:"Log in and keep the token in the token file."`
-	Logout     logoutCmd     `cmd:"" help:"Revoke the token and delete the token file."`
-	Whoami     whoamiCmd     `cmd:"" name:"whoami" help:"Show which identity you are logged in as."`
-	Vault      vaultCmd      `cmd:"" help:"Create and list vaults."`
-	Secret     secretCmd     `cmd:"" help:"Store, reveal and manage secrets."`
-	User       userCmd       `cmd:"" help:"Manage the identities of people."`
-	Role       roleCmd       `cmd:"" help:"Grant and revoke roles."`
-	Workload   workloadCmd   `cmd:"" help:"Manage workloads, the identities of jobs and services."`
-	Cert       certCmd       `cmd:"" help:"Issue client certificates."`
-	Token      tokenCmd      `cmd:"" help:"Renew your login, or revoke the tokens of an identity."`
-	Issuer     issuerCmd     `cmd:"" help:"Manage the identity providers that the cluster trusts to log in workloads."`
-	Binding    bindingCmd    `cmd:"" help:"Say which tokens of an identity provider log in as which workload."`
-	Policy     policyCmd     `cmd:"" help:"Manage and explain policies."`
-	Lease      leaseCmd      `cmd:"" help:"Manage database users that are created for one run and dropped after it."`
-	Pipeline   pipelineCmd   `cmd:"" help:"Manage pipelines: which workloads run them, and which variables a run gets."`
-	Seal       sealCmd       `cmd:"" help:"Encrypt a value for one variable of a pipeline, offline."`
-	Reseal     resealCmd     `cmd:"" help:"Encrypt the sealed values in files again, to the newest keys of their pipelines."`
-	Rotation   rotationCmd   `cmd:"" help:"Rotate secrets together with their servers, on schedule or on demand."`
-	Run        runCmd        `cmd:"" help:"Run a command with injected secrets."`
-	Agent      agentCmd      `cmd:"" help:"Keep files, a command or a socket supplied with secrets."`
-	Watch      watchCmd      `cmd:"" help:"Follow changes of secrets: names and versions, never values."`
-	Consumers  consumersCmd  `cmd:"" help:"List which processes use which version of a secret."`
-	Backup     backupCmd     `cmd:"" help:"Make, list and verify backups of the cluster."`
-	Audit      auditCmd      `cmd:"" help:"Read, export and verify the audit log."`
-	Version    versionCmd    `cmd:"" help:"Show the version of this program."`
-	Completion completionCmd `cmd:"" help:"Print a completion script for a shell."`
-	Guard      guardCmd      `cmd:"" name:"__guard" hidden:"" help:"Removes files in memory when the program that made them has ended."`
-	Complete   completeCmd   `cmd:"" name:"__complete" hidden:"" help:"Candidates for a completion script."`
+	Operator   operatorCmd      `cmd:"" help:"Make and renew the keys and shares with which operators unseal a cluster."`
+	Cluster    clusterCmd       `cmd:"" help:"Initialise, unseal and change the cluster."`
+	Login      loginCmd         `cmd:"" help:"Log in and keep the token in the token file."`
+	Logout     logoutCmd        `cmd:"" help:"Revoke the token and delete the token file."`
+	Whoami     whoamiCmd        `cmd:"" name:"whoami" help:"Show which identity you are logged in as."`
+	Vault      vaultCmd         `cmd:"" help:"Create and list vaults."`
+	Secret     secretCmd        `cmd:"" help:"Store, reveal and manage secrets."`
+	User       userCmd          `cmd:"" help:"Manage the identities of people."`
+	Role       roleCmd          `cmd:"" help:"Grant and revoke roles."`
+	Workload   workloadCmd      `cmd:"" help:"Manage workloads, the identities of jobs and services."`
+	Cert       certCmd          `cmd:"" help:"Issue client certificates."`
+	Token      tokenCmd         `cmd:"" help:"Renew your login, or revoke the tokens of an identity."`
+	Issuer     issuerCmd        `cmd:"" help:"Manage the identity providers that the cluster trusts to log in workloads."`
+	Binding    bindingCmd       `cmd:"" help:"Say which tokens of an identity provider log in as which workload."`
+	Policy     policyCmd        `cmd:"" help:"Manage and explain policies."`
+	Lease      leaseCmd         `cmd:"" help:"Manage database users that are created for one run and dropped after it."`
+	Pipeline   pipelineCmd      `cmd:"" help:"Manage pipelines: which workloads run them, and which variables a run gets."`
+	Seal       sealCmd          `cmd:"" help:"Encrypt a value for one variable of a pipeline, offline."`
+	Reseal     resealCmd        `cmd:"" help:"Encrypt the sealed values in files again, to the newest keys of their pipelines."`
+	Rotation   rotationCmd      `cmd:"" help:"Rotate secrets together with their servers, on schedule or on demand."`
+	Run        runCmd           `cmd:"" help:"Run a command with injected secrets."`
+	Agent      agentCmd         `cmd:"" help:"Keep files, a command or a socket supplied with secrets."`
+	S3         s3CredentialsCmd `cmd:"" name:"s3-credentials" help:"Give an S3 client its key with an end date, as its credential_process."`
+	Watch      watchCmd         `cmd:"" help:"Follow changes of secrets: names and versions, never values."`
+	Consumers  consumersCmd     `cmd:"" help:"List which processes use which version of a secret."`
+	Backup     backupCmd        `cmd:"" help:"Make, list and verify backups of the cluster."`
+	Audit      auditCmd         `cmd:"" help:"Read, export and verify the audit log."`
+	Version    versionCmd       `cmd:"" help:"Show the version of this program."`
+	Completion completionCmd    `cmd:"" help:"Print a completion script for a shell."`
+	Guard      guardCmd         `cmd:"" name:"__guard" hidden:"" help:"Removes files in memory when the program that made them has ended."`
+	Complete   completeCmd      `cmd:"" name:"__complete" hidden:"" help:"Candidates for a completion script."`
 }
 
 func main() { os.Exit(run(os.Args[1:])) }

@@ -14,7 +14,7 @@ import (
 type rotationCmd struct {
 	Set     rotationSetCmd     `cmd:"" help:"Set when and at which server a secret is rotated."`
 	List    rotationListCmd    `cmd:"" help:"List the rotations that are set up."`
-	Status  rotationStatusCmd  `cmd:"" help:"Show the state of a rotation, and which consumers still use an older version."`
+	Status  rotationStatusCmd  `cmd:"" help:"Show the state of a rotation, and who may still use the old value."`
 	Run     rotationRunCmd     `cmd:"" help:"Rotate a secret now."`
 	Pause   rotationPauseCmd   `cmd:"" help:"Stop a schedule until it is resumed. A rotation that is under way goes on."`
 	Resume  rotationResumeCmd  `cmd:"" help:"Start a paused schedule again, counted from now."`
@@ -146,6 +146,7 @@ func rotationTable(r *hizov1.Rotation) table {
 	if n := r.GetLaggingOmitted(); n > 0 {
 		t.add("lags behind", fmt.Sprintf("and %d more", n))
 	}
+	t.addRecipients(r)
 	return t
 }
 

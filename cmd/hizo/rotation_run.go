@@ -26,8 +26,9 @@ func (c *rotationRunCmd) Run(s *session, cl *client.Client) error {
 	attempt := asked.GetAttempt()
 	if beforeErr == nil && before.GetAttempts() == attempt && before.GetPromotedUnix() != 0 {
 		return &rotationFailedError{fmt.Sprintf("no new rotation began: rotation %d has made its value current, and the value before it is valid until %s. "+
-			"Run it again after that, or end the old value now with `hizo rotation set` and `--grace 0s`", attempt, clock(before.GetRetiresUnix()))}
+			"Run it again after that, or end the old value now with `hizo rotation set` and `--grace 0s`, unless it was given out with an end date", attempt, clock(before.GetRetiresUnix()))}
 	}
+	s.noteRecipients(before)
 	if !c.Wait && !c.Finished {
 		return s.show(asked, table{rows: [][]string{{"rotation", fmt.Sprint(attempt)}, {"status", "hizo rotation status " + c.Secret.String()}}})
 	}

@@ -38,6 +38,7 @@ type runCmd struct {
 	AllowReserved bool `help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that decide what runs."`
 	Mask          bool `help:"Replace the values in the command's output by ****. The command then runs as a child process."`
 
+	Hold       bool          `help:"Stay as the parent of the command, and as a consumer of its values until it ends. A rotation with --wait-for-consumers keeps them valid that long, up to its deadline."`
 	Watch      bool          `help:"Follow changes of the values while the command runs. Files are updated, and a rotation waits until this command uses the new version."`
 	OnChange   string        `default:"none" placeholder:"none|restart|signal:NAME|exec:COMMAND" help:"With --watch: what to do after a value has changed."`
 	Splay      time.Duration `default:"10s" help:"With --watch: wait a random time up to this before acting, so that not all jobs act at once."`
@@ -75,12 +76,16 @@ func (c *runCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
+	var status child.Status
+	if c.Hold {
+		defer func() { status.Raise() }() // after the consumer has left
+	}
 	defer s.closeSource(source)
 	set, err := source.Fetch(s.ctx)
 	if err != nil {
 		return err
 	}
-	if !c.Mask && !c.Watch && !job.hasFiles() && !source.Leased() {
+	if !c.Mask && !job.wants.Consumer && !job.hasFiles() && !source.Leased() {
 		cmd, err := job.Command(set)
 		if err != nil {
 			return err
@@ -89,14 +94,14 @@ func (c *runCmd) Run(s *session) error {
 		s.close()
 		return s.cannotStart(argv[0], cmd.Replace())
 	}
-	status, err := c.supervise(s, job, source, set, supervise.Config{OnChange: reaction, Stop: stop})
+	status, err = c.supervise(s, job, source, set, supervise.Config{OnChange: reaction, Stop: stop})
 	if err != nil {
 		return s.cannotStart(argv[0], err)
 	}
 	return &exitError{status.ExitCode()}
 }
 
-// supervise runs the command as a child process: its output is masked, its files are removed, or its values followed.
+// supervise runs the command as a child process: its output is masked, its files are removed, or its values held or followed.
 func (c *runCmd) supervise(s *session, job *runJob, source *values.Cluster, set *values.Set, cfg supervise.Config) (child.Status, error) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	defer cancel()
@@ -117,19 +122,22 @@ func (c *runCmd) supervise(s *session, job *runJob, source *values.Cluster, set 
 	}
 	cfg.Job, cfg.First, cfg.Note, cfg.Output = job, set, s.note, s.stderr
 	cfg.Splay, cfg.Grace = c.Splay, c.KillAfter
-	if s.client != nil && !c.given() && (c.Watch || source.Leased()) {
+	if s.client != nil && !c.given() && (job.wants.Consumer || source.Leased()) {
 		go values.KeepToken(ctx, s.client.Auth(), s.note)
 	}
-	if c.Watch {
+	if job.wants.Consumer {
 		// Register as a consumer before the command gets the values, so that a rotation waits for it from the start.
 		said := set.Versions()
 		if err := source.Uses(ctx, said); err != nil {
 			return child.Status{}, err
 		}
 		cfg.InUse = values.NewAcknowledger(ctx, source, said, s.note).Uses
+	}
+	if c.Watch {
 		cfg.News = values.Follow(ctx, source, false, s.note)
 	}
 	cfg.Keeper = child.NewKeeper(child.Streams{In: s.stdin, Out: s.stdout, Err: s.stderr})
+	cfg.Keeper.PassIgnored = c.Hold
 	defer cfg.Keeper.Close()
 	return supervise.Run(ctx, cfg)
 }
@@ -161,6 +169,7 @@ func (c *runCmd) job(argv []string) (*runJob, error) {
 		return nil, err
 	}
 	job := &runJob{argv: argv, vars: vars, pristine: c.Pristine, inherited: c.inherited(), mode: os.FileMode(mode)}
+	job.wants.Consumer = c.Hold || c.Watch
 	job.wants.Execution = c.Execution
 	if job.wants.Execution == "" {
 		job.wants.Execution = filepath.Base(argv[0]) // without its arguments, which may be secrets

@@ -43,6 +43,9 @@ func (r *Random) pipeline(who string) fsm.Command {
 			body.SealedValues = append(body.SealedValues, HashOf(r.name("seal", 9)))
 		}
 		c := r.Command(who, "open", where, &body)
+		if r.store.Level() >= 3 && len(body.SealedValues) < 2 {
+			c.Body = &fsm.Delivery{Injection: body, Lifetime: r.rng.Int64N(2) * 1000, Consumer: r.rng.IntN(4) == 0}
+		}
 		for len(c.Audits) < len(body.Refs)+len(body.SealedValues) {
 			c.Audits = append(c.Audits, c.Audits[0])
 		}

@@ -62,6 +62,17 @@ func (s Status) ExitCode() int {
 	return s.Code
 }
 
+// Raise ends this process by the signal that ended the child, if that is SIGHUP, SIGINT, SIGTERM or SIGKILL. Otherwise it returns:
+// the Go runtime handles other signals itself, and process 1 can't end by a signal of its own. Close the Keeper first.
+func (s Status) Raise() {
+	switch s.Signal {
+	case unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGKILL:
+		if pid := unix.Getpid(); pid != 1 && unix.Kill(pid, s.Signal) == nil {
+			time.Sleep(time.Second) // another thread may get the signal
+		}
+	}
+}
+
 func (s Status) String() string {
 	if s.Signal != 0 {
 		return fmt.Sprintf("ended by %s", unix.SignalName(s.Signal))

@@ -15,6 +15,10 @@ type Streams struct{ In, Out, Err *os.File }
 
 // Keeper starts children one after another. It gives each the terminal and the signals of this process.
 type Keeper struct {
+	// PassIgnored has children begin with SIGHUP and SIGINT ignored if this process did, as under nohup.
+	PassIgnored bool
+
+	ignored []os.Signal
 	streams Streams
 	signals chan os.Signal
 	tty     *terminal // of this process; nil: there is none
@@ -45,6 +49,11 @@ func caught() []os.Signal {
 func NewKeeper(s Streams) *Keeper {
 	k := &Keeper{streams: s, signals: make(chan os.Signal, 64), over: make(chan struct{})}
 	k.tty = openTerminal(s.In)
+	for _, sig := range []os.Signal{unix.SIGHUP, unix.SIGINT} {
+		if signal.Ignored(sig) {
+			k.ignored = append(k.ignored, sig)
+		}
+	}
 	signal.Notify(k.signals, caught()...)
 	becomeReaper()
 	return k
@@ -94,6 +103,10 @@ func (k *Keeper) Start(cmd Command) (*Child, error) {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	if k.PassIgnored && len(k.ignored) > 0 {
+		signal.Ignore(k.ignored...)
+		defer signal.Notify(k.signals, k.ignored...) // the child may set a handler
+	}
 	env := append([]string{}, cmd.Env...) // for nil, the child would inherit the environment of this process
 	p, err := os.StartProcess(cmd.Path, cmd.Argv, &os.ProcAttr{Env: env, Files: files, Sys: attr})
 	if err != nil {

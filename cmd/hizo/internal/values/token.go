@@ -38,6 +38,6 @@ func KeepToken(ctx context.Context, auth hizov1.AuthServiceClient, note func(for
 		}
 	}
 	if ctx.Err() == nil {
-		note("hizo: the login ends at %s and can't be renewed: changes of the values are not followed after that", end.UTC().Format(time.RFC3339))
+		note("hizo: the login ends at %s and can't be renewed: changes of the values are not followed after that, and no rotation waits for this run", end.UTC().Format(time.RFC3339))
 	}
 }

@@ -74,6 +74,7 @@ type Job struct {
 	Execution string // name of the run in the audit log
 	Wants     []Want
 	Pipeline  bool // also all variables of the workload's pipeline that are not among Wants
+	Consumer  bool // the run reports which versions it uses (Source.Uses)
 }
 
 // Empty reports whether the run gets no values.
@@ -81,7 +82,7 @@ func (j Job) Empty() bool { return len(j.Wants) == 0 && !j.Pipeline }
 
 // request makes the request for all values. at holds the index in the answer for each of Wants, or that of its first part.
 func (j Job) request() (r inject.Request, at []int) {
-	r = inject.Request{Execution: j.Execution, Pipeline: j.Pipeline}
+	r = inject.Request{Execution: j.Execution, Pipeline: j.Pipeline, Consumer: j.Consumer}
 	index := map[name.Reference]int{}
 	for _, w := range j.Wants {
 		i := 0

@@ -1,0 +1,131 @@
+package fsm_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/hizo/hizo/fsm"
+)
+
+var (
+	currentDB = fsm.Ref{Vault: "ml", Path: "db"}
+	firstDB   = fsm.Ref{Vault: "ml", Path: "db", Version: 1}
+)
+
+// newListed is a world at the level that lists recipients. It has no rotation yet.
+func newListed(t *testing.T) *rotated {
+	w := &rotated{newWorld(t)}
+	w.ok(announce(w.Builder, "n1", 3), raise(w.Builder, 3))
+	return w
+}
+
+// schedule sets a rotation without a grace, which waits one second for consumers.
+func (w *rotated) schedule() {
+	w.ok(w.do(&fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: "db", Target: "generated", Every: 86_400_000, Wait: true, Deadline: 1000}}))
+}
+
+func (w *rotated) deliver(principal string, d fsm.Delivery, refs ...fsm.Ref) fsm.Command {
+	c := w.Read(principal, refs...)
+	d.Injection.Refs = refs
+	c.Body = &d
+	return c
+}
+
+// finish ends a promoted attempt, and returns what the history says of it.
+func (w *rotated) finish() string {
+	w.t.Helper()
+	w.ok(w.advance(4, 5), w.advance(5, 7))
+	history := w.s.RotationHistory("ml", "db")
+	return history[len(history)-1].Detail
+}
+
+func TestRecipientsAreNamed(t *testing.T) {
+	w := newListed(t)
+	w.ok(w.deliver("workload/early", fsm.Delivery{}, currentDB))
+	w.schedule()
+	set := w.s.Time()
+	first := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{}, currentDB, currentDB)).Time
+	w.later(5000)
+	w.schedule() // changes nothing of the list
+	last := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{}, currentDB)).Time
+	w.ok(w.deliver("workload/watching", fsm.Delivery{Consumer: true}, currentDB))
+	w.apply(w.deliver("workload/refused", fsm.Delivery{}, currentDB, fsm.Ref{Vault: "ml", Path: "missing"}))
+	want := []fsm.Recipient{{Principal: "workload/train", Version: 1, Count: 2, First: first, Last: last}}
+	if got := w.s.Recipients("ml", "db").Current; got.Since != set || !slices.Equal(got.Entries, want) {
+		t.Errorf("got %+v, want %+v since %d", got, want, set)
+	}
+	w.toPromoted()
+	w.ok(w.deliver("workload/pinned", fsm.Delivery{Consumer: true}, firstDB))
+	if got := w.finish(); got != "no consumer is left to wait for; given the old value, end unknown: workload/train, workload/pinned" {
+		t.Errorf("the history says %q", got)
+	}
+	w.ok(w.stage(3), w.advance(1, 2), w.advance(2, 3), w.advance(3, 4), w.deliver("workload/late", fsm.Delivery{}, currentDB))
+	if got := w.finish(); got != "all consumers have moved" {
+		t.Errorf("nobody was given version 2, and the history says %q", got)
+	}
+}
+
+func TestRecipientsBeforeTheRotationAreUnknown(t *testing.T) {
+	w := newListed(t)
+	w.schedule()
+	w.toPromoted()
+	if got := w.finish(); !strings.Contains(got, "; other runs before 20") {
+		t.Errorf("the history says %q", got)
+	}
+}
+
+func TestStaleConsumersAreRecipients(t *testing.T) {
+	for _, silence := range []int64{10_000, 10_000 + fsm.ConsumerMemory.Milliseconds()} {
+		w := newListed(t)
+		w.schedule()
+		w.ok(w.do(&fsm.ConsumerPut{ID: "job", TTL: 10_000, Uses: []fsm.Use{{Vault: "ml", Path: "db", Version: 1}}}))
+		w.later(silence)
+		w.toPromoted()
+		if got := w.s.Recipients("ml", "db").Old.Entries; len(got) != 1 || got[0].Count != 1 {
+			t.Errorf("after %d ms: %+v", silence, got)
+		}
+		if got := w.finish(); !strings.HasSuffix(got, "end unknown: user/alice") {
+			t.Errorf("after %d ms the history says %q", silence, got)
+		}
+	}
+}
+
+// An end date counts whatever grace and deadline say, also if it is older than the rotation or the list is full.
+func TestRecipientsKeepTheirEndDates(t *testing.T) {
+	w := newListed(t)
+	hour := fsm.MaxLifetime.Milliseconds()
+	w.want(fsm.CodeInvalid, w.deliver("workload/train", fsm.Delivery{Lifetime: hour + 1}, currentDB))
+	w.want(fsm.CodeInvalid, w.deliver("workload/train", fsm.Delivery{Lifetime: hour}, firstDB))
+	for i := range 2 * fsm.MaxRecipients {
+		w.ok(w.deliver(fmt.Sprint("workload/w", i), fsm.Delivery{Lifetime: 1000}, currentDB))
+	}
+	ends := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{Lifetime: hour}, currentDB)).Time + hour + 60_000
+	w.ok(w.deliver("workload/train", fsm.Delivery{Lifetime: 1000}, currentDB)) // takes nothing back
+	if got := w.s.Recipients("ml", "db").Current.Entries; len(got) != fsm.MaxRecipients+1 || got[fsm.MaxRecipients].Count != fsm.MaxRecipients+2 {
+		t.Fatalf("the list: %+v", got)
+	}
+	w.later(5000)
+	w.schedule()
+	w.toPromoted()
+	w.ok(w.deliver("workload/train", fsm.Delivery{Lifetime: hour}, currentDB)) // the new value
+	if got := w.s.PromisedUntil(new(w.rotation())); got != ends {
+		t.Errorf("promised until %d, want %d", got, ends)
+	}
+	w.later(ends - w.s.Time() - 100)
+	w.want(fsm.CodeSuperseded, w.advance(4, 5))
+	w.later(100)
+	if got := w.finish(); !strings.HasSuffix(got, "the last end date has passed") {
+		t.Errorf("the history says %q", got)
+	}
+}
+
+func TestRecipientsNeedTheirLevel(t *testing.T) {
+	w := newRotated(t, nil)
+	w.want(fsm.CodeLevel, w.deliver("workload/train", fsm.Delivery{}, currentDB))
+	w.toPromoted()
+	if got := w.s.Recipients("ml", "db"); got.Promoted != 0 {
+		t.Errorf("stored what older builds can't read: %+v", got)
+	}
+}
