@@ -47,7 +47,7 @@ PLAIN_PKG = ./chaos/... ./cmd/... ./cluster ./cluster/rotate/... ./cluster/sched
 
 .PHONY: test
 test: ## Run all tests (installs missing programs if possible); RACE=1: some with the race detector
-	@tools/install-deps.sh gcc softhsm2 python3 postgresql mariadb-server redis-server prometheus
+	@tools/install-deps.sh gcc softhsm2 python3 postgresql mariadb-server redis-server slapd prometheus
 ifdef RACE
 	$(GO) test -vet=off -race -timeout 10m $(RACE_PKG)
 	$(GO) test -vet=off -race -timeout 10m ./cluster -run '$(RACE_CLUSTER)'
@@ -61,7 +61,8 @@ endif
 	$(GO) -C tools/manifests test -count=1 ./... # it reads files outside of its module, whose changes Go's test cache does not notice
 
 .PHONY: test-landscapes
-test-landscapes: ## Rotate at real servers with replicas, poolers, fail-overs and limits; `make test` runs the shortest of each kind
+test-landscapes: $(TOOLS)/versitygw ## Rotate at real servers with replicas, poolers, fail-overs and limits; `make test` runs the shortest of each kind
+	@tools/install-deps.sh --require slapd
 	@mkdir -p build
 	CI=true $(GO) test ./cluster/rotate -run '^TestLandscape' -landscapes -count=1 -timeout 30m -v | tee build/landscapes.txt | grep -v '^=== \|landscape tried'
 	@tried=$$(grep -c 'landscape tried' build/landscapes.txt); echo "$$tried combinations"; [ "$$tried" -ge 60 ]
@@ -109,10 +110,12 @@ tools: ## Build the pinned development tools into build/tools
 	@$(GO) -C tools build -o ../$(TOOLS)/ tool ./importrule ./protoc-gen-repeatable
 
 # The S3 server takes 200 s of processor time to build, so it is a module of its own.
-.PHONY: s3
-s3: ## Build the pinned S3 server into build/tools and test backups to a bucket against it
+$(TOOLS)/versitygw: tools/s3/go.mod
 	@mkdir -p $(TOOLS)
-	$(GO) -C tools/s3 build -o ../../$(TOOLS)/versitygw github.com/versity/versitygw/cmd/versitygw
+	$(GO) -C tools/s3 build -o ../../$@ github.com/versity/versitygw/cmd/versitygw
+
+.PHONY: s3
+s3: $(TOOLS)/versitygw ## Build the pinned S3 server into build/tools and test backups to a bucket against it
 	$(GO) test -count=1 ./cluster/backup/s3
 
 .PHONY: goflags

@@ -91,7 +91,7 @@ fi
 if command -v systemctl >/dev/null; then
   for package in "${missing[@]}"; do
     case $package in
-      postgresql | redis-server | prometheus) unit=$package ;;
+      postgresql | redis-server | prometheus | slapd) unit=$package ;;
       mariadb-server) unit=mariadb ;;
       *) continue ;;
     esac

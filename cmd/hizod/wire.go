@@ -72,6 +72,8 @@ func rotationTargets(cfg RotationConfig, members *cluster.Directory) (map[string
 		"postgresql": target.NewPostgres(),
 		"mariadb":    target.NewMariaDB(),
 		"redis":      target.NewRedis(),
+		"ldap":       target.NewLDAP(),
+		"s3":         target.NewS3(hook),
 		"webhook":    target.NewWebhook(hook),
 		"command":    command,
 	}, nil

@@ -1,0 +1,91 @@
+package target_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/cluster/target/targettest"
+)
+
+// Hashes of "first-password" and "other-password", by slappasswd and openssl passwd.
+const (
+	firstSSHA  = "{SSHA}Abe/ZMn/3ztN9u5TotRxC8y22ZjTd9/k"
+	firstCrypt = "{CRYPT}$5$one$YtO4cTo7fvx64KCGP0Goopo0q4oIXH0VIpWZE9h77M4"
+	otherCrypt = "{CRYPT}$5$two$trRZcoPcjQ79i4oV3YWMynOKooCyVigCt56/rfrtnBA"
+)
+
+func TestLDAP(t *testing.T) {
+	t.Parallel()
+	db := servertest.StartLDAP(t, false)
+	for name, admin := range map[string]target.Value{"administrator": value(servertest.LDAPRotator, servertest.LDAPPassword), "itself": nil} {
+		t.Run(name, func(t *testing.T) {
+			targettest.Target(t, func(t *testing.T) targettest.Subject {
+				dn := db.Account(t, fmt.Sprintf("train, (*) %d", accounts.Add(1)), "", firstSSHA)
+				s := targettest.Subject{
+					Kind: "ldap", Target: target.NewLDAP(), Config: db.Config(), Admin: admin, First: value(dn, "first-password"),
+					Login:   func(v target.Value) error { return db.Login(dn, string(v["password"].Reveal())) },
+					Overlap: true, External: true, Stride: 2,
+				}
+				if admin != nil {
+					s.Server = targettest.Server{Port: db.Port, Stop: db.Stop, Start: db.Start, Log: db.Log}
+				}
+				return s
+			})
+		})
+	}
+}
+
+func TestLDAPEntries(t *testing.T) {
+	t.Parallel()
+	db, to := servertest.StartLDAP(t, true), target.NewLDAP()
+	attempt := func(dn string) target.Attempt {
+		a := target.Attempt{Config: db.Config(), Admin: value(servertest.LDAPRotator, servertest.LDAPPassword), Old: value(dn, "first-password")}
+		a.Config["hash"] = "SSHA512"
+		return a
+	}
+	for name, c := range map[string]struct {
+		values, kept   []string
+		reset, refused bool
+		refusal        string
+	}{
+		"not hashed":         {values: []string{"first-password"}},
+		"unknown hash":       {values: []string{"other-password", firstCrypt}, kept: []string{"other-password"}},
+		"another password":   {values: []string{otherCrypt, firstSSHA}, kept: []string{otherCrypt}},
+		"two unknown hashes": {values: []string{otherCrypt, firstCrypt}, refusal: "which one to retire"},
+		"out of step":        {values: []string{"other-password"}, refusal: "--reset", refused: true},
+		"reset":              {values: []string{"other-password"}, kept: []string{"other-password"}, reset: true},
+		"remote":             {values: []string{firstSSHA}, refusal: "olcAccess"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dn := db.Account(t, name, "", c.values...)
+			a := attempt(dn)
+			a.Reset = c.reset
+			before := db.Values(t, dn, "entryCSN")
+			err := rehearseAndStage(t, to, &a, c.refusal)
+			if errors.Is(err, target.ErrRefused) != c.refused {
+				t.Errorf("ErrRefused should be %v: %v", c.refused, err)
+			}
+			if !slices.Equal(before, db.Values(t, dn, "entryCSN")) {
+				t.Error("the entry has changed before apply")
+			}
+			if err != nil {
+				return
+			}
+			finishAttempt(t, to, a)
+			got := db.Values(t, dn, "userPassword")
+			if last := len(got) - 1; !slices.Equal(got[:last], c.kept) || !strings.HasPrefix(got[last], "{SSHA512}") {
+				t.Errorf("the entry has %q, want %q and a hash", got, c.kept)
+			}
+		})
+	}
+	t.Run("the administrator", func(t *testing.T) {
+		a := attempt("")
+		a.Old = value("CN=Rotator, o=test", servertest.LDAPPassword)
+		_ = rehearseAndStage(t, to, &a, "the administrator's own account")
+	})
+}

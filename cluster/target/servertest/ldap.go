@@ -1,0 +1,225 @@
+package servertest
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/go-ldap/ldap/v3"
+)
+
+// LDAP is OpenLDAP's slapd with the suffix o=test. It logs each operation. Its password policy locks an account at the second failed login in a
+// row, if the account was made with LDAPLockout. Accounts may change their own passwords, and LDAPRotator may change all, except:
+//
+//	cn=remote…   logs in only from the address LDAPRemote
+//	cn=fixed…    has a password that only root may change
+type LDAP struct {
+	server
+	startTLS bool
+}
+
+// Entries that each primary has. The password of LDAPRotator is LDAPPassword.
+const (
+	LDAPRotator  = "cn=rotator,o=test"
+	LDAPPassword = "rotator-password"
+	LDAPLockout  = "cn=lockout,o=test"
+	ldapRoot     = "cn=root,o=test"
+)
+
+const slapdConfig = `include /etc/ldap/schema/core.schema
+modulepath /usr/lib/ldap
+moduleload back_mdb
+moduleload syncprov
+moduleload ppolicy
+moduleload pw-sha2
+TLSCertificateFile DIR/server.crt
+TLSCertificateKeyFile DIR/server.key
+database mdb
+suffix o=test
+rootdn ` + ldapRoot + `
+rootpw ` + LDAPPassword + `
+directory DIR
+dbnosync
+access to dn.regex=^cn=remote attrs=userPassword by dn.exact=` + LDAPRotator + ` write by anonymous peername.ip=` + LDAPRemote + ` auth
+access to dn.regex=^cn=fixed attrs=userPassword by users read by anonymous auth
+access to attrs=userPassword by dn.exact=` + LDAPRotator + ` write by self write by anonymous auth
+access to * by users read
+include DIR/role.conf
+overlay syncprov
+overlay ppolicy
+`
+
+var ldapTemplate = sync.OnceValues(func() (*template, error) {
+	daemon, err := program("slapd", "slapd", "/usr/sbin")
+	if err != nil {
+		return nil, err
+	}
+	return newTemplate("ldap", account{os.Getuid(), os.Getgid()}, func(t *template) error {
+		t.bin = daemon
+		return t.write(in(t.dir, "ca.crt"), []byte(t.ca))
+	})
+})
+
+// StartLDAP starts a primary for one test. Its port speaks TLS at once, or after StartTLS.
+func StartLDAP(t testing.TB, startTLS bool) *LDAP {
+	t.Helper()
+	s := launchLDAP(t, startTLS, nil)
+	s.add(t, "o=test", map[string][]string{"objectClass": {"organization"}})
+	s.add(t, LDAPLockout, map[string][]string{
+		"objectClass": {"device", "pwdPolicy"}, "pwdAttribute": {"userPassword"}, "pwdLockout": {"TRUE"}, "pwdMaxFailure": {"2"},
+	})
+	s.Account(t, "rotator", "", LDAPPassword)
+	return s
+}
+
+// Replica starts a server that copies s by syncrepl.
+func (s *LDAP) Replica(t testing.TB) *LDAP {
+	t.Helper()
+	return launchLDAP(t, s.startTLS, s)
+}
+
+func launchLDAP(t testing.TB, startTLS bool, primary *LDAP) *LDAP {
+	t.Helper()
+	tpl, err := ldapTemplate()
+	need(t, err)
+	s := &LDAP{startTLS: startTLS}
+	s.CA = tpl.ca
+	inner, err := tpl.launch("ldap", "TERM", func(dir string, port int) []string {
+		s.Port = port
+		need(t, tpl.write(in(dir, "slapd.conf"), []byte(strings.ReplaceAll(slapdConfig, "DIR", dir))))
+		ldapRole(t, dir, primary)
+		return []string{tpl.bin, "-f", in(dir, "slapd.conf"), "-h", s.url(), "-d", "stats"}
+	}, func(int) error { return s.Login(ldapRoot, LDAPPassword) })
+	need(t, err)
+	s.server = *inner
+	s.closeAfter(t)
+	return s
+}
+
+func ldapRole(t testing.TB, dir string, primary *LDAP) {
+	t.Helper()
+	var text []byte
+	if primary != nil {
+		text = fmt.Appendf(nil, "syncrepl rid=1 provider=%s type=refreshAndPersist retry=\"1 +\" searchbase=o=test bindmethod=simple binddn=%s credentials=%s tls_cacert=%s\n",
+			primary.url(), ldapRoot, LDAPPassword, in(dir, "ca.crt"))
+	}
+	need(t, os.WriteFile(in(dir, "role.conf"), text, 0o600))
+}
+
+// Follow starts the server again as a replica of another one, or as a primary if that is nil.
+func (s *LDAP) Follow(t testing.TB, primary *LDAP) {
+	t.Helper()
+	s.Stop(t)
+	ldapRole(t, s.process.dir, primary)
+	s.Start(t)
+}
+
+// Lag starts the server again as a replica that does not reach its primary. Follow ends that.
+func (s *LDAP) Lag(t testing.TB) {
+	t.Helper()
+	s.Follow(t, &LDAP{server: server{Port: 1}})
+}
+
+// HostPort returns the server's address for the options host and verify_at.
+func (s *LDAP) HostPort() string { return net.JoinHostPort(Host, strconv.Itoa(s.Port)) }
+
+func (s *LDAP) url() string {
+	if s.startTLS {
+		return "ldap://" + s.HostPort()
+	}
+	return "ldaps://" + s.HostPort()
+}
+
+// Config returns the options with which a target connects to the server.
+func (s *LDAP) Config() map[string]string {
+	config := map[string]string{"host": Host, "port": strconv.Itoa(s.Port), "ca": s.CA}
+	if s.startTLS {
+		config["starttls"] = "yes"
+	}
+	return config
+}
+
+// Account makes an account with these values of userPassword, and returns its DN. policy is LDAPLockout or empty.
+func (s *LDAP) Account(t testing.TB, name, policy string, values ...string) string {
+	t.Helper()
+	dn := "cn=" + ldap.EscapeDN(name) + ",o=test"
+	attributes := map[string][]string{"objectClass": {"person"}, "sn": {name}}
+	if policy != "" {
+		attributes["pwdPolicySubentry"] = []string{policy}
+	}
+	s.add(t, dn, attributes)
+	for _, value := range values { // ppolicy takes one at a time
+		r := ldap.NewModifyRequest(dn, nil)
+		r.Add("userPassword", []string{value})
+		need(t, s.do(Host, ldapRoot, LDAPPassword, func(c *ldap.Conn) error { return c.Modify(r) }))
+	}
+	return dn
+}
+
+func (s *LDAP) add(t testing.TB, dn string, attributes map[string][]string) {
+	t.Helper()
+	r := ldap.NewAddRequest(dn, nil)
+	for name, values := range attributes {
+		r.Attribute(name, values)
+	}
+	need(t, s.do(Host, ldapRoot, LDAPPassword, func(c *ldap.Conn) error { return c.Add(r) }))
+}
+
+// Values returns an attribute of an entry, or nil if there is no such entry.
+func (s *LDAP) Values(t testing.TB, dn, attribute string) (values []string) {
+	t.Helper()
+	need(t, s.do(Host, ldapRoot, LDAPPassword, func(c *ldap.Conn) error {
+		found, err := c.Search(&ldap.SearchRequest{BaseDN: dn, Filter: "(objectClass=*)", Attributes: []string{attribute}})
+		if err == nil {
+			values = found.Entries[0].GetAttributeValues(attribute)
+		} else if ldap.IsErrorWithCode(err, ldap.LDAPResultNoSuchObject) {
+			return nil
+		}
+		return err
+	}))
+	return values
+}
+
+// Await waits until a replica has a password of an account.
+func (s *LDAP) Await(t testing.TB, dn string) {
+	t.Helper()
+	for deadline := time.Now().Add(Patience); len(s.Values(t, dn, "userPassword")) == 0; time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("%s does not reach the replica\n%s", dn, s.process.tail())
+		}
+	}
+}
+
+// Login returns nil if the server lets the account in, else its refusal.
+func (s *LDAP) Login(dn, password string) error { return s.LoginFrom(Host, dn, password) }
+
+// LDAPRemote stands for the network of jobs.
+const LDAPRemote = "127.0.0.2"
+
+// LoginFrom is Login from another loopback address.
+func (s *LDAP) LoginFrom(from, dn, password string) error {
+	return s.do(from, dn, password, func(*ldap.Conn) error { return nil })
+}
+
+func (s *LDAP) do(from, dn, password string, f func(*ldap.Conn) error) error {
+	pool := x509.NewCertPool()
+	pool.AppendCertsFromPEM([]byte(s.CA))
+	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: Patience}
+	c, err := ldap.DialURL(s.url(), ldap.DialWithDialer(dialer), ldap.DialWithTLSConfig(&tls.Config{RootCAs: pool, ServerName: Name}))
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	c.SetTimeout(Patience)
+	if err := c.Bind(dn, password); err != nil {
+		return err
+	}
+	return f(c)
+}

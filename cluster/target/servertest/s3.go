@@ -1,0 +1,197 @@
+package servertest
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/xml"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/minio/minio-go/v7/pkg/signer"
+)
+
+// S3 is versitygw: an IAM server, and gateways that ask it about keys. Like AWS, it allows two keys for each user. All speak HTTPS. Port,
+// Stop, Start and Log are those of the IAM server.
+type S3 struct {
+	server
+	Gateways []*Gateway
+	Root     AccessKey
+}
+
+// Gateway is an address at which jobs use S3.
+type Gateway struct{ server }
+
+// AccessKey is a login for S3 and IAM.
+type AccessKey struct {
+	ID     string `xml:"AccessKeyId"`
+	Secret string `xml:"SecretAccessKey"`
+}
+
+// versitygw finds the program in build/tools of the repository, or in PATH.
+func versitygw() (string, error) {
+	var dirs []string
+	for dir, _ := os.Getwd(); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if _, err := os.Stat(in(dir, "go.mod")); err == nil {
+			dirs = append(dirs, in(dir, "build/tools"))
+		}
+	}
+	return program("versitygw", "versitygw", dirs...)
+}
+
+var s3Template = sync.OnceValues(func() (*template, error) {
+	return newTemplate("s3", account{os.Getuid(), os.Getgid()}, func(t *template) error {
+		return t.run("/bin/mkdir", in(t.dir, "data"), in(t.dir, "meta"))
+	})
+})
+
+// StartS3 starts an IAM server and gateways for one test. The gateways share users and keys, but no buckets.
+func StartS3(t testing.TB, gateways int) *S3 {
+	t.Helper()
+	bin, err := versitygw()
+	if err != nil {
+		end := t.Skip
+		if os.Getenv("CI") != "" {
+			end = t.Fatal
+		}
+		end("no S3 server: make s3 builds it")
+	}
+	tpl, err := s3Template()
+	need(t, err)
+	s := &S3{Root: AccessKey{"ROOT" + rand.Text(), rand.Text()}}
+	command := func(dir string, port int, rest ...string) []string {
+		return append([]string{
+			bin, "--access", s.Root.ID, "--secret", s.Root.Secret, "--port", fmt.Sprint(Host, ":", port),
+			"--cert", in(dir, "server.crt"), "--key", in(dir, "server.key"),
+		}, rest...)
+	}
+	iam, err := tpl.launch("iam", "KILL", func(dir string, port int) []string {
+		return command(dir, port, "iam", "--dir", in(dir, "data"), "--private-ports", in(dir, "socket"))
+	}, func(port int) error {
+		_, err := s.Root.send(tpl.ca, port, "ListUsers")
+		return err
+	})
+	need(t, err)
+	s.server = *iam
+	s.closeAfter(t)
+	for range gateways {
+		g, err := tpl.launch("s3", "KILL", func(dir string, port int) []string {
+			return command(dir, port, "--iam-standalone-endpoint", in(iam.process.dir, "socket"), "posix", "--sidecar", in(dir, "meta"), in(dir, "data"))
+		}, func(port int) error {
+			_, err := s.Root.send(tpl.ca, port, "")
+			return err
+		})
+		need(t, err)
+		g.closeAfter(t)
+		s.Gateways = append(s.Gateways, &Gateway{*g})
+	}
+	return s
+}
+
+// HTTPS returns the URL of a port on this machine.
+func HTTPS(port int) string { return fmt.Sprint("https://", Host, ":", port) }
+
+// Config returns the options with which a target connects to the servers.
+func (s *S3) Config() map[string]string {
+	var endpoints []string
+	for _, g := range s.Gateways {
+		endpoints = append(endpoints, HTTPS(g.Port))
+	}
+	return map[string]string{"iam": HTTPS(s.Port), "endpoint": strings.Join(endpoints, ","), "ca": s.CA}
+}
+
+// IAM makes a call as root, and returns the XML of the answer. params are names and values in turn.
+func (s *S3) IAM(t testing.TB, action string, params ...string) []byte {
+	t.Helper()
+	answer, err := s.Root.send(s.CA, s.Port, action, params...)
+	need(t, err)
+	return answer
+}
+
+// User makes a user who may use S3 and rotate the user's own keys, with the policy of docs/targets.md. It returns the first key.
+func (s *S3) User(t testing.TB, name string) AccessKey {
+	t.Helper()
+	s.IAM(t, "CreateUser", "UserName", name)
+	s.Policy(t, name, "s3", `"Effect": "Allow", "Action": "s3:*", "Resource": "*"`)
+	s.MayRotate(t, name, name)
+	return s.Key(t, name)
+}
+
+// MayRotate lets a user rotate the keys of the users who match a pattern, and no others.
+func (s *S3) MayRotate(t testing.TB, user, pattern string) {
+	t.Helper()
+	allow := `"Effect": "Allow", "Resource": "arn:aws:iam::*:user/` + pattern + `", `
+	s.Policy(t, user, "keys", allow+`"Action": ["iam:ListAccessKeys", "iam:CreateAccessKey", "iam:UpdateAccessKey", "iam:DeleteAccessKey", "iam:ListUserTags"]`)
+	s.Policy(t, user, "tag", allow+`"Action": "iam:TagUser", "Condition": {"ForAllValues:StringEquals": {"aws:TagKeys": "hizo-rotation"}}`)
+}
+
+// Policy sets a policy of a user. statement is its one statement, without the braces.
+func (s *S3) Policy(t testing.TB, user, name, statement string) {
+	t.Helper()
+	s.IAM(t, "PutUserPolicy", "UserName", user, "PolicyName", name, "PolicyDocument", `{"Version": "2012-10-17", "Statement": [{`+statement+`}]}`)
+}
+
+// Key makes another key for a user.
+func (s *S3) Key(t testing.TB, user string) AccessKey {
+	t.Helper()
+	var answer struct {
+		Key AccessKey `xml:"CreateAccessKeyResult>AccessKey"`
+	}
+	need(t, xml.Unmarshal(s.IAM(t, "CreateAccessKey", "UserName", user), &answer))
+	return answer.Key
+}
+
+// Keys returns the ids of a user's keys, active or not.
+func (s *S3) Keys(t testing.TB, user string) []string {
+	t.Helper()
+	var answer struct {
+		IDs []string `xml:"ListAccessKeysResult>AccessKeyMetadata>member>AccessKeyId"`
+	}
+	need(t, xml.Unmarshal(s.IAM(t, "ListAccessKeys", "UserName", user), &answer))
+	return answer.IDs
+}
+
+// Login returns nil if the key can list the buckets, else the gateway's refusal.
+func (g *Gateway) Login(key AccessKey) error {
+	_, err := key.send(g.CA, g.Port, "")
+	return err
+}
+
+// send makes a call of IAM, or ListBuckets if action is empty.
+func (k AccessKey) send(ca string, port int, action string, params ...string) ([]byte, error) {
+	method, service, body := http.MethodGet, "s3", ""
+	if action != "" {
+		form := url.Values{"Action": {action}, "Version": {"2010-05-08"}}
+		for i := 0; i < len(params); i += 2 {
+			form.Set(params[i], params[i+1])
+		}
+		method, service, body = http.MethodPost, "iam", form.Encode()
+	}
+	r, err := http.NewRequest(method, HTTPS(port)+"/", strings.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	r.Header.Set("X-Amz-Content-Sha256", fmt.Sprintf("%x", sha256.Sum256([]byte(body))))
+	pool := x509.NewCertPool()
+	pool.AppendCertsFromPEM([]byte(ca))
+	client := http.Client{Timeout: Patience, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: pool}}}
+	response, err := client.Do(signer.SignV4WithServiceType(*r, k.ID, k.Secret, "", "us-east-1", service))
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	answer, err := io.ReadAll(response.Body)
+	if err == nil && response.StatusCode != http.StatusOK {
+		err = fmt.Errorf("%s: %s", response.Status, answer)
+	}
+	return answer, err
+}
