@@ -75,6 +75,9 @@ func (s *rotationService) Set(ctx context.Context, req *hizov1.SetRotationReques
 			if _, ok := round.Store.Vault(req.GetVault()); !ok {
 				return nil, apierror.NotFound("there is no vault %s: create it with `hizo vault create`", req.GetVault())
 			}
+			if err := mayReceive(round, req.GetTarget(), subjects); err != nil {
+				return nil, err
+			}
 			r, err := checked()
 			if err != nil {
 				return nil, err
@@ -96,6 +99,22 @@ func (s *rotationService) Set(ctx context.Context, req *hizov1.SetRotationReques
 		return nil, err
 	}
 	return s.shown(ctx, answer, req.GetVault(), req.GetPath())
+}
+
+// mayReceive guards targets that send the secrets themselves to a web server. The caller chooses that server, and could read them there.
+func mayReceive(round *gate.Round, kind string, secrets []gate.Subject) error {
+	if kind != "http-key" && kind != "rabbitmq" {
+		return nil
+	}
+	for _, s := range secrets {
+		s.Action = policy.Reveal
+		if allowed, err := round.Allows(s); err != nil {
+			return err
+		} else if !allowed {
+			return apierror.Newf(hizov1.ReasonPermissionDenied, "the target %s sends %s to the server that you name, so you need the right to reveal it", kind, s.Name)
+		}
+	}
+	return nil
 }
 
 // planned is a rotation that a request asks for, with its schedule.

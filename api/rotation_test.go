@@ -18,6 +18,33 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
+func TestDescriptionsSendOnlyWhatTheCallerMayReveal(t *testing.T) {
+	t.Parallel()
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"http-key": target.NewHTTPKey(target.Webhook{})}})
+	c := apitest.Start(t, apitest.Options{Configure: func(conf *api.Config) { conf.Rotations = rotations }})
+	c.Vault("ml")
+	if _, err := c.Engineer.Policies().PutPolicy(t.Context(), &hizov1.PutPolicyRequest{
+		Name: "hidden", Text: `forbid(principal, action == Hizo::Action::"reveal", resource == Hizo::Secret::"ml/hidden");`,
+	}); err != nil {
+		t.Fatal(err)
+	}
+	set := func(path, admin string) error {
+		_, err := c.Engineer.Rotations().Set(t.Context(), &hizov1.SetRotationRequest{
+			Vault: "ml", Path: path, Target: "http-key", EverySeconds: 3600,
+			Options: map[string]string{"description": "jupyterhub", "url": "https://localhost", "admin": admin},
+		})
+		return err
+	}
+	if err := set("key", "ml/admin"); err != nil {
+		t.Fatal(err)
+	}
+	for i, err := range []error{set("key", "ml/hidden"), set("hidden", "ml/admin")} {
+		if apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+			t.Errorf("call %d: %v", i, err)
+		}
+	}
+}
+
 // TestRetirementWaits follows a rotation through a watch, as a job does: the old value is retired when the job has
 // acknowledged the new one, or when the deadline passes, and the record says which. A leader is killed while it waits.
 func TestRetirementWaits(t *testing.T) {

@@ -93,10 +93,15 @@ func (w webhook) Check(config map[string]string) error {
 	if err != nil {
 		return err
 	}
-	if a, err := netip.ParseAddr(c.url.Hostname()); err == nil {
+	return w.guard.checkURL(c.url)
+}
+
+// checkURL checks the value of option url, if its host is an address.
+func (g guard) checkURL(u *url.URL) error {
+	if a, err := netip.ParseAddr(u.Hostname()); err == nil {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		defer cancel()
-		if err := w.guard.check(ctx, a); err != nil {
+		if err := g.check(ctx, a); err != nil {
 			return fmt.Errorf("option url: %w; rotation.webhook_allow in the node's configuration can allow it", err)
 		}
 	}

@@ -37,7 +37,7 @@ type rotationSetCmd struct {
 	Cron     string   `placeholder:"\"0 3 * * *\"" xor:"when" help:"Times of the rotations, as in crontab(5)."`
 	TZ       string   `name:"tz" placeholder:"ZONE" help:"Time zone of --cron and --window, such as Europe/Berlin (default: UTC)."`
 	Window   string   `placeholder:"\"Mon-Fri 02:00-05:00\"" help:"Start only in these hours. Separate several windows with semicolons."`
-	Target   string   `required:"" placeholder:"KIND" help:"Kind of server whose password changes with the secret: postgresql, mariadb, redis, ldap, s3, webhook, command, or generated (no server)."`
+	Target   string   `required:"" placeholder:"KIND" help:"Kind of server whose password changes with the secret: postgresql, mariadb, redis, ldap, s3, rabbitmq, http-key, webhook, command, or generated (no server)."`
 	Option   []string `sep:"none" placeholder:"NAME=VALUE" help:"An option of the target, such as host=db.internal or admin=VAULT/PATH; NAME=@FILE reads a file; may be repeated. Never a secret value."`
 	Field    string   `placeholder:"FIELD" help:"Short for --option field=FIELD."`
 	Grace    span     `default:"10m" help:"How long the old value stays valid at least."`

@@ -75,6 +75,8 @@ func rotationTargets(cfg RotationConfig, members *cluster.Directory) (map[string
 		"ldap":       target.NewLDAP(),
 		"s3":         target.NewS3(hook),
 		"webhook":    target.NewWebhook(hook),
+		"http-key":   target.NewHTTPKey(hook),
+		"rabbitmq":   target.NewRabbitMQ(),
 		"command":    command,
 	}, nil
 }

@@ -75,7 +75,8 @@ func (p *process) start(ready func() error) error {
 	if _, err := p.say("start"); err != nil {
 		return err
 	}
-	deadline := time.Now().Add(Patience)
+	const patience = 4 * Patience // RabbitMQ needs many seconds of processor time
+	deadline := time.Now().Add(patience)
 	for {
 		err := ready()
 		alive, sayErr := p.say("alive")
@@ -87,7 +88,7 @@ func (p *process) start(ready func() error) error {
 		case err == nil:
 			return nil
 		case time.Now().After(deadline):
-			return fmt.Errorf("the server is not ready after %v: %w\n%s", Patience, err, p.tail())
+			return fmt.Errorf("the server is not ready after %v: %w\n%s", patience, err, p.tail())
 		}
 		time.Sleep(10 * time.Millisecond) // another process cannot notify this one
 	}

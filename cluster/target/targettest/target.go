@@ -30,6 +30,8 @@ type Subject struct {
 	External bool // the target changes a server: Login fails with values that are not valid, and Fence undoes an attempt
 	Stride   int  // cut and freeze at each Stride-th answer; 0: at each. With HIZO_TEST_ALL=1 it is always each
 
+	// Sessionless says that the server has no sessions that Fence could end. A request that is under way may take effect after Fence.
+	Sessionless bool
 	// ServerMakes says that the server makes the value in Stage. The value is valid from then on, and Apply need not call the server.
 	ServerMakes bool
 	// Count returns how many values the account has at the server. With ServerMakes it shows values whose answers were lost. It may be nil.
@@ -390,7 +392,9 @@ func frozen(t *testing.T, x *trial) {
 func fencedOff(t *testing.T, x *trial) {
 	old := givingUp(t, x, (*servertest.Proxy).Freeze)
 	x.First = old
-	givingUp(t, x, (*servertest.Proxy).FreezeRequest)
+	if !x.Sessionless {
+		givingUp(t, x, (*servertest.Proxy).FreezeRequest)
+	}
 }
 
 func givingUp(t *testing.T, x *trial, freeze freezer) target.Value {

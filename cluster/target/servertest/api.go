@@ -1,0 +1,97 @@
+package servertest
+
+import (
+	"bytes"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"testing"
+)
+
+// API is a server with a JSON API over HTTPS.
+type API struct {
+	server
+	authorization func() string // the administrator's header
+}
+
+// URL returns the origin of an API at a port.
+func URL(port int) string { return fmt.Sprintf("https://%s:%d", Host, port) }
+
+// Do sends a request as the administrator, and returns the decoded answer. body is sent as JSON unless it is nil.
+func (s *API) Do(t testing.TB, method, path string, body map[string]any) map[string]any {
+	t.Helper()
+	answer, err := s.request(s.authorization(), method, path, body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return answer
+}
+
+// request returns an error unless the status is 2xx. The answer is nil unless it is a JSON object.
+func (s *API) request(authorization, method, path string, body map[string]any) (answer map[string]any, err error) {
+	var data []byte
+	if body != nil {
+		if data, err = json.Marshal(body); err != nil {
+			return nil, err
+		}
+	}
+	request, err := http.NewRequest(method, URL(s.Port)+path, bytes.NewReader(data))
+	if err != nil {
+		return nil, err
+	}
+	request.Header.Set("Content-Type", "application/json")
+	if authorization != "" {
+		request.Header.Set("Authorization", authorization)
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM([]byte(s.CA))
+	client := http.Client{Timeout: Patience, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
+	response, err := client.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	text, err := io.ReadAll(response.Body)
+	if response.StatusCode/100 != 2 {
+		err = fmt.Errorf("%s %s: %s: %s", method, path, response.Status, text)
+	}
+	_ = json.Unmarshal(text, &answer) // not every answer is an object
+	return answer, errors.Join(err, response.Body.Close())
+}
+
+// apiTemplate makes a template with only a certificate, for the servers of one test.
+func apiTemplate(t testing.TB, pkg, name string, patterns ...string) *template {
+	t.Helper()
+	bin, err := program(pkg, name, patterns...)
+	need(t, err)
+	a, err := accountFor("nobody")
+	need(t, err)
+	tpl, err := newTemplate(name, a, func(tpl *template) error { tpl.bin = bin; return nil })
+	need(t, err)
+	t.Cleanup(func() { need(t, tpl.keeper.close()) })
+	return tpl
+}
+
+// launch starts the server. command and ready find its port in s.Port.
+func (s *API) launch(t testing.TB, tpl *template, name string, command func(dir string) []string, ready func() error) {
+	t.Helper()
+	s.CA = tpl.ca
+	inner, err := tpl.launch(name, "TERM", func(dir string, port int) []string {
+		s.Port = port
+		return command(dir)
+	}, func(int) error { return ready() })
+	need(t, err)
+	s.server = *inner
+	s.closeAfter(t)
+}
+
+// sidePort returns a free port for a server that needs more than one.
+func sidePort(t testing.TB) int {
+	t.Helper()
+	port, err := freePort()
+	need(t, err)
+	return port
+}
