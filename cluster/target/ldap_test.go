@@ -83,6 +83,47 @@ func TestLDAPEntries(t *testing.T) {
 			}
 		})
 	}
+	t.Run("a replica that lags does not lock the account", func(t *testing.T) {
+		dn := db.Account(t, "lags", servertest.LDAPLockout, firstCrypt)
+		replica, a := db.Replica(t), attempt(dn)
+		replica.Await(t, dn)
+		replica.Lag(t)
+		a.Config["verify_at"] = replica.HostPort()
+		_ = rehearseAndStage(t, to, &a, "")
+		for range 3 {
+			if err := errors.Join(to.Apply(t.Context(), a), to.Verify(t.Context(), a)); err == nil || errors.Is(err, target.ErrPermanent) {
+				t.Errorf("want to wait for the replica: %v", err)
+			}
+		}
+		if err := replica.Login(dn, "first-password"); err != nil {
+			t.Error(err)
+		}
+	})
+	t.Run("a change that arrives after the fence is refused", func(t *testing.T) {
+		dn := db.Account(t, "late", "", firstSSHA)
+		a, proxy := attempt(dn), servertest.StartProxy(t, db.Port)
+		_ = rehearseAndStage(t, to, &a, "")
+		through := a
+		through.Config = proxy.Config(a.Config)
+		for n := range 50 { // requests can reach the proxy in one piece, so the change has no fixed number
+			frozen, done := proxy.FreezeRequest(n%10), make(chan error, 1)
+			go func() { done <- to.Apply(t.Context(), through) }()
+			select {
+			case <-frozen:
+			case err := <-done:
+				done <- err
+			}
+			fenced := to.Fence(t.Context(), a)
+			proxy.Thaw()
+			if err := <-done; fenced == nil && err != nil && strings.Contains(err.Error(), "has just changed") {
+				return
+			}
+			if err := errors.Join(fenced, to.Fence(t.Context(), a)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		t.Error("the server took each late change")
+	})
 	t.Run("the administrator", func(t *testing.T) {
 		a := attempt("")
 		a.Old = value("CN=Rotator, o=test", servertest.LDAPPassword)

@@ -165,6 +165,13 @@ func TestS3Keys(t *testing.T) {
 		stage(t, &a)
 		finishAttempt(t, to, a)
 	})
+	try("a new key may take a while to reach an endpoint", func(t *testing.T, _ string, a target.Attempt) {
+		stage(t, &a)
+		a.Config["endpoint"] += "," + servertest.StartS3(t, 1).Config()["endpoint"]
+		if err := to.Verify(t.Context(), a); err == nil || errors.Is(err, target.ErrPermanent) {
+			t.Errorf("want to wait for the endpoint: %v", err)
+		}
+	})
 	try("without rights to tags and buckets", func(t *testing.T, user string, a target.Attempt) {
 		s.Policy(t, user, "s3", `"Effect": "Deny", "Action": ["s3:*", "iam:TagUser", "iam:ListUserTags"], "Resource": "*"`)
 		stage(t, &a)
