@@ -307,6 +307,7 @@ func (g *group) drop(ctx context.Context, e *Engine, t *cluster.Term, l fsm.Leas
 	if err != nil {
 		g.failures++
 		g.last = err
+		g.succeeded = g.succeeded || errors.Is(err, target.ErrPartly)
 		return err
 	}
 	g.succeeded = true

@@ -3,6 +3,7 @@ package lease_test
 import (
 	"context"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -69,6 +70,32 @@ func TestServerThatHangs(t *testing.T) {
 		w.pass(time.Minute)
 		return w.left() == 0
 	})
+}
+
+// While one replica is down, each drop fails. The users still have to go at the other servers.
+func TestDropsGoOnBesideAServerThatIsDown(t *testing.T) {
+	t.Parallel()
+	w := start(t, 1)
+	var called sync.Map
+	answer := func(_ context.Context, u target.User) error {
+		called.Store(u.Name, true)
+		return target.ErrPartly
+	}
+	w.server.answer.Store(&answer)
+	var leases []fsm.Lease
+	for range 30 {
+		leases = append(leases, w.open("db", w.now()+time.Minute.Milliseconds()))
+	}
+	w.pass(2 * time.Minute)
+	for _, l := range leases {
+		w.Await("a failed try", func() bool {
+			l, _ := w.Leader().Store().Lease(l.ID)
+			return l.Tries > 0
+		})
+		if _, ok := called.Load(l.Username); !ok {
+			t.Fatal("a try has failed without a call")
+		}
+	}
 }
 
 // If a lease or a role was changed on a disk, no login is sent to a server, and no user is dropped.

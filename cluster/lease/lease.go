@@ -104,6 +104,9 @@ func Server(kind string, config map[string]string) string {
 	if socket := config["socket"]; socket != "" {
 		return kind + " " + socket
 	}
+	if master := config["master"]; master != "" {
+		return kind + " " + master + " at " + config["sentinels"]
+	}
 	return kind + " " + net.JoinHostPort(config["host"], config["port"])
 }
 

@@ -2,6 +2,7 @@ package target
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 )
@@ -29,7 +30,8 @@ func NewMariaDB() Target { return mariadb{} }
 // myCall is one call.
 type myCall struct {
 	passwordCall
-	address
+	myOptions
+	verify   bool   // false: nodes can't log in as the account, so its stored hash is the proof
 	userHost string // the hosts that the account may come from
 	plugin   string
 }
@@ -37,7 +39,8 @@ type myCall struct {
 func readMariaDB(config map[string]string) (*myCall, error) {
 	o := read(config)
 	c := &myCall{
-		passwordCall: o.password(), address: o.address(3306), userHost: o.text("user_host", "%"), plugin: o.choice("plugin", myNative, myEd25519),
+		passwordCall: o.password(), myOptions: o.mariadb(), userHost: o.text("user_host", "%"), plugin: o.choice("plugin", myNative, myEd25519),
+		verify: o.choice("verify", "yes", "no") == "yes",
 	}
 	c.alternating(o, "dual", "accounts")
 	if c.plugin == myEd25519 && c.turns == nil {
@@ -53,30 +56,95 @@ func (mariadb) Check(config map[string]string) error {
 
 func beginMariaDB(a Attempt, name string) (*myCall, error) {
 	c, err := readMariaDB(a.Config)
-	return c, c.begin("mariadb", name, a, err)
+	if err = c.begin("mariadb", name, a, err); err == nil && !adminOf(a.Admin).given() {
+		err = c.permanent("MariaDB lets no account add a password to itself: set option admin to a secret with the fields username and password")
+	}
+	return c, err
 }
 
-func (mariadb) Stage(_ context.Context, a Attempt) (Value, error) {
-	c, err := beginMariaDB(a, "stage")
-	if err != nil {
-		return nil, err
+func (mariadb) Stage(ctx context.Context, a Attempt) (v Value, err error) {
+	err = myStep(ctx, a, "stage", func(c *myCall, g *myGroup) error {
+		name, err := c.nextAccount()
+		if err != nil {
+			return err
+		}
+		if _, err := g.primary.rules(ctx, myAccount{name, c.userHost}); err != nil {
+			return err
+		}
+		if c.mustProve() {
+			// A blocked account has the right hash, and the rotation lifts the block.
+			if err := proven(c.prove(ctx, g, g.primary, c.old)); err != nil && !errors.Is(err, errBlocked) {
+				return err
+			}
+		}
+		v, err = c.stage()
+		return err
+	})
+	return v, err
+}
+
+// prove checks that the account has the password at a server, and then logs in. The server answers a wrong password, a wrong host and a
+// missing certificate alike. The stored hash tells them apart.
+func (c *myCall) prove(ctx context.Context, g *myGroup, s *myServer, l login) error {
+	if s == g.primary {
+		if err := c.has(ctx, s.mySession, l); err != nil {
+			return err
+		}
+	} else if err := g.await(ctx, s, c.account(l), func(rules []myRule) bool { return admits(rules, l) }); err != nil {
+		return err
 	}
-	return c.stage()
+	if !c.verify {
+		return nil
+	}
+	err := c.login(ctx, s, l)
+	if !refused(err) {
+		return err
+	}
+	why := "the host part of the account, or another account with this name,"
+	if priv, _ := s.settings(ctx, c.account(l)); strings.Trim(string(priv["ssl_type"]), "0") != "" && (s.addr.tls == nil || string(priv["ssl_type"]) != "1") {
+		why = "its demand for TLS or a client certificate (REQUIRE)"
+	}
+	return c.permanent("%s has this password at %s, but %s keeps this node out: let the nodes in, or set verify=no", c.account(l), s.addr, why)
+}
+
+// has returns nil if the stored rules of the account accept a login.
+func (c *myCall) has(ctx context.Context, s *mySession, l login) error {
+	rules, err := s.rules(ctx, c.account(l))
+	if err == nil && !admits(rules, l) {
+		return c.notThePassword(l, s.addr)
+	}
+	return err
+}
+
+func (c *myCall) login(ctx context.Context, s *myServer, l login) error {
+	session, err := myConnect(ctx, c.step, s.addr, l, "hizo verify", false)
+	if err == nil {
+		session.close()
+	}
+	return err
+}
+
+// proven drops an error that came after the server had accepted the password.
+func proven(err error) error {
+	if errors.Is(err, errAuthenticated) {
+		return nil
+	}
+	return err
 }
 
 func (mariadb) Apply(ctx context.Context, a Attempt) error {
-	return myChange(ctx, a, "apply", func(c *myCall, s *mySession) error {
+	return myStep(ctx, a, "apply", func(c *myCall, g *myGroup) error {
+		s := g.primary.mySession
+		if err := c.lock(ctx, s); err != nil {
+			return err
+		}
 		rules, err := s.rules(ctx, c.account(c.new))
 		if err != nil || admits(rules, c.new) {
 			return err
 		}
-		if c.old.given() {
-			was, err := s.rules(ctx, c.account(c.old))
-			if err != nil {
+		if c.mustProve() {
+			if err := c.has(ctx, s, c.old); err != nil {
 				return err
-			}
-			if !admits(was, c.old) {
-				return c.permanent("the current value of the secret is not the password of %s: write the one that is", c.account(c.old))
 			}
 		}
 		next := []myRule{myHash(c.plugin, c.new.password)}
@@ -91,77 +159,97 @@ func (mariadb) Apply(ctx context.Context, a Attempt) error {
 }
 
 func (mariadb) Verify(ctx context.Context, a Attempt) error {
-	c, err := beginMariaDB(a, "verify")
+	return myStep(ctx, a, "verify", func(c *myCall, g *myGroup) error {
+		logsIn := func(s *myServer) error { return proven(c.prove(ctx, g, s, c.new)) }
+		if err := logsIn(g.primary); err != nil {
+			return err
+		}
+		return g.others(logsIn)
+	})
+}
+
+// Retire removes the old password, and waits until the other servers have followed.
+func (mariadb) Retire(ctx context.Context, a Attempt) error {
+	return myStep(ctx, a, "retire", func(c *myCall, g *myGroup) error {
+		if err := c.retire(ctx, g.primary.mySession); err != nil || !c.old.given() {
+			return err
+		}
+		return g.others(func(s *myServer) error {
+			return g.await(ctx, s, c.account(c.old), func(rules []myRule) bool { return !admits(rules, c.old) })
+		})
+	})
+}
+
+// retire also removes every other password of the new account, if there are two accounts.
+func (c *myCall) retire(ctx context.Context, s *mySession) error {
+	if err := c.lock(ctx, s); err != nil {
+		return err
+	}
+	rules, err := s.rules(ctx, c.account(c.new))
 	if err != nil {
 		return err
 	}
-	s, err := myConnect(ctx, c.step, c.address, c.new, "hizo verify", false)
-	if err != nil {
-		return final(err)
+	if !admits(rules, c.new) {
+		return c.notThePassword(c.new, s.addr)
 	}
-	s.close()
-	return nil
-}
-
-// Retire removes the old password. With two accounts, it also removes every other password of the new account.
-func (mariadb) Retire(ctx context.Context, a Attempt) error {
-	return myChange(ctx, a, "retire", func(c *myCall, s *mySession) error {
-		rules, err := s.rules(ctx, c.account(c.new))
-		if err != nil {
-			return err
-		}
-		if !admits(rules, c.new) {
-			return c.permanent("the new value is not the password of %s, so the old one stays", c.account(c.new))
-		}
-		if c.old.username == c.new.username {
-			return c.without(ctx, s, c.account(c.old), rules, func(r myRule) bool { return r.passes(c.old) })
-		}
+	if c.old.username != c.new.username {
 		err = c.without(ctx, s, c.account(c.new), rules, func(r myRule) bool { return r.isPassword() && !r.passes(c.new) })
 		if err != nil || c.old.username == "" {
 			return err
 		}
-		if rules, err = s.rules(ctx, c.account(c.old)); err != nil {
+		if rules, err = s.rules(ctx, c.account(c.old)); err != nil && !errors.Is(err, errNoAccount) {
 			return err
 		}
-		return c.without(ctx, s, c.account(c.old), rules, func(r myRule) bool { return r.passes(c.old) })
-	})
+	}
+	return c.without(ctx, s, c.account(c.old), rules, func(r myRule) bool { return r.passes(c.old) })
 }
 
 // Fence ends the attempt's session and removes the new password, unless the old one is not valid: then nobody could log in.
 func (mariadb) Fence(ctx context.Context, a Attempt) error {
-	return myChange(ctx, a, "fence", func(c *myCall, s *mySession) error {
-		rules, err := s.rules(ctx, c.account(c.new))
-		if err != nil {
-			return err
-		}
-		if c.account(c.old) == c.account(c.new) && !admits(rules, c.old) {
-			return nil
-		}
-		return c.without(ctx, s, c.account(c.new), rules, func(r myRule) bool { return r.passes(c.new) })
-	})
+	c, err := beginMariaDB(a, "fence")
+	if err != nil || c.new.username == "" { // without a new value, the attempt has changed nothing
+		return err
+	}
+	g := c.connect(ctx, c.step, adminOf(a.Admin), c.session(), false)
+	defer g.close()
+	at := g.servers[0]
+	if err = g.err; err == nil {
+		at, err = g.primary, c.fence(ctx, g.primary.mySession)
+	}
+	// What made Apply fail, such as a missing right, fails here too. It does not matter if the new password is not valid.
+	if errors.Is(err, errNoAccount) || isPermanent(err) && c.verify && refused(c.login(ctx, at, c.new)) {
+		return nil
+	}
+	return err
 }
 
-// myChange logs in as the administrator, locks the accounts and runs f.
-func myChange(ctx context.Context, a Attempt, name string, f func(*myCall, *mySession) error) error {
+func (c *myCall) fence(ctx context.Context, s *mySession) error {
+	if err := c.lock(ctx, s); err != nil {
+		return err
+	}
+	rules, err := s.rules(ctx, c.account(c.new))
+	if err != nil || c.account(c.old) == c.account(c.new) && !admits(rules, c.old) {
+		return err
+	}
+	return c.without(ctx, s, c.account(c.new), rules, func(r myRule) bool { return r.passes(c.new) })
+}
+
+// myStep logs in as the administrator, finds the primary and runs f.
+func myStep(ctx context.Context, a Attempt, name string, f func(*myCall, *myGroup) error) error {
 	c, err := beginMariaDB(a, name)
 	if err != nil {
 		return err
 	}
-	admin := adminOf(a.Admin)
-	if !admin.given() {
-		return c.permanent("MariaDB lets no account add a password to itself: set option admin to a secret with the fields username and password")
+	g := c.connect(ctx, c.step, adminOf(a.Admin), c.session(), false)
+	defer g.close()
+	if g.err != nil {
+		return g.err
 	}
-	s, err := myConnect(ctx, c.step, c.address, admin, c.session(), false)
-	if err != nil {
-		return err
-	}
-	defer s.close()
-	if err := s.supported(ctx); err != nil {
-		return err
-	}
-	if c.new.username == "" {
-		return nil // only Fence is called without a new value, and then the attempt had no other session
-	}
+	return f(c, g)
+}
+
+// lock locks the accounts of the attempt.
+func (c *myCall) lock(ctx context.Context, s *mySession) error {
 	locks := []myAccount{c.account(c.new)}
 	if c.old.username != "" && c.old.username != c.new.username {
 		locks = append(locks, c.account(c.old))
@@ -172,7 +260,7 @@ func myChange(ctx context.Context, a Attempt, name string, f func(*myCall, *mySe
 			return err
 		}
 	}
-	return f(c, s)
+	return nil
 }
 
 func (c *myCall) account(l login) myAccount { return myAccount{l.username, c.userHost} }

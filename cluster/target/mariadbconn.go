@@ -3,6 +3,7 @@ package target
 import (
 	"context"
 	"crypto/sha256"
+	"crypto/tls"
 	"database/sql"
 	"encoding/hex"
 	"encoding/json"
@@ -15,6 +16,14 @@ import (
 	"strings"
 
 	"github.com/go-sql-driver/mysql"
+)
+
+// Marks of errors.
+var (
+	errAnswered      = errors.New("the server runs, and has turned the login away")
+	errAuthenticated = errors.New("the server has accepted the password, and then ended the login")
+	errBlocked       = errors.New("too many wrong passwords have blocked the account")
+	errNoAccount     = errors.New("there is no such account")
 )
 
 // myAccount is an account of MariaDB: a user name, and the hosts that the user may come from.
@@ -60,7 +69,12 @@ func myConnect(ctx context.Context, s step, a address, l login, name string, sev
 	}
 	if err != nil {
 		_ = db.Close() // there is no connection to lose
-		return nil, myError(ctx, s, a, err, l.username)
+		var mark error
+		_, answered := errors.AsType[*mysql.MySQLError](err)
+		if _, certificate := errors.AsType[*tls.CertificateVerificationError](err); answered || certificate || errors.Is(err, mysql.ErrNoTLS) {
+			mark = errAnswered
+		}
+		return nil, amended(myError(ctx, s, a, err, l.username), mark, "")
 	}
 	return &mySession{conn, db, a, s}, nil
 }
@@ -73,6 +87,28 @@ func (m *mySession) close() {
 func (m *mySession) exec(ctx context.Context, about, query string) error {
 	_, err := m.ExecContext(ctx, query)
 	return myError(ctx, m.step, m.addr, err, about)
+}
+
+// column returns the first column of a query's result. Its error is the driver's.
+func (m *mySession) column(ctx context.Context, query string, args ...any) (all []string, _ error) {
+	rows, err := m.QueryContext(ctx, query, args...)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = rows.Close() }() // rows.Err reports errors
+	names, err := rows.Columns()
+	if err != nil || len(names) == 0 {
+		return nil, err
+	}
+	var first sql.NullString
+	into := append([]any{&first}, slices.Repeat([]any{new(any)}, len(names)-1)...)
+	for rows.Next() {
+		if err := rows.Scan(into...); err != nil {
+			return nil, err
+		}
+		all = append(all, first.String)
+	}
+	return all, rows.Err()
 }
 
 var myVersion = regexp.MustCompile(`^(?:5\.5\.5-)?(\d+)\.(\d+)\.`)
@@ -174,7 +210,7 @@ func (m *mySession) rules(ctx context.Context, a myAccount) ([]myRule, error) {
 func (m *mySession) priv(ctx context.Context, a myAccount) (text []byte, err error) {
 	err = m.QueryRowContext(ctx, "SELECT Priv FROM mysql.global_priv WHERE User = ? AND Host = ?", a.user, a.host).Scan(&text)
 	if errors.Is(err, sql.ErrNoRows) {
-		return nil, m.permanent("there is no account %s at %s: set option user_host if its hosts are others", a, m.addr)
+		return nil, m.passing(errors.Join(ErrPermanent, errNoAccount), "there is no account %s at %s: set option user_host if its hosts are others", a, m.addr)
 	}
 	return text, myError(ctx, m.step, m.addr, err, a.String())
 }
@@ -236,16 +272,34 @@ func myError(ctx context.Context, s step, a address, err error, account string) 
 		return s.network(ctx, a, err)
 	}
 	switch n := e.Number; n {
-	case 1045, 1698, 4151:
+	case 1045, 1698:
 		return s.passing(ErrRefused, "%s refuses the login of %s (error %d)", a, account, n)
+	case 4151:
+		return s.permanent("%s is locked at %s (error %d): ALTER USER with ACCOUNT UNLOCK opens it", account, a, n)
+	case 4150:
+		return s.passing(errBlocked, "%s blocks %s (error %d, max_password_errors): stop the job that repeats a wrong password, then run FLUSH PRIVILEGES", a, account, n)
+	case 1820, 1862:
+		return s.passing(errAuthenticated, "the password of %s has expired at %s (error %d, PASSWORD EXPIRE)", account, a, n)
+	case 1203, 1226:
+		return s.passing(errAuthenticated, "%s has reached a limit at %s (error %d): look at max_user_connections and the account's limits", account, a, n)
+	case 1129:
+		return s.passing(nil, "%s blocks the address of this node (error %d, max_connect_errors): FLUSH HOSTS lifts that", a, n)
+	case 1130:
+		return s.permanent("%s has no account whose host part matches the address of this node (error %d)", a, n)
+	case 3159:
+		return s.permanent("%s has require_secure_transport (error %d): look at option tls", a, n)
+	case 1047:
+		return s.passing(nil, "%s is not ready (error %d): a Galera node is joining, or is cut off from the others", a, n)
+	case 1524:
+		return s.permanent("%s has not loaded the plugin for %s (error %d): look at option plugin", a, account, n)
 	case 1044, 1142, 1143, 1227, 1370:
 		return s.permanent("the administrator may not do this to %s (error %d): it needs CREATE USER on *.* and SELECT on mysql.global_priv", account, n)
 	case 1396:
 		return s.permanent("there is no account %s at %s, or it may not be changed (error %d)", account, a, n)
 	case 1290, 1836:
-		return s.passing(nil, "%s is read-only (error %d): set option host to the primary", a, n)
-	case 1040, 1203, 1226:
-		return s.passing(nil, "%s has no connection left (error %d)", a, n)
+		return s.passing(nil, "%s refuses the change (error %d): look at its read_only and strict_password_validation", a, n)
+	case 1040:
+		return s.passing(nil, "%s has no connection left (error %d): look at its max_connections", a, n)
 	case 1205, 1969, 3024:
 		return s.passing(nil, "%s takes too long (error %d): another session holds a lock", a, n)
 	case 1053, 1317, 1927:

@@ -1,8 +1,10 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"strconv"
 	"time"
 )
@@ -23,7 +25,7 @@ func NewMariaDBUsers() Users { return mariadbUsers{} }
 // myUserCall is one call.
 type myUserCall struct {
 	userCall
-	address
+	myOptions
 	account    myAccount
 	plugin     string
 	creation   string
@@ -33,7 +35,7 @@ type myUserCall struct {
 func readMariaDBUsers(config map[string]string) (*myUserCall, error) {
 	o := read(config)
 	c := &myUserCall{
-		address: o.address(3306), account: myAccount{host: o.text("user_host", "%")}, plugin: o.choice("plugin", myNative, myEd25519),
+		myOptions: o.mariadb(), account: myAccount{host: o.text("user_host", "%")}, plugin: o.choice("plugin", myNative, myEd25519),
 		creation: o.template("creation"), revocation: o.template("revocation"),
 	}
 	return c, o.done()
@@ -44,32 +46,34 @@ func (mariadbUsers) Check(config map[string]string) error {
 	return err
 }
 
-func beginMariaDBUsers(ctx context.Context, u User, name string) (*myUserCall, *mySession, error) {
+func beginMariaDBUsers(ctx context.Context, u User, name string) (*myUserCall, *myGroup, error) {
 	c, err := readMariaDBUsers(u.Config)
 	if err := c.begin("mariadb", name, u, err); err != nil {
 		return nil, nil, err
 	}
 	c.account.user = u.Name
-	s, err := myConnect(ctx, c.step, c.address, c.admin, c.session(), true)
-	if err != nil {
-		return nil, nil, err
-	}
-	if err = s.supported(ctx); err == nil {
-		err = s.lock(ctx, c.account)
-	}
-	if err != nil {
-		s.close()
-		return nil, nil, err
-	}
-	return c, s, nil
+	return c, c.connect(ctx, c.step, c.admin, c.session(), true), nil
 }
 
+// locked returns the primary, with the lock of the account.
+func (c *myUserCall) locked(ctx context.Context, g *myGroup) (*myServer, error) {
+	if g.err != nil {
+		return nil, g.err
+	}
+	return g.primary, g.primary.lock(ctx, c.account)
+}
+
+// Create makes the user at the primary, and waits for the servers in option verify_at.
 func (mariadbUsers) Create(ctx context.Context, u User) error {
-	c, s, err := beginMariaDBUsers(ctx, u, "create")
+	c, g, err := beginMariaDBUsers(ctx, u, "create")
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	defer g.close()
+	s, err := c.locked(ctx, g)
+	if err != nil {
+		return err
+	}
 	account := c.account.quoted()
 	for _, statement := range []string{
 		"CREATE USER IF NOT EXISTS " + account + " IDENTIFIED VIA mysql_native_password USING 'invalid'",
@@ -83,15 +87,27 @@ func (mariadbUsers) Create(ctx context.Context, u User) error {
 			return err
 		}
 	}
+	for _, s := range g.servers[len(c.hosts):] {
+		if s.err != nil {
+			return s.err
+		}
+		if err := g.await(ctx, s, c.account, func(rules []myRule) bool { return admits(rules, login{u.Name, u.Password}) }); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
 func (mariadbUsers) Renew(ctx context.Context, u User) error {
-	c, s, err := beginMariaDBUsers(ctx, u, "renew")
+	c, g, err := beginMariaDBUsers(ctx, u, "renew")
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	defer g.close()
+	s, err := c.locked(ctx, g)
+	if err != nil {
+		return err
+	}
 	text, err := s.priv(ctx, c.account)
 	if err != nil {
 		return err
@@ -105,34 +121,77 @@ func (mariadbUsers) Renew(ctx context.Context, u User) error {
 	return s.exec(ctx, c.account.String(), "ALTER USER "+c.account.quoted()+" "+expire(time.Unix(priv.Changed, 0), u.Expires))
 }
 
+// Drop drops the user at each named server that is no replica, because a former primary may have it alone. At the replicas it waits until
+// the user is gone, and ends the user's sessions. It fails as long as a named server does not answer.
 func (mariadbUsers) Drop(ctx context.Context, u User) error {
-	c, s, err := beginMariaDBUsers(ctx, u, "drop")
+	c, g, err := beginMariaDBUsers(ctx, u, "drop")
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	defer g.close()
+	var mark error
+	done := map[string]bool{} // by identity
+	for _, s := range g.servers {
+		if s != g.primary && (c.writable(s) != nil || s.replica || s.required || done[s.identity()]) {
+			continue
+		}
+		done[s.identity()] = true
+		if failed := c.drop(ctx, s); failed != nil {
+			err = cmp.Or(err, failed)
+		} else {
+			mark = ErrPartly
+		}
+	}
+	if len(done) == 0 {
+		err = g.err
+	}
+	for _, s := range g.servers {
+		if err = cmp.Or(err, s.err); s.err != nil || s == g.primary {
+			continue
+		}
+		if mark != nil {
+			err = cmp.Or(err, g.await(ctx, s, c.account, func(rules []myRule) bool { return rules == nil }))
+		}
+		err = cmp.Or(err, c.kill(ctx, s))
+	}
+	return amended(err, mark, "")
+}
+
+func (c *myUserCall) drop(ctx context.Context, s *myServer) error {
+	if err := s.lock(ctx, c.account); err != nil {
+		return err
+	}
 	account := c.account.quoted()
 	if err := s.exec(ctx, c.account.String(), "ALTER USER IF EXISTS "+account+" ACCOUNT LOCK"); err != nil {
 		return err
 	}
-	for {
-		result, err := s.ExecContext(ctx, "KILL HARD USER "+myName(u.Name))
-		if err != nil {
-			return myError(ctx, c.step, c.address, err, c.account.String())
-		}
-		if killed, err := result.RowsAffected(); err != nil || killed == 0 {
-			break
-		}
-		if err := pause(ctx); err != nil {
-			return c.network(ctx, c.address, err)
-		}
+	if err := c.kill(ctx, s); err != nil {
+		return err
 	}
 	if c.revocation != "" {
-		if err := s.exec(ctx, c.account.String(), c.fill(c.revocation)); err != nil {
-			return err
+		if _, err := s.priv(ctx, c.account); !errors.Is(err, errNoAccount) { // REVOKE fails for a user who is gone
+			if err := s.exec(ctx, c.account.String(), c.fill(c.revocation)); err != nil {
+				return err
+			}
 		}
 	}
 	return s.exec(ctx, c.account.String(), "DROP USER IF EXISTS "+account)
+}
+
+// kill ends the user's sessions at one server. KILL is not replicated.
+func (c *myUserCall) kill(ctx context.Context, s *myServer) error {
+	for {
+		result, err := s.ExecContext(ctx, "KILL HARD USER "+myName(c.u.Name))
+		if err != nil {
+			return myError(ctx, c.step, s.addr, err, c.account.String())
+		}
+		if killed, _ := result.RowsAffected(); killed == 0 { // this driver always knows the number
+			return nil
+		}
+		if err := pause(ctx); err != nil {
+			return c.network(ctx, s.addr, err)
+		}
+	}
 }
 
 func (c *myUserCall) fill(text string) string {

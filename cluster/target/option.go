@@ -98,10 +98,15 @@ func (a address) String() string { return net.JoinHostPort(a.host, strconv.Itoa(
 
 // address reads the options host, port, tls, ca and server_name.
 func (o *options) address(port int) address {
-	a := address{host: o.text("host", ""), port: o.number("port", port, 1, 65535), serverName: o.text("server_name", "")}
-	if a.host == "" {
+	if o.config["host"] == "" {
 		o.fail("option host is missing")
 	}
+	return o.settings(port)
+}
+
+// settings is like address, but option host may be missing.
+func (o *options) settings(port int) address {
+	a := address{host: o.text("host", ""), port: o.number("port", port, 1, 65535), serverName: o.text("server_name", "")}
 	ca, name := o.text("ca", ""), cmp.Or(a.serverName, a.host)
 	switch o.choice("tls", "verify-full", "require", "disable") {
 	case "verify-full":

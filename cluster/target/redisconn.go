@@ -6,9 +6,12 @@ import (
 	"crypto/tls"
 	"encoding/hex"
 	"errors"
+	"fmt"
+	"io"
 	"net"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/gomodule/redigo/redis"
@@ -18,9 +21,10 @@ import (
 
 // redisSession is one connection, for one call of a target.
 type redisSession struct {
-	conn redis.Conn
-	addr address
-	stop func() bool
+	conn   redis.Conn
+	addr   address
+	remote string // IP:PORT
+	stop   func() bool
 	step
 }
 
@@ -29,6 +33,18 @@ const redisTimeout = 10 * time.Second
 
 // redisConnect connects and logs in. When ctx ends, the connection closes and a waiting command fails.
 func redisConnect(ctx context.Context, s step, a address, l login) (*redisSession, error) {
+	r, err := redisDial(ctx, s, a)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.auth(ctx, l); err != nil {
+		r.close()
+		return nil, err
+	}
+	return r, nil
+}
+
+func redisDial(ctx context.Context, s step, a address) (*redisSession, error) {
 	var conn net.Conn
 	var err error
 	if a.tls != nil {
@@ -37,14 +53,28 @@ func redisConnect(ctx context.Context, s step, a address, l login) (*redisSessio
 		conn, err = new(net.Dialer).DialContext(ctx, "tcp", a.String())
 	}
 	if err != nil {
-		return nil, s.network(ctx, a, err)
+		return nil, redisLoginError(ctx, s, a, err, "")
 	}
-	r := &redisSession{redis.NewConn(conn, redisTimeout, redisTimeout), a, context.AfterFunc(ctx, func() { _ = conn.Close() }), s}
-	if _, err := r.do(ctx, l.username, "AUTH", l.username, string(l.password.Reveal())); err != nil {
-		r.close()
-		return nil, err
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	return &redisSession{redis.NewConn(conn, redisTimeout, redisTimeout), a, conn.RemoteAddr().String(), stop, s}, nil
+}
+
+func (r *redisSession) auth(ctx context.Context, l login) error {
+	_, err := r.conn.Do("AUTH", l.username, string(l.password.Reveal()))
+	return redisLoginError(ctx, r.step, r.addr, err, l.username)
+}
+
+// redisLoginError is redisError until the login has succeeded. Over TLS, a server can't say why it turns a client away.
+func redisLoginError(ctx context.Context, s step, a address, err error, user string) error {
+	op, _ := errors.AsType[*net.OpError](err)
+	switch {
+	case ctx.Err() != nil:
+	case op != nil && op.Op == "remote error":
+		return s.passing(nil, "%s ends the TLS handshake: a node has no client certificate, so the server needs tls-auth-clients optional or no", a)
+	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
+		return s.passing(nil, "%s closes the connection before the login: look at its maxclients and tls-auth-clients, and at option tls", a)
 	}
-	return r, nil
+	return redisError(ctx, s, a, err, user)
 }
 
 func (r *redisSession) close() {
@@ -55,12 +85,39 @@ func (r *redisSession) close() {
 // do runs one command. An error names about, which is what the command reads or changes.
 func (r *redisSession) do(ctx context.Context, about, command string, args ...any) (any, error) {
 	answer, err := r.conn.Do(command, args...)
+	if e, ok := errors.AsType[redis.Error](err); ok && strings.HasPrefix(e.Error(), "NOPERM ") {
+		if command != "INFO" { // all others have subcommands
+			command += fmt.Sprint("|", args[0])
+		}
+		return nil, r.permanent("the administrator may not do this to %s at %s (NOPERM): it needs +%s", about, r.addr, strings.ToLower(command))
+	}
 	return answer, redisError(ctx, r.step, r.addr, err, about)
 }
 
 // redisUser is an account as the server describes it.
 type redisUser struct {
-	passwords []string // SHA-256 in hexadecimal
+	passwords []string // SHA-256 in hexadecimal, sorted
+	flags     []string
+	rights    string
+}
+
+func (u *redisUser) sameAs(other *redisUser) bool {
+	return slices.Equal(u.passwords, other.passwords) && u.rights == other.rights
+}
+
+// redisFields reads an answer that has names and values in turn. A list of texts is joined with blanks. Other values are empty.
+func redisFields(answer any) map[string]string {
+	list, _ := answer.([]any)
+	all := map[string]string{}
+	for i := 0; i+1 < len(list); i += 2 {
+		name, _ := redis.String(list[i], nil)
+		if texts, err := redis.Strings(list[i+1], nil); err == nil {
+			all[name] = strings.Join(texts, " ")
+		} else {
+			all[name], _ = redis.String(list[i+1], nil)
+		}
+	}
+	return all
 }
 
 // user reads an account. It returns nil if there is none.
@@ -69,13 +126,10 @@ func (r *redisSession) user(ctx context.Context, name string) (*redisUser, error
 	if err != nil || answer == nil {
 		return nil, err
 	}
-	list, _ := answer.([]any) // names and values in turn
-	for i := 0; i+1 < len(list); i += 2 {
-		if key, _ := redis.String(list[i], nil); key == "passwords" {
-			if hashes, err := redis.Strings(list[i+1], nil); err == nil {
-				return &redisUser{hashes}, nil
-			}
-		}
+	f := redisFields(answer)
+	if hashes, ok := f["passwords"]; ok {
+		rights := slices.Sorted(strings.FieldsSeq(f["commands"] + " " + f["keys"] + " " + f["channels"])) // each server has its own order
+		return &redisUser{slices.Sorted(strings.FieldsSeq(hashes)), strings.Fields(f["flags"]), strings.Join(rights, " ")}, nil
 	}
 	return nil, r.permanent("%s describes its accounts in a way that this program does not know: it needs Redis 6 or later", r.addr)
 }
@@ -155,18 +209,22 @@ func redisError(ctx context.Context, s step, a address, err error, about string)
 	text := answer.Error()
 	word, _, _ := strings.Cut(text, " ")
 	switch word {
-	case "WRONGPASS", "NOAUTH":
-		return s.passing(ErrRefused, "%s refuses the login (%s)", a, word)
-	case "NOPERM":
-		return s.permanent("the login may not do this to %s (NOPERM): an administrator needs +acl|getuser +acl|setuser +acl|deluser +acl|save +client|list +client|kill +client|setname", about)
-	case "READONLY", "MASTERDOWN":
-		return s.passing(nil, "%s is a replica (%s): set option host to the primary", a, word)
-	case "LOADING", "BUSY", "TRYAGAIN", "OOM", "MISCONF", "CLUSTERDOWN":
+	case "WRONGPASS":
+		return s.passing(ErrRefused, "%s refuses the login of %s (WRONGPASS)", a, about)
+	case "NOAUTH":
+		return s.passing(ErrRefused, "%s wants a login (NOAUTH)", a)
+	case "LOADING", "BUSY", "TRYAGAIN", "OOM", "MISCONF", "CLUSTERDOWN", "MASTERDOWN":
 		return s.passing(nil, "%s cannot do this now (%s)", a, word)
 	case "DENIED":
-		return s.permanent("%s is in protected mode (DENIED)", a)
+		return s.permanent("%s lets no other host in (DENIED): look at its protected-mode", a)
 	}
 	switch {
+	case strings.HasPrefix(text, "ERR max number of clients"):
+		return s.passing(nil, "%s has no connection left: look at its maxclients", a)
+	case strings.HasPrefix(text, "ERR No such master"):
+		return s.permanent("the sentinel %s does not know %s: look at option master", a, about)
+	case strings.Contains(text, "trying to save the ACLs"), strings.HasPrefix(text, "ERR Rewriting config file"):
+		return s.permanent("%s can't write its users to disk: its log says why", a)
 	case strings.Contains(text, "not configured to use an ACL file"):
 		return s.permanent("%s has no aclfile, so a restart would bring the old password back: give it one, or set option save to config or none", a)
 	case strings.Contains(text, "without a config file"):

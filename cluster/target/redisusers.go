@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -17,14 +18,13 @@ func NewRedisUsers() Users { return redisUsers{} }
 // redisUserCall is one call.
 type redisUserCall struct {
 	userCall
-	address
+	redisOptions
 	rules []string
-	save  string
 }
 
 func readRedisUsers(config map[string]string) (*redisUserCall, error) {
 	o := read(config)
-	c := &redisUserCall{address: o.address(6379), rules: strings.Fields(o.template("rules")), save: o.saving()}
+	c := &redisUserCall{redisOptions: o.redis(), rules: strings.Fields(o.template("rules"))}
 	if len(c.rules) == 0 {
 		o.fail("option rules is missing: it says what the users may do, for example rules=~iris:* +@read")
 	}
@@ -45,63 +45,82 @@ func (redisUsers) Check(config map[string]string) error {
 	return err
 }
 
-func beginRedisUsers(ctx context.Context, u User, name string) (*redisUserCall, *redisSession, error) {
+func beginRedisUsers(ctx context.Context, u User, name string) (*redisUserCall, *redisGroup, error) {
 	c, err := readRedisUsers(u.Config)
 	if err := c.begin("redis", name, u, err); err != nil {
 		return nil, nil, err
 	}
-	s, err := redisConnect(ctx, c.step, c.address, c.admin)
-	if err != nil {
-		return nil, nil, err
-	}
-	// End the connection of a leader that was stopped, before this connection takes the name.
-	if err = s.kill(ctx, c.session()); err == nil {
-		_, err = s.do(ctx, "connections", "CLIENT", "SETNAME", c.session())
-	}
-	if err != nil {
-		s.close()
-		return nil, nil, err
-	}
-	return c, s, nil
+	return c, c.connect(ctx, c.step, u.Admin), nil
 }
 
+// change runs one ACL command about the user, and saves the users.
+func (c *redisUserCall) change(ctx context.Context, s *redisServer, args ...any) error {
+	// End the connection of a leader that was stopped, before this connection takes the name.
+	if err := s.kill(ctx, c.session()); err != nil {
+		return err
+	}
+	if _, err := s.do(ctx, "connections", "CLIENT", "SETNAME", c.session()); err != nil {
+		return err
+	}
+	if _, err := s.do(ctx, c.u.Name, "ACL", args...); err != nil {
+		return err
+	}
+	return s.save(ctx, c.save)
+}
+
+// Create makes the user at all servers that answer. Jobs get leases while a replica or a former primary is down.
 func (redisUsers) Create(ctx context.Context, u User) error {
-	c, s, err := beginRedisUsers(ctx, u, "create")
+	c, g, err := beginRedisUsers(ctx, u, "create")
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	defer g.close()
+	for _, err := range g.errs {
+		if isPermanent(err) || refused(err) || !g.hasPrimary() {
+			return err
+		}
+	}
+	if err := c.store(ctx, g); err != nil { // first, so that Drop knows each server that may have the user
+		return err
+	}
 	args := []any{"SETUSER", u.Name, "reset", "on", "#" + redisHash(u.Password)}
 	for _, r := range c.rules {
 		args = append(args, fill(r, u.Name, ""))
 	}
-	if _, err := s.do(ctx, u.Name, "ACL", args...); err != nil {
-		return err
-	}
-	return s.save(ctx, c.save)
+	return g.each(func(s *redisServer) error { return c.change(ctx, s, args...) })
 }
 
+// Renew only checks that a server still has the user.
 func (redisUsers) Renew(ctx context.Context, u User) error {
-	c, s, err := beginRedisUsers(ctx, u, "renew")
+	c, g, err := beginRedisUsers(ctx, u, "renew")
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	there, err := s.user(ctx, u.Name)
-	if err == nil && there == nil {
-		return c.permanent("there is no user %s at %s", u.Name, c.address)
+	defer g.close()
+	for _, s := range g.servers {
+		there, err := s.user(ctx, u.Name)
+		if there != nil {
+			return nil
+		}
+		g.errs = append(g.errs, err)
 	}
-	return err
+	return cmp.Or(cmp.Or(g.errs...), c.permanent("there is no user %s at any of the servers", u.Name))
 }
 
+// Drop drops the user at all servers that answer. It fails as long as one does not.
 func (redisUsers) Drop(ctx context.Context, u User) error {
-	c, s, err := beginRedisUsers(ctx, u, "drop")
+	c, g, err := beginRedisUsers(ctx, u, "drop")
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	if _, err := s.do(ctx, u.Name, "ACL", "DELUSER", u.Name); err != nil {
+	defer g.close()
+	var mark error
+	err = g.each(func(s *redisServer) error {
+		err := c.change(ctx, s, "DELUSER", u.Name)
+		if err == nil {
+			mark = ErrPartly
+		}
 		return err
-	}
-	return s.save(ctx, c.save)
+	})
+	return amended(cmp.Or(cmp.Or(g.errs...), err), mark, "")
 }

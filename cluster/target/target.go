@@ -89,6 +89,9 @@ var ErrRefused = errors.New("the password is refused")
 // still do so. The attempt needs no Fence then.
 var ErrUnchanged = errors.New("nothing was changed")
 
+// ErrPartly marks an error of Drop after which the user is gone at some of several servers. Calls for other users are worth making.
+var ErrPartly = errors.New("done at some servers only")
+
 // Error says what went wrong in a call. It is stored in the state and shown to people. So Message holds neither a value nor the
 // text of a server, which could repeat a value.
 type Error struct {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -65,7 +66,7 @@ func (c *leaseRoleListCmd) Run(s *session, cl *client.Client) error {
 	l, err := cl.Leases().ListRoles(s.ctx, &hizov1.ListLeaseRolesRequest{Vault: c.Vault})
 	t := table{head: []string{"ROLE", "KIND", "SERVER", "ADMIN", "LASTS", "LEASES"}}
 	for _, r := range l.GetRoles() {
-		server := r.GetConfig()["host"]
+		server := cmp.Or(r.GetConfig()["host"], r.GetConfig()["master"])
 		if port := r.GetConfig()["port"]; port != "" {
 			server += ":" + port
 		}

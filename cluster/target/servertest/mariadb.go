@@ -38,7 +38,8 @@ var mariadbTemplate = sync.OnceValues(func() (*template, error) {
 	return newTemplate("mariadb", a, func(t *template) error {
 		t.bin, t.password = daemon, rand.Text()
 		// The server runs this at each start, so it must work repeatedly. It deletes the users without a password.
-		first := "CREATE OR REPLACE USER 'admin'@'%' IDENTIFIED BY '" + t.password + "';\n" +
+		first := "SET SESSION sql_log_bin = 0, wsrep_on = 0;\n" +
+			"CREATE OR REPLACE USER 'admin'@'%' IDENTIFIED BY '" + t.password + "';\n" +
 			"GRANT ALL ON *.* TO 'admin'@'%' WITH GRANT OPTION;\n" +
 			"DROP USER IF EXISTS root@localhost, root@'127.0.0.1', root@'::1', ''@localhost;\n"
 		if err := a.write(in(t.dir, "first.sql"), []byte(first)); err != nil {
@@ -49,14 +50,14 @@ var mariadbTemplate = sync.OnceValues(func() (*template, error) {
 	})
 })
 
-// StartMariaDB starts a server for one test.
-func StartMariaDB(t testing.TB) *MariaDB {
+// StartMariaDB starts a server for one test. args are further arguments of mariadbd.
+func StartMariaDB(t testing.TB, args ...string) *MariaDB {
 	t.Helper()
 	tpl, err := mariadbTemplate()
 	need(t, err)
 	s := &MariaDB{User: "admin", Password: tpl.password}
 	inner, err := tpl.launch("mariadb", "TERM", func(dir string, port int) []string {
-		return []string{
+		return append([]string{
 			tpl.bin, "--no-defaults", "--datadir=" + in(dir, "data"), "--socket=" + in(dir, "socket"),
 			"--tmpdir=" + dir, "--pid-file=" + in(dir, "pid"), "--bind-address=" + Host, "--port=" + strconv.Itoa(port),
 			"--init-file=" + in(dir, "first.sql"), "--skip-name-resolve",
@@ -65,9 +66,12 @@ func StartMariaDB(t testing.TB) *MariaDB {
 			"--innodb-buffer-pool-size=16M", "--innodb-log-file-size=4M", "--innodb-flush-log-at-trx-commit=0",
 			"--innodb-doublewrite=0", "--innodb-use-native-aio=0", "--max-connections=50", "--thread-cache-size=0",
 			"--aria-pagecache-buffer-size=8M", "--key-buffer-size=1M", "--performance-schema=0",
-		}
+		}, args...)
 	}, func(port int) error {
-		return s.with(port, func(ctx context.Context, db *sql.DB) error { return db.PingContext(ctx) })
+		return s.with(port, func(ctx context.Context, db *sql.DB) error {
+			_, err := db.ExecContext(ctx, "SELECT 1 FROM mysql.global_priv") // a Galera node lets clients in before it serves tables
+			return err
+		})
 	})
 	need(t, err)
 	s.server = *inner

@@ -34,23 +34,26 @@ var redisTemplate = sync.OnceValues(func() (*template, error) {
 		t.bin, t.password = daemon, rand.Text()
 		hash := sha256.Sum256([]byte(t.password))
 		acl := "user default off\nuser admin on #" + hex.EncodeToString(hash[:]) + " ~* &* +@all\n"
-		return a.write(in(t.dir, "users.acl"), []byte(acl))
+		return errors.Join(a.write(in(t.dir, "users.acl"), []byte(acl)), a.write(in(t.dir, "redis.conf"), nil), a.write(in(t.dir, "ca.crt"), []byte(t.ca)))
 	})
 })
 
-// StartRedis starts a server for one test.
-func StartRedis(t testing.TB) *Redis {
+// StartRedis starts a server for one test. args are further arguments of redis-server, such as --sentinel. The server has a configuration
+// file, so CONFIG REWRITE makes its role survive a restart.
+func StartRedis(t testing.TB, args ...string) *Redis {
 	t.Helper()
 	tpl, err := redisTemplate()
 	need(t, err)
 	s := &Redis{User: "admin", Password: tpl.password}
 	s.CA = tpl.ca
 	inner, err := tpl.launch("redis", "TERM", func(dir string, port int) []string {
-		return []string{
-			tpl.bin, "--port", "0", "--tls-port", strconv.Itoa(port), "--bind", Host, "--dir", dir, "--aclfile", in(dir, "users.acl"),
+		return append([]string{
+			tpl.bin, in(dir, "redis.conf"), "--port", "0", "--tls-port", strconv.Itoa(port), "--bind", Host, "--dir", dir, "--aclfile", in(dir, "users.acl"),
 			"--tls-cert-file", in(dir, "server.crt"), "--tls-key-file", in(dir, "server.key"), "--tls-auth-clients", "no",
 			"--save", "", "--loglevel", "debug", "--daemonize", "no",
-		}
+			"--tls-ca-cert-file", in(dir, "ca.crt"), "--tls-replication", "yes", "--tls-cluster", "yes",
+			"--masteruser", s.User, "--masterauth", s.Password, "--repl-diskless-sync-delay", "0", "--shutdown-timeout", "0",
+		}, args...)
 	}, func(port int) error {
 		return s.do(context.Background(), port, s.User, s.Password, func(redis.Conn) error { return nil })
 	})
