@@ -46,6 +46,7 @@ func TestRecipientsAreNamed(t *testing.T) {
 	w.ok(w.deliver("workload/early", fsm.Delivery{}, currentDB))
 	w.schedule()
 	set := w.s.Time()
+	w.later(5000)
 	first := w.want(fsm.CodeOK, w.deliver("workload/train", fsm.Delivery{}, currentDB, currentDB)).Time
 	w.later(5000)
 	w.schedule() // changes nothing of the list

@@ -1,0 +1,36 @@
+package api
+
+import (
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/fsm/fsmtest"
+)
+
+// Secrets without a rotation keep the cheapest command, and so do all secrets during an upgrade.
+func TestOnlyRotatedSecretsHaveRecipients(t *testing.T) {
+	store, err := fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
+	plain := func(path string) bool {
+		_, ok := releaseBody(store, fsm.Delivery{Injection: fsm.Injection{Refs: []fsm.Ref{{Vault: "ml", Path: path}}}}).(*fsm.ReadVersions)
+		return ok
+	}
+	var b fsmtest.Builder
+	set := &fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: "db", Target: "generated", Every: 1000}}
+	store.Apply(b.Entry(b.Genesis(), b.Vault("ml"), b.Command("user/alice", "rotation.set", "ml/db", set)))
+	if !plain("db") {
+		t.Error("a release needs a level that the cluster does not have")
+	}
+	store.Apply(b.Entry(
+		b.Command("node/n1", "", "", &fsm.MemberUpdate{Member: fsm.Member{ID: "n1", Level: 3}}),
+		b.Command("node/n1", "level", "cluster", &fsm.LevelRaise{Level: 3}),
+	))
+	if plain("db") || !plain("other") {
+		t.Errorf("a plain read with a rotation: %t, without one: %t", plain("db"), plain("other"))
+	}
+}
