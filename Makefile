@@ -32,7 +32,7 @@ help: ## Show this list
 
 .PHONY: demo
 demo: build ## Show three nodes, a training job with a password, a killed leader and the audit log (under two minutes)
-	@tools/install-deps.sh softhsm2 python3 postgresql
+	@tools/install-deps.sh softhsm2 python3 postgresql pgbouncer
 	@deploy/demo/demo.sh
 
 # The race detector makes tests many times slower. RACE=1 uses it for packages and tests in which goroutines share data: RACE_PKG, and some tests
@@ -47,7 +47,7 @@ PLAIN_PKG = ./chaos/... ./cmd/... ./cluster ./cluster/rotate/... ./cluster/sched
 
 .PHONY: test
 test: ## Run all tests (installs missing programs if possible); RACE=1: some with the race detector
-	@tools/install-deps.sh gcc softhsm2 python3 python3-boto3 faketime postgresql mariadb-server redis-server slapd prometheus rabbitmq-server etcd-server
+	@tools/install-deps.sh gcc softhsm2 python3 python3-boto3 faketime postgresql pgbouncer mariadb-server redis-server slapd prometheus rabbitmq-server etcd-server
 ifdef RACE
 	$(GO) test -vet=off -race -timeout 10m $(RACE_PKG)
 	$(GO) test -vet=off -race -timeout 10m ./cluster -run '$(RACE_CLUSTER)'
@@ -62,7 +62,7 @@ endif
 
 .PHONY: test-landscapes
 test-landscapes: $(TOOLS)/versitygw ## Rotate at real servers with replicas, poolers, fail-overs and limits; `make test` runs the shortest of each kind
-	@tools/install-deps.sh --require slapd rabbitmq-server etcd-server jupyterhub
+	@tools/install-deps.sh --require postgresql pgbouncer slapd rabbitmq-server etcd-server jupyterhub
 	@mkdir -p build
 	CI=true $(GO) test ./cluster/rotate -run '^TestLandscape' -landscapes -count=1 -timeout 30m -v | tee build/landscapes.txt | grep -v '^=== \|landscape tried'
 	@tried=$$(grep -c 'landscape tried' build/landscapes.txt); echo "$$tried combinations"; [ "$$tried" -ge 60 ]

@@ -91,7 +91,7 @@ fi
 if command -v systemctl >/dev/null; then
   for package in "${missing[@]}"; do
     case $package in
-      postgresql | redis-server | prometheus | slapd | rabbitmq-server | jupyterhub) unit=$package ;;
+      postgresql | pgbouncer | redis-server | prometheus | slapd | rabbitmq-server | jupyterhub) unit=$package ;;
       etcd-server) unit=etcd ;;
       mariadb-server) unit=mariadb ;;
       *) continue ;;

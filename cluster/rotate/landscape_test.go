@@ -44,6 +44,8 @@ type landscape struct {
 
 	// refusal is empty if the rotation has to finish. Otherwise it has to end without a new value, with this text in its reason.
 	refusal string
+	// unproven says that the node can't log in with the old value either after the refusal. The attempt then keeps its new value.
+	unproven bool
 }
 
 // run rotates until the rotation has finished or is refused. After trouble, an attempt may be given up. The next one then has to finish
@@ -126,7 +128,11 @@ func (l landscape) run(t *testing.T) {
 		}
 		job("after the attempt")
 		if l.refusal != "" {
-			if end.State != fsm.RotationGivenUp || !strings.Contains(end.Detail, l.refusal) {
+			want := fsm.RotationGivenUp
+			if l.unproven {
+				want = fsm.RotationDropped
+			}
+			if end.State != want || !strings.Contains(end.Detail, l.refusal) {
 				t.Errorf("the attempt ended in state %d with %q, want a refusal with %q", end.State, end.Detail, l.refusal)
 			}
 			break

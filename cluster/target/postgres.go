@@ -1,23 +1,22 @@
 package target
 
 import (
-	"bytes"
 	"context"
 	"encoding/hex"
+	"errors"
+	"maps"
 	"slices"
-
-	"github.com/hizo/hizo/crypto/secret"
 )
 
-// postgres changes the password of a PostgreSQL role.
+// postgres changes the password of a PostgreSQL role, at the primary among the servers of option host (postgreshosts.go).
 //
-//	mode=single        one role; its old password ends when the new one is set
 //	mode=alternating   two roles with the same rights in turn; the old role's password ends when it is retired
+//	mode=single        one role; its old password ends when the new one is set
 //
 // The administrator changes the password. Without an administrator, the role changes its own.
 //
-// The salt of a role's password names the attempt that set the password (scram.go). Each change is one transaction under a
-// lock: it reads the salt, decides, and sets the password. So a crash leaves the whole change or nothing, and a repeated call
+// A note on the role names the attempt that set the password (postgresnote.go). Each change is one transaction under a
+// lock: it reads the note, decides, and sets password and note. So a crash leaves the whole change or nothing, and a repeated call
 // finds that its change is done. A late call of a leader that had been stopped finds a younger attempt, and is refused.
 type postgres struct{}
 
@@ -27,13 +26,23 @@ func NewPostgres() Target { return postgres{} }
 // pgCall is one call.
 type pgCall struct {
 	passwordCall
-	pgServer
-	disconnect bool // end the old role's sessions when it is retired
+	hosts      []pgServer // one of them is the primary
+	verifyAt   []pgServer // standbys and poolers, all of which have to answer
+	companions []address  // of PgBouncer (pgbouncer.go)
+	disconnect bool       // end the old role's sessions when it is retired
 }
 
 func readPostgres(config map[string]string) (*pgCall, error) {
 	o := read(config)
-	c := &pgCall{passwordCall: o.password(), pgServer: o.postgres(), disconnect: o.choice("disconnect", "no", "yes") == "yes"}
+	like := o.address(pgPort)
+	c := &pgCall{
+		passwordCall: o.password(), hosts: o.postgres("host", like), verifyAt: o.postgres("verify_at", like),
+		disconnect: o.choice("disconnect", "no", "yes") == "yes",
+	}
+	like.port = companionPort
+	if c.companions = o.addresses("auth_file_at", like); c.companions != nil && c.verifyAt == nil {
+		o.fail("option auth_file_at needs PgBouncer's own address in option verify_at")
+	}
 	c.alternating(o, "single", "roles")
 	if c.disconnect && c.turns == nil {
 		o.fail("option disconnect is for mode=alternating")
@@ -46,15 +55,43 @@ func (postgres) Check(config map[string]string) error {
 	return err
 }
 
+// Complete makes two roles the default where there is an administrator. It guesses no name for the second role: a role of that name
+// could be somebody else's, and would lose its password.
+func (postgres) Complete(config map[string]string, _ Value) (map[string]string, error) {
+	if config["mode"] != "" || config[OptionAdmin] == "" {
+		return config, nil
+	}
+	if config["roles"] == "" {
+		return nil, errors.New("with an administrator, two roles take turns by default, so that no login fails: make the second one " +
+			"(CREATE ROLE train_b LOGIN IN ROLE train; ALTER ROLE train_b SET role = train) and add --option roles=train,train_b; " +
+			"or add --option mode=single, with which logins fail for a moment in each rotation")
+	}
+	config = maps.Clone(config)
+	config["mode"] = "alternating"
+	return config, nil
+}
+
+func (postgres) HoldsOne(config map[string]string) bool { return config["mode"] != "alternating" }
+
 func beginPostgres(a Attempt, name string) (*pgCall, error) {
 	c, err := readPostgres(a.Config)
 	return c, c.begin("postgresql", name, a, err)
 }
 
-func (postgres) Stage(_ context.Context, a Attempt) (Value, error) {
+func (postgres) Stage(ctx context.Context, a Attempt) (Value, error) {
 	c, err := beginPostgres(a, "stage")
 	if err != nil {
 		return nil, err
+	}
+	v, err := c.survey(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer v.found.close()
+	for _, check := range v.checks() {
+		if err := check.run(ctx); err != nil {
+			return nil, err
+		}
 	}
 	return c.stage()
 }
@@ -64,22 +101,36 @@ func (postgres) Apply(ctx context.Context, a Attempt) error {
 	if err != nil {
 		return err
 	}
-	s, err := c.alone(ctx)
+	s, err := c.alone(ctx, c.session())
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	return c.change(ctx, s, c.new.username, func(id [saltIDLen]byte, m mark) (setting, error) {
-		switch by := bytes.Compare(id[:], a.ID[:saltIDLen]); {
-		case m == markNone, by < 0:
-			return setting{c.new.password, markApplied}, nil
-		case by > 0:
-			return setting{}, c.permanent("a later attempt has set the password of %s", c.new.username)
-		case m == markApplied:
+	if err := s.direct(); err != nil {
+		return err
+	}
+	switch note, err := c.set(ctx, s); {
+	case err != nil:
+		return err
+	case note.age(a.ID) > 0:
+		return c.permanent("a later attempt has set the password of %s", c.new.username)
+	case note.mark != markApplied:
+		return c.permanent("this attempt has been given up")
+	}
+	err = c.publish(ctx, c.new.username, setting{mark: markApplied, password: c.new.password})
+	if c.turns == nil {
+		return pgMarked(err, ErrPermanent) // jobs are refused by now, and can't wait for a companion
+	}
+	return err
+}
+
+// set sets the new password, unless this attempt or a later one has changed the role.
+func (c *pgCall) set(ctx context.Context, s *pgSession) (pgNote, error) {
+	return c.change(ctx, s, c.new.username, func(r pgRole) (setting, error) {
+		if r.age(c.a.ID) >= 0 {
 			return setting{}, nil
-		default:
-			return setting{}, c.permanent("this attempt has been given up")
 		}
+		return setting{markApplied, c.new.password, r.salt}, nil
 	})
 }
 
@@ -88,13 +139,7 @@ func (postgres) Verify(ctx context.Context, a Attempt) error {
 	if err != nil {
 		return err
 	}
-	// This session does not have the attempt's name: it changes nothing, and the administrator may not be allowed to end it.
-	s, err := pgConnect(ctx, c.step, c.pgServer, c.new, "hizo verify")
-	if err != nil {
-		return final(err)
-	}
-	s.close()
-	return nil
+	return c.proveEverywhere(ctx, c.new)
 }
 
 // Retire gives the old role a password that nobody knows. With one role, the old password has ended already.
@@ -106,90 +151,123 @@ func (postgres) Retire(ctx context.Context, a Attempt) error {
 	if c.old.username == "" || c.old.username == c.new.username {
 		return nil
 	}
-	s, err := c.alone(ctx)
+	s, err := c.alone(ctx, c.session())
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	err = c.change(ctx, s, c.old.username, func(id [saltIDLen]byte, m mark) (setting, error) {
-		if m != markNone && bytes.Compare(id[:], a.ID[:saltIDLen]) >= 0 {
+	end := setting{mark: markRetired, password: password(passwordLength)}
+	note, err := c.change(ctx, s, c.old.username, func(r pgRole) (setting, error) {
+		if r.age(a.ID) >= 0 {
 			return setting{}, nil // this was done before, or it is the role's turn again
 		}
-		return setting{password(passwordLength), markRetired}, nil
+		return end, nil
 	})
-	if err != nil || !c.disconnect {
+	if err != nil || note.age(a.ID) > 0 {
 		return err
 	}
-	return s.terminate(ctx, `usename = $1`, c.old.username)
+	if err := c.publish(ctx, c.old.username, end); err != nil {
+		return err
+	}
+	if err := c.awaitRefusal(ctx, c.old); err != nil || !c.disconnect {
+		return err
+	}
+	found := c.find(ctx, c.servers(), true, c.session())
+	defer found.close()
+	for _, s := range append(found.standbys, s) {
+		if err := s.terminate(ctx, `usename = $1`, c.old.username); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Fence ends the attempt's sessions and takes its change back. With one role it sets the old password again, with two it gives
-// the new role a password that nobody knows. The salt of that password says that the attempt was given up, and so stops late
-// calls of the attempt. That is why Fence sets a password even if the attempt had changed nothing yet.
+// the new role a password that nobody knows. The note then says that the attempt was given up, and so stops late calls of the
+// attempt. That is why Fence changes the role even if the attempt had changed nothing yet.
 func (postgres) Fence(ctx context.Context, a Attempt) error {
 	c, err := beginPostgres(a, "fence")
 	if err != nil {
 		return err
 	}
-	s, err := c.connect(ctx, "hizo fence "+hex.EncodeToString(a.ID[:]))
+	s, err := c.alone(ctx, "hizo fence "+hex.EncodeToString(a.ID[:]))
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	if err := s.terminate(ctx, `application_name = $1`, c.session()); err != nil || !c.new.given() {
-		return err
+	if !c.new.given() {
+		return nil
 	}
-	return c.change(ctx, s, c.new.username, func(id [saltIDLen]byte, m mark) (setting, error) {
-		by := bytes.Compare(id[:], a.ID[:saltIDLen])
-		switch {
-		case m != markNone && (by > 0 || by == 0 && m == markUndone):
+	undo := setting{mark: markUndone, password: c.old.password}
+	if c.turns != nil {
+		undo.password = password(passwordLength)
+	}
+	note, err := c.change(ctx, s, c.new.username, func(r pgRole) (setting, error) {
+		switch age := r.age(a.ID); {
+		case age > 0, age == 0 && r.mark == markUndone:
 			return setting{}, nil
-		case c.old.username != c.new.username && c.turns == nil: // there is no old password
+		case c.turns != nil:
+			return undo, nil
+		case !c.old.given():
 			return setting{}, nil
-		case c.old.username != c.new.username:
-			return setting{password(passwordLength), markUndone}, nil
-		case m == markApplied && by == 0:
-			return setting{c.old.password, markUndone}, nil
+		case age == 0:
+			return setting{markUndone, c.old.password, r.back}, nil
+		case r.salt != nil && refused(c.prove(ctx, s.server, c.old)):
+			return setting{mark: markUndone}, nil // a person has changed the password meanwhile: it stays
 		}
-		old, err := pgConnect(ctx, c.step, c.pgServer, c.old, "hizo fence")
-		if refused(err) {
-			return setting{}, nil // a person has changed the password meanwhile: it stays
-		} else if err != nil {
-			return setting{}, err
-		}
-		old.close()
-		return setting{c.old.password, markUndone}, nil
+		return setting{markUndone, c.old.password, r.salt}, nil
 	})
+	switch {
+	case errors.Is(err, ErrUnchanged), errors.Is(err, errPgNoRole):
+		return nil // there is nothing to take back, and a late Apply would fail likewise
+	case err != nil, note.age(a.ID) != 0, note.mark != markUndone, c.companions == nil:
+		return err
+	case c.turns == nil && (!c.old.given() || refused(c.prove(ctx, s.server, c.old))):
+		return nil // PgBouncer must not accept a password that a person has replaced
+	}
+	undo.back = note.back
+	return c.publish(ctx, c.new.username, undo)
 }
 
-// connect logs in as the administrator. Without one it logs in as the role, with the password that the role has now.
-func (c *pgCall) connect(ctx context.Context, name string) (*pgSession, error) {
-	if admin := adminOf(c.a.Admin); admin.given() {
-		return pgConnect(ctx, c.step, c.pgServer, admin, name)
-	}
-	if len(c.a.Admin) > 0 {
+// logins returns the logins that may change the password, in the order in which to try them.
+func (c *pgCall) logins() ([]login, error) {
+	switch admin := adminOf(c.a.Admin); {
+	case admin.given() && admin.username == c.new.username:
+		return []login{admin, c.new}, nil // the administrator's own password is rotated
+	case admin.given():
+		return []login{admin}, nil
+	case len(c.a.Admin) > 0:
 		return nil, c.permanent("the secret named by option admin needs the fields username and password")
-	}
-	if c.turns != nil {
+	case c.turns != nil:
 		return nil, c.permanent("mode=alternating needs an administrator: set option admin")
 	}
 	logins := slices.DeleteFunc([]login{c.old, c.new}, func(l login) bool { return !l.given() })
 	if len(logins) == 0 {
 		return nil, c.permanent("there is no login that may change the password: write the present password into the secret, or set option admin")
 	}
-	var s *pgSession
-	var err error
-	for _, l := range logins {
-		if s, err = pgConnect(ctx, c.step, c.pgServer, l, name); !refused(err) {
-			break
-		}
-	}
-	return s, err
+	return logins, nil
 }
 
-// alone logs in, and ends the attempt's other sessions. They are of a leader that was stopped, and may hold the lock.
-func (c *pgCall) alone(ctx context.Context) (*pgSession, error) {
-	s, err := c.connect(ctx, c.session())
+// find calls pgFind as the administrator. Without one it logs in as the role, with the password that the role has now.
+func (c *pgCall) find(ctx context.Context, servers []pgServer, all bool, name string) pgFound {
+	return pgFind(ctx, c.step, servers, all, func(ctx context.Context, at pgServer) (s *pgSession, err error) {
+		logins, err := c.logins()
+		for _, l := range logins {
+			if s, err = pgConnect(ctx, c.step, at, l, name); !refused(err) {
+				break
+			}
+		}
+		return s, err
+	})
+}
+
+func (c *pgCall) primary(ctx context.Context, name string) (*pgSession, error) {
+	return c.find(ctx, c.hosts, false, name).only()
+}
+
+// alone logs in at the primary, and ends the attempt's other sessions. They are of a leader that was stopped, and may hold the lock.
+func (c *pgCall) alone(ctx context.Context, name string) (*pgSession, error) {
+	s, err := c.primary(ctx, name)
 	if err != nil {
 		return nil, err
 	}
@@ -198,48 +276,4 @@ func (c *pgCall) alone(ctx context.Context) (*pgSession, error) {
 		return nil, err
 	}
 	return s, nil
-}
-
-// setting is a password to set, and the mark that its salt gets. The zero setting leaves the present password as it is.
-type setting struct {
-	password secret.Bytes
-	mark     mark
-}
-
-// change sets a role's password. decide gets what the salt of the present password says.
-func (c *pgCall) change(ctx context.Context, s *pgSession, role string, decide func([saltIDLen]byte, mark) (setting, error)) error {
-	if role == "" {
-		return c.permanent("the secret has no field %s", c.fields.username)
-	}
-	return s.locked(ctx, role, func() error {
-		id, m, err := c.pgServer.salt(ctx, role)
-		if err != nil {
-			return err
-		}
-		next, err := decide(id, m)
-		if err != nil || next.password.Len() == 0 {
-			return err
-		}
-		v, err := verifier(next.password, markedSalt(c.a.ID, next.mark))
-		if err != nil {
-			return err
-		}
-		return s.exec(ctx, `ALTER ROLE `+pgName(role)+` `+pgPassword(v))
-	})
-}
-
-// terminate ends all other sessions for which a condition holds, and waits until they are gone.
-func (p *pgSession) terminate(ctx context.Context, which string, arg string) error {
-	for {
-		left, _, err := p.value(ctx, `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND `+which, arg)
-		if err != nil {
-			return pgError(ctx, p.step, p.server.address, err, arg)
-		}
-		if left == "0" {
-			return nil
-		}
-		if err := pause(ctx); err != nil {
-			return p.network(ctx, p.server.address, err)
-		}
-	}
 }

@@ -2,14 +2,16 @@ package target
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
-	"net"
+	"io"
 	"regexp"
 	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
 )
 
 // pgLimits bounds how long a transaction may last at the server. So a leader that was stopped in the middle does not keep its
@@ -23,37 +25,119 @@ const pgMaxMessage = 1 << 20
 type pgServer struct {
 	address
 	database string
-}
-
-func (o *options) postgres() pgServer {
-	return pgServer{o.address(5432), o.text("database", "postgres")}
+	patience time.Duration // with a login
 }
 
 // pgSession is one connection of one call.
 type pgSession struct {
-	conn   *pgconn.PgConn
-	server pgServer
+	conn       *pgconn.PgConn
+	server     pgServer
+	user       string
+	pgIdentity // set by identify
 	step
 }
 
+// These mark errors of a login.
+var (
+	errPgDown   = errors.New("the server does not answer")
+	errPgProven = errors.New("the server has accepted the password, and refused the session for another reason")
+	errPgPooler = errors.New("a pooler refuses the login")
+)
+
 // pgConnect logs in. name is what the server shows of the session in pg_stat_activity.
 func pgConnect(ctx context.Context, s step, server pgServer, l login, name string) (*pgSession, error) {
-	c, err := pgconn.ParseConfig("host=localhost user=none dbname=none sslmode=disable connect_timeout=10")
+	c, err := pgconn.ParseConfig("host=localhost user=none dbname=none sslmode=disable")
 	if err != nil {
 		return nil, s.passing(nil, "the environment of this node changes how PostgreSQL is reached; unset the variables PG*")
 	}
 	c.Host, c.Port, c.Database, c.TLSConfig = server.host, uint16(server.port), server.database, server.tls
 	c.User, c.Password = l.username, string(l.password.Reveal())
-	c.Fallbacks = nil
-	c.RuntimeParams = map[string]string{"application_name": name}
+	c.Fallbacks, c.ConnectTimeout = nil, server.patience
+	c.RuntimeParams = map[string]string{"application_name": name, "client_encoding": "UTF8"}
 	c.MaxProtocolMessageBodyLen = pgMaxMessage
 	c.RequireAuth = "scram-sha-256"                      // the server gets no password, and one that accepts any password is refused
 	c.OnNotice = func(*pgconn.PgConn, *pgconn.Notice) {} // notices are text of the server
+	var exchange pgExchange
+	c.BuildFrontend = exchange.begin
 	conn, err := pgconn.ConnectConfig(ctx, c)
 	if err != nil {
-		return nil, pgError(ctx, s, server.address, err, l.username)
+		return nil, pgLoginError(ctx, s, server, err, l.username, exchange.proven())
 	}
-	return &pgSession{conn: conn, server: server, step: s}, nil
+	return &pgSession{conn: conn, server: server, user: l.username, step: s}, nil
+}
+
+// pgExchange notes how far a login has come, which the errors of the driver do not say.
+type pgExchange struct {
+	to       io.Writer
+	front    *pgproto3.Frontend
+	answered bool // the server's SCRAM challenge
+}
+
+func (e *pgExchange) begin(r io.Reader, w io.Writer) *pgproto3.Frontend {
+	*e = pgExchange{to: w, front: pgproto3.NewFrontend(r, e)}
+	return e.front
+}
+
+func (e *pgExchange) Write(b []byte) (int, error) {
+	if !e.answered && e.front.GetAuthType() == pgproto3.AuthTypeSASLContinue {
+		e.answered = true
+	}
+	return e.to.Write(b)
+}
+
+func (e *pgExchange) proven() bool { return e.answered && e.front.GetAuthType() == pgproto3.AuthTypeOk }
+
+// pgLoginError names the setting that keeps a role out. proven says that the server had accepted the password by then.
+func pgLoginError(ctx context.Context, s step, at pgServer, err error, role string, proven bool) error {
+	// A wrong setting ends an attempt that can still end. Other calls wait until the setting is mended.
+	var setting error
+	if s.name == "stage" || s.name == "verify" {
+		setting = ErrPermanent
+	}
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok {
+		_, certificate := errors.AsType[*tls.CertificateVerificationError](err)
+		switch text := err.Error(); { // the driver has no types for these two
+		case errors.Is(err, errNotScram), strings.Contains(text, "require_auth check failed"):
+			return s.passing(setting, "%s does not ask %s for a SCRAM password: use the method scram-sha-256 in pg_hba.conf; `hizo rotation run --reset` replaces a password that is stored as MD5", at, role)
+		case errors.Is(err, errPgNoTLS), strings.Contains(text, "server refused TLS connection"):
+			return s.passing(setting, "%s offers no TLS: set ssl (PostgreSQL) or client_tls_sslmode (PgBouncer) there, or option tls", at)
+		case certificate, ctx.Err() != nil:
+			return s.network(ctx, at.address, err)
+		case errors.Is(err, context.DeadlineExceeded):
+			return s.passing(errPgDown, "%s does not answer in time", at)
+		}
+		return pgMarked(s.network(ctx, at.address, err), errPgDown)
+	}
+	switch code := e.Code; {
+	case code == "28P01":
+		return s.passing(ErrRefused, "%s refuses the login of %s: the password is wrong (SQLSTATE %s)", at, role, code)
+	case code == "28000" && proven:
+		return s.passing(setting, "the role %s has NOLOGIN at %s (SQLSTATE %s): give it LOGIN", role, at, code)
+	case code == "28000" && strings.Contains(e.Message, "pg_hba.conf"): // the file has this name in every language
+		return s.passing(setting, "pg_hba.conf of %s does not let %s into database %s from this node (SQLSTATE %s): add a line for the nodes of the cluster", at, role, at.database, code)
+	case code == "28000":
+		return s.passing(setting, "%s asks %s for a client certificate or another proof that a node does not have (SQLSTATE %s): add a line for the nodes to pg_hba.conf, with scram-sha-256 and without clientcert", at, role, code)
+	case code == "08P01":
+		return s.passing(errors.Join(setting, errPgPooler), "%s is a connection pooler, and does not let %s into database %s (SQLSTATE %s): check its [databases], and its auth_query or auth_file (option auth_file_at); a pooler belongs in option verify_at, not in host", at, role, at.database, code)
+	case code == "53300" && proven:
+		return s.passing(errPgProven, "%s has no connection left for %s (SQLSTATE %s): see CONNECTION LIMIT of the role and of database %s, and max_connections", at, role, code, at.database)
+	case code == "42501" && proven:
+		return s.passing(errors.Join(ErrPermanent, errPgProven), "%s lacks the right CONNECT on database %s at %s (SQLSTATE %s): grant it, or set option database", role, at.database, at, code)
+	case code == "57P01", code == "57P02", code == "57P03":
+		return s.passing(errPgDown, "%s is starting or stopping (SQLSTATE %s)", at, code)
+	case proven:
+		return pgMarked(pgError(ctx, s, at.address, err, role), errPgProven)
+	}
+	return pgError(ctx, s, at.address, err, role)
+}
+
+// pgMarked adds a mark to an Error.
+func pgMarked(err, mark error) error {
+	if e, ok := errors.AsType[*Error](err); ok {
+		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(e.Err, mark)}
+	}
+	return err
 }
 
 // close closes the connection. The server has answered everything by then.
@@ -95,20 +179,42 @@ func (p *pgSession) locked(ctx context.Context, role string, f func() error) err
 	return pgError(ctx, p.step, p.server.address, err, role)
 }
 
-// salt reads which attempt set a role's password, and how the attempt left it.
-func (s pgServer) salt(ctx context.Context, role string) (id [saltIDLen]byte, m mark, err error) {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.address.String())
-	if err != nil {
-		return id, markNone, err
+// row returns the first row of a query as text, or nil if there is none. Its errors are those of pgError.
+func (p *pgSession) row(ctx context.Context, query string, args ...string) ([]string, error) {
+	var params [][]byte
+	for _, a := range args {
+		params = append(params, []byte(a))
 	}
-	defer func() { _ = conn.Close() }() // the login was only begun
-	salt, err := saltOf(ctx, conn, s.tls, role, s.database)
-	if errors.Is(err, errNotScram) {
-		return id, markNone, nil // an MD5 password, or one that another system checks
+	answer := p.conn.ExecParams(ctx, query, params, nil, nil, nil).Read()
+	if answer.Err != nil || len(answer.Rows) == 0 {
+		return nil, pgError(ctx, p.step, p.server.address, answer.Err, p.user)
 	}
-	id, m = readSalt(salt)
-	return id, m, err
+	row := make([]string, pgMaxColumns) // so a server that sends too few columns causes no panic
+	for i := range min(len(row), len(answer.Rows[0])) {
+		row[i] = string(answer.Rows[0][i])
+	}
+	return row, nil
 }
+
+const pgMaxColumns = 8
+
+// terminate ends all other sessions for which a condition holds, and waits until they are gone.
+func (p *pgSession) terminate(ctx context.Context, which string, arg string) error {
+	for {
+		left, _, err := p.value(ctx, `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND `+which, arg)
+		if err != nil {
+			return pgError(ctx, p.step, p.server.address, err, arg)
+		}
+		if left == "0" {
+			return nil
+		}
+		if err := pause(ctx); err != nil {
+			return p.network(ctx, p.server.address, err)
+		}
+	}
+}
+
+const pgRights = "it needs CREATEROLE and, since PostgreSQL 16, ADMIN OPTION on the role; a role with SUPERUSER or REPLICATION may need a superuser"
 
 // pgError describes an error without repeating the server's text. role is the role that the call was about.
 func pgError(ctx context.Context, s step, a address, err error, role string) error {
@@ -123,22 +229,20 @@ func pgError(ctx context.Context, s step, a address, err error, role string) err
 		return s.network(ctx, a, err)
 	}
 	switch code := refused.Code; code {
-	case "28P01", "28000":
-		return s.passing(ErrRefused, "%s refuses the login of %s (SQLSTATE %s)", a, role, code)
 	case "42501":
-		return s.permanent("the administrator may not do this to %s (SQLSTATE %s): it needs CREATEROLE and, since PostgreSQL 16, ADMIN OPTION on the role", role, code)
+		return s.permanent("the administrator may not do this to %s (SQLSTATE %s): %s", role, code, pgRights)
 	case "42704":
 		return s.permanent("there is no role %s at %s (SQLSTATE %s)", role, a, code)
 	case "3D000":
 		return s.permanent("there is no such database at %s (SQLSTATE %s): set option database", a, code)
 	case "25006":
-		return s.passing(nil, "%s is a read-only standby (SQLSTATE %s): set option host to the primary", a, code)
+		return s.passing(nil, "%s is read-only (SQLSTATE %s): add the primary to option host", a, code)
 	case "2BP01":
 		return s.passing(nil, "objects still depend on %s (SQLSTATE %s): name their databases in option databases, or write option revocation", role, code)
 	case "55P03", "57014":
 		return s.passing(nil, "%s takes too long (SQLSTATE %s): another session holds a lock", a, code)
 	case "53300":
-		return s.passing(nil, "%s has no connection left (SQLSTATE %s)", a, code)
+		return s.passing(nil, "%s has no connection left (SQLSTATE %s): see max_connections", a, code)
 	case "57P01", "57P02", "57P03", "25P03":
 		return s.passing(nil, "%s ended the session (SQLSTATE %s)", a, code)
 	default:

@@ -3,6 +3,7 @@ package target
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"slices"
 )
 
@@ -22,7 +23,7 @@ func NewPostgresUsers() Users { return postgresUsers{} }
 // pgUserCall is one call.
 type pgUserCall struct {
 	userCall
-	pgServer
+	hosts      []pgServer
 	databases  []string // where the role may own objects, beside the database that is connected to
 	owner      string   // who gets the objects
 	creation   string
@@ -32,7 +33,7 @@ type pgUserCall struct {
 func readPostgresUsers(config map[string]string) (*pgUserCall, error) {
 	o := read(config)
 	c := &pgUserCall{
-		pgServer: o.postgres(), databases: o.list("databases"), owner: o.text("owner", ""),
+		hosts: o.postgres("host", o.address(pgPort)), databases: o.list("databases"), owner: o.text("owner", ""),
 		creation: o.template("creation"), revocation: o.template("revocation"),
 	}
 	if c.owner != "" && c.revocation != "" {
@@ -51,7 +52,8 @@ func beginPostgresUsers(ctx context.Context, u User, name string) (*pgUserCall, 
 	if err := c.begin("postgresql", name, u, err); err != nil {
 		return nil, nil, err
 	}
-	s, err := pgConnect(ctx, c.step, c.pgServer, c.admin, c.session())
+	found := pgFind(ctx, c.step, c.hosts, false, c.connect)
+	s, err := found.only()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -61,6 +63,10 @@ func beginPostgresUsers(ctx context.Context, u User, name string) (*pgUserCall, 
 		return nil, nil, err
 	}
 	return c, s, nil
+}
+
+func (c *pgUserCall) connect(ctx context.Context, at pgServer) (*pgSession, error) {
+	return pgConnect(ctx, c.step, at, c.admin, c.session())
 }
 
 func (postgresUsers) Create(ctx context.Context, u User) error {
@@ -102,32 +108,84 @@ func (postgresUsers) Renew(ctx context.Context, u User) error {
 	})
 }
 
+// Drop drops the role at every server that takes writes: after a fail-over, the former primary may run beside the new one.
 func (postgresUsers) Drop(ctx context.Context, u User) error {
-	c, s, err := beginPostgresUsers(ctx, u, "drop")
-	if err != nil {
+	c, err := readPostgresUsers(u.Config)
+	if err := c.begin("postgresql", "drop", u, err); err != nil {
 		return err
 	}
-	defer s.close()
-	name := pgName(u.Name)
-	var exists bool
-	err = s.locked(ctx, u.Name, func() error {
-		if exists, _, err = s.role(ctx, u.Name); err != nil || !exists {
+	found := pgFind(ctx, c.step, c.hosts, true, c.connect)
+	defer found.close()
+	if len(found.primaries) == 0 {
+		return found.failure()
+	}
+	var holders []*pgSession
+	for _, s := range found.primaries {
+		if exists, err := c.shutOut(ctx, s); err != nil {
+			return err
+		} else if exists {
+			holders = append(holders, s)
+		}
+	}
+	for _, s := range found.standbys {
+		if err := c.shutOutAtStandby(ctx, s); err != nil {
+			return err
+		}
+	}
+	for _, err := range found.errs {
+		// A server that runs may have sessions of the role. A server that is down may have made the role just before a fail-over.
+		if !errors.Is(err, errPgDown) || holders == nil {
+			return err
+		}
+	}
+	for _, s := range holders {
+		if err := c.drop(ctx, s); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// shutOut forbids the role to log in, and ends its sessions.
+func (c *pgUserCall) shutOut(ctx context.Context, s *pgSession) (exists bool, err error) {
+	if err := s.terminate(ctx, `application_name = $1`, c.session()); err != nil {
+		return false, err
+	}
+	err = s.locked(ctx, c.u.Name, func() error {
+		if exists, _, err = s.role(ctx, c.u.Name); err != nil || !exists {
 			return err
 		}
 		// Without this membership, only a superuser could end the role's sessions and reassign its objects.
-		return s.exec(ctx, `ALTER ROLE `+name+` NOLOGIN; GRANT `+name+` TO CURRENT_USER`)
+		return s.exec(ctx, c.fill(`ALTER ROLE {{name}} NOLOGIN; GRANT {{name}} TO CURRENT_USER`))
 	})
 	if err != nil || !exists {
+		return false, err
+	}
+	return true, s.terminate(ctx, `usename = $1`, c.u.Name)
+}
+
+// shutOutAtStandby waits until a standby has replayed shutOut, and ends the role's sessions there. They would outlive the role.
+func (c *pgUserCall) shutOutAtStandby(ctx context.Context, s *pgSession) error {
+	err := pgAwait(ctx, func() error {
+		_, open, err := s.role(ctx, c.u.Name)
+		if open {
+			return c.passing(errPgBehind, "the standby %s still lets %s in: its replay is behind", s.server, c.u.Name)
+		}
+		return pgError(ctx, c.step, s.server.address, err, c.u.Name)
+	})
+	if err != nil {
 		return err
 	}
-	if err := s.terminate(ctx, `usename = $1`, u.Name); err != nil {
-		return err
-	}
+	return s.terminate(ctx, `usename = $1`, c.u.Name)
+}
+
+func (c *pgUserCall) drop(ctx context.Context, s *pgSession) error {
+	u, name := c.u, pgName(c.u.Name)
 	for _, database := range c.databases {
-		if database == c.database {
+		if database == s.server.database {
 			continue
 		}
-		server := c.pgServer
+		server := s.server
 		server.database = database
 		if err := c.dispossess(ctx, server); err != nil {
 			return err
@@ -146,7 +204,7 @@ func (postgresUsers) Drop(ctx context.Context, u User) error {
 
 // dispossess takes everything that the role has in another database.
 func (c *pgUserCall) dispossess(ctx context.Context, server pgServer) error {
-	s, err := pgConnect(ctx, c.step, server, c.admin, c.session())
+	s, err := c.connect(ctx, server)
 	if err != nil {
 		return err
 	}

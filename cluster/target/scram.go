@@ -14,6 +14,7 @@ import (
 	"net"
 	"strings"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 	"golang.org/x/text/secure/precis"
 
@@ -24,8 +25,8 @@ import (
 // server's log gets neither the password nor anything that logs in by itself.
 //
 // This program chooses the salt in the verifier, and the server shows the salt to everybody who begins to log in. So the salt
-// also says which attempt set the password. No other note about a password can be read without a privilege, and is changed in
-// the same statement as the password.
+// also says which attempt set the password. No other note about a password can be written without a privilege, and is changed in
+// the same statement as the password. An administrator keeps a second note (postgresnote.go).
 //
 //	salt = first 12 bytes of the attempt's id (UUIDv7: 6 of time, 42 random bits) ‖ mark ‖ first 3 of SHA-256(label ‖ those 13)
 
@@ -87,10 +88,25 @@ func mac(key []byte, text string) []byte {
 	return h.Sum(nil)
 }
 
-var errNotScram = errors.New("the server does not ask this role for a SCRAM password")
+var (
+	errNotScram = errors.New("the server does not ask this role for a SCRAM password")
+	errPgNoTLS  = errors.New("the server does not speak TLS")
+)
+
+// salt calls saltOf with a connection of its own.
+func (s pgServer) salt(ctx context.Context, role string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.patience)
+	defer cancel()
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.address.String())
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = conn.Close() }() // the login was only begun
+	return saltOf(ctx, conn, s.tls, role, s.database)
+}
 
 // saltOf gets the salt of a role's password: it begins to log in, and stops when the server has sent the salt. For a role
-// without a password, the server makes up a salt.
+// without a password, the server makes up a salt. A password that is stored as MD5 has none. A refusal is a *pgconn.PgError.
 func saltOf(ctx context.Context, conn net.Conn, config *tls.Config, role, database string) ([]byte, error) {
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // ends the reads and writes below
 	defer stop()
@@ -103,7 +119,7 @@ func saltOf(ctx context.Context, conn net.Conn, config *tls.Config, role, databa
 			return nil, err
 		}
 		if answer[0] != 'S' {
-			return nil, errors.New("the server does not speak TLS")
+			return nil, errPgNoTLS
 		}
 		secured := tls.Client(conn, config)
 		if err := secured.HandshakeContext(ctx); err != nil {
@@ -123,6 +139,10 @@ func saltOf(ctx context.Context, conn net.Conn, config *tls.Config, role, databa
 	}
 	if m, err := front.Receive(); err != nil {
 		return nil, err
+	} else if refusal, ok := m.(*pgproto3.ErrorResponse); ok {
+		return nil, pgconn.ErrorResponseToPgError(refusal)
+	} else if _, ok := m.(*pgproto3.AuthenticationMD5Password); ok {
+		return nil, nil
 	} else if sasl, ok := m.(*pgproto3.AuthenticationSASL); !ok || !strings.Contains(strings.Join(sasl.AuthMechanisms, " "), "SCRAM-SHA-256") {
 		return nil, errNotScram
 	}

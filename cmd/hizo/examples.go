@@ -48,7 +48,7 @@ var examples = map[string][]string{
 	"pipeline key": {"hizo pipeline key ml/train -o train.key"},
 	"seal":         {"hizo seal --pipeline ml/train --name API_KEY --key train.key --from key.txt"},
 	"rotation set": {
-		"hizo rotation set ml/db --cron '0 3 * * *' --target postgresql --option host=db.example --option admin=ml/db-admin",
+		"hizo rotation set ml/db --cron '0 3 * * *' --target postgresql --option host=db.example --option admin=ml/db-admin --option roles=train_a,train_b",
 	},
 	"s3-credentials": {"hizo s3-credentials ml/s3 --kubernetes      # after credential_process = in ~/.aws/config"},
 	"run": {

@@ -39,7 +39,7 @@ func TestLeaderProcessKilledDuringRotation(t *testing.T) {
 		}}))
 	}
 	options := pg.Config()
-	options["admin"] = "ml/admin"
+	options["admin"], options["mode"] = "ml/admin", "single"
 	must(c.Rotations().Set(ctx, &hizov1.SetRotationRequest{
 		Vault: "ml", Path: "db", Target: "postgresql", Options: options, EverySeconds: 86_400, GraceSeconds: 1,
 	}))

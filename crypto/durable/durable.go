@@ -12,11 +12,28 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 )
 
 // WriteFile replaces the content of a file. Only the file's owner can read it. The caller makes sure that a file has one writer
 // at a time.
-func WriteFile(path string, content []byte) (err error) {
+func WriteFile(path string, content []byte) error {
+	return write(path, content, func(*os.File) error { return nil })
+}
+
+// Rewrite is WriteFile for an existing file that another program reads. The file keeps its owner, group and mode.
+func Rewrite(path string, content []byte) error {
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	return write(path, content, func(f *os.File) error {
+		owner := info.Sys().(*syscall.Stat_t)
+		return errors.Join(f.Chown(int(owner.Uid), int(owner.Gid)), f.Chmod(info.Mode().Perm()))
+	})
+}
+
+func write(path string, content []byte, prepare func(*os.File) error) (err error) {
 	temp := path + ".tmp"
 	// Remove the temporary file of an earlier crash instead of reusing it, because its mode or owner may differ.
 	if err := os.Remove(temp); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -31,6 +48,9 @@ func WriteFile(path string, content []byte) (err error) {
 			err = errors.Join(fmt.Errorf("write %s: %w", path, err), f.Close(), os.Remove(temp))
 		}
 	}()
+	if err := prepare(f); err != nil {
+		return err
+	}
 	if _, err := f.Write(content); err != nil {
 		return err
 	}

@@ -5,6 +5,8 @@
 #   postgres_installed || { echo "no PostgreSQL here"; exit 0; }
 #   postgres_start                        # sets PGHOST and PGPORT; the superuser postgres needs no password at the socket
 #   postgres_sql "CREATE ROLE train LOGIN PASSWORD 'x'"
+#   standby_start                         # a streaming standby; sets standby_port
+#   pgbouncer_start train                 # a PgBouncer with this role in its auth_file; sets pgbouncer_port
 #   postgres_stop                         # or let the script end
 #
 # Its files are in /tmp (postgres_dir), because the user postgres may not be able to read the folders of the script. postgres_log is the
@@ -16,7 +18,16 @@ postgres_bin() {
   [ -n "$found" ] && dirname "$found"
 }
 
-postgres_installed() { postgres_bin >/dev/null; }
+pgbouncer_bin() { PATH=$PATH:/usr/sbin command -v pgbouncer; }
+
+postgres_installed() { postgres_bin >/dev/null && pgbouncer_bin >/dev/null; }
+
+# unused_port prints a port at which nothing listens, below those that outgoing connections get.
+unused_port() {
+  local port
+  while port=$((20000 + SRANDOM % 12000)) && (: <"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do :; done
+  echo "$port"
+}
 
 # PostgreSQL refuses to run as root.
 postgres_as() {
@@ -64,8 +75,44 @@ postgres_sql() {
     --host "$postgres_dir" --port "$PGPORT" --username postgres --command "$1"
 }
 
+standby_start() {
+  standby_port=$(unused_port)
+  postgres_as "$(postgres_bin)/pg_basebackup" --pgdata "$postgres_dir/standby" --write-recovery-conf --checkpoint fast --no-sync \
+    --host "$postgres_dir" --port "$PGPORT" --username postgres &&
+    postgres_as "$(postgres_bin)/pg_ctl" --pgdata "$postgres_dir/standby" --log "$postgres_dir/standby.log" --silent --wait \
+      --options "-p $standby_port -c listen_addresses=127.0.0.1 -c unix_socket_directories=$postgres_dir -c fsync=off" start >/dev/null 2>&1 9>&-
+}
+
+pgbouncer_start() {
+  pgbouncer_port=$(unused_port)
+  postgres_sql "SELECT format('\"%s\" \"%s\"', rolname, rolpassword) FROM pg_authid WHERE rolname = '$1'" |
+    postgres_as tee "$postgres_dir/userlist.txt" >/dev/null
+  postgres_as tee "$postgres_dir/pgbouncer.ini" >/dev/null <<INI
+[databases]
+* = host=$PGHOST port=$PGPORT
+[pgbouncer]
+listen_addr = $PGHOST
+listen_port = $pgbouncer_port
+unix_socket_dir =
+auth_type = scram-sha-256
+auth_file = $postgres_dir/userlist.txt
+pidfile = $postgres_dir/pgbouncer.pid
+logfile = $postgres_dir/pgbouncer.log
+pool_mode = transaction
+server_login_retry = 1
+INI
+  postgres_as "$(pgbouncer_bin)" --daemon --quiet "$postgres_dir/pgbouncer.ini" </dev/null >/dev/null 9>&-
+}
+
+# postgres_stop also ends each process that has left a file NAME.pid in postgres_dir.
 postgres_stop() {
+  local name
   [ -d "${postgres_dir:-}" ] || return 0
-  postgres_as "$(postgres_bin)/pg_ctl" --pgdata "$postgres_dir/data" --silent --mode immediate stop >/dev/null 2>&1 || true
+  for name in "$postgres_dir"/*.pid; do
+    [ ! -f "$name" ] || kill "$(cat "$name")" 2>/dev/null || true
+  done
+  for name in standby data; do
+    postgres_as "$(postgres_bin)/pg_ctl" --pgdata "$postgres_dir/$name" --silent --mode immediate stop >/dev/null 2>&1 || true
+  done
   rm -rf -- "$postgres_dir"
 }

@@ -138,7 +138,7 @@ if postgres_installed; then
   disown
   . "$here/rotation.sh"
 else
-  say "Skipped: rotation while a job trains; it needs Debian's package postgresql, which is not installed and could not be."
+  say "Skipped: rotation while a job trains; it needs Debian's packages postgresql and pgbouncer, which could not be installed."
 fi
 
 step "Nothing that the cluster wrote holds the password"

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Trains on the rows of a PostgreSQL table, a new connection for every pass, until its credential has changed.
 
-    PGUSER_FILE=... PGPASSWORD_FILE=... PGHOST=... PGPORT=... stream.py PASSES
+    PGUSER_FILE=... PGPASSWORD_FILE=... PGHOST=... stream.py PASSES NAME=PORT...
 
+Each pass reads the rows at every port.
 It reads both files at the start and after SIGHUP, as a long-running job would. Ends when at least PASSES passes have been
 made with each of two credentials; exits 1 when a single query failed. psql is the driver, so that plain Python will do.
 """
@@ -29,11 +30,11 @@ def credential():
         return user.read(), password.read()
 
 
-def rows(user, password):
+def rows(port, user, password):
     """Raises when PostgreSQL refuses; its message holds no password."""
     query = "SELECT sepal_length, sepal_width, petal_length, petal_width, class FROM iris ORDER BY id"
     done = subprocess.run(
-        ["psql", "-XAtq", "-F", ",", "-d", "iris", "-U", user, "-c", query],
+        ["psql", "-XAtq", "-F", ",", "-p", port, "-d", "iris", "-U", user, "-c", query],
         env={**os.environ, "PGPASSWORD": password}, capture_output=True, text=True,
         start_new_session=True)  # the signal is for this job, not for a query under way
     if done.returncode != 0:
@@ -45,6 +46,7 @@ def rows(user, password):
 def main():
     global reread
     passes = int(sys.argv[1])
+    ports = dict(argument.split("=") for argument in sys.argv[2:])
     signal.signal(signal.SIGHUP, changed)
     train.EPOCHS = 5  # of each pass
     used, failed, samples, begin = {}, 0, [], time.monotonic()
@@ -55,9 +57,10 @@ def main():
         if reread:
             reread = False
             user, password = credential()
-            print(f"connects as {user}", flush=True)
+            print(f"connects as {user} to {' and '.join(ports)}", flush=True)
         try:
-            samples = rows(user, password)
+            for port in ports.values():
+                samples = rows(port, user, password)
             used[user] = used.get(user, 0) + 1
         except RuntimeError as error:
             failed += 1
@@ -70,7 +73,7 @@ def main():
             print(f"{passes} passes done", flush=True)
     reached = train.accuracy(weights, [(standard(x), label) for x, label in samples])
     total = sum(used.values())
-    print(f"{total} queries, {failed} failed; credentials used: " + ", ".join(f"{u} ({n})" for u, n in used.items()))
+    print(f"{total} queries each at {' and '.join(ports)}, {failed} failed; credentials used: " + ", ".join(f"{u} ({n})" for u, n in used.items()))
     print(f"trained on {len(samples)} rows, accuracy {reached:.3f}")
     sys.exit(failed > 0)
 

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 
@@ -45,15 +46,51 @@ var postgresTemplate = sync.OnceValues(func() (*template, error) {
 // StartPostgres starts a server for one test.
 func StartPostgres(t testing.TB) *Postgres {
 	t.Helper()
+	return startPostgres(t, nil)
+}
+
+// StartStandby starts a streaming standby of the server. Both begin with the same data, so the standby replays all that has happened since.
+func (s *Postgres) StartStandby(t testing.TB) *Postgres {
+	t.Helper()
+	standby := startPostgres(t, s)
+	standby.CatchUp(t, s)
+	return standby
+}
+
+// CatchUp waits until a standby has replayed what its primary has written.
+func (s *Postgres) CatchUp(t testing.TB, primary *Postgres) {
+	t.Helper()
+	s.Exec(t, `DO $$ BEGIN WHILE pg_last_wal_replay_lsn() < '`+primary.Query(t, `SELECT pg_current_wal_flush_lsn()`)[0]+`' LOOP PERFORM pg_sleep(0.01); END LOOP; END $$`)
+}
+
+// HostRules puts lines before those of pg_hba.conf, and restarts the server.
+func (s *Postgres) HostRules(t testing.TB, lines ...string) {
+	t.Helper()
+	path := in(s.process.dir, "data/pg_hba.conf")
+	text, err := os.ReadFile(path)
+	need(t, err)
+	need(t, os.WriteFile(path, append([]byte(strings.Join(lines, "\n")+"\n"), text...), 0o600))
+	s.Stop(t)
+	s.Start(t)
+}
+
+func startPostgres(t testing.TB, primary *Postgres) *Postgres {
+	t.Helper()
 	tpl, err := postgresTemplate()
 	need(t, err)
 	s := &Postgres{User: "postgres", Password: tpl.password}
 	inner, err := tpl.launch("postgresql", "INT", func(dir string, port int) []string {
+		var follows string
+		if primary != nil {
+			follows = primary.URL(s.User, s.Password, "postgres")
+			need(t, tpl.write(in(dir, "data/standby.signal"), nil))
+		}
 		return []string{
 			in(tpl.bin, "postgres"), "-D", in(dir, "data"), "-p", strconv.Itoa(port),
 			"-c", "listen_addresses=" + Host, "-c", "unix_socket_directories=" + dir,
-			"-c", "fsync=off", "-c", "full_page_writes=off", "-c", "synchronous_commit=off",
-			"-c", "shared_buffers=16MB", "-c", "autovacuum=off", "-c", "max_connections=50",
+			"-c", "fsync=off", "-c", "full_page_writes=off", "-c", "ssl_ca_file=" + in(dir, "server.crt"),
+			"-c", "primary_conninfo=" + follows, "-c", "wal_keep_size=64MB", "-c", "wal_retrieve_retry_interval=200ms",
+			"-c", "shared_buffers=16MB", "-c", "autovacuum=off",
 			"-c", "ssl=on", "-c", "ssl_cert_file=" + in(dir, "server.crt"), "-c", "ssl_key_file=" + in(dir, "server.key"),
 			"-c", "log_statement=all", "-c", "log_connections=on", "-c", "log_min_duration_statement=0",
 			"-c", "log_parameter_max_length=-1", "-c", "log_parameter_max_length_on_error=-1",

@@ -1,0 +1,229 @@
+package target_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/uuid"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/servertest"
+)
+
+// pgAttempt makes two roles, a group and an administrator, and runs statements in which these are $a, $b, $g and $r.
+func pgAttempt(t *testing.T, db *servertest.Postgres, mode, statements string) (target.Attempt, func(string) string) {
+	n := fmt.Sprint(accounts.Add(1))
+	named := strings.NewReplacer("$a", "a"+n, "$b", "b"+n, "$g", "g"+n, "$r", "r"+n).Replace
+	db.Exec(t, named(`CREATE ROLE $r LOGIN CREATEROLE PASSWORD 'admin'; SET ROLE $r; CREATE ROLE $a LOGIN PASSWORD 'first'; CREATE ROLE $b LOGIN;
+		RESET ROLE; CREATE ROLE $g;`+statements))
+	a := target.Attempt{
+		ID: uuid.Must(uuid.NewV7()), Vault: "ml", Path: "db", Config: with(db.Config(), "admin", "ml/admin", "mode", mode),
+		Admin: value(named("$r"), "admin"), Old: value(named("$a"), "first"),
+	}
+	if mode == "alternating" {
+		a.Config["roles"] = named("$a,$b")
+	}
+	return a, named
+}
+
+func pgApply(t *testing.T, a *target.Attempt) {
+	t.Helper()
+	var err error
+	if a.New, err = target.NewPostgres().Stage(t.Context(), *a); err == nil {
+		err = target.NewPostgres().Apply(t.Context(), *a)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestPostgresChecks(t *testing.T) {
+	t.Parallel()
+	db, pg := servertest.StartPostgres(t), target.NewPostgres()
+	db.Exec(t, "CREATE ROLE shut_out", "CREATE ROLE certified", "CREATE ROLE trusted", "CREATE DATABASE closed", "REVOKE ALL ON DATABASE closed FROM PUBLIC")
+	db.HostRules(t, "host all +shut_out all reject", "hostssl all +certified all scram-sha-256 clientcert=verify-ca", "host all +trusted all trust")
+	const roles = `SELECT concat(a, shobj_description(oid, 'pg_authid')) FROM pg_authid a ORDER BY oid`
+	for _, c := range []struct {
+		mode, statements string
+		result           target.Result
+		text             string
+	}{
+		{"single", "", target.Passed, "the current value logs in"},
+		{"single", "ALTER ROLE $a PASSWORD 'other'", target.Fails, "is not the password of $a"},
+		{"single", "GRANT shut_out TO $a", target.Fails, "does not let $a into"},
+		{"single", "GRANT shut_out TO $r", target.Fails, "does not let $r into"},
+		{"single", "GRANT certified TO $a", target.Fails, "asks $a for a client certificate"},
+		{"single", "GRANT trusted TO $a", target.Fails, "does not ask $a for a SCRAM password"},
+		{"single", "GRANT trusted TO $r", target.Fails, "does not ask $r for a SCRAM password"},
+		{"single", "ALTER ROLE $a VALID UNTIL '2001-01-01'", target.Fails, "VALID UNTIL of the role $a"},
+		{"single", "ALTER ROLE $r NOLOGIN", target.Fails, "$r has NOLOGIN"},
+		{"single", "ALTER ROLE $r NOCREATEROLE", target.Fails, "needs CREATEROLE"},
+		{"single", "ALTER ROLE $r CONNECTION LIMIT 0", target.Fails, "no connection left for $r"},
+		{"single", "ALTER ROLE $r SET default_transaction_read_only = on", target.Fails, "default_transaction_read_only"},
+		{"single", "ALTER ROLE $a CONNECTION LIMIT 0", target.Warning, "CONNECTION LIMIT"},
+		{"single", "ALTER ROLE $a REPLICATION; ALTER ROLE $r SUPERUSER", target.Warning, "primary_conninfo"},
+		{"alternating", "DROP ROLE $b", target.Fails, "there is no role $b"},
+		{"alternating", "ALTER ROLE $b NOLOGIN", target.Fails, "$b has NOLOGIN"},
+		{"alternating", "ALTER ROLE $b CONNECTION LIMIT 0", target.Fails, "$b has CONNECTION LIMIT 0"},
+		{"alternating", "GRANT CONNECT ON DATABASE closed TO $a", target.Fails, "$b lacks the right CONNECT"},
+		{"alternating", "CREATE TABLE $a (); ALTER TABLE $a OWNER TO $a", target.Warning, "differ in ownership"},
+		{"alternating", "CREATE TABLE $a (); GRANT SELECT ON $a TO $a", target.Warning, "differ in rights"},
+		{"alternating", "ALTER ROLE $a SET statement_timeout = '1h'", target.Warning, "differ in settings"},
+		{"alternating", "GRANT $g TO $b", target.Warning, "differ in memberships"},
+		{"alternating", "ALTER ROLE $a BYPASSRLS", target.Warning, "differ in attributes"},
+		{"alternating", "GRANT $g TO $a, $b; CREATE SCHEMA AUTHORIZATION $g", target.Warning, "SET role = GROUP"},
+		{"alternating", "GRANT $g TO $a, $b; CREATE SCHEMA AUTHORIZATION $g; ALTER ROLE $a SET role = $g; ALTER ROLE $b SET role = $g", target.Passed, "do not differ"},
+		{"alternating", "CREATE SCHEMA AUTHORIZATION $a; GRANT $a TO $b; ALTER ROLE $b SET role = $a", target.Passed, "do not differ"},
+	} {
+		t.Run(c.text, func(t *testing.T) {
+			a, named := pgAttempt(t, db, c.mode, c.statements)
+			before := db.Query(t, roles)
+			_, err := pg.Stage(t.Context(), a)
+			if (err != nil) != (c.result == target.Fails) || err != nil && !strings.Contains(err.Error(), named(c.text)) {
+				t.Errorf("stage: %v", err)
+			}
+			if errors.Is(err, target.ErrRefused) != strings.Contains(c.statements, "PASSWORD") {
+				t.Errorf("only a wrong password counts as refused: %v", err)
+			}
+			rehearser, ok := pg.(target.Rehearser)
+			if !ok {
+				t.Fatal("the target can't rehearse")
+			}
+			r := rehearser.Rehearse(t.Context(), a)
+			if !slices.ContainsFunc(r.Findings, func(f target.Finding) bool { return f.Result == c.result && strings.Contains(f.Text, named(c.text)) }) {
+				t.Errorf("the rehearsal: %+v", r)
+			}
+			if c.result == target.Passed && ((r.Gap > 0) != (c.mode == "single") ||
+				slices.ContainsFunc(r.Findings, func(f target.Finding) bool { return f.Result == target.Fails || f.Result == target.Warning })) {
+				t.Errorf("the rehearsal of sound roles: %+v", r)
+			}
+			if !slices.Equal(before, db.Query(t, roles)) {
+				t.Error("a role has changed")
+			}
+		})
+	}
+	t.Run("a reset needs no proof", func(t *testing.T) {
+		a, _ := pgAttempt(t, db, "single", "ALTER ROLE $a PASSWORD 'other'")
+		a.Reset = true
+		pgApply(t, &a)
+		if err := pg.Verify(t.Context(), a); err != nil {
+			t.Error(err)
+		}
+	})
+	t.Run("the way back needs no login as the role", func(t *testing.T) {
+		a, named := pgAttempt(t, db, "single", `COMMENT ON ROLE $a IS 'Dana''s \ job'`)
+		stored := named(`SELECT rolpassword FROM pg_authid WHERE rolname = '$a'`)
+		before := db.Query(t, stored)
+		pgApply(t, &a)
+		db.Exec(t, named("GRANT shut_out TO $a"))
+		if err := pg.Fence(t.Context(), a); err != nil {
+			t.Fatal(err)
+		}
+		if err := pg.Apply(t.Context(), a); err == nil || !slices.Equal(before, db.Query(t, stored)) {
+			t.Errorf("the verifier is not the old one after a late apply, which said: %v", err)
+		}
+		if text := db.Query(t, named(`SELECT shobj_description('$a'::regrole, 'pg_authid')`))[0]; !strings.HasPrefix(text, "Dana's \\ job\nhizo: ") || strings.Count(text, "\n") != 1 {
+			t.Errorf("the comment is %q", text)
+		}
+	})
+	t.Run("the way back keeps a person's password", func(t *testing.T) {
+		a, named := pgAttempt(t, db, "single", "")
+		pgApply(t, &a)
+		db.Exec(t, named("ALTER ROLE $a PASSWORD 'other'"))
+		if err := errors.Join(pg.Fence(t.Context(), a), db.Login(named("$a"), "other")); err != nil {
+			t.Error(err)
+		}
+	})
+	t.Run("an attempt without the right needs no way back", func(t *testing.T) {
+		a, named := pgAttempt(t, db, "single", "ALTER ROLE $a SUPERUSER")
+		a.New = value(named("$a"), "second")
+		if applied, fenced := pg.Apply(t.Context(), a), pg.Fence(t.Context(), a); !errors.Is(applied, target.ErrUnchanged) || fenced != nil {
+			t.Errorf("%v; %v", applied, fenced)
+		}
+	})
+	t.Run("the administrator is rotated from its own secret only", func(t *testing.T) {
+		a, _ := pgAttempt(t, db, "single", "")
+		pgApply(t, &a)
+		for _, own := range []target.Attempt{{Config: a.Config, Admin: a.Admin}, {Config: db.Config()}} {
+			for _, path := range []string{"admin", "same"} {
+				own.Vault, own.Path, own.Old = "ml", path, a.Admin
+				if _, err := pg.Stage(t.Context(), own); (err == nil) != (path == "admin") {
+					t.Errorf("from ml/%s, with admin=%s: %v", path, own.Config["admin"], err)
+				}
+			}
+		}
+	})
+}
+
+func TestPostgresTakesTurnsByDefault(t *testing.T) {
+	for _, c := range []struct{ admin, mode, roles, want string }{
+		{"ml/admin", "", "a,b", "alternating"}, {"ml/admin", "single", "", "single"}, {"", "", "", ""}, {"ml/admin", "", "", "refused"},
+	} {
+		got, err := target.NewPostgres().(target.Completer).Complete(map[string]string{"admin": c.admin, "mode": c.mode, "roles": c.roles}, nil)
+		if (err != nil) != (c.want == "refused") || err == nil && got["mode"] != c.want {
+			t.Errorf("%+v: %v, %v", c, got, err)
+		}
+	}
+}
+
+func TestPostgresHostList(t *testing.T) {
+	t.Parallel()
+	db, users := servertest.StartPostgres(t), target.NewPostgresUsers()
+	a, _ := pgAttempt(t, db, "single", "")
+	standby := db.StartStandby(t)
+	list := fmt.Sprintf("%s:%d,%[1]s", servertest.Host, standby.Port)
+	create := func(name string) target.User {
+		u := target.User{Name: name, Password: a.Old["password"], Expires: inAnHour(), Config: with(db.Config(), "host", list), Admin: a.Admin}
+		if err := errors.Join(users.Create(t.Context(), u), users.Renew(t.Context(), u)); err != nil {
+			t.Fatal(err)
+		}
+		return u
+	}
+	refuses := func(want string) {
+		t.Helper()
+		if _, err := target.NewPostgres().Stage(t.Context(), a); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("stage: %v, want %q", err, want)
+		}
+	}
+	reader := create("reader")
+	if r := fmt.Sprint(target.NewPostgres().(target.Rehearser).Rehearse(t.Context(), a)); !strings.Contains(r, "more standbys") {
+		t.Errorf("no warning of a standby that is not named: %s", r)
+	}
+	standby.CatchUp(t, db)
+	session, err := pgconn.Connect(t.Context(), standby.URL("reader", "first", "postgres"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := users.Drop(t.Context(), reader); err != nil || session.Ping(t.Context()) == nil {
+		t.Errorf("the session at the standby outlives the lease: %v", err)
+	}
+	a.Config["host"], _, _ = strings.Cut(list, ",")
+	refuses("is a read-only standby")
+
+	standby.Exec(t, "SELECT pg_wal_replay_pause()")
+	db.Exec(t, "CREATE TABLE later ()")
+	a.Config["host"] = list
+	refuses("the replay at the standby")
+
+	// The fail-over loses a user, and the former primary comes back as a primary.
+	standby.Stop(t)
+	lost := create("lost")
+	db.Stop(t)
+	standby.Start(t)
+	standby.Exec(t, "SELECT pg_promote()")
+	if err := users.Drop(t.Context(), create("later")); err != nil {
+		t.Errorf("a lease after the fail-over: %v", err)
+	}
+	if users.Drop(t.Context(), lost) == nil {
+		t.Error("a user counts as dropped while the only server that has it is down")
+	}
+	db.Start(t)
+	if err := users.Drop(t.Context(), lost); err != nil || db.Login("lost", "first") == nil {
+		t.Errorf("the user is still where it was made: %v", err)
+	}
+	refuses("both take writes")
+}

@@ -1,0 +1,68 @@
+package main
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// pgbouncerCmd runs a target.Companion. It needs no node and no login. It may be killed at any time.
+type pgbouncerCmd struct {
+	Listen   string   `default:":6433" placeholder:"ADDRESS" help:"Where the nodes reach this companion: option auth_file_at of the rotation (default :6433)."`
+	AuthFile string   `required:"" placeholder:"FILE" help:"PgBouncer's auth_file. Its directory must be writable."`
+	PidFile  string   `required:"" placeholder:"FILE" help:"PgBouncer's pidfile."`
+	Roles    []string `required:"" placeholder:"ROLE" help:"The roles whose lines may be changed."`
+	KeyFile  string   `required:"" placeholder:"FILE" help:"File with the key that signs requests: the field pgbouncer_key of the administrator's secret."`
+	TLSCert  string   `name:"tls-cert" placeholder:"FILE" help:"Certificate in PEM, for example PgBouncer's own."`
+	TLSKey   string   `name:"tls-key" placeholder:"FILE" help:"Private key of the certificate."`
+	NoTLS    bool     `name:"no-tls" help:"Listen without TLS, for a rotation with tls=disable."`
+}
+
+func (c *pgbouncerCmd) Run() error {
+	if c.NoTLS != (c.TLSCert == "") || c.NoTLS != (c.TLSKey == "") {
+		return errors.New("give either --tls-cert and --tls-key, or --no-tls")
+	}
+	key, err := os.ReadFile(c.KeyFile)
+	if err != nil {
+		return err
+	}
+	if key = bytes.TrimSpace(key); len(key) < target.CompanionKeySize {
+		return fmt.Errorf("the key in %s has fewer than %d bytes: make one with `openssl rand -hex 32`", c.KeyFile, target.CompanionKeySize)
+	}
+	authFile, err := filepath.EvalSymlinks(c.AuthFile) // or the link would be replaced
+	if err != nil {
+		return err
+	}
+	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
+	server := http.Server{
+		ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second, MaxHeaderBytes: 8 << 10,
+		Handler: &target.Companion{
+			AuthFile: authFile, PIDFile: c.PidFile, Roles: c.Roles, Key: secret.Copy(key),
+			Report: func(role string, err error) {
+				if err != nil {
+					log.Error("a request has failed", "role", role, "error", err)
+				} else {
+					log.Info("auth_file is updated", "role", role)
+				}
+			},
+		},
+	}
+	listener, err := net.Listen("tcp", c.Listen)
+	if err != nil {
+		return err
+	}
+	log.Info("listening", "address", listener.Addr().String())
+	if c.NoTLS {
+		return server.Serve(listener)
+	}
+	return server.ServeTLS(listener, c.TLSCert, c.TLSKey)
+}
