@@ -98,6 +98,7 @@ var shortLists = map[string]string{
 	"a stream sends 256 at a time":         "WatchResponse.events",
 	"one hash for each level of the tree":  "ProveResponse.path",
 	"one for each of at most 32 operators": "InitResponse.operator_shares OperatorSharesResponse.shares",
+	"at most 200, and three versions":      "TryRotationResponse.findings Rotation.server_may_have",
 	"a few for each node":                  "MembersResponse.members StatusResponse.warnings",
 	"abridged, see fillPolicies":           "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing",
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/schedule"
 	rotation "github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/fsm"
@@ -27,12 +28,17 @@ import (
 type Rotations interface {
 	// Check reports what is wrong with the options of a target.
 	Check(kind string, options map[string]string) error
+	// Complete adds the target's defaults to the options of a rotation that is being set.
+	Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation) (map[string]string, error)
+	// Try rehearses a rotation.
+	Try(ctx context.Context, n cluster.Leader, r fsm.Rotation) (rotation.Rehearsal, error)
 }
 
 // rotationService manages rotations and their schedules. The leader carries them out (cluster/rotate).
 type rotationService struct {
 	hizov1.UnimplementedRotationServiceServer
 	gate   *gate.Gate
+	node   cluster.Leader // for the engine, which releases values on record
 	limits *Limits
 	engine Rotations       // nil: this node has no targets
 	ctx    context.Context // ends with the server
@@ -54,7 +60,7 @@ func (s *rotationService) Set(ctx context.Context, req *hizov1.SetRotationReques
 	}
 	t.Detail = "target " + shorten(req.GetTarget(), maxTargetKind)
 	// Check the options after authorisation: the error messages describe this node's configuration.
-	checked := sync.OnceValues(func() (*planned, error) { return s.rotation(req) })
+	checked := sync.OnceValues(func() (*planned, error) { return s.rotation(ctx, req) })
 	subjects := []gate.Subject{t}
 	if admin := req.GetOptions()[rotation.OptionAdmin]; admin != "" {
 		// The rotation will use the admin credential. The caller needs a right for that, and it has a record of its own.
@@ -150,11 +156,11 @@ func rotationSize(r *fsm.Rotation) int {
 	return size
 }
 
-// rotation checks everything of a request that does not depend on the state.
-func (s *rotationService) rotation(req *hizov1.SetRotationRequest) (*planned, error) {
+// rotation checks a request, and completes its options.
+func (s *rotationService) rotation(ctx context.Context, req *hizov1.SetRotationRequest) (*planned, error) {
 	fail := func(err error) (*planned, error) { return nil, err }
 	if s.engine == nil {
-		return fail(apierror.Newf(hizov1.ReasonTarget, "this node rotates nothing, because it was started without targets"))
+		return fail(errNoTargets())
 	}
 	if req.GetEverySeconds() < 0 || req.GetEverySeconds() > int64(schedule.MaxEvery/time.Second) {
 		return fail(apierror.Invalid("every", "an interval is from %v to %v", schedule.MinEvery, schedule.MaxEvery))
@@ -196,14 +202,24 @@ func (s *rotationService) rotation(req *hizov1.SetRotationRequest) (*planned, er
 		}
 		r.Options = append(r.Options, fsm.TargetOption{Name: option, Value: value})
 	}
-	// The engine reads the admin credential, but its place is one of the options of the target.
-	if err := s.engine.Check(req.GetTarget(), req.GetOptions()); err != nil {
-		if e, ok := errors.AsType[*rotation.Error](err); ok {
-			return fail(apierror.Invalid("options", "%s: %s", e.Kind, e.Message))
-		}
+	options, err := s.engine.Complete(ctx, s.node, r)
+	if _, ok := errors.AsType[*rotation.Error](err); err != nil && !ok {
+		return fail(err)
+	}
+	if err == nil {
+		err = s.engine.Check(req.GetTarget(), options)
+	}
+	if e, ok := errors.AsType[*rotation.Error](err); ok {
+		return fail(apierror.Invalid("options", "%s: %s", e.Kind, e.Message))
+	} else if err != nil {
 		return fail(apierror.Invalid("options", "%s: %v", req.GetTarget(), err))
 	}
+	r.Options = fsm.NewTargetOptions(options)
 	return &planned{r, plan}, nil
+}
+
+func errNoTargets() error {
+	return apierror.Newf(hizov1.ReasonTarget, "this node rotates nothing, because it was started without targets")
 }
 
 // shown describes the rotation as it is now.
@@ -244,7 +260,7 @@ func (s *rotationService) describe(store *fsm.Store, r *fsm.Rotation) *hizov1.Ro
 		RevokeIssued: r.RevokeIssued, By: r.By, CreatedUnix: r.Created / 1000, Paused: r.Paused, NextRunUnix: r.NextRun / 1000,
 		Revision: r.Changed, Attempts: r.Number, Stage: stateText[a.State], Version: a.Version, OldVersion: a.Old,
 		StartedUnix: a.Started / 1000, PromotedUnix: a.Promoted / 1000, Tries: r.Tries, RetryUnix: r.RetryAt / 1000,
-		Failure: r.Failure, FailedUnix: r.FailedAt / 1000,
+		Failure: r.Failure, FailedUnix: r.FailedAt / 1000, ServerMayHave: serverMayHave(store, r),
 	}
 	if a.State == fsm.RotationIdle {
 		if r.Requested {
@@ -268,6 +284,26 @@ func (s *rotationService) describe(store *fsm.Store, r *fsm.Rotation) *hizov1.Ro
 		})
 	}
 	return out
+}
+
+// serverMayHave lists the versions that the server may accept, if the cluster can't tell.
+func serverMayHave(store *fsm.Store, r *fsm.Rotation) (versions []uint32) {
+	switch {
+	case r.Stuck():
+		versions = []uint32{r.Attempt.Old, r.Attempt.Version}
+	case r.Failure != "":
+		for _, h := range slices.Backward(store.RotationHistory(r.Vault, r.Path)) {
+			if h.State == fsm.RotationDropped {
+				head, _ := store.Secret(r.Vault, r.Path)
+				versions = []uint32{h.Old, h.Version, head.Current}
+			}
+			if h.Version != 0 { // the last attempt that may have changed something
+				break
+			}
+		}
+	}
+	slices.Sort(versions)
+	return slices.DeleteFunc(slices.Compact(versions), func(v uint32) bool { return v == 0 })
 }
 
 // List lists rotations.
@@ -312,15 +348,23 @@ func (s *rotationService) awaitRotation(ctx context.Context, store *fsm.Store, r
 
 // Run asks for an attempt.
 func (s *rotationService) Run(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
+	return s.run(ctx, req, "", &fsm.RotationRun{Vault: req.GetVault(), Path: req.GetPath()})
+}
+
+// Reset asks for an attempt that does not prove the current value.
+func (s *rotationService) Reset(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
+	return s.run(ctx, req, "reset: without proof of the current value", &fsm.RotationReset{Vault: req.GetVault(), Path: req.GetPath()})
+}
+
+func (s *rotationService) run(ctx context.Context, req *hizov1.RotationRequest, detail string, body fsm.Body) (*hizov1.RunRotationResponse, error) {
 	t, err := onSecret(policy.RotationRun, req.GetVault(), req.GetPath())
 	if err != nil {
 		return nil, err
 	}
+	t.Detail = detail
 	answer, err := s.gate.Do(ctx, &gate.Call{
 		Subjects: []gate.Subject{t}, Mutation: req,
-		Body: func(*gate.Round) (fsm.Body, error) {
-			return &fsm.RotationRun{Vault: req.GetVault(), Path: req.GetPath()}, nil
-		},
+		Body: func(*gate.Round) (fsm.Body, error) { return body, nil },
 	})
 	if err != nil {
 		return nil, err

@@ -279,7 +279,7 @@ func FromResult(r fsm.Result) error {
 	}
 	e := &Error{Reason: byCode(r.Code)}
 	if r.Code == fsm.CodeRotating {
-		e.Message = "a rotation of this secret is under way: wait until it has finished (`hizo rotation status`), or end it with `hizo rotation delete --force`"
+		e.Message = "a rotation of this secret is under way: wait until it has finished (`hizo rotation status`), or end it with `hizo rotation delete --force`; if one of its steps has failed, `hizo secret put` ends it too"
 	}
 	if r.Code == fsm.CodeConflict {
 		e.Message = fmt.Sprintf("the current version is %d, not the one demanded: read it and decide again", r.Version)

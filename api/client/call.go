@@ -82,6 +82,9 @@ func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []g
 	if giveUp != nil {
 		defer c.lookout(ctx, n, giveUp).Stop()
 	}
+	if c.cfg.Sending != nil {
+		c.cfg.Sending(k.method)
+	}
 	var header metadata.MD
 	err = n.grpc.Invoke(out, k.method, args, reply, append(slices.Clip(opts), grpc.Header(&header))...)
 	c.notice(header)

@@ -51,6 +51,8 @@ type Config struct {
 	BackoffBase, BackoffMax time.Duration
 	// Notice gets texts that the cluster has for the owner of the token. The same text comes with every answer.
 	Notice func(text string)
+	// Sending is called with the full name of the method just before a request goes to a node. Streams, which only read, are left out.
+	Sending func(method string)
 	// Logger gets one line for each attempt that is repeated. Default: nothing is logged.
 	Logger *slog.Logger
 	// UserAgent is the name of the program, for the server.

@@ -37,6 +37,7 @@ func anywhere(method string) bool { return method == hizov1.WatchService_Watch_F
 // lasting are the methods that may work for a long time. AttemptTimeout does not apply to them: they would start again each
 // time and never finish.
 var lasting = []string{
+	hizov1.RotationService_Try_FullMethodName,
 	hizov1.BackupService_CreateBackup_FullMethodName,
 	hizov1.BackupService_ListBackups_FullMethodName,
 	hizov1.ClusterService_Promote_FullMethodName,

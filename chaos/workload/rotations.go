@@ -58,6 +58,10 @@ func (w *Workload) rotations(ctx context.Context) {
 	}
 	defer c.Close()
 	for ctx.Err() == nil {
+		// A rehearsal must change nothing and leave no value behind, whatever fault it meets. The checks of the run would show both.
+		try, done := context.WithTimeout(ctx, callTimeout)
+		_, _ = c.Rotations().Try(try, &hizov1.RotationRequest{Vault: Vault, Path: rotated})
+		done()
 		e := w.Record.Begin(history.Event{Client: "rotator", Kind: history.Rotate, Key: Vault + "/" + rotated, Request: client.NewRequestID()})
 		call, cancel := context.WithTimeout(ctx, callTimeout)
 		r, err := c.Rotations().Run(client.WithRequestID(call, e.Request), &hizov1.RotationRequest{Vault: Vault, Path: rotated})
@@ -153,6 +157,9 @@ func (w *Workload) Rotated(ctx context.Context, events []history.Event) (violati
 	for _, a := range list.GetAttempts() {
 		if seen[a.GetNumber()]++; seen[a.GetNumber()] > 1 {
 			bad("attempt %d ended twice", a.GetNumber())
+		}
+		if a.GetOutcome() == "dropped" {
+			bad("attempt %d found no way back: %s", a.GetNumber(), a.GetDetail())
 		}
 	}
 	oldest := ^uint32(0)

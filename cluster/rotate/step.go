@@ -124,6 +124,12 @@ func (t *turn) call(ctx context.Context, r *fsm.Rotation, step string, f operati
 	if err != nil {
 		return err
 	}
+	if r.Attempt.State == fsm.RotationIdle {
+		if err := t.spareAdmins(ctx, r.Target, a); err != nil {
+			wipe()
+			return err
+		}
+	}
 	limit := t.cfg.CallTimeout
 	if r.Attempt.State == fsm.RotationApplied && t.holdsOne(r) {
 		limit = min(limit, gapLimit)
@@ -189,7 +195,11 @@ func (t *turn) stage(ctx context.Context, r *fsm.Rotation) error {
 		return err
 	}
 	body.Data = fsm.EncryptedValue(sealed)
-	return t.record(ctx, r, ActionStage, "", &body)
+	detail := ""
+	if r.Reset {
+		detail = "reset: the current value was not proven"
+	}
+	return t.record(ctx, r, ActionStage, detail, &body)
 }
 
 // attemptID is a UUIDv7 of cluster time (RFC 9562, section 5.7). Of two attempts at one secret, the later one has the larger

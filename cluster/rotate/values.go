@@ -12,6 +12,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
+// stepTry is a rehearsal. It belongs to no attempt and to no term.
+const stepTry = "try"
+
 // attempt releases the values that a step needs, with one audit record for each. wipe clears them.
 func (t *turn) attempt(ctx context.Context, r *fsm.Rotation, step string) (a target.Attempt, wipe func(), err error) {
 	cl, _ := t.Store().Cluster()
@@ -42,14 +45,15 @@ func (t *turn) attempt(ctx context.Context, r *fsm.Rotation, step string) (a tar
 			Detail: fmt.Sprintf("%s at %s, for %s/%s", step, r.Target, r.Vault, r.Path),
 		})
 	}
-	values, err := t.Release(ctx, &body, audits...)
-	if code, ok := errors.AsType[*cluster.CodeError](err); ok {
-		switch code.Code {
-		case fsm.CodeNotFound, fsm.CodeDeleted, fsm.CodeDestroyed:
-			err = &failure{
-				message:   "a value that it needs is missing, deleted or destroyed: the current version of the secret, or the admin secret",
-				permanent: r.Attempt.State == fsm.RotationIdle,
-			}
+	var release fsm.Body = &body
+	if step == stepTry {
+		release = &fsm.ReadVersions{Refs: body.Refs}
+	}
+	values, err := t.Release(ctx, release, audits...)
+	if gone(err) {
+		err = &failure{
+			message:   "a value that it needs is missing, deleted or destroyed: the current version of the secret, or the admin secret",
+			permanent: r.Attempt.State == fsm.RotationIdle,
 		}
 	}
 	if err != nil {
@@ -59,6 +63,26 @@ func (t *turn) attempt(ctx context.Context, r *fsm.Rotation, step string) (a tar
 		*into[i] = v.Value
 	}
 	return a, func() { cluster.WipeReleased(values) }, nil
+}
+
+// current releases the current value of the secret VAULT/PATH, on record. It returns nil if there is none. The caller wipes it.
+func (t *turn) current(ctx context.Context, secret, why string) (target.Value, error) {
+	vault, path, _ := strings.Cut(secret, "/")
+	values, err := t.Release(ctx, &fsm.ReadVersions{Refs: []fsm.Ref{{Vault: vault, Path: path}}},
+		fsm.Audit{Action: ActionUse, Resource: secret, Decision: fsm.Allowed, Detail: why})
+	switch {
+	case gone(err):
+		return nil, nil
+	case err != nil:
+		return nil, err
+	}
+	return values[0].Value, nil
+}
+
+// gone says that a release has failed because a value is missing, deleted or destroyed.
+func gone(err error) bool {
+	e, ok := errors.AsType[*cluster.CodeError](err)
+	return ok && (e.Code == fsm.CodeNotFound || e.Code == fsm.CodeDeleted || e.Code == fsm.CodeDestroyed)
 }
 
 // maxValue bounds the value that a target makes. It is the default bound of api.Limits for one version.

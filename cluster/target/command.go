@@ -33,7 +33,7 @@ type Command struct {
 	SameUser bool
 }
 
-// commands changes a value by running a program, once for each step but the first. The new value is made as for the target
+// commands changes a value by running a program, once for each step. The new value is made as for the target
 // "generated".
 //
 // The program reads one JSON object (commandInput) from standard input. Its arguments and its environment hold no values. Its
@@ -138,18 +138,34 @@ func (c *Command) check() error {
 	return nil
 }
 
-// Stage makes the value. It does not run the program.
-func (c *commands) Stage(_ context.Context, a Attempt) (Value, error) {
+func (c *commands) Rehearse(ctx context.Context, a Attempt) (r Rehearsal) {
+	_, g, err := c.read(a.Config)
+	if err != nil {
+		r.add(Fails, "%v", err)
+		return r
+	}
+	r = rehearseByVerify(ctx, c, a, g.field, "the command")
+	r.add(Unchecked, "whether the other nodes have the command: any node can become the leader")
+	return r
+}
+
+// Stage has the program verify the present value, and makes the next one.
+func (c *commands) Stage(ctx context.Context, a Attempt) (Value, error) {
 	s := step{"command", "stage"}
 	_, g, err := c.read(a.Config)
 	if err != nil {
 		return nil, s.permanent("%v", err)
 	}
+	if err := proveByVerify(ctx, c, a, g.field); err != nil {
+		return nil, err
+	}
 	return g.value(s, a.Old)
 }
 
-func (c *commands) Apply(ctx context.Context, a Attempt) error  { return c.run(ctx, "apply", a) }
-func (c *commands) Verify(ctx context.Context, a Attempt) error { return c.run(ctx, "verify", a) }
+func (c *commands) Apply(ctx context.Context, a Attempt) error { return c.run(ctx, "apply", a) }
+func (c *commands) Verify(ctx context.Context, a Attempt) error {
+	return c.run(ctx, "verify", forVerify(a))
+}
 func (c *commands) Retire(ctx context.Context, a Attempt) error { return c.run(ctx, "retire", a) }
 func (c *commands) Fence(ctx context.Context, a Attempt) error  { return c.run(ctx, "fence", a) }
 

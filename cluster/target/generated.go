@@ -32,6 +32,11 @@ type generated struct{}
 // NewGenerated makes the target of kind "generated".
 func NewGenerated() Target { return generated{} }
 
+func (generated) Rehearse(context.Context, Attempt) (r Rehearsal) {
+	r.add(Passed, "no server has to accept the value")
+	return r
+}
+
 // alphabets are the characters that random text is made of.
 var alphabets = map[string]string{
 	"alphanumeric": "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789",

@@ -108,10 +108,26 @@ func (g guard) checkURL(u *url.URL) error {
 	return nil
 }
 
-func (webhook) Stage(_ context.Context, a Attempt) (Value, error) {
+func (w webhook) Rehearse(ctx context.Context, a Attempt) (r Rehearsal) {
+	switch c, err := readWebhook(a.Config); {
+	case err != nil:
+		r.add(Fails, "%v", err)
+	case !slices.Contains(c.actions, "verify"):
+		r.add(Warning, "option actions has no verify: a rotation finishes without proof that the new value is valid")
+		r.add(Unchecked, "whether %s answers: only verify asks without a change", c.url.Host)
+	default:
+		r = rehearseByVerify(ctx, w, a, c.fields.password, c.url.Host)
+	}
+	return r
+}
+
+func (w webhook) Stage(ctx context.Context, a Attempt) (Value, error) {
 	c, err := readWebhook(a.Config)
 	if err != nil {
 		return nil, step{"webhook", "stage"}.permanent("%v", err)
+	}
+	if err := proveByVerify(ctx, w, a, c.fields.password); err != nil {
+		return nil, err
 	}
 	v := c.fields.next(a.Old, string(a.Old[c.fields.username].Reveal()), c.length)
 	if v[c.fields.username].Len() == 0 {
@@ -120,8 +136,10 @@ func (webhook) Stage(_ context.Context, a Attempt) (Value, error) {
 	return v, nil
 }
 
-func (w webhook) Apply(ctx context.Context, a Attempt) error  { return w.post(ctx, a, "apply") }
-func (w webhook) Verify(ctx context.Context, a Attempt) error { return w.post(ctx, a, "verify") }
+func (w webhook) Apply(ctx context.Context, a Attempt) error { return w.post(ctx, a, "apply") }
+func (w webhook) Verify(ctx context.Context, a Attempt) error {
+	return w.post(ctx, forVerify(a), "verify")
+}
 func (w webhook) Retire(ctx context.Context, a Attempt) error { return w.post(ctx, a, "retire") }
 func (w webhook) Fence(ctx context.Context, a Attempt) error  { return w.post(ctx, a, "fence") }
 
@@ -191,7 +209,7 @@ func (w webhook) post(ctx context.Context, a Attempt, action string) error {
 	case code >= 200 && code < 300:
 		return nil
 	case code == http.StatusUnauthorized, code == http.StatusForbidden:
-		return s.passing(ErrRefused, "%s does not accept the signature (status %d): check that both sides have the same key", c.url.Host, code)
+		return s.passing(nil, "%s does not accept the signature (status %d): check that both sides have the same key", c.url.Host, code)
 	case code >= 500, code == http.StatusRequestTimeout, code == http.StatusTooEarly, code == http.StatusTooManyRequests:
 		return s.passing(nil, "%s answers with status %d", c.url.Host, code)
 	case code >= 300 && code < 400:

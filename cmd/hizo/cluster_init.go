@@ -47,7 +47,7 @@ func (c *clusterInitCmd) Run(s *session) error {
 	if len(s.g.Addrs) > 0 {
 		addr = s.g.Addrs[0]
 	}
-	cl, err := client.New(client.Config{Addrs: []string{addr}, PinnedKey: &pin, Timeout: s.g.Timeout, UserAgent: "hizo/" + version()})
+	cl, err := client.New(client.Config{Addrs: []string{addr}, PinnedKey: &pin, Timeout: s.g.Timeout, UserAgent: "hizo/" + version(), Sending: s.sending})
 	if err != nil {
 		return err
 	}

@@ -30,6 +30,10 @@ func (s *session) fail(err error) int {
 		return e.code
 	}
 	text, code := describe(err)
+	signalled := s.ctx != nil && s.ctx.Err() != nil && errors.Is(err, context.Canceled)
+	if code != exitUnknown && (signalled || errors.Is(err, errInterrupted)) {
+		text, code = s.interrupted()
+	}
 	s.note("hizo: %s", text)
 	return code
 }
@@ -51,12 +55,7 @@ func describe(err error) (string, int) {
 	}
 	text := err.Error()
 	switch e.Reason {
-	case client.ReasonUnreachable:
-		return text, exitMistake
-	case client.ReasonTimeout:
-		if errors.Is(err, context.Canceled) {
-			return "interrupted: nothing was changed", exitMistake
-		}
+	case client.ReasonUnreachable, client.ReasonTimeout:
 		return text, exitMistake
 	case hizov1.ReasonPermissionDenied:
 		if missing := e.Metadata[hizov1.InfoMissing]; missing != "" && !strings.Contains(text, missing) {

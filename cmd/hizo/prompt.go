@@ -14,8 +14,6 @@ import (
 // maxInput bounds standard input and files with values, in bytes. The cluster accepts less.
 const maxInput = 1 << 20
 
-var errInterrupted = errors.New("interrupted: nothing was changed")
-
 // ask prompts for a secret and does not show what is typed. The terminal is restored even if a signal ends the program.
 func (s *session) ask(prompt string) ([]byte, error) {
 	fd := int(s.stdin.Fd())

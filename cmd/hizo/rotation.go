@@ -15,6 +15,7 @@ type rotationCmd struct {
 	Set     rotationSetCmd     `cmd:"" help:"Set when and at which server a secret is rotated."`
 	List    rotationListCmd    `cmd:"" help:"List the rotations that are set up."`
 	Status  rotationStatusCmd  `cmd:"" help:"Show the state of a rotation, and who may still use the old value."`
+	Try     rotationTryCmd     `cmd:"" help:"Check whether the next rotation would work, without changing anything at the server."`
 	Run     rotationRunCmd     `cmd:"" help:"Rotate a secret now."`
 	Pause   rotationPauseCmd   `cmd:"" help:"Stop a schedule until it is resumed. A rotation that is under way goes on."`
 	Resume  rotationResumeCmd  `cmd:"" help:"Start a paused schedule again, counted from now."`
@@ -57,11 +58,15 @@ func (c *rotationSetCmd) Run(s *session, cl *client.Client) error {
 	if c.Field != "" {
 		options["field"] = c.Field
 	}
-	return s.showRotation(cl.Rotations().Set(s.ctx, &hizov1.SetRotationRequest{
+	err = s.showRotation(cl.Rotations().Set(s.ctx, &hizov1.SetRotationRequest{
 		Vault: c.Secret.Vault, Path: c.Secret.Path, Target: c.Target, Options: options, EverySeconds: c.Every.seconds(), Cron: c.Cron,
 		Zone: c.TZ, Window: c.Window, GraceSeconds: c.Grace.seconds(), WaitForConsumers: c.Wait, DeadlineSeconds: c.Deadline.seconds(),
 		RevokeIssued: c.Revoke,
 	}))
+	if err != nil {
+		return err
+	}
+	return c.rehearse(s, cl)
 }
 
 // showRotation shows the rotation that a call returned, or returns the call's error.
@@ -136,6 +141,16 @@ func rotationTable(r *hizov1.Rotation) table {
 	if r.GetFailure() != "" {
 		t.add("failure", r.GetFailure())
 		t.add("failed", clock(r.GetFailedUnix()))
+	}
+	for _, version := range r.GetServerMayHave() {
+		text := fmt.Sprintf("version %d", version)
+		switch pending := r.GetVersion() != 0 && r.GetPromotedUnix() == 0; {
+		case pending && version == r.GetVersion():
+			text += ", which nobody is given; `hizo secret put` ends the attempt and keeps this version"
+		case pending, version == r.GetVersion():
+			text += ", which jobs are given"
+		}
+		t.add("server may have", text)
 	}
 	if r.GetTries() != 0 {
 		t.add("tries", fmt.Sprintf("%d, the next one at %s", r.GetTries(), clock(r.GetRetryUnix())))

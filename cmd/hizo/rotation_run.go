@@ -14,28 +14,43 @@ type rotationRunCmd struct {
 	rotationOf
 	Wait     bool          `help:"Wait until the new value is current."`
 	Finished bool          `help:"Wait until the old value has ended, too."`
+	Reset    bool          `help:"Set a new value even if the current one does not log in. The audit log records this."`
 	Patience time.Duration `default:"10m" help:"How long to wait. The rotation goes on after that."`
 }
 
 func (c *rotationRunCmd) Run(s *session, cl *client.Client) error {
 	before, beforeErr := cl.Rotations().Show(s.ctx, &hizov1.ShowRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
-	asked, err := cl.Rotations().Run(s.ctx, c.request())
+	run := cl.Rotations().Run
+	if c.Reset {
+		run = cl.Rotations().Reset
+	}
+	asked, err := run(s.ctx, c.request())
 	if err != nil {
 		return err
 	}
 	attempt := asked.GetAttempt()
-	if beforeErr == nil && before.GetAttempts() == attempt && before.GetPromotedUnix() != 0 {
+	if beforeErr == nil && before.GetAttempts() == attempt && before.GetStage() == "promoted" {
 		return &rotationFailedError{fmt.Sprintf("no new rotation began: rotation %d has made its value current, and the value before it is valid until %s. "+
 			"Run it again after that, or end the old value now with `hizo rotation set` and `--grace 0s`, unless it was given out with an end date", attempt, clock(before.GetRetiresUnix()))}
 	}
 	s.noteRecipients(before)
+	if beforeErr == nil && before.GetAttempts() == attempt && before.GetStage() == "retiring" {
+		return &rotationFailedError{fmt.Sprintf("no new rotation began: rotation %d tries again now to end its old value: `hizo rotation status %s`", attempt, c.Secret)}
+	}
 	if !c.Wait && !c.Finished {
 		return s.show(asked, table{rows: [][]string{{"rotation", fmt.Sprint(attempt)}, {"status", "hizo rotation status " + c.Secret.String()}}})
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, c.Patience)
 	defer cancel()
 	r, err := c.wait(ctx, s, cl, attempt)
-	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+	switch _, ended := errors.AsType[*rotationFailedError](err); {
+	case err == nil, ended:
+	case s.ctx.Err() != nil:
+		s.note("hizo: interrupted: rotation %d goes on in the cluster: `hizo rotation status %s`", attempt, c.Secret)
+		return &exitError{exitUnknown}
+	case ctx.Err() == nil:
+		s.note("rotation %d was asked for, and may go on in the cluster: `hizo rotation status %s`", attempt, c.Secret)
+	default:
 		err = fmt.Errorf("rotation %d of %s is still under way after %v and goes on: `hizo rotation status %s` shows its state", attempt, c.Secret, c.Patience, c.Secret)
 	}
 	return s.showRotation(r, err)
@@ -82,9 +97,12 @@ func (c *rotationRunCmd) outcome(ctx context.Context, cl *client.Client, attempt
 		return err
 	}
 	for _, a := range h.GetAttempts() {
-		if a.GetNumber() == attempt && a.GetOutcome() != "finished" {
+		if a.GetNumber() == attempt && a.GetOutcome() == "finished" {
+			return nil
+		}
+		if a.GetNumber() == attempt {
 			return &rotationFailedError{fmt.Sprintf("rotation %d of %s was %s: %s", attempt, c.Secret, a.GetOutcome(), a.GetDetail())}
 		}
 	}
-	return nil
+	return &rotationFailedError{fmt.Sprintf("the history no longer says how rotation %d ended: see `hizo audit search --resource %s`", attempt, c.Secret)}
 }

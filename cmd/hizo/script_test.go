@@ -54,7 +54,7 @@ func TestClusterScripts(t *testing.T) {
 		t.Skip("starts a cluster")
 	}
 	backups := t.TempDir()
-	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": target.NewGenerated()}})
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": target.NewGenerated(), "postgresql": target.NewPostgres()}})
 	c := apitest.Start(t, apitest.Options{
 		Options: clustertest.Options{Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.Duty} }},
 		Configure: func(conf *api.Config) {

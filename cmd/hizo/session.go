@@ -33,6 +33,7 @@ type session struct {
 	stdout *os.File
 	stderr *os.File
 	client *client.Client // made at first use
+	sent   sync.Map       // keys are the methods that this command has called
 }
 
 func (s *session) close() {
@@ -46,7 +47,7 @@ func (s *session) config() (client.Config, error) {
 	if len(s.g.Addrs) == 0 {
 		return client.Config{}, errors.New("no node's address is known: set HIZO_ADDRS or --addrs to HOST:PORT of one or more nodes")
 	}
-	cfg := client.Config{Addrs: s.g.Addrs, Timeout: s.g.Timeout, UserAgent: "hizo/" + version()}
+	cfg := client.Config{Addrs: s.g.Addrs, Timeout: s.g.Timeout, UserAgent: "hizo/" + version(), Sending: s.sending}
 	if s.g.Verbose {
 		cfg.Logger = slog.New(slog.NewTextHandler(s.stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}

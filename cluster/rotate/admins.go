@@ -1,0 +1,62 @@
+package rotate
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/crypto/envelope"
+)
+
+// otherAdmins returns the secrets that rotations and lease roles use as administrators at the servers of an attempt, each with one of
+// its users. It leaves out the attempt's own administrator, which the target compares.
+func (t *turn) otherAdmins(ctx context.Context, kind string, a target.Attempt) map[string]string {
+	own := target.Endpoints(kind, a.Config)
+	if len(own) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second) // for DNS
+	defer cancel()
+	admins, hosts := map[string]string{}, target.Hosts{}
+	add := func(admin, user, itsKind string, options map[string]string) {
+		if admin != "" && admin != a.Vault+"/"+a.Path && admin != a.Config[target.OptionAdmin] && admins[admin] == "" &&
+			hosts.Overlap(ctx, own, target.Endpoints(itsKind, options)) {
+			admins[admin] = user
+		}
+	}
+	for _, r := range t.Store().Rotations() {
+		options := r.Options.Map()
+		add(options[target.OptionAdmin], "the rotation of "+r.Vault+"/"+r.Path, r.Target, options)
+	}
+	for _, vault := range t.Store().VaultsAfter("") {
+		for _, role := range t.Store().LeaseRolesAfter(vault.Name, "") {
+			add(role.AdminVault+"/"+role.AdminPath, "the lease role "+role.Vault+"/"+role.Name, role.Target, role.Config.Map())
+		}
+	}
+	return admins
+}
+
+// spareAdmins refuses an attempt that would change an account whose login the cluster takes from another secret. Names of accounts
+// are parts of values, so each comparison is a release on record.
+func (t *turn) spareAdmins(ctx context.Context, kind string, a target.Attempt) error {
+	admins := t.otherAdmins(ctx, kind, a)
+	for _, admin := range slices.Sorted(maps.Keys(admins)) {
+		value, err := t.current(ctx, admin, fmt.Sprintf("compared with the account of %s/%s", a.Vault, a.Path))
+		if err != nil {
+			return err
+		}
+		vault, path, _ := strings.Cut(admin, "/")
+		its, _ := t.Store().Rotation(vault, path)
+		same := a.Changes(value, its.Options.Map())
+		envelope.WipeValue(value)
+		if same {
+			return &failure{permanent: true, message: fmt.Sprintf(
+				"this account is the administrator of %s, which takes its login from %s and would be locked out: rotate %[2]s instead", admins[admin], admin)}
+		}
+	}
+	return nil
+}

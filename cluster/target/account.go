@@ -1,0 +1,97 @@
+package target
+
+import (
+	"cmp"
+	"context"
+	"crypto/subtle"
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// Endpoint is a server that the options of a rotation or of a lease role name.
+type Endpoint struct{ host, port string }
+
+// defaultPorts are by kind of target or by scheme.
+var defaultPorts = map[string]string{
+	"postgresql": "5432", "mariadb": "3306", "redis": "6379", "http": "80", "https": "443", "ldap": "389", "ldaps": "636",
+}
+
+// Endpoints lists the servers that options name. Servers that a target finds by itself are not among them.
+func Endpoints(kind string, config map[string]string) (list []Endpoint) {
+	if kind == "ldap" && config["tls"] != "disable" && config["starttls"] != "yes" {
+		kind = "ldaps"
+	}
+	for _, option := range []string{"host", "verify_at", "sentinels", "url", "endpoint"} {
+		for text := range strings.SplitSeq(config[option], ",") {
+			e := Endpoint{strings.TrimSpace(text), cmp.Or(config["port"], defaultPorts[kind])}
+			if u, err := url.Parse(e.host); err == nil && u.Host != "" {
+				e = Endpoint{u.Hostname(), cmp.Or(u.Port(), defaultPorts[u.Scheme])}
+			} else if host, port, err := net.SplitHostPort(e.host); err == nil {
+				e = Endpoint{host, port}
+			}
+			if option == "sentinels" { // they may watch several masters
+				e.port += "/" + config["master"]
+			}
+			if e.host != "" {
+				list = append(list, e)
+			}
+		}
+	}
+	return list
+}
+
+// Hosts remembers the addresses of host names. It is not safe for concurrent use.
+type Hosts map[string][]string
+
+// Overlap reports whether two lists share a server: the same port, and the same name or address.
+func (h Hosts) Overlap(ctx context.Context, some, others []Endpoint) bool {
+	for _, a := range some {
+		for _, b := range others {
+			if a.port == b.port && (strings.EqualFold(a.host, b.host) || intersect(h.addresses(ctx, a.host), h.addresses(ctx, b.host))) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (h Hosts) addresses(ctx context.Context, host string) []string {
+	if _, known := h[host]; !known {
+		h[host], _ = net.DefaultResolver.LookupHost(ctx, host) // a name that does not resolve is compared as a name only
+	}
+	return h[host]
+}
+
+func intersect(a, b []string) bool {
+	return slices.ContainsFunc(a, func(s string) bool { return s != "" && slices.Contains(b, s) })
+}
+
+// Changes reports whether the attempt would change the account of an administrator at the same server. config are the options with
+// which the administrator's secret is rotated, or nil.
+func (a Attempt) Changes(admin Value, config map[string]string) bool {
+	if holds(a.Old, admin) {
+		return true
+	}
+	if a.Config["description"] != "" && a.Config["accounts"] == "" {
+		return false // a user's API keys change without the user's password
+	}
+	return adminOf(admin).given() && intersect(accountNames(a.Old, a.Config), accountNames(admin, config))
+}
+
+// accountNames lists the accounts whose passwords a rotation sets.
+func accountNames(v Value, config map[string]string) []string {
+	present := cmp.Or(string(v[cmp.Or(config["username_field"], "username")].Reveal()), config["username"])
+	return append(strings.Split(config["roles"]+","+config["users"]+","+config["accounts"], ","), present)
+}
+
+// holds reports whether part has fields, and v has all of them with the same content.
+func holds(v, part Value) bool {
+	for name, b := range part {
+		if subtle.ConstantTimeCompare(v[name].Reveal(), b.Reveal()) != 1 {
+			return false
+		}
+	}
+	return len(part) > 0
+}

@@ -1,0 +1,46 @@
+package target
+
+import (
+	"context"
+	"errors"
+)
+
+// This file has what the targets webhook and command share. Their servers are reached by code of the user's, whose step verify is the
+// only way to look without a change.
+
+// proveByVerify asks the user's code whether the present value is valid. A secret without the field has nothing to prove.
+func proveByVerify(ctx context.Context, to Target, a Attempt, field string) error {
+	if a.Reset || a.Old[field].Len() == 0 {
+		return nil
+	}
+	a.New = a.Old
+	err := to.Verify(ctx, a)
+	e, ok := errors.AsType[*Error](err)
+	if !ok {
+		return err
+	}
+	message := "the present value could not be verified: " + e.Message
+	if errors.Is(err, ErrPermanent) {
+		message += "; `hizo rotation run --reset` sets a new value without this proof"
+	}
+	return &Error{Kind: e.Kind, Step: "stage", Message: message, Err: e.Err}
+}
+
+// forVerify gives a question about the present value an attempt id of its own, just below the real one. The user's code may rely on
+// one value for each id, and may repeat the answer that it gave for an id before.
+func forVerify(a Attempt) Attempt {
+	if holds(a.Old, a.New) {
+		clear(a.ID[12:])
+	}
+	return a
+}
+
+func rehearseByVerify(ctx context.Context, to Target, a Attempt, field, who string) (r Rehearsal) {
+	if a.Old[field].Len() == 0 {
+		r.add(Unchecked, "whether %s answers: the secret has no field %s to verify yet", who, field)
+	} else {
+		r.check(proveByVerify(ctx, to, a, field), "%s verifies the present value", who)
+	}
+	r.add(Unchecked, "whether %s can apply a new value, keeps the old one valid beside it, and can take it back", who)
+	return r
+}
