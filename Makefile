@@ -62,7 +62,7 @@ endif
 
 .PHONY: test-landscapes
 test-landscapes: $(TOOLS)/versitygw ## Rotate at real servers with replicas, poolers, fail-overs and limits; `make test` runs the shortest of each kind
-	@tools/install-deps.sh --require postgresql pgbouncer slapd rabbitmq-server etcd-server jupyterhub
+	@tools/install-deps.sh --require postgresql pgbouncer slapd rabbitmq-server etcd-server jupyterhub mariadb-server redis-server
 	@mkdir -p build
 	CI=true $(GO) test ./cluster/rotate -run '^TestLandscape' -landscapes -count=1 -timeout 30m -v | tee build/landscapes.txt | grep -v '^=== \|landscape tried'
 	@tried=$$(grep -c 'landscape tried' build/landscapes.txt); echo "$$tried combinations"; [ "$$tried" -ge 60 ]
