@@ -77,6 +77,20 @@ func TestLandscapeRabbitMQ(t *testing.T) {
 		l.admin = loginOf("watcher", "watcher-password")
 		apiRefused(t, l, "needs the tag administrator")
 	})
+	t.Run("a host rule shuts the node out of the current account", func(t *testing.T) {
+		l := s.account(t)
+		mq.AddUser(t, "local", "local-password", "")
+		l.options = servertest.StartRemoteProxy(t, mq.Port).Config(l.options)
+		l.first = loginOf("local", "local-password")
+		apiRefused(t, l, "loopback_users")
+	})
+	t.Run("a host rule shuts the node out of the other account", func(t *testing.T) {
+		l := s.account(t)
+		mq.AddUser(t, "local", "local-password", "")
+		l.options = servertest.StartRemoteProxy(t, mq.Port).Config(l.options)
+		l.options["accounts"], l.refusal = apiUser(l.first)+",local", "loopback_users"
+		l.run(t)
+	})
 	t.Run("connection limit", func(t *testing.T) {
 		l := s.account(t)
 		a, b := rabbitPaths(l)
@@ -128,7 +142,22 @@ func rabbitCluster(t *testing.T, mq *servertest.RabbitMQ) {
 	t.Run("both run", func(t *testing.T) { both(t).run(t) })
 	t.Run("fail-over", func(t *testing.T) {
 		l := both(t)
-		l.at, l.trouble, l.mend = "before apply", func() { down = true; second.Stop(t) }, func() { down = false; second.Start(t) }
+		l.at, l.trouble = "before apply", func() { down = true; second.Stop(t) }
+		l.run(t)
+	})
+	t.Run("the rotation waits for verify_at", func(t *testing.T) {
+		down = true
+		second.Stop(t)
+		l := both(t)
+		l.options["verify_at"] = fmt.Sprintf("%s:%d", servertest.Host, second.Port)
+		login := l.login
+		l.login = func(v target.Value) []error {
+			if down && password(v) != password(l.first) {
+				t.Error("the new value is handed out while the node is down")
+			}
+			return login(v)
+		}
+		l.at, l.trouble, l.mend = "before verify", func() {}, func() { down = false; second.Start(t) }
 		l.run(t)
 	})
 }

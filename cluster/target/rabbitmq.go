@@ -11,7 +11,11 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 )
+
+// rabbitDialTimeout is short, so that a call has time for the other nodes.
+const rabbitDialTimeout = 2 * time.Second
 
 // rabbitMQ changes the passwords of two users in turn, through the management API. It never deletes a user, because the user's permissions
 // and connections would go too.
@@ -23,8 +27,9 @@ func NewRabbitMQ() Target { return rabbitMQ{} }
 // rabbitCall is one call of rabbitMQ.
 type rabbitCall struct {
 	inTurn
-	hosts []address
-	nodes []httpAPI // one for each host
+	hosts, verifyAt []address
+
+	nodes []httpAPI // one for each of hosts and verifyAt
 	node  httpAPI   // gets the requests
 }
 
@@ -33,7 +38,8 @@ func readRabbitMQ(config map[string]string) (*rabbitCall, error) {
 	if config["tls"] == "disable" {
 		port = 15672
 	}
-	c := &rabbitCall{hosts: o.hosts(port)}
+	like := o.address(port)
+	c := &rabbitCall{hosts: o.addresses("host", like), verifyAt: o.addresses("verify_at", like)}
 	c.inTurn = inTurn{&passwordCall{fields: o.fields(), length: o.length(), turns: o.twoAccounts(o.list("accounts"))}, c}
 	o.choice("mode", "alternating")
 	return c, o.done()
@@ -50,12 +56,12 @@ func (rabbitMQ) call(name string, a Attempt, f func(*rabbitCall) error) error {
 	if err := c.begin("rabbitmq", name, a, wrong); err != nil {
 		return err
 	}
-	for _, host := range c.hosts {
+	for _, host := range slices.Concat(c.hosts, c.verifyAt) {
 		base := &url.URL{Scheme: "https", Host: host.String()}
 		if host.tls == nil {
 			base.Scheme = "http"
 		}
-		node := newHTTPAPI(c.step, base, host.tls, &net.Dialer{})
+		node := newHTTPAPI(c.step, base, host.tls, &net.Dialer{Timeout: rabbitDialTimeout})
 		defer node.close()
 		c.nodes = append(c.nodes, node)
 	}
@@ -78,14 +84,32 @@ func (m rabbitMQ) administer(ctx context.Context, name string, a Attempt, f func
 	})
 }
 
-// everywhere runs f at each node.
-func (c *rabbitCall) everywhere(f func() error) error {
-	for _, c.node = range c.nodes {
-		if err := f(); err != nil {
+// everywhere runs f at each node that is not passed over, and at least at one.
+func (c *rabbitCall) everywhere(ctx context.Context, f func() error) (err error) {
+	done := false
+	for i, node := range c.nodes {
+		c.node = node
+		if err = f(); err != nil && !c.passedOver(ctx, i) {
 			return err
 		}
+		done = done || err == nil
 	}
-	return nil
+	if done {
+		return nil
+	}
+	return err
+}
+
+// passedOver reports whether node i is of option host and takes no connections. Such a node gets the users from its cluster when it returns.
+func (c *rabbitCall) passedOver(ctx context.Context, i int) bool {
+	if i >= len(c.hosts) {
+		return false
+	}
+	conn, err := (&net.Dialer{Timeout: rabbitDialTimeout}).DialContext(ctx, "tcp", c.hosts[i].String())
+	if err == nil {
+		_ = conn.Close() // nothing was sent
+	}
+	return err != nil && ctx.Err() == nil
 }
 
 func (m rabbitMQ) Stage(ctx context.Context, a Attempt) (next Value, err error) {
@@ -126,13 +150,13 @@ func (m rabbitMQ) Apply(ctx context.Context, a Attempt) error {
 
 func (m rabbitMQ) Verify(ctx context.Context, a Attempt) error {
 	return m.call("verify", a, func(c *rabbitCall) error {
-		return final(c.everywhere(func() error { return c.prove(ctx, a.New) }))
+		return final(c.everywhere(ctx, func() error { return c.prove(ctx, a.New) }))
 	})
 }
 
 func (m rabbitMQ) Retire(ctx context.Context, a Attempt) error {
 	return m.call("retire", a, func(c *rabbitCall) error {
-		return c.everywhere(func() error { return c.retire(ctx) })
+		return c.everywhere(ctx, func() error { return c.retire(ctx) })
 	})
 }
 
@@ -148,8 +172,10 @@ func (m rabbitMQ) Rehearse(ctx context.Context, a Attempt) (r Rehearsal) {
 		if err := c.compare(ctx, &r); err != nil {
 			return err
 		}
-		if a.Old != nil {
-			for _, c.node = range c.nodes {
+		for i, node := range c.nodes {
+			if c.node = node; c.passedOver(ctx, i) {
+				r.add(Warning, "%s takes no connections, so a rotation would pass over it", node.base.Host)
+			} else if a.Old != nil {
 				r.check(c.prove(ctx, a.Old), "%s accepts the current password", c.node.base.Host)
 			}
 		}
@@ -219,14 +245,17 @@ func (c *rabbitCall) ask(ctx context.Context, method, path, username string, bod
 func (c *rabbitCall) send(ctx context.Context, as login, method, path string, body any) (apiAnswer, error) {
 	headers := map[string]string{"Authorization": basicAuth(as.username, string(as.password.Reveal()))}
 	answer, err := c.node.send(ctx, method, path, headers, body)
-	if answer.among("401 /reason=User can only log in via localhost") {
+	if answer.among(rabbitLoopback) {
 		return answer, c.permanent("%s lets %s in from its own host only: remove the user from loopback_users in rabbitmq.conf", c.node.base.Host, as.username)
 	}
 	return answer, err
 }
 
-// rabbitNoTag is the answer to the right password of a user who may not use the management API.
-const rabbitNoTag = "401 /reason=Not management user"
+// Answers to a right password.
+const (
+	rabbitNoTag    = "401 /reason=Not management user"
+	rabbitLoopback = "401 /reason=User can only log in via localhost"
+)
 
 func (c *rabbitCall) prove(ctx context.Context, v Value) error {
 	user := c.of(v)
@@ -235,6 +264,8 @@ func (c *rabbitCall) prove(ctx context.Context, v Value) error {
 	}
 	answer, err := c.send(ctx, user, http.MethodGet, "/api/whoami", nil)
 	switch {
+	case answer.among(rabbitLoopback) && c.name == "fence":
+		return nil // jobs can't use the password, but it is set and has to end
 	case err != nil, answer.among("200 /name="+user.username, rabbitNoTag):
 		return err
 	case answer.among("401 /reason=Login failed", "401 /reason=Not_Authorized"): // the words depend on the version

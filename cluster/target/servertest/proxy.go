@@ -14,6 +14,7 @@ import (
 type Proxy struct {
 	Port     int
 	upstream string
+	dialer   net.Dialer
 	listener net.Listener
 	all      sync.WaitGroup
 
@@ -30,13 +31,32 @@ type Proxy struct {
 // StartProxy starts a proxy in front of a port on this machine.
 func StartProxy(t testing.TB, port int) *Proxy {
 	t.Helper()
+	return startProxy(t, port, nil)
+}
+
+// StartRemoteProxy starts a proxy whose connections do not come from a loopback address, so the server takes it for another host.
+func StartRemoteProxy(t testing.TB, port int) *Proxy {
+	t.Helper()
+	own, err := net.InterfaceAddrs()
+	need(t, err)
+	for _, a := range own {
+		if n, ok := a.(*net.IPNet); ok && n.IP.To4() != nil && !n.IP.IsLoopback() {
+			return startProxy(t, port, &net.TCPAddr{IP: n.IP})
+		}
+	}
+	t.Skip("this machine has loopback addresses only")
+	return nil
+}
+
+func startProxy(t testing.TB, port int, from net.Addr) *Proxy {
+	t.Helper()
 	l, err := net.Listen("tcp4", Host+":0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	p := &Proxy{
 		Port: l.Addr().(*net.TCPAddr).Port, upstream: net.JoinHostPort(Host, strconv.Itoa(port)), listener: l,
-		conns: make(map[net.Conn]bool), left: -1,
+		conns: make(map[net.Conn]bool), left: -1, dialer: net.Dialer{LocalAddr: from},
 		met: make(chan struct{}), thaw: make(chan struct{}),
 	}
 	p.all.Go(p.serve)
@@ -110,7 +130,7 @@ func (p *Proxy) serve() {
 		if err != nil {
 			return
 		}
-		server, err := net.Dial("tcp4", p.upstream)
+		server, err := p.dialer.Dial("tcp4", p.upstream)
 		if err != nil {
 			_ = client.Close() // no server listens, and the client should notice it
 			continue

@@ -32,12 +32,13 @@ default_pass = %s
 password_hashing_module = rabbit_password_hashing_sha512
 cluster_formation.peer_discovery_backend = classic_config
 cluster_formation.classic_config.nodes.1 = first@localhost
+loopback_users.local = true
 log.console = true
 log.console.level = debug
 log.file = false
 `
 
-// StartRabbitMQ starts a cluster of one node for one test.
+// StartRabbitMQ starts a cluster of one node for one test. A user with the name "local" may log in from loopback only.
 func StartRabbitMQ(t testing.TB) *RabbitMQ {
 	t.Helper()
 	tpl := apiTemplate(t, "rabbitmq-server", "rabbitmq-server", "/usr/lib/rabbitmq/bin")
