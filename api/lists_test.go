@@ -99,6 +99,7 @@ var shortLists = map[string]string{
 	"one hash for each level of the tree":  "ProveResponse.path",
 	"one for each of at most 32 operators": "InitResponse.operator_shares OperatorSharesResponse.shares",
 	"at most 200, and three versions":      "TryRotationResponse.findings Rotation.server_may_have",
+	"at most 102 for each of two values":   "Rotation.recipients",
 	"a few for each node":                  "MembersResponse.members StatusResponse.warnings",
 	"abridged, see fillPolicies":           "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing",
 }
