@@ -170,7 +170,7 @@ func (b *bench) backup(ctx context.Context) error {
 	b.add(figure{name: "reads without a backup: p99.9", unit: "ms", value: quantile(without, 0.999)})
 	b.add(figure{name: "slowest read during a backup", unit: "ms", value: slices.Max(during)})
 	b.add(figure{name: "the same, against the slowest without one", unit: "×", value: slices.Max(during) / slices.Max(without), most: 2})
-	return errors.Join(err, os.RemoveAll(b.Backups()))
+	return err
 }
 
 // absent lets a node return that needs a snapshot, while the log grows by up to 5 MB a second.
