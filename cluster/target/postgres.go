@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -101,7 +102,7 @@ func (postgres) Apply(ctx context.Context, a Attempt) error {
 	if err != nil {
 		return err
 	}
-	s, err := c.alone(ctx, c.session())
+	s, err := c.alone(ctx)
 	if err != nil {
 		return err
 	}
@@ -151,7 +152,7 @@ func (postgres) Retire(ctx context.Context, a Attempt) error {
 	if c.old.username == "" || c.old.username == c.new.username {
 		return nil
 	}
-	s, err := c.alone(ctx, c.session())
+	s, err := c.alone(ctx)
 	if err != nil {
 		return err
 	}
@@ -190,20 +191,28 @@ func (postgres) Fence(ctx context.Context, a Attempt) error {
 	if err != nil {
 		return err
 	}
-	s, err := c.alone(ctx, "hizo fence "+hex.EncodeToString(a.ID[:]))
-	if err != nil {
-		return err
+	// A former primary may have come back beside the one that was changed.
+	found := c.find(ctx, c.hosts, true, "hizo fence "+hex.EncodeToString(a.ID[:]))
+	defer found.close()
+	if len(found.primaries) == 0 {
+		return found.failure()
 	}
-	defer s.close()
-	if !c.new.given() {
-		return nil
+	for _, s := range found.primaries {
+		err = cmp.Or(err, c.undo(ctx, s))
+	}
+	return err
+}
+
+func (c *pgCall) undo(ctx context.Context, s *pgSession) error {
+	if err := s.terminate(ctx, `application_name = $1`, c.session()); err != nil || !c.new.given() {
+		return err
 	}
 	undo := setting{mark: markUndone, password: c.old.password}
 	if c.turns != nil {
 		undo.password = password(passwordLength)
 	}
 	note, err := c.change(ctx, s, c.new.username, func(r pgRole) (setting, error) {
-		switch age := r.age(a.ID); {
+		switch age := r.age(c.a.ID); {
 		case age > 0, age == 0 && r.mark == markUndone:
 			return setting{}, nil
 		case c.turns != nil:
@@ -220,7 +229,7 @@ func (postgres) Fence(ctx context.Context, a Attempt) error {
 	switch {
 	case errors.Is(err, ErrUnchanged), errors.Is(err, errPgNoRole):
 		return nil // there is nothing to take back, and a late Apply would fail likewise
-	case err != nil, note.age(a.ID) != 0, note.mark != markUndone, c.companions == nil:
+	case err != nil, note.age(c.a.ID) != 0, note.mark != markUndone, c.companions == nil:
 		return err
 	case c.turns == nil && (!c.old.given() || refused(c.prove(ctx, s.server, c.old))):
 		return nil // PgBouncer must not accept a password that a person has replaced
@@ -266,8 +275,8 @@ func (c *pgCall) primary(ctx context.Context, name string) (*pgSession, error) {
 }
 
 // alone logs in at the primary, and ends the attempt's other sessions. They are of a leader that was stopped, and may hold the lock.
-func (c *pgCall) alone(ctx context.Context, name string) (*pgSession, error) {
-	s, err := c.primary(ctx, name)
+func (c *pgCall) alone(ctx context.Context) (*pgSession, error) {
+	s, err := c.primary(ctx, c.session())
 	if err != nil {
 		return nil, err
 	}

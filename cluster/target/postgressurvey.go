@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,7 +28,7 @@ func (c *pgCall) survey(ctx context.Context) (*pgSurvey, error) {
 		return nil, err
 	}
 	v := &pgSurvey{pgCall: c, next: c.of(staged).username}
-	if admin := adminOf(c.a.Admin).username; slices.Contains(v.roles(), admin) && c.a.Config[OptionAdmin] != c.a.Vault+"/"+c.a.Path {
+	if admin := adminOf(c.a.Admin).username; slices.Contains(append(v.roles(), c.turns...), admin) && c.a.Config[OptionAdmin] != c.a.Vault+"/"+c.a.Path {
 		return nil, c.permanent("%s is the administrator's own account, and %s would keep the old password: rotate that secret instead", admin, c.a.Config[OptionAdmin])
 	}
 	if v.found = c.find(ctx, c.hosts, true, "hizo check"); len(v.found.primaries) == 0 {
@@ -217,7 +218,7 @@ func (postgres) Rehearse(ctx context.Context, a Attempt) (r Rehearsal) {
 		r.add(Warning, "%s does not answer: the rotation goes on without it, unless option verify_at names it too", at)
 	}
 	v.warn(ctx, &r)
-	if len(v.roles()) == 2 {
+	if v.turns != nil {
 		v.compare(ctx, &r)
 	}
 	if v.turns == nil {
@@ -292,8 +293,9 @@ const pgDifferences = `WITH two AS (
 	FROM two HAVING count(*) = 2`
 
 func (v *pgSurvey) compare(ctx context.Context, r *Rehearsal) {
-	both := v.old.username + " and " + v.next
-	row, err := v.s.row(ctx, pgDifferences, v.old.username, v.next)
+	other := cmp.Or(v.old.username, v.turns[1])
+	both := other + " and " + v.next
+	row, err := v.s.row(ctx, pgDifferences, other, v.next)
 	if err != nil || row == nil {
 		r.add(Unchecked, "what differs between %s", both)
 		return

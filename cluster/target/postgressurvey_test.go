@@ -106,6 +106,13 @@ func TestPostgresChecks(t *testing.T) {
 			}
 		})
 	}
+	t.Run("roles are compared before the secret has a value", func(t *testing.T) {
+		a, _ := pgAttempt(t, db, "alternating", "GRANT $g TO $b")
+		a.Old = nil
+		if r := fmt.Sprint(pg.(target.Rehearser).Rehearse(t.Context(), a)); !strings.Contains(r, "differ in memberships") {
+			t.Error(r)
+		}
+	})
 	t.Run("a reset needs no proof", func(t *testing.T) {
 		a, _ := pgAttempt(t, db, "single", "ALTER ROLE $a PASSWORD 'other'")
 		a.Reset = true
@@ -173,7 +180,7 @@ func TestPostgresTakesTurnsByDefault(t *testing.T) {
 func TestPostgresHostList(t *testing.T) {
 	t.Parallel()
 	db, users := servertest.StartPostgres(t), target.NewPostgresUsers()
-	a, _ := pgAttempt(t, db, "single", "")
+	a, named := pgAttempt(t, db, "single", "")
 	standby := db.StartStandby(t)
 	list := fmt.Sprintf("%s:%d,%[1]s", servertest.Host, standby.Port)
 	create := func(name string) target.User {
@@ -221,7 +228,12 @@ func TestPostgresHostList(t *testing.T) {
 	if users.Drop(t.Context(), lost) == nil {
 		t.Error("a user counts as dropped while the only server that has it is down")
 	}
+	a.Config["host"] = fmt.Sprintf("%s,%[1]s:%d", servertest.Host, standby.Port)
+	pgApply(t, &a)
 	db.Start(t)
+	if err := errors.Join(target.NewPostgres().Fence(t.Context(), a), standby.Login(named("$a"), "first")); err != nil {
+		t.Errorf("the way back, with the former primary first in the list: %v", err)
+	}
 	if err := users.Drop(t.Context(), lost); err != nil || db.Login("lost", "first") == nil {
 		t.Errorf("the user is still where it was made: %v", err)
 	}
