@@ -111,7 +111,7 @@ func TestLandscapePostgreSQLSettings(t *testing.T) {
 	long(t)
 	pg := startPrimary(t)
 	pg.Exec(t, "CREATE ROLE shut_out", "CREATE ROLE certified", "CREATE DATABASE closed OWNER rotator", "REVOKE ALL ON DATABASE closed FROM PUBLIC")
-	pg.HostRules(t, "hostssl all +shut_out all reject", "hostssl all +certified all scram-sha-256 clientcert=verify-ca")
+	pg.HostRules(t, "hostssl all rotator all scram-sha-256", "hostssl all +shut_out all reject", "hostssl all +certified all scram-sha-256 clientcert=verify-ca")
 	for _, c := range []struct{ name, statement, refusal string }{
 		{"host rules shut the node out", "GRANT shut_out TO %s", "pg_hba.conf of"},
 		{"a client certificate is needed", "GRANT certified TO %s", "client certificate"},

@@ -45,7 +45,9 @@ func TestPostgresChecks(t *testing.T) {
 	t.Parallel()
 	db, pg := servertest.StartPostgres(t), target.NewPostgres()
 	db.Exec(t, "CREATE ROLE shut_out", "CREATE ROLE certified", "CREATE ROLE trusted", "CREATE DATABASE closed", "REVOKE ALL ON DATABASE closed FROM PUBLIC")
-	db.HostRules(t, "host all +shut_out all reject", "hostssl all +certified all scram-sha-256 clientcert=verify-ca", "host all +trusted all trust")
+	// Since PostgreSQL 16 an administrator is a member of its roles, and so of their groups.
+	db.Exec(t, "CREATE ROLE let_in")
+	db.HostRules(t, "host all +let_in all scram-sha-256", "host all +shut_out all reject", "hostssl all +certified all scram-sha-256 clientcert=verify-ca", "host all +trusted all trust")
 	const roles = `SELECT concat(a, shobj_description(oid, 'pg_authid')) FROM pg_authid a ORDER BY oid`
 	for _, c := range []struct {
 		mode, statements string
@@ -54,10 +56,10 @@ func TestPostgresChecks(t *testing.T) {
 	}{
 		{"single", "", target.Passed, "the current value logs in"},
 		{"single", "ALTER ROLE $a PASSWORD 'other'", target.Fails, "is not the password of $a"},
-		{"single", "GRANT shut_out TO $a", target.Fails, "does not let $a into"},
+		{"single", "GRANT shut_out TO $a; GRANT let_in TO $r", target.Fails, "does not let $a into"},
 		{"single", "GRANT shut_out TO $r", target.Fails, "does not let $r into"},
-		{"single", "GRANT certified TO $a", target.Fails, "asks $a for a client certificate"},
-		{"single", "GRANT trusted TO $a", target.Fails, "does not ask $a for a SCRAM password"},
+		{"single", "GRANT certified TO $a; GRANT let_in TO $r", target.Fails, "asks $a for a client certificate"},
+		{"single", "GRANT trusted TO $a; GRANT let_in TO $r", target.Fails, "does not ask $a for a SCRAM password"},
 		{"single", "GRANT trusted TO $r", target.Fails, "does not ask $r for a SCRAM password"},
 		{"single", "ALTER ROLE $a VALID UNTIL '2001-01-01'", target.Fails, "VALID UNTIL of the role $a"},
 		{"single", "ALTER ROLE $r NOLOGIN", target.Fails, "$r has NOLOGIN"},
@@ -126,7 +128,7 @@ func TestPostgresChecks(t *testing.T) {
 		stored := named(`SELECT rolpassword FROM pg_authid WHERE rolname = '$a'`)
 		before := db.Query(t, stored)
 		pgApply(t, &a)
-		db.Exec(t, named("GRANT shut_out TO $a"))
+		db.Exec(t, named("GRANT shut_out TO $a; GRANT let_in TO $r"))
 		if err := pg.Fence(t.Context(), a); err != nil {
 			t.Fatal(err)
 		}

@@ -52,12 +52,12 @@ run hizo workload create nightly
 run hizo pipeline create ml/nightly --identity nightly
 run hizo pipeline env set ml/nightly DB_USER=hizo://ml/pg/train#username DB_PASSWORD=hizo://ml/pg/train#password
 show "hizo rotation set ml/pg/train --cron '0 3 * * *' --tz Europe/Berlin --target postgresql"
-show "     --option mode=alternating --option roles=train_a,train_b --option admin=ml/pg/admin"
+show "     --option roles=train_a,train_b --option admin=ml/pg/admin"
 show "     --option host=STANDBY,PRIMARY --option verify_at=PGBOUNCER --option auth_file_at=COMPANION …"
 show "     --grace 2s --wait-for-consumers"
 hizo rotation set ml/pg/train --cron '0 3 * * *' --tz Europe/Berlin --target postgresql \
   --option host="$PGHOST:$standby_port,$PGHOST:$PGPORT" --option verify_at="$PGHOST:$pgbouncer_port" --option auth_file_at="$companion" \
-  --option database=iris --option tls=disable --option mode=alternating --option roles=train_a,train_b --option admin=ml/pg/admin \
+  --option database=iris --option tls=disable --option roles=train_a,train_b --option admin=ml/pg/admin \
   --grace 2s --wait-for-consumers 2>&1 | indent
 
 step "A training job runs under hizo run --watch, with its credential in files that live in memory"
