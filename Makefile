@@ -255,7 +255,7 @@ bench-failover: hizod ## Measure pauses when the leader dies or changes, and wri
 	$(TOOLS)/failover -hizod bin/hizod -dir build/failover -out docs/failover.md $(BENCHFLAGS)
 
 .PHONY: bench-growth
-bench-growth: build ## Compare clusters of 100,000 and 10,000,000 audit records, and fail if the large one costs twice as much (20 GB of disk)
+bench-growth: hizod ## Compare clusters of 100,000 and 10,000,000 audit records, and fail if the large one costs twice as much (20 GB of disk)
 	@tools/install-deps.sh softhsm2 iproute2 nftables
 	$(GO) build -o $(TOOLS)/growthbench ./chaos/growthbench
 	$(TOOLS)/growthbench $(BENCHFLAGS)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"sync"
 	"syscall"
@@ -186,14 +185,8 @@ func growth(ctx context.Context, c *lab.Cluster, d time.Duration) error {
 	if err != nil {
 		return err
 	}
-	export, err := c.Admin.Audit().Export(ctx, &hizov1.ExportRequest{From: from})
-	size := 0
-	for err == nil {
-		var chunk *hizov1.ExportChunk
-		chunk, err = export.Recv()
-		size += len(chunk.GetData())
-	}
-	if !errors.Is(err, io.EOF) {
+	size, err := c.ExportSize(ctx, from)
+	if err != nil {
 		return err
 	}
 	daily := float64(size) * 24 / d.Hours()

@@ -61,13 +61,18 @@ func beside(ctx context.Context, pause time.Duration, do call, work func() error
 }
 
 // costs has what one call cost the leader, for each round.
-type costs struct{ micros, kib, perSecond []float64 }
+type costs struct {
+	micros, kib, perSecond []float64
+	relative               []float64 // its processor time, divided by that of a follower
+}
 
 func (b *bench) round(ctx context.Context, c *costs, n, atOnce int, do call) error {
 	leader, err := b.leader(ctx)
 	if err != nil {
 		return err
 	}
+	follower := b.Nodes[leader.Number%len(b.Nodes)]
+	beside, err5 := follower.ProcessorTime()
 	spent, err1 := leader.ProcessorTime()
 	read, err2 := leader.Proc("io", "rchar")
 	begun := time.Now()
@@ -75,9 +80,11 @@ func (b *bench) round(ctx context.Context, c *costs, n, atOnce int, do call) err
 	c.perSecond = append(c.perSecond, float64(n)/time.Since(begun).Seconds())
 	spentAfter, err3 := leader.ProcessorTime()
 	readAfter, err4 := leader.Proc("io", "rchar")
+	besideAfter, err6 := follower.ProcessorTime()
+	c.relative = append(c.relative, float64(spentAfter-spent)/float64(besideAfter-beside))
 	c.micros = append(c.micros, float64((spentAfter-spent).Microseconds())/float64(n))
 	c.kib = append(c.kib, float64(readAfter-read)/1024/float64(n))
-	return errors.Join(err, err1, err2, err3, err4)
+	return errors.Join(err, err1, err2, err3, err4, err5, err6)
 }
 
 const rounds = 7
@@ -90,13 +97,9 @@ func (b *bench) cost(ctx context.Context, name string, n, atOnce int, do call) e
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	b.addCosts(name, c)
-	return nil
-}
-
-func (b *bench) addCosts(name string, c costs) {
 	b.add(figure{name: name + ": processor time", unit: "µs", value: quantile(c.micros, 0.5), compared: true})
-	b.add(figure{name: name + ": bytes read", unit: "KiB", value: quantile(c.kib, 0.5), compared: true})
+	b.add(figure{name: name + ": bytes read", unit: "KiB", value: quantile(c.kib, 0.5), compared: true, least: 4}) // a block of a table
+	return nil
 }
 
 func quantile(list []float64, q float64) float64 {

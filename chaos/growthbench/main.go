@@ -18,16 +18,15 @@ import (
 )
 
 type options struct {
-	hizod, before, hizo, dir string
-	small, large             int
-	only                     string
+	hizod, before, dir string
+	small, large       int
+	only               string
 }
 
 func main() {
 	var o options
 	flag.StringVar(&o.hizod, "hizod", "bin/hizod", "path of hizod")
 	flag.StringVar(&o.before, "before", "", "path of another hizod; it takes the place of the small cluster, with as many records as the large one")
-	flag.StringVar(&o.hizo, "hizo", "bin/hizo", "path of hizo")
 	flag.StringVar(&o.dir, "dir", "build/growth", "working directory; the folder cluster in it is deleted first; needs about 20 GB")
 	flag.IntVar(&o.small, "small", 100_000, "audit records of the small cluster")
 	flag.IntVar(&o.large, "large", 10_000_000, "audit records of the large cluster")
@@ -94,7 +93,6 @@ func (f figure) String() string {
 // bench is a cluster that is being measured.
 type bench struct {
 	*lab.Cluster
-	hizo    string
 	records int
 	early   int64 // time of a record in the first tenth of the log, in Unix milliseconds
 	figures []figure
@@ -121,7 +119,7 @@ func measure(ctx context.Context, o options, hizod string, records int) ([]figur
 		return nil, err
 	}
 	defer c.Close()
-	b := &bench{Cluster: c, hizo: o.hizo, records: records}
+	b := &bench{Cluster: c, records: records}
 	if err := b.age(ctx); err != nil {
 		return nil, fmt.Errorf("make the state: %w", err)
 	}

@@ -5,11 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -35,7 +31,8 @@ func (b *bench) calls(ctx context.Context) error {
 	return errors.Join(b.cost(ctx, "reveal", 1000, 16, b.reveal), b.cost(ctx, "put", 1000, 16, b.put))
 }
 
-// watches measures puts while the leader has 10 and 2,000 watches of other secrets, in turns.
+// watches measures puts while the leader has 10 and 2,000 watches of other secrets, in turns. The speed of a machine drifts by more
+// than the 10 % in question. So the ratio measures the leader against a follower, which applies the same puts and has no watches.
 func (b *bench) watches(ctx context.Context) error {
 	var tokens []string
 	for _, name := range []string{"w1", "w2", "w3", "w4"} { // one principal may not have that many watches
@@ -54,7 +51,7 @@ func (b *bench) watches(ctx context.Context) error {
 		if err := errors.Join(b.watched(ctx, &few, tokens, 10), b.watched(ctx, &many, tokens, 2000)); err != nil {
 			return err
 		}
-		ratios = append(ratios, many.micros[i]/few.micros[i])
+		ratios = append(ratios, many.relative[i]/few.relative[i])
 	}
 	b.add(figure{name: "put with 2,000 watches: processor time", unit: "µs", value: quantile(many.micros, 0.5), compared: true})
 	b.add(figure{name: "the same, against 10 watches", unit: "×", value: quantile(ratios, 0.5), most: 1.1})
@@ -85,12 +82,16 @@ func (b *bench) watched(ctx context.Context, c *costs, tokens []string, n int) e
 		}
 		return err
 	})
-	// The first puts are not counted: the leader is still closing the watches of the round before.
-	return errors.Join(err, times(ctx, 100, 16, b.put), b.round(ctx, c, 5000, 64, b.put))
+	// The first puts are not counted: the leader is still closing the watches of the round before, or its heap is growing.
+	return errors.Join(err, times(ctx, 4000, 64, b.put), b.round(ctx, c, 5000, 64, b.put))
 }
 
 func (b *bench) audit(ctx context.Context) error {
-	if err := b.signed(ctx); err != nil {
+	verified, err := b.signed(ctx)
+	if err := errors.Join(err, times(ctx, 1000, 64, b.reveal)); err != nil {
+		return err
+	}
+	if _, err := b.signed(ctx); err != nil {
 		return err
 	}
 	prove := func(ctx context.Context, i int) error {
@@ -109,45 +110,25 @@ func (b *bench) audit(ctx context.Context) error {
 			}
 		}
 	}
-	if err := errors.Join(b.cost(ctx, "prove", 50, 1, prove), b.cost(ctx, "search with --until", 2, 1, search), b.verify(ctx, 0)); err != nil {
+	// This is the call of `hizo audit verify --state`. The command itself would first have to verify the whole log, which takes minutes.
+	verify := func(ctx context.Context, _ int) error {
+		_, err := b.ExportSize(ctx, verified)
 		return err
 	}
-	var c costs
-	for range 3 {
-		if err := errors.Join(times(ctx, 1000, 64, b.reveal), b.signed(ctx), b.round(ctx, &c, 1, 1, b.verify)); err != nil {
-			return err
-		}
-	}
-	b.addCosts("verify 1,000 new records", c)
-	return nil
+	return errors.Join(b.cost(ctx, "verify 1,000 new records", 1, 1, verify), b.cost(ctx, "prove", 50, 1, prove), b.cost(ctx, "search with --until", 2, 1, search))
 }
 
-// signed waits for the next checkpoint.
-func (b *bench) signed(ctx context.Context) error {
+// signed waits for the next checkpoint, and returns its size.
+func (b *bench) signed(ctx context.Context) (size uint64, err error) {
 	first, _ := b.Admin.Audit().LatestCheckpoint(ctx, &hizov1.CheckpointRequest{})
-	return lab.Await(ctx, "the next checkpoint", func(ctx context.Context) error {
+	err = lab.Await(ctx, "the next checkpoint", func(ctx context.Context) error {
 		now, err := b.Admin.Audit().LatestCheckpoint(ctx, &hizov1.CheckpointRequest{})
-		if err == nil && now.GetSize() == first.GetSize() {
+		if size = now.GetSize(); err == nil && size == first.GetSize() {
 			return errors.New("there is none")
 		}
 		return err
 	})
-}
-
-// verify runs `hizo audit verify --state`.
-func (b *bench) verify(ctx context.Context, _ int) error {
-	args := []string{"audit", "verify", "--addrs", strings.Join(b.Addrs(), ","), "--state", filepath.Join(b.Dir, "verified")}
-	for flag, content := range map[string]string{"trust": b.Trust, "cacert": string(b.CA), "token-file": b.Token()} {
-		file := filepath.Join(b.Dir, flag)
-		if err := os.WriteFile(file, []byte(content), 0o600); err != nil {
-			return err
-		}
-		args = append(args, "--"+flag, file)
-	}
-	if out, err := exec.CommandContext(ctx, b.hizo, args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("hizo audit verify: %w: %s", err, out)
-	}
-	return nil
+	return size, err
 }
 
 // backup times reads during backups, which go on for at least half a minute, and then for equally long without one.
@@ -220,10 +201,9 @@ func (b *bench) policies(ctx context.Context) error {
 	return err
 }
 
-// leak compares the memory after 10 and after 10,000 policy puts. Reveals fill the leader's buffers before, as any requests do.
+// leak compares the memory after 10 and after 10,000 policy puts.
 func (b *bench) leak(ctx context.Context) error {
-	_, err := b.restart(ctx)
-	if err := errors.Join(err, times(ctx, 50_000, 64, b.reveal)); err != nil {
+	if _, err := b.restart(ctx); err != nil {
 		return err
 	}
 	few, err1 := b.putPolicies(ctx, 10, 50)

@@ -327,6 +327,20 @@ func (c *Cluster) Ballast(ctx context.Context, size int) error {
 	return err
 }
 
+// ExportSize exports the audit log from a record on, and returns the size of the export in bytes.
+func (c *Cluster) ExportSize(ctx context.Context, from uint64) (size int, err error) {
+	export, err := c.Admin.Audit().Export(ctx, &hizov1.ExportRequest{From: from})
+	for err == nil {
+		var chunk *hizov1.ExportChunk
+		chunk, err = export.Recv()
+		size += len(chunk.GetData())
+	}
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return size, err
+}
+
 // Token returns the token of the administrator.
 func (c *Cluster) Token() string { return c.token }
 
