@@ -95,6 +95,9 @@ func (s *rotationService) Set(ctx context.Context, req *hizov1.SetRotationReques
 			if err := s.checkRoom(round.Store, &r.Rotation); err != nil {
 				return nil, err
 			}
+			if err := fitsAttempt(round, &r.Rotation); err != nil {
+				return nil, err
+			}
 			body := r.Rotation
 			body.NextRun, body.By = next.UnixMilli(), round.Caller.Name
 			body.MAC, err = round.MAC(body)
@@ -119,6 +122,24 @@ func mayReceive(round *gate.Round, kind string, secrets []gate.Subject) error {
 		} else if !allowed {
 			return apierror.Newf(hizov1.ReasonPermissionDenied, "the target %s sends %s to the server that you name, so you need the right to reveal it", kind, s.Name)
 		}
+	}
+	return nil
+}
+
+// fitsAttempt refuses settings that would give the values of an attempt under way another meaning. Another target could finish without the
+// server, and another mode or field would take back the wrong password.
+func fitsAttempt(round *gate.Round, next *fsm.Rotation) error {
+	meaning := func(r *fsm.Rotation) [5]any {
+		o := r.Options.Map()
+		return [...]any{r.Target, o["mode"] == "alternating", o["field"], o["username_field"], o["password_field"]}
+	}
+	if have, ok := round.Store.Rotation(next.Vault, next.Path); !ok || meaning(&have) == meaning(next) {
+		return nil
+	}
+	round.DependOn(fsm.ObjRotation(next.Vault, next.Path)) // only here, because each step of an attempt would begin another round
+	if have, _ := round.Store.Rotation(next.Vault, next.Path); have.Attempt.State != fsm.RotationIdle {
+		return apierror.Invalid("options", "rotation %d is under way, so the target, the mode and the fields can't change until it has ended: "+
+			"see `hizo rotation status %s/%s`", have.Number, have.Vault, have.Path)
 	}
 	return nil
 }
@@ -229,6 +250,9 @@ func (s *rotationService) shown(ctx context.Context, a *gate.Answer, vault, path
 		return nil, apierror.New(hizov1.ReasonNotFound) // deleted in between
 	}
 	out := s.describe(a.Store, &r)
+	if head, _ := a.Store.Secret(vault, path); r.Attempt.State == fsm.RotationIdle { // those that the last rotation has left behind
+		s.addLagging(out, a.Store.Lagging(vault, path, head.Current))
+	}
 	addRecipients(out, a.Store, &r)
 	noteOmitted(ctx, out)
 	return out, nil
@@ -275,7 +299,11 @@ func (s *rotationService) describe(store *fsm.Store, r *fsm.Rotation) *hizov1.Ro
 		}
 		out.RetiresUnix = max(a.Promoted+after, store.PromisedUntil(r)) / 1000
 	}
-	lagging := store.Lagging(r.Vault, r.Path, a.Version)
+	s.addLagging(out, store.Lagging(r.Vault, r.Path, a.Version))
+	return out
+}
+
+func (s *rotationService) addLagging(out *hizov1.Rotation, lagging []fsm.Consumer) {
 	named := min(len(lagging), s.limits.ListPage)
 	out.LaggingOmitted = uint32(len(lagging) - named)
 	for _, c := range lagging[:named] {
@@ -283,7 +311,6 @@ func (s *rotationService) describe(store *fsm.Store, r *fsm.Rotation) *hizov1.Ro
 			Principal: c.Principal, Id: c.ID, Version: c.Version, SeenUnix: c.Seen / 1000,
 		})
 	}
-	return out
 }
 
 // serverMayHave lists the versions that the server may accept, if the cluster can't tell.

@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -87,7 +88,11 @@ func (s *watchService) RegisterConsumer(ctx context.Context, req *hizov1.Registe
 	if err != nil {
 		return nil, err
 	}
-	return &hizov1.RegisterConsumerResponse{ExpiresUnixMs: a.Time + ttl.Milliseconds()}, nil
+	outdated := slices.ContainsFunc(uses, func(u fsm.Use) bool {
+		head, _ := a.Store.Secret(u.Vault, u.Path)
+		return u.Version != 0 && u.Version < head.Current
+	})
+	return &hizov1.RegisterConsumerResponse{ExpiresUnixMs: a.Time + ttl.Milliseconds(), Outdated: outdated}, nil
 }
 
 // AckConsumer records the versions that a consumer uses now. Without any versions it is a heartbeat.

@@ -99,6 +99,11 @@ func (t *tx) recipientsAllow(r *Rotation, why string) (string, bool) {
 	for _, c := range t.consumersOf(r.Vault, r.Path) {
 		given.addStale(c.of(c.use(r.Vault, r.Path)), t.time)
 	}
+	if !r.Wait {
+		if behind := len(t.lagging(r.Vault, r.Path, r.Attempt.Version)); behind > 0 {
+			why += fmt.Sprintf("; consumers that still use an older version: %d", behind)
+		}
+	}
 	var unknown []string
 	for _, e := range given.Old.Entries {
 		if e.Until == 0 {

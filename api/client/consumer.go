@@ -34,6 +34,7 @@ type Consumer struct {
 	mu         sync.Mutex // held during calls, so that they reach the cluster in order
 	uses       map[string]uint32
 	registered bool
+	outdated   bool
 }
 
 // Consumer makes a Consumer. The first Use registers it with the cluster.
@@ -84,17 +85,25 @@ func (k *Consumer) Use(ctx context.Context, versions map[string]uint32) error {
 	return err
 }
 
+// Outdated reports whether one of the versions was no longer current when Use registered the consumer. A rotation may have ended that
+// value before it knew of the consumer. Fetch the values once more then: rotations know of the consumer from now on.
+func (k *Consumer) Outdated() bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.outdated
+}
+
 // register registers the consumer with all its versions. k.mu is held.
 func (k *Consumer) register(ctx context.Context, versions map[string]uint32) error {
 	uses, err := consumerUses(versions)
 	if err != nil {
 		return err
 	}
-	_, err = k.c.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{
+	answer, err := k.c.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{
 		Id: k.id, TtlSeconds: int64(k.ttl / time.Second), Uses: uses,
 	})
 	if err == nil {
-		k.uses, k.registered = maps.Clone(versions), true
+		k.uses, k.registered, k.outdated = maps.Clone(versions), true, answer.GetOutdated()
 	}
 	return err
 }

@@ -266,6 +266,7 @@ func (x *RegisterConsumerRequest) GetUses() []*ConsumerUse {
 type RegisterConsumerResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ExpiresUnixMs int64                  `protobuf:"varint,1,opt,name=expires_unix_ms,json=expiresUnixMs,proto3" json:"expires_unix_ms,omitempty"`
+	Outdated      bool                   `protobuf:"varint,2,opt,name=outdated,proto3" json:"outdated,omitempty"` // a version in use is no longer current, and a rotation may have ended it before this call
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -305,6 +306,13 @@ func (x *RegisterConsumerResponse) GetExpiresUnixMs() int64 {
 		return x.ExpiresUnixMs
 	}
 	return 0
+}
+
+func (x *RegisterConsumerResponse) GetOutdated() bool {
+	if x != nil {
+		return x.Outdated
+	}
+	return false
 }
 
 type AckConsumerRequest struct {
@@ -1016,9 +1024,10 @@ const file_hizov1_watch_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vttl_seconds\x18\x02 \x01(\x03R\n" +
 	"ttlSeconds\x12(\n" +
-	"\x04uses\x18\x03 \x03(\v2\x14.hizo.v1.ConsumerUseR\x04uses\"B\n" +
+	"\x04uses\x18\x03 \x03(\v2\x14.hizo.v1.ConsumerUseR\x04uses\"^\n" +
 	"\x18RegisterConsumerResponse\x12&\n" +
-	"\x0fexpires_unix_ms\x18\x01 \x01(\x03R\rexpiresUnixMs\"N\n" +
+	"\x0fexpires_unix_ms\x18\x01 \x01(\x03R\rexpiresUnixMs\x12\x1a\n" +
+	"\boutdated\x18\x02 \x01(\bR\boutdated\"N\n" +
 	"\x12AckConsumerRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12(\n" +
 	"\x04uses\x18\x02 \x03(\v2\x14.hizo.v1.ConsumerUseR\x04uses\"=\n" +

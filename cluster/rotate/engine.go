@@ -95,6 +95,7 @@ type entry struct {
 	retry    bool      // retrying counts that worker
 	kind     string    // busy counts it under this kind
 	notUntil time.Time // the next try, after an error that is not in the state
+	up       int       // servers that answered the last probe
 }
 
 // look is how often the state is read for changes that wake nobody, such as consumers that move on, or an unsealing. idle is
@@ -277,6 +278,10 @@ func (t *turn) work(ctx context.Context, e *entry) error {
 		}
 		e.r = r
 		if at, ever := t.due(&r); !ever || at.After(t.Now()) {
+			return nil
+		}
+		if t.awaitsServer(ctx, e) {
+			e.notUntil = t.Now().Add(look)
 			return nil
 		}
 		switch err := t.step(ctx, &r); {

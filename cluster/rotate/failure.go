@@ -22,6 +22,12 @@ const (
 	// each attempt may shut jobs out again.
 	againAfter = 5 * time.Minute
 	againTimes = 3
+	// eagerTries is how often the old value of an account with one value is put back in vain, before probes take the place of most tries.
+	eagerTries = 60
+	probeLimit = 3 * time.Second
+	// giveUpPause is the longest pause while an attempt is given up, and silentPause the one while no server answers a probe.
+	giveUpPause = 30 * time.Second
+	silentPause = 5 * time.Minute
 )
 
 // failure is an error at the server, or with the values for it. It is recorded, and the step is tried again later. Any other
@@ -165,12 +171,31 @@ func (t *turn) backoff(r *fsm.Rotation, f *failure) time.Duration {
 	case t.inGap(r) && !f.unchanged && !f.fenced:
 		d = min(d, 2*time.Second)
 	case r.Attempt.State == fsm.RotationGivingUp:
-		d = min(d, 30*time.Second)
+		d = min(d, giveUpPause)
 	}
 	if r.Tries < 30 {
 		d = min(d, t.cfg.BackoffMin<<r.Tries)
 	}
 	return d/2 + rand.N(d/2+1)
+}
+
+// awaitsServer reports whether a try to put the old value back can be left out, because no server has come back since the last look. A try
+// costs four audit records, and an outage can last for days. A probe does not see every repair, so some tries are made all the same.
+func (t *turn) awaitsServer(ctx context.Context, e *entry) bool {
+	r := &e.r
+	to, ok := t.cfg.Targets[r.Target].(target.Prober)
+	asked := r.RetryAt == 0 // by `hizo rotation run`
+	if !ok || asked || r.Attempt.State != fsm.RotationGivingUp || !t.holdsOne(r) || r.Tries < eagerTries || t.Genuine(r, r.MAC) != nil {
+		e.up = 0
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeLimit)
+	defer cancel()
+	before, pause := e.up, giveUpPause
+	if e.up = to.Answering(ctx, r.Options.Map()); e.up == 0 {
+		pause = silentPause
+	}
+	return e.up <= before && t.Now().Sub(time.UnixMilli(r.FailedAt)) < pause
 }
 
 // giveUp ends an attempt whose new value the server does not take. First the target takes the attempt back. Then the value that

@@ -199,3 +199,56 @@ func TestPutEndsAnAttemptThatIsStuck(t *testing.T) {
 		}
 	})
 }
+
+// probed is an account at some servers that stay up, and at one that is down until a time.
+type probed struct {
+	onePassword
+	others int
+	back   time.Time
+}
+
+func (s probed) Answering(context.Context, map[string]string) int {
+	if time.Now().Before(s.back) {
+		return s.others
+	}
+	return s.others + 1
+}
+
+func TestLongOutageDoesNotFloodTheAuditLog(t *testing.T) {
+	for others, most := range []int{80, 190} {
+		synctest.Test(t, func(t *testing.T) {
+			s := probed{onePassword{newAccount("first")}, others, time.Now().Add(time.Hour)}
+			s.fails = func(_ context.Context, call string, _ target.Attempt) (error, bool) {
+				if time.Now().Before(s.back) {
+					return map[string]error{"verify": errAway, "fence": errAway}[call], false
+				}
+				return nil, false
+			}
+			w := rotateNow(t, s)
+			if sleepUntil(s.back.Add(2 * time.Second)); !s.logsIn(w.value("db", "password")) {
+				t.Error("jobs are still refused")
+			}
+			if tries := s.count("fence"); tries > most {
+				t.Errorf("%d tries in an hour, want at most %d", tries, most)
+			}
+		})
+	}
+}
+
+func TestOptionsChangeWhileTheValueIsProven(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newAccount("first")
+		s.fails = func(_ context.Context, call string, a target.Attempt) (error, bool) {
+			if time.Sleep(2 * time.Second); call == "stage" && a.Config["host"] == "other" {
+				return errRefused, false
+			}
+			return nil, false
+		}
+		w := rotateNow(t, s)
+		pass(time.Second)
+		w.set("db", "account", withOptions("host=other"))
+		if pass(2 * time.Hour); s.count("apply") > 0 {
+			t.Errorf("a server was changed at which the old value does not log in: %v", s.made())
+		}
+	})
+}

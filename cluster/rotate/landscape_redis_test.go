@@ -139,6 +139,14 @@ func TestLandscapeRedis(t *testing.T) {
 		g.name("ignore", c)
 		g.run(t)
 	})
+	try("the former primary is gone for good", func(t *testing.T, g *redisGroup) {
+		g.name("host", a, b)
+		g.stop(a)
+		redisFollow(t, b, c)
+		g.hindered("option ignore")
+		g.name("ignore", a)
+		g.run(t)
+	})
 	try("lease behind an address that moves", func(t *testing.T, g *redisGroup) {
 		var primary atomic.Int64
 		primary.Store(int64(a.Port))

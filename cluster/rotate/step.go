@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hizo/hizo/cluster/schedule"
@@ -181,6 +182,9 @@ func (t *turn) stage(ctx context.Context, r *fsm.Rotation) error {
 	}
 	defer envelope.WipeValue(value)
 	t.hook("called stage")
+	if now, _ := t.Store().Rotation(r.Vault, r.Path); now.Target != r.Target || !slices.Equal(now.Options, r.Options) {
+		return nil // the value was made and the old one proven with other options, so the next step is this one again
+	}
 	keys, err := t.Keyring()
 	if err != nil {
 		return err

@@ -45,6 +45,10 @@ func (e *Engine) Try(ctx context.Context, n cluster.Leader, r fsm.Rotation) (tar
 	if e.holdsOne(&r) && found.Gap == 0 {
 		add(target.Unchecked, "the gap: the account holds one value only, so jobs are refused for a moment at each rotation")
 	}
+	if e.holdsOne(&r) && r.Wait {
+		add(target.Warning, "--wait-for-consumers can't keep the old value, because the account holds one value only: "+
+			"a running job can't connect again until it has the new one; use mode=alternating")
+	}
 	if len(found.Findings) > maxFindings {
 		rank := map[target.Result]int{target.Fails: -2, target.Warning: -1, target.Passed: 1}
 		slices.SortStableFunc(found.Findings, func(a, b target.Finding) int { return rank[a.Result] - rank[b.Result] })

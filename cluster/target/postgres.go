@@ -76,7 +76,11 @@ func (postgres) HoldsOne(config map[string]string) bool { return config["mode"] 
 
 func beginPostgres(a Attempt, name string) (*pgCall, error) {
 	c, err := readPostgres(a.Config)
-	return c, c.begin("postgresql", name, a, err)
+	err = c.begin("postgresql", name, a, err)
+	if c.new.given() && c.new.username == c.old.username {
+		c.turns = nil // the attempt began with one role, whatever the options say now
+	}
+	return c, err
 }
 
 func (postgres) Stage(ctx context.Context, a Attempt) (Value, error) {

@@ -3,9 +3,11 @@ package target
 import (
 	"context"
 	"errors"
+	"net"
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -102,6 +104,31 @@ func (f pgFound) failure() error {
 		}
 	}
 	return f.passing(nil, "%s is a read-only standby: add the primary to option host", f.standbys[0].server)
+}
+
+// Answering begins a login at each server, because a server that is starting accepts connections already.
+func (postgres) Answering(ctx context.Context, config map[string]string) int {
+	c, _ := readPostgres(config) // Fence reports wrong options
+	var n atomic.Int32
+	var all sync.WaitGroup
+	for _, at := range c.hosts {
+		all.Go(func() {
+			_, err := at.salt(ctx, "hizo_probe")
+			if ctx.Err() == nil && (err == nil || !errors.Is(pgLoginError(ctx, c.step, at, err, "", false), errPgDown)) {
+				n.Add(1)
+			}
+		})
+	}
+	for _, at := range c.companions {
+		all.Go(func() {
+			if conn, err := new(net.Dialer).DialContext(ctx, "tcp", at.String()); err == nil {
+				_ = conn.Close() // nothing was sent
+				n.Add(1)
+			}
+		})
+	}
+	all.Wait()
+	return int(n.Load())
 }
 
 // errPgBehind marks the error of a standby or a pooler that does not have a change yet.

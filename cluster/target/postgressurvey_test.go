@@ -213,16 +213,30 @@ func TestPostgresHostList(t *testing.T) {
 	a.Config["host"], _, _ = strings.Cut(list, ",")
 	refuses("is a read-only standby")
 
+	answering := func(want int) {
+		t.Helper()
+		if n := target.NewPostgres().(target.Prober).Answering(t.Context(), a.Config); n != want {
+			t.Errorf("%d servers answer, want %d", n, want)
+		}
+	}
+	lagging := create("lagging")
+	standby.CatchUp(t, db)
 	standby.Exec(t, "SELECT pg_wal_replay_pause()")
 	db.Exec(t, "CREATE TABLE later ()")
 	a.Config["host"] = list
 	refuses("the replay at the standby")
+	if err := users.Drop(t.Context(), lagging); !errors.Is(err, target.ErrPartly) || db.Login("lagging", "first") == nil {
+		t.Errorf("a standby that lags would keep other leases from ending at the primary: %v", err)
+	}
+	answering(2)
 
 	// The fail-over loses a user, and the former primary comes back as a primary.
 	standby.Stop(t)
 	lost := create("lost")
 	db.Stop(t)
+	answering(0)
 	standby.Start(t)
+	answering(1)
 	standby.Exec(t, "SELECT pg_promote()")
 	if err := users.Drop(t.Context(), create("later")); err != nil {
 		t.Errorf("a lease after the fail-over: %v", err)
@@ -240,4 +254,15 @@ func TestPostgresHostList(t *testing.T) {
 		t.Errorf("the user is still where it was made: %v", err)
 	}
 	refuses("both take writes")
+}
+
+func TestPostgresWayBackAfterAChangeOfMode(t *testing.T) {
+	t.Parallel()
+	db := servertest.StartPostgres(t)
+	a, named := pgAttempt(t, db, "single", "")
+	pgApply(t, &a)
+	a.Config = with(a.Config, "mode", "alternating", "roles", named("$a,$b"))
+	if err := errors.Join(target.NewPostgres().Fence(t.Context(), a), db.Login(named("$a"), "first")); err != nil {
+		t.Errorf("the old password is not back: %v", err)
+	}
 }

@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -120,17 +121,29 @@ func (postgresUsers) Drop(ctx context.Context, u User) error {
 		return found.failure()
 	}
 	var holders []*pgSession
+	var mark error
 	for _, s := range found.primaries {
-		if exists, err := c.shutOut(ctx, s); err != nil {
-			return err
-		} else if exists {
+		exists, failed := c.shutOut(ctx, s)
+		if err = cmp.Or(err, failed); failed == nil {
+			mark = ErrPartly
+		}
+		if exists {
 			holders = append(holders, s)
 		}
 	}
+	if err == nil {
+		err = c.finishDrop(ctx, found, holders)
+	}
+	return amended(err, mark, "")
+}
+
+// finishDrop ends the role's sessions at the standbys, and drops it at the primaries that have it.
+func (c *pgUserCall) finishDrop(ctx context.Context, found pgFound, holders []*pgSession) (err error) {
 	for _, s := range found.standbys {
-		if err := c.shutOutAtStandby(ctx, s); err != nil {
-			return err
-		}
+		err = cmp.Or(err, c.shutOutAtStandby(ctx, s))
+	}
+	if err != nil {
+		return err
 	}
 	for _, err := range found.errs {
 		// A server that runs may have sessions of the role. A server that is down may have made the role just before a fail-over.

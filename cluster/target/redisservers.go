@@ -131,7 +131,7 @@ func (r redisOptions) connect(ctx context.Context, s step, admin Value) *redisGr
 			if server := servers[i]; server != nil {
 				g.servers, seen[server.remote] = append(g.servers, server), true
 				heard = slices.Concat(heard, server.neighbours, server.stored)
-			} else if found {
+			} else if found || len(all) > 1 {
 				err = amended(err, nil, fmt.Sprintf("; if no job uses %s any more, add it to option ignore", all[i]))
 			}
 			if err != nil {

@@ -55,6 +55,12 @@ type Single interface {
 	HoldsOne(config map[string]string) bool
 }
 
+// Prober is a Target that can see without any value whether its servers are up. So the leader can look often, without audit records.
+type Prober interface {
+	// Answering returns how many of the servers that Fence needs are ready for a login. It returns when ctx ends.
+	Answering(ctx context.Context, config map[string]string) int
+}
+
 // Completer is a Target whose defaults have changed. Stored options keep their meaning.
 type Completer interface {
 	// Complete returns the options to store for a rotation that is set now. present is the current value, or nil.
@@ -89,7 +95,7 @@ var ErrRefused = errors.New("the password is refused")
 // still do so. The attempt needs no Fence then.
 var ErrUnchanged = errors.New("nothing was changed")
 
-// ErrPartly marks an error of Drop after which the user is gone at some of several servers. Calls for other users are worth making.
+// ErrPartly marks an error of Drop after which the user is gone or shut out at some of several servers. Calls for other users are worth making.
 var ErrPartly = errors.New("done at some servers only")
 
 // Error says what went wrong in a call. It is stored in the state and shown to people. So Message holds neither a value nor the

@@ -161,6 +161,9 @@ func rotationTable(r *hizov1.Rotation) table {
 	if n := r.GetLaggingOmitted(); n > 0 {
 		t.add("lags behind", fmt.Sprintf("and %d more", n))
 	}
+	if len(r.GetLagging()) > 0 && !r.GetWaitForConsumers() {
+		t.add("not waited for", "consumers that lag behind: set the rotation with --wait-for-consumers")
+	}
 	t.addRecipients(r)
 	return t
 }

@@ -127,11 +127,11 @@ func (c *runCmd) supervise(s *session, job *runJob, source *values.Cluster, set 
 	}
 	if job.wants.Consumer {
 		// Register as a consumer before the command gets the values, so that a rotation waits for it from the start.
-		said := set.Versions()
-		if err := source.Uses(ctx, said); err != nil {
+		var err error
+		if cfg.First, err = source.Hold(ctx, set); err != nil {
 			return child.Status{}, err
 		}
-		cfg.InUse = values.NewAcknowledger(ctx, source, said, s.note).Uses
+		cfg.InUse = values.NewAcknowledger(ctx, source, cfg.First.Versions(), s.note).Uses
 	}
 	if c.Watch {
 		cfg.News = values.Follow(ctx, source, false, s.note)

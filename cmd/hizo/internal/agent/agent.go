@@ -96,6 +96,11 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 	said := set.Versions()
 	if cached || a.source.Uses(ctx, said) != nil {
 		said = nil
+	} else if a.source.Outdated() {
+		if set, until, err = a.first(ctx); err != nil {
+			return 0, err
+		}
+		cached = !until.IsZero()
 	}
 	a.acks = values.NewAcknowledger(ctx, a.source, said, a.note)
 	if err := a.update(ctx, set, until); err != nil {

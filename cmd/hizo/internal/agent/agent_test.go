@@ -94,6 +94,8 @@ func (s *source) Uses(_ context.Context, versions map[string]uint32) error {
 	return nil
 }
 
+func (s *source) Outdated() bool { return false }
+
 func (s *source) Close(context.Context) error { return nil }
 
 func (s *source) hears(t *testing.T, want string) {
@@ -188,6 +190,28 @@ func run(t *testing.T, cfg *Config, src values.Source) *running {
 		}
 	})
 	return r
+}
+
+// overtaken is a source whose values are replaced before the agent has registered. No watch reports that.
+type overtaken struct{ *source }
+
+func (s overtaken) Outdated() bool {
+	s.set = set(2, "two", "b")
+	return true
+}
+
+func TestStartsWithValuesThatAreStillCurrent(t *testing.T) {
+	dir := t.TempDir()
+	src := overtaken{newSource(set(1, "one", "a"), nil)}
+	run(t, configure(t, dir, variables+`files: [{path: pw, template: '{{variable "PW"}}'}]`), src)
+	var first []byte
+	await(t, "the file", func() bool {
+		first, _ = os.ReadFile(filepath.Join(dir, "pw"))
+		return len(first) > 0
+	})
+	if string(first) != "two" {
+		t.Errorf("the file begins with %q", first)
+	}
 }
 
 func TestFilesAreKeptUpToDate(t *testing.T) {

@@ -111,6 +111,8 @@ type Source interface {
 	Await(context.Context) error
 	// Uses tells the cluster which version of each secret is in use.
 	Uses(context.Context, map[string]uint32) error
+	// Outdated reports, after the first Uses, whether a value was replaced before that call. It may have ended already.
+	Outdated() bool
 	// Close ends the leases of this job and unregisters it as a consumer.
 	Close(context.Context) error
 }

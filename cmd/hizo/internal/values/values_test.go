@@ -80,6 +80,8 @@ func (s *source) Uses(_ context.Context, versions map[string]uint32) error {
 	return nil
 }
 
+func (s *source) Outdated() bool { return false }
+
 func (s *source) Close(context.Context) error { return nil }
 
 func version(n uint32) *values.Set {

@@ -130,6 +130,23 @@ func (c *Cluster) Uses(ctx context.Context, versions map[string]uint32) error {
 	return nil
 }
 
+// Outdated implements Source.
+func (c *Cluster) Outdated() bool { return c.consumer != nil && c.consumer.Outdated() }
+
+// Hold registers this process as a consumer of the values that Fetch has returned. It returns the values to start with: the same ones, or
+// newer ones if a rotation came in between.
+func (c *Cluster) Hold(ctx context.Context, set *Set) (*Set, error) {
+	if err := c.Uses(ctx, set.Versions()); err != nil || !c.Outdated() {
+		return set, err
+	}
+	set.Wipe()
+	set, err := c.Fetch(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return set, c.Uses(ctx, set.Versions())
+}
+
 // Close implements Source.
 func (c *Cluster) Close(ctx context.Context) error {
 	c.end()
