@@ -4,7 +4,11 @@ import (
 	"crypto/tls"
 	"fmt"
 	"io"
+	"log"
+	"log/slog"
 	"net"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -131,5 +135,57 @@ func TestGossipSharesItsConnections(t *testing.T) {
 	ended(t, "a connection above the limit", last)
 	if _, err := gossip(t, GossipConfig{ID: "b"}).list.Join([]string{addr.String()}); err != nil {
 		t.Errorf("a member: %v", err)
+	}
+}
+
+func TestGossipPortHasABudget(t *testing.T) {
+	t.Parallel()
+	mc := &memberlist.Config{BindAddr: "127.0.0.1", Logger: log.New(io.Discard, "", 0)}
+	p, err := listenForGossip(mc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Shutdown()
+	go func() {
+		for {
+			select {
+			case c := <-p.StreamCh():
+				_, _ = c.Write([]byte{1})
+				_ = c.Close()
+			case <-p.done:
+				return
+			}
+		}
+	}()
+	served := func(from string, tries int) (n int64) {
+		for range tries {
+			c := tcpFrom(t, from, &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: mc.BindPort})
+			one, _ := io.Copy(io.Discard, c)
+			n += one
+			_ = c.Close()
+		}
+		return n
+	}
+	if greedy, other := served("127.0.1.1", 1000), served("127.0.2.1", 10); greedy > 800 || other != 10 {
+		t.Errorf("served %d of 1000 connections of one address, and %d of 10 of another", greedy, other)
+	}
+}
+
+// lineSizes gets the size of each line of a log.
+type lineSizes chan int
+
+func (l lineSizes) Write(p []byte) (int, error) { l <- len(p); return len(p), nil }
+
+func TestStrangersWriteShortLines(t *testing.T) {
+	t.Parallel()
+	sizes := make(lineSizes, 16)
+	logger := slog.New(slog.NewTextHandler(sizes, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: &members{}, Logger: logger})
+	protocols := slices.Repeat([]string{strings.Repeat("x", 200)}, 50)
+	if tls.Client(tcp(t, b.Addr()), &tls.Config{NextProtos: protocols, InsecureSkipVerify: true}).Handshake() == nil {
+		t.Fatal("an unknown protocol is accepted")
+	}
+	if size := <-sizes; size > 1000 {
+		t.Errorf("the line has %d bytes", size)
 	}
 }

@@ -44,9 +44,14 @@ func listenForGossip(mc *memberlist.Config) (*gossipPort, error) {
 
 func (p *gossipPort) serve() {
 	places := limit.NewPublicPlaces(gossipConnections)
+	budget := limit.NewBudget(strangersCredit, limit.NewRegulars(nil)) // members connect about twice a minute
 	for {
 		select {
 		case conn := <-p.NetTransport.StreamCh():
+			conn, ok := budget.Admit(conn, func(netip.Addr) {})
+			if !ok {
+				continue
+			}
 			if held, ok := places.Hold(conn, func(netip.Addr) {}); ok {
 				select {
 				case p.streams <- shortConn{Conn: held, rest: io.LimitReader(held, gossipBytes)}:

@@ -322,5 +322,6 @@ func (m *Mux) refused(conn net.Conn, err error) {
 	if m.ctx.Err() != nil || !m.refusals.Allow() {
 		return
 	}
-	m.log.Warn("refused a stream", "remote", conn.RemoteAddr().String(), "error", err)
+	// An error of TLS can quote what the stranger has sent.
+	m.log.Warn("refused a stream", "remote", conn.RemoteAddr().String(), "error", fmt.Sprintf("%.300s", err))
 }

@@ -203,3 +203,24 @@ func TestConnectionsAreShared(t *testing.T) {
 		t.Errorf("a probe from elsewhere: %d %s", code, body)
 	}
 }
+
+func TestScrapesAboveTheBudgetTakeTurns(t *testing.T) {
+	s := listen(t, "n1")
+	scrapes := func(n int) time.Duration {
+		begin := time.Now()
+		for range n {
+			if code, _ := get(t, s, "/metrics"); code != http.StatusOK {
+				t.Fatalf("status %d", code)
+			}
+		}
+		return time.Since(begin)
+	}
+	for n := 0; scrapes(10) < 800*time.Millisecond; n += 10 {
+		if n > 1000 {
+			t.Fatal("1000 scrapes, and none has waited")
+		}
+	}
+	if code, body := get(t, s, "/healthz"); code != http.StatusOK {
+		t.Errorf("a probe from the same address: %d %s", code, body)
+	}
+}

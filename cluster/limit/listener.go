@@ -55,25 +55,35 @@ func (l *chargingListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		addr := AddrOf(conn.RemoteAddr())
-		if l.budget.Allows(addr) {
-			l.budget.Charge(addr, costConnection)
-			return &chargedConn{Conn: conn, of: l, addr: addr}, nil
+		if charged, ok := l.budget.Admit(conn, l.refused); ok {
+			return charged, nil
 		}
-		if rand.N(luckyOneIn) == 0 {
-			return &chargedConn{Conn: conn, of: l, addr: addr, gift: luckyBytes}, nil
-		}
-		l.refused(addr)
-		_ = conn.Close()
 	}
+}
+
+// Admit does for one connection what Listener does. It returns false if it has closed the connection.
+func (b *Budget) Admit(conn net.Conn, refused func(netip.Addr)) (net.Conn, bool) {
+	addr, gift := AddrOf(conn.RemoteAddr()), 0
+	switch {
+	case b.Allows(addr):
+		b.Charge(addr, costConnection)
+	case rand.N(luckyOneIn) == 0:
+		gift = luckyBytes
+	default:
+		refused(addr)
+		_ = conn.Close()
+		return nil, false
+	}
+	return &chargedConn{Conn: conn, budget: b, refused: refused, addr: addr, gift: gift}, true
 }
 
 type chargedConn struct {
 	net.Conn
-	of   *chargingListener
-	addr netip.Addr
-	gift int         // bytes that it may still send above the budget; owned by the reader
-	free atomic.Bool // its network has been a regular, so nothing is counted any more
+	budget  *Budget
+	refused func(netip.Addr)
+	addr    netip.Addr
+	gift    int         // bytes that it may still send above the budget; owned by the reader
+	free    atomic.Bool // its network has been a regular, so nothing is counted any more
 }
 
 func (c *chargedConn) Read(p []byte) (int, error) {
@@ -83,14 +93,14 @@ func (c *chargedConn) Read(p []byte) (int, error) {
 		return n, err
 	}
 	n, err := c.Conn.Read(p)
-	switch b := c.of.budget; {
+	switch b := c.budget; {
 	case n == 0 || c.free.Load():
 	case b.known.Has(c.addr):
 		c.free.Store(true)
 	case b.Charge(c.addr, costRead):
 		b.Charge(c.addr, time.Duration(n)*costByte)
 	default:
-		c.of.refused(c.addr)
+		c.refused(c.addr)
 		_ = c.Close()
 		return 0, ErrOverBudget
 	}

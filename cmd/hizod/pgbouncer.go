@@ -7,10 +7,12 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"time"
 
+	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/crypto/secret"
 )
@@ -27,7 +29,19 @@ type pgbouncerCmd struct {
 	NoTLS    bool     `name:"no-tls" help:"Listen without TLS, for a rotation with tls=disable."`
 }
 
+// companionConnections keeps strangers from using up the open files, without which auth_file can't be written.
+const companionConnections = 64
+
 func (c *pgbouncerCmd) Run() error {
+	listener, err := net.Listen("tcp", c.Listen)
+	if err != nil {
+		return err
+	}
+	defer listener.Close()
+	return c.serve(listener)
+}
+
+func (c *pgbouncerCmd) serve(listener net.Listener) error {
 	if c.NoTLS != (c.TLSCert == "") || c.NoTLS != (c.TLSKey == "") {
 		return errors.New("give either --tls-cert and --tls-key, or --no-tls")
 	}
@@ -45,6 +59,7 @@ func (c *pgbouncerCmd) Run() error {
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	server := http.Server{
 		ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second, MaxHeaderBytes: 8 << 10,
+		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug), // strangers cause these lines; a node reports its own failed handshake
 		Handler: &target.Companion{
 			AuthFile: authFile, PIDFile: c.PidFile, Roles: c.Roles, Key: secret.Copy(key),
 			Report: func(role string, err error) {
@@ -56,10 +71,8 @@ func (c *pgbouncerCmd) Run() error {
 			},
 		},
 	}
-	listener, err := net.Listen("tcp", c.Listen)
-	if err != nil {
-		return err
-	}
+	listener = limit.NewBudget(time.Second, limit.NewRegulars(nil)).Listener(listener, func(netip.Addr) {})
+	listener = limit.NewPublicPlaces(companionConnections).Listener(listener, func(netip.Addr) {})
 	log.Info("listening", "address", listener.Addr().String())
 	if c.NoTLS {
 		return server.Serve(listener)
