@@ -38,3 +38,6 @@ func (s *Server) Begin(ctx context.Context, from net.IP, method string, whole bo
 
 // IsRegular reports whether an address has the share of clients that have logged in lately.
 func (s *Server) IsRegular(addr string) bool { return s.regulars.Has(netip.MustParseAddr(addr)) }
+
+// Unread is how many bytes the unread answers of clients with a login count.
+func (s *Server) Unread() int { return s.unread.Used() }

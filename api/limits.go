@@ -42,8 +42,9 @@ type Limits struct {
 
 	Arrival  time.Duration // the message of a call must have arrived by then
 	Errand   time.Duration // a call without a login ends so long after its message
+	Stay     time.Duration // a connection ends after so long, unless its network has shown a login
 	Credit   time.Duration // processor time that a network of strangers may use at once; as much again for passwords
-	Incoming int           // bytes of messages that are being received, for clients with a login
+	Incoming int           // bytes of messages that are being received, for clients with a login; as much again for unread answers
 
 	Principal limit.Rate          // requests of one principal
 	Self      limit.Rate          // of these, the ones that need no right (policy.NeedsNoRight)
@@ -84,6 +85,7 @@ var defaultLimits = Limits{
 
 	Arrival:  10 * time.Second,
 	Errand:   2 * time.Minute,
+	Stay:     15 * time.Minute,
 	Credit:   time.Second,
 	Incoming: 128 << 20,
 
@@ -118,7 +120,7 @@ func (l Limits) withDefaults() Limits {
 		Watchers: cmp.Or(l.Watchers, d.Watchers), WatchersEach: cmp.Or(l.WatchersEach, d.WatchersEach),
 		SlowWatch: cmp.Or(l.SlowWatch, d.SlowWatch), LoneWatch: cmp.Or(l.LoneWatch, d.LoneWatch),
 		Connections: cmp.Or(l.Connections, d.Connections), Strangers: cmp.Or(l.Strangers, d.Strangers),
-		Ceremonies: cmp.Or(l.Ceremonies, d.Ceremonies), Health: cmp.Or(l.Health, d.Health),
+		Ceremonies: cmp.Or(l.Ceremonies, d.Ceremonies), Health: cmp.Or(l.Health, d.Health), Stay: cmp.Or(l.Stay, d.Stay),
 		Arrival: cmp.Or(l.Arrival, d.Arrival), Errand: cmp.Or(l.Errand, d.Errand), Incoming: cmp.Or(l.Incoming, d.Incoming),
 		Principal: cmp.Or(l.Principal, d.Principal), Self: cmp.Or(l.Self, d.Self), Denials: cmp.Or(l.Denials, d.Denials),
 		Anonymous: anonymous(l.Anonymous, d.Anonymous), Hashing: cmp.Or(l.Hashing, d.Hashing), Credit: cmp.Or(l.Credit, d.Credit),

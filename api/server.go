@@ -70,6 +70,8 @@ type Server struct {
 
 	// bytes of messages that are being received, of clients with a login and of strangers
 	incoming, strangersIncoming *limit.Pool
+	// the same for answers that their clients do not read
+	unread, strangersUnread *limit.Pool
 
 	ctx  context.Context // ends open streams and background work
 	stop context.CancelFunc
@@ -98,6 +100,7 @@ func NewServer(c Config) (*Server, error) {
 		waits: make(places, c.Limits.Waits), meters: newMeters(),
 		regulars: limit.NewRegulars(nil),
 		incoming: limit.NewPool(c.Limits.Incoming, c.Limits.Incoming/4), strangersIncoming: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/32),
+		unread: limit.NewPool(c.Limits.Incoming, c.Limits.Incoming), strangersUnread: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/8),
 	}
 	s.crowds = newCrowds(&s.limits, s.regulars)
 	s.gate = gate.New(gate.Config{
@@ -146,7 +149,7 @@ func (s *Server) Serve(listener net.Listener) error {
 	bounded := s.crowds.connections.Listener(listener, func(addr netip.Addr) {
 		s.gate.CountRefused(addr, "", gate.TooManyConnections)
 	})
-	if err := s.grpc.Serve(bounded); !errors.Is(err, grpc.ErrServerStopped) {
+	if err := s.grpc.Serve(clientListener{bounded, s}); !errors.Is(err, grpc.ErrServerStopped) {
 		return err
 	}
 	return nil

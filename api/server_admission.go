@@ -78,11 +78,12 @@ func (b *boundedSigner) Sign(rand io.Reader, digest []byte, opts crypto.SignerOp
 type admission struct {
 	client limit.Client
 	bytes  *limit.Pool // for a large message
+	unread *limit.Pool // for an answer that the client does not read
 	place  *limit.Place
 	stop   func(why string) func() // makes a function that ends the call and counts it
 	timer  *time.Timer             // ends the call
 	known  bool                    // the cluster has the token of the call
-	stays  bool                    // the call may last for as long as the client listens
+	stays  bool                    // the call may last for as long as its connection
 	brief  bool                    // it ends at once unless an operator makes it
 	errand bool                    // its time has begun
 }
@@ -109,11 +110,11 @@ func (s *Server) admit(ctx context.Context, call *tap.Info) (context.Context, er
 		return e
 	}
 	stop := func(why string) func() { return func() { refuse(why) } }
-	a := &admission{client: limit.Network(addr), bytes: s.strangersIncoming, stop: stop, stays: places == s.crowds.health}
+	a := &admission{client: limit.Network(addr), bytes: s.strangersIncoming, unread: s.strangersUnread, stop: stop, stays: places == s.crowds.health}
 	a.brief = places == s.crowds.ceremonies
 	var ok bool
 	if principal != "" && !a.stays && !strings.HasPrefix(call.FullMethodName, "/grpc.reflection.") { // whose streams have no other end
-		a.known, a.client, a.bytes = true, limit.Principal(principal), s.incoming
+		a.known, a.client, a.bytes, a.unread = true, limit.Principal(principal), s.incoming, s.unread
 		a.place, ok = s.incoming.Take(a.client, callSize, stop(gate.TooManyCalls))
 	} else {
 		a.place, ok = places.Take(addr, stop(gate.TooManyCalls))

@@ -5,11 +5,14 @@ import (
 	"errors"
 	"log/slog"
 	"runtime/debug"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
@@ -23,6 +26,7 @@ func (s *Server) options() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(credentials.NewTLS(s.tls())),
 		grpc.InTapHandle(s.admit),
+		grpc.ForceServerCodecV2(answerCodec{encoding.GetCodecV2(proto.Name)}),
 		// Workers keep their stacks. Without them, a fifth of the processor time of a reveal goes into growing new stacks. When all
 		// workers are busy, a call gets a goroutine of its own.
 		grpc.NumStreamWorkers(256),
@@ -54,7 +58,10 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		end(status.Code(err))
 	}()
 	s.atLeader(ctx, info.FullMethod)
-	return handler(ctx, req)
+	if out, err = handler(ctx, req); err != nil {
+		return nil, err
+	}
+	return outgoingOf(ctx, out), nil
 }
 
 func (s *Server) stream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
@@ -66,6 +73,9 @@ func (s *Server) stream(srv any, stream grpc.ServerStream, info *grpc.StreamServ
 		err = s.finish(stream.Context(), info.FullMethod, begin, err)
 	}()
 	s.atLeader(stream.Context(), info.FullMethod)
+	if !strings.HasPrefix(info.FullMethod, "/hizo.") {
+		stream = publicStream{stream, s.crowds.work}
+	}
 	return handler(srv, &readingStream{ServerStream: stream, s: s, single: !info.IsClientStream})
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/limit"
 )
 
@@ -131,3 +133,20 @@ type readingStream struct {
 
 // RecvMsg implements grpc.ServerStream.
 func (r *readingStream) RecvMsg(m any) error { return r.s.receive(r.Context(), m, r.single) }
+
+// publicStream is a stream that needs no login: of reflection or health.
+type publicStream struct {
+	grpc.ServerStream
+	work *limit.Budget
+}
+
+// SendMsg counts each kilobyte as a call, because a question of a few bytes can ask for the description of the whole API.
+func (p publicStream) SendMsg(m any) error {
+	message, _ := m.(proto.Message)
+	cost := time.Duration(proto.Size(message)>>10) * limit.CostCall
+	if a, ok := p.Context().Value(admissionKey{}).(*admission); ok && cost > 0 && !p.work.Charge(gate.ClientAddr(p.Context()), cost) {
+		a.stop(gate.TooMuchWork)()
+		return apierror.New(hizov1.ReasonOverloaded)
+	}
+	return p.ServerStream.SendMsg(outgoingOf(p.Context(), m))
+}

@@ -184,6 +184,12 @@ func TestIdleConnectionsGiveWay(t *testing.T) {
 // so the frames are written by hand (RFC 9113, RFC 7541).
 func announce(t *testing.T, c *apitest.Cluster, token, method string, size uint32, n int) {
 	t.Helper()
+	rawCalls(t, c, token, method, binary.BigEndian.AppendUint32([]byte{0}, size), 0, n)
+}
+
+// rawCalls begins n calls with one DATA frame each, and gives the node no window for answers. The channel is closed with the connection.
+func rawCalls(t *testing.T, c *apitest.Cluster, token, method string, data []byte, flags byte, n int) <-chan struct{} {
+	t.Helper()
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(c.CA)
 	conn, err := tls.Dial("tcp", c.Addr(c.Leader().ID), &tls.Config{RootCAs: roots, ServerName: hizov1.ServerName, NextProtos: []string{"h2"}})
@@ -191,7 +197,8 @@ func announce(t *testing.T, c *apitest.Cluster, token, method string, size uint3
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	go func() { _, _ = io.Copy(io.Discard, conn) }()
+	closed := make(chan struct{})
+	go func() { _, _ = io.Copy(io.Discard, conn); close(closed) }()
 	var headers []byte
 	for _, f := range [][2]string{
 		{":method", "POST"}, {":scheme", "https"}, {":path", method}, {":authority", hizov1.ServerName},
@@ -205,15 +212,16 @@ func announce(t *testing.T, c *apitest.Cluster, token, method string, size uint3
 		out = binary.BigEndian.AppendUint32(out, uint32(len(payload))<<8|uint32(kind))
 		out = append(binary.BigEndian.AppendUint32(append(out, flags), stream), payload...)
 	}
-	frame(4, 0, 0, nil) // SETTINGS
+	frame(4, 0, 0, []byte{0, 4, 0, 0, 0, 0}) // SETTINGS_INITIAL_WINDOW_SIZE
 	for i := range n {
 		stream := uint32(2*i + 1)
 		frame(1, 4, stream, headers) // HEADERS, END_HEADERS
-		frame(0, 0, stream, binary.BigEndian.AppendUint32([]byte{0}, size))
+		frame(0, flags, stream, data)
 	}
 	if _, err := conn.Write(out); err != nil {
 		t.Fatal(err)
 	}
+	return closed
 }
 
 // A client can't make a node hold more than its share of the memory for messages, and others still get theirs.

@@ -192,6 +192,7 @@ const (
 	TooManyConnections = "too many connections are open"
 	TooManyCalls       = "too many calls are under way"
 	TooManyBytes       = "too many large messages are being received"
+	TooManyAnswers     = "too many answers are not read"
 	TooMuchWork        = "the network has used up its share of the processor"
 	TooLate            = "the call took too long to arrive or to finish"
 )
@@ -245,7 +246,10 @@ func (f *floods) worthRecord(r *Round, decision fsm.Decision) bool {
 		f.byName[r.Caller.Name] = l
 	}
 	f.mu.Unlock()
-	if l.AllowN(time.UnixMilli(r.Now), 1) {
+	if now := time.UnixMilli(r.Now); l.AllowN(now, 1) {
+		for range len(r.Subjects) - 1 { // each subject has a record, so the others are a debt
+			l.ReserveN(now, 1)
+		}
 		return true
 	}
 	f.stop(r, decision)

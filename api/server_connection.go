@@ -1,0 +1,140 @@
+package api
+
+import (
+	"context"
+	"net"
+	"time"
+
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/cluster/limit"
+)
+
+// This file bounds what a connection holds outside of its calls: its own place, and answers that the client does not read. A call ends when
+// its answer is queued, and after that only closing the connection frees the answer.
+
+// clientListener accepts connections that their calls can close.
+type clientListener struct {
+	net.Listener
+	s *Server
+}
+
+// Accept ends a connection after Limits.Stay, unless its network has shown a login by then.
+func (l clientListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	c := &clientConn{Conn: conn}
+	c.open, c.end = context.WithCancel(context.Background())
+	timer := time.AfterFunc(l.s.limits.Stay, func() {
+		if !l.s.regulars.Has(limit.AddrOf(c.RemoteAddr())) {
+			_ = c.Close()
+		}
+	})
+	context.AfterFunc(c.open, func() { timer.Stop() })
+	return c, nil
+}
+
+type clientConn struct {
+	net.Conn
+	open context.Context // ends with Close
+	end  context.CancelFunc
+}
+
+func (c *clientConn) Close() error {
+	c.end()
+	return c.Conn.Close()
+}
+
+// LocalAddr leads back to the connection, because gRPC shows a call only the addresses.
+func (c *clientConn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
+
+type connAddr struct {
+	net.Addr
+	conn *clientConn
+}
+
+// unreadAfter is how long an answer may wait for its client before it needs a place. So clients that read never compete for places.
+const unreadAfter = time.Second
+
+// outgoing is an answer on its way. It is also the pool of its own buffer, and so learns when gRPC has sent or dropped it.
+type outgoing struct {
+	mem.BufferPool
+	message proto.Message
+	call    *admission
+	conn    *clientConn
+	timer   *time.Timer
+	sent    chan struct{}
+}
+
+// outgoingOf wraps the answer of a call for answerCodec.
+func outgoingOf(ctx context.Context, answer any) any {
+	message, isProto := answer.(proto.Message)
+	call, admitted := ctx.Value(admissionKey{}).(*admission)
+	if p, ok := peer.FromContext(ctx); ok && isProto && admitted {
+		if at, ok := p.LocalAddr.(connAddr); ok {
+			return &outgoing{BufferPool: mem.DefaultBufferPool(), message: message, call: call, conn: at.conn, sent: make(chan struct{})}
+		}
+	}
+	return answer
+}
+
+// Put implements mem.BufferPool.
+func (o *outgoing) Put(b *[]byte) {
+	o.timer.Stop()
+	close(o.sent)
+	clear(*b) // may hold a value
+	o.BufferPool.Put(b)
+}
+
+// hold keeps a place of size bytes until the answer is gone. Without a place, the connection ends.
+func (o *outgoing) hold(size int) {
+	refuse := func() {
+		if o.conn.open.Err() == nil {
+			o.conn.end()
+			o.call.stop(gate.TooManyAnswers)()
+			go func() { _ = o.conn.Close() }()
+		}
+	}
+	if o.conn.open.Err() != nil {
+		return
+	}
+	place, ok := o.call.unread.Take(o.call.client, size, refuse)
+	if !ok {
+		refuse()
+		return
+	}
+	defer place.Leave()
+	select {
+	case <-o.sent:
+	case <-o.conn.open.Done():
+	}
+}
+
+// answerCodec is the codec of protocol buffers, and also takes an outgoing.
+type answerCodec struct{ encoding.CodecV2 }
+
+// leastPooled is a size of buffers that gRPC gives back to their pool. It does not give back those of up to 1 KiB.
+const leastPooled = 2 << 10
+
+// Marshal implements encoding.CodecV2.
+func (c answerCodec) Marshal(v any) (mem.BufferSlice, error) {
+	o, ok := v.(*outgoing)
+	if !ok {
+		return c.CodecV2.Marshal(v)
+	}
+	b := o.Get(max(proto.Size(o.message), leastPooled))
+	var err error
+	if *b, err = (proto.MarshalOptions{UseCachedSize: true}).MarshalAppend((*b)[:0], o.message); err != nil {
+		return nil, err
+	}
+	o.message = nil
+	size := callSize + cap(*b)
+	o.timer = time.AfterFunc(unreadAfter, func() { o.hold(size) })
+	return mem.BufferSlice{mem.NewBuffer(b, o)}, nil
+}

@@ -1,0 +1,125 @@
+package api_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/health/grpc_health_v1"
+	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api"
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/fsm"
+)
+
+func TestConnectionsOfStrangersEnd(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, alone(api.Limits{Stay: 3 * time.Second}))
+	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+	defer cancel()
+	regular := dial(t, c, c.Leader().ID)
+	if _, err := hizov1.NewAuthServiceClient(regular).WhoAmI(bearer(ctx, c.Engineer.Token), &hizov1.WhoAmIRequest{}); err != nil {
+		t.Fatal(err)
+	}
+	watch, err := grpc_health_v1.NewHealthClient(dial(t, c, c.Leader().ID, fromAddr("127.0.1.1"))).Watch(ctx, &grpc_health_v1.HealthCheckRequest{})
+	for err == nil {
+		_, err = watch.Recv()
+	}
+	if status.Code(err) != codes.Unavailable {
+		t.Errorf("the watch of a stranger: %v", err)
+	}
+	if state := regular.GetState(); state != connectivity.Ready {
+		t.Errorf("the older connection of a client with a login is %v", state)
+	}
+}
+
+func TestUnreadAnswersAreBounded(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, alone(api.Limits{Incoming: 8 << 20, Streams: 1000}))
+	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+	defer cancel()
+	const endStream = 1
+	bob, empty := c.User("bob").Token, make([]byte, 5)
+	reader := dial(t, c, c.Leader().ID)
+	for range 100 { // more than there are places for
+		if _, err := grpc_health_v1.NewHealthClient(reader).Check(ctx, &grpc_health_v1.HealthCheckRequest{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	rawCalls(t, c, bob, hizov1.AuthService_WhoAmI_FullMethodName, empty, endStream, 10)
+	for method, message := range map[string][]byte{
+		grpc_health_v1.Health_Check_FullMethodName:                        empty,
+		reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName: {0, 0, 0, 0, 2, 7<<3 | 2, 0}, // list_services
+	} {
+		select {
+		case <-rawCalls(t, c, "", method, message, endStream, 100):
+		case <-ctx.Done():
+			t.Fatalf("%s: the node keeps 100 answers in 1 MiB", method)
+		}
+	}
+	c.Await("the answers of a login to count", func() bool { return c.Server(c.Leader().ID).Unread() >= 10*16<<10 })
+	c.Await("a count of what was refused", func() bool { return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 2 })
+	if state := reader.GetState(); state != connectivity.Ready {
+		t.Errorf("the connection of a client that reads is %v", state)
+	}
+}
+
+func TestLongAnswersToStrangersAreCharged(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, alone(api.Limits{}))
+	talk, err := reflectionpb.NewServerReflectionClient(dial(t, c, c.Leader().ID, fromAddr("127.0.1.1"))).ServerReflectionInfo(t.Context())
+	size := 0
+	for err == nil && size < 40<<20 {
+		_ = talk.Send(&reflectionpb.ServerReflectionRequest{ // Recv has the error
+			MessageRequest: &reflectionpb.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: "hizo.v1.AuthService"},
+		})
+		var answer *reflectionpb.ServerReflectionResponse
+		answer, err = talk.Recv()
+		for _, file := range answer.GetFileDescriptorResponse().GetFileDescriptorProto() {
+			size += len(file)
+		}
+	}
+	if err == nil || size < 1<<20 {
+		t.Errorf("a stranger got %d bytes: %v", size, err)
+	}
+}
+
+// denialRecords is how many records say that a principal was denied.
+func denialRecords(t *testing.T, c *apitest.Cluster, principal string) (n int) {
+	t.Helper()
+	store := c.Leader().Store()
+	for rec, err := range store.AuditRecords(0, store.AuditSize()) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		if rec.Principal == principal && rec.Decision == fsm.Denied {
+			n++
+		}
+	}
+	return n
+}
+
+func TestDenialsAreLimitedByTheirRecords(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, alone(api.Limits{Denials: limit.Rate{Every: time.Hour, Burst: 50}}))
+	ctx, secrets := bearer(t.Context(), c.User("bob").Token), hizov1.NewSecretServiceClient(dial(t, c, c.Leader().ID))
+	req := &hizov1.InjectRequest{}
+	for i := range 64 {
+		req.Sealed = append(req.Sealed, &hizov1.InjectRequest_Sealed{Name: fmt.Sprintf("V%d", i)})
+	}
+	for range 20 {
+		if _, err := secrets.Inject(ctx, req); err == nil {
+			t.Fatal("a user has values injected")
+		}
+	}
+	if n := denialRecords(t, c, "user/bob"); n < 64 || n >= 2*64 {
+		t.Errorf("20 calls have left %d records", n)
+	}
+}
