@@ -48,6 +48,9 @@ func (s *leaseService) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequ
 	answer, err := s.gate.Do(ctx, &gate.Call{
 		Subjects: []gate.Subject{t}, Mutation: req,
 		Body: func(r *gate.Round) (fsm.Body, error) {
+			if err := mayAdminister(r, role.Target, admin.String()); err != nil {
+				return nil, err
+			}
 			if err := checked(); err != nil {
 				return nil, apierror.Invalid("config", "%v", err)
 			}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -81,7 +82,7 @@ func (s *rotationService) Set(ctx context.Context, req *hizov1.SetRotationReques
 			if _, ok := round.Store.Vault(req.GetVault()); !ok {
 				return nil, apierror.NotFound("there is no vault %s: create it with `hizo vault create`", req.GetVault())
 			}
-			if err := mayReceive(round, req.GetTarget(), subjects); err != nil {
+			if err := mayReceive(round, req.GetTarget(), subjects...); err != nil {
 				return nil, err
 			}
 			r, err := checked()
@@ -110,9 +111,10 @@ func (s *rotationService) Set(ctx context.Context, req *hizov1.SetRotationReques
 	return s.shown(ctx, answer, req.GetVault(), req.GetPath())
 }
 
-// mayReceive guards targets that send the secrets themselves to a web server. The caller chooses that server, and could read them there.
-func mayReceive(round *gate.Round, kind string, secrets []gate.Subject) error {
-	if kind != "http-key" && kind != "rabbitmq" {
+// mayReceive denies a call that hands secrets to a target, unless the caller may reveal them. The caller chooses the server or the
+// account, and every server learns enough: a password, a new value, or any field in place of the user's name.
+func mayReceive(round *gate.Round, kind string, secrets ...gate.Subject) error {
+	if kind == "generated" { // it has no server
 		return nil
 	}
 	for _, s := range secrets {
@@ -120,7 +122,7 @@ func mayReceive(round *gate.Round, kind string, secrets []gate.Subject) error {
 		if allowed, err := round.Allows(s); err != nil {
 			return err
 		} else if !allowed {
-			return apierror.Newf(hizov1.ReasonPermissionDenied, "the target %s sends %s to the server that you name, so you need the right to reveal it", kind, s.Name)
+			return gate.Deny("this uses %s for a server or an account of your choice, so you need the right to reveal it", s.Name)
 		}
 	}
 	return nil
@@ -142,6 +144,12 @@ func fitsAttempt(round *gate.Round, next *fsm.Rotation) error {
 			"see `hizo rotation status %s/%s`", have.Number, have.Vault, have.Path)
 	}
 	return nil
+}
+
+// mayAdminister is mayReceive for the administrator's secret, VAULT/PATH.
+func mayAdminister(round *gate.Round, kind, admin string) error {
+	vault, path, _ := strings.Cut(admin, "/")
+	return mayReceive(round, kind, gate.Subject{Resource: policy.Secret(vault, path), Name: admin})
 }
 
 // planned is a rotation that a request asks for, with its schedule.
@@ -375,23 +383,33 @@ func (s *rotationService) awaitRotation(ctx context.Context, store *fsm.Store, r
 
 // Run asks for an attempt.
 func (s *rotationService) Run(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
-	return s.run(ctx, req, "", &fsm.RotationRun{Vault: req.GetVault(), Path: req.GetPath()})
+	return s.run(ctx, req, "", func(*gate.Round) (fsm.Body, error) {
+		return &fsm.RotationRun{Vault: req.GetVault(), Path: req.GetPath()}, nil
+	})
 }
 
-// Reset asks for an attempt that does not prove the current value.
+// Reset asks for an attempt that does not prove the current value. The administrator then sets the password of whichever account the
+// secret names.
 func (s *rotationService) Reset(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
-	return s.run(ctx, req, "reset: without proof of the current value", &fsm.RotationReset{Vault: req.GetVault(), Path: req.GetPath()})
+	return s.run(ctx, req, "reset: without proof of the current value", func(round *gate.Round) (fsm.Body, error) {
+		r, _ := round.Store.Rotation(req.GetVault(), req.GetPath())
+		if admin := r.Options.Map()[rotation.OptionAdmin]; admin != "" {
+			if err := mayAdminister(round, r.Target, admin); err != nil {
+				return nil, err
+			}
+		}
+		return &fsm.RotationReset{Vault: req.GetVault(), Path: req.GetPath()}, nil
+	})
 }
 
-func (s *rotationService) run(ctx context.Context, req *hizov1.RotationRequest, detail string, body fsm.Body) (*hizov1.RunRotationResponse, error) {
+func (s *rotationService) run(ctx context.Context, req *hizov1.RotationRequest, detail string, body func(*gate.Round) (fsm.Body, error)) (*hizov1.RunRotationResponse, error) {
 	t, err := onSecret(policy.RotationRun, req.GetVault(), req.GetPath())
 	if err != nil {
 		return nil, err
 	}
 	t.Detail = detail
 	answer, err := s.gate.Do(ctx, &gate.Call{
-		Subjects: []gate.Subject{t}, Mutation: req,
-		Body: func(*gate.Round) (fsm.Body, error) { return body, nil },
+		Subjects: []gate.Subject{t}, Mutation: req, Body: body,
 	})
 	if err != nil {
 		return nil, err

@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,34 +15,66 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
 )
 
-func TestDescriptionsSendOnlyWhatTheCallerMayReveal(t *testing.T) {
+func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 	t.Parallel()
-	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"http-key": target.NewHTTPKey(target.Webhook{})}})
-	c := apitest.Start(t, apitest.Options{Configure: func(conf *api.Config) { conf.Rotations = rotations }})
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{
+		"http-key": target.NewHTTPKey(target.Webhook{}), "redis": target.NewRedis(), "ldap": target.NewLDAP(), "generated": target.NewGenerated(),
+	}})
+	opts := alone(api.Limits{})
+	opts.Configure = func(conf *api.Config) { conf.Rotations = rotations }
+	opts.Leases = func(string) *lease.Engine {
+		return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": target.NewPostgresUsers()}})
+	}
+	c, ctx := apitest.Start(t, opts), t.Context()
 	c.Vault("ml")
-	if _, err := c.Engineer.Policies().PutPolicy(t.Context(), &hizov1.PutPolicyRequest{
+	set := func(kind, path, admin string) error {
+		options := map[string]map[string]string{
+			"http-key": {"description": "jupyterhub", "url": "https://localhost"}, "redis": {"host": "db"}, "ldap": {"host": "db"}, "generated": {},
+		}[kind]
+		options["admin"] = admin
+		_, err := c.Engineer.Rotations().Set(ctx, &hizov1.SetRotationRequest{Vault: "ml", Path: path, Target: kind, EverySeconds: 3600, Options: options})
+		return err
+	}
+	role := func(admin string) error {
+		_, err := c.Engineer.Leases().PutRole(ctx, &hizov1.PutLeaseRoleRequest{
+			Vault: "ml", Name: "db", Kind: "postgresql", Config: map[string]string{"host": "db"}, Admin: admin,
+		})
+		return err
+	}
+	reset := func(path string) error {
+		_, err := c.Engineer.Rotations().Reset(ctx, &hizov1.RotationRequest{Vault: "ml", Path: path})
+		return err
+	}
+	for _, path := range []string{"admin", "hidden"} {
+		c.Put("ml", path, "password", "first")
+	}
+	if err := set("redis", "earlier", "ml/hidden"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
 		Name: "hidden", Text: `forbid(principal, action == Hizo::Action::"reveal", resource == Hizo::Secret::"ml/hidden");`,
 	}); err != nil {
 		t.Fatal(err)
 	}
-	set := func(path, admin string) error {
-		_, err := c.Engineer.Rotations().Set(t.Context(), &hizov1.SetRotationRequest{
-			Vault: "ml", Path: path, Target: "http-key", EverySeconds: 3600,
-			Options: map[string]string{"description": "jupyterhub", "url": "https://localhost", "admin": admin},
-		})
-		return err
+	refused := map[string]error{"lease role": role("ml/hidden"), "reset": reset("earlier")}
+	for _, kind := range []string{"http-key", "redis", "ldap"} {
+		refused[kind], refused[kind+", administrator"] = set(kind, "hidden", "ml/admin"), set(kind, "key", "ml/hidden")
 	}
-	if err := set("key", "ml/admin"); err != nil {
-		t.Fatal(err)
-	}
-	for i, err := range []error{set("key", "ml/hidden"), set("hidden", "ml/admin")} {
+	for what, err := range refused {
 		if apitest.Reason(err) != hizov1.ReasonPermissionDenied {
-			t.Errorf("call %d: %v", i, err)
+			t.Errorf("%s: %v", what, err)
 		}
+	}
+	if n := denialRecords(t, c, "user/alice"); n < len(refused) {
+		t.Errorf("%d denials are on record", n)
+	}
+	if err := errors.Join(set("http-key", "key", "ml/admin"), reset("key"), role("ml/admin"), set("generated", "hidden", "ml/admin")); err != nil {
+		t.Error(err)
 	}
 }
 
