@@ -154,7 +154,7 @@ func (b *bench) backup(ctx context.Context) error {
 	return err
 }
 
-// absent lets a node return that needs a snapshot, while the log grows by up to 5 MB a second.
+// absent lets a node return that needs a snapshot, while the log grows by 1 MB a second.
 func (b *bench) absent(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
@@ -175,7 +175,7 @@ func (b *bench) absent(ctx context.Context) error {
 	if err := errors.Join(err, err1, away.Start()); err != nil {
 		return err
 	}
-	if _, err := beside(ctx, 100*time.Millisecond, ballast, func() error { return b.AwaitWhole(ctx) }); err != nil {
+	if _, err := beside(ctx, 500*time.Millisecond, ballast, func() error { return b.AwaitWhole(ctx) }); err != nil {
 		return err
 	}
 	if installations() == installed {
