@@ -73,10 +73,11 @@ func (s *Server) stream(srv any, stream grpc.ServerStream, info *grpc.StreamServ
 		err = s.finish(stream.Context(), info.FullMethod, begin, err)
 	}()
 	s.atLeader(stream.Context(), info.FullMethod)
+	stream = &readingStream{ServerStream: stream, s: s, single: !info.IsClientStream}
 	if !strings.HasPrefix(info.FullMethod, "/hizo.") {
 		stream = publicStream{stream, s.crowds.work}
 	}
-	return handler(srv, &readingStream{ServerStream: stream, s: s, single: !info.IsClientStream})
+	return handler(srv, stream)
 }
 
 // panicked logs where a handler panicked. It does not log the value of the panic, which may quote a request.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/health/grpc_health_v1"
 	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
@@ -69,6 +70,18 @@ func TestUnreadAnswersAreBounded(t *testing.T) {
 	if state := reader.GetState(); state != connectivity.Ready {
 		t.Errorf("the connection of a client that reads is %v", state)
 	}
+}
+
+func TestUnreadMessagesOfEndedStreamsCount(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, alone(api.Limits{}))
+	tail, err := proto.Marshal(&hizov1.TailRequest{Last: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const endStream = 1
+	rawCalls(t, c, c.Engineer.Token, hizov1.AuditService_Tail_FullMethodName, append([]byte{0, 0, 0, 0, byte(len(tail))}, tail...), endStream, 10)
+	c.Await("the messages to count", func() bool { return c.Server(c.Leader().ID).Unread() >= 10*16<<10 })
 }
 
 func TestLongAnswersToStrangersAreCharged(t *testing.T) {

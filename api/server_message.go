@@ -129,10 +129,26 @@ type readingStream struct {
 	grpc.ServerStream
 	s      *Server
 	single bool
+	last   *outgoing // owned by the goroutine that sends
 }
 
 // RecvMsg implements grpc.ServerStream.
 func (r *readingStream) RecvMsg(m any) error { return r.s.receive(r.Context(), m, r.single) }
+
+// SendMsg waits until the message before is on its way. So a stream has one unread message at most. That counts like any unread answer, also
+// after the stream has ended.
+func (r *readingStream) SendMsg(m any) error {
+	if r.last != nil {
+		select {
+		case <-r.last.sent:
+		case <-r.Context().Done():
+			return r.Context().Err()
+		}
+	}
+	m = outgoingOf(r.Context(), m)
+	r.last, _ = m.(*outgoing)
+	return r.ServerStream.SendMsg(m)
+}
 
 // publicStream is a stream that needs no login: of reflection or health.
 type publicStream struct {
@@ -148,5 +164,5 @@ func (p publicStream) SendMsg(m any) error {
 		a.stop(gate.TooMuchWork)()
 		return apierror.New(hizov1.ReasonOverloaded)
 	}
-	return p.ServerStream.SendMsg(outgoingOf(p.Context(), m))
+	return p.ServerStream.SendMsg(m)
 }
