@@ -122,9 +122,6 @@ func (o *options) settings(port int) address {
 	return a
 }
 
-// hosts reads the same options as address, with a list in option host: a,b:5433,[::1]:5434.
-func (o *options) hosts(port int) []address { return o.addresses("host", o.address(port)) }
-
 // addresses reads an option that lists HOST or HOST:PORT, such as verify_at. like is what address has returned: it gives the default port and
 // the settings of TLS.
 func (o *options) addresses(name string, like address) []address {
