@@ -47,7 +47,7 @@ func (b *bench) watches(ctx context.Context) error {
 	}
 	var few, many costs
 	var ratios []float64
-	for i := range rounds {
+	for i := range 3 {
 		if err := errors.Join(b.watched(ctx, &few, tokens, 10), b.watched(ctx, &many, tokens, 2000)); err != nil {
 			return err
 		}
@@ -82,8 +82,8 @@ func (b *bench) watched(ctx context.Context, c *costs, tokens []string, n int) e
 		}
 		return err
 	})
-	// The first puts are not counted: the leader is still closing the watches of the round before, or its heap is growing.
-	return errors.Join(err, times(ctx, 4000, 64, b.put), b.round(ctx, c, 5000, 64, b.put))
+	// The first puts are not counted, because the leader's heap has to find its new size. Each part outlasts a cycle of the garbage collector.
+	return errors.Join(err, times(ctx, 17_000, 64, b.put), b.round(ctx, c, 17_000, 64, b.put))
 }
 
 func (b *bench) audit(ctx context.Context) error {
