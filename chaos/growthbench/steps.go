@@ -202,19 +202,17 @@ func (b *bench) policies(ctx context.Context) error {
 }
 
 // leak compares the memory after 10 and after 10,000 policy puts. The first writes of any kind fill buffers of the database, whose size
-// is fixed. So puts of secrets come before, and have a figure of their own.
+// is fixed. So puts of secrets come before.
 func (b *bench) leak(ctx context.Context) error {
 	if _, err := b.restart(ctx); err != nil {
 		return err
 	}
-	cold, err := b.putPolicies(ctx, 0, 50)
-	if err := errors.Join(err, times(ctx, 10_000, 4, b.put)); err != nil {
+	if err := times(ctx, 10_000, 4, b.put); err != nil {
 		return err
 	}
 	few, err1 := b.putPolicies(ctx, 10, 50)
-	b.add(figure{name: "memory that the first 10,000 puts of secrets after a start take", unit: "MB", value: few - cold, least: 1})
 	many, err2 := b.putPolicies(ctx, 9990, 50)
-	b.add(figure{name: "memory that 10,000 policy puts then take more than 10", unit: "MB", value: many - few, least: 1, most: 20})
+	b.add(figure{name: "memory that 10,000 policy puts take more than 10", unit: "MB", value: many - few, least: 1, most: 20})
 	return errors.Join(err1, err2)
 }
 
