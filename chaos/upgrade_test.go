@@ -19,8 +19,8 @@ import (
 // nextLevel is the next release, as far as an upgrade can tell: it knows one more level, with a command that nobody else
 // knows, and its leaders propose it all the time.
 var nextLevel = []overlay.Edit{
-	{File: "fsm/level.go", Old: "const HighestLevel = 3", New: "const HighestLevel = 4"},
-	{File: "fsm/kinds.go", Old: "	{Number: 180,", New: "	{Number: 179, Body: &LevelTest{}, Since: 4},\n	{Number: 180,"},
+	{File: "fsm/level.go", Old: "const HighestLevel = 4", New: "const HighestLevel = 5"},
+	{File: "fsm/kinds.go", Old: "	{Number: 180,", New: "	{Number: 179, Body: &LevelTest{}, Since: 5},\n	{Number: 180,"},
 	{File: "fsm/level.go", Old: "// ObjLevel is", New: "type LevelTest struct{ N uint64 }\n\nfunc (*LevelTest) apply(*tx) outcome { return done() }\n\n// ObjLevel is"},
 	{File: "cluster/leader.go", Old: "	wg.Go(func() { n.levelDuty(ctx, term) })\n", New: `	wg.Go(func() { n.levelDuty(ctx, term) })
 	wg.Go(func() {
@@ -103,7 +103,7 @@ func TestRollingUpgrade(t *testing.T) {
 				if now, _ := l.leader(); now == n {
 					l.must("", "cluster", "transfer-leader")
 				}
-				return within(leader.log()+others[0].log(), "this needs feature level 4, and the cluster is at 3: upgrade hizod on "+n.name)
+				return within(leader.log()+others[0].log(), "this needs feature level 5, and the cluster is at 4: upgrade hizod on "+n.name)
 			})
 			progress("writes go on with mixed builds")
 			if got := records("level.raise"); got != 0 {
@@ -141,7 +141,7 @@ func TestRollingUpgrade(t *testing.T) {
 	last := others[1]
 	last.end(syscall.SIGTERM)
 	last.program = ""
-	last.failsToStart("the cluster is at feature level 4, and this hizod knows levels up to 3", "Install the version of hizod that the other nodes run")
+	last.failsToStart("the cluster is at feature level 5, and this hizod knows levels up to 4", "Install the version of hizod that the other nodes run")
 	last.program = next
 	last.start()
 	l.awaitUnsealed(last)

@@ -27,6 +27,7 @@ type Kind string
 // The kinds.
 const (
 	PKCS11   Kind = "pkcs11"
+	TPM      Kind = "tpm"
 	Software Kind = "software"
 )
 
@@ -64,6 +65,8 @@ var (
 	ErrAuth = errors.New("the wrapped data does not authenticate: it was changed, or made under another key or for another purpose")
 	// ErrDevice means that the HSM does not answer. The next call connects to it again.
 	ErrDevice = errors.New("the HSM does not answer; check that it is connected and its service runs")
+	// ErrBusy means that the HSM answers, but had too many other calls to get to this one in time.
+	ErrBusy = errors.New("the HSM is busy; try again, and compare its load with the speed that `hizod check --token` measures")
 	// ErrPIN means that the token refused the PIN. The seal does not try again, because tokens lock after a few attempts.
 	ErrPIN = errors.New("the token refused the PIN; correct the PIN file and restart the node")
 	// ErrNoToken means that no token has the configured label or serial number.
@@ -97,10 +100,10 @@ type Seal interface {
 	// It is created when the seal is opened for the first time.
 	Identity() crypto.Signer
 
-	// CreateKey makes an AES-256 key that can't leave the seal. Errors: ErrKeyExists.
+	// CreateKey makes a key that can't leave the seal. Errors: ErrKeyExists, *UnsupportedError.
 	CreateKey(ctx context.Context, h Handle) error
 
-	// Wrap encrypts with AES-256-GCM and a random nonce of 12 bytes. Errors: ErrNoKey, ErrTooLarge, ErrDevice.
+	// Wrap encrypts to a record in the format of the key (record.go). Errors: ErrNoKey, ErrTooLarge, ErrDevice.
 	Wrap(ctx context.Context, h Handle, plaintext, aad []byte) ([]byte, error)
 
 	// Unwrap decrypts a ciphertext that Wrap made with the same key and aad. Errors: ErrNoKey, ErrAuth, ErrDevice.
@@ -118,15 +121,36 @@ type Seal interface {
 	Close() error
 }
 
-// All seals use the same form of ciphertexts. Only the seal that made a ciphertext can decrypt it.
-//
-//	format(1) nonce(12) sealed(n) tag(16)
-const (
-	Format    = 1
-	NonceSize = 12
-	TagSize   = 16
-	Overhead  = 1 + NonceSize + TagSize
-)
+// Upgrader is a seal that older builds could open too. It makes keys of FormatAES where it can, so that a node can go back to its
+// older build during an upgrade.
+type Upgrader interface {
+	// AllowHMAC says that no older build will open this seal again. Keys that exist keep their format.
+	AllowHMAC()
+}
+
+// Describer is a seal that can tell people what it is.
+type Describer interface {
+	Describe() Description
+}
+
+// Description says what a seal is. It holds nothing secret.
+type Description struct {
+	Name    string // such as "token hizo-n1" or "TPM /dev/tpmrm0"
+	Product string // maker and model, as the device reports them
+	Version string
+}
+
+// UnsupportedError means that the HSM answers, but can't do something that a node needs. Trying again does not help.
+type UnsupportedError struct {
+	Lacks string // such as "P-256 keys" or "HMAC-SHA-256"
+	Err   error  // the HSM's answer
+}
+
+func (e *UnsupportedError) Error() string {
+	return fmt.Sprintf("the HSM can't keep a node's keys: it lacks %s (%v); docs/tokens.md lists tokens that can", e.Lacks, e.Err)
+}
+
+func (e *UnsupportedError) Unwrap() error { return e.Err }
 
 // EnsureKey makes a key unless it exists.
 func EnsureKey(ctx context.Context, s Seal, h Handle) error {
@@ -166,7 +190,7 @@ func ReadFile(ctx context.Context, s Seal, path, name string) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
-	if info.Size() > MaxPlaintext+Overhead {
+	if info.Size() > MaxRecord {
 		return nil, fmt.Errorf("read %s: %w", path, ErrAuth)
 	}
 	b := make([]byte, info.Size())

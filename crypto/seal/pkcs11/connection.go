@@ -375,8 +375,8 @@ func (c *connection) wrap(h seal.Handle, plaintext, aad []byte) ([]byte, error) 
 	if len(sealed) != len(plaintext)+seal.TagSize {
 		return nil, fmt.Errorf("key %s: %w (it returned %d bytes instead of %d)", h, seal.ErrDevice, len(sealed), len(plaintext)+seal.TagSize)
 	}
-	out := make([]byte, 0, seal.Overhead+len(plaintext))
-	out = append(out, seal.Format)
+	out := make([]byte, 0, seal.OverheadAES+len(plaintext))
+	out = append(out, seal.FormatAES)
 	out = append(out, nonce...)
 	return append(out, sealed...), nil
 }
@@ -386,7 +386,7 @@ func (c *connection) unwrap(h seal.Handle, ciphertext, aad []byte) ([]byte, erro
 	if err != nil {
 		return nil, err
 	}
-	if len(ciphertext) < seal.Overhead || len(ciphertext) > seal.MaxPlaintext+seal.Overhead || ciphertext[0] != seal.Format {
+	if len(ciphertext) < seal.OverheadAES || len(ciphertext) > seal.MaxPlaintext+seal.OverheadAES || ciphertext[0] != seal.FormatAES {
 		return nil, fmt.Errorf("key %s: %w", h, seal.ErrAuth)
 	}
 	nonce, sealed := ciphertext[1:1+seal.NonceSize], ciphertext[1+seal.NonceSize:]

@@ -186,7 +186,7 @@ func wrapUnwrap(t *testing.T, d Device) {
 			if err != nil {
 				t.Fatalf("wrap %d bytes: %v", n, err)
 			}
-			if len(b) != n+seal.Overhead || b[0] != seal.Format {
+			if overhead, ok := map[byte]int{seal.FormatAES: seal.OverheadAES, seal.FormatHMAC: seal.OverheadHMAC}[b[0]]; !ok || len(b) != n+overhead {
 				t.Fatalf("wrap %d bytes: %d bytes of format %d", n, len(b), b[0])
 			}
 			got, err := s.Unwrap(t.Context(), "a", b, aad)

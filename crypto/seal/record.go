@@ -1,0 +1,88 @@
+package seal
+
+import (
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/rand"
+	"crypto/sha256"
+	"fmt"
+
+	"github.com/hizo/hizo/crypto/aad"
+)
+
+// A record is what Wrap returns. Only the seal that made a record can decrypt it. The first byte names the algorithm.
+//
+//	FormatAES(1)  nonce(12) sealed(n) tag(16)    AES-256-GCM in the seal
+//	FormatHMAC(1) nonce(32) sealed(n) tag(16)    HMAC-SHA-256 in the seal, AES-256-GCM in software
+//
+// With FormatHMAC, each record has a key of its own. So the IV of GCM is always 12 zero bytes:
+//
+//	record key = HMAC-SHA-256(key of the handle, Tuple(domain, handle, SHA-256(aad), nonce))
+//
+// Whoever learns a record key can read that record, and forge records of the same handle and aad.
+const (
+	FormatAES  = 1
+	FormatHMAC = 2
+
+	NonceSize    = 12 // of FormatAES
+	TagSize      = 16
+	OverheadAES  = 1 + NonceSize + TagSize
+	OverheadHMAC = 1 + hmacNonceSize + TagSize
+	// MaxRecord is the maximum length of a record, in bytes.
+	MaxRecord = MaxPlaintext + OverheadHMAC
+
+	hmacNonceSize = 32
+	hmacDomain    = "hizo/seal/record/v2/hmac-sha256/aes-256-gcm"
+)
+
+// MAC computes HMAC-SHA-256 (RFC 2104) in the seal, under the key of one handle. message has less than 256 bytes. The caller wipes
+// the result.
+type MAC func(message []byte) ([]byte, error)
+
+// WrapHMAC makes a record of FormatHMAC. It calls mac once. Errors: ErrTooLarge, and those of mac.
+func WrapHMAC(mac MAC, h Handle, plaintext, aad []byte) ([]byte, error) {
+	if len(plaintext) > MaxPlaintext {
+		return nil, ErrTooLarge
+	}
+	record := make([]byte, 1+hmacNonceSize, OverheadHMAC+len(plaintext))
+	record[0] = FormatHMAC
+	rand.Read(record[1:])
+	gcm, err := recordCipher(mac, h, aad, record[1:])
+	if err != nil {
+		return nil, err
+	}
+	return gcm.Seal(record, make([]byte, NonceSize), plaintext, nil), nil
+}
+
+// UnwrapHMAC decrypts a record of FormatHMAC. It calls mac at most once. Errors: ErrAuth, and those of mac.
+func UnwrapHMAC(mac MAC, h Handle, record, aad []byte) ([]byte, error) {
+	if len(record) < OverheadHMAC || len(record) > MaxRecord || record[0] != FormatHMAC {
+		return nil, ErrAuth
+	}
+	gcm, err := recordCipher(mac, h, aad, record[1:1+hmacNonceSize])
+	if err != nil {
+		return nil, err
+	}
+	plaintext, err := gcm.Open(nil, make([]byte, NonceSize), record[1+hmacNonceSize:], nil)
+	if err != nil {
+		return nil, ErrAuth
+	}
+	return plaintext, nil
+}
+
+func recordCipher(mac MAC, h Handle, context, nonce []byte) (cipher.AEAD, error) {
+	sum := sha256.Sum256(context)
+	key, err := mac(aad.Tuple(hmacDomain, []byte(h), sum[:], nonce))
+	if err != nil {
+		return nil, err
+	}
+	defer clear(key)
+	if len(key) != sha256.Size {
+		return nil, &UnsupportedError{Lacks: "HMAC-SHA-256", Err: fmt.Errorf("it returned %d bytes instead of %d", len(key), sha256.Size)}
+	}
+	block, err := aes.NewCipher(key)
+	if err != nil {
+		return nil, err
+	}
+	return cipher.NewGCM(block)
+}
