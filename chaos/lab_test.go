@@ -2,6 +2,7 @@ package chaos
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -153,7 +154,7 @@ func (l *lab) hizod(args ...string) result {
 // hizod runs it for this node, with the node's token.
 func (n *node) hizod(args ...string) result {
 	n.lab.t.Helper()
-	cmd := exec.Command(filepath.Join(bin, "hizod"), slices.Concat(args, []string{"--config", n.path("config.yaml")})...)
+	cmd := exec.Command(n.executable(), slices.Concat(args, []string{"--config", n.path("config.yaml")})...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH")}, n.env...)
 	return n.lab.run(cmd)
 }
@@ -328,6 +329,8 @@ type node struct {
 
 func (n *node) path(elem ...string) string { return filepath.Join(append([]string{n.dir}, elem...)...) }
 
+func (n *node) executable() string { return cmp.Or(n.program, filepath.Join(bin, "hizod")) }
+
 // start starts the process; its log goes on where it was.
 func (n *node) start() {
 	n.lab.t.Helper()
@@ -336,11 +339,7 @@ func (n *node) start() {
 		n.lab.t.Fatal(err)
 	}
 	defer log.Close()
-	program := n.program
-	if program == "" {
-		program = filepath.Join(bin, "hizod")
-	}
-	cmd := exec.Command(program, "server", "--config", n.path("config.yaml"))
+	cmd := exec.Command(n.executable(), "server", "--config", n.path("config.yaml"))
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH")}, n.env...)
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -17,8 +18,15 @@ import (
 )
 
 // nextLevel is the next release, as far as an upgrade can tell: it knows one more level, with a command that nobody else
-// knows, and its leaders propose it all the time.
+// knows, and its leaders propose it all the time. At that level identity keys may be on P-384, and its software seal makes them so.
 var nextLevel = []overlay.Edit{
+	{File: "crypto/identity/identity.go", Old: "return []Algorithm{\n", New: `return []Algorithm{
+		{Level: 5, Hash: crypto.SHA384, TLS: tls.ECDSAWithP384AndSHA384, X509: x509.ECDSAWithSHA384, fits: onCurve(elliptic.P384())},
+`},
+	{File: "crypto/seal/software/software.go", Old: "GenerateKey(elliptic.P256()", New: "GenerateKey(elliptic.P384()"},
+	{File: "crypto/seal/software/software.go", Old: " || key.Curve != elliptic.P256()", New: ""},
+	{File: "crypto/seal/software/software.go", Old: "CheckDigest(digest, opts); err != nil", New: "CheckDigest(digest, opts); err != nil && s.key.Curve == elliptic.P256()"},
+
 	{File: "fsm/level.go", Old: "const HighestLevel = 4", New: "const HighestLevel = 5"},
 	{File: "fsm/kinds.go", Old: "	{Number: 180,", New: "	{Number: 179, Body: &LevelTest{}, Since: 5},\n	{Number: 180,"},
 	{File: "fsm/level.go", Old: "// ObjLevel is", New: "type LevelTest struct{ N uint64 }\n\nfunc (*LevelTest) apply(*tx) outcome { return done() }\n\n// ObjLevel is"},
@@ -40,7 +48,7 @@ var nextLevel = []overlay.Edit{
 
 // TestRollingUpgrade replaces hizod on one node after the other by a build that knows more, while clients write. No write
 // fails or is lost, no node of the old build ever sees a command that it does not know, and the old build does not start
-// any more once the last node was upgraded.
+// any more once the last node was upgraded. A node with a key of the new signature algorithm gets in only then.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, 3)
@@ -53,7 +61,14 @@ func TestRollingUpgrade(t *testing.T) {
 	if err := overlay.Build(t.Context(), "..", file, "./cmd/hizod", next); err != nil {
 		t.Fatal(err)
 	}
+	nextClient := filepath.Join(dir, "hizo-next")
+	if err := overlay.Build(t.Context(), "..", file, "./cmd/hizo", nextClient); err != nil {
+		t.Fatal(err)
+	}
 	l.must("", "vault", "create", "ml")
+	p384 := l.joiner("n4")
+	p384.program = next
+	p384.giveToken(l.joinToken(p384.name, p384.identity()))
 
 	var count, attempts atomic.Int64
 	stop := make(chan struct{})
@@ -105,6 +120,14 @@ func TestRollingUpgrade(t *testing.T) {
 				}
 				return within(leader.log()+others[0].log(), "this needs feature level 5, and the cluster is at 4: upgrade hizod on "+n.name)
 			})
+			p384.start()
+			l.await("a key of the new algorithm is refused", func() error {
+				if now, _ := l.leader(); now == n {
+					l.must("", "cluster", "transfer-leader")
+				}
+				return within(p384.log(), "this needs feature level 5, and the cluster is at 4: upgrade hizod on "+n.name)
+			})
+			p384.end(syscall.SIGTERM)
 			progress("writes go on with mixed builds")
 			if got := records("level.raise"); got != 0 {
 				t.Errorf("the level rose while %s was of the old build", n.name)
@@ -147,5 +170,27 @@ func TestRollingUpgrade(t *testing.T) {
 	l.awaitUnsealed(last)
 	l.must("", "audit", "verify")
 	t.Logf("%d writes while three nodes were upgraded", count.Load())
+	l.signsWithNewAlgorithm(p384, nextClient)
 	_ = os.Remove(next)
+}
+
+// signsWithNewAlgorithm has a node join, get the cluster's keys and sign a checkpoint, which only the next client can verify.
+func (l *lab) signsWithNewAlgorithm(n *node, nextClient string) {
+	l.t.Helper()
+	n.start()
+	l.await("the key of the new algorithm has joined", func() error { return within(l.must("", "cluster", "members"), n.name) })
+	l.must("", "cluster", "approve", n.name)
+	l.awaitUnsealed(n)
+	next := func(args ...string) result {
+		cmd := exec.Command(nextClient, args...)
+		cmd.Env = append([]string{"HOME=" + l.dir}, l.env...)
+		return l.run(cmd)
+	}
+	l.await("it has signed a checkpoint", func() error { return within(next("audit", "checkpoint").out, "— "+n.name+" ") })
+	if r := l.hizo("", "audit", "verify"); r.code == 0 || !strings.Contains(r.err, "this build does not know the algorithm") {
+		l.t.Errorf("the old client ended with code %d:\n%s%s", r.code, r.out, r.err)
+	}
+	if r := next("audit", "verify"); r.code != 0 {
+		l.t.Errorf("the next client ended with code %d:\n%s%s", r.code, r.out, r.err)
+	}
 }

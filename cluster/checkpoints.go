@@ -3,8 +3,6 @@ package cluster
 import (
 	"bytes"
 	"context"
-	"crypto"
-	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -17,6 +15,7 @@ import (
 	"golang.org/x/mod/sumdb/tlog"
 
 	"github.com/hizo/hizo/cluster/peerpb"
+	"github.com/hizo/hizo/crypto/identity"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -27,11 +26,6 @@ func OriginOf(cl fsm.Cluster) string {
 		return fmt.Sprintf("hizo/%x/%x", cl.ID, cl.Restored[n-1].ID)
 	}
 	return fmt.Sprintf("hizo/%x", cl.ID)
-}
-
-func noteDigest(cp fsm.Checkpoint) []byte {
-	digest := sha256.Sum256(cp.NoteText())
-	return digest[:]
 }
 
 // keyHint is how signed notes name a key (C2SP signed-note).
@@ -106,7 +100,7 @@ func (c *checkpoints) sign(ctx context.Context, cp fsm.Checkpoint) ([]byte, erro
 	if err := c.head.store(ctx, head{Origin: cp.Origin, Size: cp.Size, Root: cp.Root}); err != nil {
 		return nil, err
 	}
-	signature, err := c.cfg.Seal.Identity().Sign(rand.Reader, noteDigest(cp), crypto.SHA256)
+	signature, err := identity.Sign(c.cfg.Seal.Identity(), cp.NoteText())
 	if err != nil {
 		return nil, fmt.Errorf("sign the checkpoint: %w", err)
 	}
@@ -131,7 +125,7 @@ func (c *checkpoints) forgotten(cl fsm.Cluster, last head) error {
 			c.checked = cp.Size
 			continue
 		}
-		if verifySignature(me, noteDigest(cp), cp.Signatures[i].Signature) != nil {
+		if verifySignature(me, cp.NoteText(), cp.Signatures[i].Signature) != nil {
 			continue // the record says that it is ours, and it is not
 		}
 		return fmt.Errorf("%w: this node signed %d records, and the file %s remembers %d: it was deleted or is an old copy; "+
@@ -240,7 +234,7 @@ func sameSigner(a fsm.Signer) func(fsm.Signer) bool {
 func (c *checkpoints) collect(ctx context.Context, cp fsm.Checkpoint, before, now []fsm.Signer) ([]fsm.Signature, error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	digest := noteDigest(cp)
+	text := cp.NoteText()
 	ask := slices.Clone(now)
 	left := 0 // signers of before that are still members
 	for _, who := range before {
@@ -259,7 +253,7 @@ func (c *checkpoints) collect(ctx context.Context, cp fsm.Checkpoint, before, no
 		m := fsm.Member{ID: who.ID, Key: who.Key}
 		signature, err := c.askSignature(ctx, m, cp)
 		if err == nil {
-			err = verifySignature(m, digest, signature)
+			err = verifySignature(m, text, signature)
 		}
 		return answer{signature, err}
 	})

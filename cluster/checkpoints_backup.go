@@ -122,11 +122,11 @@ func (c *checkpoints) proveLeaf(seq, size uint64) (backup.Leaf, error) {
 // signaturesOf names the key of each signature. A signer is one of this checkpoint, or of the one before.
 func (c *checkpoints) signaturesOf(cp fsm.Checkpoint, before uint64) []backup.Signature {
 	who := append(slices.Clone(c.store.SignersAt(cp.Size)), c.store.SignersAt(max(before, 1))...)
-	digest := noteDigest(cp)
+	text := cp.NoteText()
 	var out []backup.Signature
 	for _, s := range cp.Signatures {
 		for _, signer := range who {
-			if signer.ID == s.Node && verifySignature(fsm.Member{ID: s.Node, Key: signer.Key}, digest, s.Signature) == nil {
+			if signer.ID == s.Node && verifySignature(fsm.Member{ID: s.Node, Key: signer.Key}, text, s.Signature) == nil {
 				out = append(out, backup.Signature{Node: s.Node, Key: keyHint(signer.Key), Signature: s.Signature})
 				break
 			}

@@ -3,8 +3,6 @@ package cluster
 import (
 	"bytes"
 	"context"
-	"crypto"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cluster/peerpb"
+	"github.com/hizo/hizo/crypto/identity"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -28,7 +27,7 @@ const (
 // clocks reads this node's clock, and compares it with those of the other voters.
 type clocks struct {
 	*common
-	sign  func(digest []byte) ([]byte, error)                                          // with this node's identity key
+	sign  func(message []byte) ([]byte, error)                                         // with this node's identity key
 	ask   func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) // calls read on another node
 	began time.Time                                                                    // for the monotonic clock, which nobody can set
 
@@ -39,8 +38,8 @@ type clocks struct {
 func newClocks(n *common) *clocks {
 	return &clocks{
 		common: n, began: time.Now(),
-		sign: func(digest []byte) ([]byte, error) {
-			return n.cfg.Seal.Identity().Sign(rand.Reader, digest, crypto.SHA256)
+		sign: func(message []byte) ([]byte, error) {
+			return identity.Sign(n.cfg.Seal.Identity(), message)
 		},
 		ask: func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) {
 			reply, err := n.peers.of(id).Clock(ctx, &peerpb.ClockRequest{State: state})
@@ -83,18 +82,16 @@ func (n *clocks) read(ctx context.Context, state []byte) (fsm.ClockReading, erro
 	}
 	r := fsm.ClockReading{Node: n.cfg.ID, Time: n.cfg.Clock().UnixMilli()}
 	var err error
-	r.Signature, err = n.sign(r.Digest(cl.ID, state))
+	r.Signature, err = n.sign(r.Message(cl.ID, state))
 	if err != nil {
 		return fsm.ClockReading{}, fmt.Errorf("sign the clock reading: %w", err)
 	}
 	return r, nil
 }
 
-var errSignature = errors.New("the signature does not verify")
-
-func verifySignature(m fsm.Member, digest, signature []byte) error {
-	if !m.Signed(digest, signature) {
-		return fmt.Errorf("member %s: %w", m.ID, errSignature)
+func verifySignature(m fsm.Member, message, signature []byte) error {
+	if err := identity.Verify(m.Key, message, signature); err != nil {
+		return fmt.Errorf("member %s: %w", m.ID, err)
 	}
 	return nil
 }
@@ -180,7 +177,7 @@ func (n *clocks) compare(ctx context.Context, state []byte) (comparison, error) 
 			}
 			// The reading is taken to be from the middle of the round trip.
 			middle := setting + (start+time.Since(n.began)).Milliseconds()/2
-			answers <- answer{r, r.Time - middle, verifySignature(m, r.Digest(cl.ID, state), r.Signature)}
+			answers <- answer{r, r.Time - middle, verifySignature(m, r.Message(cl.ID, state), r.Signature)}
 		}()
 	}
 	var errs []error

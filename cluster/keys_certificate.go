@@ -269,7 +269,7 @@ func (c *Custody) ClientCertificate() (*tls.Certificate, error) {
 
 func (c *Custody) makeClientCertificate(m fsm.Member) (*tls.Certificate, error) {
 	signer := c.cfg.Seal.Identity()
-	out := &tls.Certificate{PrivateKey: signer, SupportedSignatureAlgorithms: []tls.SignatureScheme{tls.ECDSAWithP256AndSHA256}}
+	out := &tls.Certificate{PrivateKey: signer}
 	for rest := m.ClientCert; len(rest) > 0; {
 		var block *pem.Block
 		if block, rest = pem.Decode(rest); block == nil {

@@ -3,7 +3,6 @@ package cluster
 import (
 	"bytes"
 	"context"
-	"crypto"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
@@ -22,6 +21,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hizo/hizo/crypto/aad"
+	"github.com/hizo/hizo/crypto/identity"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/fsm"
 )
@@ -199,16 +199,15 @@ type report struct {
 	Cluster             []byte
 	LastIndex, LastTerm uint64
 	At                  int64
-	Signature           []byte // ECDSA, by the node's identity key
+	Signature           []byte // by the node's identity key
 }
 
 const reportPrefix = "hizorecover1_"
 
-func (r report) digest() []byte {
-	sum := sha256.Sum256(aad.Tuple("hizo/recover/report/v1", r.Cluster, []byte(r.Node),
+func (r report) message() []byte {
+	return aad.Tuple("hizo/recover/report/v1", r.Cluster, []byte(r.Node),
 		binary.BigEndian.AppendUint64(nil, r.LastIndex), binary.BigEndian.AppendUint64(nil, r.LastTerm),
-		binary.BigEndian.AppendUint64(nil, uint64(r.At))))
-	return sum[:]
+		binary.BigEndian.AppendUint64(nil, uint64(r.At)))
 }
 
 // Report returns the report of this node as text.
@@ -218,7 +217,7 @@ func (o *Offline) Report(now time.Time) (string, error) {
 	}
 	r := report{Node: o.Found.Node, Cluster: o.Found.Cluster[:], LastIndex: o.Found.LastIndex, LastTerm: o.Found.LastTerm, At: now.UnixMilli()}
 	var err error
-	if r.Signature, err = o.n.cfg.Seal.Identity().Sign(rand.Reader, r.digest(), crypto.SHA256); err != nil {
+	if r.Signature, err = identity.Sign(o.n.cfg.Seal.Identity(), r.message()); err != nil {
 		return "", fmt.Errorf("sign the report: %w", err)
 	}
 	b, err := json.Marshal(r)
@@ -292,7 +291,7 @@ func (o *Offline) Plan(req RecoverRequest) (*Plan, error) {
 		}
 		m, known := members[r.Node]
 		switch {
-		case !known || !bytes.Equal(r.Cluster, f.Cluster[:]) || r.Node == f.Node || verifySignature(m, r.digest(), r.Signature) != nil:
+		case !known || !bytes.Equal(r.Cluster, f.Cluster[:]) || r.Node == f.Node || verifySignature(m, r.message(), r.Signature) != nil:
 			return nil, fmt.Errorf("report of %q: %w", r.Node, ErrReport)
 		case settled[r.Node]:
 			return no("there are two reports of %s", r.Node)

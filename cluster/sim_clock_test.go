@@ -136,8 +136,8 @@ func (w *world) clocks(n *simNode) *clocks {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	c := newClocks(&common{cfg: Config{ID: string(n.id), Clock: n.now}, log: w.log, store: n.store, raft: n.raft})
-	c.sign = func(digest []byte) ([]byte, error) {
-		return fsmtest.NodeKey(string(n.id)).Sign(nil, digest, crypto.SHA256)
+	c.sign = func(message []byte) ([]byte, error) {
+		return crypto.SignMessage(fsmtest.NodeKey(string(n.id)), nil, message, crypto.SHA256)
 	}
 	c.ask = func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) {
 		other := w.nodes[slices.IndexFunc(w.nodes, func(o *simNode) bool { return string(o.id) == id })]

@@ -27,7 +27,7 @@ type Checkpoint struct {
 // Signature is one node's signature over the checkpoint's note text.
 type Signature struct {
 	Node      string
-	Signature []byte // ASN.1 ECDSA P-256 over SHA-256 of the note text
+	Signature []byte // by the algorithm of the node's key (package identity)
 }
 
 // Signer is a node whose signatures under checkpoints count.

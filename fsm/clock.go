@@ -1,12 +1,11 @@
 package fsm
 
 import (
-	"crypto/ecdsa"
-	"crypto/sha256"
-	"crypto/x509"
 	"encoding/binary"
 	"math"
 	"slices"
+
+	"github.com/hizo/hizo/crypto/identity"
 )
 
 // Cluster time is the time that everything expires by. An entry carries the leader's clock, and moves cluster time by
@@ -48,8 +47,8 @@ func clockState(level uint32, corrected uint64, now int64) []byte {
 	return append(be64(corrected), be64(uint64(now))...)
 }
 
-// Digest is what the node signs. state is the node's Store.ClockState, or empty if the reading only serves to compare clocks.
-func (r ClockReading) Digest(cluster [16]byte, state []byte) []byte {
+// Message is what the node signs. state is the node's Store.ClockState, or empty if the reading only serves to compare clocks.
+func (r ClockReading) Message(cluster [16]byte, state []byte) []byte {
 	fields := [][]byte{[]byte("hizo/clock/v1"), cluster[:], []byte(r.Node), be64(uint64(r.Time))}
 	if len(state) > 0 {
 		fields = append(fields, state)
@@ -58,8 +57,7 @@ func (r ClockReading) Digest(cluster [16]byte, state []byte) []byte {
 	for _, field := range fields {
 		b = append(binary.BigEndian.AppendUint32(b, uint32(len(field))), field...)
 	}
-	digest := sha256.Sum256(b)
-	return digest[:]
+	return b
 }
 
 // Reached returns the latest time that a majority of so many voters has reached, and false if there are too few readings.
@@ -155,7 +153,7 @@ func (t *tx) reached(readings []ClockReading) (int64, bool) {
 			return 0, false
 		}
 		named[m.ID] = true
-		if known != nil && (!slices.Contains(known.IDs, m.ID) || !m.Signed(r.Digest(t.cluster().ID, state), r.Signature)) {
+		if known != nil && (!slices.Contains(known.IDs, m.ID) || identity.Verify(m.Key, r.Message(t.cluster().ID, state), r.Signature) != nil) {
 			return 0, false
 		}
 	}
@@ -163,16 +161,6 @@ func (t *tx) reached(readings []ClockReading) (int64, bool) {
 		return math.MaxInt64, len(readings) > 0
 	}
 	return Reached(readings, len(known.IDs))
-}
-
-// Signed says whether the member's HSM key has signed a digest (ECDSA, ASN.1).
-func (m *Member) Signed(digest, signature []byte) bool {
-	public, err := x509.ParsePKIXPublicKey(m.Key)
-	if err != nil {
-		return false
-	}
-	key, ok := public.(*ecdsa.PublicKey)
-	return ok && ecdsa.VerifyASN1(key, digest, signature)
 }
 
 // setTime sets the entry's time. Cluster time does not go back here, and moves by MaxClockStep at most.

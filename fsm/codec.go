@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
+
+	"github.com/hizo/hizo/crypto/identity"
 )
 
 // Everything stored is one format byte, followed by msgpack with structs as arrays. Fields have no names there, so renaming one
@@ -62,6 +64,11 @@ type grown interface {
 
 // bodySince is the feature level that the content of a body needs.
 func bodySince(body Body) uint32 {
+	if join, ok := body.(*MemberJoin); ok { // every member has to be able to check the signatures of the new one
+		if _, algorithm, err := identity.Parse(join.Member.Key); err == nil {
+			return algorithm.Level
+		}
+	}
 	if g, ok := body.(grown); ok && g.firstForm() == nil {
 		return 2
 	}

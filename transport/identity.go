@@ -2,8 +2,6 @@ package transport
 
 import (
 	"crypto"
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
@@ -14,6 +12,8 @@ import (
 	"fmt"
 	"math/big"
 	"time"
+
+	"github.com/hizo/hizo/crypto/identity"
 )
 
 // Peer is a node as the membership knows it. On a join stream only Key is set. Peer is an alias of an unnamed type, so that
@@ -46,8 +46,8 @@ var (
 	// ErrRefused says that the other node closed the stream instead of admitting it.
 	ErrRefused = errors.New("the node did not admit this node: it does not know this node's key as a member, or it is overloaded or stopping. " +
 		"A node that was removed (hizo cluster members) has to be emptied and to join anew")
-	// ErrUnsupportedKey says that an identity key is not ECDSA on P-256, which every HSM offers.
-	ErrUnsupportedKey = errors.New("identity keys must be ECDSA P-256")
+	// ErrUnsupportedKey says that an identity key has none of the algorithms of package identity.
+	ErrUnsupportedKey = identity.ErrAlgorithm
 	// ErrProtocol says that the handshake agreed on no protocol of Hizo (ALPN).
 	ErrProtocol = errors.New("no Hizo protocol was negotiated on this stream")
 )
@@ -70,9 +70,9 @@ func peerKey(state tls.ConnectionState) ([32]byte, error) {
 	if state.Version != tls.VersionTLS13 || state.DidResume || len(state.PeerCertificates) == 0 {
 		return [32]byte{}, fmt.Errorf("stream without a fresh TLS 1.3 certificate: %w", ErrUnsupportedKey)
 	}
-	pub, ok := state.PeerCertificates[0].PublicKey.(*ecdsa.PublicKey)
-	if !ok || pub.Curve != elliptic.P256() {
-		return [32]byte{}, ErrUnsupportedKey
+	pub := state.PeerCertificates[0].PublicKey
+	if _, err := identity.Of(pub); err != nil {
+		return [32]byte{}, err
 	}
 	key := Fingerprint(pub)
 	if key == ([32]byte{}) {
@@ -84,8 +84,9 @@ func peerKey(state tls.ConnectionState) ([32]byte, error) {
 // selfSigned makes the certificate that TLS needs for the identity key. Its end, 99991231235959Z, means that it has none (RFC
 // 5280, section 4.1.2.5).
 func selfSigned(id string, signer crypto.Signer) (tls.Certificate, error) {
-	if pub, ok := signer.Public().(*ecdsa.PublicKey); !ok || pub.Curve != elliptic.P256() {
-		return tls.Certificate{}, ErrUnsupportedKey
+	algorithm, err := identity.Of(signer.Public())
+	if err != nil {
+		return tls.Certificate{}, err
 	}
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 120))
 	if err != nil {
@@ -112,7 +113,7 @@ func selfSigned(id string, signer crypto.Signer) (tls.Certificate, error) {
 		Certificate:                  [][]byte{der},
 		Leaf:                         leaf,
 		PrivateKey:                   signer,
-		SupportedSignatureAlgorithms: []tls.SignatureScheme{tls.ECDSAWithP256AndSHA256},
+		SupportedSignatureAlgorithms: []tls.SignatureScheme{algorithm.TLS},
 	}, nil
 }
 

@@ -2,9 +2,7 @@ package audit
 
 import (
 	"bytes"
-	"crypto/ecdsa"
 	"crypto/sha256"
-	"crypto/x509"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -12,6 +10,8 @@ import (
 	"strings"
 
 	"golang.org/x/mod/sumdb/tlog"
+
+	"github.com/hizo/hizo/crypto/identity"
 )
 
 // Checkpoint is a statement of the tree's size and root hash. Its text is a C2SP tlog-checkpoint with one
@@ -36,7 +36,7 @@ func (c Checkpoint) Text() []byte {
 // Origin is the origin line of a cluster's checkpoints.
 func Origin(cluster string) string { return "hizo/" + cluster }
 
-// Signature is the signature of one node: ECDSA P-256 over the SHA-256 of the text, in ASN.1.
+// Signature is the signature of one node over the text. The node's key decides the algorithm (package identity).
 type Signature struct {
 	Node      string
 	Key       [4]byte // first bytes of the SHA-256 of the node's PKIX public key
@@ -125,14 +125,11 @@ func CheckSignature(pkix, text []byte, s Signature) error {
 	if KeyHint(pkix) != s.Key {
 		return errors.New("names another key")
 	}
-	key, err := x509.ParsePKIXPublicKey(pkix)
-	if err != nil {
-		return fmt.Errorf("its key is unreadable: %w", err)
-	}
-	ec, ok := key.(*ecdsa.PublicKey)
-	sum := sha256.Sum256(text)
-	if !ok || !ecdsa.VerifyASN1(ec, sum[:], s.Signature) {
+	switch err := identity.Verify(pkix, text, s.Signature); {
+	case errors.Is(err, identity.ErrSignature):
 		return errSignature
+	case err != nil:
+		return fmt.Errorf("can't be checked: %w", err)
 	}
 	return nil
 }

@@ -177,7 +177,7 @@ func Key(node string) []byte {
 // Reading is what the clock of a node shows, signed by the node in the present state of store. The cluster is that of Genesis.
 func Reading(store *fsm.Store, node string, ms int64) fsm.ClockReading {
 	r := fsm.ClockReading{Node: node, Time: ms}
-	signature, err := NodeKey(node).Sign(nil, r.Digest(clusterID, store.ClockState()), crypto.SHA256)
+	signature, err := crypto.SignMessage(NodeKey(node), nil, r.Message(clusterID, store.ClockState()), crypto.SHA256)
 	if err != nil {
 		panic(err)
 	}

@@ -38,7 +38,7 @@ var mayImport = map[layer][]layer{
 var notPackage = map[layer]string{"api/gate": "api"}
 
 // mayImportPackage has single packages that a layer may import, although it must not import the rest of their layer.
-var mayImportPackage = map[layer]string{"transport": "cluster/limit"}
+var mayImportPackage = map[layer][]string{"transport": {"cluster/limit", "crypto/identity"}, "fsm": {"crypto/identity"}}
 
 // mayImportInTests has additional layers for _test.go files.
 var mayImportInTests = map[layer][]layer{
@@ -108,7 +108,7 @@ func breach(folder string, test bool, path string) string {
 		return "folder " + folder + " is not part of the layout; name it in tools/importrule/rule.go"
 	case to == "":
 		return "folder " + target + " is not part of the layout; name it in tools/importrule/rule.go"
-	case from == to, mayImportPackage[from] == target, slices.Contains(mayImport[from], to), test && slices.Contains(mayImportInTests[from], to):
+	case from == to, slices.Contains(mayImportPackage[from], target), slices.Contains(mayImport[from], to), test && slices.Contains(mayImportInTests[from], to):
 		return ""
 	}
 	return "imports go cmd, chaos → api → cluster → fsm and cluster → crypto; " +

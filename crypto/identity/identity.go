@@ -1,0 +1,90 @@
+// Package identity has the signature algorithms of the nodes' identity keys. A node signs checkpoints, clock readings and
+// reports with this key, and proves by it to other nodes who it is.
+//
+// A signature does not name its algorithm. The signer's public key does: it is stored as a PKIX SubjectPublicKeyInfo (RFC 5280,
+// section 4.1.2.7), and each kind of key has exactly one algorithm. So a forger can't choose a weaker one.
+package identity
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+)
+
+// Algorithm is how one kind of identity key signs.
+type Algorithm struct {
+	Level uint32      // the feature level from which a member may have such a key
+	Hash  crypto.Hash // 0 if the key signs the message itself
+	TLS   tls.SignatureScheme
+	X509  x509.SignatureAlgorithm
+
+	fits func(crypto.PublicKey) bool
+}
+
+// algorithms is the table of all algorithms. A new line needs a new feature level, because older builds can't check such
+// signatures. No line may change or go: stored checkpoints and logs depend on it.
+func algorithms() []Algorithm {
+	return []Algorithm{
+		{Level: 1, Hash: crypto.SHA256, TLS: tls.ECDSAWithP256AndSHA256, X509: x509.ECDSAWithSHA256, fits: onCurve(elliptic.P256())},
+	}
+}
+
+func onCurve(curve elliptic.Curve) func(crypto.PublicKey) bool {
+	return func(public crypto.PublicKey) bool {
+		key, ok := public.(*ecdsa.PublicKey)
+		return ok && key.Curve == curve
+	}
+}
+
+var (
+	// ErrAlgorithm means that a key is unreadable, or of a kind that is not in the table.
+	ErrAlgorithm = errors.New("this build does not know the algorithm of the identity key; if a newer release made the key, install that release")
+	// ErrSignature means that the key has not signed the message.
+	ErrSignature = errors.New("the signature does not verify")
+)
+
+// Of returns the algorithm of a public key. Errors: ErrAlgorithm.
+func Of(public crypto.PublicKey) (Algorithm, error) {
+	for _, a := range algorithms() {
+		if a.fits(public) {
+			return a, nil
+		}
+	}
+	return Algorithm{}, ErrAlgorithm
+}
+
+// Parse reads a public key in PKIX form. Errors: ErrAlgorithm.
+func Parse(pkix []byte) (crypto.PublicKey, Algorithm, error) {
+	public, err := x509.ParsePKIXPublicKey(pkix)
+	if err != nil {
+		return nil, Algorithm{}, fmt.Errorf("%w (%w)", ErrAlgorithm, err)
+	}
+	a, err := Of(public)
+	return public, a, err
+}
+
+// Sign signs a whole message, not its digest. Errors: ErrAlgorithm, and those of the signer.
+func Sign(signer crypto.Signer, message []byte) ([]byte, error) {
+	a, err := Of(signer.Public())
+	if err != nil {
+		return nil, err
+	}
+	return crypto.SignMessage(signer, rand.Reader, message, a.Hash)
+}
+
+// Verify checks a signature of Sign against a public key in PKIX form. Errors: ErrAlgorithm, ErrSignature.
+func Verify(pkix, message, signature []byte) error {
+	public, a, err := Parse(pkix)
+	if err != nil {
+		return err
+	}
+	if (&x509.Certificate{PublicKey: public}).CheckSignature(a.X509, message, signature) != nil {
+		return ErrSignature
+	}
+	return nil
+}
