@@ -75,8 +75,8 @@ var (
 	ErrExtractable = errors.New("the token has marked this key as extractable or not sensitive, so Hizo does not use it; initialise a new token for this node")
 	// ErrAmbiguous means that a token has two keys with one name, or that two tokens match the configuration.
 	ErrAmbiguous = errors.New("more than one match")
-	// ErrIdentity means that the identity key is another one than when the seal was opened.
-	ErrIdentity = errors.New("the token's identity key is not the one this node started with")
+	// ErrIdentity means that the identity key is not the node's: the HSM is another one, or has lost its keys.
+	ErrIdentity = errors.New("the HSM does not have this node's identity key; connect the node's own HSM, or correct the section seal of the configuration")
 	// ErrPermissions means that other users could read a file with a key or PIN.
 	ErrPermissions = errors.New("other users may read this file; make the node's user its owner, and set mode 0600")
 	// ErrInUse means that another process uses the key file.

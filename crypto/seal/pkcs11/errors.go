@@ -3,67 +3,86 @@ package pkcs11
 import (
 	"errors"
 	"fmt"
-	"regexp"
-	"strconv"
+	"slices"
 
 	p11 "github.com/miekg/pkcs11"
 
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// code returns the PKCS#11 return value of an error. crypto11's AEAD formats its errors with %v, which loses their type, so code
-// also looks for the number in the text.
-func code(err error) (uint, bool) {
-	if e, ok := errors.AsType[p11.Error](err); ok {
-		return uint(e), true
-	}
-	if m := codeText.FindStringSubmatch(err.Error()); m != nil {
-		if v, err := strconv.ParseUint(m[1], 16, 32); err == nil {
-			return uint(v), true
-		}
-	}
-	return 0, false
-}
+var (
+	// ErrConfig means that a Config is incomplete, or names a module that can't be loaded.
+	ErrConfig = errors.New("PKCS#11 configuration")
+	// ErrFull means that the token has no memory left.
+	ErrFull = errors.New("the token is full; delete objects that nobody needs with the tools of its vendor")
+)
+
+// What a node needs of a token, as seal.UnsupportedError names it.
+const (
+	needP256    = "P-256 keys"
+	needECDSA   = "ECDSA signatures"
+	needHMAC    = "HMAC-SHA-256"
+	needGCM     = "AES-GCM with an IV from the caller"
+	needSearch  = "a search for keys by label"
+	needDestroy = "a way to destroy keys"
+)
 
 // ckrAEADDecryptFailed is CKR_AEAD_DECRYPT_FAILED of PKCS#11 3.0, which miekg/pkcs11 (2.40) lacks.
 const ckrAEADDecryptFailed = 0x42
 
-var codeText = regexp.MustCompile(`\bpkcs11: 0x([0-9A-Fa-f]+): `)
-
-// classify turns an error of crypto11 into one of package seal. An error that is not known to be the caller's fault becomes
-// ErrDevice. The seal then connects again, which is always safe.
-func classify(err error) error {
-	if err == nil || isSealError(err) {
-		return err
+// classify turns an error of the module into one of package seal. need says what the call asked of the token. An error that is
+// not known to be a refusal becomes ErrDevice. The seal then connects again, which is always safe.
+func classify(need string, err error) error {
+	if err == nil {
+		return nil
 	}
-	c, ok := code(err)
-	if !ok {
-		return fmt.Errorf("%w (%w)", seal.ErrDevice, err) // pool timeout, closed context, module not loadable
-	}
-	switch c {
-	case p11.CKR_PIN_INCORRECT, p11.CKR_PIN_INVALID, p11.CKR_PIN_LEN_RANGE, p11.CKR_PIN_EXPIRED,
-		p11.CKR_PIN_LOCKED, p11.CKR_USER_PIN_NOT_INITIALIZED:
-		return fmt.Errorf("%w (%w)", seal.ErrPIN, err)
+	class := seal.ErrDevice
+	switch code, _ := errors.AsType[p11.Error](err); code {
 	case p11.CKR_ENCRYPTED_DATA_INVALID, p11.CKR_ENCRYPTED_DATA_LEN_RANGE, ckrAEADDecryptFailed:
-		return fmt.Errorf("%w (%w)", seal.ErrAuth, err)
+		class = seal.ErrAuth
+	case p11.CKR_SESSION_COUNT:
+		class = seal.ErrBusy
+	case p11.CKR_DEVICE_MEMORY:
+		class = ErrFull
+	case p11.CKR_TOKEN_WRITE_PROTECTED, p11.CKR_SESSION_READ_ONLY:
+		return &seal.UnsupportedError{Lacks: "write access", Err: err}
+	case p11.CKR_FUNCTION_NOT_SUPPORTED, p11.CKR_MECHANISM_INVALID, p11.CKR_MECHANISM_PARAM_INVALID, p11.CKR_ARGUMENTS_BAD,
+		p11.CKR_TEMPLATE_INCOMPLETE, p11.CKR_TEMPLATE_INCONSISTENT, p11.CKR_ATTRIBUTE_TYPE_INVALID, p11.CKR_ATTRIBUTE_VALUE_INVALID,
+		p11.CKR_ATTRIBUTE_READ_ONLY, p11.CKR_CURVE_NOT_SUPPORTED, p11.CKR_DOMAIN_PARAMS_INVALID, p11.CKR_KEY_SIZE_RANGE,
+		p11.CKR_KEY_TYPE_INCONSISTENT, p11.CKR_KEY_FUNCTION_NOT_PERMITTED, p11.CKR_ACTION_PROHIBITED, p11.CKR_DATA_LEN_RANGE,
+		p11.CKR_BUFFER_TOO_SMALL, p11.CKR_USER_TYPE_INVALID, p11.CKR_RANDOM_NO_RNG, p11.CKR_CANT_LOCK:
+		return &seal.UnsupportedError{Lacks: need, Err: err}
 	}
-	return fmt.Errorf("%w (%w)", seal.ErrDevice, err)
+	return fmt.Errorf("%w (%w)", class, err)
 }
 
-func isSealError(err error) bool {
-	for _, e := range []error{
-		seal.ErrNoKey, seal.ErrKeyExists, seal.ErrAuth, seal.ErrDevice, seal.ErrPIN, seal.ErrNoToken,
-		seal.ErrExtractable, seal.ErrAmbiguous, seal.ErrIdentity, seal.ErrClosed,
-	} {
-		if errors.Is(err, e) {
-			return true
-		}
+// answer returns the token's own answer within an error, without the class that it was given.
+func answer(err error) error {
+	if code, ok := errors.AsType[p11.Error](err); ok {
+		return code
 	}
-	return false
+	if e, ok := errors.AsType[*seal.UnsupportedError](err); ok {
+		return e.Err
+	}
+	return err
+}
+
+func unsupported(err error) bool {
+	_, ok := errors.AsType[*seal.UnsupportedError](err)
+	return ok
+}
+
+func hasCode(err error, codes ...p11.Error) bool {
+	code, ok := errors.AsType[p11.Error](err)
+	return ok && slices.Contains(codes, code)
+}
+
+// lost reports whether the token, the session or the login has gone.
+func lost(err error) bool {
+	return hasCode(err, p11.CKR_DEVICE_REMOVED, p11.CKR_TOKEN_NOT_PRESENT, p11.CKR_SESSION_CLOSED, p11.CKR_SESSION_HANDLE_INVALID, p11.CKR_USER_NOT_LOGGED_IN)
 }
 
 // vague reports whether tokens return this error both for a wrong authentication tag and for failures of their own.
 func vague(err error) bool {
-	c, ok := code(err)
-	return ok && (c == p11.CKR_GENERAL_ERROR || c == p11.CKR_FUNCTION_FAILED || c == p11.CKR_DATA_INVALID)
+	return hasCode(err, p11.CKR_GENERAL_ERROR, p11.CKR_FUNCTION_FAILED, p11.CKR_DATA_INVALID)
 }

@@ -155,7 +155,7 @@ func TestOpenRefuses(t *testing.T) {
 		"no such serial":       {func(c *pkcs11.Config) { c.TokenLabel, c.TokenSerial = "", "0123456789abcdef" }, seal.ErrNoToken},
 		"serial of another":    {func(c *pkcs11.Config) { c.TokenSerial = tokens[1].Serial }, seal.ErrNoToken},
 		"label twice":          {func(c *pkcs11.Config) { c.TokenLabel, c.PINFile = "twin", tokens[2].PINFile }, seal.ErrAmbiguous},
-		"no such module":       {func(c *pkcs11.Config) { c.Module = "/none.so" }, seal.ErrDevice},
+		"no such module":       {func(c *pkcs11.Config) { c.Module = "/none.so" }, pkcs11.ErrConfig},
 		"no module":            {func(c *pkcs11.Config) { c.Module = "" }, pkcs11.ErrConfig},
 		"no token":             {func(c *pkcs11.Config) { c.TokenLabel = "" }, pkcs11.ErrConfig},
 		"no PIN":               {func(c *pkcs11.Config) { c.PINFile = "" }, pkcs11.ErrConfig},
@@ -433,7 +433,7 @@ func TestLostToken(t *testing.T) {
 // While a token is away, somebody puts another one of the same label in its place.
 func TestExchangedToken(t *testing.T) {
 	token := provision(t, "hizo")[0]
-	s, _ := used(t, config(token))
+	s, check := used(t, config(token))
 	ctx, slot := raw(t, token)
 	tokens := filepath.Join(filepath.Dir(token.Conf), "tokens")
 	if err := os.Rename(tokens, tokens+".away"); err != nil {
@@ -460,12 +460,11 @@ func TestExchangedToken(t *testing.T) {
 	if now, err := os.ReadFile(other.PINFile); err != nil || string(now) == string(pin) {
 		t.Fatal("the same PIN again", err)
 	}
-	want(t, "another PIN", s.Healthy(t.Context()), seal.ErrPIN)
-	// The PIN is not tried again, not even when the right token is back: it could be the last attempt.
+	want(t, "another token", s.Healthy(t.Context()), seal.ErrIdentity) // a login would have given ErrPIN
 	if err := errors.Join(os.RemoveAll(tokens), os.Rename(tokens+".away", tokens)); err != nil {
 		t.Fatal(err)
 	}
-	want(t, "afterwards", s.Healthy(t.Context()), seal.ErrPIN)
+	check(t)
 }
 
 // The identity key is destroyed behind our back.
@@ -511,7 +510,7 @@ func TestReplacedIdentity(t *testing.T) {
 	}
 }
 
-// crypto11 panics when Seal fails in the HSM; and a key destroyed behind our back is a key that is missing.
+// A key destroyed behind our back is a key that is missing.
 func TestKeyDestroyedElsewhere(t *testing.T) {
 	token := provision(t, "hizo")[0]
 	s, _ := used(t, config(token))

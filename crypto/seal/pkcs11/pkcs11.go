@@ -1,11 +1,11 @@
 // Package pkcs11 is a seal that keeps its keys in a PKCS#11 token. It uses the package crypto11.
 //
-// The token generates the keys as sensitive and not extractable. The seal reads these attributes back before it uses a key. It
-// wraps data with C_Encrypt, because SoftHSM has no C_WrapKey for AES-GCM.
+// The token generates the keys as sensitive and not extractable. The seal reads these attributes back before it uses a key. A key
+// is for HMAC-SHA-256 or for AES-GCM, and keeps its format of records (package seal). Open tries which of them the token can do.
 //
 // Failures: after any error that the caller did not cause, the seal closes its connection to the token. Then it connects again,
 // logs in and finds its keys again: once within the same call, and at every later call. So it recovers when a token comes back.
-// It does not connect again after a refused PIN, because tokens lock, nor when the token has another identity key than before. A
+// It does not connect again after a refused PIN, because tokens lock. It uses no token with another serial number or identity key. A
 // call into the module that hangs can't be ended. Its caller gets ErrDevice after Config.Timeout.
 //
 // A process initialises a PKCS#11 module once. All seals of a process share that, and with it the environment variable
@@ -14,6 +14,7 @@
 package pkcs11
 
 import (
+	"cmp"
 	"context"
 	"crypto"
 	"crypto/ecdsa"
@@ -23,6 +24,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/crypto/seal"
@@ -35,13 +37,23 @@ type Config struct {
 	TokenSerial string
 	PINFile     string // mode 0600, or a pipe such as /dev/fd/3; Open reads it once
 
+	// RefusalFile is written when the token refuses the PIN. Open then does not try that PIN on that token again. The file says
+	// nothing about the PIN. "": each Open tries.
+	RefusalFile string
+	// Identity is the seal.Fingerprint that the identity key must have. With another key or none, Open returns seal.ErrIdentity
+	// and creates nothing. "": any key, or a new one.
+	Identity string
+
 	// KeyPrefix is the first part of all keys' labels. With different prefixes, nodes can share a token. Default "hizo/".
 	KeyPrefix string
 	// Timeout is the longest time for one operation and the wait for a session. Default 10 s.
 	Timeout time.Duration
-	// MaxSessions is the maximum number of concurrent operations. Default 8, at least 2.
+	// MaxSessions is the maximum number of concurrent operations. Default 8, at least 2. Signatures get a quarter of them,
+	// so they never keep the other operations from the token.
 	MaxSessions int
 }
+
+func (c Config) signSessions() int { return max(1, c.MaxSessions/4) }
 
 func (c Config) token() string {
 	var by []string
@@ -54,30 +66,39 @@ func (c Config) token() string {
 	return "token with " + strings.Join(by, " and ")
 }
 
-// ErrConfig means that a Config is incomplete.
-var ErrConfig = errors.New("PKCS#11 configuration")
-
 // Seal implements seal.Seal with a token.
 type Seal struct {
-	cfg   Config
-	slots chan struct{} // has an element for each running call, also for those that hang
+	cfg                Config
+	calls              calls
+	signatures, duties lane
+	hmacAllowed        atomic.Bool
+	refused            chan error
+
+	// Open sets these.
+	identity    *signer
+	serial      string
+	description seal.Description
 
 	// objects is locked for writing while a key is created or destroyed, for two reasons: a token accepts a second key with the
 	// same label, and SoftHSM 2.6.1 answers searches with CKR_GENERAL_ERROR meanwhile.
 	objects sync.RWMutex
+	can     ability // guarded by objects
 
-	mu       sync.Mutex
-	pin      string // crypto11 wants a string, so it can't be wiped
-	conn     *connection
-	closing  <-chan struct{} // open while the last connection is being closed
-	fatal    error           // if set, the seal does not connect again
-	identity *signer
+	mu      sync.Mutex
+	pin     string // miekg/pkcs11 wants a string, so it can't be wiped
+	conn    *connection
+	closing <-chan struct{} // open while the last connection is being closed
+	fatal   error           // if set, the seal does not connect again
 }
 
-var _ seal.Seal = (*Seal)(nil)
+var _ interface {
+	seal.Seal
+	seal.Upgrader
+	seal.Describer
+} = (*Seal)(nil)
 
-// Open logs in to the token. It creates the identity key if the token has none. Errors: seal.ErrPermissions, ErrPIN, ErrNoToken,
-// ErrAmbiguous, ErrExtractable and ErrDevice.
+// Open logs in to the token and tries what it can. It creates the identity key if the token has none. Errors: ErrConfig, ErrFull,
+// *seal.UnsupportedError, seal.ErrPermissions, ErrPIN, ErrNoToken, ErrAmbiguous, ErrIdentity, ErrExtractable and ErrDevice.
 func Open(cfg Config) (*Seal, error) {
 	if cfg.KeyPrefix == "" {
 		cfg.KeyPrefix = "hizo/"
@@ -107,65 +128,77 @@ func Open(cfg Config) (*Seal, error) {
 	if pin == "" {
 		return nil, fmt.Errorf("open seal: %s is empty: %w", cfg.PINFile, seal.ErrPIN)
 	}
-	s := &Seal{cfg: cfg, pin: pin, slots: make(chan struct{}, cfg.MaxSessions)}
-	ctx, cancel := context.WithTimeout(context.Background(), cfg.Timeout)
+	s := &Seal{
+		cfg: cfg, pin: pin, calls: calls{timeout: cfg.Timeout}, refused: make(chan error, 1),
+		signatures: make(lane, cfg.signSessions()), duties: make(lane, cfg.MaxSessions-cfg.signSessions()),
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 3*cfg.Timeout) // the login, the tries, the identity key
 	defer cancel()
-	err = bounded(ctx, s.slots, func() error {
-		conn, err := connect(cfg, pin, true)
+	err = s.calls.run(ctx, s.duties, func() error {
+		conn, err := connect(cfg)
 		if err != nil {
 			return err
 		}
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.fatal != nil { // Open has returned already
-			closeContext(conn)
-			return s.fatal
+		if err = conn.login(cfg, pin); err == nil {
+			err = s.prepare(conn)
 		}
-		s.conn = conn
-		s.identity = &signer{seal: s, public: conn.identity.Public().(*ecdsa.PublicKey)} // openIdentity checked
-		return nil
+		s.mu.Lock()
+		if err = cmp.Or(err, s.fatal); err == nil { // fatal: Open has returned already
+			s.conn = conn
+		}
+		s.mu.Unlock()
+		if err != nil {
+			<-conn.close()
+		}
+		return err
 	})
 	if err != nil {
-		s.mu.Lock()
-		s.fatal = seal.ErrClosed
-		s.mu.Unlock()
-		return nil, fmt.Errorf("open seal: %w", err)
+		return nil, errors.Join(fmt.Errorf("open seal: %w", err), s.Close())
 	}
 	return s, nil
 }
 
-// bounded runs f and returns its error, or ErrDevice if ctx ends first. f then runs on and keeps its slot.
-func bounded(ctx context.Context, slots chan struct{}, f func() error) error {
-	select {
-	case slots <- struct{}{}:
-	case <-ctx.Done():
-		return fmt.Errorf("%w (all sessions are busy: %w)", seal.ErrDevice, context.Cause(ctx))
-	}
-	done := make(chan error, 1)
-	go func() {
-		defer func() { <-slots }()
-		done <- f()
-	}()
-	select {
-	case err := <-done:
+// prepare checks that the token is the right one and can keep a node's keys. Only then does it create an identity key.
+func (s *Seal) prepare(c *connection) (err error) {
+	if err := c.findIdentity(); err != nil {
 		return err
-	case <-ctx.Done():
-		return fmt.Errorf("%w (no answer: %w)", seal.ErrDevice, context.Cause(ctx))
 	}
+	if s.cfg.Identity != "" {
+		if err := seal.CheckIdentity(c.identity, s.cfg.Identity); err != nil {
+			return fmt.Errorf("%s: %w", s.cfg.token(), err)
+		}
+	}
+	if s.can, err = c.findAbility(); err != nil {
+		// A token that makes no more keys, for example a full one, still serves the node whose keys it has.
+		if errors.Is(err, seal.ErrDevice) || c.with(func(s session) error { _, err := s.key(seal.Local); return err }) != nil {
+			return fmt.Errorf("%s: %w", s.cfg.token(), err)
+		}
+	}
+	if c.identity == nil {
+		err = c.createIdentity()
+	} else {
+		err = c.trySigning()
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", s.cfg.token(), err)
+	}
+	s.identity = &signer{seal: s, public: c.identity.Public().(*ecdsa.PublicKey)} // findIdentity checked
+	s.serial, s.description = c.token.SerialNumber, c.describe()
+	return nil
 }
 
 // read runs f, which creates and destroys no keys.
-func (s *Seal) read(ctx context.Context, f func(*connection) error) error {
-	return s.do(ctx, func(c *connection) error {
+func (s *Seal) read(ctx context.Context, f func(session) error) error {
+	return s.do(ctx, s.duties, func(c *connection) error {
 		s.objects.RLock()
 		defer s.objects.RUnlock()
-		return f(c)
+		return c.with(f)
 	})
 }
 
 // write runs f, which creates or destroys keys, while nothing else runs.
 func (s *Seal) write(ctx context.Context, f func(*connection) error) error {
-	return s.do(ctx, func(c *connection) error {
+	return s.do(ctx, s.duties, func(c *connection) error {
 		s.objects.Lock()
 		defer s.objects.Unlock()
 		return f(c)
@@ -173,13 +206,13 @@ func (s *Seal) write(ctx context.Context, f func(*connection) error) error {
 }
 
 // do runs f. If the device fails, do runs f once more on a new connection, unless the outcome of the first run is unknown.
-func (s *Seal) do(ctx context.Context, f func(*connection) error) error {
+func (s *Seal) do(ctx context.Context, l lane, f func(*connection) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeout)
 	defer cancel()
-	return bounded(ctx, s.slots, func() error {
+	return s.calls.run(ctx, l, func() error {
 		for tries := 1; ; tries++ {
 			conn, err := s.connection(ctx)
 			if err != nil {
@@ -215,24 +248,43 @@ func (s *Seal) connection(ctx context.Context) (*connection, error) {
 			return nil, fmt.Errorf("%w (the last connection does not close)", seal.ErrDevice)
 		}
 	}
-	conn, err := connect(s.cfg, s.pin, false)
-	switch {
-	case err == nil:
-	case errors.Is(err, seal.ErrDevice):
-		return nil, err
-	case errors.Is(err, seal.ErrPIN) || errors.Is(err, seal.ErrIdentity) || errors.Is(err, seal.ErrExtractable):
-		s.fatal = err
-		return nil, err
-	default: // no token matches, or several do; that may change
+	conn, err := connect(s.cfg)
+	if errors.Is(err, seal.ErrNoToken) {
 		return nil, fmt.Errorf("%w (%w)", seal.ErrDevice, err)
 	}
-	if !s.identity.public.Equal(conn.identity.Public()) {
-		s.fatal = fmt.Errorf("%s: %w", s.cfg.token(), seal.ErrIdentity)
-		s.closing = closeContext(conn)
-		return nil, s.fatal
+	if err != nil {
+		return nil, err
+	}
+	if err := s.resume(conn); err != nil {
+		s.closing = conn.close()
+		if errors.Is(err, seal.ErrPIN) {
+			s.fatal = err
+			s.refused <- err
+		}
+		return nil, err
 	}
 	s.conn = conn
 	return conn, nil
+}
+
+// resume logs in again, if the token is still the one that Open found.
+func (s *Seal) resume(c *connection) error {
+	if c.token.SerialNumber != s.serial {
+		return fmt.Errorf("%s: %w (its serial number is %q instead of %q, so no PIN was tried; if the keys were moved to it, restart the node)",
+			s.cfg.token(), seal.ErrIdentity, c.token.SerialNumber, s.serial)
+	}
+	if err := c.login(s.cfg, s.pin); err != nil {
+		return err
+	}
+	switch err := c.findIdentity(); {
+	case err != nil:
+		return err
+	case c.identity == nil: // the key is gone, or invisible because the session was lost or logged out just now
+		return fmt.Errorf("%w (the identity key is not visible: %w)", seal.ErrDevice, seal.ErrIdentity)
+	case !s.identity.public.Equal(c.identity.Public()):
+		return fmt.Errorf("%s: %w", s.cfg.token(), seal.ErrIdentity)
+	}
+	return nil
 }
 
 // drop closes a connection, unless another caller did so already.
@@ -241,22 +293,18 @@ func (s *Seal) drop(conn *connection) {
 	defer s.mu.Unlock()
 	if s.conn == conn {
 		s.conn = nil
-		s.closing = closeContext(conn)
+		s.closing = conn.close()
 	}
 }
 
-// closeContext closes a connection in the background. crypto11 waits for running operations first. Then it finalises the module,
-// if nothing else in this process uses it.
-func closeContext(conn *connection) <-chan struct{} {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		initMu.Lock()
-		defer initMu.Unlock()
-		_ = conn.ctx.Close() // always nil
-	}()
-	return done
-}
+// Refused delivers one error if the token refuses the PIN when the seal connects again. The seal is then of no more use.
+func (s *Seal) Refused() <-chan error { return s.refused }
+
+// AllowHMAC implements seal.Upgrader.
+func (s *Seal) AllowHMAC() { s.hmacAllowed.Store(true) }
+
+// Describe implements seal.Describer.
+func (s *Seal) Describe() seal.Description { return s.description }
 
 // Kind implements seal.Seal.
 func (*Seal) Kind() seal.Kind { return seal.PKCS11 }
@@ -269,7 +317,16 @@ func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	if err := h.Check(); err != nil {
 		return err
 	}
-	return s.write(ctx, func(c *connection) error { return c.create(h) })
+	return s.write(ctx, func(c *connection) error {
+		if err := c.with(func(s session) error { return s.absent(h) }); err != nil {
+			return err
+		}
+		t, err := s.nextTemplate(c)
+		if err != nil {
+			return fmt.Errorf("create key %s: %w", h, err)
+		}
+		return c.with(func(s session) error { return s.create(h, t) })
+	})
 }
 
 // Wrap implements seal.Seal.
@@ -284,15 +341,19 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	plaintext, aad = slices.Clone(plaintext), slices.Clone(aad)
 	defer clear(plaintext) // a call that runs on then wraps zeros, and its result is dropped
 	out := make(chan []byte, 1)
-	err := s.read(ctx, func(c *connection) error {
-		b, err := c.wrap(h, plaintext, aad)
+	err := s.read(ctx, func(s session) error {
+		k, err := s.key(h)
+		if err != nil {
+			return err
+		}
+		b, err := s.wrap(k, plaintext, aad)
 		if err == nil {
 			out <- b
 		}
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("wrap: %w", err)
+		return nil, fmt.Errorf("wrap with key %s: %w", h, err)
 	}
 	return <-out, nil
 }
@@ -304,15 +365,19 @@ func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte
 	}
 	ciphertext, aad = slices.Clone(ciphertext), slices.Clone(aad)
 	out := make(chan []byte, 1)
-	err := s.read(ctx, func(c *connection) error {
-		b, err := c.unwrap(h, ciphertext, aad)
+	err := s.read(ctx, func(s session) error {
+		k, err := s.key(h)
+		if err != nil {
+			return err
+		}
+		b, err := s.unwrap(k, ciphertext, aad)
 		if err == nil {
 			out <- b
 		}
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("unwrap: %w", err)
+		return nil, fmt.Errorf("unwrap with key %s: %w", h, err)
 	}
 	return <-out, nil
 }
@@ -322,14 +387,16 @@ func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
 	if err := h.Check(); err != nil {
 		return err
 	}
-	return s.write(ctx, func(c *connection) error { return c.destroy(h) })
+	return s.write(ctx, func(c *connection) error {
+		return c.with(func(s session) error { return s.destroy(h) })
+	})
 }
 
 // Keys implements seal.Seal.
 func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 	out := make(chan []seal.Handle, 1)
-	err := s.read(ctx, func(c *connection) error {
-		handles, err := c.list()
+	err := s.read(ctx, func(s session) error {
+		handles, err := s.list()
 		if err == nil {
 			out <- handles
 		}
@@ -343,7 +410,7 @@ func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 
 // Healthy implements seal.Seal. It connects again if the connection was lost.
 func (s *Seal) Healthy(ctx context.Context) error {
-	return s.read(ctx, (*connection).alive)
+	return s.read(ctx, session.alive)
 }
 
 // Close closes all sessions, which logs out. It waits for running operations, at most for Config.Timeout.
@@ -353,7 +420,7 @@ func (s *Seal) Close() error {
 	s.conn, s.closing, s.fatal, s.pin = nil, nil, fmt.Errorf("%w", seal.ErrClosed), ""
 	s.mu.Unlock()
 	if conn != nil {
-		closing = closeContext(conn)
+		closing = conn.close()
 	}
 	if closing == nil {
 		return nil
@@ -384,12 +451,14 @@ func (s *signer) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts) (
 	}
 	digest = slices.Clone(digest)
 	out := make(chan []byte, 1)
-	err := s.seal.read(context.Background(), func(c *connection) error {
+	err := s.seal.do(context.Background(), s.seal.signatures, func(c *connection) error {
+		s.seal.objects.RLock()
+		defer s.seal.objects.RUnlock()
 		b, err := c.identity.Sign(random, digest, opts)
 		if err == nil {
 			out <- b
 		}
-		return classify(err)
+		return classify(needECDSA, err)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("sign: %w", err)

@@ -61,3 +61,17 @@ func TestConformance(t *testing.T) {
 		}}
 	})
 }
+
+func TestConformanceHMAC(t *testing.T) {
+	sealtest.Run(t, func(t *testing.T) sealtest.Device {
+		token := provision(t, "hizo")[0]
+		return sealtest.Device{Open: func(t *testing.T) seal.Seal {
+			s, err := pkcs11.Open(config(token))
+			if err != nil {
+				t.Fatal(err)
+			}
+			s.AllowHMAC()
+			return s
+		}}
+	})
+}

@@ -15,13 +15,13 @@ import (
 // than there are sessions.
 func TestHungModule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		slots := make(chan struct{}, 2)
+		slots, c := make(lane, 2), &calls{timeout: time.Minute}
 		release := make(chan struct{})
 		var started atomic.Int64
 		call := func() error {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			return bounded(ctx, slots, func() error { started.Add(1); <-release; return nil })
+			return c.run(ctx, slots, func() error { started.Add(1); <-release; return nil })
 		}
 		for i := range 5 {
 			begin := time.Now()

@@ -1,0 +1,31 @@
+package seal
+
+import (
+	"crypto"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/hex"
+	"fmt"
+)
+
+// Fingerprint returns the name of an identity key for people: the SHA-256 of its PKIX encoding, in hex.
+func Fingerprint(identity crypto.Signer) (string, error) {
+	der, err := x509.MarshalPKIXPublicKey(identity.Public())
+	if err != nil {
+		return "", fmt.Errorf("identity key: %w", err)
+	}
+	sum := sha256.Sum256(der)
+	return hex.EncodeToString(sum[:]), nil
+}
+
+// CheckIdentity returns ErrIdentity if identity is nil or has another Fingerprint than want.
+func CheckIdentity(identity crypto.Signer, want string) error {
+	if identity == nil {
+		return fmt.Errorf("%w (it has no identity key)", ErrIdentity)
+	}
+	got, err := Fingerprint(identity)
+	if err == nil && got != want {
+		return fmt.Errorf("%w (it has the key %s)", ErrIdentity, got)
+	}
+	return err
+}

@@ -1,0 +1,177 @@
+package pkcs11
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"strings"
+
+	p11 "github.com/miekg/pkcs11"
+
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+// key is the secret key of a handle. Its type decides the format of its records.
+type key struct {
+	name   seal.Handle
+	object p11.ObjectHandle
+	format byte
+}
+
+func flags(value bool, types ...uint) (list []*p11.Attribute) {
+	for _, t := range types {
+		list = append(list, p11.NewAttribute(t, value))
+	}
+	return list
+}
+
+// assertSealed checks the attributes of a key in the token: the token must never give the key out.
+func assertSealed(attribute func(which uint) ([]byte, error)) error {
+	for which, want := range map[uint]byte{p11.CKA_EXTRACTABLE: 0, p11.CKA_SENSITIVE: 1} {
+		value, err := attribute(which)
+		if err != nil {
+			return err
+		}
+		if !bytes.Equal(value, []byte{want}) {
+			return seal.ErrExtractable
+		}
+	}
+	// A key that was extractable earlier may have been extracted. Some tokens don't record that.
+	if never, err := attribute(p11.CKA_NEVER_EXTRACTABLE); err == nil && bytes.Equal(never, []byte{0}) {
+		return seal.ErrExtractable
+	}
+	return nil
+}
+
+func (c *connection) label(h seal.Handle) string { return c.prefix + "key/" + string(h) }
+
+// find returns the secret keys with this label. The label "" matches all.
+func (s session) find(label string) ([]p11.ObjectHandle, error) {
+	found, err := s.search(p11.CKO_SECRET_KEY, label)
+	if err != nil || len(found) > 0 {
+		return found, err
+	}
+	// If something has logged the session out, the token hides private objects. alive notices that. Search again after it,
+	// because another connection may have logged in between.
+	if err := s.alive(); err != nil {
+		return nil, err
+	}
+	return s.search(p11.CKO_SECRET_KEY, label)
+}
+
+// key returns the key of a handle. It checks the key's attributes at its first use.
+func (s session) key(h seal.Handle) (key, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if k, ok := s.keys[h]; ok {
+		return k, nil
+	}
+	found, err := s.find(s.label(h))
+	switch {
+	case err != nil:
+		return key{}, err
+	case len(found) == 0:
+		return key{}, seal.ErrNoKey
+	case len(found) > 1:
+		return key{}, fmt.Errorf("%d keys: %w", len(found), seal.ErrAmbiguous)
+	}
+	k, err := s.inspect(h, found[0])
+	if err == nil {
+		s.keys[h] = k
+	}
+	return k, err
+}
+
+func (s session) inspect(h seal.Handle, object p11.ObjectHandle) (key, error) {
+	if err := assertSealed(func(which uint) ([]byte, error) { return s.attribute(object, which) }); err != nil {
+		return key{}, err
+	}
+	keyType, err := s.attribute(object, p11.CKA_KEY_TYPE)
+	if bytes.Equal(keyType, p11.NewAttribute(p11.CKA_KEY_TYPE, p11.CKK_AES).Value) {
+		return key{h, object, seal.FormatAES}, nil
+	}
+	return key{h, object, seal.FormatHMAC}, err
+}
+
+func (c *connection) forget(h seal.Handle) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.keys, h)
+}
+
+// absent returns ErrKeyExists if the handle has a key.
+func (s session) absent(h seal.Handle) error {
+	found, err := s.find(s.label(h))
+	if len(found) > 0 {
+		return fmt.Errorf("create key %s: %w", h, seal.ErrKeyExists)
+	}
+	return err
+}
+
+func (s session) create(h seal.Handle, t *template) error {
+	s.forget(h)
+	object, err := s.generate(t, s.label(h), true)
+	if err == nil {
+		if _, err = s.inspect(h, object); err != nil && !errors.Is(err, seal.ErrDevice) {
+			err = errors.Join(err, s.delete(object))
+		}
+	}
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, seal.ErrDevice):
+		return &unknownOutcomeError{h, err}
+	}
+	return fmt.Errorf("create key %s: %w", h, err)
+}
+
+// unknownOutcomeError means that the device failed while it created a key.
+type unknownOutcomeError struct {
+	handle seal.Handle
+	err    error
+}
+
+func (e *unknownOutcomeError) Error() string {
+	return fmt.Sprintf("create key %s: %v; it is unknown whether the key exists now", e.handle, e.err)
+}
+
+func (e *unknownOutcomeError) Unwrap() error { return e.err }
+
+func (s session) delete(objects ...p11.ObjectHandle) error {
+	for _, object := range objects {
+		if err := s.module.DestroyObject(s.handle, object); err != nil {
+			return classify(needDestroy, err)
+		}
+	}
+	return nil
+}
+
+func (s session) destroy(h seal.Handle) error {
+	defer s.forget(h)
+	found, err := s.find(s.label(h))
+	if err == nil {
+		err = s.delete(found...)
+	}
+	if err != nil {
+		return fmt.Errorf("destroy key %s: %w", h, err)
+	}
+	return nil
+}
+
+func (s session) list() ([]seal.Handle, error) {
+	found, err := s.find("")
+	if err != nil {
+		return nil, err
+	}
+	var handles []seal.Handle
+	for _, object := range found {
+		label, err := s.attribute(object, p11.CKA_LABEL)
+		if err != nil {
+			return nil, err
+		}
+		if name, ok := strings.CutPrefix(string(label), s.label("")); ok && seal.Handle(name).Check() == nil {
+			handles = append(handles, seal.Handle(name))
+		}
+	}
+	return handles, nil
+}

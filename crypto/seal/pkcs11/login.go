@@ -1,0 +1,173 @@
+package pkcs11
+
+import (
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	p11 "github.com/miekg/pkcs11"
+
+	"github.com/hizo/hizo/crypto/aad"
+	"github.com/hizo/hizo/crypto/durable"
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+// login tries the PIN once, unless this token has refused it before.
+func (c *connection) login(cfg Config, pin string) error {
+	refused := func(format string, args ...any) error {
+		return fmt.Errorf("%s: %w. %s", cfg.token(), seal.ErrPIN, fmt.Sprintf(format, args...))
+	}
+	if c.token.Flags&p11.CKF_USER_PIN_LOCKED != 0 {
+		return refused("No login was tried. %s", triesLeft(c.token.Flags))
+	}
+	mark := refusal{marker: cfg.RefusalFile, pinFile: cfg.PINFile, attempt: aad.Tuple("hizo/seal/refused-pin/v1", []byte(c.token.Label), []byte(c.token.SerialNumber), []byte(pin))}
+	defer clear(mark.attempt)
+	if why := mark.blocks(); why != "" {
+		return refused("No login was tried this time, because %s. %s. To try the PIN as it is, delete %s", why, triesLeft(c.token.Flags), mark.marker)
+	}
+	// If the last refusal could not be recorded, this one might not be either. Restarts would then use up all tries.
+	if c.token.Flags&(p11.CKF_USER_PIN_COUNT_LOW|p11.CKF_USER_PIN_FINAL_TRY) != 0 {
+		if err := mark.writable(); err != nil {
+			return refused("No login was tried this time, because another refusal could not be recorded: %v", err)
+		}
+	}
+	return c.with(func(s session) error {
+		err := s.module.Login(s.handle, p11.CKU_USER, pin)
+		switch {
+		case err == nil:
+			mark.remove()
+			return nil
+		case hasCode(err, p11.CKR_USER_ALREADY_LOGGED_IN):
+			return nil
+		case !hasCode(err, p11.CKR_PIN_INCORRECT, p11.CKR_PIN_INVALID, p11.CKR_PIN_LEN_RANGE, p11.CKR_PIN_EXPIRED, p11.CKR_PIN_LOCKED, p11.CKR_USER_PIN_NOT_INITIALIZED):
+			return classify("a login with a user's PIN", err)
+		}
+		recorded := mark.record()
+		now, _ := s.module.GetTokenInfo(s.slot) // without flags, triesLeft says that the token does not tell
+		return errors.Join(refused("If %s is right, check that this is the node's own token. %s (%v)", cfg.PINFile, triesLeft(now.Flags), err), recorded)
+	})
+}
+
+// triesLeft puts a token's flags into words. PKCS#11 has no counter (version 2.40, section 3.2).
+func triesLeft(flags uint) string {
+	switch {
+	case flags&p11.CKF_USER_PIN_LOCKED != 0:
+		return "No tries are left: have the token's security officer unlock the PIN. Don't initialise the token, which destroys its keys"
+	case flags&p11.CKF_USER_PIN_FINAL_TRY != 0:
+		return "One try is left before the token locks"
+	case flags&p11.CKF_USER_PIN_COUNT_LOW != 0:
+		return "The token has counted a wrong PIN, and does not tell how many tries are left"
+	}
+	return "The token does not tell how many tries are left"
+}
+
+// refusal remembers a refused PIN from one process to the next. It goes by the PIN itself, because a pipe or a credential of
+// systemd is a new file at each start. A refused PIN may be the right one with a typing mistake, so nothing that depends on it
+// may be on the data disk. There are two files:
+//
+//	marker   on the data disk                   a random key
+//	digest   in memory, or beside the PIN file  HMAC-SHA-256(key, token and PIN)
+//
+// A marker without its digest, as after a reboot or a crash between the two writes, blocks every PIN until an operator deletes it.
+type refusal struct {
+	marker  string // "": nothing is remembered
+	pinFile string
+	attempt []byte // token and PIN
+}
+
+// digestFiles returns the places for the digest, the best one first.
+func (r refusal) digestFiles(key []byte) (paths []string) {
+	runtime, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":") // of systemd
+	dirs := []string{runtime, "/dev/shm"}
+	if info, err := os.Lstat(r.pinFile); err == nil && info.Mode().IsRegular() { // beside a pipe or link, the disk holds no PIN
+		dirs = []string{runtime, filepath.Dir(r.pinFile), "/dev/shm"}
+	}
+	for _, dir := range dirs {
+		if dir != "" {
+			paths = append(paths, filepath.Join(dir, fmt.Sprintf(".hizo-refused-%.16x", sha256.Sum256(key))))
+		}
+	}
+	return paths
+}
+
+func (r refusal) digest(key []byte) []byte {
+	mac := hmac.New(sha256.New, key)
+	mac.Write(r.attempt)
+	return mac.Sum(nil)
+}
+
+// blocks returns the reason not to try the PIN, or "".
+func (r refusal) blocks() string {
+	key, err := os.ReadFile(r.marker)
+	if errors.Is(err, fs.ErrNotExist) {
+		return ""
+	}
+	if err != nil {
+		return fmt.Sprintf("the record of an earlier refusal can't be read (%v)", err)
+	}
+	for _, path := range r.digestFiles(key) {
+		if info, err := os.Lstat(path); err != nil || !info.Mode().IsRegular() {
+			continue
+		}
+		if digest, err := seal.ReadSecretFile(path); err == nil { // refuses the files of other users
+			if hmac.Equal(digest.Reveal(), r.digest(key)) {
+				return "the PIN in " + r.pinFile + " has not changed since the refusal"
+			}
+			return ""
+		}
+	}
+	return "it is not known any more which PIN was refused"
+}
+
+func (r refusal) record() error {
+	if r.marker == "" {
+		return nil
+	}
+	if old, err := os.ReadFile(r.marker); err == nil {
+		r.removeDigest(old)
+	}
+	key := []byte(rand.Text() + "\n")
+	if err := writeMarker(r.marker, key); err != nil {
+		return fmt.Errorf("the next start may try this PIN again, so stop the service: %w", err)
+	}
+	for _, path := range r.digestFiles(key) {
+		if durable.WriteFile(path, r.digest(key)) == nil {
+			break
+		}
+	}
+	return nil
+}
+
+func (r refusal) writable() error {
+	if r.marker == "" {
+		return nil
+	}
+	defer os.Remove(r.marker + ".try")
+	return writeMarker(r.marker+".try", []byte("\n"))
+}
+
+func writeMarker(path string, content []byte) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+	return durable.WriteFile(path, content)
+}
+
+// remove forgets the refusal. If the marker stays, so does its digest, and both block only the PIN that was refused.
+func (r refusal) remove() {
+	if key, err := os.ReadFile(r.marker); err == nil && os.Remove(r.marker) == nil {
+		r.removeDigest(key)
+	}
+}
+
+func (r refusal) removeDigest(key []byte) {
+	for _, path := range r.digestFiles(key) {
+		_ = os.Remove(path) // only one of them exists
+	}
+}
