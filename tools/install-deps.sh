@@ -21,6 +21,7 @@ present() {
         { compgen -G '/usr/lib/softhsm/libsofthsm2.so' || compgen -G '/usr/lib/*/softhsm/libsofthsm2.so'; } >/dev/null ;;
     protobuf-compiler) command -v protoc >/dev/null ;;
     etcd-server) command -v etcd >/dev/null ;;
+    swtpm | openssl) command -v "$1" >/dev/null ;;
     python3) command -v python3 >/dev/null ;;
     gcc) command -v "${CC:-gcc}" >/dev/null ;;
     postgresql) compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null ;;

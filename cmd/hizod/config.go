@@ -73,7 +73,8 @@ type GossipConfig struct {
 
 // SealConfig says where this node keeps its keys.
 type SealConfig struct {
-	Type     string         `yaml:"type"` // pkcs11 or software
+	Type     string         `yaml:"type"` // tpm, pkcs11 or software
+	TPM      TPMConfig      `yaml:"tpm"`
 	PKCS11   PKCS11Config   `yaml:"pkcs11"`
 	Software SoftwareConfig `yaml:"software"`
 }
@@ -200,6 +201,7 @@ func (c *Config) fill() {
 	def(&c.Peers.Advertise, c.Peers.Listen)
 	def(&c.Clients.Advertise, c.Clients.Listen)
 	credential(&c.Seal.PKCS11.PINFile)
+	credential(&c.Seal.TPM.OwnerPasswordFile)
 	if c.Backup.S3 != nil {
 		credential(&c.Backup.S3.CredentialsFile)
 	}
@@ -212,6 +214,9 @@ func (c *Config) fill() {
 			reserve = 32
 		}
 		c.Disk.ReserveMiB = &reserve
+	}
+	if c.Seal.Type == "tpm" && c.DataDir != "" {
+		def(&c.Seal.TPM.File, filepath.Join(c.DataDir, "tpm.json"))
 	}
 	if c.Seal.Type == "software" && c.DataDir != "" {
 		def(&c.Seal.Software.File, filepath.Join(c.DataDir, "software-seal.key"))
@@ -288,11 +293,13 @@ func (c *Config) check() error {
 		} else if within(c.DataDir, p.PINFile) && !c.Development {
 			bad("seal.pkcs11.pin_file: is in data_dir, so a stolen disk would include the PIN: keep it elsewhere")
 		}
+	case "tpm":
+		c.Seal.TPM.check(bad)
 	case "software":
 	case "":
-		bad("seal.type: missing; pkcs11, or software for trying things out")
+		bad("seal.type: missing; tpm, pkcs11, or software for trying things out")
 	default:
-		bad("seal.type: %q is unknown; pkcs11 or software", c.Seal.Type)
+		bad("seal.type: %q is unknown; tpm, pkcs11 or software", c.Seal.Type)
 	}
 	if c.Join != nil && c.Join.TokenFile == "" {
 		bad("join.token_file: missing")

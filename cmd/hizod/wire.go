@@ -16,6 +16,7 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/pkcs11"
 	"github.com/hizo/hizo/crypto/seal/software"
+	"github.com/hizo/hizo/crypto/seal/tpm"
 	"github.com/hizo/hizo/transport"
 )
 
@@ -31,8 +32,14 @@ func openSeal(cfg SealConfig, log *slog.Logger) (seal.Seal, error) {
 			Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial,
 			PINFile: p.PINFile, KeyPrefix: p.KeyPrefix,
 		})
+	case "tpm":
+		t, err := cfg.TPM.load()
+		if err != nil {
+			return nil, err
+		}
+		return tpm.Open(t)
 	case "software":
-		log.Warn("the keys of this node are not in hardware: whoever copies the key file and the data directory has its share of the root key; use a PKCS#11 token in production",
+		log.Warn("the keys of this node are not in hardware: whoever copies the key file and the data directory has its share of the root key; use a TPM or a PKCS#11 token in production",
 			"file", cfg.Software.File)
 		return software.Open(cfg.Software.File)
 	}

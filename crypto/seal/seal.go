@@ -1,8 +1,8 @@
 // Package seal is the interface to a node's seal: the device with the node's keys, usually an HSM. A seal encrypts ("wraps")
 // small secrets under keys that never leave it, and signs as the node.
 //
-// Package pkcs11 is a seal for all devices with a PKCS#11 library. Package software is a seal in a file, for development. Both
-// pass the tests of package sealtest.
+// Package pkcs11 is a seal for all devices with a PKCS#11 library. Package tpm is a seal in a TPM 2.0. Package software is a seal
+// in a file, for development. All pass the tests of package sealtest.
 package seal
 
 import (

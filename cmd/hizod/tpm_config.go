@@ -1,0 +1,70 @@
+package main
+
+import (
+	"crypto/ecdsa"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"os"
+	"slices"
+
+	"github.com/hizo/hizo/crypto/seal/tpm"
+)
+
+// TPMConfig names a TPM 2.0. All keys are optional.
+type TPMConfig struct {
+	Device            string      `yaml:"device"`              // default /dev/tpmrm0; or the Unix socket of a software TPM
+	File              string      `yaml:"file"`                // default DATA_DIR/tpm.json
+	OwnerPasswordFile string      `yaml:"owner_password_file"` // may begin with $CREDENTIALS_DIRECTORY/
+	Boot              *BootConfig `yaml:"boot"`
+}
+
+// BootConfig binds the node's keys to boot states that an approver has signed.
+type BootConfig struct {
+	PCRs          []uint `yaml:"pcrs"`
+	ApproverFile  string `yaml:"approver_file"`  // a public P-256 key in PEM
+	ApprovalsFile string `yaml:"approvals_file"` // lines from `hizod tpm approve`
+}
+
+func (c TPMConfig) check(bad func(format string, args ...any)) {
+	if c.Boot == nil {
+		return
+	}
+	if len(c.Boot.PCRs) == 0 || slices.Max(c.Boot.PCRs) > tpm.MaxPCR {
+		bad("seal.tpm.boot.pcrs: name at least one PCR from 0 to %d, for example [4, 7, 8, 9]", tpm.MaxPCR)
+	}
+	if c.Boot.ApproverFile == "" {
+		bad("seal.tpm.boot.approver_file: missing; the public key that approves boot states (docs/tpm.md)")
+	}
+	if c.Boot.ApprovalsFile == "" {
+		bad("seal.tpm.boot.approvals_file: missing; the file for the output of `hizod tpm approve`")
+	}
+}
+
+// load returns the configuration for package tpm. It reads the approver's key.
+func (c TPMConfig) load() (tpm.Config, error) {
+	cfg := tpm.Config{Device: c.Device, File: c.File, OwnerPasswordFile: c.OwnerPasswordFile}
+	if c.Boot == nil {
+		return cfg, nil
+	}
+	text, err := os.ReadFile(c.Boot.ApproverFile)
+	if err != nil {
+		return cfg, fmt.Errorf("seal.tpm.boot.approver_file: %w", err)
+	}
+	key, ok := keyFromPEM(text, x509.ParsePKIXPublicKey).(*ecdsa.PublicKey)
+	if !ok {
+		return cfg, fmt.Errorf("seal.tpm.boot.approver_file: %s is not a public P-256 key in PEM; docs/tpm.md shows how to make one", c.Boot.ApproverFile)
+	}
+	cfg.Boot = &tpm.Boot{Approver: key, PCRs: c.Boot.PCRs, Approvals: c.Boot.ApprovalsFile}
+	return cfg, nil
+}
+
+// keyFromPEM returns the key in the first block of text, or nil.
+func keyFromPEM(text []byte, parse func(der []byte) (any, error)) any {
+	if block, _ := pem.Decode(text); block != nil {
+		if key, err := parse(block.Bytes); err == nil {
+			return key
+		}
+	}
+	return nil
+}

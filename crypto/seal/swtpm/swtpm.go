@@ -1,0 +1,124 @@
+// Package swtpm runs a software TPM 2.0, the program swtpm, for development and tests. Its keys are in ordinary files.
+package swtpm
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"syscall"
+	"time"
+)
+
+// ErrNotInstalled means that the program swtpm is missing.
+var ErrNotInstalled = errors.New("swtpm is not installed; install with: sudo apt-get install swtpm")
+
+const (
+	maxSocketPath = 100 // bytes; Linux allows 107
+	startLimit    = 30 * time.Second
+)
+
+// TPM is a software TPM. It ends with this process at the latest. Its methods must not be called concurrently.
+type TPM struct {
+	// Socket is the path for tpm.Config.Device. swtpm serves one connection at a time, and others wait.
+	Socket string
+
+	dir     string
+	temp    string // holds the socket if the path of dir is too long
+	process *os.Process
+	done    chan struct{} // closed when the process has ended
+}
+
+// Installed returns ErrNotInstalled if Start can't work.
+func Installed() error {
+	if _, err := exec.LookPath("swtpm"); err != nil {
+		return ErrNotInstalled
+	}
+	return nil
+}
+
+// Start starts the TPM whose memory is in dir. If dir is empty or missing, the TPM is a new one.
+func Start(dir string) (*TPM, error) {
+	if err := Installed(); err != nil {
+		return nil, err
+	}
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	t := &TPM{dir: dir, Socket: filepath.Join(dir, "socket")}
+	if len(t.Socket) > maxSocketPath {
+		if t.temp, err = os.MkdirTemp("/tmp", "hizo-swtpm"); err != nil { // $TMPDIR may be too long as well
+			return nil, err
+		}
+		t.Socket = filepath.Join(t.temp, "socket")
+	}
+	if err := t.PowerOn(); err != nil {
+		return nil, errors.Join(err, t.Close())
+	}
+	return t, nil
+}
+
+// PowerOn starts the TPM again after PowerOff, on the same socket. Its PCRs are reset.
+func (t *TPM) PowerOn() error {
+	// The paths are relative, because swtpm's options can't hold a comma.
+	cmd := exec.Command("swtpm", "socket", "--tpm2", "--tpmstate", "dir=.,mode=0600", "--flags", "not-need-init,startup-clear",
+		"--server", "type=unixio,mode=0600,path="+filepath.Join(t.temp, "socket"))
+	var output bytes.Buffer
+	cmd.Dir, cmd.Stderr = t.dir, &output
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	started, done := make(chan error), make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.LockOSThread() // the kernel sends Pdeathsig when the thread that started the process ends
+		defer runtime.UnlockOSThread()
+		started <- cmd.Start()
+		_ = cmd.Wait() // it ends by a signal
+	}()
+	if err := <-started; err != nil {
+		return fmt.Errorf("start swtpm: %w", err)
+	}
+	t.process, t.done = cmd.Process, done
+	for limit := time.After(startLimit); ; {
+		c, err := net.Dial("unix", t.Socket)
+		if err == nil {
+			return c.Close()
+		}
+		select {
+		case <-done:
+			return fmt.Errorf("swtpm in %s ended at its start: %s", t.dir, bytes.TrimSpace(output.Bytes()))
+		case <-limit:
+			t.PowerOff()
+			return fmt.Errorf("swtpm did not start within %v: %w", startLimit, err)
+		case <-time.After(5 * time.Millisecond):
+		}
+	}
+}
+
+// PowerOff stops the TPM as a power loss does: without TPM2_Shutdown. It lets swtpm finish writing its file.
+func (t *TPM) PowerOff() {
+	if t.process == nil {
+		return
+	}
+	_ = t.process.Signal(syscall.SIGTERM) // it may have ended already
+	select {
+	case <-t.done:
+	case <-time.After(2 * time.Second):
+		_ = t.process.Kill()
+		<-t.done
+	}
+	t.process = nil
+}
+
+// Close stops the TPM. Its memory stays in its directory.
+func (t *TPM) Close() error {
+	t.PowerOff()
+	return errors.Join(os.RemoveAll(t.Socket), os.RemoveAll(t.temp))
+}

@@ -1,0 +1,129 @@
+package tpm
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"math/big"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/google/go-tpm/tpm2"
+)
+
+// MaxPCR is the number of the last PCR.
+const MaxPCR = 23
+
+const (
+	approvalAlgorithm = "ecdsa-p256-sha256"
+	policyRef         = "hizo/seal/tpm/boot/v1" // what the approver's key signs for other programs does not count
+)
+
+var errApprover = errors.New("the approver's key must be a P-256 key")
+
+// BootState is the SHA-256 values of some PCRs, by number.
+type BootState map[uint][32]byte
+
+// String returns the form "7=HEX,9=HEX".
+func (s BootState) String() string {
+	var parts []string
+	for _, pcr := range slices.Sorted(maps.Keys(s)) {
+		parts = append(parts, fmt.Sprintf("%d=%x", pcr, s[pcr]))
+	}
+	return strings.Join(parts, ",")
+}
+
+// ParseBootState reads the form of String, with at least one PCR.
+func ParseBootState(text string) (BootState, error) {
+	state := BootState{}
+	for part := range strings.SplitSeq(text, ",") {
+		number, digits, _ := strings.Cut(part, "=")
+		pcr, badNumber := strconv.ParseUint(number, 10, 8)
+		value, badValue := hex.DecodeString(digits)
+		if _, twice := state[uint(pcr)]; badNumber != nil || badValue != nil || pcr > MaxPCR || len(value) != 32 || twice {
+			return nil, fmt.Errorf("%q: a boot state names each PCR (0 to %d) once, with 64 hex digits; `hizod tpm boot-state` prints one", part, MaxPCR)
+		}
+		state[uint(pcr)] = [32]byte(value)
+	}
+	return state, nil
+}
+
+func selectPCRs(pcrs ...uint) tpm2.TPMLPCRSelection {
+	return tpm2.TPMLPCRSelection{PCRSelections: []tpm2.TPMSPCRSelection{{Hash: tpm2.TPMAlgSHA256, PCRSelect: tpm2.PCClientCompatible.PCRs(pcrs...)}}}
+}
+
+// policy returns the command that succeeds only in this state (TPM 2.0 Library, part 3, 23.7).
+func (s BootState) policy() tpm2.PolicyPCR {
+	pcrs, sum := slices.Sorted(maps.Keys(s)), sha256.New()
+	for _, pcr := range pcrs {
+		value := s[pcr]
+		sum.Write(value[:])
+	}
+	return tpm2.PolicyPCR{Pcrs: selectPCRs(pcrs...), PcrDigest: tpm2.TPM2BDigest{Buffer: sum.Sum(nil)}}
+}
+
+// digests returns the digest of the state's policy, and the digest that the approver signs (part 3, 23.16).
+func (s BootState) digests() (policy, signed []byte, err error) {
+	policy, err = policyDigest(s.policy())
+	sum := sha256.Sum256(slices.Concat(policy, []byte(policyRef)))
+	return policy, sum[:], err
+}
+
+func policyDigest(command tpm2.PolicyCommand) ([]byte, error) {
+	calculator, err := tpm2.NewPolicyCalculator(tpm2.TPMAlgSHA256)
+	if err != nil {
+		return nil, err
+	}
+	err = command.Update(calculator)
+	return calculator.Hash().Digest, err
+}
+
+// Approve signs a boot state with a P-256 key. It needs no TPM. The approval holds for ever, for all seals of this approver.
+// It is one line: the state, the algorithm, and r(32) s(32) in hex.
+func Approve(key *ecdsa.PrivateKey, state BootState) (string, error) {
+	if key.Curve != elliptic.P256() {
+		return "", errApprover
+	}
+	_, digest, err := state.digests()
+	if err != nil {
+		return "", err
+	}
+	r, s, err := ecdsa.Sign(rand.Reader, key, digest)
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("%s %s %064x%064x", state, approvalAlgorithm, r, s), nil
+}
+
+// findApproval returns the approver's signature of a state, or a *BootError. A wrong line does not hide a right one.
+func (b *Boot) findApproval(state BootState, digest []byte) ([]byte, error) {
+	content, err := os.ReadFile(b.Approvals)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("seal.tpm.boot.approvals_file: %w", err)
+	}
+	var refusal error = &BootError{state, b.Approvals}
+	wrong := false
+	for line := range strings.Lines(string(content)) {
+		digits, ok := strings.CutPrefix(strings.TrimSpace(line), state.String()+" "+approvalAlgorithm+" ")
+		if !ok {
+			continue
+		}
+		sig, err := hex.DecodeString(digits)
+		if err == nil && len(sig) == 64 && ecdsa.Verify(b.Approver, digest, new(big.Int).SetBytes(sig[:32]), new(big.Int).SetBytes(sig[32:])) {
+			return sig, nil
+		}
+		wrong = true
+	}
+	if wrong {
+		refusal = fmt.Errorf("%w (its line for this state is damaged or signed by another key)", refusal)
+	}
+	return nil, refusal
+}

@@ -1,0 +1,177 @@
+package tpm
+
+import (
+	"bytes"
+	"crypto/ecdsa"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"os"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/google/go-tpm/tpm2"
+	"github.com/google/go-tpm/tpmutil"
+
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+// conn is a seal during one operation, with the device open. It implements go-tpm's transport.TPM. Nothing stays loaded in the
+// TPM between two operations, so a restart of the TPM or of its resource manager loses nothing.
+type conn struct {
+	*Seal
+	device io.ReadWriteCloser
+}
+
+// connected opens the device for the time that f runs. The caller holds the turn, or is the only user of s.
+func (s *Seal) connected(f func(*conn) error) error {
+	device, err := dial(s.cfg)
+	switch {
+	case errors.Is(err, fs.ErrPermission):
+		return fmt.Errorf("%w (%v)", ErrAccess, err)
+	case errors.Is(err, fs.ErrNotExist):
+		return fmt.Errorf("%w (%s does not exist: switch the TPM on in the firmware, and under systemd install the drop-in tpm.conf of docs/tpm.md)",
+			seal.ErrDevice, s.cfg.Device)
+	case err != nil:
+		return fmt.Errorf("%w (%v)", seal.ErrDevice, err)
+	}
+	defer device.Close()
+	return explain(f(&conn{s, device}))
+}
+
+func dial(cfg Config) (io.ReadWriteCloser, error) {
+	info, err := os.Stat(cfg.Device)
+	if err != nil {
+		return nil, err
+	}
+	if info.Mode()&fs.ModeCharDevice != 0 {
+		return os.OpenFile(cfg.Device, os.O_RDWR|syscall.O_NOCTTY, 0) // the driver has time limits of its own
+	}
+	for deadline := time.Now().Add(cfg.Timeout); ; time.Sleep(time.Millisecond) {
+		c, err := net.Dial("unix", cfg.Device)
+		if err == nil {
+			return c, c.SetDeadline(deadline)
+		}
+		if !errors.Is(err, syscall.EAGAIN) || time.Now().After(deadline) { // swtpm lets only few connections wait
+			return nil, err
+		}
+	}
+}
+
+// Send sends one command and returns the response.
+func (c *conn) Send(command []byte) ([]byte, error) {
+	c.unanswered.CompareAndSwap(nil, new(time.Now()))
+	response, err := tpmutil.RunCommandRaw(c.device, command)
+	if err != nil {
+		return nil, fmt.Errorf("%w (TPM %s: %v)", seal.ErrDevice, c.cfg.Device, err)
+	}
+	c.unanswered.Store(nil)
+	if response == nil { // go-tpm has given up repeating the command
+		return nil, tpm2.TPMRCRetry
+	}
+	return response, nil
+}
+
+// A session encrypts the first parameter of a command, of its response, or both (TPM 2.0 Library, part 1, 21).
+var (
+	encryptIn   = tpm2.AESEncryption(128, tpm2.EncryptIn)
+	encryptOut  = tpm2.AESEncryption(128, tpm2.EncryptOut)
+	encryptBoth = tpm2.AESEncryption(128, tpm2.EncryptInOut)
+)
+
+// session returns an HMAC session for one command. The password does not cross the bus.
+func session(password []byte, options ...tpm2.AuthOption) tpm2.Session {
+	return tpm2.HMAC(tpm2.TPMAlgSHA256, 16, append(options, tpm2.Auth(password))...)
+}
+
+// use authorises one command with a key or the NV index. The session needs no salt, because its keys come from a random password.
+func (c *conn) use(o object, options ...tpm2.AuthOption) tpm2.AuthHandle {
+	return tpm2.AuthHandle{Handle: o.Handle, Name: o.named().Name, Auth: session(c.password, options...)}
+}
+
+// flush unloads a key or a session. If that fails, the resource manager or the next sweep does it.
+func (c *conn) flush(h tpm2.TPMHandle) { _, _ = tpm2.FlushContext{FlushHandle: h}.Execute(c) }
+
+// sweep unloads what an interrupted operation has left, because a TPM has room for only three keys and three sessions. It harms
+// no running program: a resource manager hides what others have loaded, and a TPM without one serves one program at a time.
+func (c *conn) sweep() {
+	for _, kind := range []tpm2.TPMHT{tpm2.TPMHTTransient, tpm2.TPMHTHMACSession} {
+		loaded, _ := c.handles(kind) // the next command reports a TPM that does not work
+		for _, h := range loaded {
+			c.flush(h)
+		}
+	}
+}
+
+// handles lists up to 64 handles of one kind.
+func (c *conn) handles(kind tpm2.TPMHT) ([]tpm2.TPMHandle, error) {
+	r, err := tpm2.GetCapability{Capability: tpm2.TPMCapHandles, Property: uint32(kind) << 24, PropertyCount: 64}.Execute(c)
+	if err != nil {
+		return nil, err
+	}
+	list, err := r.CapabilityData.Data.Handles()
+	if err != nil {
+		return nil, err
+	}
+	return list.Handle, nil
+}
+
+// readPublic returns the public part of a key, or ErrOtherTPM if the handle holds no key or another one.
+func (c *conn) readPublic(key object) (*tpm2.TPMTPublic, error) {
+	r, err := tpm2.ReadPublic{ObjectHandle: key.Handle}.Execute(c)
+	if isAny(err, tpm2.TPMRCHandle) {
+		return nil, ErrOtherTPM
+	} else if err != nil {
+		return nil, err
+	}
+	public, err := r.OutPublic.Contents()
+	if err != nil {
+		return nil, err
+	}
+	// The response is not authenticated, so the name in it proves nothing.
+	if name, err := tpm2.ObjectName(public); err != nil || !bytes.Equal(name.Buffer, key.Name) {
+		return nil, ErrOtherTPM
+	}
+	return public, nil
+}
+
+func (c *conn) identityKey() (*ecdsa.PublicKey, error) {
+	public, err := c.readPublic(c.state.Identity)
+	if err != nil {
+		return nil, err
+	}
+	key, err := tpm2.Pub(*public)
+	if key, ok := key.(*ecdsa.PublicKey); ok && err == nil {
+		return key, nil
+	}
+	return nil, ErrFile
+}
+
+func (c *conn) describe() (seal.Description, error) {
+	r, err := tpm2.GetCapability{Capability: tpm2.TPMCapTPMProperties, Property: uint32(tpm2.TPMPTManufacturer), PropertyCount: 7}.Execute(c)
+	if err != nil {
+		return seal.Description{}, err
+	}
+	list, err := r.CapabilityData.Data.TPMProperties()
+	if err != nil {
+		return seal.Description{}, err
+	}
+	d := seal.Description{Name: "TPM " + c.cfg.Device}
+	var text []byte
+	for _, p := range list.TPMProperty {
+		switch {
+		case p.Property == tpm2.TPMPTManufacturer:
+			text = append(binary.BigEndian.AppendUint32(text, p.Value), ' ')
+		case p.Property <= tpm2.TPMPTVendorString4:
+			text = binary.BigEndian.AppendUint32(text, p.Value)
+		case p.Property == tpm2.TPMPTFirmwareVersion1:
+			d.Version = fmt.Sprintf("%d.%d", p.Value>>16, p.Value&0xffff)
+		}
+	}
+	d.Product = strings.Join(strings.FieldsFunc(string(text), func(r rune) bool { return r <= ' ' || r > '~' }), " ")
+	return d, nil
+}

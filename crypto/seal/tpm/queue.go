@@ -1,0 +1,105 @@
+package tpm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+// A lane lets one caller in at a time, in the order of arrival. A nil lane lets everybody in.
+//
+// A TPM does one thing at a time, so every operation needs Seal.turn. Signatures and wraps first pass a lane of their own. So at
+// most one of each kind waits for the turn, and neither kind can starve the other or a health check.
+type lane chan struct{}
+
+func (l lane) enter(ctx context.Context) bool {
+	if l == nil {
+		return true
+	}
+	select {
+	case l <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (l lane) leave() {
+	if l != nil {
+		<-l
+	}
+}
+
+// silence is how long a TPM may owe an answer before a caller that gives up calls it dead instead of busy.
+const silence = time.Second
+
+// call runs f when its turn has come. It returns when ctx ends, even if f still runs. f may run twice.
+func call[T any](ctx context.Context, s *Seal, first lane, f func(*conn) (T, error)) (T, error) {
+	var none, value T
+	if err := ctx.Err(); err != nil {
+		return none, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeout)
+	defer cancel()
+	if !first.enter(ctx) {
+		return none, s.late(ctx)
+	}
+	defer first.leave()
+	if !s.turn.enter(ctx) {
+		return none, s.late(ctx)
+	}
+	done := make(chan error, 1)
+	go func() {
+		defer s.turn.leave()
+		done <- s.run(ctx, func(c *conn) (err error) {
+			value, err = f(c)
+			return err
+		})
+	}()
+	select {
+	case err := <-done:
+		return value, err
+	case <-ctx.Done():
+		return none, s.late(ctx)
+	}
+}
+
+// late explains why an operation did not finish before ctx ended.
+func (s *Seal) late(ctx context.Context) error {
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return ctx.Err()
+	}
+	if since := s.unanswered.Load(); since != nil && time.Since(*since) > silence {
+		return fmt.Errorf("%w (TPM %s: %w)", seal.ErrDevice, s.cfg.Device, ctx.Err())
+	}
+	return fmt.Errorf("%w (%w)", seal.ErrBusy, ctx.Err())
+}
+
+// run tries f twice. After a failure nothing is certain: the TPM may have restarted, be another one, or have stored a write
+// whose answer was lost. So the next attempt first compares the TPM with the state file.
+func (s *Seal) run(ctx context.Context, f func(*conn) error) (err error) {
+	if s.lock == nil {
+		return seal.ErrClosed
+	}
+	for range 2 {
+		err = s.connected(func(c *conn) error {
+			if s.salts == nil {
+				c.sweep()
+				if err := c.load(); err != nil {
+					return err
+				}
+			}
+			return f(c)
+		})
+		if err == nil || errors.Is(err, seal.ErrNoKey) || errors.Is(err, seal.ErrKeyExists) {
+			break
+		}
+		if s.salts = nil; ctx.Err() != nil {
+			break
+		}
+	}
+	return err
+}

@@ -1,0 +1,261 @@
+package tpm
+
+import (
+	"bytes"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+
+	"github.com/google/go-tpm/tpm2"
+
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+// Handles, from TCG's "Registry of Reserved TPM 2.0 Handles and Localities". A seal takes random ones of the owner's ranges.
+// Should one be taken, set-up fails and leaves it alone.
+const (
+	storageHandle       tpm2.TPMHandle = 0x81000001
+	firstKey, keyRange  tpm2.TPMHandle = 0x81020000, 0x7e0000
+	firstIndex, nvRange tpm2.TPMHandle = 0x01800000, 0x400000
+)
+
+func keyTemplate(kind tpm2.TPMAlgID, parameters tpm2.TPMUPublicParms) tpm2.TPMTPublic {
+	return tpm2.TPMTPublic{Type: kind, NameAlg: tpm2.TPMAlgSHA256, Parameters: parameters, ObjectAttributes: tpm2.TPMAObject{
+		FixedTPM: true, FixedParent: true, SensitiveDataOrigin: true, UserWithAuth: true, SignEncrypt: true,
+		NoDA: true, // otherwise each power loss counts as a wrong password, and a few of them lock the node out
+	}}
+}
+
+func identityTemplate() tpm2.TPMTPublic {
+	return keyTemplate(tpm2.TPMAlgECC, tpm2.NewTPMUPublicParms(tpm2.TPMAlgECC, &tpm2.TPMSECCParms{
+		CurveID: tpm2.TPMECCNistP256,
+		Scheme: tpm2.TPMTECCScheme{
+			Scheme: tpm2.TPMAlgECDSA, Details: tpm2.NewTPMUAsymScheme(tpm2.TPMAlgECDSA, &tpm2.TPMSSigSchemeECDSA{HashAlg: tpm2.TPMAlgSHA256}),
+		},
+	}))
+}
+
+func wrappingTemplate() tpm2.TPMTPublic {
+	return keyTemplate(tpm2.TPMAlgKeyedHash, tpm2.NewTPMUPublicParms(tpm2.TPMAlgKeyedHash, &tpm2.TPMSKeyedHashParms{
+		Scheme: tpm2.TPMTKeyedHashScheme{
+			Scheme: tpm2.TPMAlgHMAC, Details: tpm2.NewTPMUSchemeKeyedHash(tpm2.TPMAlgHMAC, &tpm2.TPMSSchemeHMAC{HashAlg: tpm2.TPMAlgSHA256}),
+		},
+	}))
+}
+
+// setUp reads the state file. If there is no finished one, it makes a new seal.
+func (c *conn) setUp() (err error) {
+	c.state, err = readState(c.cfg.File)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+	case err != nil || !c.state.Unfinished:
+		return err
+	default:
+		if err := c.remove(); err != nil {
+			return err
+		}
+	}
+	// The password has no zero byte, because go-tpm's sessions cut a password at the first one. A TPM takes 32 bytes.
+	c.password = base64.RawStdEncoding.AppendEncode(nil, random(24))
+	c.state = state{Format: stateFormat, Unfinished: true, Index: firstIndex + rand.N(nvRange)}
+	if err = c.provision(); err != nil && c.state.Wrapping.Handle != 0 {
+		_ = c.remove() // if this fails too, the file stays and the next Open tries again
+	}
+	clear(c.password)
+	c.password = nil // the first start gets it in the same way as all later ones
+	return err
+}
+
+func (c *conn) provision() error {
+	password, err := c.ownerPassword()
+	if err != nil {
+		return err
+	}
+	defer clear(password)
+	parent, err := c.storageKey()
+	if isAny(err, tpm2.TPMRCHandle) {
+		parent, err = c.makeStorageKey(password)
+	}
+	if err != nil {
+		return fmt.Errorf("storage key: %w", err)
+	}
+	if c.cfg.Boot == nil {
+		c.state.Password = bytes.Clone(c.password)
+	} else if c.state.Bound, err = c.bind(parent); err != nil {
+		return err
+	}
+	identity, err := c.create(parent, identityTemplate(), c.password, nil)
+	if err != nil {
+		return lacks("P-256 keys", err)
+	}
+	wrapping, err := c.create(parent, wrappingTemplate(), c.password, nil)
+	if err != nil {
+		return lacks("HMAC-SHA-256", err)
+	}
+	h := firstKey + rand.N(keyRange-1)
+	c.state.Identity, c.state.Wrapping = object{h, identity.Name}, object{h + 1, wrapping.Name}
+	if err := c.state.write(c.cfg.File); err != nil { // before the TPM stores anything
+		return err
+	}
+	for i, b := range []blob{identity, wrapping} {
+		key, err := c.loadBlob(parent, b)
+		if err != nil {
+			return err
+		}
+		err = c.evict(owner(password, parent.salt), key, h+tpm2.TPMHandle(i))
+		c.flush(key.Handle)
+		if err != nil {
+			return err
+		}
+	}
+	if _, err := c.hmac([]byte("probe")); err != nil {
+		return err
+	}
+	_, err = tpm2.NVDefineSpace{
+		AuthHandle: owner(password, parent.salt, encryptIn), Auth: tpm2.TPM2BAuth{Buffer: c.password},
+		PublicInfo: tpm2.New2B(tpm2.TPMSNVPublic{
+			NVIndex: c.state.Index, NameAlg: tpm2.TPMAlgSHA256, DataSize: tableKeySize, AuthPolicy: tpm2.TPM2BDigest{Buffer: c.state.mark()},
+			Attributes: tpm2.TPMANV{AuthRead: true, AuthWrite: true, NoDA: true, NT: tpm2.TPMNTOrdinary},
+		}),
+	}.Execute(c)
+	if err != nil {
+		return fmt.Errorf("make the NV index: %w", err)
+	}
+	return c.writeTable(map[seal.Handle][]byte{})
+}
+
+// remove deletes what the TPM has of c.state, and the state file last.
+func (c *conn) remove() error {
+	password, err := c.ownerPassword()
+	if err != nil {
+		return err
+	}
+	defer clear(password)
+	c.sweep()
+	for _, key := range []object{c.state.Identity, c.state.Wrapping} {
+		if _, err = c.readPublic(key); err == nil {
+			err = c.evict(owner(password), key, key.Handle)
+		}
+		if err != nil && !errors.Is(err, ErrOtherTPM) {
+			return err
+		}
+	}
+	index, err := c.index()
+	if err == nil {
+		_, err = tpm2.NVUndefineSpace{AuthHandle: owner(password), NVIndex: index.named()}.Execute(c)
+	}
+	if err != nil && !errors.Is(err, ErrOtherTPM) {
+		return asOwner(err)
+	}
+	for _, path := range []string{c.nextFile(), c.cfg.File} {
+		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Seal) ownerPassword() ([]byte, error) {
+	if s.cfg.OwnerPasswordFile == "" {
+		return nil, nil
+	}
+	content, err := seal.ReadSecretFile(s.cfg.OwnerPasswordFile)
+	if err != nil {
+		return nil, fmt.Errorf("seal.tpm.owner_password_file: %w", err)
+	}
+	return bytes.TrimRight(content.Reveal(), "\r\n"), nil
+}
+
+func owner(password []byte, options ...tpm2.AuthOption) tpm2.AuthHandle {
+	return tpm2.AuthHandle{Handle: tpm2.TPMRHOwner, Auth: session(password, options...)}
+}
+
+// evict stores a loaded key at a persistent handle, or deletes the key if it is the persistent one.
+func (c *conn) evict(owner tpm2.AuthHandle, key object, at tpm2.TPMHandle) error {
+	_, err := tpm2.EvictControl{Auth: owner, ObjectHandle: key.named(), PersistentHandle: at}.Execute(c)
+	return asOwner(err)
+}
+
+// storage is the machine's storage key: the parent of other keys. It has no password, and other programs use it too.
+type storage struct {
+	object
+	salt tpm2.AuthOption // gives a session a secret that only the TPM can decrypt
+}
+
+func (s storage) use(options ...tpm2.AuthOption) tpm2.AuthHandle {
+	return tpm2.AuthHandle{Handle: s.Handle, Name: s.named().Name, Auth: session(nil, options...)}
+}
+
+func (c *conn) storageKey() (storage, error) {
+	r, err := tpm2.ReadPublic{ObjectHandle: storageHandle}.Execute(c)
+	if err != nil {
+		return storage{}, err
+	}
+	public, err := r.OutPublic.Contents()
+	if err != nil {
+		return storage{}, err
+	}
+	name, err := tpm2.ObjectName(public)
+	if err != nil {
+		return storage{}, err
+	}
+	return storage{object{storageHandle, name.Buffer}, tpm2.Salted(storageHandle, *public)}, nil
+}
+
+// makeStorageKey makes the key persistent. Deriving it at each start would need the owner's password each time.
+func (c *conn) makeStorageKey(password []byte) (storage, error) {
+	r, err := tpm2.CreatePrimary{PrimaryHandle: owner(password), InPublic: tpm2.New2B(tpm2.ECCSRKTemplate)}.Execute(c)
+	if err != nil {
+		return storage{}, lacks("P-256 keys", asOwner(err))
+	}
+	defer c.flush(r.ObjectHandle)
+	if err := c.evict(owner(password), object{r.ObjectHandle, r.Name.Buffer}, storageHandle); err != nil {
+		return storage{}, err
+	}
+	return c.storageKey()
+}
+
+// blob is an object outside the TPM, encrypted under the storage key.
+type blob struct {
+	Name    []byte `json:"-"`
+	Public  []byte `json:"public"`
+	Private []byte `json:"private"`
+}
+
+// create makes a key, or with data a sealed data object. Some chips lack TPM2_CreateLoaded, so loading is a step of its own.
+func (c *conn) create(parent storage, template tpm2.TPMTPublic, password, data []byte) (blob, error) {
+	r, err := tpm2.Create{
+		ParentHandle: parent.use(parent.salt, encryptBoth), InPublic: tpm2.New2B(template),
+		InSensitive: tpm2.TPM2BSensitiveCreate{Sensitive: &tpm2.TPMSSensitiveCreate{
+			UserAuth: tpm2.TPM2BAuth{Buffer: password}, Data: tpm2.NewTPMUSensitiveCreate(&tpm2.TPM2BSensitiveData{Buffer: data}),
+		}},
+	}.Execute(c)
+	if isAny(err, tpm2.TPMRCBadAuth, tpm2.TPMRCAuthFail, tpm2.TPMRCAuthUnavailable) {
+		return blob{}, &seal.UnsupportedError{Lacks: "a storage key without a password at handle 0x81000001", Err: err}
+	} else if err != nil {
+		return blob{}, fmt.Errorf("make a key: %w", err)
+	}
+	public, err := r.OutPublic.Contents()
+	if err != nil {
+		return blob{}, err
+	}
+	name, err := tpm2.ObjectName(public)
+	if err != nil {
+		return blob{}, err
+	}
+	return blob{name.Buffer, r.OutPublic.Bytes(), r.OutPrivate.Buffer}, nil
+}
+
+// loadBlob loads an object. The caller flushes it.
+func (c *conn) loadBlob(parent storage, b blob) (object, error) {
+	r, err := tpm2.Load{
+		ParentHandle: parent.use(), InPublic: tpm2.BytesAs2B[tpm2.TPMTPublic](b.Public), InPrivate: tpm2.TPM2BPrivate{Buffer: b.Private},
+	}.Execute(c)
+	if err != nil {
+		return object{}, fmt.Errorf("load a key: %w", err)
+	}
+	return object{r.ObjectHandle, r.Name.Buffer}, nil
+}

@@ -1,0 +1,190 @@
+package tpm
+
+import (
+	"bytes"
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/google/go-tpm/tpm2"
+
+	"github.com/hizo/hizo/crypto/durable"
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+const (
+	stateFormat  = "hizo/seal/tpm/v1/ecdsa-p256/hmac-sha256/aes-256-gcm"
+	tableKeySize = 32
+)
+
+// state is the state file, in JSON.
+type state struct {
+	Format     string         `json:"format"`
+	Unfinished bool           `json:"unfinished,omitempty"` // set-up has not ended, so nobody has used the keys
+	Identity   object         `json:"identity"`
+	Wrapping   object         `json:"wrapping"`
+	Index      tpm2.TPMHandle `json:"index"`              // holds the key of Table
+	Password   []byte         `json:"password,omitempty"` // of both keys and the index; absent with Bound
+	Bound      *bound         `json:"bound,omitempty"`
+	Table      []byte         `json:"table"` // nonce(12), encrypted JSON {handle: salt(32)}, tag(16)
+}
+
+// object is a key or an NV index in the TPM.
+type object struct {
+	Handle tpm2.TPMHandle `json:"handle"`
+	Name   []byte         `json:"name"` // hash of the public part with all attributes
+}
+
+func (o object) named() tpm2.NamedHandle {
+	return tpm2.NamedHandle{Handle: o.Handle, Name: tpm2.TPM2BName{Buffer: o.Name}}
+}
+
+func readState(path string) (s state, err error) {
+	content, err := seal.ReadSecretFile(path)
+	if err != nil {
+		return s, err
+	}
+	defer content.Wipe()
+	if json.Unmarshal(content.Reveal(), &s) != nil || s.Format != stateFormat {
+		return state{}, ErrFile // the cause could quote the file
+	}
+	return s, nil
+}
+
+func (s state) write(path string) error {
+	content, err := json.Marshal(s)
+	if err != nil {
+		return err
+	}
+	defer clear(content)
+	return durable.WriteFile(path, content)
+}
+
+// mark tells this seal's NV index from others. It is stored as the index's policy, which no attribute puts to use.
+func (s state) mark() []byte {
+	sum := sha256.Sum256(s.Identity.Name)
+	return sum[:]
+}
+
+// index finds the NV index. Its name changes with the first write.
+func (c *conn) index() (object, error) {
+	r, err := tpm2.NVReadPublic{NVIndex: c.state.Index}.Execute(c)
+	if isAny(err, tpm2.TPMRCHandle) {
+		return object{}, ErrOtherTPM
+	} else if err != nil {
+		return object{}, err
+	}
+	if public, err := r.NVPublic.Contents(); err != nil || !bytes.Equal(public.AuthPolicy.Buffer, c.state.mark()) {
+		return object{}, ErrOtherTPM
+	}
+	return object{c.state.Index, r.NVName.Buffer}, nil
+}
+
+// load checks that the TPM has the keys of c.state, and decrypts the table whose key the TPM holds.
+func (c *conn) load() error {
+	for _, key := range []object{c.state.Identity, c.state.Wrapping} {
+		if _, err := c.readPublic(key); err != nil {
+			return err
+		}
+	}
+	index, err := c.index()
+	if err != nil {
+		return err
+	}
+	if c.password == nil {
+		if c.password, err = c.readPassword(); err != nil {
+			return err
+		}
+	}
+	r, err := tpm2.NVRead{AuthHandle: c.use(index, encryptOut), NVIndex: index.named(), Size: tableKeySize}.Execute(c)
+	if isAny(err, tpm2.TPMRCBadAuth) {
+		return ErrFile
+	} else if err != nil {
+		return fmt.Errorf("read the NV index: %w", err)
+	}
+	defer clear(r.Data.Buffer)
+	gcm, err := tableCipher(r.Data.Buffer)
+	if err != nil {
+		return err
+	}
+	for _, path := range []string{c.cfg.File, c.nextFile()} {
+		s, err := readState(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		clear(s.Password)
+		table, err := gcm.Open(nil, nil, s.Table, c.state.Identity.Name)
+		if err != nil {
+			continue
+		}
+		defer clear(table)
+		if err := c.install(path); err != nil {
+			return err
+		}
+		return json.Unmarshal(table, &c.salts)
+	}
+	return ErrOldFile
+}
+
+// writeTable stores the table under a new key. The write to the NV index decides whether the old or the new file is valid.
+func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
+	table, err := json.Marshal(salts)
+	if err != nil {
+		return err
+	}
+	defer clear(table)
+	key := random(tableKeySize)
+	defer clear(key)
+	gcm, err := tableCipher(key)
+	if err != nil {
+		return err
+	}
+	index, err := c.index()
+	if err != nil {
+		return err
+	}
+	next := c.state
+	next.Unfinished, next.Table = false, gcm.Seal(nil, nil, table, next.Identity.Name)
+	if err := next.write(c.nextFile()); err != nil {
+		return err
+	}
+	_, err = tpm2.NVWrite{AuthHandle: c.use(index, encryptIn), NVIndex: index.named(), Data: tpm2.TPM2BMaxNVBuffer{Buffer: key}}.Execute(c)
+	if err != nil {
+		return fmt.Errorf("write the NV index: %w", err)
+	}
+	c.state, c.salts = next, salts
+	return c.install(c.nextFile())
+}
+
+func (s *Seal) nextFile() string { return s.cfg.File + ".next" }
+
+// install makes path the state file, if it isn't yet, so that it stays so after a crash.
+func (s *Seal) install(path string) error {
+	if err := os.Rename(path, s.cfg.File); err != nil {
+		return err
+	}
+	return durable.SyncDir(filepath.Dir(path))
+}
+
+func tableCipher(key []byte) (cipher.AEAD, error) {
+	block, err := aes.NewCipher(key)
+	if err != nil {
+		return nil, err
+	}
+	return cipher.NewGCMWithRandomNonce(block)
+}
+
+func random(n int) []byte {
+	b := make([]byte, n)
+	rand.Read(b)
+	return b
+}

@@ -1,0 +1,298 @@
+// Package tpm is a seal in a TPM 2.0. It speaks to the TPM directly, without PKCS#11 and without a PIN. DESIGN.md says why.
+//
+// The TPM keeps an identity key (P-256), a wrapping key (HMAC-SHA-256) and 32 bytes in an NV index. A handle is a random salt.
+// The salts are in a table in the state file, encrypted under the bytes of the NV index. Records have seal.FormatHMAC.
+//
+// What a crash leaves behind:
+//
+//	during set-up                  a state file that names what may be in the TPM; Open removes that and starts again
+//	before the NV index is written the old table
+//	after it is written            the new table in FILE.next; Open gives it the name of the state file
+package tpm
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto"
+	"crypto/ecdsa"
+	"encoding/asn1"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math/big"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/google/go-tpm/tpm2"
+
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+// DefaultDevice is the machine's TPM behind the resource manager of Linux.
+const DefaultDevice = "/dev/tpmrm0"
+
+// Config selects a TPM and the file that belongs to it.
+type Config struct {
+	// Device is a character device, or the Unix socket of a software TPM. Default: DefaultDevice.
+	Device string
+	// File is the state file, of mode 0600. Without Boot, whoever has it and can open Device can use the keys.
+	File string
+	// OwnerPasswordFile is for a TPM whose owner hierarchy has a password. It is read only to make or remove a seal.
+	OwnerPasswordFile string
+	// Boot binds a new seal to the boot state. Optional.
+	Boot *Boot
+	// Timeout limits one operation, with its time in the queue. Default: 30 seconds.
+	Timeout time.Duration
+}
+
+func (c Config) withDefaults() Config {
+	c.Device, c.Timeout = cmp.Or(c.Device, DefaultDevice), cmp.Or(c.Timeout, 30*time.Second)
+	return c
+}
+
+// Seal implements seal.Seal and seal.Describer.
+type Seal struct {
+	// Constant after Open.
+	cfg         Config
+	public      *ecdsa.PublicKey
+	description seal.Description
+
+	turn, signing, wrapping lane
+	unanswered              atomic.Pointer[time.Time] // since when the TPM owes an answer
+
+	// Owned by the holder of turn.
+	lock     *os.File // nil after Close
+	state    state
+	password []byte                 // of the keys and the NV index
+	salts    map[seal.Handle][]byte // nil: state file and TPM must be compared before the next operation
+}
+
+var (
+	_ seal.Seal      = (*Seal)(nil)
+	_ seal.Describer = (*Seal)(nil)
+)
+
+// Open opens the seal. If the state file does not exist, it makes new keys in the TPM.
+//
+// Errors: those of this package, seal.ErrDevice, seal.ErrInUse, seal.ErrPermissions, *seal.UnsupportedError.
+func Open(cfg Config) (*Seal, error) {
+	s, err := lock(cfg)
+	if err != nil {
+		return nil, err
+	}
+	err = s.connected(func(c *conn) (err error) {
+		c.sweep()
+		if s.description, err = c.describe(); err != nil {
+			return err
+		}
+		if err := c.setUp(); err != nil {
+			return err
+		}
+		if err := c.load(); err != nil {
+			return err
+		}
+		s.public, err = c.identityKey()
+		return err
+	})
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("open TPM %s with %s: %w", s.cfg.Device, cfg.File, err), s.Close())
+	}
+	return s, nil
+}
+
+// OpenScratch makes a second seal in the TPM of cfg, for trying the TPM out. It does not touch the seal of cfg, which may be
+// open in another process. The caller ends with Remove. If it can't, the next OpenScratch removes what is left.
+func OpenScratch(cfg Config) (*Seal, error) {
+	cfg.File, cfg.Boot = cfg.File+".scratch", nil
+	if err := Remove(cfg); err != nil {
+		return nil, err
+	}
+	return Open(cfg)
+}
+
+// Remove closes the seal and deletes it for good, like the function Remove.
+func (s *Seal) Remove() error { return errors.Join(s.Close(), Remove(s.cfg)) }
+
+// Remove deletes a seal for good: its keys and NV index, as far as this TPM has them, and then its files. The machine's storage
+// key stays. It returns seal.ErrInUse if the seal is open, and no error if there is no seal.
+func Remove(cfg Config) error {
+	s, err := lock(cfg)
+	if err != nil {
+		return err
+	}
+	if s.state, err = readState(cfg.File); err == nil {
+		err = s.connected(func(c *conn) error { return c.remove() })
+	} else if errors.Is(err, os.ErrNotExist) {
+		err = nil
+	}
+	if err == nil {
+		err = os.Remove(s.lock.Name())
+	}
+	return errors.Join(err, s.Close())
+}
+
+// lock returns a seal that owns the state file and has not yet read it.
+func lock(cfg Config) (*Seal, error) {
+	if err := os.MkdirAll(filepath.Dir(cfg.File), 0o700); err != nil {
+		return nil, err
+	}
+	f, err := os.OpenFile(cfg.File+".lock", os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	var info syscall.Stat_t // without links, Remove has deleted the file in the meantime
+	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil || syscall.Fstat(int(f.Fd()), &info) != nil || info.Nlink == 0 {
+		return nil, errors.Join(fmt.Errorf("%s: %w; stop the node first", cfg.File, seal.ErrInUse), f.Close())
+	}
+	return &Seal{cfg: cfg.withDefaults(), lock: f, turn: make(lane, 1), signing: make(lane, 1), wrapping: make(lane, 1)}, nil
+}
+
+// Close implements seal.Seal. It waits for the operation that the TPM is working on.
+func (s *Seal) Close() error {
+	s.turn <- struct{}{}
+	defer s.turn.leave()
+	if s.lock == nil {
+		return nil
+	}
+	err := s.lock.Close()
+	clear(s.password)
+	clear(s.state.Password)
+	s.lock, s.salts = nil, nil
+	return err
+}
+
+// Kind implements seal.Seal.
+func (*Seal) Kind() seal.Kind { return seal.TPM }
+
+// Describe implements seal.Describer.
+func (s *Seal) Describe() seal.Description { return s.description }
+
+// Wrap implements seal.Seal.
+func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) ([]byte, error) {
+	if err := h.Check(); err != nil {
+		return nil, err
+	}
+	return seal.WrapHMAC(s.mac(ctx, h), h, plaintext, aad)
+}
+
+// Unwrap implements seal.Seal.
+func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte) ([]byte, error) {
+	if err := h.Check(); err != nil {
+		return nil, err
+	}
+	plaintext, err := seal.UnwrapHMAC(s.mac(ctx, h), h, ciphertext, aad)
+	if !errors.Is(err, seal.ErrAuth) {
+		return plaintext, err
+	}
+	// A malformed record is refused without a look at the key. A missing key is the better explanation.
+	if keys, err := s.Keys(ctx); err != nil {
+		return nil, err
+	} else if !slices.Contains(keys, h) {
+		return nil, fmt.Errorf("%s: %w", h, seal.ErrNoKey)
+	}
+	return nil, fmt.Errorf("%w; if it comes from another node's TPM, put this node's own data back, or %s", err, joinAnew)
+}
+
+// mac is TPM2_HMAC(wrapping key, salt of the handle || message).
+func (s *Seal) mac(ctx context.Context, h seal.Handle) seal.MAC {
+	return func(message []byte) ([]byte, error) {
+		return call(ctx, s, s.wrapping, func(c *conn) ([]byte, error) {
+			salt, ok := c.salts[h]
+			if !ok {
+				return nil, fmt.Errorf("%s: %w", h, seal.ErrNoKey)
+			}
+			return c.hmac(slices.Concat(salt, message))
+		})
+	}
+}
+
+func (c *conn) hmac(message []byte) ([]byte, error) {
+	r, err := tpm2.Hmac{
+		Handle: c.use(c.state.Wrapping, encryptBoth), Buffer: tpm2.TPM2BMaxBuffer{Buffer: message}, HashAlg: tpm2.TPMAlgSHA256,
+	}.Execute(c)
+	if err != nil {
+		return nil, lacks("TPM2_HMAC", err)
+	}
+	return r.OutHMAC.Buffer, nil
+}
+
+// CreateKey implements seal.Seal. It writes to the TPM's flash memory once.
+func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
+	salt := random(32)
+	return s.change(ctx, h, func(salts map[seal.Handle][]byte) error {
+		// The same salt means that this call's first attempt succeeded, and only the answer was lost.
+		if old, ok := salts[h]; ok && !bytes.Equal(old, salt) {
+			return fmt.Errorf("%s: %w", h, seal.ErrKeyExists)
+		}
+		salts[h] = salt
+		return nil
+	})
+}
+
+// DestroyKey implements seal.Seal. The key is also gone from all copies of the state file.
+func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
+	return s.change(ctx, h, func(salts map[seal.Handle][]byte) error {
+		delete(salts, h)
+		return nil
+	})
+}
+
+// change stores the table if edit adds or deletes a handle.
+func (s *Seal) change(ctx context.Context, h seal.Handle, edit func(map[seal.Handle][]byte) error) error {
+	if err := h.Check(); err != nil {
+		return err
+	}
+	_, err := call(ctx, s, s.wrapping, func(c *conn) (any, error) {
+		salts := maps.Clone(c.salts)
+		if err := edit(salts); err != nil || len(salts) == len(c.salts) {
+			return nil, err
+		}
+		return nil, c.writeTable(salts)
+	})
+	return err
+}
+
+// Keys implements seal.Seal.
+func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
+	return call(ctx, s, s.wrapping, func(c *conn) ([]seal.Handle, error) { return slices.Sorted(maps.Keys(c.salts)), nil })
+}
+
+// Healthy implements seal.Seal. It waits for at most one signature and one wrap.
+func (s *Seal) Healthy(ctx context.Context) error {
+	_, err := call(ctx, s, nil, (*conn).identityKey)
+	return err
+}
+
+// Identity implements seal.Seal.
+func (s *Seal) Identity() crypto.Signer { return signer{s} }
+
+type signer struct{ seal *Seal }
+
+func (s signer) Public() crypto.PublicKey { return s.seal.public }
+
+func (s signer) Sign(_ io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
+	if err := seal.CheckDigest(digest, opts); err != nil {
+		return nil, err
+	}
+	digest = slices.Clone(digest) // the operation may outlast this call
+	return call(context.Background(), s.seal, s.seal.signing, func(c *conn) ([]byte, error) {
+		r, err := tpm2.Sign{
+			KeyHandle: c.use(c.state.Identity), Digest: tpm2.TPM2BDigest{Buffer: digest},
+			Validation: tpm2.TPMTTKHashCheck{Tag: tpm2.TPMSTHashCheck, Hierarchy: tpm2.TPMRHNull},
+		}.Execute(c)
+		if err != nil {
+			return nil, fmt.Errorf("sign: %w", err)
+		}
+		sig, err := r.Signature.Signature.ECDSA()
+		if err != nil {
+			return nil, err
+		}
+		return asn1.Marshal(struct{ R, S *big.Int }{new(big.Int).SetBytes(sig.SignatureR.Buffer), new(big.Int).SetBytes(sig.SignatureS.Buffer)})
+	})
+}
