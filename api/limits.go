@@ -105,6 +105,7 @@ var large = map[string]bool{
 	hizov1.PipelineService_Reseal_FullMethodName:       true,
 	hizov1.PipelineService_RevokeSeal_FullMethodName:   true,
 	hizov1.IssuerService_PutIssuer_FullMethodName:      true,
+	hizov1.ClusterService_Attest_FullMethodName:        true,
 }
 
 func (l Limits) withDefaults() Limits {

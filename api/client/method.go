@@ -40,6 +40,7 @@ var lasting = []string{
 	hizov1.RotationService_Try_FullMethodName,
 	hizov1.BackupService_CreateBackup_FullMethodName,
 	hizov1.BackupService_ListBackups_FullMethodName,
+	hizov1.ClusterService_Attest_FullMethodName,
 	hizov1.ClusterService_Promote_FullMethodName,
 	hizov1.ClusterService_Demote_FullMethodName,
 	hizov1.ClusterService_Remove_FullMethodName,

@@ -4744,6 +4744,158 @@ func (x *DemoteRequest) GetNode() string {
 	return ""
 }
 
+type AttestRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	RootsPem      []byte                 `protobuf:"bytes,2,opt,name=roots_pem,json=rootsPem,proto3" json:"roots_pem,omitempty"` // certificates of TPM makers; one of them has to be the issuer of the TPM's certificate
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AttestRequest) Reset() {
+	*x = AttestRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AttestRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AttestRequest) ProtoMessage() {}
+
+func (x *AttestRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AttestRequest.ProtoReflect.Descriptor instead.
+func (*AttestRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+}
+
+func (x *AttestRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *AttestRequest) GetRootsPem() []byte {
+	if x != nil {
+		return x.RootsPem
+	}
+	return nil
+}
+
+type AttestResponse struct {
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	KeyFingerprint    string                 `protobuf:"bytes,1,opt,name=key_fingerprint,json=keyFingerprint,proto3" json:"key_fingerprint,omitempty"` // of the identity key that was proven, as ApproveRequest takes it
+	Manufacturer      string                 `protobuf:"bytes,2,opt,name=manufacturer,proto3" json:"manufacturer,omitempty"`                           // these three as the TPM's certificate has them
+	Model             string                 `protobuf:"bytes,3,opt,name=model,proto3" json:"model,omitempty"`
+	Version           string                 `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
+	EndorsementKey    string                 `protobuf:"bytes,5,opt,name=endorsement_key,json=endorsementKey,proto3" json:"endorsement_key,omitempty"`          // SHA-256 of its PKIX form, in hex; names the TPM for life
+	Issuer            string                 `protobuf:"bytes,6,opt,name=issuer,proto3" json:"issuer,omitempty"`                                                // subject of the maker's certificate
+	IssuerFingerprint string                 `protobuf:"bytes,7,opt,name=issuer_fingerprint,json=issuerFingerprint,proto3" json:"issuer_fingerprint,omitempty"` // SHA-256 of that certificate, in hex
+	Verifier          string                 `protobuf:"bytes,8,opt,name=verifier,proto3" json:"verifier,omitempty"`                                            // the node that has checked the proof
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *AttestResponse) Reset() {
+	*x = AttestResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AttestResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AttestResponse) ProtoMessage() {}
+
+func (x *AttestResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AttestResponse.ProtoReflect.Descriptor instead.
+func (*AttestResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+}
+
+func (x *AttestResponse) GetKeyFingerprint() string {
+	if x != nil {
+		return x.KeyFingerprint
+	}
+	return ""
+}
+
+func (x *AttestResponse) GetManufacturer() string {
+	if x != nil {
+		return x.Manufacturer
+	}
+	return ""
+}
+
+func (x *AttestResponse) GetModel() string {
+	if x != nil {
+		return x.Model
+	}
+	return ""
+}
+
+func (x *AttestResponse) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *AttestResponse) GetEndorsementKey() string {
+	if x != nil {
+		return x.EndorsementKey
+	}
+	return ""
+}
+
+func (x *AttestResponse) GetIssuer() string {
+	if x != nil {
+		return x.Issuer
+	}
+	return ""
+}
+
+func (x *AttestResponse) GetIssuerFingerprint() string {
+	if x != nil {
+		return x.IssuerFingerprint
+	}
+	return ""
+}
+
+func (x *AttestResponse) GetVerifier() string {
+	if x != nil {
+		return x.Verifier
+	}
+	return ""
+}
+
 type TransferLeaderRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -4753,7 +4905,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4765,7 +4917,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4778,7 +4930,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *TransferLeaderRequest) GetNode() string {
@@ -4798,7 +4950,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4810,7 +4962,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4823,7 +4975,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *TransferLeaderResponse) GetLeaderId() string {
@@ -4849,7 +5001,7 @@ type CorrectTimeRequest struct {
 
 func (x *CorrectTimeRequest) Reset() {
 	*x = CorrectTimeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4861,7 +5013,7 @@ func (x *CorrectTimeRequest) String() string {
 func (*CorrectTimeRequest) ProtoMessage() {}
 
 func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4874,7 +5026,7 @@ func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeRequest.ProtoReflect.Descriptor instead.
 func (*CorrectTimeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *CorrectTimeRequest) GetReason() string {
@@ -4894,7 +5046,7 @@ type CorrectTimeResponse struct {
 
 func (x *CorrectTimeResponse) Reset() {
 	*x = CorrectTimeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4906,7 +5058,7 @@ func (x *CorrectTimeResponse) String() string {
 func (*CorrectTimeResponse) ProtoMessage() {}
 
 func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4919,7 +5071,7 @@ func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeResponse.ProtoReflect.Descriptor instead.
 func (*CorrectTimeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *CorrectTimeResponse) GetBeforeUnixMs() int64 {
@@ -4944,7 +5096,7 @@ type GetMembershipRequest struct {
 
 func (x *GetMembershipRequest) Reset() {
 	*x = GetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4956,7 +5108,7 @@ func (x *GetMembershipRequest) String() string {
 func (*GetMembershipRequest) ProtoMessage() {}
 
 func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4969,7 +5121,7 @@ func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
 }
 
 type MembershipSettings struct {
@@ -4983,7 +5135,7 @@ type MembershipSettings struct {
 
 func (x *MembershipSettings) Reset() {
 	*x = MembershipSettings{}
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4995,7 +5147,7 @@ func (x *MembershipSettings) String() string {
 func (*MembershipSettings) ProtoMessage() {}
 
 func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5008,7 +5160,7 @@ func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipSettings.ProtoReflect.Descriptor instead.
 func (*MembershipSettings) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *MembershipSettings) GetStabiliseMs() int64 {
@@ -5042,7 +5194,7 @@ type SetMembershipRequest struct {
 
 func (x *SetMembershipRequest) Reset() {
 	*x = SetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5054,7 +5206,7 @@ func (x *SetMembershipRequest) String() string {
 func (*SetMembershipRequest) ProtoMessage() {}
 
 func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5067,7 +5219,7 @@ func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*SetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SetMembershipRequest) GetStabiliseMs() int64 {
@@ -5093,7 +5245,7 @@ type UnsealRequest struct {
 
 func (x *UnsealRequest) Reset() {
 	*x = UnsealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5105,7 +5257,7 @@ func (x *UnsealRequest) String() string {
 func (*UnsealRequest) ProtoMessage() {}
 
 func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5118,7 +5270,7 @@ func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealRequest.ProtoReflect.Descriptor instead.
 func (*UnsealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *UnsealRequest) GetShare() string {
@@ -5139,7 +5291,7 @@ type UnsealResponse struct {
 
 func (x *UnsealResponse) Reset() {
 	*x = UnsealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5151,7 +5303,7 @@ func (x *UnsealResponse) String() string {
 func (*UnsealResponse) ProtoMessage() {}
 
 func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5164,7 +5316,7 @@ func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealResponse.ProtoReflect.Descriptor instead.
 func (*UnsealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *UnsealResponse) GetSealed() bool {
@@ -5198,7 +5350,7 @@ type ApproveAccessRequest struct {
 
 func (x *ApproveAccessRequest) Reset() {
 	*x = ApproveAccessRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5210,7 +5362,7 @@ func (x *ApproveAccessRequest) String() string {
 func (*ApproveAccessRequest) ProtoMessage() {}
 
 func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5223,7 +5375,7 @@ func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessRequest.ProtoReflect.Descriptor instead.
 func (*ApproveAccessRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ApproveAccessRequest) GetCodeHash() []byte {
@@ -5252,7 +5404,7 @@ type ApproveAccessResponse struct {
 
 func (x *ApproveAccessResponse) Reset() {
 	*x = ApproveAccessResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5264,7 +5416,7 @@ func (x *ApproveAccessResponse) String() string {
 func (*ApproveAccessResponse) ProtoMessage() {}
 
 func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5277,7 +5429,7 @@ func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessResponse.ProtoReflect.Descriptor instead.
 func (*ApproveAccessResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ApproveAccessResponse) GetHave() uint32 {
@@ -5316,7 +5468,7 @@ type SealRequest struct {
 
 func (x *SealRequest) Reset() {
 	*x = SealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5328,7 +5480,7 @@ func (x *SealRequest) String() string {
 func (*SealRequest) ProtoMessage() {}
 
 func (x *SealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5341,7 +5493,7 @@ func (x *SealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealRequest.ProtoReflect.Descriptor instead.
 func (*SealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
 }
 
 type SealResponse struct {
@@ -5352,7 +5504,7 @@ type SealResponse struct {
 
 func (x *SealResponse) Reset() {
 	*x = SealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5364,7 +5516,7 @@ func (x *SealResponse) String() string {
 func (*SealResponse) ProtoMessage() {}
 
 func (x *SealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5377,7 +5529,7 @@ func (x *SealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealResponse.ProtoReflect.Descriptor instead.
 func (*SealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
 }
 
 type JoinTokenRequest struct {
@@ -5392,7 +5544,7 @@ type JoinTokenRequest struct {
 
 func (x *JoinTokenRequest) Reset() {
 	*x = JoinTokenRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5404,7 +5556,7 @@ func (x *JoinTokenRequest) String() string {
 func (*JoinTokenRequest) ProtoMessage() {}
 
 func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5417,7 +5569,7 @@ func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*JoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *JoinTokenRequest) GetNode() string {
@@ -5458,7 +5610,7 @@ type JoinTokenResponse struct {
 
 func (x *JoinTokenResponse) Reset() {
 	*x = JoinTokenResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5470,7 +5622,7 @@ func (x *JoinTokenResponse) String() string {
 func (*JoinTokenResponse) ProtoMessage() {}
 
 func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5483,7 +5635,7 @@ func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*JoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *JoinTokenResponse) GetToken() string {
@@ -5510,7 +5662,7 @@ type ApproveRequest struct {
 
 func (x *ApproveRequest) Reset() {
 	*x = ApproveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5522,7 +5674,7 @@ func (x *ApproveRequest) String() string {
 func (*ApproveRequest) ProtoMessage() {}
 
 func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5535,7 +5687,7 @@ func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveRequest.ProtoReflect.Descriptor instead.
 func (*ApproveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ApproveRequest) GetNode() string {
@@ -5562,7 +5714,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5574,7 +5726,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5587,7 +5739,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *QuarantineRequest) GetNode() string {
@@ -5613,7 +5765,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5625,7 +5777,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5638,7 +5790,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *RemoveRequest) GetNode() string {
@@ -5656,7 +5808,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5668,7 +5820,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5681,7 +5833,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
 }
 
 type InjectRequest_Ref struct {
@@ -5696,7 +5848,7 @@ type InjectRequest_Ref struct {
 
 func (x *InjectRequest_Ref) Reset() {
 	*x = InjectRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5708,7 +5860,7 @@ func (x *InjectRequest_Ref) String() string {
 func (*InjectRequest_Ref) ProtoMessage() {}
 
 func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5762,7 +5914,7 @@ type InjectRequest_Sealed struct {
 
 func (x *InjectRequest_Sealed) Reset() {
 	*x = InjectRequest_Sealed{}
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5774,7 +5926,7 @@ func (x *InjectRequest_Sealed) String() string {
 func (*InjectRequest_Sealed) ProtoMessage() {}
 
 func (x *InjectRequest_Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5815,7 +5967,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5827,7 +5979,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5879,7 +6031,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5891,7 +6043,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5953,7 +6105,7 @@ type ListSecretsResponse_Item struct {
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5965,7 +6117,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6015,7 +6167,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6027,7 +6179,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6090,7 +6242,7 @@ type ListRolesResponse_Binding struct {
 
 func (x *ListRolesResponse_Binding) Reset() {
 	*x = ListRolesResponse_Binding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6102,7 +6254,7 @@ func (x *ListRolesResponse_Binding) String() string {
 func (*ListRolesResponse_Binding) ProtoMessage() {}
 
 func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6560,7 +6712,19 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x0ePromoteRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\"#\n" +
 	"\rDemoteRequest\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\"+\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\"@\n" +
+	"\rAttestRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1b\n" +
+	"\troots_pem\x18\x02 \x01(\fR\brootsPem\"\x99\x02\n" +
+	"\x0eAttestResponse\x12'\n" +
+	"\x0fkey_fingerprint\x18\x01 \x01(\tR\x0ekeyFingerprint\x12\"\n" +
+	"\fmanufacturer\x18\x02 \x01(\tR\fmanufacturer\x12\x14\n" +
+	"\x05model\x18\x03 \x01(\tR\x05model\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\tR\aversion\x12'\n" +
+	"\x0fendorsement_key\x18\x05 \x01(\tR\x0eendorsementKey\x12\x16\n" +
+	"\x06issuer\x18\x06 \x01(\tR\x06issuer\x12-\n" +
+	"\x12issuer_fingerprint\x18\a \x01(\tR\x11issuerFingerprint\x12\x1a\n" +
+	"\bverifier\x18\b \x01(\tR\bverifier\"+\n" +
 	"\x15TransferLeaderRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\"V\n" +
 	"\x16TransferLeaderResponse\x12\x1b\n" +
@@ -6670,7 +6834,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06Search\x12\x16.hizo.v1.SearchRequest\x1a\x17.hizo.v1.SearchResponse\"\x03\x90\x02\x01\x12=\n" +
 	"\x06Export\x12\x16.hizo.v1.ExportRequest\x1a\x14.hizo.v1.ExportChunk\"\x03\x90\x02\x010\x01\x12;\n" +
 	"\x05Prove\x12\x15.hizo.v1.ProveRequest\x1a\x16.hizo.v1.ProveResponse\"\x03\x90\x02\x01\x12P\n" +
-	"\x10LatestCheckpoint\x12\x1a.hizo.v1.CheckpointRequest\x1a\x1b.hizo.v1.CheckpointResponse\"\x03\x90\x02\x012\xab\b\n" +
+	"\x10LatestCheckpoint\x12\x1a.hizo.v1.CheckpointRequest\x1a\x1b.hizo.v1.CheckpointResponse\"\x03\x90\x02\x012\xeb\b\n" +
 	"\x0eClusterService\x123\n" +
 	"\x04Init\x12\x14.hizo.v1.InitRequest\x1a\x15.hizo.v1.InitResponse\x12>\n" +
 	"\x06Status\x12\x16.hizo.v1.StatusRequest\x1a\x17.hizo.v1.StatusResponse\"\x03\x90\x02\x01\x12A\n" +
@@ -6678,7 +6842,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06Unseal\x12\x16.hizo.v1.UnsealRequest\x1a\x17.hizo.v1.UnsealResponse\"\x03\x90\x02\x02\x12S\n" +
 	"\rApproveAccess\x12\x1d.hizo.v1.ApproveAccessRequest\x1a\x1e.hizo.v1.ApproveAccessResponse\"\x03\x90\x02\x02\x123\n" +
 	"\x04Seal\x12\x14.hizo.v1.SealRequest\x1a\x15.hizo.v1.SealResponse\x12H\n" +
-	"\x0fCreateJoinToken\x12\x19.hizo.v1.JoinTokenRequest\x1a\x1a.hizo.v1.JoinTokenResponse\x123\n" +
+	"\x0fCreateJoinToken\x12\x19.hizo.v1.JoinTokenRequest\x1a\x1a.hizo.v1.JoinTokenResponse\x12>\n" +
+	"\x06Attest\x12\x16.hizo.v1.AttestRequest\x1a\x17.hizo.v1.AttestResponse\"\x03\x90\x02\x01\x123\n" +
 	"\aApprove\x12\x17.hizo.v1.ApproveRequest\x1a\x0f.hizo.v1.Member\x129\n" +
 	"\n" +
 	"Quarantine\x12\x1a.hizo.v1.QuarantineRequest\x1a\x0f.hizo.v1.Member\x129\n" +
@@ -6702,7 +6867,7 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 108)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
 var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginRequest)(nil),              // 0: hizo.v1.LoginRequest
 	(*LoginWorkloadRequest)(nil),      // 1: hizo.v1.LoginWorkloadRequest
@@ -6782,53 +6947,55 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*Member)(nil),                    // 75: hizo.v1.Member
 	(*PromoteRequest)(nil),            // 76: hizo.v1.PromoteRequest
 	(*DemoteRequest)(nil),             // 77: hizo.v1.DemoteRequest
-	(*TransferLeaderRequest)(nil),     // 78: hizo.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),    // 79: hizo.v1.TransferLeaderResponse
-	(*CorrectTimeRequest)(nil),        // 80: hizo.v1.CorrectTimeRequest
-	(*CorrectTimeResponse)(nil),       // 81: hizo.v1.CorrectTimeResponse
-	(*GetMembershipRequest)(nil),      // 82: hizo.v1.GetMembershipRequest
-	(*MembershipSettings)(nil),        // 83: hizo.v1.MembershipSettings
-	(*SetMembershipRequest)(nil),      // 84: hizo.v1.SetMembershipRequest
-	(*UnsealRequest)(nil),             // 85: hizo.v1.UnsealRequest
-	(*UnsealResponse)(nil),            // 86: hizo.v1.UnsealResponse
-	(*ApproveAccessRequest)(nil),      // 87: hizo.v1.ApproveAccessRequest
-	(*ApproveAccessResponse)(nil),     // 88: hizo.v1.ApproveAccessResponse
-	(*SealRequest)(nil),               // 89: hizo.v1.SealRequest
-	(*SealResponse)(nil),              // 90: hizo.v1.SealResponse
-	(*JoinTokenRequest)(nil),          // 91: hizo.v1.JoinTokenRequest
-	(*JoinTokenResponse)(nil),         // 92: hizo.v1.JoinTokenResponse
-	(*ApproveRequest)(nil),            // 93: hizo.v1.ApproveRequest
-	(*QuarantineRequest)(nil),         // 94: hizo.v1.QuarantineRequest
-	(*RemoveRequest)(nil),             // 95: hizo.v1.RemoveRequest
-	(*RemoveResponse)(nil),            // 96: hizo.v1.RemoveResponse
-	nil,                               // 97: hizo.v1.WhoAmIResponse.ClaimsEntry
-	nil,                               // 98: hizo.v1.PutRequest.FieldsEntry
-	nil,                               // 99: hizo.v1.RevealResponse.FieldsEntry
-	(*InjectRequest_Ref)(nil),         // 100: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_Sealed)(nil),      // 101: hizo.v1.InjectRequest.Sealed
-	(*InjectResponse_Value)(nil),      // 102: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),   // 103: hizo.v1.InjectResponse.Variable
-	(*ListSecretsResponse_Item)(nil),  // 104: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),     // 105: hizo.v1.VersionsResponse.Item
-	(*ListRolesResponse_Binding)(nil), // 106: hizo.v1.ListRolesResponse.Binding
-	nil,                               // 107: hizo.v1.AuditRecord.ClaimsEntry
+	(*AttestRequest)(nil),             // 78: hizo.v1.AttestRequest
+	(*AttestResponse)(nil),            // 79: hizo.v1.AttestResponse
+	(*TransferLeaderRequest)(nil),     // 80: hizo.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),    // 81: hizo.v1.TransferLeaderResponse
+	(*CorrectTimeRequest)(nil),        // 82: hizo.v1.CorrectTimeRequest
+	(*CorrectTimeResponse)(nil),       // 83: hizo.v1.CorrectTimeResponse
+	(*GetMembershipRequest)(nil),      // 84: hizo.v1.GetMembershipRequest
+	(*MembershipSettings)(nil),        // 85: hizo.v1.MembershipSettings
+	(*SetMembershipRequest)(nil),      // 86: hizo.v1.SetMembershipRequest
+	(*UnsealRequest)(nil),             // 87: hizo.v1.UnsealRequest
+	(*UnsealResponse)(nil),            // 88: hizo.v1.UnsealResponse
+	(*ApproveAccessRequest)(nil),      // 89: hizo.v1.ApproveAccessRequest
+	(*ApproveAccessResponse)(nil),     // 90: hizo.v1.ApproveAccessResponse
+	(*SealRequest)(nil),               // 91: hizo.v1.SealRequest
+	(*SealResponse)(nil),              // 92: hizo.v1.SealResponse
+	(*JoinTokenRequest)(nil),          // 93: hizo.v1.JoinTokenRequest
+	(*JoinTokenResponse)(nil),         // 94: hizo.v1.JoinTokenResponse
+	(*ApproveRequest)(nil),            // 95: hizo.v1.ApproveRequest
+	(*QuarantineRequest)(nil),         // 96: hizo.v1.QuarantineRequest
+	(*RemoveRequest)(nil),             // 97: hizo.v1.RemoveRequest
+	(*RemoveResponse)(nil),            // 98: hizo.v1.RemoveResponse
+	nil,                               // 99: hizo.v1.WhoAmIResponse.ClaimsEntry
+	nil,                               // 100: hizo.v1.PutRequest.FieldsEntry
+	nil,                               // 101: hizo.v1.RevealResponse.FieldsEntry
+	(*InjectRequest_Ref)(nil),         // 102: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_Sealed)(nil),      // 103: hizo.v1.InjectRequest.Sealed
+	(*InjectResponse_Value)(nil),      // 104: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),   // 105: hizo.v1.InjectResponse.Variable
+	(*ListSecretsResponse_Item)(nil),  // 106: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),     // 107: hizo.v1.VersionsResponse.Item
+	(*ListRolesResponse_Binding)(nil), // 108: hizo.v1.ListRolesResponse.Binding
+	nil,                               // 109: hizo.v1.AuditRecord.ClaimsEntry
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
-	97,  // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
+	99,  // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
 	13,  // 1: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
-	98,  // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
-	99,  // 3: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
-	100, // 4: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	101, // 5: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
-	102, // 6: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	103, // 7: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	104, // 8: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	105, // 9: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	100, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
+	101, // 3: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
+	102, // 4: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
+	103, // 5: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
+	104, // 6: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	105, // 7: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	106, // 8: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	107, // 9: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
 	29,  // 10: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
 	35,  // 11: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	106, // 12: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
+	108, // 12: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
 	51,  // 13: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	107, // 14: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	109, // 14: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
 	59,  // 15: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
 	59,  // 16: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
 	75,  // 17: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
@@ -6879,81 +7046,83 @@ var file_hizov1_hizo_proto_depIdxs = []int32{
 	69,  // 62: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
 	71,  // 63: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
 	73,  // 64: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	85,  // 65: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	87,  // 66: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	89,  // 67: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	91,  // 68: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	93,  // 69: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	94,  // 70: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	95,  // 71: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	76,  // 72: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	77,  // 73: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	78,  // 74: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	80,  // 75: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	82,  // 76: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	84,  // 77: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 78: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 79: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 80: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 81: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 82: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 83: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
-	8,   // 84: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 85: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 86: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 87: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	15,  // 88: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	17,  // 89: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	19,  // 90: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	21,  // 91: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	23,  // 92: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	25,  // 93: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	27,  // 94: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	27,  // 95: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	27,  // 96: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	35,  // 97: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	37,  // 98: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	35,  // 99: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	35,  // 100: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	40,  // 101: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	40,  // 102: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	42,  // 103: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	35,  // 104: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	37,  // 105: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	35,  // 106: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	45,  // 107: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	47,  // 108: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	49,  // 109: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	30,  // 110: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	32,  // 111: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
-	51,  // 112: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	53,  // 113: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	51,  // 114: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	56,  // 115: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	58,  // 116: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	59,  // 117: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	62,  // 118: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	64,  // 119: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	66,  // 120: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	68,  // 121: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	70,  // 122: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	72,  // 123: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	74,  // 124: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	86,  // 125: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	88,  // 126: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	90,  // 127: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	92,  // 128: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	75,  // 129: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	75,  // 130: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	96,  // 131: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	75,  // 132: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	75,  // 133: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	79,  // 134: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	81,  // 135: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	83,  // 136: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	83,  // 137: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	78,  // [78:138] is the sub-list for method output_type
-	18,  // [18:78] is the sub-list for method input_type
+	87,  // 65: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	89,  // 66: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	91,  // 67: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	93,  // 68: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	78,  // 69: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	95,  // 70: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	96,  // 71: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	97,  // 72: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	76,  // 73: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	77,  // 74: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	80,  // 75: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	82,  // 76: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	84,  // 77: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	86,  // 78: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 79: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 80: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 81: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 82: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 83: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 84: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
+	8,   // 85: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 86: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 87: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 88: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	15,  // 89: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	17,  // 90: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	19,  // 91: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	21,  // 92: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	23,  // 93: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	25,  // 94: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	27,  // 95: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	27,  // 96: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	27,  // 97: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	35,  // 98: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	37,  // 99: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	35,  // 100: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	35,  // 101: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	40,  // 102: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	40,  // 103: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	42,  // 104: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	35,  // 105: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	37,  // 106: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	35,  // 107: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	45,  // 108: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	47,  // 109: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	49,  // 110: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	30,  // 111: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	32,  // 112: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
+	51,  // 113: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	53,  // 114: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	51,  // 115: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	56,  // 116: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	58,  // 117: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	59,  // 118: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	62,  // 119: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	64,  // 120: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	66,  // 121: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	68,  // 122: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	70,  // 123: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	72,  // 124: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	74,  // 125: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	88,  // 126: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	90,  // 127: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	92,  // 128: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	94,  // 129: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	79,  // 130: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	75,  // 131: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	75,  // 132: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	98,  // 133: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	75,  // 134: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	75,  // 135: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	81,  // 136: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	83,  // 137: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	85,  // 138: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	85,  // 139: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	79,  // [79:140] is the sub-list for method output_type
+	18,  // [18:79] is the sub-list for method input_type
 	18,  // [18:18] is the sub-list for extension type_name
 	18,  // [18:18] is the sub-list for extension extendee
 	0,   // [0:18] is the sub-list for field type_name
@@ -6976,14 +7145,14 @@ func file_hizov1_hizo_proto_init() {
 	file_hizov1_hizo_proto_msgTypes[52].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[53].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[62].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[84].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[86].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   108,
+			NumMessages:   110,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

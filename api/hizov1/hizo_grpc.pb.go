@@ -2135,6 +2135,7 @@ const (
 	ClusterService_ApproveAccess_FullMethodName   = "/hizo.v1.ClusterService/ApproveAccess"
 	ClusterService_Seal_FullMethodName            = "/hizo.v1.ClusterService/Seal"
 	ClusterService_CreateJoinToken_FullMethodName = "/hizo.v1.ClusterService/CreateJoinToken"
+	ClusterService_Attest_FullMethodName          = "/hizo.v1.ClusterService/Attest"
 	ClusterService_Approve_FullMethodName         = "/hizo.v1.ClusterService/Approve"
 	ClusterService_Quarantine_FullMethodName      = "/hizo.v1.ClusterService/Quarantine"
 	ClusterService_Remove_FullMethodName          = "/hizo.v1.ClusterService/Remove"
@@ -2160,6 +2161,9 @@ type ClusterServiceClient interface {
 	ApproveAccess(ctx context.Context, in *ApproveAccessRequest, opts ...grpc.CallOption) (*ApproveAccessResponse, error)
 	Seal(ctx context.Context, in *SealRequest, opts ...grpc.CallOption) (*SealResponse, error)
 	CreateJoinToken(ctx context.Context, in *JoinTokenRequest, opts ...grpc.CallOption) (*JoinTokenResponse, error)
+	// Attest has a member prove to the leader that its keys live in a TPM. The member need not be approved. Without a proof the
+	// call fails with the reason CONFLICT.
+	Attest(ctx context.Context, in *AttestRequest, opts ...grpc.CallOption) (*AttestResponse, error)
 	Approve(ctx context.Context, in *ApproveRequest, opts ...grpc.CallOption) (*Member, error)
 	Quarantine(ctx context.Context, in *QuarantineRequest, opts ...grpc.CallOption) (*Member, error)
 	Remove(ctx context.Context, in *RemoveRequest, opts ...grpc.CallOption) (*RemoveResponse, error)
@@ -2248,6 +2252,16 @@ func (c *clusterServiceClient) CreateJoinToken(ctx context.Context, in *JoinToke
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(JoinTokenResponse)
 	err := c.cc.Invoke(ctx, ClusterService_CreateJoinToken_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) Attest(ctx context.Context, in *AttestRequest, opts ...grpc.CallOption) (*AttestResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AttestResponse)
+	err := c.cc.Invoke(ctx, ClusterService_Attest_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -2358,6 +2372,9 @@ type ClusterServiceServer interface {
 	ApproveAccess(context.Context, *ApproveAccessRequest) (*ApproveAccessResponse, error)
 	Seal(context.Context, *SealRequest) (*SealResponse, error)
 	CreateJoinToken(context.Context, *JoinTokenRequest) (*JoinTokenResponse, error)
+	// Attest has a member prove to the leader that its keys live in a TPM. The member need not be approved. Without a proof the
+	// call fails with the reason CONFLICT.
+	Attest(context.Context, *AttestRequest) (*AttestResponse, error)
 	Approve(context.Context, *ApproveRequest) (*Member, error)
 	Quarantine(context.Context, *QuarantineRequest) (*Member, error)
 	Remove(context.Context, *RemoveRequest) (*RemoveResponse, error)
@@ -2402,6 +2419,9 @@ func (UnimplementedClusterServiceServer) Seal(context.Context, *SealRequest) (*S
 }
 func (UnimplementedClusterServiceServer) CreateJoinToken(context.Context, *JoinTokenRequest) (*JoinTokenResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateJoinToken not implemented")
+}
+func (UnimplementedClusterServiceServer) Attest(context.Context, *AttestRequest) (*AttestResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Attest not implemented")
 }
 func (UnimplementedClusterServiceServer) Approve(context.Context, *ApproveRequest) (*Member, error) {
 	return nil, status.Error(codes.Unimplemented, "method Approve not implemented")
@@ -2573,6 +2593,24 @@ func _ClusterService_CreateJoinToken_Handler(srv interface{}, ctx context.Contex
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServiceServer).CreateJoinToken(ctx, req.(*JoinTokenRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_Attest_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AttestRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).Attest(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_Attest_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).Attest(ctx, req.(*AttestRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2773,6 +2811,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CreateJoinToken",
 			Handler:    _ClusterService_CreateJoinToken_Handler,
+		},
+		{
+			MethodName: "Attest",
+			Handler:    _ClusterService_Attest_Handler,
 		},
 		{
 			MethodName: "Approve",

@@ -29,6 +29,7 @@ var repeatable = map[string]bool{
 	ClusterService_Members_FullMethodName:         true,
 	ClusterService_Unseal_FullMethodName:          true,
 	ClusterService_ApproveAccess_FullMethodName:   true,
+	ClusterService_Attest_FullMethodName:          true,
 	ClusterService_GetMembership_FullMethodName:   true,
 	IssuerService_ListIssuers_FullMethodName:      true,
 	IssuerService_GetIssuer_FullMethodName:        true,

@@ -73,6 +73,7 @@ const (
 	ClusterStatus     Action = "cluster.status"
 	ClusterMembers    Action = "cluster.members"
 	ClusterJoinToken  Action = "cluster.join-token"
+	ClusterAttest     Action = "cluster.attest"
 	ClusterApprove    Action = "cluster.approve"
 	ClusterRemove     Action = "cluster.remove"
 	ClusterQuarantine Action = "cluster.quarantine"
@@ -164,7 +165,7 @@ func Actions() []Action {
 		TokenRevoke, TokenRenew, WhoAmI,
 		PolicyPut, PolicyList, PolicyGet, PolicyDelete, PolicyExplain,
 		AuditRead, AuditExport, AuditProve, AuditVerify,
-		ClusterStatus, ClusterMembers, ClusterJoinToken, ClusterApprove,
+		ClusterStatus, ClusterMembers, ClusterJoinToken, ClusterAttest, ClusterApprove,
 		ClusterRemove, ClusterQuarantine, ClusterLift, ClusterSeal,
 		ClusterPromote, ClusterDemote, ClusterTransfer, ClusterTime, ClusterConfigure,
 		BackupCreate, BackupList,

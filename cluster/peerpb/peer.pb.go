@@ -840,6 +840,276 @@ func (*TakeRootReply) Descriptor() ([]byte, []int) {
 	return file_peerpb_peer_proto_rawDescGZIP(), []int{15}
 }
 
+type CertifyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Nonce         []byte                 `protobuf:"bytes,1,opt,name=nonce,proto3" json:"nonce,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CertifyRequest) Reset() {
+	*x = CertifyRequest{}
+	mi := &file_peerpb_peer_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CertifyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CertifyRequest) ProtoMessage() {}
+
+func (x *CertifyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_peerpb_peer_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CertifyRequest.ProtoReflect.Descriptor instead.
+func (*CertifyRequest) Descriptor() ([]byte, []int) {
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *CertifyRequest) GetNonce() []byte {
+	if x != nil {
+		return x.Nonce
+	}
+	return nil
+}
+
+// The fields are those of attest.Evidence.
+type CertifyReply struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Certificate    []byte                 `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	AttestationKey []byte                 `protobuf:"bytes,2,opt,name=attestation_key,json=attestationKey,proto3" json:"attestation_key,omitempty"`
+	Identity       *CertifiedKey          `protobuf:"bytes,3,opt,name=identity,proto3" json:"identity,omitempty"`
+	Wrapping       *CertifiedKey          `protobuf:"bytes,4,opt,name=wrapping,proto3" json:"wrapping,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *CertifyReply) Reset() {
+	*x = CertifyReply{}
+	mi := &file_peerpb_peer_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CertifyReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CertifyReply) ProtoMessage() {}
+
+func (x *CertifyReply) ProtoReflect() protoreflect.Message {
+	mi := &file_peerpb_peer_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CertifyReply.ProtoReflect.Descriptor instead.
+func (*CertifyReply) Descriptor() ([]byte, []int) {
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *CertifyReply) GetCertificate() []byte {
+	if x != nil {
+		return x.Certificate
+	}
+	return nil
+}
+
+func (x *CertifyReply) GetAttestationKey() []byte {
+	if x != nil {
+		return x.AttestationKey
+	}
+	return nil
+}
+
+func (x *CertifyReply) GetIdentity() *CertifiedKey {
+	if x != nil {
+		return x.Identity
+	}
+	return nil
+}
+
+func (x *CertifyReply) GetWrapping() *CertifiedKey {
+	if x != nil {
+		return x.Wrapping
+	}
+	return nil
+}
+
+type CertifiedKey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Public        []byte                 `protobuf:"bytes,1,opt,name=public,proto3" json:"public,omitempty"`
+	Statement     []byte                 `protobuf:"bytes,2,opt,name=statement,proto3" json:"statement,omitempty"`
+	Signature     []byte                 `protobuf:"bytes,3,opt,name=signature,proto3" json:"signature,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CertifiedKey) Reset() {
+	*x = CertifiedKey{}
+	mi := &file_peerpb_peer_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CertifiedKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CertifiedKey) ProtoMessage() {}
+
+func (x *CertifiedKey) ProtoReflect() protoreflect.Message {
+	mi := &file_peerpb_peer_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CertifiedKey.ProtoReflect.Descriptor instead.
+func (*CertifiedKey) Descriptor() ([]byte, []int) {
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *CertifiedKey) GetPublic() []byte {
+	if x != nil {
+		return x.Public
+	}
+	return nil
+}
+
+func (x *CertifiedKey) GetStatement() []byte {
+	if x != nil {
+		return x.Statement
+	}
+	return nil
+}
+
+func (x *CertifiedKey) GetSignature() []byte {
+	if x != nil {
+		return x.Signature
+	}
+	return nil
+}
+
+// The fields are those of attest.Credential.
+type ActivateRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Blob          []byte                 `protobuf:"bytes,1,opt,name=blob,proto3" json:"blob,omitempty"`
+	Seed          []byte                 `protobuf:"bytes,2,opt,name=seed,proto3" json:"seed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ActivateRequest) Reset() {
+	*x = ActivateRequest{}
+	mi := &file_peerpb_peer_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ActivateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ActivateRequest) ProtoMessage() {}
+
+func (x *ActivateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_peerpb_peer_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ActivateRequest.ProtoReflect.Descriptor instead.
+func (*ActivateRequest) Descriptor() ([]byte, []int) {
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ActivateRequest) GetBlob() []byte {
+	if x != nil {
+		return x.Blob
+	}
+	return nil
+}
+
+func (x *ActivateRequest) GetSeed() []byte {
+	if x != nil {
+		return x.Seed
+	}
+	return nil
+}
+
+type ActivateReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Secret        []byte                 `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ActivateReply) Reset() {
+	*x = ActivateReply{}
+	mi := &file_peerpb_peer_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ActivateReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ActivateReply) ProtoMessage() {}
+
+func (x *ActivateReply) ProtoReflect() protoreflect.Message {
+	mi := &file_peerpb_peer_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ActivateReply.ProtoReflect.Descriptor instead.
+func (*ActivateReply) Descriptor() ([]byte, []int) {
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ActivateReply) GetSecret() []byte {
+	if x != nil {
+		return x.Secret
+	}
+	return nil
+}
+
 type SignCheckpointRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Origin        string                 `protobuf:"bytes,1,opt,name=origin,proto3" json:"origin,omitempty"`
@@ -852,7 +1122,7 @@ type SignCheckpointRequest struct {
 
 func (x *SignCheckpointRequest) Reset() {
 	*x = SignCheckpointRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[16]
+	mi := &file_peerpb_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -864,7 +1134,7 @@ func (x *SignCheckpointRequest) String() string {
 func (*SignCheckpointRequest) ProtoMessage() {}
 
 func (x *SignCheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[16]
+	mi := &file_peerpb_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -877,7 +1147,7 @@ func (x *SignCheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignCheckpointRequest.ProtoReflect.Descriptor instead.
 func (*SignCheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{16}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SignCheckpointRequest) GetOrigin() string {
@@ -917,7 +1187,7 @@ type SignCheckpointReply struct {
 
 func (x *SignCheckpointReply) Reset() {
 	*x = SignCheckpointReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[17]
+	mi := &file_peerpb_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -929,7 +1199,7 @@ func (x *SignCheckpointReply) String() string {
 func (*SignCheckpointReply) ProtoMessage() {}
 
 func (x *SignCheckpointReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[17]
+	mi := &file_peerpb_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -942,7 +1212,7 @@ func (x *SignCheckpointReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignCheckpointReply.ProtoReflect.Descriptor instead.
 func (*SignCheckpointReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{17}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SignCheckpointReply) GetSignature() []byte {
@@ -967,7 +1237,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[18]
+	mi := &file_peerpb_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -979,7 +1249,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[18]
+	mi := &file_peerpb_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -992,7 +1262,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{18}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *JoinRequest) GetSecret() []byte {
@@ -1056,7 +1326,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[19]
+	mi := &file_peerpb_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1068,7 +1338,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[19]
+	mi := &file_peerpb_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1081,7 +1351,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{19}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *JoinReply) GetCluster() []byte {
@@ -1123,7 +1393,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_peerpb_peer_proto_msgTypes[20]
+	mi := &file_peerpb_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1405,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[20]
+	mi := &file_peerpb_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1418,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{20}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Member) GetId() string {
@@ -1227,7 +1497,23 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\bcall_key\x18\x01 \x01(\fR\acallKey\x12\x16\n" +
 	"\x06sealed\x18\x02 \x01(\fR\x06sealed\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\"\x0f\n" +
-	"\rTakeRootReply\"k\n" +
+	"\rTakeRootReply\"&\n" +
+	"\x0eCertifyRequest\x12\x14\n" +
+	"\x05nonce\x18\x01 \x01(\fR\x05nonce\"\xc9\x01\n" +
+	"\fCertifyReply\x12 \n" +
+	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12'\n" +
+	"\x0fattestation_key\x18\x02 \x01(\fR\x0eattestationKey\x126\n" +
+	"\bidentity\x18\x03 \x01(\v2\x1a.hizo.peer.v1.CertifiedKeyR\bidentity\x126\n" +
+	"\bwrapping\x18\x04 \x01(\v2\x1a.hizo.peer.v1.CertifiedKeyR\bwrapping\"b\n" +
+	"\fCertifiedKey\x12\x16\n" +
+	"\x06public\x18\x01 \x01(\fR\x06public\x12\x1c\n" +
+	"\tstatement\x18\x02 \x01(\fR\tstatement\x12\x1c\n" +
+	"\tsignature\x18\x03 \x01(\fR\tsignature\"9\n" +
+	"\x0fActivateRequest\x12\x12\n" +
+	"\x04blob\x18\x01 \x01(\fR\x04blob\x12\x12\n" +
+	"\x04seed\x18\x02 \x01(\fR\x04seed\"'\n" +
+	"\rActivateReply\x12\x16\n" +
+	"\x06secret\x18\x01 \x01(\fR\x06secret\"k\n" +
 	"\x15SignCheckpointRequest\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\tR\x06origin\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x12\n" +
@@ -1253,7 +1539,7 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\bpeerAddr\x12\x10\n" +
-	"\x03key\x18\x03 \x01(\fR\x03key2\x89\x05\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key2\x96\x06\n" +
 	"\x05Peers\x12@\n" +
 	"\x06Status\x12\x1b.hizo.peer.v1.StatusRequest\x1a\x19.hizo.peer.v1.StatusReply\x12=\n" +
 	"\x05Clock\x12\x1a.hizo.peer.v1.ClockRequest\x1a\x18.hizo.peer.v1.ClockReply\x12F\n" +
@@ -1264,7 +1550,9 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\n" +
 	"StoreShare\x12\x1f.hizo.peer.v1.StoreShareRequest\x1a\x1d.hizo.peer.v1.StoreShareReply\x12F\n" +
 	"\bTakeRoot\x12\x1d.hizo.peer.v1.TakeRootRequest\x1a\x1b.hizo.peer.v1.TakeRootReply\x12X\n" +
-	"\x0eSignCheckpoint\x12#.hizo.peer.v1.SignCheckpointRequest\x1a!.hizo.peer.v1.SignCheckpointReply2E\n" +
+	"\x0eSignCheckpoint\x12#.hizo.peer.v1.SignCheckpointRequest\x1a!.hizo.peer.v1.SignCheckpointReply\x12C\n" +
+	"\aCertify\x12\x1c.hizo.peer.v1.CertifyRequest\x1a\x1a.hizo.peer.v1.CertifyReply\x12F\n" +
+	"\bActivate\x12\x1d.hizo.peer.v1.ActivateRequest\x1a\x1b.hizo.peer.v1.ActivateReply2E\n" +
 	"\aJoining\x12:\n" +
 	"\x04Join\x12\x19.hizo.peer.v1.JoinRequest\x1a\x17.hizo.peer.v1.JoinReplyB%Z#github.com/hizo/hizo/cluster/peerpbb\x06proto3"
 
@@ -1280,7 +1568,7 @@ func file_peerpb_peer_proto_rawDescGZIP() []byte {
 	return file_peerpb_peer_proto_rawDescData
 }
 
-var file_peerpb_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_peerpb_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_peerpb_peer_proto_goTypes = []any{
 	(*StatusRequest)(nil),         // 0: hizo.peer.v1.StatusRequest
 	(*StatusReply)(nil),           // 1: hizo.peer.v1.StatusReply
@@ -1298,40 +1586,51 @@ var file_peerpb_peer_proto_goTypes = []any{
 	(*StoreShareReply)(nil),       // 13: hizo.peer.v1.StoreShareReply
 	(*TakeRootRequest)(nil),       // 14: hizo.peer.v1.TakeRootRequest
 	(*TakeRootReply)(nil),         // 15: hizo.peer.v1.TakeRootReply
-	(*SignCheckpointRequest)(nil), // 16: hizo.peer.v1.SignCheckpointRequest
-	(*SignCheckpointReply)(nil),   // 17: hizo.peer.v1.SignCheckpointReply
-	(*JoinRequest)(nil),           // 18: hizo.peer.v1.JoinRequest
-	(*JoinReply)(nil),             // 19: hizo.peer.v1.JoinReply
-	(*Member)(nil),                // 20: hizo.peer.v1.Member
+	(*CertifyRequest)(nil),        // 16: hizo.peer.v1.CertifyRequest
+	(*CertifyReply)(nil),          // 17: hizo.peer.v1.CertifyReply
+	(*CertifiedKey)(nil),          // 18: hizo.peer.v1.CertifiedKey
+	(*ActivateRequest)(nil),       // 19: hizo.peer.v1.ActivateRequest
+	(*ActivateReply)(nil),         // 20: hizo.peer.v1.ActivateReply
+	(*SignCheckpointRequest)(nil), // 21: hizo.peer.v1.SignCheckpointRequest
+	(*SignCheckpointReply)(nil),   // 22: hizo.peer.v1.SignCheckpointReply
+	(*JoinRequest)(nil),           // 23: hizo.peer.v1.JoinRequest
+	(*JoinReply)(nil),             // 24: hizo.peer.v1.JoinReply
+	(*Member)(nil),                // 25: hizo.peer.v1.Member
 }
 var file_peerpb_peer_proto_depIdxs = []int32{
-	20, // 0: hizo.peer.v1.JoinReply.members:type_name -> hizo.peer.v1.Member
-	20, // 1: hizo.peer.v1.JoinReply.leader:type_name -> hizo.peer.v1.Member
-	0,  // 2: hizo.peer.v1.Peers.Status:input_type -> hizo.peer.v1.StatusRequest
-	2,  // 3: hizo.peer.v1.Peers.Clock:input_type -> hizo.peer.v1.ClockRequest
-	4,  // 4: hizo.peer.v1.Peers.Announce:input_type -> hizo.peer.v1.AnnounceRequest
-	6,  // 5: hizo.peer.v1.Peers.Forward:input_type -> hizo.peer.v1.ForwardRequest
-	8,  // 6: hizo.peer.v1.Peers.Share:input_type -> hizo.peer.v1.ShareRequest
-	10, // 7: hizo.peer.v1.Peers.CallKey:input_type -> hizo.peer.v1.CallKeyRequest
-	12, // 8: hizo.peer.v1.Peers.StoreShare:input_type -> hizo.peer.v1.StoreShareRequest
-	14, // 9: hizo.peer.v1.Peers.TakeRoot:input_type -> hizo.peer.v1.TakeRootRequest
-	16, // 10: hizo.peer.v1.Peers.SignCheckpoint:input_type -> hizo.peer.v1.SignCheckpointRequest
-	18, // 11: hizo.peer.v1.Joining.Join:input_type -> hizo.peer.v1.JoinRequest
-	1,  // 12: hizo.peer.v1.Peers.Status:output_type -> hizo.peer.v1.StatusReply
-	3,  // 13: hizo.peer.v1.Peers.Clock:output_type -> hizo.peer.v1.ClockReply
-	5,  // 14: hizo.peer.v1.Peers.Announce:output_type -> hizo.peer.v1.AnnounceReply
-	7,  // 15: hizo.peer.v1.Peers.Forward:output_type -> hizo.peer.v1.ForwardReply
-	9,  // 16: hizo.peer.v1.Peers.Share:output_type -> hizo.peer.v1.ShareReply
-	11, // 17: hizo.peer.v1.Peers.CallKey:output_type -> hizo.peer.v1.CallKeyReply
-	13, // 18: hizo.peer.v1.Peers.StoreShare:output_type -> hizo.peer.v1.StoreShareReply
-	15, // 19: hizo.peer.v1.Peers.TakeRoot:output_type -> hizo.peer.v1.TakeRootReply
-	17, // 20: hizo.peer.v1.Peers.SignCheckpoint:output_type -> hizo.peer.v1.SignCheckpointReply
-	19, // 21: hizo.peer.v1.Joining.Join:output_type -> hizo.peer.v1.JoinReply
-	12, // [12:22] is the sub-list for method output_type
-	2,  // [2:12] is the sub-list for method input_type
-	2,  // [2:2] is the sub-list for extension type_name
-	2,  // [2:2] is the sub-list for extension extendee
-	0,  // [0:2] is the sub-list for field type_name
+	18, // 0: hizo.peer.v1.CertifyReply.identity:type_name -> hizo.peer.v1.CertifiedKey
+	18, // 1: hizo.peer.v1.CertifyReply.wrapping:type_name -> hizo.peer.v1.CertifiedKey
+	25, // 2: hizo.peer.v1.JoinReply.members:type_name -> hizo.peer.v1.Member
+	25, // 3: hizo.peer.v1.JoinReply.leader:type_name -> hizo.peer.v1.Member
+	0,  // 4: hizo.peer.v1.Peers.Status:input_type -> hizo.peer.v1.StatusRequest
+	2,  // 5: hizo.peer.v1.Peers.Clock:input_type -> hizo.peer.v1.ClockRequest
+	4,  // 6: hizo.peer.v1.Peers.Announce:input_type -> hizo.peer.v1.AnnounceRequest
+	6,  // 7: hizo.peer.v1.Peers.Forward:input_type -> hizo.peer.v1.ForwardRequest
+	8,  // 8: hizo.peer.v1.Peers.Share:input_type -> hizo.peer.v1.ShareRequest
+	10, // 9: hizo.peer.v1.Peers.CallKey:input_type -> hizo.peer.v1.CallKeyRequest
+	12, // 10: hizo.peer.v1.Peers.StoreShare:input_type -> hizo.peer.v1.StoreShareRequest
+	14, // 11: hizo.peer.v1.Peers.TakeRoot:input_type -> hizo.peer.v1.TakeRootRequest
+	21, // 12: hizo.peer.v1.Peers.SignCheckpoint:input_type -> hizo.peer.v1.SignCheckpointRequest
+	16, // 13: hizo.peer.v1.Peers.Certify:input_type -> hizo.peer.v1.CertifyRequest
+	19, // 14: hizo.peer.v1.Peers.Activate:input_type -> hizo.peer.v1.ActivateRequest
+	23, // 15: hizo.peer.v1.Joining.Join:input_type -> hizo.peer.v1.JoinRequest
+	1,  // 16: hizo.peer.v1.Peers.Status:output_type -> hizo.peer.v1.StatusReply
+	3,  // 17: hizo.peer.v1.Peers.Clock:output_type -> hizo.peer.v1.ClockReply
+	5,  // 18: hizo.peer.v1.Peers.Announce:output_type -> hizo.peer.v1.AnnounceReply
+	7,  // 19: hizo.peer.v1.Peers.Forward:output_type -> hizo.peer.v1.ForwardReply
+	9,  // 20: hizo.peer.v1.Peers.Share:output_type -> hizo.peer.v1.ShareReply
+	11, // 21: hizo.peer.v1.Peers.CallKey:output_type -> hizo.peer.v1.CallKeyReply
+	13, // 22: hizo.peer.v1.Peers.StoreShare:output_type -> hizo.peer.v1.StoreShareReply
+	15, // 23: hizo.peer.v1.Peers.TakeRoot:output_type -> hizo.peer.v1.TakeRootReply
+	22, // 24: hizo.peer.v1.Peers.SignCheckpoint:output_type -> hizo.peer.v1.SignCheckpointReply
+	17, // 25: hizo.peer.v1.Peers.Certify:output_type -> hizo.peer.v1.CertifyReply
+	20, // 26: hizo.peer.v1.Peers.Activate:output_type -> hizo.peer.v1.ActivateReply
+	24, // 27: hizo.peer.v1.Joining.Join:output_type -> hizo.peer.v1.JoinReply
+	16, // [16:28] is the sub-list for method output_type
+	4,  // [4:16] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_peerpb_peer_proto_init() }
@@ -1345,7 +1644,7 @@ func file_peerpb_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peerpb_peer_proto_rawDesc), len(file_peerpb_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

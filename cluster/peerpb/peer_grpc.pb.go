@@ -31,6 +31,8 @@ const (
 	Peers_StoreShare_FullMethodName     = "/hizo.peer.v1.Peers/StoreShare"
 	Peers_TakeRoot_FullMethodName       = "/hizo.peer.v1.Peers/TakeRoot"
 	Peers_SignCheckpoint_FullMethodName = "/hizo.peer.v1.Peers/SignCheckpoint"
+	Peers_Certify_FullMethodName        = "/hizo.peer.v1.Peers/Certify"
+	Peers_Activate_FullMethodName       = "/hizo.peer.v1.Peers/Activate"
 )
 
 // PeersClient is the client API for Peers service.
@@ -56,6 +58,9 @@ type PeersClient interface {
 	TakeRoot(ctx context.Context, in *TakeRootRequest, opts ...grpc.CallOption) (*TakeRootReply, error)
 	// SignCheckpoint returns the called node's signature of a checkpoint of the audit log.
 	SignCheckpoint(ctx context.Context, in *SignCheckpointRequest, opts ...grpc.CallOption) (*SignCheckpointReply, error)
+	// Certify and Activate are the two steps by which the called node proves that its keys live in a TPM (crypto/seal/attest).
+	Certify(ctx context.Context, in *CertifyRequest, opts ...grpc.CallOption) (*CertifyReply, error)
+	Activate(ctx context.Context, in *ActivateRequest, opts ...grpc.CallOption) (*ActivateReply, error)
 }
 
 type peersClient struct {
@@ -156,6 +161,26 @@ func (c *peersClient) SignCheckpoint(ctx context.Context, in *SignCheckpointRequ
 	return out, nil
 }
 
+func (c *peersClient) Certify(ctx context.Context, in *CertifyRequest, opts ...grpc.CallOption) (*CertifyReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CertifyReply)
+	err := c.cc.Invoke(ctx, Peers_Certify_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *peersClient) Activate(ctx context.Context, in *ActivateRequest, opts ...grpc.CallOption) (*ActivateReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ActivateReply)
+	err := c.cc.Invoke(ctx, Peers_Activate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PeersServer is the server API for Peers service.
 // All implementations must embed UnimplementedPeersServer
 // for forward compatibility.
@@ -179,6 +204,9 @@ type PeersServer interface {
 	TakeRoot(context.Context, *TakeRootRequest) (*TakeRootReply, error)
 	// SignCheckpoint returns the called node's signature of a checkpoint of the audit log.
 	SignCheckpoint(context.Context, *SignCheckpointRequest) (*SignCheckpointReply, error)
+	// Certify and Activate are the two steps by which the called node proves that its keys live in a TPM (crypto/seal/attest).
+	Certify(context.Context, *CertifyRequest) (*CertifyReply, error)
+	Activate(context.Context, *ActivateRequest) (*ActivateReply, error)
 	mustEmbedUnimplementedPeersServer()
 }
 
@@ -215,6 +243,12 @@ func (UnimplementedPeersServer) TakeRoot(context.Context, *TakeRootRequest) (*Ta
 }
 func (UnimplementedPeersServer) SignCheckpoint(context.Context, *SignCheckpointRequest) (*SignCheckpointReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method SignCheckpoint not implemented")
+}
+func (UnimplementedPeersServer) Certify(context.Context, *CertifyRequest) (*CertifyReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Certify not implemented")
+}
+func (UnimplementedPeersServer) Activate(context.Context, *ActivateRequest) (*ActivateReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Activate not implemented")
 }
 func (UnimplementedPeersServer) mustEmbedUnimplementedPeersServer() {}
 func (UnimplementedPeersServer) testEmbeddedByValue()               {}
@@ -399,6 +433,42 @@ func _Peers_SignCheckpoint_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Peers_Certify_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CertifyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeersServer).Certify(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Peers_Certify_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeersServer).Certify(ctx, req.(*CertifyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Peers_Activate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ActivateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeersServer).Activate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Peers_Activate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeersServer).Activate(ctx, req.(*ActivateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Peers_ServiceDesc is the grpc.ServiceDesc for Peers service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -441,6 +511,14 @@ var Peers_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SignCheckpoint",
 			Handler:    _Peers_SignCheckpoint_Handler,
+		},
+		{
+			MethodName: "Certify",
+			Handler:    _Peers_Certify_Handler,
+		},
+		{
+			MethodName: "Activate",
+			Handler:    _Peers_Activate_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

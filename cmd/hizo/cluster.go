@@ -13,6 +13,7 @@ type clusterCmd struct {
 	Status     clusterStatusCmd        `cmd:"" help:"Show the state of the cluster and of each node."`
 	Members    clusterMembersCmd       `cmd:"" help:"List the members."`
 	JoinToken  clusterJoinTokenCmd     `cmd:"" name:"join-token" help:"Make a one-time token that lets a new node join."`
+	Attest     clusterAttestCmd        `cmd:"" help:"Have a member prove that its keys live in a TPM, also before it is approved."`
 	Approve    clusterApproveCmd       `cmd:"" help:"Approve a node that has joined, so that it may hold a share of the root key."`
 	Unseal     clusterUnsealCmd        `cmd:"" help:"Enter an operator's share."`
 	Recover    clusterRecoverAccessCmd `cmd:"" name:"recover-access" help:"Begin to let a new SecurityEngineer in, when none can log in any more. Operators have to approve it."`

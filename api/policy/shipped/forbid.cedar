@@ -87,7 +87,7 @@ unless { principal in Hizo::Role::"Operator" };
 
 @id("shipped/only-operators-see-members")
 @reason("only the roles Operator and SecurityEngineer see the members")
-forbid (principal, action == Hizo::Action::"cluster.members", resource)
+forbid (principal, action in [Hizo::Action::"cluster.members", Hizo::Action::"cluster.attest"], resource)
 unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"SecurityEngineer" };
 
 @id("shipped/only-security-engineers-change-who-unseals")

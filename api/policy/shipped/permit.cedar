@@ -43,7 +43,7 @@ permit (
 @id("shipped/security-engineer-nodes")
 permit (
   principal in Hizo::Role::"SecurityEngineer",
-  action in [Hizo::Action::"cluster.approve", Hizo::Action::"cluster.lift", Hizo::Action::"cluster.members"],
+  action in [Hizo::Action::"cluster.approve", Hizo::Action::"cluster.lift", Hizo::Action::"cluster.members", Hizo::Action::"cluster.attest"],
   resource
 );
 
@@ -51,7 +51,7 @@ permit (
 permit (
   principal in Hizo::Role::"Operator",
   action in [
-    Hizo::Action::"cluster.members", Hizo::Action::"cluster.join-token", Hizo::Action::"cluster.remove",
+    Hizo::Action::"cluster.members", Hizo::Action::"cluster.attest", Hizo::Action::"cluster.join-token", Hizo::Action::"cluster.remove",
     Hizo::Action::"cluster.quarantine", Hizo::Action::"cluster.seal",
     Hizo::Action::"cluster.promote", Hizo::Action::"cluster.demote", Hizo::Action::"cluster.transfer-leader",
     Hizo::Action::"cluster.configure", Hizo::Action::"cluster.correct-time"

@@ -63,8 +63,8 @@ type Seal struct {
 	public      *ecdsa.PublicKey
 	description seal.Description
 
-	turn, signing, wrapping lane
-	unanswered              atomic.Pointer[time.Time] // since when the TPM owes an answer
+	turn, signing, wrapping, proving lane
+	unanswered                       atomic.Pointer[time.Time] // since when the TPM owes an answer
 
 	// Owned by the holder of turn.
 	lock     *os.File // nil after Close
@@ -150,7 +150,7 @@ func lock(cfg Config) (*Seal, error) {
 	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil || syscall.Fstat(int(f.Fd()), &info) != nil || info.Nlink == 0 {
 		return nil, errors.Join(fmt.Errorf("%s: %w; stop the node first", cfg.File, seal.ErrInUse), f.Close())
 	}
-	return &Seal{cfg: cfg.withDefaults(), lock: f, turn: make(lane, 1), signing: make(lane, 1), wrapping: make(lane, 1)}, nil
+	return &Seal{cfg: cfg.withDefaults(), lock: f, turn: make(lane, 1), signing: make(lane, 1), wrapping: make(lane, 1), proving: make(lane, 1)}, nil
 }
 
 // Close implements seal.Seal. It waits for the operation that the TPM is working on.
@@ -263,7 +263,7 @@ func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 	return call(ctx, s, s.wrapping, func(c *conn) ([]seal.Handle, error) { return slices.Sorted(maps.Keys(c.salts)), nil })
 }
 
-// Healthy implements seal.Seal. It waits for at most one signature and one wrap.
+// Healthy implements seal.Seal. It waits for at most one signature, one wrap and one step of a proof.
 func (s *Seal) Healthy(ctx context.Context) error {
 	_, err := call(ctx, s, nil, (*conn).identityKey)
 	return err

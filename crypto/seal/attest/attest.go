@@ -1,0 +1,90 @@
+// Package attest proves to another machine that a node's keys were made in a TPM 2.0 and can't leave it.
+//
+//	maker's certificate ─signs→ endorsement key (EK) ─same TPM→ attestation key (AK) ─certifies→ identity key, wrapping key
+//
+// The prover sends Evidence for the verifier's nonce. That shows the first and the last link. For the link between them, the
+// verifier encrypts a secret to the EK and the name of the AK. A TPM gives the secret back only if it holds both keys (TPM 2.0
+// Library, Part 1, "Credential Protection").
+//
+// Neither side stores anything, so a proof that was interrupted is simply begun again.
+package attest
+
+import (
+	"context"
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rsa"
+	"errors"
+	"fmt"
+
+	"github.com/google/go-tpm/tpm2"
+)
+
+// Prover is a seal in a TPM, or a connection to a node that has one.
+type Prover interface {
+	// Certify has the TPM describe the node's keys. The nonce has at most 32 bytes.
+	Certify(ctx context.Context, nonce []byte) (Evidence, error)
+	// Activate returns the secret of a credential.
+	Activate(ctx context.Context, c Credential) ([]byte, error)
+}
+
+// Evidence is what a TPM says about a node's keys. Nothing in it is secret. The structures are those of the TPM 2.0 Library,
+// Part 2, and each names its algorithms.
+type Evidence struct {
+	Certificate        []byte // of the endorsement key, DER
+	AttestationKey     []byte // TPMT_PUBLIC
+	Identity, Wrapping CertifiedKey
+}
+
+// CertifiedKey is the answer of TPM2_Certify about one key.
+type CertifiedKey struct {
+	Public    []byte // TPMT_PUBLIC
+	Statement []byte // TPMS_ATTEST
+	Signature []byte // TPMT_SIGNATURE of the statement, by the attestation key
+}
+
+// Credential is a secret that only one TPM can decrypt, and only while it holds one attestation key.
+type Credential struct {
+	Blob []byte // content of TPM2B_ID_OBJECT
+	Seed []byte // content of TPM2B_ENCRYPTED_SECRET
+}
+
+var (
+	// ErrNoCertificate means that a TPM can't say who made it.
+	ErrNoCertificate = errors.New("the TPM holds no certificate for an RSA-2048 or P-256 endorsement key; many virtual TPMs have none")
+	// ErrMaker means that the certificate is not that of a TPM from a trusted maker.
+	ErrMaker = errors.New("no trusted maker vouches for the TPM")
+	// ErrKey means that a key is not the expected one, or that it could exist outside the TPM.
+	ErrKey = errors.New("a key is not bound to the TPM")
+	// ErrStatement means that a statement is forged, old, or about another key.
+	ErrStatement = errors.New("the TPM's statement does not verify")
+	// ErrCredential means that the statements may be from another TPM than the certificate, or from none.
+	ErrCredential = errors.New("the node did not show that its keys are in the TPM of the certificate")
+)
+
+// endorsementKey returns the template from which a TPM derives the key of its certificate, and the public area that results
+// (TCG EK Credential Profile, templates L-1 and L-2).
+func endorsementKey(public crypto.PublicKey) (template, area tpm2.TPMTPublic, err error) {
+	switch key := public.(type) {
+	case *rsa.PublicKey:
+		if key.N.BitLen() == 2048 && key.E == 65537 {
+			area = tpm2.RSAEKTemplate
+			area.Unique = tpm2.NewTPMUPublicID(tpm2.TPMAlgRSA, &tpm2.TPM2BPublicKeyRSA{Buffer: key.N.Bytes()})
+			return tpm2.RSAEKTemplate, area, nil
+		}
+	case *ecdsa.PublicKey:
+		if b, err := key.Bytes(); err == nil && key.Curve == elliptic.P256() {
+			area = tpm2.ECCEKTemplate
+			area.Unique = point(b[1:33], b[33:])
+			return tpm2.ECCEKTemplate, area, nil
+		}
+	}
+	return template, area, fmt.Errorf("%w: the key of its certificate is neither RSA-2048 nor P-256", ErrMaker)
+}
+
+func point(x, y []byte) tpm2.TPMUPublicID {
+	return tpm2.NewTPMUPublicID(tpm2.TPMAlgECC, &tpm2.TPMSECCPoint{
+		X: tpm2.TPM2BECCParameter{Buffer: x}, Y: tpm2.TPM2BECCParameter{Buffer: y},
+	})
+}

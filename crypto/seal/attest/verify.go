@@ -1,0 +1,239 @@
+package attest
+
+import (
+	"bytes"
+	"context"
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math/big"
+	"slices"
+	"time"
+
+	"github.com/google/go-tpm/tpm2"
+)
+
+// Expected is what a proof is checked against. All fields are required.
+type Expected struct {
+	Identity crypto.PublicKey // the key by which the cluster knows the node
+	Roots    *x509.CertPool   // one of these has to have issued the TPM's certificate
+	Now      time.Time
+}
+
+// Result describes the TPM of a proof, in the words of its certificate.
+type Result struct {
+	Manufacturer, Model, Version string
+	EndorsementKey               [32]byte          // SHA-256 of its PKIX form; names the TPM for life
+	Issuer                       *x509.Certificate // of Expected.Roots
+}
+
+// maxPart bounds each part of Evidence, in bytes. Real certificates have less than half of it.
+const maxPart = 4 << 10
+
+// Verify has a prover show that the expected identity key and an HMAC key were made in one TPM of a trusted maker, and that
+// they can't leave it. It trusts nothing that the prover says. Errors: ErrMaker, ErrKey, ErrStatement, ErrCredential, and those
+// of the prover.
+func Verify(ctx context.Context, p Prover, want Expected) (Result, error) {
+	nonce, secret := make([]byte, 32), make([]byte, 32)
+	rand.Read(nonce)
+	rand.Read(secret)
+	evidence, err := p.Certify(ctx, nonce)
+	if err != nil {
+		return Result{}, err
+	}
+	result, credential, err := evidence.challenge(want, nonce, secret)
+	if err != nil {
+		return Result{}, err
+	}
+	answer, err := p.Activate(ctx, credential)
+	if err != nil {
+		return Result{}, fmt.Errorf("%w: %w", ErrCredential, err)
+	}
+	if subtle.ConstantTimeCompare(answer, secret) != 1 {
+		return Result{}, ErrCredential
+	}
+	return result, nil
+}
+
+// challenge checks the evidence and encrypts the secret. The result holds only if the prover can decrypt the secret.
+func (e Evidence) challenge(want Expected, nonce, secret []byte) (result Result, c Credential, err error) {
+	result, public, err := checkCertificate(e.Certificate, want)
+	if err != nil {
+		return result, c, fmt.Errorf("%w: %w", ErrMaker, err)
+	}
+	if err := e.checkKeys(want.Identity, nonce); err != nil {
+		return result, c, err
+	}
+	_, area, err := endorsementKey(public)
+	if err != nil {
+		return result, c, err
+	}
+	key, err := tpm2.ImportEncapsulationKey(&area)
+	if err != nil {
+		return result, c, err
+	}
+	c.Blob, c.Seed, err = tpm2.CreateCredential(rand.Reader, key, nameOf(e.AttestationKey), secret)
+	return result, c, err
+}
+
+func (e Evidence) checkKeys(identity crypto.PublicKey, nonce []byte) error {
+	area, err := boundKey(e.AttestationKey)
+	if err != nil {
+		return fmt.Errorf("attestation key: %w", err)
+	}
+	// A restricted key signs nothing that looks like a statement of the TPM, unless the TPM has made it.
+	signer, ok := ecdsaKey(area)
+	if !ok || !area.ObjectAttributes.Restricted {
+		return fmt.Errorf("attestation key: %w: it is not a restricted ECDSA key", ErrKey)
+	}
+	if area, err = e.Identity.check(signer, nonce); err != nil {
+		return fmt.Errorf("identity key: %w", err)
+	}
+	if key, ok := ecdsaKey(area); !ok || !key.Equal(identity) {
+		return fmt.Errorf("identity key: %w: the TPM holds another key than the member's", ErrKey)
+	}
+	if area, err = e.Wrapping.check(signer, nonce); err != nil {
+		return fmt.Errorf("wrapping key: %w", err)
+	}
+	if area.Type != tpm2.TPMAlgKeyedHash {
+		return fmt.Errorf("wrapping key: %w: it is not an HMAC key", ErrKey)
+	}
+	return nil
+}
+
+// check returns the public area of a key that signer has certified for this nonce (TPM 2.0 Library, Part 3, TPM2_Certify).
+func (k CertifiedKey) check(signer *ecdsa.PublicKey, nonce []byte) (*tpm2.TPMTPublic, error) {
+	if !k.signedBy(signer) {
+		return nil, fmt.Errorf("%w: the attestation key has not signed it", ErrStatement)
+	}
+	statement, ok := parse[tpm2.TPMSAttest](k.Statement)
+	if !ok || statement.Magic != tpm2.TPMGeneratedValue {
+		return nil, fmt.Errorf("%w: the TPM has not made it", ErrStatement)
+	}
+	if !bytes.Equal(statement.ExtraData.Buffer, nonce) {
+		return nil, fmt.Errorf("%w: it answers another request", ErrStatement)
+	}
+	if about, err := statement.Attested.Certify(); err != nil || !bytes.Equal(about.Name.Buffer, nameOf(k.Public)) {
+		return nil, fmt.Errorf("%w: it is not about this key", ErrStatement)
+	}
+	return boundKey(k.Public)
+}
+
+func (k CertifiedKey) signedBy(signer *ecdsa.PublicKey) bool {
+	signature, ok := parse[tpm2.TPMTSignature](k.Signature)
+	if !ok {
+		return false
+	}
+	s, err := signature.Signature.ECDSA()
+	digest := sha256.Sum256(k.Statement)
+	return err == nil && s.Hash == tpm2.TPMAlgSHA256 &&
+		ecdsa.Verify(signer, digest[:], new(big.Int).SetBytes(s.SignatureR.Buffer), new(big.Int).SetBytes(s.SignatureS.Buffer))
+}
+
+// boundKey reads the public area of a signing or HMAC key that a TPM has made and does not give out.
+func boundKey(public []byte) (*tpm2.TPMTPublic, error) {
+	area, ok := parse[tpm2.TPMTPublic](public)
+	if !ok || area.NameAlg != tpm2.TPMAlgSHA256 {
+		return nil, fmt.Errorf("%w: its description is unreadable", ErrKey)
+	}
+	switch a := area.ObjectAttributes; {
+	case !a.FixedTPM || !a.FixedParent:
+		return nil, fmt.Errorf("%w: it can be copied into or out of the TPM", ErrKey)
+	case !a.SensitiveDataOrigin:
+		return nil, fmt.Errorf("%w: it was made outside the TPM", ErrKey)
+	case !a.SignEncrypt || a.Decrypt:
+		return nil, fmt.Errorf("%w: it was made for another purpose", ErrKey)
+	}
+	return area, nil
+}
+
+func ecdsaKey(area *tpm2.TPMTPublic) (*ecdsa.PublicKey, bool) {
+	public, err := tpm2.Pub(*area)
+	key, ok := public.(*ecdsa.PublicKey)
+	return key, err == nil && ok
+}
+
+// nameOf returns the TPM's name of a public area whose name algorithm is SHA-256. The name covers the key's attributes.
+func nameOf(public []byte) []byte {
+	sum := sha256.Sum256(public)
+	return append(binary.BigEndian.AppendUint16(nil, uint16(tpm2.TPMAlgSHA256)), sum[:]...)
+}
+
+func parse[T tpm2.Marshallable, P interface {
+	*T
+	tpm2.Unmarshallable
+}](b []byte) (*T, bool) {
+	if len(b) > maxPart {
+		return nil, false
+	}
+	v, err := tpm2.Unmarshal[T, P](b)
+	return v, err == nil
+}
+
+// Object identifiers of RFC 5280 and of the TCG EK Credential Profile.
+const (
+	oidAltName      = "2.5.29.17"
+	oidManufacturer = "2.23.133.2.1"
+	oidModel        = "2.23.133.2.2"
+	oidVersion      = "2.23.133.2.3"
+)
+
+// checkCertificate returns what the certificate of an endorsement key says, and the key.
+func checkCertificate(der []byte, want Expected) (Result, crypto.PublicKey, error) {
+	if want.Roots == nil { // x509 would take the system's
+		return Result{}, nil, errors.New("no maker is trusted")
+	}
+	if len(der) > maxPart {
+		return Result{}, nil, errors.New("its certificate is too large")
+	}
+	cert, err := x509.ParseCertificate(der)
+	if err != nil {
+		return Result{}, nil, errors.New("its certificate is unreadable")
+	}
+	names := tpmNames(cert)
+	if cert.IsCA || names[oidManufacturer] == "" {
+		return Result{}, nil, errors.New("its certificate is not that of an endorsement key")
+	}
+	// x509 does not read directory names, and would refuse the extension that tpmNames has read.
+	cert.UnhandledCriticalExtensions = slices.DeleteFunc(cert.UnhandledCriticalExtensions,
+		func(id asn1.ObjectIdentifier) bool { return id.String() == oidAltName })
+	chains, err := cert.Verify(x509.VerifyOptions{Roots: want.Roots, CurrentTime: want.Now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+	if err != nil {
+		return Result{}, nil, fmt.Errorf("its certificate names the issuer %.200q: %w", cert.Issuer.String(), err)
+	}
+	return Result{
+		Manufacturer: names[oidManufacturer], Model: names[oidModel], Version: names[oidVersion],
+		EndorsementKey: sha256.Sum256(cert.RawSubjectPublicKeyInfo), Issuer: chains[0][len(chains[0])-1],
+	}, cert.PublicKey, nil
+}
+
+// tpmNames returns the attributes of the directory names among a certificate's alternative names, by object identifier.
+func tpmNames(cert *x509.Certificate) map[string]string {
+	i := slices.IndexFunc(cert.Extensions, func(e pkix.Extension) bool { return e.Id.String() == oidAltName })
+	if i < 0 {
+		return nil
+	}
+	var names []asn1.RawValue
+	if _, err := asn1.Unmarshal(cert.Extensions[i].Value, &names); err != nil {
+		return nil
+	}
+	found := map[string]string{}
+	for _, name := range names {
+		var directory pkix.RDNSequence
+		if _, err := asn1.UnmarshalWithParams(name.FullBytes, &directory, "explicit,tag:4"); err != nil {
+			continue
+		}
+		for _, attribute := range slices.Concat(directory...) {
+			found[attribute.Type.String()], _ = attribute.Value.(string)
+		}
+	}
+	return found
+}

@@ -1,0 +1,24 @@
+package tpm
+
+import (
+	"context"
+	"slices"
+
+	"github.com/hizo/hizo/crypto/seal/attest"
+)
+
+var _ attest.Prover = (*Seal)(nil)
+
+// Certify implements attest.Prover. Proofs have a lane of their own, so that they can't starve the node's duties.
+func (s *Seal) Certify(ctx context.Context, nonce []byte) (attest.Evidence, error) {
+	nonce = slices.Clone(nonce) // the operation may outlast this call
+	return call(ctx, s, s.proving, func(c *conn) (attest.Evidence, error) {
+		return attest.Certify(c, c.use(c.state.Identity), c.use(c.state.Wrapping), nonce)
+	})
+}
+
+// Activate implements attest.Prover.
+func (s *Seal) Activate(ctx context.Context, credential attest.Credential) ([]byte, error) {
+	credential = attest.Credential{Blob: slices.Clone(credential.Blob), Seed: slices.Clone(credential.Seed)}
+	return call(ctx, s, s.proving, func(c *conn) ([]byte, error) { return attest.Activate(c, credential) })
+}
