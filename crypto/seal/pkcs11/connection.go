@@ -3,6 +3,7 @@ package pkcs11
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"strings"
 	"sync"
 
@@ -42,16 +43,18 @@ var initMu sync.Mutex
 func connect(cfg Config) (_ *connection, err error) {
 	initMu.Lock()
 	defer initMu.Unlock()
-	c := &connection{prefix: cfg.KeyPrefix, module: p11.New(cfg.Module), keys: make(map[seal.Handle]key)}
-	if c.module == nil {
+	c := &connection{prefix: cfg.KeyPrefix, keys: make(map[seal.Handle]key)}
+	finder := p11.New(cfg.Module)
+	if finder == nil {
 		return nil, fmt.Errorf("%w: the module %s can't be loaded; check its path, and with ldd that its libraries are installed", ErrConfig, cfg.Module)
 	}
+	defer finder.Destroy()
 	defer func() {
 		if err != nil {
 			c.unload()
 		}
 	}()
-	if c.slot, _, err = findToken(c.module, cfg); err != nil {
+	if c.slot, err = findSlot(finder, cfg); err != nil {
 		return nil, err
 	}
 	signing := 1 + cfg.signSessions() // crypto11 keeps one more open, so that the login lasts
@@ -61,6 +64,7 @@ func connect(cfg Config) (_ *connection, err error) {
 	if err != nil {
 		return nil, classify("sessions that may write", err)
 	}
+	c.module = moduleOf(c.ctx)
 	// crypto11 has initialised the module anew, and a module may then number its slots differently.
 	slot, token, err := findToken(c.module, cfg)
 	if err != nil {
@@ -81,16 +85,30 @@ func connect(cfg Config) (_ *connection, err error) {
 	return c, nil
 }
 
-// findToken returns the slot of the only token that matches the configuration. Neither label nor serial number has to be
-// unique: tpm2-pkcs11 and NSS give all their tokens one serial number.
-func findToken(module *p11.Ctx, cfg Config) (slot uint, token p11.TokenInfo, err error) {
+// moduleOf returns the module as crypto11 has loaded it. Loading it a second time is not the same: p11-kit gives each caller of
+// C_GetFunctionList a module of its own, which knows nothing of the other's sessions. crypto11 has no method for this. If a new
+// version renames the field, every test of this package fails.
+func moduleOf(ctx *crypto11.Context) *p11.Ctx {
+	field := reflect.ValueOf(ctx).Elem().FieldByName("ctx").FieldByName("Ctx")
+	return reflect.NewAt(field.Type().Elem(), field.UnsafePointer()).Interface().(*p11.Ctx)
+}
+
+// findSlot is findToken for a module that may not be initialised yet.
+func findSlot(module *p11.Ctx, cfg Config) (uint, error) {
 	switch err := module.Initialize(); err {
 	case nil:
 		defer func() { _ = module.Finalize() }() // crypto11 wants to initialise it itself
 	case p11.Error(p11.CKR_CRYPTOKI_ALREADY_INITIALIZED):
 	default:
-		return 0, token, classify("a module that starts without parameters", err)
+		return 0, classify("a module that starts without parameters", err)
 	}
+	slot, _, err := findToken(module, cfg)
+	return slot, err
+}
+
+// findToken returns the slot of the only token that matches the configuration. Neither label nor serial number has to be
+// unique: tpm2-pkcs11 and NSS give all their tokens one serial number.
+func findToken(module *p11.Ctx, cfg Config) (slot uint, token p11.TokenInfo, err error) {
 	slots, err := module.GetSlotList(true)
 	if err != nil {
 		return 0, token, classify("a list of its slots", err)
@@ -123,12 +141,15 @@ func unpad(field string) string { return strings.TrimRight(field, " \x00") }
 
 func (c *connection) describe() seal.Description {
 	version := c.token.FirmwareVersion
+	if slot, err := c.module.GetSlotInfo(c.slot); err == nil && version == (p11.Version{}) {
+		version = slot.HardwareVersion // NSS has its version here; behind p11-kit, the version of the library is that of the proxy
+	}
 	if info, err := c.module.GetInfo(); err == nil && version == (p11.Version{}) {
 		version = info.LibraryVersion
 	}
 	return seal.Description{
 		Name:    "token " + c.token.Label,
-		Product: strings.TrimSpace(unpad(c.token.ManufacturerID) + " " + unpad(c.token.Model)),
+		Product: strings.Join(strings.Fields(unpad(c.token.ManufacturerID)+" "+unpad(c.token.Model)), " "),
 		Version: fmt.Sprintf("%d.%d", version.Major, version.Minor),
 	}
 }
@@ -156,7 +177,6 @@ func (c *connection) unload() {
 	if c.ctx != nil {
 		_ = c.ctx.Close() // always nil
 	}
-	c.module.Destroy()
 }
 
 // session is a session that one goroutine uses.
