@@ -100,34 +100,47 @@ var _ interface {
 // Open logs in to the token and tries what it can. It creates the identity key if the token has none. Errors: ErrConfig, ErrFull,
 // *seal.UnsupportedError, seal.ErrPermissions, ErrPIN, ErrNoToken, ErrAmbiguous, ErrIdentity, ErrExtractable and ErrDevice.
 func Open(cfg Config) (*Seal, error) {
-	if cfg.KeyPrefix == "" {
-		cfg.KeyPrefix = "hizo/"
+	pin, err := cfg.load()
+	if err != nil {
+		return nil, err
 	}
-	if cfg.Timeout == 0 {
-		cfg.Timeout = 10 * time.Second
+	return openWithPIN(cfg, pin)
+}
+
+// load fills in the defaults, checks the configuration and reads the PIN.
+func (c *Config) load() (pin string, err error) {
+	if c.KeyPrefix == "" {
+		c.KeyPrefix = "hizo/"
 	}
-	if cfg.MaxSessions == 0 {
-		cfg.MaxSessions = 8
+	if c.Timeout == 0 {
+		c.Timeout = 10 * time.Second
+	}
+	if c.MaxSessions == 0 {
+		c.MaxSessions = 8
 	}
 	switch {
-	case cfg.Module == "":
-		return nil, fmt.Errorf("%w: the module's path is missing", ErrConfig)
-	case cfg.TokenLabel == "" && cfg.TokenSerial == "":
-		return nil, fmt.Errorf("%w: give the token's label or serial number", ErrConfig)
-	case cfg.PINFile == "":
-		return nil, fmt.Errorf("%w: the PIN file is missing", ErrConfig)
-	case cfg.MaxSessions < 2 || cfg.Timeout < 0:
-		return nil, fmt.Errorf("%w: at least two sessions and a positive timeout are needed", ErrConfig)
+	case c.Module == "":
+		return "", fmt.Errorf("%w: the module's path is missing", ErrConfig)
+	case c.TokenLabel == "" && c.TokenSerial == "":
+		return "", fmt.Errorf("%w: give the token's label or serial number", ErrConfig)
+	case c.PINFile == "":
+		return "", fmt.Errorf("%w: the PIN file is missing", ErrConfig)
+	case c.MaxSessions < 2 || c.Timeout < 0:
+		return "", fmt.Errorf("%w: at least two sessions and a positive timeout are needed", ErrConfig)
 	}
-	file, err := seal.ReadSecretFile(cfg.PINFile)
+	file, err := seal.ReadSecretFile(c.PINFile)
 	if err != nil {
-		return nil, fmt.Errorf("open seal: PIN: %w", err)
+		return "", fmt.Errorf("open seal: PIN: %w", err)
 	}
 	defer file.Wipe()
-	pin := strings.TrimRight(string(file.Reveal()), "\r\n")
+	pin = strings.TrimRight(string(file.Reveal()), "\r\n")
 	if pin == "" {
-		return nil, fmt.Errorf("open seal: %s is empty: %w", cfg.PINFile, seal.ErrPIN)
+		return "", fmt.Errorf("open seal: %s is empty: %w", c.PINFile, seal.ErrPIN)
 	}
+	return pin, nil
+}
+
+func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 	s := &Seal{
 		cfg: cfg, pin: pin, calls: calls{timeout: cfg.Timeout}, refused: make(chan error, 1),
 		signatures: make(lane, cfg.signSessions()), duties: make(lane, cfg.MaxSessions-cfg.signSessions()),

@@ -1,0 +1,103 @@
+package pkcs11
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"strings"
+
+	p11 "github.com/miekg/pkcs11"
+
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+// Scratch is a place in a token for keys that are only tried out. Their labels begin with "check-", seven random characters and
+// "/", so no node and no other Scratch uses them. Its methods must not be called concurrently.
+type Scratch struct {
+	cfg         Config
+	pin         string
+	description seal.Description
+	used        bool  // the token may hold keys
+	refused     error // if set, no more logins are tried
+}
+
+// NewScratch reads the PIN and does not use the token yet. It ignores cfg.KeyPrefix and cfg.Identity.
+func NewScratch(cfg Config) (*Scratch, error) {
+	// With this prefix a share's key has a label of 40 bytes, which is what a YubiHSM 2 stores with a key.
+	cfg.KeyPrefix, cfg.Identity = "check-"+rand.Text()[:7]+"/", ""
+	pin, err := cfg.load()
+	if err != nil {
+		return nil, err
+	}
+	return &Scratch{cfg: cfg, pin: pin}, nil
+}
+
+// Open is like the function Open. Each call returns a seal with the same keys, until Clear.
+func (s *Scratch) Open() (*Seal, error) {
+	// Log in first, to know whether Clear has to and may log in after a failure.
+	var found seal.Description
+	if err := s.loggedIn(func(s session) error { found = s.describe(); return nil }); err != nil {
+		return nil, err
+	}
+	s.used, s.description = true, found
+	return openWithPIN(s.cfg, s.pin)
+}
+
+// Describe says which token Open has logged in to, also if that token can't keep keys.
+func (s *Scratch) Describe() seal.Description { return s.description }
+
+// Clear deletes all keys of the Scratch, with the identity key. Call it also after Open has failed. Close the seals first, because
+// a call that was cancelled may still be making a key.
+func (s *Scratch) Clear() error {
+	if !s.used {
+		return nil
+	}
+	err := s.loggedIn(func(s session) error {
+		return errors.Join(s.deleteAll(p11.CKO_SECRET_KEY), s.deleteAll(p11.CKO_PRIVATE_KEY), s.deleteAll(p11.CKO_PUBLIC_KEY))
+	})
+	if err != nil {
+		return fmt.Errorf("test keys may be left in the %s; delete those whose labels begin with %q: %w", s.cfg.token(), s.cfg.KeyPrefix, err)
+	}
+	s.used = false
+	return nil
+}
+
+// loggedIn runs f on a connection of its own.
+func (s *Scratch) loggedIn(f func(session) error) error {
+	if s.refused != nil {
+		return s.refused
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 3*s.cfg.Timeout)
+	defer cancel()
+	err := (&calls{timeout: s.cfg.Timeout}).run(ctx, make(lane, 1), func() error {
+		c, err := connect(s.cfg)
+		if err != nil {
+			return err
+		}
+		defer func() { <-c.close() }()
+		if err := c.login(s.cfg, s.pin); err != nil {
+			return err
+		}
+		return c.with(f)
+	})
+	if errors.Is(err, seal.ErrPIN) {
+		s.refused = err
+	}
+	return err
+}
+
+// deleteAll deletes the objects of a class that have the connection's prefix.
+func (s session) deleteAll(class uint) error {
+	found, err := s.search(class, "")
+	for _, object := range found {
+		label, failed := s.attribute(object, p11.CKA_LABEL)
+		if strings.HasPrefix(string(label), s.prefix) {
+			failed = s.delete(object)
+		}
+		if !hasCode(failed, p11.CKR_OBJECT_HANDLE_INVALID) { // its owner has deleted it since the search
+			err = errors.Join(err, failed)
+		}
+	}
+	return err
+}
