@@ -241,6 +241,10 @@ bench: hizod ## Compare the speed with etcd and write docs/bench.md (installs et
 	@$(GO) -C tools/bench build -o ../../$(TOOLS)/bench .
 	$(TOOLS)/bench -hizod bin/hizod -dir build/bench -out docs/bench.md $(BENCHFLAGS)
 
+.PHONY: bench-tokens
+bench-tokens: ## Measure new client connections on fast and slow tokens (docs/crowds.md; 3 minutes)
+	$(GO) test ./api -run '^$$' -bench Tokens -benchtime 1x
+
 .PHONY: bench-crowds
 bench-crowds: hizod ## Measure what strangers can do to a cluster, and fail outside the limits of docs/crowds.md (15 minutes)
 	@tools/install-deps.sh softhsm2 iproute2 nftables

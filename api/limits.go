@@ -23,12 +23,11 @@ type Limits struct {
 
 	Rotations int // bytes of all rotations, which the leader keeps in memory
 
-	Streams    uint32        // concurrent calls per connection
-	Handshakes int           // HSM signatures for TLS handshakes at a time, all connections together
-	Handshake  time.Duration // each handshake must be done by then
-	Tails      int           // open audit tails and exports
-	Waits      int           // calls that wait for a leader to be known; the others are refused at once
-	Wait       time.Duration // the longest of these waits
+	Streams   uint32        // concurrent calls per connection
+	Handshake time.Duration // each handshake must be done by then
+	Tails     int           // open audit tails and exports
+	Waits     int           // calls that wait for a leader to be known; the others are refused at once
+	Wait      time.Duration // the longest of these waits
 
 	Watchers, WatchersEach int           // open watches of secrets: of the node, and of one principal
 	SlowWatch              time.Duration // a client that does not read for so long is let go
@@ -68,12 +67,11 @@ var defaultLimits = Limits{
 
 	Rotations: 64 << 20,
 
-	Streams:    128,
-	Handshakes: 64,
-	Handshake:  5 * time.Second,
-	Tails:      64,
-	Waits:      4096,
-	Wait:       time.Second,
+	Streams:   128,
+	Handshake: 5 * time.Second,
+	Tails:     64,
+	Waits:     4096,
+	Wait:      time.Second,
 
 	Watchers: 4096, WatchersEach: 1024,
 	SlowWatch: 30 * time.Second, LoneWatch: 5 * time.Second,
@@ -115,7 +113,7 @@ func (l Limits) withDefaults() Limits {
 		Fields: cmp.Or(l.Fields, d.Fields), Text: cmp.Or(l.Text, d.Text),
 		ListPage: cmp.Or(l.ListPage, d.ListPage), Refs: cmp.Or(l.Refs, d.Refs),
 		Versions: cmp.Or(l.Versions, d.Versions), Policy: cmp.Or(l.Policy, d.Policy), Rotations: cmp.Or(l.Rotations, d.Rotations),
-		Streams: cmp.Or(l.Streams, d.Streams), Handshakes: cmp.Or(l.Handshakes, d.Handshakes),
+		Streams:   cmp.Or(l.Streams, d.Streams),
 		Handshake: cmp.Or(l.Handshake, d.Handshake), Tails: cmp.Or(l.Tails, d.Tails),
 		Waits: cmp.Or(l.Waits, d.Waits), Wait: cmp.Or(l.Wait, d.Wait),
 		Watchers: cmp.Or(l.Watchers, d.Watchers), WatchersEach: cmp.Or(l.WatchersEach, d.WatchersEach),

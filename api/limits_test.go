@@ -195,7 +195,7 @@ func TestRatesAndStreams(t *testing.T) {
 		Anonymous: limit.LimiterConfig{
 			Address: limit.Rate{Every: time.Hour, Burst: 25}, Account: limit.Rate{Every: time.Hour, Burst: 8}, Total: limit.Rate{Every: time.Millisecond, Burst: 1000},
 		},
-		Tails: 2, Streams: 4, Handshakes: 2, Handshake: handshake,
+		Tails: 2, Streams: 4, Handshake: handshake,
 	}})
 	ctx := t.Context()
 	leader := c.Leader().ID

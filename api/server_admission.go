@@ -2,9 +2,6 @@ package api
 
 import (
 	"context"
-	"crypto"
-	"errors"
-	"io"
 	"strings"
 	"time"
 
@@ -16,7 +13,7 @@ import (
 	"github.com/hizo/hizo/cluster/limit"
 )
 
-// This file bounds what clients can make a node hold before the gate looks at their calls: connections, signatures of the HSM, calls, and
+// This file bounds what clients can make a node hold before the gate looks at their calls: connections, calls, and
 // processor time. Every place has an end, and clients that have logged in lately have places that strangers can't take.
 
 // crowds are the places of clients without a login. Each kind of call has its own, so a flood of logins keeps nobody from unsealing.
@@ -49,29 +46,6 @@ func (c *crowds) of(method string) *limit.Places {
 		return c.health
 	}
 	return c.strangers
-}
-
-// boundedSigner limits how many TLS handshakes use the HSM at a time. A handshake holds its place only while the HSM signs, so
-// connections that send nothing hold none.
-type boundedSigner struct {
-	crypto.Signer
-	slots chan struct{}
-	wait  time.Duration
-}
-
-var errHandshakes = errors.New("too many TLS handshakes at once")
-
-// Sign implements crypto.Signer.
-func (b *boundedSigner) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
-	timer := time.NewTimer(b.wait)
-	defer timer.Stop()
-	select {
-	case b.slots <- struct{}{}:
-		defer func() { <-b.slots }()
-		return b.Signer.Sign(rand, digest, opts)
-	case <-timer.C:
-		return nil, errHandshakes
-	}
 }
 
 // admission is what a call holds until its message has arrived, and without a login until its end.

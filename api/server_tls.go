@@ -1,7 +1,6 @@
 package api
 
 import (
-	"crypto"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -19,27 +18,9 @@ func (s *Server) tls() *tls.Config {
 		MinVersion:             tls.VersionTLS13,
 		SessionTicketsDisabled: true,
 		NextProtos:             []string{"h2"},
-		GetCertificate:         s.certificate(),
+		GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return s.node.Keys().ClientCertificate() },
 		ClientAuth:             tls.RequestClientCert,
 		VerifyConnection:       s.verifyClient,
-	}
-}
-
-// certificate returns the node's certificate. The HSM signs for it, for a limited number of handshakes at a time.
-func (s *Server) certificate() func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-	slots := make(chan struct{}, s.limits.Handshakes)
-	return func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-		cert, err := s.node.Keys().ClientCertificate()
-		if err != nil {
-			return nil, err
-		}
-		signer, ok := cert.PrivateKey.(crypto.Signer)
-		if !ok {
-			return nil, errors.New("the node's key does not sign")
-		}
-		bounded := *cert
-		bounded.PrivateKey = &boundedSigner{Signer: signer, slots: slots, wait: s.limits.Handshake}
-		return &bounded, nil
 	}
 }
 

@@ -64,7 +64,7 @@ func TestHSM(t *testing.T) {
 	l.must("", "audit", "verify")
 }
 
-// loseAndFind: whatever needs the node's key fails while the token is away: new connections to this node, to begin
+// loseAndFind: whatever needs the node's key fails while the token is away: new streams of other nodes, to begin
 // with. The cluster does not need this node.
 func (l *lab) loseAndFind(n *node) {
 	l.t.Helper()

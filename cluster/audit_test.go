@@ -291,8 +291,8 @@ func TestNodeCertificates(t *testing.T) {
 		if err := leaf.VerifyHostname(n.ID + ".test.invalid"); err == nil {
 			t.Errorf("%s has a certificate for the address that it announces", n.ID)
 		}
-		if key, ok := leaf.PublicKey.(*ecdsa.PublicKey); !ok || !key.Equal(n.Seal.Identity().Public()) {
-			t.Errorf("%s: the certificate is not over its HSM key", n.ID)
+		if key, ok := leaf.PublicKey.(*ecdsa.PublicKey); !ok || key.Equal(n.Seal.Identity().Public()) {
+			t.Errorf("%s: the certificate is not over a key in memory", n.ID)
 		}
 	}
 }

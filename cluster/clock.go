@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/hizo/hizo/cluster/peerpb"
 	"github.com/hizo/hizo/crypto/identity"
 	"github.com/hizo/hizo/fsm"
@@ -31,13 +33,15 @@ type clocks struct {
 	ask   func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) // calls read on another node
 	began time.Time                                                                    // for the monotonic clock, which nobody can set
 
+	unsigned rate.Sometimes // log lines about a failing HSM: the leader does not wait for every reading
+
 	offset    atomic.Int64 // of a majority's clocks to this one at the last comparison, in milliseconds
 	confirmed atomic.Int64 // the setting of this clock that a majority confirmed last
 }
 
 func newClocks(n *common) *clocks {
 	return &clocks{
-		common: n, began: time.Now(),
+		common: n, began: time.Now(), unsigned: rate.Sometimes{Interval: time.Second},
 		sign: func(message []byte) ([]byte, error) {
 			return identity.Sign(n.cfg.Seal.Identity(), message)
 		},
@@ -84,6 +88,7 @@ func (n *clocks) read(ctx context.Context, state []byte) (fsm.ClockReading, erro
 	var err error
 	r.Signature, err = n.sign(r.Message(cl.ID, state))
 	if err != nil {
+		n.unsigned.Do(func() { n.log.Warn("this node's HSM does not sign", "error", err) })
 		return fsm.ClockReading{}, fmt.Errorf("sign the clock reading: %w", err)
 	}
 	return r, nil

@@ -62,7 +62,11 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	if len(req.EnrolmentRoles) == 0 {
 		req.EnrolmentRoles = []string{fsm.RoleSecurityEngineer}
 	}
-	genesis, root, list, err := makeGenesis(n.cfg, n.store.HighestLevel(), req)
+	serving, err := n.keys.serving.first(ctx, n.store.HighestLevel())
+	if err != nil {
+		return InitResult{}, err
+	}
+	genesis, root, list, err := makeGenesis(n.cfg, n.store.HighestLevel(), serving, req)
 	if err != nil {
 		return InitResult{}, err
 	}
@@ -99,7 +103,7 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 }
 
 // makeGenesis makes all keys of a new cluster, and its first record.
-func makeGenesis(cfg Config, level uint32, req InitRequest) (*fsm.Genesis, keyring.Root, []shares.Share, error) {
+func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fsm.Genesis, keyring.Root, []shares.Share, error) {
 	fail := func(err error) (*fsm.Genesis, keyring.Root, []shares.Share, error) {
 		return nil, keyring.Root{}, nil, err
 	}
@@ -171,7 +175,7 @@ func makeGenesis(cfg Config, level uint32, req InitRequest) (*fsm.Genesis, keyri
 		Key: public, SealKind: string(cfg.Seal.Kind()), Approved: true, Level: level,
 	}
 	// Clients trust the CA from now on, so this node needs a certificate from it at once.
-	genesis.Member.ClientCert, err = signByCA(ring, ca, nodeTemplate(genesis.Member, cfg.Clock()), cfg.Seal.Identity().Public())
+	genesis.Member.ClientCert, err = nodeCertificates(ring, ca, genesis.Member, serving, cfg.Clock())
 	if err != nil {
 		return fail(err)
 	}

@@ -23,6 +23,7 @@ import (
 //	keys_sharefile.go        this node's shares on the disk; keys_known.go: the members that it has verified
 //	keys_renew.go            schedules, vault keys; keys_renew_root.go, keys_renew_operators.go: root key, operators' shares
 //	keys_certificate.go      the cluster's certificate authority, whose key is one of these
+//	keys_serving.go          the keys in memory with which this node answers clients
 type Custody struct {
 	*common
 	heldKeys
@@ -35,7 +36,7 @@ type Custody struct {
 	operator operatorShares // entered here, not enough yet
 	next     nextRoot       // while this leader renews the root key
 
-	certificate nodeCertificate
+	serving *servingKeys
 }
 
 // recorder commits a record of this node's through whoever leads, and returns the entry's index once this node has applied it

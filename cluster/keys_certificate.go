@@ -6,7 +6,6 @@ import (
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/sha256"
-	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
@@ -16,7 +15,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/hizo/hizo/crypto/keyring"
@@ -188,13 +186,34 @@ func (c *Custody) IssueClientCertificate(principal string, request []byte, ttl t
 	return cert, body, nil
 }
 
-// issueNodeCertificate signs a member's HSM key for the clients' port.
-func (c *Custody) issueNodeCertificate(m fsm.Member) ([]byte, error) {
-	public, err := x509.ParsePKIXPublicKey(m.Key)
+// issueNodeCertificates makes a member's certificates for the clients' port.
+func (c *Custody) issueNodeCertificates(m fsm.Member, serving []byte) ([]byte, error) {
+	ring, err := c.Keyring()
 	if err != nil {
-		return nil, fmt.Errorf("member %s: %w", m.ID, err)
+		return nil, err
 	}
-	return c.issue(nodeTemplate(m, c.now()), public)
+	cl, _ := c.store.Cluster()
+	return nodeCertificates(ring, cl.CA, m, serving, c.now())
+}
+
+// nodeCertificates signs a member's serving key (PKIX; nil below memoryKeysLevel), and then its identity key. With the second
+// certificate, operators can still unseal a node that has lost the file of its serving keys.
+func nodeCertificates(ring *keyring.Keyring, ca []byte, m fsm.Member, serving []byte, now time.Time) (list []byte, _ error) {
+	for _, key := range [][]byte{serving, m.Key} {
+		if key == nil {
+			continue
+		}
+		public, err := x509.ParsePKIXPublicKey(key)
+		if err != nil {
+			return nil, fmt.Errorf("member %s: %w", m.ID, err)
+		}
+		cert, err := signByCA(ring, ca, nodeTemplate(m, now), public)
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, cert...)
+	}
+	return list, nil
 }
 
 func nodeTemplate(m fsm.Member, now time.Time) *x509.Certificate {
@@ -240,59 +259,4 @@ func (c *Custody) needsCertificate(m fsm.Member) bool {
 func issuedSince(m fsm.Member, ms int64) bool {
 	cert, err := parseCertificate(m.ClientCert)
 	return err == nil && cert.NotBefore.Add(backdate).Unix() >= ms/1000
-}
-
-// nodeCertificate caches the certificate that this node shows to clients.
-type nodeCertificate struct {
-	mu   sync.Mutex // guards both
-	from string     // PEM that cert was made from; empty: self-signed
-	cert *tls.Certificate
-}
-
-// ClientCertificate returns the certificate that this node shows to clients now. Its private key is the seal's identity. Until
-// the CA has signed one, the certificate is self-signed, and the bootstrap file pins it.
-func (c *Custody) ClientCertificate() (*tls.Certificate, error) {
-	m, _ := c.store.Member(c.cfg.ID)
-	have := &c.certificate
-	have.mu.Lock()
-	defer have.mu.Unlock()
-	if have.cert != nil && have.from == string(m.ClientCert) {
-		return have.cert, nil
-	}
-	cert, err := c.makeClientCertificate(m)
-	if err != nil {
-		return nil, err
-	}
-	have.from, have.cert = string(m.ClientCert), cert
-	return cert, nil
-}
-
-func (c *Custody) makeClientCertificate(m fsm.Member) (*tls.Certificate, error) {
-	signer := c.cfg.Seal.Identity()
-	out := &tls.Certificate{PrivateKey: signer}
-	for rest := m.ClientCert; len(rest) > 0; {
-		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
-			break
-		}
-		out.Certificate = append(out.Certificate, block.Bytes)
-	}
-	if len(out.Certificate) > 0 {
-		return out, nil
-	}
-	number, err := serial()
-	if err != nil {
-		return nil, err
-	}
-	template := &x509.Certificate{
-		SerialNumber: number, Subject: pkix.Name{CommonName: c.cfg.ID}, DNSNames: nodeNames(c.cfg.ID),
-		NotBefore: time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC), NotAfter: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}, BasicConstraintsValid: true,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, signer.Public(), signer)
-	if err != nil {
-		return nil, fmt.Errorf("sign this node's certificate with its identity key: %w", err)
-	}
-	out.Certificate = [][]byte{der}
-	return out, nil
 }

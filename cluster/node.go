@@ -13,8 +13,9 @@
 //	gossip       the gossip keys
 //	recovery     a recovery from a lost quorum that is not in the log yet
 //	members      the members whose MACs this node has checked; it needs them while it is sealed (keys_known.go)
+//	serving-keys the keys for the TLS handshakes of clients (keys_serving.go)
 //
-// The last five are encrypted by this node's HSM (seal.WriteFile). A crash leaves either the old or the new content of each
+// The last six are encrypted by this node's HSM (seal.WriteFile). A crash leaves either the old or the new content of each
 // file. No key is on the disk unencrypted.
 package cluster
 
@@ -51,6 +52,7 @@ type Transport interface {
 	PeerOf(ctx context.Context) (Peer, bool)
 	Warm(ctx context.Context, ids []string)
 	Drop(id string)
+	AnswerOlderBuilds(on bool)
 	Limited() limit.Flood
 }
 
@@ -232,6 +234,9 @@ func Open(cfg Config) (_ *Node, err error) {
 	if err := n.checkRecovery(); err != nil {
 		return nil, err
 	}
+	if n.keys.serving, err = openServingKeys(n.ctx, cfg); err != nil {
+		return nil, err
+	}
 	n.roster.refreshDirectory()
 
 	trans := raftTransport(cfg.Transport.Raft(), cfg.Logger)
@@ -248,7 +253,7 @@ func Open(cfg Config) (_ *Node, err error) {
 	n.leaders.follow(n.raft, &n.meter.leaderChanges)
 	for _, loop := range []func(){
 		n.followState, n.followFiles, n.followLeadership, n.snapshotLoop, n.catchUp.loop, n.diskLoop,
-		n.keys.unsealLoop, n.roster.announceLoop, n.roster.locateLoop, n.gossip.loop,
+		n.keys.unsealLoop, n.keys.servingLoop, n.roster.announceLoop, n.roster.locateLoop, n.gossip.loop,
 	} {
 		n.wg.Go(loop)
 	}

@@ -152,6 +152,7 @@ func (s *peerServer) Status(ctx context.Context, req *peerpb.StatusRequest) (*pe
 		return nil, ErrNotAllowed
 	}
 	reply := &peerpb.StatusReply{Sealed: s.n.keys.sealed(), Applied: s.n.store.Position().Index, DiskLow: s.n.disk.Status().Low}
+	reply.ServingKey = s.n.keys.serving.offer()
 	if req.GetBrief() {
 		return reply, nil
 	}

@@ -150,7 +150,7 @@ func (r *restoring) run(ctx context.Context) (err error) {
 	if r.time, err = CheckRestoreTime(r.cfg.Clock(), r.store.Time(), r.req.Outside, r.req.Said); err != nil {
 		return err
 	}
-	if err := r.begin(cl, ring); err != nil {
+	if err := r.begin(ctx, cl, ring); err != nil {
 		return err
 	}
 	return r.snapshot()
@@ -268,7 +268,7 @@ func CheckRollback(records uint64, head *Head, waiver string) (lost uint64, err 
 }
 
 // begin changes the state, so that this node is the only member.
-func (r *restoring) begin(cl fsm.Cluster, ring *keyring.Keyring) error {
+func (r *restoring) begin(ctx context.Context, cl fsm.Cluster, ring *keyring.Keyring) error {
 	id := make([]byte, 8)
 	rand.Read(id)
 	old, size := OriginOf(cl), r.store.AuditSize()
@@ -282,7 +282,15 @@ func (r *restoring) begin(cl fsm.Cluster, ring *keyring.Keyring) error {
 		ID: r.cfg.ID, PeerAddr: r.cfg.AdvertisePeer, ClientAddr: r.cfg.AdvertiseClient,
 		Key: public, SealKind: string(r.cfg.Seal.Kind()), Approved: true, Level: fsm.HighestLevel,
 	}
-	if m.ClientCert, err = signByCA(ring, cl.CA, nodeTemplate(m, r.time.Clock), r.cfg.Seal.Identity().Public()); err != nil {
+	keys, err := openServingKeys(ctx, r.cfg)
+	if err != nil {
+		return err
+	}
+	serving, err := keys.first(ctx, r.store.Level())
+	if err != nil {
+		return err
+	}
+	if m.ClientCert, err = nodeCertificates(ring, cl.CA, m, serving, r.time.Clock); err != nil {
 		return err
 	}
 	if m.MAC, err = makeMAC(ring, next, m); err != nil {

@@ -27,7 +27,9 @@ type Roster struct {
 
 	joining sync.Mutex // one Init or Join at a time
 	seed    sealFile[seedFile]
-	seeds   atomic.Pointer[seedFile] // what seed holds; nil: this node did not join, or has given it up
+
+	offers sync.Map                 // identity key to serving key, both PKIX: from members' answers to this leader, until certify takes them
+	seeds  atomic.Pointer[seedFile] // what seed holds; nil: this node did not join, or has given it up
 
 	refreshing sync.Mutex // one refreshDirectory at a time
 }

@@ -257,7 +257,7 @@ func sameKey(m fsm.Member, key []byte) string {
 
 // joined is the answer to a node that was admitted. It names the members that will open Raft streams to it.
 func (r *Roster) joined(cl fsm.Cluster) *peerpb.JoinReply {
-	reply := &peerpb.JoinReply{Cluster: cl.ID[:]}
+	reply := &peerpb.JoinReply{Cluster: cl.ID[:], Level: r.store.Level()}
 	for _, p := range peersOf(r.store.Members(), r.mayVote) {
 		if p.Raft {
 			reply.Members = append(reply.Members, &peerpb.Member{Id: p.ID, PeerAddr: p.Addr, Key: p.Key[:]})

@@ -152,9 +152,11 @@ func (r *Roster) censusDuty(ctx context.Context) {
 }
 
 func (r *Roster) askApplied(ctx context.Context, id string) (uint64, error) {
+	m, _ := r.store.Member(id)
 	status, err := r.peers.of(id).Status(ctx, &peerpb.StatusRequest{})
 	if err != nil {
 		return 0, err
 	}
+	r.offers.Store(string(m.Key), status.ServingKey)
 	return status.Applied, nil
 }

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 // a non-voter, and a voter once it is approved and keeps up; a demoted member loses its vote; a removed one leaves. It also
 // renews the members' certificates for clients.
 func (r *Roster) memberDuty(ctx context.Context, t *Term) {
+	r.offers.Clear() // of an earlier term
 	r.reconcile(ctx, func() error {
 		if !r.Initialised() {
 			return nil
@@ -25,23 +27,42 @@ func (r *Roster) memberDuty(ctx context.Context, t *Term) {
 		if r.keys.sealed() {
 			return nil
 		}
+		var errs []error
 		for _, m := range members {
-			if !trusted(m) || !r.keys.needsCertificate(m) {
-				continue // a certificate speaks for the whole cluster
-			}
-			err := r.keys.checkMember(m)
-			if err == nil {
-				m.ClientCert, err = r.keys.issueNodeCertificate(m)
-			}
-			if err == nil {
-				err = updateMember(ctx, t, m)
-			}
-			if err != nil {
-				return fmt.Errorf("certificate of %s: %w", m.ID, err)
+			if err := r.certify(ctx, t, m); err != nil {
+				errs = append(errs, fmt.Errorf("certificate of %s: %w", m.ID, err))
 			}
 		}
-		return nil
+		return errors.Join(errs...)
 	})
+}
+
+// maxOffer bounds the key that a member can have written to the log, in bytes.
+const maxOffer = 4 << 10
+
+// certify gives a member new certificates if they are due. From memoryKeysLevel on, they are due when the member offers another
+// key. The key never comes from the state, because no MAC covers certificates there.
+func (r *Roster) certify(ctx context.Context, t *Term, m fsm.Member) (err error) {
+	var serving []byte
+	due := r.keys.needsCertificate(m)
+	if r.store.Level() >= memoryKeysLevel {
+		if m.ID == r.cfg.ID {
+			serving = r.keys.serving.offer()
+		} else if offer, ok := r.offers.LoadAndDelete(string(m.Key)); ok {
+			serving = offer.([]byte)
+		}
+		due = len(serving) > 0 && len(serving) <= maxOffer && !certifies(m, serving)
+	}
+	if !trusted(m) || !due {
+		return nil // a certificate speaks for the whole cluster
+	}
+	if err := r.keys.checkMember(m); err != nil {
+		return err
+	}
+	if m.ClientCert, err = r.keys.issueNodeCertificates(m, serving); err != nil {
+		return err
+	}
+	return updateMember(ctx, t, m)
 }
 
 // updateMember records what a member's MAC does not cover: addresses, level and certificate.

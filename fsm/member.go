@@ -13,7 +13,7 @@ type Member struct {
 	Quarantined bool
 	NonVoter    bool   // it follows the log, has no vote and holds no share
 	Joined      uint64 // Raft index, set by Apply
-	ClientCert  []byte // PEM chain that the node presents to clients
+	ClientCert  []byte // PEM certificates for clients; the node presents the first one whose key it has
 	MAC         []byte
 	Level       uint32 // the highest feature level that its build knows; 0 counts as 1
 	Changed     uint64

@@ -3,9 +3,7 @@ package transport
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
-	"io"
 	"net"
 	"time"
 )
@@ -72,11 +70,11 @@ func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error
 	tc := tls.Client(conn, &tls.Config{
 		MinVersion:   tls.VersionTLS13,
 		Certificates: []tls.Certificate{m.cert},
-		NextProtos:   []string{proto},
+		NextProtos:   []string{proto, offerDelegation},
 		// Nodes have no CA. VerifyConnection compares the pinned key, instead of chain, name and dates.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(state tls.ConnectionState) error {
-			key, err := peerKey(state)
+			key, err := calledKey(state)
 			if err != nil {
 				return err
 			}
@@ -98,26 +96,18 @@ func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error
 		s.cut()
 		return fail(err)
 	}
-	if err := awaitAdmission(ctx, s); err != nil {
+	if err := m.awaitAdmission(ctx, s); err != nil {
 		s.cut()
 		return fail(err)
 	}
 	return s, nil
 }
 
-func awaitAdmission(ctx context.Context, s *Stream) error {
+func (m *Mux) awaitAdmission(ctx context.Context, s *Stream) error {
 	stop := context.AfterFunc(ctx, func() { _ = s.SetReadDeadline(time.Unix(1, 0)) })
-	var b [1]byte
-	_, err := io.ReadFull(s, b[:])
+	err := m.readAdmission(s)
 	if !stop() {
 		return context.Cause(ctx)
 	}
-	if err != nil {
-		// The other node closed the stream. It says the reason in its own log, not on the wire.
-		return errors.Join(ErrRefused, err)
-	}
-	if b[0] != admitted {
-		return ErrProtocol
-	}
-	return nil
+	return err
 }

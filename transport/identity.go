@@ -44,7 +44,7 @@ var (
 	// ErrWrongKey says that the other node has proven another key than the pinned one.
 	ErrWrongKey = errors.New("the node at this address has another identity key than the one pinned for it; check the address, or remove and join the node again if its HSM was replaced")
 	// ErrRefused says that the other node closed the stream instead of admitting it.
-	ErrRefused = errors.New("the node did not admit this node: it does not know this node's key as a member, or it is overloaded or stopping. " +
+	ErrRefused = errors.New("the node did not admit this node: it does not know this node's key as a member, or it is overloaded, stopping or without its HSM. " +
 		"A node that was removed (hizo cluster members) has to be emptied and to join anew")
 	// ErrUnsupportedKey says that an identity key has none of the algorithms of package identity.
 	ErrUnsupportedKey = identity.ErrAlgorithm

@@ -1,7 +1,7 @@
 // Package transport connects nodes. Raft and the calls between nodes share one TLS port (Mux). Gossip spreads the members'
 // addresses (Gossip). A follower passes the connections of clients on to the leader without decrypting them (Splicer).
 //
-// A node trusts another node by its public key, which the membership pins. No name and no date in a certificate counts. A
+// A node trusts another node by its public key, which the membership pins. Between members, no date counts. A
 // stream is checked against the membership twice: in the handshake, and again after it was registered. To cut a member off,
 // change the Directory first and call Drop second. Then no stream of that member survives, even if one was just being opened.
 //
@@ -17,6 +17,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -40,6 +41,7 @@ type Config struct {
 	Signer    crypto.Signer
 	Directory Directory
 	Logger    *slog.Logger
+	Clock     func() time.Time // for the dates of delegated keys; default time.Now
 
 	HandshakeTimeout time.Duration // from accept to admission; default 5 s
 	MaxHandshakes    int           // under way at once, of strangers and of members each; default 64
@@ -53,7 +55,11 @@ type Mux struct {
 	log    *slog.Logger
 	tcp    net.Listener
 	server *tls.Config
-	cert   tls.Certificate
+	cert   tls.Certificate // of the identity key
+
+	delegated   atomic.Pointer[tls.Certificate] // of the key in memory that answers callers
+	olderBuilds atomic.Bool
+	untrusted   sync.Map // id to *rate.Limiter: confirmations for members without rights
 
 	raft, peers, joiners *lane
 	passing              *lane        // streams on which members pass on clients
@@ -82,6 +88,9 @@ func Listen(cfg Config) (*Mux, error) {
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	if cfg.Clock == nil {
+		cfg.Clock = time.Now
 	}
 	if cfg.HandshakeTimeout <= 0 {
 		cfg.HandshakeTimeout = 5 * time.Second
@@ -112,6 +121,9 @@ func Listen(cfg Config) (*Mux, error) {
 		members:  limit.NewRegulars(nil),
 		refusals: rate.NewLimiter(1, 20),
 	}
+	if err := m.delegate(); err != nil {
+		return nil, errors.Join(err, tcp.Close())
+	}
 	m.tcp = limit.NewBudget(strangersCredit, m.members).Listener(tcp, m.limited.Add)
 	m.pending = pending{limit: cfg.MaxHandshakes, refused: m.limited.Add}
 	m.pendingMembers = pending{limit: cfg.MaxHandshakes, refused: m.limited.Add}
@@ -119,7 +131,6 @@ func Listen(cfg Config) (*Mux, error) {
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
 	m.server = &tls.Config{
 		MinVersion:             tls.VersionTLS13,
-		Certificates:           []tls.Certificate{cert},
 		NextProtos:             []string{protoRaft, protoPeer, protoClients, protoJoin},
 		ClientAuth:             tls.RequireAnyClientCert,
 		SessionTicketsDisabled: true, // a resumed session would skip the proof of the key
@@ -140,6 +151,7 @@ func Listen(cfg Config) (*Mux, error) {
 	m.warm.init()
 	m.wg.Go(func() { _ = m.passServer.Serve(m.passing) }) // ends with Close
 	m.wg.Go(m.serve)
+	m.wg.Go(m.delegateLoop)
 	return m, nil
 }
 
@@ -228,7 +240,13 @@ func (m *Mux) handshake(conn net.Conn) {
 	deadline := time.Now().Add(m.cfg.HandshakeTimeout)
 	ctx, cancel := context.WithDeadline(m.ctx, deadline)
 	defer cancel()
-	tc := tls.Server(conn, m.server)
+	var shown *tls.Certificate
+	conf := m.server.Clone()
+	conf.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+		shown = m.certificateFor(hello)
+		return shown, nil
+	}
+	tc := tls.Server(conn, conf)
 	if err := tc.HandshakeContext(ctx); err != nil {
 		_ = conn.Close()
 		m.refused(conn, err)
@@ -242,7 +260,7 @@ func (m *Mux) handshake(conn net.Conn) {
 		return
 	}
 	s := &Stream{Conn: tc, peer: peer, proto: state.NegotiatedProtocol, registry: &m.streams}
-	if err := m.deliver(s, deadline); err != nil {
+	if err := m.deliver(s, shown, deadline); err != nil {
 		s.cut()
 		m.refused(conn, err)
 	}
@@ -250,7 +268,7 @@ func (m *Mux) handshake(conn net.Conn) {
 
 // deliver registers the stream, checks the membership once more, tells the dialler that the stream is admitted, and hands it to
 // its lane.
-func (m *Mux) deliver(s *Stream, deadline time.Time) error {
+func (m *Mux) deliver(s *Stream, shown *tls.Certificate, deadline time.Time) error {
 	lane := m.raft
 	switch s.proto {
 	case protoPeer:
@@ -282,8 +300,12 @@ func (m *Mux) deliver(s *Stream, deadline time.Time) error {
 	if again, err := m.admit(s.ConnectionState()); err != nil || again.ID != s.peer.ID {
 		return fmt.Errorf("removed while it connected: %w", ErrNotMember)
 	}
+	first, err := m.admission(s, shown)
+	if err != nil {
+		return err
+	}
 	_ = s.SetWriteDeadline(deadline)
-	if _, err := s.Write([]byte{admitted}); err != nil {
+	if _, err := s.Write(first); err != nil {
 		return err
 	}
 	_ = s.SetWriteDeadline(time.Time{})

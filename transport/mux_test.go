@@ -403,6 +403,9 @@ func greet(addr string, cfg *tls.Config) (*tls.Conn, error) {
 	if _, err := io.ReadFull(conn, b[:]); err != nil {
 		return conn, err
 	}
+	if b[0] == confirmed {
+		return conn, readConfirmation(&Stream{Conn: conn}, conn.ConnectionState().PeerCertificates[1])
+	}
 	if b[0] != admitted {
 		return conn, errors.New("no admission")
 	}

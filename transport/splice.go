@@ -178,17 +178,20 @@ func newPath(m *Mux, id, port string) *path {
 	retry := backoff.DefaultConfig
 	retry.BaseDelay, retry.MaxDelay = 100*time.Millisecond, time.Second
 	var err error
-	p.shared, err = grpc.NewClient("passthrough:///"+id, // it connects at the first call
+	p.shared, err = grpc.NewClient("passthrough:///"+id,
 		grpc.WithTransportCredentials(m.Credentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			return asConn(m.dialMember(ctx, id, protoClients))
 		}),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: passTimeout}),
 		grpc.WithStaticStreamWindowSize(passedWindow), grpc.WithStaticConnWindowSize(sharedWindow),
-		grpc.WithDisableServiceConfig(),
+		grpc.WithDisableServiceConfig(), grpc.WithIdleTimeout(0),
 	)
 	if err != nil {
 		panic(err) // the options are constant
+	}
+	if port == "" {
+		p.shared.Connect() // now and for good, so that no client waits for the HSMs
 	}
 	return p
 }

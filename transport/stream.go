@@ -15,6 +15,9 @@ import (
 // refusal only in its first call, by a stream that ends.
 const admitted = 0x01
 
+// confirmed takes the place of admitted when a confirmation follows (delegation.go).
+const confirmed = 0x02
+
 // Stream is an admitted TLS connection. Either end may have dialled it.
 type Stream struct {
 	*tls.Conn

@@ -34,6 +34,8 @@ type Config struct {
 	CA []byte
 	// PinnedKey is the SHA-256 of the server's public key in PKIX form. It replaces the CA while a cluster is initialised.
 	PinnedKey *[32]byte
+	// Clock says at which time the certificates of nodes must be valid. Default: time.Now.
+	Clock func() time.Time
 	// Token returns the token for each attempt. It may be nil if no call needs a token.
 	Token TokenSource
 	// Certificate returns the client certificate for LoginCertificate and LoginSPIFFE.

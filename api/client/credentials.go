@@ -75,7 +75,7 @@ func TokenFile(path string) TokenSource {
 type Certificate func() (*tls.Certificate, error)
 
 func tlsConfig(cfg Config) (*tls.Config, error) {
-	conf := &tls.Config{MinVersion: tls.VersionTLS13, ServerName: hizov1.ServerName}
+	conf := &tls.Config{MinVersion: tls.VersionTLS13, ServerName: hizov1.ServerName, Time: cfg.Clock}
 	if cert := cfg.Certificate; cert != nil {
 		conf.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return cert() }
 	}

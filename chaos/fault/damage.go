@@ -131,9 +131,17 @@ func hsmGone(ctx context.Context, s *Scene) (Lift, error) {
 	n.MayEnd(true)
 	from, ended := len(n.LogText()), n.Excused()
 	return func(ctx context.Context) error {
-		// The call opens a new connection, which makes the node sign with its HSM key.
-		if _, err := s.C.Status(ctx, n); err != nil {
-			s.Took(1, "handshakes failed")
+		// Clients do not need the token. The node misses it at the next clock reading, within ten seconds.
+		wait, cancel := context.WithTimeout(ctx, 12*time.Second)
+		defer cancel()
+		if lab.Await(wait, "the node misses its token", func(context.Context) error {
+			text := n.LogText()
+			if said := string(text[min(from, len(text)):]); !strings.Contains(said, "HSM does not") && !strings.Contains(said, "seal does not answer") {
+				return errors.New("its log does not say so")
+			}
+			return nil
+		}) == nil {
+			s.Took(1, "the node missed its token")
 		}
 		if err := os.Rename(away, here); err != nil {
 			return err

@@ -71,9 +71,10 @@ func (x *StatusRequest) GetBrief() bool {
 type StatusReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Sealed        bool                   `protobuf:"varint,1,opt,name=sealed,proto3" json:"sealed,omitempty"`
-	Applied       uint64                 `protobuf:"varint,2,opt,name=applied,proto3" json:"applied,omitempty"`                // Raft index up to which the node has applied the log
-	Deals         []uint64               `protobuf:"varint,3,rep,packed,name=deals,proto3" json:"deals,omitempty"`             // numbers of the deals of which the node holds a share
-	DiskLow       bool                   `protobuf:"varint,4,opt,name=disk_low,json=diskLow,proto3" json:"disk_low,omitempty"` // the node has too little disk space to lead
+	Applied       uint64                 `protobuf:"varint,2,opt,name=applied,proto3" json:"applied,omitempty"`                        // Raft index up to which the node has applied the log
+	Deals         []uint64               `protobuf:"varint,3,rep,packed,name=deals,proto3" json:"deals,omitempty"`                     // numbers of the deals of which the node holds a share
+	DiskLow       bool                   `protobuf:"varint,4,opt,name=disk_low,json=diskLow,proto3" json:"disk_low,omitempty"`         // the node has too little disk space to lead
+	ServingKey    []byte                 `protobuf:"bytes,5,opt,name=serving_key,json=servingKey,proto3" json:"serving_key,omitempty"` // PKIX: the key for clients that the leader is to certify
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -134,6 +135,13 @@ func (x *StatusReply) GetDiskLow() bool {
 		return x.DiskLow
 	}
 	return false
+}
+
+func (x *StatusReply) GetServingKey() []byte {
+	if x != nil {
+		return x.ServingKey
+	}
+	return nil
 }
 
 type ClockRequest struct {
@@ -1320,6 +1328,7 @@ type JoinReply struct {
 	Members       []*Member              `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
 	Index         uint64                 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`  // Raft index of the state that members shows
 	Leader        *Member                `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"` // the leader, if the called node does not lead; then nothing else is set
+	Level         uint32                 `protobuf:"varint,5,opt,name=level,proto3" json:"level,omitempty"`  // feature level of the cluster; builds up to level 3 do not say it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1380,6 +1389,13 @@ func (x *JoinReply) GetLeader() *Member {
 		return x.Leader
 	}
 	return nil
+}
+
+func (x *JoinReply) GetLevel() uint32 {
+	if x != nil {
+		return x.Level
+	}
+	return 0
 }
 
 type Member struct {
@@ -1448,12 +1464,14 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\n" +
 	"\x11peerpb/peer.proto\x12\fhizo.peer.v1\"%\n" +
 	"\rStatusRequest\x12\x14\n" +
-	"\x05brief\x18\x01 \x01(\bR\x05brief\"p\n" +
+	"\x05brief\x18\x01 \x01(\bR\x05brief\"\x91\x01\n" +
 	"\vStatusReply\x12\x16\n" +
 	"\x06sealed\x18\x01 \x01(\bR\x06sealed\x12\x18\n" +
 	"\aapplied\x18\x02 \x01(\x04R\aapplied\x12\x14\n" +
 	"\x05deals\x18\x03 \x03(\x04R\x05deals\x12\x19\n" +
-	"\bdisk_low\x18\x04 \x01(\bR\adiskLow\"$\n" +
+	"\bdisk_low\x18\x04 \x01(\bR\adiskLow\x12\x1f\n" +
+	"\vserving_key\x18\x05 \x01(\fR\n" +
+	"servingKey\"$\n" +
 	"\fClockRequest\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\fR\x05state\">\n" +
 	"\n" +
@@ -1530,12 +1548,13 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\tpeer_addr\x18\x05 \x01(\tR\bpeerAddr\x12\x1f\n" +
 	"\vclient_addr\x18\x06 \x01(\tR\n" +
 	"clientAddr\x12\x14\n" +
-	"\x05level\x18\a \x01(\rR\x05level\"\x99\x01\n" +
+	"\x05level\x18\a \x01(\rR\x05level\"\xaf\x01\n" +
 	"\tJoinReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\fR\acluster\x12.\n" +
 	"\amembers\x18\x02 \x03(\v2\x14.hizo.peer.v1.MemberR\amembers\x12\x14\n" +
 	"\x05index\x18\x04 \x01(\x04R\x05index\x12,\n" +
-	"\x06leader\x18\x03 \x01(\v2\x14.hizo.peer.v1.MemberR\x06leader\"G\n" +
+	"\x06leader\x18\x03 \x01(\v2\x14.hizo.peer.v1.MemberR\x06leader\x12\x14\n" +
+	"\x05level\x18\x05 \x01(\rR\x05level\"G\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\bpeerAddr\x12\x10\n" +

@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"context"
-	"encoding/hex"
 	"errors"
 	"io"
 	"log/slog"
@@ -136,7 +135,7 @@ func (c *oldCluster) start(t *testing.T, config *Config) *client.Client {
 		b, err := os.ReadFile(filepath.Join(config.DataDir, "identity"))
 		return err == nil && len(b) == 2*32+1
 	})
-	cl := newOldClient(t, config, "")
+	cl := c.client(t, config, "")
 	await(t, "a leader", func() bool {
 		s, err := nodeStatus(t.Context(), cl)
 		return err == nil && s.GetLeaderId() != ""
@@ -144,18 +143,10 @@ func (c *oldCluster) start(t *testing.T, config *Config) *client.Client {
 	return cl
 }
 
-// newOldClient pins the node's key instead of trusting the CA: by the real time, the node's certificate may have expired.
-func newOldClient(t *testing.T, config *Config, token string) *client.Client {
+// client verifies the node by the node's clock: by the real time, its certificate may have expired.
+func (c *oldCluster) client(t *testing.T, config *Config, token string) *client.Client {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join(config.DataDir, "identity"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	key, err := hex.DecodeString(strings.TrimSpace(string(text)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	cl, err := client.New(client.Config{Addrs: []string{config.Clients.Listen}, PinnedKey: (*[32]byte)(key), Token: client.Token(token)})
+	cl, err := client.New(client.Config{Addrs: []string{config.Clients.Listen}, CA: []byte(c.text(t, "ca.pem")), Clock: config.clock, Token: client.Token(token)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -174,7 +165,7 @@ func (c *oldCluster) login(t *testing.T, config *Config, cl *client.Client) *cli
 	if err != nil {
 		t.Fatal(err)
 	}
-	return newOldClient(t, config, login.GetToken())
+	return c.client(t, config, login.GetToken())
 }
 
 // read starts the node and reads everything that make.sh stored.
@@ -205,7 +196,7 @@ func (c *oldCluster) inject(t *testing.T, cl *client.Client) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	train := newOldClient(t, c.config, login.GetToken())
+	train := c.client(t, c.config, login.GetToken())
 	got, err := inject.Fetch(c.change(t), train.Secrets(), inject.Request{
 		Pipeline: true, Sealed: []inject.Sealed{{Name: "API_KEY", Text: c.text(t, "api-key.seal")}},
 	})

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -112,10 +113,10 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 	case node.Initialised():
 		boot.remove(log)
 	case cfg.Join == nil:
-		if err := boot.write(cfg, fp); err != nil {
+		if err := boot.write(cfg, node.Keys().ServingKey()); err != nil {
 			return err
 		}
-		log.Info("this node waits to be initialised: hizo cluster init --bootstrap FILE", "file", boot.path, "key_sha256", fp)
+		log.Info("this node waits to be initialised: hizo cluster init --bootstrap FILE", "file", boot.path, "identity_sha256", fp)
 	}
 	serving := api.Config{
 		Node: node, BootstrapToken: boot.token, Development: cfg.Development, Clock: cfg.clock, Logger: log, Version: version(), Rotations: rotations, Leases: leases,
@@ -228,8 +229,8 @@ type bootstrapFile struct {
 	token string
 }
 
-func (b *bootstrapFile) write(cfg *Config, fp string) error {
-	f := bootstrap.File{Node: cfg.Node, Address: cfg.Clients.Advertise, KeySHA256: fp, Token: bootstrap.NewToken()}
+func (b *bootstrapFile) write(cfg *Config, key [32]byte) error {
+	f := bootstrap.File{Node: cfg.Node, Address: cfg.Clients.Advertise, KeySHA256: hex.EncodeToString(key[:]), Token: bootstrap.NewToken()}
 	b.token = f.Token
 	return f.Write(b.path)
 }

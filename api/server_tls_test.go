@@ -1,0 +1,262 @@
+package api_test
+
+import (
+	"context"
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/crypto/seal"
+	"github.com/hizo/hizo/crypto/seal/software"
+	"github.com/hizo/hizo/transport"
+)
+
+// slowTokens are software seals that do one thing at a time, and take their time for it, as small USB tokens do.
+type slowTokens struct {
+	takes time.Duration
+	calls atomic.Int64 // of all tokens: signatures, wraps, unwraps and health checks
+}
+
+func (all *slowTokens) open(t testing.TB, dir, _ string) seal.Seal {
+	s, err := software.Open(filepath.Join(dir, "seal"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &slowToken{Seal: s, all: all}
+}
+
+type slowToken struct {
+	seal.Seal
+	all *slowTokens
+	mu  sync.Mutex
+}
+
+func (s *slowToken) work() seal.Seal {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.all.calls.Add(1)
+	time.Sleep(s.all.takes)
+	return s.Seal
+}
+
+func (s *slowToken) Identity() crypto.Signer           { return s }
+func (s *slowToken) Public() crypto.PublicKey          { return s.Seal.Identity().Public() }
+func (s *slowToken) Healthy(ctx context.Context) error { return s.work().Healthy(ctx) }
+
+func (s *slowToken) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
+	return s.work().Identity().Sign(rand, digest, opts)
+}
+
+func (s *slowToken) Wrap(ctx context.Context, h seal.Handle, b, aad []byte) ([]byte, error) {
+	return s.work().Wrap(ctx, h, b, aad)
+}
+
+func (s *slowToken) Unwrap(ctx context.Context, h seal.Handle, b, aad []byte) ([]byte, error) {
+	return s.work().Unwrap(ctx, h, b, aad)
+}
+
+// servedKey verifies a node's certificate for clients, and returns the fingerprint of its key.
+func servedKey(t *testing.T, c *apitest.Cluster, n *clustertest.Node) [32]byte {
+	t.Helper()
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(c.CA)
+	conn, err := tls.Dial("tcp", c.Addr(n.ID), &tls.Config{RootCAs: roots, ServerName: hizov1.ServerName, NextProtos: []string{"h2"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	return transport.Fingerprint(conn.ConnectionState().PeerCertificates[0].PublicKey)
+}
+
+// knock makes a handshake at a peer port with an unknown key, waits for the answer, and returns the key that signed.
+func knock(t *testing.T, n *clustertest.Node, protos ...string) [32]byte {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, key.Public(), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	own := []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}
+	conn, err := tls.Dial("tcp", n.Addr(), &tls.Config{InsecureSkipVerify: true, NextProtos: protos, Certificates: own})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	_, _ = conn.Read(make([]byte, 1))
+	return transport.Fingerprint(conn.ConnectionState().PeerCertificates[0].PublicKey)
+}
+
+func TestStrangersCauseNoWorkForTokens(t *testing.T) {
+	t.Parallel()
+	tokens := &slowTokens{}
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, OpenSeal: tokens.open}})
+	n, fresh := c.Nodes[0], c.Add()
+	for _, state := range []string{"unsealed", "sealed"} {
+		for name, visit := range map[string]func(){
+			"client port":           func() { servedKey(t, c, n) },
+			"as an older peer":      func() { knock(t, n, "hizo-raft/1") },
+			"as an older joiner":    func() { knock(t, n, "hizo-join/1") },
+			"as a peer":             func() { knock(t, n, "hizo-peer/1", "hizo-delegation/1") },
+			"as a joiner":           func() { knock(t, n, "hizo-join/1", "hizo-delegation/1") },
+			"an uninitialised node": func() { knock(t, fresh, "hizo-join/1") },
+			"status and health": func() {
+				cl := c.Client()
+				defer cl.Close()
+				if _, err := cl.Cluster().Status(t.Context(), &hizov1.StatusRequest{}); err != nil {
+					t.Error(err)
+				}
+				if _, err := grpc_health_v1.NewHealthClient(cl).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{}); err != nil {
+					t.Error(err)
+				}
+			},
+		} {
+			// The node's own duties use the token now and then, so the quietest of some rounds counts.
+			least := int64(1 << 20)
+			for round := 0; round < 8 && least > 0; round++ {
+				tokens.calls.Store(0)
+				for range 5 {
+					visit()
+				}
+				least = min(least, tokens.calls.Load())
+			}
+			if least > 0 {
+				t.Errorf("%s, %s: 5 visits caused %d calls of the token", state, name, least)
+			}
+		}
+		c.Stop(n)
+		c.Restart(n)
+	}
+}
+
+// The key for clients: the identity key while an older build could come back, then one in memory, which survives restarts, changes
+// with the certificate, and can be lost.
+func TestServingKeyThroughItsLife(t *testing.T) {
+	t.Parallel()
+	levels := map[string]uint32{"n1": 3}
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Levels: levels}})
+	n := c.Nodes[1]
+	if servedKey(t, c, n) != n.Key() || knock(t, n, "hizo-peer/1") != n.Key() {
+		t.Error("at level 3 the node does not answer with its identity key")
+	}
+	seen := [][32]byte{n.Key()}
+	awaitNew := func(why string) [32]byte {
+		t.Helper()
+		c.Await("a new key "+why, func() bool {
+			cert, err := n.Keys().ClientCertificate()
+			return err == nil && !slices.Contains(seen, transport.Fingerprint(cert.PrivateKey.(crypto.Signer).Public()))
+		})
+		seen = append(seen, servedKey(t, c, n))
+		return seen[len(seen)-1]
+	}
+	clear(levels)
+	c.Restart(c.Nodes[0])
+	awaitNew("after the upgrade")
+	c.Await("the peer port to follow", func() bool { return knock(t, n, "hizo-peer/1") != n.Key() })
+	c.AwaitReady()
+	issued := time.Now().Unix() // certificates have whole seconds
+	c.Await("another second", func() bool { return time.Now().Unix() > issued })
+	if _, err := c.Engineer.Keys().Rotate(t.Context(), &hizov1.RotateRequest{Subject: "certificates"}); err != nil {
+		t.Fatal(err)
+	}
+	key := awaitNew("with a new certificate")
+
+	for _, each := range c.Nodes {
+		c.Stop(each)
+	}
+	c.Restart(n)
+	if servedKey(t, c, n) != key || !n.Status().Sealed {
+		t.Error("the sealed node does not answer with its key")
+	}
+	if err := os.WriteFile(filepath.Join(n.Dir, "data", "serving-keys"), []byte("damaged"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c.Restart(n)
+	if servedKey(t, c, n) != n.Key() {
+		t.Error("without its file, the node does not answer with its identity key")
+	}
+	c.Restart(c.Nodes[0])
+	c.Restart(c.Nodes[2])
+	awaitNew("after the loss")
+}
+
+// newClients starts a cluster with a server's budget for strangers, and has new clients from one address make one call each, eight at a time,
+// with at least pause between two starts. Each client knows one node. It returns the sorted times of the clients.
+func newClients(t testing.TB, tokens *slowTokens, count int, pause time.Duration) (each []time.Duration, all time.Duration) {
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{OpenSeal: tokens.open}})
+	each = make([]time.Duration, count)
+	tokens.calls.Store(0)
+	began := time.Now()
+	var next atomic.Int64
+	var wg sync.WaitGroup
+	for range 8 {
+		wg.Go(func() {
+			for i := int(next.Add(1) - 1); i < count; i = int(next.Add(1) - 1) {
+				time.Sleep(time.Until(began.Add(time.Duration(i) * pause)))
+				start := time.Now()
+				cl, err := client.New(client.Config{Addrs: c.Addrs()[i%3:][:1], CA: c.CA, Token: client.Token(c.Engineer.Token)})
+				if err == nil {
+					_, err = cl.Vaults().ListVaults(t.Context(), &hizov1.ListVaultsRequest{})
+					_ = cl.Close()
+				}
+				if err != nil {
+					t.Errorf("client %d: %v", i, err)
+					return
+				}
+				each[i] = time.Since(start)
+			}
+		})
+	}
+	wg.Wait()
+	slices.Sort(each)
+	return each, time.Since(began)
+}
+
+// All clients end at the leader, and are twice as many as the credit of a network without a login.
+func TestThousandConnectionsAMinuteOnSlowTokens(t *testing.T) {
+	t.Parallel()
+	tokens := &slowTokens{takes: 100 * time.Millisecond}
+	_, took := newClients(t, tokens, 1000, 0)
+	if calls := tokens.calls.Load(); took > time.Minute || calls > 300 {
+		t.Errorf("1,000 new clients took %v and %d calls of the tokens", took, calls)
+	}
+}
+
+// BenchmarkTokens is `make bench-tokens`.
+func BenchmarkTokens(b *testing.B) {
+	run := func(name string, perSecond, count int, pause time.Duration) {
+		b.Run(fmt.Sprintf("%s/token=%d", name, perSecond), func(b *testing.B) {
+			tokens := &slowTokens{takes: time.Second / time.Duration(perSecond)}
+			each, took := newClients(b, tokens, count, pause)
+			b.ReportMetric(0, "ns/op")
+			b.ReportMetric(float64(count)/took.Minutes(), "clients/min")
+			b.ReportMetric(each[count/2].Seconds()*1000, "p50-ms")
+			b.ReportMetric(each[count*99/100].Seconds()*1000, "p99-ms")
+			b.ReportMetric(float64(tokens.calls.Load()), "token-calls")
+		})
+	}
+	for _, perSecond := range []int{10000, 100, 10} {
+		run("at-once", perSecond, 2000, 0)
+	}
+	run("steady", 10, 3000, 50*time.Millisecond)
+}

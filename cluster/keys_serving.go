@@ -1,0 +1,219 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/crypto/seal"
+	"github.com/hizo/hizo/fsm"
+)
+
+// memoryKeysLevel is the feature level from which both ports answer with keys in memory only. An older build takes a member's
+// certificate for one of its identity key, and knows no delegated keys.
+const memoryKeysLevel = 4
+
+const servingName = "serving-keys"
+
+// servingKeys sign the TLS handshakes of clients, so that the HSM does not have to. A node unwraps them once, at its start:
+//
+//	DataDir/serving-keys   JSON list of PKCS#8 keys, newest first, wrapped by the HSM (seal.WriteFile)
+//
+// The node offers its newest key to the leader, which certifies it. To renew its certificate, the node offers a new key. A key is
+// on the disk before it is offered, and the key before it stays, so a crash leaves no certificate without its key.
+type servingKeys struct {
+	seal seal.Seal
+	path string
+
+	writing sync.Mutex // one change of the file at a time
+
+	mu    sync.Mutex      // guards all below; never held while the HSM works
+	keys  []crypto.Signer // one or two, newest first
+	saved bool
+	from  string // PEM that shown was chosen from
+	shown *tls.Certificate
+}
+
+// openServingKeys reads the keys, or makes one. It writes nothing: the node may have been started with another node's HSM.
+func openServingKeys(ctx context.Context, cfg Config) (*servingKeys, error) {
+	s := &servingKeys{seal: cfg.Seal, path: filepath.Join(cfg.DataDir, servingName)}
+	b, err := seal.ReadFile(ctx, s.seal, s.path, servingName)
+	defer clear(b)
+	switch {
+	case err == nil:
+		s.saved = true
+		return s, s.decode(b)
+	case errors.Is(err, seal.ErrAuth):
+		cfg.Logger.Warn("this node's key for clients cannot be read: the HSM signs their handshakes until the leader has certified a new key", "error", err)
+	case !errors.Is(err, fs.ErrNotExist):
+		return nil, err
+	}
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	s.keys = []crypto.Signer{key}
+	return s, err
+}
+
+func (s *servingKeys) decode(b []byte) error {
+	unknown := fmt.Errorf("%s has an unknown format: delete it, and the node makes a new key", s.path)
+	var list [][]byte
+	if json.Unmarshal(b, &list) != nil || len(list) == 0 {
+		return unknown
+	}
+	for _, der := range list {
+		key, err := x509.ParsePKCS8PrivateKey(der)
+		clear(der)
+		signer, ok := key.(crypto.Signer)
+		if err != nil || !ok {
+			return unknown
+		}
+		s.keys = append(s.keys, signer)
+	}
+	return nil
+}
+
+// newest returns the newest key, and whether it is on the disk.
+func (s *servingKeys) newest() (crypto.Signer, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.keys[0], s.saved
+}
+
+// offer returns the PKIX key that the leader may certify, or nil.
+func (s *servingKeys) offer() []byte {
+	if key, saved := s.newest(); saved {
+		return publicOf(key)
+	}
+	return nil
+}
+
+// publicOf returns a public key in PKIX form, or nil if it has none.
+func publicOf(key crypto.Signer) []byte {
+	der, _ := x509.MarshalPKIXPublicKey(key.Public())
+	return der
+}
+
+// save makes sure that the newest key is on the disk. With renew, that is a new key.
+func (s *servingKeys) save(ctx context.Context, renew bool) error {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	have, saved := s.newest()
+	keys := []crypto.Signer{have}
+	if renew {
+		key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+		if err != nil {
+			return err
+		}
+		keys = []crypto.Signer{key, have}
+	} else if saved {
+		return nil
+	}
+	var list [][]byte
+	for _, key := range keys {
+		der, err := x509.MarshalPKCS8PrivateKey(key)
+		if err != nil {
+			return err
+		}
+		defer clear(der)
+		list = append(list, der)
+	}
+	b, err := json.Marshal(list)
+	if err != nil {
+		return err
+	}
+	defer clear(b)
+	if err := seal.WriteFile(ctx, s.seal, s.path, servingName, b); err != nil {
+		return fmt.Errorf("this node's key for clients: %w", err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.keys, s.saved = keys, true
+	return nil
+}
+
+// first returns the offer of the first node of a cluster at this level, which certifies itself.
+func (s *servingKeys) first(ctx context.Context, level uint32) ([]byte, error) {
+	if level < memoryKeysLevel {
+		return nil, nil
+	}
+	err := s.save(ctx, false)
+	return s.offer(), err
+}
+
+// servingLoop saves this node's serving key once the node is a member, and makes a new one when its certificate is due.
+func (c *Custody) servingLoop() {
+	identity := publicOf(c.cfg.Seal.Identity())
+	c.reconcile(c.ctx, func() error {
+		m, _ := c.store.Member(c.cfg.ID)
+		if c.store.Level() < memoryKeysLevel || !bytes.Equal(m.Key, identity) {
+			return nil
+		}
+		err := c.serving.save(c.ctx, certifies(m, c.serving.offer()) && c.needsCertificate(m))
+		if err != nil {
+			Pause(c.ctx, time.Second)
+		}
+		return err
+	})
+}
+
+// certifies says whether a member's first certificate is for this PKIX key.
+func certifies(m fsm.Member, key []byte) bool {
+	cert, err := parseCertificate(m.ClientCert)
+	return err == nil && bytes.Equal(cert.RawSubjectPublicKeyInfo, key)
+}
+
+// ServingKey returns the SHA-256 of the PKIX key that clients pin to initialise a cluster at this node. Until then, each start of
+// the node makes another key.
+func (c *Custody) ServingKey() [32]byte {
+	key, _ := c.serving.newest()
+	return sha256.Sum256(publicOf(key))
+}
+
+// ClientCertificate returns the certificate that this node shows to clients now: the first of its certificates whose key it has.
+// Until the CA has signed one, the certificate is self-signed, and the bootstrap file pins it. It does not call the HSM.
+func (c *Custody) ClientCertificate() (*tls.Certificate, error) {
+	m, _ := c.store.Member(c.cfg.ID)
+	s := c.serving
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.shown == nil || s.from != string(m.ClientCert) {
+		cert, err := chooseCertificate(c.cfg.ID, m.ClientCert, append(slices.Clone(s.keys), s.seal.Identity()))
+		if err != nil {
+			return nil, err
+		}
+		s.from, s.shown = string(m.ClientCert), cert
+	}
+	return s.shown, nil
+}
+
+func chooseCertificate(id string, issued []byte, keys []crypto.Signer) (*tls.Certificate, error) {
+	for block, rest := pem.Decode(issued); block != nil; block, rest = pem.Decode(rest) {
+		cert, err := x509.ParseCertificate(block.Bytes)
+		for _, key := range keys {
+			if err == nil && bytes.Equal(cert.RawSubjectPublicKeyInfo, publicOf(key)) {
+				return &tls.Certificate{Certificate: [][]byte{cert.Raw}, PrivateKey: key}, nil
+			}
+		}
+	}
+	template := nodeTemplate(fsm.Member{ID: id}, time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC))
+	template.NotAfter = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
+	der, err := x509.CreateCertificate(rand.Reader, template, template, keys[0].Public(), keys[0])
+	if err != nil {
+		return nil, fmt.Errorf("sign this node's own certificate: %w", err)
+	}
+	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: keys[0]}, nil
+}
