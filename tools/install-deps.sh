@@ -22,6 +22,7 @@ present() {
     protobuf-compiler) command -v protoc >/dev/null ;;
     etcd-server) command -v etcd >/dev/null ;;
     swtpm | openssl) command -v "$1" >/dev/null ;;
+    swtpm-tools) command -v swtpm_setup >/dev/null ;;
     python3) command -v python3 >/dev/null ;;
     gcc) command -v "${CC:-gcc}" >/dev/null ;;
     postgresql) compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null ;;
