@@ -31,9 +31,9 @@ help: ## Show this list
 	@printf '\nVariables: PKG=./fsm/... narrows test, race and microbench; FUZZTIME=1m; RACE=1 for test; GO=/path/to/go\n'
 
 .PHONY: demo
-demo: build ## Show three nodes, a training job with a password, a killed leader and the audit log (under two minutes)
-	@tools/install-deps.sh softhsm2 python3 postgresql pgbouncer
-	@deploy/demo/demo.sh
+demo: build ## Show three nodes, a training job with a password, a killed leader and the audit log (under two minutes); HSM=tpm
+	@tools/install-deps.sh $(if $(filter tpm,$(HSM)),swtpm,softhsm2) python3 postgresql pgbouncer
+	@deploy/demo/demo.sh $(HSM)
 
 # The race detector makes tests many times slower. RACE=1 uses it for packages and tests in which goroutines share data: RACE_PKG, and some tests
 # of whole clusters and of the state machine. All other packages are in PLAIN_PKG. `make race` uses it everywhere. With RACE=1, `go test` does
@@ -220,8 +220,13 @@ deploy-systemd: deb ## Run all commands of deploy/systemd/README.md on five simu
 	@tools/install-deps.sh --require systemd iproute2 softhsm2
 	deploy/systemd/five.sh
 
+.PHONY: deploy-tpm
+deploy-tpm: deb ## Run all commands of docs/tpm.md on a simulated machine with a software TPM (root)
+	@tools/install-deps.sh --require systemd dbus iproute2 swtpm tpm-udev openssl python3-minimal
+	deploy/systemd/tpm.sh
+
 .PHONY: runbooks
-runbooks: deb ## The same with docs/runbooks, and write the output into these pages
+runbooks: deb ## Like deploy-systemd with docs/runbooks, and write the output into these pages
 	@tools/install-deps.sh --require systemd dbus iproute2 softhsm2
 	deploy/debian/next.sh
 	deploy/systemd/five.sh --record docs/runbooks/upgrade.md docs/runbooks/disaster-recovery.md

@@ -8,7 +8,7 @@ type Member struct {
 	PeerAddr    string
 	ClientAddr  string
 	Key         []byte // PKIX public key; the private key never leaves the node's hardware
-	SealKind    string // "pkcs11" or "software"
+	SealKind    string // "pkcs11", "tpm" or "software"
 	Approved    bool
 	Quarantined bool
 	NonVoter    bool   // it follows the log, has no vote and holds no share

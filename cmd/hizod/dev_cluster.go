@@ -56,10 +56,7 @@ func (c *devCluster) start(ctx context.Context) error {
 			return err
 		}
 	}
-	kind := "keys in files"
-	if c.dir.plan.HSM == "softhsm" {
-		kind = "keys in SoftHSM2 tokens"
-	}
+	kind := map[string]string{"software": "keys in files", "softhsm": "keys in SoftHSM2 tokens", "tpm": "keys in software TPMs"}[c.dir.plan.HSM]
 	c.out.step("%d %s started, %s", len(c.nodes), plural(len(c.nodes), "server process", "server processes"), kind)
 	return nil
 }

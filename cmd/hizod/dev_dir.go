@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
+	"github.com/hizo/hizo/crypto/seal/swtpm"
 )
 
 // devDir is the directory of a development cluster:
@@ -31,7 +32,7 @@ import (
 //	backups/               what `hizo backup create` makes
 //	nodes/<i>/config.yaml  for `hizod server`
 //	nodes/<i>/data/        the node's data directory
-//	nodes/<i>/hsm/         its SoftHSM2 token and PIN
+//	nodes/<i>/hsm/         its SoftHSM2 token and PIN, or the memory of its software TPM
 //	nodes/<i>/join-token   the token with which it joined; used up
 //	nodes/<i>/log
 //	nodes/<i>/pid          exists while the node runs
@@ -43,13 +44,14 @@ type devDir struct {
 	shown string // the path for messages
 	plan  devPlan
 	lock  *os.File
+	tpms  []*swtpm.TPM // run until Close
 }
 
 // devPlan is hizo-dev.json.
 type devPlan struct {
 	Format int         `json:"format"`
 	Ready  bool        `json:"ready"`
-	HSM    string      `json:"hsm"` // softhsm or software
+	HSM    string      `json:"hsm"` // softhsm, tpm or software
 	Nodes  []devMember `json:"nodes"`
 }
 
@@ -111,8 +113,14 @@ func openDevDir(cmd *devCmd, out *devReport) (_ *devDir, err error) {
 	return d, d.create(cmd, out)
 }
 
-// Close unlocks the directory. It does not delete the lock file, which another process may already have locked.
-func (d *devDir) Close() { d.lock.Close() }
+// Close stops the software TPMs and unlocks the directory. It does not delete the lock file,
+// which another process may already have locked.
+func (d *devDir) Close() {
+	for _, t := range d.tpms {
+		t.Close()
+	}
+	d.lock.Close()
+}
 
 func (d *devDir) path(elem ...string) string {
 	return filepath.Join(append([]string{d.root}, elem...)...)

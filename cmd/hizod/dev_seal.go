@@ -10,6 +10,7 @@ import (
 
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
+	"github.com/hizo/hizo/crypto/seal/swtpm"
 )
 
 // chooseHSM decides where the nodes of a new cluster keep their keys.
@@ -17,6 +18,9 @@ func chooseHSM(want string, out *devReport) (string, error) {
 	if want == "software" {
 		out.warn("--hsm software: each node keeps its keys in an unencrypted file")
 		return want, nil
+	}
+	if want == "tpm" {
+		return want, swtpm.Installed()
 	}
 	_, err := softhsm.Module()
 	switch {
@@ -30,7 +34,7 @@ func chooseHSM(want string, out *devReport) (string, error) {
 	}
 }
 
-// writeDevConfig makes the SoftHSM2 token of node i, unless it exists, and the node's configuration file.
+// writeDevConfig makes the SoftHSM2 token of node i, unless it exists, or starts its TPM. It writes the node's configuration file.
 func writeDevConfig(dir *devDir, i int, out *devReport) (devConfig, error) {
 	m := dir.plan.Nodes[i]
 	home := dir.node(i)
@@ -59,6 +63,13 @@ func writeDevConfig(dir *devDir, i int, out *devReport) (devConfig, error) {
 		cfg.Seal.Type = "pkcs11"
 		cfg.Seal.PKCS11 = PKCS11Config{Module: token.Module, TokenLabel: token.Label, PINFile: token.PINFile}
 		env = append(env, token.Env())
+	case "tpm":
+		t, err := swtpm.Start(filepath.Join(home, "hsm"))
+		if err != nil {
+			return devConfig{}, err
+		}
+		dir.tpms = append(dir.tpms, t)
+		cfg.Seal.Type, cfg.Seal.TPM.Device = "tpm", t.Socket
 	case "software":
 		cfg.Seal.Type = "software"
 	default:

@@ -20,6 +20,7 @@ type cli struct {
 	Check     checkCmd         `cmd:"" help:"Check a configuration file without starting anything."`
 	Health    healthCmd        `cmd:"" help:"Check whether the node is alive, or with --ready whether it can serve clients. Exit code 1: no."`
 	Softhsm   softhsmCmd       `cmd:"" help:"Make a SoftHSM2 token, which stands in for a hardware security module, unless it exists."`
+	TPM       tpmCmd           `cmd:"" name:"tpm" help:"Prepare this machine's TPM 2.0 for a node."`
 	Restore   restoreCmd       `cmd:"" help:"Restore a cluster from a backup. It starts with this node alone, which must not be running."`
 	Recover   recoverCmd       `cmd:"" help:"Continue with the remaining nodes after a majority was lost for good. Without --confirm, it changes nothing."`
 	Identity  identityCmd      `cmd:"" help:"Print the fingerprint of this node's identity key, for \"hizo cluster join-token\". Makes the key if there is none."`

@@ -68,3 +68,15 @@ func keyFromPEM(text []byte, parse func(der []byte) (any, error)) any {
 	}
 	return nil
 }
+
+// checkTPMPrepared keeps a server from making keys in a real TPM: a set-up that fails at every restart would wear its flash out.
+func (c *Config) checkTPMPrepared() error {
+	if c.Seal.Type != "tpm" || c.Development {
+		return nil
+	}
+	if _, err := os.Stat(c.Seal.TPM.File); err != nil {
+		return fmt.Errorf("this node has no state file for its TPM (%w); if it had one, put it back; "+
+			"for a new node, stop the service and run `hizod tpm` (under systemd: `hizod-offline tpm`)", err)
+	}
+	return nil
+}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The demo: starts a cluster of three nodes on this machine and runs story.sh with it. All files are in build/demo, and all processes end with
-# the demo. Needs bin/hizo and bin/hizod (make build).
+# the demo. Needs bin/hizo and bin/hizod (make build). An argument is passed to `hizod dev --hsm`.
 set -euo pipefail
 umask 077
 here=$(cd "$(dirname "$0")" && pwd)
@@ -50,7 +50,7 @@ unset HIZO_ADDRS HIZO_CACERT HIZO_TOKEN_FILE HIZO_TRUST
 begin=$SECONDS
 code=0
 timeout --foreground --kill-after=20 "$limit" \
-  "$top/bin/hizod" dev --nodes 3 --dir "$dir/cluster" --hsm auto --exec "$here/story.sh" 9>&- || code=$?
+  "$top/bin/hizod" dev --nodes 3 --dir "$dir/cluster" --hsm "${1:-auto}" --exec "$here/story.sh" 9>&- || code=$?
 case $code in
   0) printf '\nThe demo took %d seconds. Its files are in %s; make clean removes them.\n' $((SECONDS - begin)) "${dir#"$top/"}" ;;
   124) echo "demo: stopped after $limit seconds; the nodes' logs are in $dir/cluster/nodes" >&2 ;;

@@ -1,0 +1,138 @@
+package main
+
+import (
+	"crypto/ecdsa"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/hizo/hizo/crypto/seal"
+	"github.com/hizo/hizo/crypto/seal/tpm"
+)
+
+type tpmCmd struct {
+	Config string `type:"path" default:"/etc/hizo/hizod.yaml" help:"Configuration file (YAML) with \"seal: {type: tpm}\" (default: ${default})."`
+
+	Prepare   tpmPrepareCmd   `cmd:"" default:"1" help:"Make this node's keys in the machine's TPM, unless they exist. \"hizod tpm\" does the same."`
+	BootState tpmBootStateCmd `cmd:"" help:"Print what this machine has booted, for \"hizod tpm approve\"."`
+	Approve   tpmApproveCmd   `cmd:"" help:"Sign a boot state, so that nodes start in it. Needs no TPM and no configuration."`
+	Remove    tpmRemoveCmd    `cmd:"" help:"Delete this node's keys from the TPM for good. Without --confirm, it changes nothing."`
+}
+
+func (c *tpmCmd) load() (node string, _ tpm.Config, _ error) {
+	if err := harden(false); err != nil {
+		return "", tpm.Config{}, err
+	}
+	cfg, err := LoadConfig(c.Config)
+	if err != nil {
+		return "", tpm.Config{}, err
+	}
+	if cfg.Seal.Type != "tpm" {
+		return "", tpm.Config{}, fmt.Errorf("%s has seal.type %s: set it to tpm, on a node that has not joined a cluster yet", c.Config, cfg.Seal.Type)
+	}
+	t, err := cfg.Seal.TPM.load()
+	return cfg.Node, t, err
+}
+
+type tpmPrepareCmd struct{}
+
+// Run makes the keys unless they exist, and says where they are.
+func (*tpmPrepareCmd) Run(parent *tpmCmd) error {
+	node, cfg, err := parent.load()
+	if err != nil {
+		return err
+	}
+	s, err := tpm.Open(cfg)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	fp, err := fingerprint(s)
+	if err != nil {
+		return err
+	}
+	d, binding := s.Describe(), "not bound"
+	if cfg.Boot != nil {
+		binding = fmt.Sprintf("bound to approved values of the PCRs %v", cfg.Boot.PCRs)
+	}
+	fmt.Printf("The keys of node %s are in %s (%s, firmware %s).\n", node, d.Name, d.Product, d.Version)
+	fmt.Printf("identity    %s\nstate file  %s\nboot state  %s\n", fp, cfg.File, binding)
+	return nil
+}
+
+type tpmBootStateCmd struct{}
+
+// Run prints the values of the configured PCRs.
+func (*tpmBootStateCmd) Run(parent *tpmCmd) error {
+	_, cfg, err := parent.load()
+	if err != nil {
+		return err
+	}
+	if cfg.Boot == nil {
+		return errors.New("this node is not bound to its boot state: seal.tpm.boot is not set (docs/tpm.md)")
+	}
+	state, err := tpm.ReadBootState(cfg)
+	if err != nil {
+		return err
+	}
+	for _, pcr := range cfg.Boot.PCRs {
+		if state[pcr] == [32]byte{} {
+			fmt.Fprintf(os.Stderr, "hizod: warning: nothing was measured into PCR %d, so it says nothing about what has booted\n", pcr)
+		}
+	}
+	fmt.Println(state)
+	return nil
+}
+
+type tpmApproveCmd struct {
+	Key   string `required:"" type:"path" help:"The approver's private P-256 key (PKCS#8 in PEM), in a file of mode 0600 or a pipe."`
+	State string `arg:"" help:"The boot state, such as 7=HEX,9=HEX."`
+}
+
+// Run prints a line for the file of approvals.
+func (c *tpmApproveCmd) Run() error {
+	state, err := tpm.ParseBootState(c.State)
+	if err != nil {
+		return err
+	}
+	text, err := seal.ReadSecretFile(c.Key)
+	if err != nil {
+		return fmt.Errorf("--key: %w", err)
+	}
+	defer text.Wipe()
+	key, ok := keyFromPEM(text.Reveal(), x509.ParsePKCS8PrivateKey).(*ecdsa.PrivateKey)
+	if !ok {
+		return fmt.Errorf("--key: %s is not an unencrypted private P-256 key in PEM; docs/tpm.md shows how to make one", c.Key)
+	}
+	line, err := tpm.Approve(key, state)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Println(line)
+	return err
+}
+
+type tpmRemoveCmd struct {
+	Confirm string `placeholder:"NODE" help:"The name of this node."`
+}
+
+// Run deletes the keys and the state file.
+func (c *tpmRemoveCmd) Run(parent *tpmCmd) error {
+	node, cfg, err := parent.load()
+	if err != nil {
+		return err
+	}
+	if _, err := os.Stat(cfg.File); err != nil {
+		return fmt.Errorf("nothing was changed, because only the state file says which keys are this node's: %w", err)
+	}
+	if c.Confirm != node {
+		return fmt.Errorf("nothing was changed. This would destroy the node's identity and its share of the root key: "+
+			"first run `hizo cluster remove %s`, then add --confirm %[1]s", node)
+	}
+	if err := tpm.Remove(cfg); err != nil {
+		return err
+	}
+	fmt.Printf("This TPM has no keys of node %s any more. Delete the node's data directory before it joins again.\n", node)
+	return nil
+}
