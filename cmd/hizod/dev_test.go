@@ -19,6 +19,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
+	"github.com/hizo/hizo/crypto/seal/swtpm"
 )
 
 // buildDir holds the program under test. It is built once, without the race detector: three nodes under it are too
@@ -211,6 +212,9 @@ func needs(t *testing.T, hsm string) {
 	if testing.Short() {
 		t.Skip("starts processes; not with -short")
 	}
+	if err := swtpm.Installed(); hsm == "tpm" && err != nil && os.Getenv("CI") == "" {
+		t.Skip(err)
+	}
 	if _, err := softhsm.Module(); hsm == "softhsm" && err != nil {
 		t.Skip(err)
 	}
@@ -218,7 +222,7 @@ func needs(t *testing.T, hsm string) {
 
 func TestDevRunsACluster(t *testing.T) {
 	t.Parallel()
-	for _, hsm := range []string{"softhsm", "software"} {
+	for _, hsm := range []string{"softhsm", "tpm", "software"} {
 		t.Run(hsm, func(t *testing.T) {
 			needs(t, hsm)
 			dir := filepath.Join(t.TempDir(), "it's here") // as users may name it
@@ -264,7 +268,7 @@ func TestDevRunsACluster(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			kind := map[string]string{"softhsm": "pkcs11", "software": "software"}[hsm]
+			kind := map[string]string{"softhsm": "pkcs11", "tpm": "tpm", "software": "software"}[hsm]
 			keys := map[string]bool{}
 			for _, m := range members.Members {
 				keys[m.KeyFingerprint] = true

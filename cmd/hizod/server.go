@@ -63,6 +63,9 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, watch.Close()) }()
+	if err := cfg.checkTPMPrepared(); err != nil {
+		return err
+	}
 	s, err := openSeal(cfg.Seal, log)
 	if err != nil {
 		return err

@@ -35,6 +35,10 @@ runs_on_its_tpm() {
   on "mv $dropin.whole $dropin; systemctl daemon-reload; systemctl restart hizod"
   [ "$(identity)" = "$first" ] || fail "the identity has changed"
 }
+makes_no_keys_by_itself() {
+  refused 'this node has no state file for its TPM'
+  on 'systemctl stop hizod'
+}
 refuses_a_new_kernel() {
   bound=$(identity)
   [ "$bound" != "$first" ] || fail "starting over kept the identity"
