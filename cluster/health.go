@@ -2,7 +2,10 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"time"
+
+	"github.com/hizo/hizo/crypto/seal"
 )
 
 // healthDuty hands leadership over when this leader's seal does not answer. Such a leader goes on replicating over the streams
@@ -16,7 +19,7 @@ func (n *Node) healthDuty(ctx context.Context) {
 		check, cancel := context.WithTimeout(ctx, limit)
 		err := n.cfg.Seal.Healthy(check)
 		cancel()
-		if err == nil || ctx.Err() != nil {
+		if err == nil || errors.Is(err, seal.ErrBusy) || ctx.Err() != nil { // the load would follow to the next leader
 			failed = 0
 			continue
 		}

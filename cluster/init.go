@@ -59,6 +59,9 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	if req.RequireHardware && n.cfg.Seal.Kind() == seal.Software {
 		return InitResult{}, fmt.Errorf("%w: the cluster is to require seals in hardware, and this node has a software seal", errInitBadRequest)
 	}
+	if err := probeSeal(ctx, n.cfg.Seal); err != nil { // the node may have waited for days since Open
+		return InitResult{}, err
+	}
 	if len(req.EnrolmentRoles) == 0 {
 		req.EnrolmentRoles = []string{fsm.RoleSecurityEngineer}
 	}

@@ -33,6 +33,8 @@ type shareFiles struct {
 	node string
 	mu   sync.Mutex // one change at a time
 
+	beforeKey func() error // if set, runs before the HSM key for a share is made
+
 	foundMu sync.Mutex            // guards found
 	found   map[uint64]foundShare // results of opens in the last seconds
 	swept   uint64                // the deal in force at the last sweep; used by retireShares only
@@ -168,6 +170,11 @@ func (f *shareFiles) put(ctx context.Context, number uint64, deal shares.Deal, s
 		return shares.Share{}, err
 	}
 	defer clear(plain)
+	if f.beforeKey != nil {
+		if err := f.beforeKey(); err != nil {
+			return shares.Share{}, err
+		}
+	}
 	handle := seal.ShareHandle(share.Deal)
 	if err := seal.EnsureKey(ctx, f.seal, handle); err != nil {
 		return shares.Share{}, fmt.Errorf("HSM key for deal %d: %w", number, err)

@@ -212,9 +212,6 @@ func Open(cfg Config) (_ *Node, err error) {
 		}
 	}
 	n.disk = openDisk(cfg.DataDir, n.path("reserve"), cfg.DiskReserve, n.log)
-	if err := seal.EnsureKey(n.ctx, cfg.Seal, seal.Local); err != nil {
-		return nil, fmt.Errorf("this node's own HSM key: %w", err)
-	}
 	if err := n.makeParts(); err != nil {
 		return nil, err
 	}
@@ -227,6 +224,9 @@ func Open(cfg Config) (_ *Node, err error) {
 	}
 	if cl, ok := n.store.Cluster(); ok && cl.Development && !cfg.Development {
 		return nil, errors.New("this data directory belongs to a development cluster of hizod dev: a server does not start with it. Choose another data_dir")
+	}
+	if err := n.checkSeal(n.ctx); err != nil {
+		return nil, err
 	}
 	if err := n.roster.loadSeeds(); err != nil {
 		return nil, err
@@ -275,8 +275,11 @@ func (n *Node) makeParts() error {
 	n.catchUp = &catchUp{common: n.common, disk: n.disk, needs: map[string]uint64{}}
 	n.keys.caughtUp = n.catchUp.caughtUp
 	var err error
-	n.keys.files, err = openShareFiles(n.path("shares"), n.cfg.Seal, n.cfg.ID)
-	return err
+	if n.keys.files, err = openShareFiles(n.path("shares"), n.cfg.Seal, n.cfg.ID); err != nil {
+		return err
+	}
+	n.keys.files.beforeKey = n.upgradeSeal
+	return nil
 }
 
 // Close stops the node. A leader first hands its leadership over, which ctx limits. Callers whose record is being committed get

@@ -110,12 +110,12 @@ func OpenOffline(ctx context.Context, id, dataDir string, s seal.Seal, log *slog
 	if _, err := os.Stat(filepath.Join(dataDir, "raft.db")); err != nil {
 		return nil, fmt.Errorf("%s contains no data of a node: %w", dataDir, err)
 	}
-	if err := seal.EnsureKey(ctx, s, seal.Local); err != nil {
-		return nil, fmt.Errorf("this node's own HSM key: %w", err)
-	}
 	var rc raft.Config
 	if err := o.n.openStorage(&rc, &o.undo); err != nil {
 		return nil, fmt.Errorf("%w (is hizod still running here? stop it first)", err)
+	}
+	if err := o.n.checkSeal(ctx); err != nil {
+		return nil, err
 	}
 	return o, o.look(ctx)
 }

@@ -87,6 +87,9 @@ func Restore(ctx context.Context, cfg Config, req RestoreRequest) (Restored, err
 	if err := Restorable(cfg.DataDir); err != nil {
 		return Restored{}, err
 	}
+	if err := probeSeal(ctx, cfg.Seal); err != nil {
+		return Restored{}, err
+	}
 	dir := filepath.Join(cfg.DataDir, restoreDir)
 	if errors.Is(finishRestore(cfg.DataDir), ErrInterrupted) {
 		// Delete the files that were moved already, before the directory restore/. Without that, they would look like a node's

@@ -68,6 +68,9 @@ func (r *Roster) Join(ctx context.Context, text string) error {
 	// With a log, this node is a member whose state is on its way. With an empty log it asks again: the leader may not find it
 	// at the address that it gave before, or it was removed since and has another token.
 	if r.seeds.Load() == nil || r.raft.LastIndex() == 0 {
+		if err := probeSeal(ctx, r.cfg.Seal); err != nil { // before the token is used up
+			return err
+		}
 		if err := r.admitted(ctx, token); err != nil {
 			return err
 		}

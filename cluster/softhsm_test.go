@@ -2,6 +2,8 @@ package cluster_test
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/hizo/hizo/cluster/clustertest"
@@ -37,6 +39,13 @@ func TestSoftHSM(t *testing.T) {
 	c.Must(record("list"))
 	for _, n := range c.Nodes {
 		c.Kill(n)
+		files, _ := filepath.Glob(filepath.Join(n.Dir, "data", "shares", "*"))
+		if len(files) == 0 {
+			t.Fatalf("%s has no share", n.ID)
+		}
+		if share, err := os.ReadFile(files[0]); err != nil || share[9] != seal.FormatHMAC {
+			t.Errorf("the share of %s has no HMAC key: %v", n.ID, err)
+		}
 	}
 	for _, n := range c.Nodes {
 		c.Restart(n)

@@ -46,6 +46,18 @@ func (s *Store) Level() uint32 {
 	return max(l.Level, 1)
 }
 
+// DurableLevel writes the state to the disk and returns its level. A build that does not know this level can't open the state
+// any more, not even after a crash. With an error it returns 0.
+func (s *Store) DurableLevel() (uint32, error) {
+	restoreID, level := s.Position().RestoreID, s.Level()
+	db, err := s.flushed(restoreID, 0, 0)
+	if err != nil {
+		return 0, fmt.Errorf("write the feature level to the disk: %w", err)
+	}
+	db.release()
+	return level, nil
+}
+
 // HighestLevel is the highest level that this node's build knows.
 func (s *Store) HighestLevel() uint32 { return s.highest }
 

@@ -90,7 +90,8 @@ func Families() []Family {
 		g("hizo_disk_reserve_bytes", "The node takes no writes while less than this is free; 0: there is no reserve."),
 		g("hizo_disk_low", "1 while less than the reserve is free."),
 
-		g("hizo_seal_healthy", "1 if the seal (HSM or key file) answered the last check."),
+		g("hizo_seal_healthy", "1 if the seal (HSM or key file) answered the last check, or was only busy."),
+		g("hizo_seal_busy", "1 if the seal answered other calls, but did not get to the last check in time."),
 		g("hizo_seal_check_seconds", "How long the last check of the seal took."),
 		g("hizo_certificate_expires_timestamp_seconds", "When a certificate for clients expires, in Unix seconds: that of the node, which is renewed at half its time, or that of the CA.", "certificate"),
 	}

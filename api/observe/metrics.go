@@ -15,6 +15,7 @@ import (
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/meter"
+	"github.com/hizo/hizo/crypto/seal"
 )
 
 // collector reads the numbers of a node when somebody scrapes them. Without a scraper, metrics cost only a few atomic
@@ -254,6 +255,7 @@ type sealHealth struct {
 	mu   sync.Mutex
 	told bool
 	ok   bool
+	busy bool
 	took time.Duration
 }
 
@@ -262,11 +264,11 @@ const (
 	sealWithin = 5 * time.Second
 )
 
-func (h *sealHealth) follow(ctx context.Context, seal Seal) {
+func (h *sealHealth) follow(ctx context.Context, s Seal) {
 	tick := time.NewTicker(sealEvery)
 	defer tick.Stop()
 	for {
-		h.ask(ctx, seal)
+		h.ask(ctx, s)
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -275,17 +277,18 @@ func (h *sealHealth) follow(ctx context.Context, seal Seal) {
 	}
 }
 
-func (h *sealHealth) ask(ctx context.Context, seal Seal) {
+func (h *sealHealth) ask(ctx context.Context, s Seal) {
 	within, cancel := context.WithTimeout(ctx, sealWithin)
 	defer cancel()
 	begin := time.Now()
-	err := seal.Healthy(within)
+	err := s.Healthy(within)
 	if err != nil && errors.Is(ctx.Err(), context.Canceled) {
 		return
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.told, h.ok, h.took = true, err == nil, time.Since(begin)
+	h.busy = errors.Is(err, seal.ErrBusy)
+	h.told, h.ok, h.took = true, err == nil || h.busy, time.Since(begin)
 }
 
 func (h *sealHealth) put(s sheet) {
@@ -293,6 +296,7 @@ func (h *sealHealth) put(s sheet) {
 	defer h.mu.Unlock()
 	if h.told {
 		s.flag("hizo_seal_healthy", h.ok)
+		s.flag("hizo_seal_busy", h.busy)
 		s.put("hizo_seal_check_seconds", h.took.Seconds())
 	}
 }

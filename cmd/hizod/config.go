@@ -77,6 +77,9 @@ type SealConfig struct {
 	TPM      TPMConfig      `yaml:"tpm"`
 	PKCS11   PKCS11Config   `yaml:"pkcs11"`
 	Software SoftwareConfig `yaml:"software"`
+
+	refusalFile string // where a refused PIN is remembered
+	identity    string // fingerprint that the identity key must have; "": any
 }
 
 // PKCS11Config names a token of a hardware security module by serial number or label. Slot numbers can change.
@@ -201,6 +204,7 @@ func (c *Config) fill() {
 	def(&c.Peers.Advertise, c.Peers.Listen)
 	def(&c.Clients.Advertise, c.Clients.Listen)
 	credential(&c.Seal.PKCS11.PINFile)
+	c.Seal.refusalFile = filepath.Join(c.DataDir, refusalFile)
 	credential(&c.Seal.TPM.OwnerPasswordFile)
 	if c.Backup.S3 != nil {
 		credential(&c.Backup.S3.CredentialsFile)

@@ -18,7 +18,7 @@ func (c *identityCmd) Run() error {
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return fmt.Errorf("data_dir: %w", err)
 	}
-	s, err := openSeal(cfg.Seal, cfg.Log.logger(os.Stderr))
+	s, err := openNodeSeal(cfg, cfg.Log.logger(os.Stderr))
 	if err != nil {
 		return err
 	}

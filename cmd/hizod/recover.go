@@ -45,7 +45,7 @@ func (c *recoverCmd) recover(ctx context.Context, cfg *Config, log *slog.Logger,
 	if err := harden(cfg.MemoryLock); err != nil {
 		return err
 	}
-	s, err := openSeal(cfg.Seal, log)
+	s, err := openNodeSeal(cfg, log)
 	if err != nil {
 		return err
 	}

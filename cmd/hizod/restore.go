@@ -93,7 +93,7 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *Config, log *slog.Logger)
 		return err
 	}
 	defer seed.Wipe()
-	s, err := openSeal(cfg.Seal, log)
+	s, err := openNodeSeal(cfg, log)
 	if err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *Config, log *slog.Logger)
 	if err != nil {
 		return err
 	}
-	return c.report(cfg, trust, done)
+	return errors.Join(writeIdentity(cfg.DataDir, s), c.report(cfg, trust, done))
 }
 
 func (c *restoreCmd) trust() (audit.Trust, error) {

@@ -66,7 +66,7 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 	if err := cfg.checkTPMPrepared(); err != nil {
 		return err
 	}
-	s, err := openSeal(cfg.Seal, log)
+	s, err := openNodeSeal(cfg, log)
 	if err != nil {
 		return err
 	}
@@ -74,9 +74,6 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 	fp, err := fingerprint(s)
 	if err != nil {
 		return err
-	}
-	if err := os.WriteFile(filepath.Join(cfg.DataDir, "identity"), []byte(fp+"\n"), 0o644); err != nil {
-		return fmt.Errorf("identity file: %w", err)
 	}
 
 	directory := cluster.NewDirectory()
@@ -110,6 +107,9 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 		defer cancel()
 		err = errors.Join(err, node.Close(closing))
 	}()
+	if err := writeIdentity(cfg.DataDir, s); err != nil {
+		return err
+	}
 
 	boot := bootstrapFile{path: filepath.Join(cfg.DataDir, "bootstrap")}
 	switch {
@@ -151,6 +151,7 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 		}
 	}()
 	go boot.removeOnceInitialised(running, log, node)
+	go stopAtRefusedPIN(running, s, cancel)
 	go manager.follow(running, node.Status)
 
 	<-running.Done()

@@ -1,9 +1,6 @@
 package main
 
 import (
-	"crypto/sha256"
-	"crypto/x509"
-	"encoding/hex"
 	"fmt"
 	"log/slog"
 	"net"
@@ -30,7 +27,7 @@ func openSeal(cfg SealConfig, log *slog.Logger) (seal.Seal, error) {
 		p := cfg.PKCS11
 		return pkcs11.Open(pkcs11.Config{
 			Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial,
-			PINFile: p.PINFile, KeyPrefix: p.KeyPrefix,
+			PINFile: p.PINFile, KeyPrefix: p.KeyPrefix, RefusalFile: cfg.refusalFile, Identity: cfg.identity,
 		})
 	case "tpm":
 		t, err := cfg.TPM.load()
@@ -47,14 +44,7 @@ func openSeal(cfg SealConfig, log *slog.Logger) (seal.Seal, error) {
 }
 
 // fingerprint returns the name of a node's key for people: the SHA-256 of its PKIX encoding, in hex.
-func fingerprint(s seal.Seal) (string, error) {
-	der, err := x509.MarshalPKIXPublicKey(s.Identity().Public())
-	if err != nil {
-		return "", fmt.Errorf("identity key: %w", err)
-	}
-	sum := sha256.Sum256(der)
-	return hex.EncodeToString(sum[:]), nil
-}
+func fingerprint(s seal.Seal) (string, error) { return seal.Fingerprint(s.Identity()) }
 
 // rotationTargets returns the kinds of servers whose credentials can be rotated.
 func rotationTargets(cfg RotationConfig, members *cluster.Directory) (map[string]target.Target, error) {

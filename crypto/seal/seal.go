@@ -62,7 +62,7 @@ var (
 	// ErrKeyExists means that the seal already has a key with this name.
 	ErrKeyExists = errors.New("the seal already has a key with this name")
 	// ErrAuth means that a ciphertext was changed, or made under another key or for another context.
-	ErrAuth = errors.New("the wrapped data does not authenticate: it was changed, or made under another key or for another purpose")
+	ErrAuth = errors.New("the wrapped data does not authenticate: it was changed, or made under another key or for another purpose; check that the HSM and the data directory belong to the same node")
 	// ErrDevice means that the HSM does not answer. The next call connects to it again.
 	ErrDevice = errors.New("the HSM does not answer; check that it is connected and its service runs")
 	// ErrBusy means that the HSM answers, but had too many other calls to get to this one in time.

@@ -42,3 +42,21 @@ func TestHungModule(t *testing.T) {
 		}
 	})
 }
+
+// A call that runs out of time while others are answered finds the token busy, unless a call hangs.
+func TestBusyIsNotDead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, release := &calls{timeout: 2500 * time.Millisecond}, make(chan struct{})
+		defer close(release)
+		duties, signatures := make(lane, 1), make(lane, 1)
+		for i, want := range []error{seal.ErrBusy, seal.ErrBusy, seal.ErrDevice} { // in the module, waiting, behind one that hangs
+			time.AfterFunc(time.Millisecond, func() { _ = c.run(t.Context(), signatures, func() error { return nil }) })
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			err := c.run(ctx, duties, func() error { <-release; return nil })
+			cancel()
+			if !errors.Is(err, want) || errors.Is(err, seal.ErrBusy) == errors.Is(err, seal.ErrDevice) {
+				t.Errorf("call %d: %v, want %v", i, err, want)
+			}
+		}
+	})
+}

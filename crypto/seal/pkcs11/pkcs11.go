@@ -330,8 +330,13 @@ func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	if err := h.Check(); err != nil {
 		return err
 	}
+	// seal.WriteFile asks for a key that exists, at each checkpoint. That must not wait for all other calls.
+	absent := func(s session) error { return s.absent(h) }
+	if err := s.read(ctx, absent); err != nil {
+		return err
+	}
 	return s.write(ctx, func(c *connection) error {
-		if err := c.with(func(s session) error { return s.absent(h) }); err != nil {
+		if err := c.with(absent); err != nil {
 			return err
 		}
 		t, err := s.nextTemplate(c)

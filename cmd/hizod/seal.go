@@ -1,0 +1,74 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/crypto/durable"
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+// Files in data_dir.
+const (
+	identityFile = "identity"    // the fingerprint of the node's identity key
+	refusalFile  = "pin-refused" // exists after the token has refused the PIN
+)
+
+// openNodeSeal opens the configured seal. If data_dir belongs to a member, it refuses every seal but that member's.
+func openNodeSeal(cfg *Config, log *slog.Logger) (seal.Seal, error) {
+	conf, path := cfg.Seal, filepath.Join(cfg.DataDir, identityFile)
+	if cluster.BoundToSeal(cfg.DataDir) {
+		text, err := os.ReadFile(path)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, fmt.Errorf("identity file: %w", err)
+		}
+		conf.identity = strings.TrimSpace(string(text))
+	}
+	s, err := openSeal(conf, log)
+	if conf.identity == "" {
+		return s, err
+	}
+	if err == nil {
+		if err = seal.CheckIdentity(s.Identity(), conf.identity); err != nil {
+			s, err = nil, errors.Join(err, s.Close())
+		}
+	}
+	if errors.Is(err, seal.ErrIdentity) {
+		err = fmt.Errorf("%w. %s names the key %s. If that key is lost for good, replace the node (docs/membership.md)", err, path, conf.identity)
+	}
+	return s, err
+}
+
+// writeIdentity writes the identity file. Call it only after package cluster has accepted the seal for this data_dir.
+func writeIdentity(dataDir string, s seal.Seal) error {
+	fp, err := seal.Fingerprint(s.Identity())
+	if err != nil {
+		return err
+	}
+	path := filepath.Join(dataDir, identityFile)
+	if old, err := os.ReadFile(path); err == nil && string(old) == fp+"\n" {
+		return nil
+	}
+	if err := durable.WriteFile(path, []byte(fp+"\n")); err != nil {
+		return fmt.Errorf("identity file: %w", err)
+	}
+	return os.Chmod(path, 0o644)
+}
+
+// stopAtRefusedPIN calls stop if the token of a running node refuses the PIN. Only a new process reads the PIN file again.
+func stopAtRefusedPIN(ctx context.Context, s seal.Seal, stop context.CancelCauseFunc) {
+	if token, ok := s.(interface{ Refused() <-chan error }); ok {
+		select {
+		case err := <-token.Refused():
+			stop(err)
+		case <-ctx.Done():
+		}
+	}
+}

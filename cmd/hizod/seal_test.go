@@ -1,0 +1,156 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/crypto/seal/softhsm"
+	"github.com/hizo/hizo/crypto/seal/softhsm/quirktest"
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// tokenNode is the only node of a stopped development cluster, with package quirktest in front of its token.
+type tokenNode struct {
+	t            *testing.T
+	module       *quirktest.Module
+	cfg          *Config
+	config, conf string // the text of its configuration; the path of SoftHSM2's
+}
+
+func newTokenNode(t *testing.T) *tokenNode {
+	needs(t, "softhsm")
+	dir := filepath.Join(t.TempDir(), "dev")
+	if r := startDev(t, dir, "--hsm", "softhsm", "--nodes", "1", "--exec", "true"); r.wait() != 0 {
+		t.Fatal(r.out)
+	}
+	n := &tokenNode{t: t}
+	n.must(filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		switch filepath.Base(path) {
+		case "softhsm2.conf":
+			n.conf = path
+		case "config.yaml":
+			n.config = n.read(path)
+			n.cfg, err = LoadConfig(path)
+		}
+		return err
+	}))
+	n.module = quirktest.Build(t, n.cfg.Seal.PKCS11.Module)
+	n.config = strings.Replace(n.config, n.cfg.Seal.PKCS11.Module, n.module.Path, 1)
+	return n
+}
+
+func (n *tokenNode) must(err error) {
+	n.t.Helper()
+	if err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+func (n *tokenNode) read(path string) string {
+	text, err := os.ReadFile(path)
+	n.must(err)
+	return string(text)
+}
+
+// start runs hizod. The result waits until the process has failed by itself with these words.
+func (n *tokenNode) start(command string) (fails func(words string), output func() string) {
+	program, err := buildServer()
+	n.must(err)
+	config := filepath.Join(n.t.TempDir(), "hizod.yaml")
+	n.must(os.WriteFile(config, []byte(n.config), 0o600))
+	log, err := os.Create(config + ".log")
+	n.must(err)
+	defer log.Close()
+	ctx, cancel := context.WithTimeout(n.t.Context(), 30*time.Second)
+	cmd := exec.CommandContext(ctx, program, append(strings.Fields(command), "--config", config)...)
+	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), softhsm.ConfEnv+"="+n.conf), log, log
+	n.must(cmd.Start())
+	n.t.Cleanup(func() { cancel(); _ = cmd.Wait() })
+	output = func() string { return n.read(log.Name()) }
+	return func(words string) {
+		n.t.Helper()
+		if err := cmd.Wait(); cmd.ProcessState.ExitCode() != 1 || !strings.Contains(output(), words) {
+			n.t.Fatalf("hizod %s: %v; want exit code 1 and %q:\n%s", command, err, words, output())
+		}
+	}, output
+}
+
+func (n *tokenNode) fails(words string, commands ...string) {
+	n.t.Helper()
+	for _, command := range commands {
+		fails, _ := n.start(command)
+		fails(words)
+	}
+}
+
+// One node meets the faults of a token one after the other, and loses nothing.
+func TestTokenFaults(t *testing.T) {
+	n := newTokenNode(t)
+	own, token := n.conf, n.cfg.Seal.PKCS11
+	identity := filepath.Join(n.cfg.DataDir, identityFile)
+	pin, fp := n.read(token.PINFile), n.read(identity)
+
+	t.Log("another token with the same label and PIN")
+	other, err := softhsm.ProvisionPIN(t.TempDir(), token.TokenLabel, secret.Copy([]byte(strings.TrimSpace(pin))))
+	n.must(err)
+	n.conf = other.Conf
+	n.fails("connect the node's own HSM", "server", "identity", "recover")
+	if made, _ := filepath.Glob(filepath.Join(filepath.Dir(other.Conf), "tokens/*/*-*.object")); len(made) > 0 || n.read(identity) != fp {
+		t.Errorf("keys %v were made, or the identity file was overwritten", made)
+	}
+	n.conf = own
+
+	t.Log("a token that no longer wraps")
+	n.module.Set("no-gcm")
+	n.fails("it lacks AES-GCM", "server", "recover")
+	n.module.Set()
+
+	t.Log("a wrong PIN")
+	logins := n.module.Logins()
+	n.must(os.WriteFile(token.PINFile, []byte("wrong"), 0o600))
+	n.fails("CKR_PIN_INCORRECT", "server")
+	n.fails("has not changed", "server", "identity", "recover")
+	if tries := n.module.Logins() - logins; tries != 1 {
+		t.Errorf("the wrong PIN was tried %d times", tries)
+	}
+	n.must(os.WriteFile(token.PINFile, []byte(pin), 0o600))
+
+	t.Log("the token comes back to the running node with another PIN")
+	fails, output := n.start("server")
+	await(t, "the node to unseal itself", func() bool { return strings.Contains(output(), "unsealed") })
+	logins = n.module.Logins()
+	n.module.Set("changed-pin", "device-error")
+	fails("refused the PIN")
+	n.fails("has not changed", "server")
+	if tries := n.module.Logins() - logins; tries != 1 {
+		t.Errorf("the old PIN was tried %d times", tries)
+	}
+}
+
+// Without the bootstrap file there is no init, and without the fingerprint there is no join token.
+func TestTokenThatOnlySignsGetsNothing(t *testing.T) {
+	needs(t, "softhsm")
+	token, err := softhsm.Provision(t.TempDir(), "hizo-n1")
+	n := &tokenNode{t: t, conf: token.Conf}
+	n.must(err)
+	n.module = quirktest.Build(t, token.Module)
+	n.module.Set("no-gcm", "no-hmac")
+	ports, err := freePorts(2)
+	n.must(err)
+	for _, join := range []string{"", "join: {token_file: /run/hizo/join-token}\n"} {
+		data := t.TempDir()
+		n.config = join + strings.NewReplacer("/var/lib/hizo", data, "/usr/lib/softhsm/libsofthsm2.so", n.module.Path,
+			"/run/hizo/pin", token.PINFile, "7300", fmt.Sprint(ports[0]), "7301", fmt.Sprint(ports[1])).Replace(goodConfig)
+		n.fails("it lacks HMAC-SHA-256", "server", "identity")
+		if files, err := os.ReadDir(data); err != nil || len(files) > 0 {
+			t.Errorf("data_dir has %v, %v", files, err)
+		}
+	}
+}

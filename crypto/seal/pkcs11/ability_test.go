@@ -1,0 +1,210 @@
+package pkcs11_test
+
+import (
+	"crypto"
+	"crypto/rand"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/ThalesGroup/crypto11"
+
+	"github.com/hizo/hizo/crypto/seal"
+	"github.com/hizo/hizo/crypto/seal/pkcs11"
+	"github.com/hizo/hizo/crypto/seal/softhsm"
+	"github.com/hizo/hizo/crypto/seal/softhsm/quirktest"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// quirky puts a module with these behaviours in front of a token.
+func quirky(t *testing.T, token softhsm.Token, names ...string) (pkcs11.Config, *quirktest.Module) {
+	module := quirktest.Build(t, token.Module)
+	module.Set(names...)
+	token.Module = module.Path
+	return config(token), module
+}
+
+// objects counts the stored objects of all tokens in the directory of this one.
+func objects(t *testing.T, token softhsm.Token) int {
+	files, err := filepath.Glob(filepath.Join(filepath.Dir(token.Conf), "tokens/*/*-*.object"))
+	must(t, err)
+	return len(files)
+}
+
+// wraps makes a key unless it exists, and returns a record that has this format and opens.
+func wraps(t *testing.T, s seal.Seal, h seal.Handle, format byte) []byte {
+	t.Helper()
+	must(t, seal.EnsureKey(t.Context(), s, h))
+	record, err := s.Wrap(t.Context(), h, []byte("share"), []byte("node"))
+	must(t, err)
+	if got, err := s.Unwrap(t.Context(), h, record, []byte("node")); string(got) != "share" || record[0] != format {
+		t.Errorf("key %s: format %d, want %d; unwrapped %q, %v", h, record[0], format, got, err)
+	}
+	return record
+}
+
+// refused checks that Open fails with an error that has all these words.
+func refused(t *testing.T, cfg pkcs11.Config, words ...string) error {
+	t.Helper()
+	s, err := pkcs11.Open(cfg)
+	if err == nil {
+		t.Fatal("opened", s.Close())
+	}
+	for _, w := range words {
+		if !strings.Contains(err.Error(), w) {
+			t.Errorf("%q is not in the error: %v", w, err)
+		}
+	}
+	return err
+}
+
+func TestKindOfKeyIsFoundByTrying(t *testing.T) {
+	const aes, hmac = seal.FormatAES, seal.FormatHMAC
+	for behaviour, formats := range map[string][2]byte{ // before and after AllowHMAC
+		"plain": {aes, hmac}, "no-hmac": {aes, aes},
+		"no-gcm": {hmac, hmac}, "own-iv": {hmac, hmac}, "appended-iv": {hmac, hmac}, "short-gcm": {hmac, hmac},
+		"few-attributes": {hmac, hmac}, "typed-hmac stored-keys-only": {hmac, hmac},
+	} {
+		t.Run(behaviour, func(t *testing.T) {
+			token := provision(t, "hizo")[0]
+			cfg, _ := quirky(t, token, strings.Fields(behaviour)...)
+			s := open(t, cfg)
+			if n := objects(t, token); n != 2 {
+				t.Errorf("Open has left %d objects, want the two halves of the identity key", n)
+			}
+			wraps(t, s, "before", formats[0])
+			s.AllowHMAC()
+			wraps(t, s, "after", formats[1])
+			wraps(t, s, "before", formats[0])
+			must(t, s.Close())
+			s = open(t, cfg)
+			wraps(t, s, "after", formats[1])
+			if keys, err := s.Keys(t.Context()); !slices.Equal(keys, []seal.Handle{"after", "before"}) {
+				t.Errorf("keys %v, %v", keys, err)
+			}
+		})
+	}
+}
+
+func TestTokenIsNamedWithWhatItLacks(t *testing.T) {
+	token := provision(t, "hizo")[0]
+	cfg, module := quirky(t, token)
+	for behaviour, says := range map[string]string{
+		"no-gcm no-hmac": "lacks HMAC-SHA-256", "no-p256": "lacks P-256 keys", "no-ecdsa": "lacks ECDSA signatures",
+		"full": "the token is full", "device-error": "does not answer",
+	} {
+		module.Set(strings.Fields(behaviour)...)
+		if err := refused(t, cfg, says, `"hizo"`); errors.Is(err, seal.ErrDevice) != (behaviour == "device-error") {
+			t.Errorf("%s: %v", behaviour, err)
+		}
+		if n := objects(t, token); n != 0 {
+			t.Errorf("%s: %d objects are left", behaviour, n)
+		}
+	}
+	module.Set()
+	s := open(t, cfg)
+	wraps(t, s, seal.Local, seal.FormatAES)
+	module.Set("no-gcm")
+	logins := module.Logins()
+	if _, err := s.Wrap(t.Context(), seal.Local, nil, nil); !errors.As(err, new(*seal.UnsupportedError)) || module.Logins() != logins {
+		t.Errorf("a mechanism that was turned off: %v, after %d more logins", err, module.Logins()-logins)
+	}
+}
+
+func TestFullTokenServesItsNode(t *testing.T) {
+	cfg, module := quirky(t, provision(t, "hizo")[0], "no-gcm")
+	s := open(t, cfg)
+	wraps(t, s, seal.Local, seal.FormatHMAC)
+	must(t, s.Close())
+	module.Set("no-gcm", "full")
+	s = open(t, cfg)
+	wraps(t, s, seal.Local, seal.FormatHMAC)
+	want(t, "a new key", s.CreateKey(t.Context(), "new"), pkcs11.ErrFull)
+	module.Set("no-gcm")
+	wraps(t, s, "new", seal.FormatHMAC)
+}
+
+// Builds before feature level 4 wrapped with the AEAD of crypto11, also on tokens that take only short plaintexts.
+func TestRecordsOfOlderBuild(t *testing.T) {
+	cfg, _ := quirky(t, provision(t, "hizo")[0], "short-gcm")
+	pin, err := os.ReadFile(cfg.PINFile)
+	must(t, err)
+	older, err := crypto11.Configure(&crypto11.Config{Path: cfg.Module, TokenLabel: "hizo", Pin: strings.TrimSpace(string(pin)), GCMIVLength: 12})
+	must(t, err)
+	defer older.Close()
+	key, err := older.GenerateSecretKeyWithLabel([]byte("hizo/key/local"), []byte("hizo/key/local"), 256, crypto11.CipherAES)
+	must(t, err)
+	gcm, err := key.NewGCM()
+	must(t, err)
+	old := gcm.Seal([]byte("\x01twelve bytes"), []byte("twelve bytes"), []byte("old"), []byte("node"))
+
+	s := open(t, cfg)
+	record := wraps(t, s, "meanwhile", seal.FormatAES)
+	key, err = older.FindKey(nil, []byte("hizo/key/meanwhile"))
+	must(t, err)
+	gcm, err = key.NewGCM()
+	must(t, err)
+	if got, err := gcm.Open(nil, record[1:13], record[13:], []byte("node")); string(got) != "share" {
+		t.Errorf("the older build reads a record from the middle of the upgrade as %q, %v", got, err)
+	}
+	s.AllowHMAC()
+	if got, err := s.Unwrap(t.Context(), seal.Local, old, []byte("node")); string(got) != "old" {
+		t.Errorf("the old record: %q, %v", got, err)
+	}
+}
+
+func TestRecordOfAnotherToken(t *testing.T) {
+	tokens := provision(t, "one", "two")
+	one, two := open(t, config(tokens[0])), open(t, config(tokens[1]))
+	for i, h := range []seal.Handle{"aes", "hmac"} {
+		format := []byte{seal.FormatAES, seal.FormatHMAC}[i]
+		wraps(t, two, h, format)
+		_, err := two.Unwrap(t.Context(), h, wraps(t, one, h, format), []byte("node"))
+		if !errors.Is(err, seal.ErrAuth) || errors.Is(err, seal.ErrDevice) || !strings.Contains(err.Error(), "belong to the same node") {
+			t.Errorf("%s: %v", h, err)
+		}
+		wraps(t, two, h, format)
+		one.AllowHMAC()
+		two.AllowHMAC()
+	}
+}
+
+func TestSignaturesLeaveSessionsForDuties(t *testing.T) {
+	cfg, module := quirky(t, provision(t, "hizo")[0])
+	cfg.Timeout = 2 * time.Second
+	s := open(t, cfg)
+	record := wraps(t, s, seal.Local, seal.FormatAES)
+	module.Set("held-signatures")
+	defer module.Set()
+	var signers sync.WaitGroup
+	for range 32 {
+		signers.Go(func() {
+			if _, err := s.Identity().Sign(rand.Reader, make([]byte, 32), crypto.SHA256); err == nil {
+				t.Error("the signature was not held")
+			}
+		})
+	}
+	signers.Wait() // their calls are still in the module
+	must(t, s.Healthy(t.Context()))
+	_, err := s.Unwrap(t.Context(), seal.Local, record, []byte("node"))
+	must(t, err)
+	must(t, seal.WriteFile(t.Context(), s, filepath.Join(t.TempDir(), "head"), "head", nil))
+}
+
+func TestDescribe(t *testing.T) {
+	d := open(t, config(provision(t, "hizo")[0])).Describe()
+	if d.Name != "token hizo" || !strings.Contains(d.Product, "SoftHSM") || !strings.HasPrefix(d.Version, "2.") {
+		t.Errorf("%+v", d)
+	}
+}
