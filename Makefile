@@ -247,7 +247,7 @@ bench: hizod ## Compare the speed with etcd and write docs/bench.md (installs et
 	$(TOOLS)/bench -hizod bin/hizod -dir build/bench -out docs/bench.md $(BENCHFLAGS)
 
 .PHONY: bench-tokens
-bench-tokens: ## Measure new client connections on fast and slow tokens (docs/crowds.md; 3 minutes)
+bench-tokens: ## Measure new client connections on fast and slow tokens (docs/crowds.md; 5 minutes)
 	$(GO) test ./api -run '^$$' -bench Tokens -benchtime 1x
 
 .PHONY: bench-crowds

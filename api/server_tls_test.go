@@ -200,9 +200,36 @@ func TestServingKeyThroughItsLife(t *testing.T) {
 	awaitNew("after the loss")
 }
 
+// newClient is the whole life of the i-th client.
+type newClient func(ctx context.Context, c *apitest.Cluster, i int) error
+
+// withToken has a token, and knows one node.
+func withToken(ctx context.Context, c *apitest.Cluster, i int) error {
+	cl, err := client.New(client.Config{Addrs: c.Addrs()[i%3:][:1], CA: c.CA, Token: client.Token(c.Engineer.Token)})
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	_, err = cl.Vaults().ListVaults(ctx, &hizov1.ListVaultsRequest{})
+	return err
+}
+
+// withLogin knows all nodes, the first leader last, and only logs in. So it stays a stranger to the followers.
+func withLogin(ctx context.Context, c *apitest.Cluster, _ int) error {
+	addrs := c.Addrs()
+	slices.Reverse(addrs)
+	cl, err := client.New(client.Config{Addrs: addrs, CA: c.CA})
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	_, err = cl.Auth().Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password)})
+	return err
+}
+
 // newClients starts a cluster with a server's budget for strangers, and has new clients from one address make one call each, eight at a time,
-// with at least pause between two starts. Each client knows one node. It returns the sorted times of the clients.
-func newClients(t testing.TB, tokens *slowTokens, count int, pause time.Duration) (each []time.Duration, all time.Duration) {
+// with at least pause between two starts. It returns the sorted times of the clients.
+func newClients(t testing.TB, tokens *slowTokens, count int, pause time.Duration, call newClient) (each []time.Duration, all time.Duration) {
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{OpenSeal: tokens.open}})
 	each = make([]time.Duration, count)
 	tokens.calls.Store(0)
@@ -214,12 +241,7 @@ func newClients(t testing.TB, tokens *slowTokens, count int, pause time.Duration
 			for i := int(next.Add(1) - 1); i < count; i = int(next.Add(1) - 1) {
 				time.Sleep(time.Until(began.Add(time.Duration(i) * pause)))
 				start := time.Now()
-				cl, err := client.New(client.Config{Addrs: c.Addrs()[i%3:][:1], CA: c.CA, Token: client.Token(c.Engineer.Token)})
-				if err == nil {
-					_, err = cl.Vaults().ListVaults(t.Context(), &hizov1.ListVaultsRequest{})
-					_ = cl.Close()
-				}
-				if err != nil {
+				if err := call(t.Context(), c, i); err != nil {
 					t.Errorf("client %d: %v", i, err)
 					return
 				}
@@ -236,7 +258,7 @@ func newClients(t testing.TB, tokens *slowTokens, count int, pause time.Duration
 func TestThousandConnectionsAMinuteOnSlowTokens(t *testing.T) {
 	t.Parallel()
 	tokens := &slowTokens{takes: 100 * time.Millisecond}
-	_, took := newClients(t, tokens, 1000, 0)
+	_, took := newClients(t, tokens, 1000, 0, withToken)
 	if calls := tokens.calls.Load(); took > time.Minute || calls > 300 {
 		t.Errorf("1,000 new clients took %v and %d calls of the tokens", took, calls)
 	}
@@ -244,10 +266,10 @@ func TestThousandConnectionsAMinuteOnSlowTokens(t *testing.T) {
 
 // BenchmarkTokens is `make bench-tokens`.
 func BenchmarkTokens(b *testing.B) {
-	run := func(name string, perSecond, count int, pause time.Duration) {
+	run := func(name string, perSecond, count int, pause time.Duration, call newClient) {
 		b.Run(fmt.Sprintf("%s/token=%d", name, perSecond), func(b *testing.B) {
 			tokens := &slowTokens{takes: time.Second / time.Duration(perSecond)}
-			each, took := newClients(b, tokens, count, pause)
+			each, took := newClients(b, tokens, count, pause, call)
 			b.ReportMetric(0, "ns/op")
 			b.ReportMetric(float64(count)/took.Minutes(), "clients/min")
 			b.ReportMetric(each[count/2].Seconds()*1000, "p50-ms")
@@ -256,7 +278,8 @@ func BenchmarkTokens(b *testing.B) {
 		})
 	}
 	for _, perSecond := range []int{10000, 100, 10} {
-		run("at-once", perSecond, 2000, 0)
+		run("at-once", perSecond, 2000, 0, withToken)
 	}
-	run("steady", 10, 3000, 50*time.Millisecond)
+	run("steady", 10, 2400, 50*time.Millisecond, withToken)
+	run("logins", 10, 2400, 50*time.Millisecond, withLogin)
 }
