@@ -206,11 +206,14 @@ func (c *connection) with(f func(session) error) (err error) {
 	return err
 }
 
-// search returns the objects of a class that have this label. The label "" matches all.
+// search returns the objects of a class that have this label. The label "" matches all sensitive keys.
 func (s session) search(class uint, label string) (all []p11.ObjectHandle, err error) {
 	template := []*p11.Attribute{p11.NewAttribute(p11.CKA_CLASS, class)}
 	if label != "" {
 		template = append(template, p11.NewAttribute(p11.CKA_LABEL, label))
+	} else {
+		// This leaves out a key that another process is just making. In SoftHSM 2.6.1, reading its attributes can damage it.
+		template = append(template, p11.NewAttribute(p11.CKA_SENSITIVE, true))
 	}
 	if err := s.module.FindObjectsInit(s.handle, template); err != nil {
 		return nil, classify(needSearch, err)

@@ -45,7 +45,7 @@ func assertSealed(attribute func(which uint) ([]byte, error)) error {
 
 func (c *connection) label(h seal.Handle) string { return c.prefix + "key/" + string(h) }
 
-// find returns the secret keys with this label. The label "" matches all.
+// find returns the secret keys with this label. The label "" matches all sensitive ones.
 func (s session) find(label string) ([]p11.ObjectHandle, error) {
 	found, err := s.search(p11.CKO_SECRET_KEY, label)
 	if err != nil || len(found) > 0 {
@@ -166,6 +166,9 @@ func (s session) list() ([]seal.Handle, error) {
 	var handles []seal.Handle
 	for _, object := range found {
 		label, err := s.attribute(object, p11.CKA_LABEL)
+		if hasCode(err, p11.CKR_OBJECT_HANDLE_INVALID) && s.alive() == nil {
+			continue // another process has deleted its key since the search
+		}
 		if err != nil {
 			return nil, err
 		}

@@ -54,7 +54,8 @@ func (s *Scratch) Clear() error {
 		return nil
 	}
 	err := s.loggedIn(func(s session) error {
-		return errors.Join(s.deleteAll(p11.CKO_SECRET_KEY), s.deleteAll(p11.CKO_PRIVATE_KEY), s.deleteAll(p11.CKO_PUBLIC_KEY))
+		identity := s.prefix + identityLabel
+		return errors.Join(s.deleteOwn(p11.CKO_SECRET_KEY, ""), s.deleteOwn(p11.CKO_PRIVATE_KEY, identity), s.deleteOwn(p11.CKO_PUBLIC_KEY, identity))
 	})
 	if err != nil {
 		return fmt.Errorf("test keys may be left in the %s; delete those whose labels begin with %q: %w", s.cfg.token(), s.cfg.KeyPrefix, err)
@@ -87,9 +88,9 @@ func (s *Scratch) loggedIn(f func(session) error) error {
 	return err
 }
 
-// deleteAll deletes the objects of a class that have the connection's prefix.
-func (s session) deleteAll(class uint) error {
-	found, err := s.search(class, "")
+// deleteOwn deletes the results of a search that have the connection's prefix.
+func (s session) deleteOwn(class uint, wanted string) error {
+	found, err := s.search(class, wanted)
 	for _, object := range found {
 		label, failed := s.attribute(object, p11.CKA_LABEL)
 		if strings.HasPrefix(string(label), s.prefix) {
