@@ -1,13 +1,20 @@
 package main
 
-import "fmt"
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+)
 
 type checkCmd struct {
 	Config string `required:"" type:"path" help:"Configuration file (YAML)."`
+	Token  bool   `help:"Also try the TPM or token with test keys, measure its speed, and remove the test keys. The node may be running."`
 }
 
-// Run reports all mistakes in a configuration. It opens no file, port or HSM that the configuration names, so it also works
-// while the node is running.
+// Run reports all mistakes in a configuration. Without --token it opens no file, port or HSM that the configuration names.
 func (c *checkCmd) Run() error {
 	cfg, err := LoadConfig(c.Config)
 	if err != nil {
@@ -22,5 +29,14 @@ func (c *checkCmd) Run() error {
 		return err
 	}
 	fmt.Printf("%s: the configuration of node %s is in order\n", c.Config, cfg.Node)
-	return nil
+	if !c.Token {
+		return nil
+	}
+	if err := harden(false); err != nil { // this process will hold the PIN
+		return err
+	}
+	// A second signal does not end the process either, because test keys would stay. Each call to the token has a time limit.
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
+	defer stop()
+	return checkToken(ctx, cfg, 500*time.Millisecond, os.Stdout)
 }

@@ -1,10 +1,13 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
+	"path/filepath"
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/lease"
@@ -41,6 +44,45 @@ func openSeal(cfg SealConfig, log *slog.Logger) (seal.Seal, error) {
 		return software.Open(cfg.Software.File)
 	}
 	return nil, fmt.Errorf("seal.type: %q is unknown", cfg.Type)
+}
+
+// openScratchSeal opens a seal with keys of its own in the configured device. Close it, and then call remove to delete its keys.
+func openScratchSeal(cfg SealConfig) (s seal.Seal, remove func() error, err error) {
+	switch cfg.Type {
+	case "pkcs11":
+		p := cfg.PKCS11
+		scratch, err := pkcs11.NewScratch(pkcs11.Config{
+			Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial, PINFile: p.PINFile, RefusalFile: cfg.refusalFile,
+		})
+		if err != nil {
+			return nil, nil, err
+		}
+		if s, err = scratch.Open(); err != nil {
+			return nil, nil, errors.Join(err, scratch.Clear())
+		}
+		return s, scratch.Clear, nil
+	case "tpm":
+		t, err := cfg.TPM.load()
+		if err != nil {
+			return nil, nil, err
+		}
+		scratch, err := tpm.OpenScratch(t)
+		if err != nil {
+			return nil, nil, err
+		}
+		return scratch, scratch.Remove, nil
+	case "software":
+		dir, err := os.MkdirTemp("", "hizod-check-")
+		if err != nil {
+			return nil, nil, err
+		}
+		remove = func() error { return os.RemoveAll(dir) }
+		if s, err = software.Open(filepath.Join(dir, "key")); err != nil {
+			return nil, nil, errors.Join(err, remove())
+		}
+		return s, remove, nil
+	}
+	return nil, nil, fmt.Errorf("seal.type: %q is unknown", cfg.Type)
 }
 
 // fingerprint returns the name of a node's key for people: the SHA-256 of its PKIX encoding, in hex.

@@ -1,0 +1,59 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/hizo/hizo/crypto/seal"
+	"github.com/hizo/hizo/crypto/seal/attest"
+)
+
+// checkToken tries the node's token with keys of its own, removes them, and prints what it found. Each of four measurements
+// lasts for the given time. The keys are also removed after an error, and when ctx ends.
+func checkToken(ctx context.Context, cfg *Config, measure time.Duration, out io.Writer) error {
+	s, remove, err := openScratchSeal(cfg.Seal)
+	if err != nil {
+		return err
+	}
+	name := "the key file (software, not hardware)"
+	if describer, ok := s.(seal.Describer); ok {
+		d := describer.Describe()
+		name = fmt.Sprintf("%s (%s %s)", d.Name, d.Product, d.Version)
+	}
+	r, failed := seal.Check(ctx, s, measure)
+	var proof string
+	if prover, ok := s.(attest.Prover); ok && failed == nil {
+		proof = tryProof(ctx, prover)
+	}
+	if err := errors.Join(s.Close(), remove()); err != nil {
+		return fmt.Errorf("%s: %w", name, errors.Join(failed, err))
+	}
+	switch {
+	case ctx.Err() != nil:
+		return errors.New("the check was interrupted; its test keys are removed")
+	case failed != nil:
+		return fmt.Errorf("%s failed the check: %w; the test keys are removed", name, failed)
+	}
+	fmt.Fprintf(out, "%s can keep this node's keys: it signs %s and unwraps %s times a second (%s and %s with %d calls at a time), with P-256 and %s\n",
+		name, perSecond(r.Signs.Alone), perSecond(r.Unwraps.Alone), perSecond(r.Signs.Concurrent), perSecond(r.Unwraps.Concurrent), seal.CheckCallers, r.Wrapping)
+	fmt.Fprint(out, proof)
+	return nil
+}
+
+// tryProof returns a line that says whether a TPM can certify its keys. A node works without that.
+func tryProof(ctx context.Context, p attest.Prover) string {
+	if _, err := p.Certify(ctx, []byte("hizod check")); err != nil {
+		return fmt.Sprintf("the node can't prove to others that its keys live in this TPM: %v\n", err)
+	}
+	return "the TPM certifies its keys and has a certificate, so `hizo cluster attest` can check it against its maker's CA\n"
+}
+
+func perSecond(rate float64) string {
+	if rate < 10 {
+		return fmt.Sprintf("%.1f", rate)
+	}
+	return fmt.Sprintf("%.0f", rate)
+}
