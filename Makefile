@@ -67,6 +67,22 @@ test-landscapes: $(TOOLS)/versitygw ## Rotate at real servers with replicas, poo
 	CI=true $(GO) test ./cluster/rotate -run '^TestLandscape' -landscapes -count=1 -timeout 30m -v | tee build/landscapes.txt | grep -v '^=== \|landscape tried'
 	@tried=$$(grep -c 'landscape tried' build/landscapes.txt); echo "$$tried combinations"; [ "$$tried" -ge 60 ]
 
+.PHONY: test-token
+test-token: token-suite ## Test your token and print its line for docs/tokens.md: MODULE=… LABEL=… PIN_FILE=…, or TPM=/dev/tpmrm0
+	@[ -n '$(MODULE)$(TPM)' ] || { echo 'usage: make test-token MODULE=LIBRARY LABEL=TOKEN PIN_FILE=FILE, or make test-token TPM=DEVICE'; exit 2; }
+	@exec $(TOOLS)/token.test -dir build/tokens -module '$(MODULE)' -label '$(LABEL)' -pin-file '$(PIN_FILE)' -tpm '$(TPM)'
+
+.PHONY: test-tokens
+test-tokens: build token-suite ## Test all tokens of Debian's packages, with a cluster on each that works (root); TOKENS='nss remote'
+	@tools/install-deps.sh --require iproute2 opensc softhsm2 swtpm tpm2-tools p11-kit libnss3-tools opencryptoki \
+	  libtpm2-pkcs11-1 libtpm2-pkcs11-tools tpm2-abrmd libtss2-tcti-tabrmd0 dbus-daemon
+	@tools/tokens/run.sh $(TOKENS)
+
+# The suite is a program of its own, because `go test` would end it after a time limit, before it has removed its keys.
+.PHONY: token-suite
+token-suite:
+	@$(GO) test -c -vet=off -o $(TOOLS)/token.test ./crypto/seal/sealtest
+
 .PHONY: test-compose
 test-compose: build ## Test the cluster in containers of deploy/compose (root; installs podman); under two minutes
 	@tools/install-deps.sh --require softhsm2 debootstrap podman runc podman-compose netavark aardvark-dns iptables

@@ -1,0 +1,124 @@
+package sealtest_test
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"os/signal"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/crypto/seal"
+	"github.com/hizo/hizo/crypto/seal/pkcs11"
+	"github.com/hizo/hizo/crypto/seal/sealtest"
+	"github.com/hizo/hizo/crypto/seal/tpm"
+)
+
+var (
+	module  = flag.String("module", "", "PKCS#11 library")
+	label   = flag.String("label", "", "label of the token")
+	pinFile = flag.String("pin-file", "", "file with the token's PIN")
+	device  = flag.String("tpm", "", "TPM to test instead of a PKCS#11 token")
+	dir     = flag.String("dir", ".", "directory that remembers a refused PIN, and keys in a TPM, from one run to the next")
+)
+
+// token is somebody's real token, which may hold the keys of others.
+type token struct {
+	module   string
+	open     func() (seal.Seal, error)
+	clear    func() error            // removes the test's keys
+	describe func() seal.Description // for a token that does not open
+}
+
+func chosenToken(t *testing.T) token {
+	if *device != "" {
+		cfg := tpm.Config{Device: *device, File: filepath.Join(*dir, "tpm-test.json")}
+		return token{
+			module:   "none",
+			open:     func() (seal.Seal, error) { return tpm.Open(cfg) },
+			clear:    func() error { return tpm.Remove(cfg) },
+			describe: func() seal.Description { return seal.Description{Product: "TPM"} },
+		}
+	}
+	if *module == "" {
+		t.Skip("needs a token: see `make test-token`")
+	}
+	scratch, err := pkcs11.NewScratch(pkcs11.Config{Module: *module, TokenLabel: *label, PINFile: *pinFile, RefusalFile: filepath.Join(*dir, "pin-refused")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return token{"`" + filepath.Base(*module) + "`", func() (seal.Seal, error) { return scratch.Open() }, scratch.Clear, scratch.Describe}
+}
+
+// device removes the keys when the test t ends.
+func (tok token) device(t *testing.T, upgraded bool) sealtest.Device {
+	t.Cleanup(func() {
+		if err := tok.clear(); err != nil {
+			t.Error(err)
+		}
+	})
+	return sealtest.Device{Open: func(t *testing.T) seal.Seal {
+		s, err := tok.open()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { s.Close() }) // a test that fails may leave it open
+		if upgraded {
+			s.(seal.Upgrader).AllowHMAC()
+		}
+		return s
+	}}
+}
+
+// TestToken runs the suite on the token that the flags name, and prints a line for the table in docs/tokens.md.
+func TestToken(t *testing.T) {
+	tok := chosenToken(t)
+	// After a signal the running test ends and removes its keys, and no other test begins.
+	ctx, stop := signal.NotifyContext(t.Context(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
+	defer stop()
+	signal.Ignore(syscall.SIGPIPE)
+	line := func(d seal.Description, result, signs string) {
+		if ctx.Err() != nil {
+			t.Fatal("interrupted")
+		}
+		fmt.Printf("| %s | %s %s | %s | %s | %s |\n", tok.module, d.Product, d.Version, result, signs, time.Now().Format(time.DateOnly))
+	}
+
+	if err := tok.clear(); err != nil { // what a killed run has left in a TPM
+		t.Fatal(err)
+	}
+	s, err := tok.open()
+	if err != nil {
+		t.Error(errors.Join(err, tok.clear()))
+		if e, ok := errors.AsType[*seal.UnsupportedError](err); ok {
+			line(tok.describe(), "lacks "+e.Lacks, "")
+		}
+		return
+	}
+	description := s.(seal.Describer).Describe()
+	report, err := seal.Check(ctx, s, time.Second)
+	if err := errors.Join(err, s.Close(), tok.clear()); err != nil {
+		t.Error(err)
+	}
+	suite := func(upgraded bool) func(*testing.T) {
+		return func(sub *testing.T) {
+			sealtest.Run(sub, func(test *testing.T) sealtest.Device {
+				if t.Failed() || ctx.Err() != nil {
+					test.SkipNow()
+				}
+				return tok.device(test, upgraded)
+			})
+		}
+	}
+	t.Run("first keys", suite(false))
+	if _, ok := s.(seal.Upgrader); ok {
+		t.Run("later keys", suite(true))
+	}
+	if t.Failed() {
+		line(description, "fails the suite", "")
+		return
+	}
+	line(description, "can, by "+report.Wrapping, fmt.Sprintf("%.0f", report.Signs.Alone))
+}
