@@ -40,7 +40,18 @@ const notOpen p11.SessionHandle = 0
 var initMu sync.Mutex
 
 // connect opens the slot of the configured token. It does not log in.
-func connect(cfg Config) (_ *connection, err error) {
+func connect(cfg Config) (*connection, error) {
+	for tries := 1; ; tries++ {
+		if c, err := connectOnce(cfg); !errors.Is(err, errMoved) || tries == 5 {
+			return c, err
+		}
+	}
+}
+
+// errMoved happens behind p11-kit, which numbers all slots anew when any token comes or goes.
+var errMoved = errors.New("the token moved to another slot while it was opened")
+
+func connectOnce(cfg Config) (_ *connection, err error) {
 	initMu.Lock()
 	defer initMu.Unlock()
 	c := &connection{prefix: cfg.KeyPrefix, keys: make(map[seal.Handle]key)}
@@ -61,6 +72,9 @@ func connect(cfg Config) (_ *connection, err error) {
 	c.ctx, err = crypto11.Configure(&crypto11.Config{
 		Path: cfg.Module, SlotNumber: new(int(c.slot)), LoginNotSupported: true, MaxSessions: signing, PoolWaitTimeout: cfg.Timeout,
 	})
+	if _, answered := errors.AsType[p11.Error](err); err != nil && !answered { // crypto11 has not found the slot
+		err = fmt.Errorf("%w: %w", errMoved, err)
+	}
 	if err != nil {
 		return nil, classify("sessions that may write", err)
 	}
@@ -71,7 +85,7 @@ func connect(cfg Config) (_ *connection, err error) {
 		return nil, err
 	}
 	if slot != c.slot {
-		return nil, fmt.Errorf("%w (the %s moved to another slot while it was opened)", seal.ErrDevice, cfg.token())
+		return nil, fmt.Errorf("%w (%w)", seal.ErrDevice, errMoved)
 	}
 	c.token = token
 	sessions := cfg.MaxSessions - cfg.signSessions()
@@ -133,7 +147,7 @@ func findToken(module *p11.Ctx, cfg Config) (slot uint, token p11.TokenInfo, err
 	case 1:
 		return slot, token, nil
 	}
-	return 0, token, fmt.Errorf("%s: %w, with the serial numbers %q; no PIN was tried. Set both token_label and token_serial, or give each token a label of its own",
+	return 0, token, fmt.Errorf("%s: %w, with the serial numbers %q; no PIN was tried. Select the token by a token_label or token_serial that no other token has",
 		cfg.token(), seal.ErrAmbiguous, serials)
 }
 
