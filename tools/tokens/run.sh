@@ -65,11 +65,15 @@ refused() {
   [[ $out == *"lacks $lacks"* && $out != *"does not answer"* ]] || fail "$* does not say that the token lacks $lacks"
 }
 
+listens() { [ -n "$(ss -Hltn src "127.0.0.${1#n}:7301")" ]; }
+
+# One node after the other: their tokens share a directory, and then SoftHSM sometimes fails a process that starts at the same time.
 start_nodes() {
   nodes=()
   for n in n1 n2 n3; do
     hizod server --config $n.yaml >>$n.log 2>&1 &
     nodes+=($!)
+    await listens $n
   done
 }
 
