@@ -190,7 +190,7 @@ func (c *canary) forAuditors(trail string) []check.Finding {
 func (c *canary) canFail(scanner *check.Scanner, value string) {
 	c.t.Helper()
 	n := c.nodes[0]
-	planted := []string{n.path("log"), n.path("data", "raft.db"), c.path("export.jsonl"), n.newest("data", "snapshots", "*", "db", "*.sst"), n.path("config.yaml")}
+	planted := []string{n.path("log"), n.path("data", "raft.db"), n.path("data", "raft.journal"), c.path("export.jsonl"), n.newest("data", "snapshots", "*", "db", "*.sst"), n.path("config.yaml")}
 	for _, path := range planted {
 		whole := read(c.t, path)
 		middle := len(whole) / 2

@@ -25,11 +25,12 @@ func TestDamage(t *testing.T) {
 	_, others := l.leader()
 	n := others[0]
 	l.await(n.name+" has the marker in its log", func() error {
-		return within(read(t, n.path("data", "raft.db")), "marker-in-the-log")
+		return within(read(t, n.path("data", "raft.journal"))+read(t, n.path("data", "raft.db")), "marker-in-the-log")
 	})
 	n.end(syscall.SIGTERM)
 
 	log := func() string { return n.path("data", "raft.db") }
+	journal := func() string { return n.path("data", "raft.journal") }
 	state := strings.TrimSpace(read(t, n.path("data", "state", "CURRENT")))
 	table := func() string { return n.newest("data", "state", state, "*.sst") } // a start may write new ones
 	manifest := func() string { return n.newest("data", "state", state, "MANIFEST-*") }
@@ -49,6 +50,8 @@ func TestDamage(t *testing.T) {
 	}{
 		{"bit of a log entry", log, marker, []string{"raft.db", "checksum"}},
 		{"log cut in half", log, half, []string{"raft.db"}},
+		{"journal cut in half", journal, half, []string{"raft.journal", "damaged"}},
+		{"journal of another node", journal, func([]byte) []byte { return []byte(read(t, others[1].path("data", "raft.journal"))) }, []string{"raft.journal", "label"}},
 		{"log empty", log, func([]byte) []byte { return nil }, []string{"log"}},
 		{"state's newest table cut in half", table, half, []string{"state"}},
 		{"state's manifest cut in half", manifest, half, []string{"state"}},

@@ -4,6 +4,7 @@
 // These files are below DataDir:
 //
 //	raft.db      Raft's log and vote (package logstore)
+//	raft.journal the newest entries of the log, from feature level 4 on
 //	state/       the replicated state (package fsm); after a crash it is brought up to date from the log
 //	snapshots/   snapshots of the state
 //	shares/      this node's share of each deal that is still needed, encrypted by its HSM (keys_sharefile.go)
@@ -252,7 +253,7 @@ func Open(cfg Config) (_ *Node, err error) {
 
 	n.leaders.follow(n.raft, &n.meter.leaderChanges)
 	for _, loop := range []func(){
-		n.followState, n.followFiles, n.followLeadership, n.snapshotLoop, n.catchUp.loop, n.diskLoop,
+		n.followState, n.followFiles, n.followLeadership, n.startJournal, n.snapshotLoop, n.catchUp.loop, n.diskLoop,
 		n.keys.unsealLoop, n.keys.servingLoop, n.roster.announceLoop, n.roster.locateLoop, n.gossip.loop,
 	} {
 		n.wg.Go(loop)

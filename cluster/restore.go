@@ -374,7 +374,7 @@ func (r *restoring) snapshot() error {
 var restoredParts = []string{"state", "snapshots", "raft.db"}
 
 func removeParts(dataDir string) error {
-	for _, part := range restoredParts {
+	for _, part := range append([]string{logstore.JournalPath("raft.db")}, restoredParts...) {
 		if err := os.RemoveAll(filepath.Join(dataDir, part)); err != nil {
 			return err
 		}

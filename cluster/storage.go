@@ -43,6 +43,31 @@ func (n *Node) openStorage(rc *raft.Config, undo *[]func()) error {
 	return nil
 }
 
+// journalLevel is the feature level from which all builds read the log's journal.
+const journalLevel = 4
+
+// startJournal gives the log a journal, once the feature level on this node's disk keeps older builds from starting.
+func (n *Node) startJournal() {
+	for n.ctx.Err() == nil && !n.logs.HasJournal() {
+		if changed := n.store.Changed(); n.store.Level() < journalLevel {
+			select {
+			case <-changed:
+				Pause(n.ctx, followEvery)
+			case <-n.ctx.Done():
+			}
+			continue
+		}
+		level, err := n.store.DurableLevel()
+		if level >= journalLevel {
+			err = n.logs.UseJournal()
+		}
+		if err != nil {
+			n.log.Warn("the log has no journal yet, and is slower for that; the node tries again", "error", err)
+			Pause(n.ctx, 10*time.Second)
+		}
+	}
+}
+
 // snapshotLoop takes a snapshot when the log has grown by many bytes. Raft itself counts only entries. The loop also tells Raft
 // how many entries to keep after a snapshot. They are for a member that was away shortly. catchUp keeps more if that is needed.
 func (n *Node) snapshotLoop() {

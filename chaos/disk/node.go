@@ -63,8 +63,11 @@ func (n *node) Statfs(ctx context.Context, out *fuse.StatfsOut) syscall.Errno {
 	return errno
 }
 
+// notPassedOn are the flags that a backing file is opened without. For O_SYNC and O_DSYNC the kernel sends an fsync after each write.
+const notPassedOn = syscall.O_APPEND | syscall.O_TRUNC | syscall.O_DIRECT | syscall.O_SYNC
+
 func (n *node) Open(_ context.Context, flags uint32) (fs.FileHandle, uint32, syscall.Errno) {
-	f, err := os.OpenFile(n.path(), int(flags)&^(syscall.O_APPEND|syscall.O_TRUNC), 0)
+	f, err := os.OpenFile(n.path(), int(flags)&^notPassedOn, 0)
 	if err != nil {
 		return nil, 0, fs.ToErrno(err)
 	}
@@ -98,7 +101,7 @@ func (n *node) Create(ctx context.Context, name string, flags, mode uint32, out 
 	if releaser, ok := h.(fs.FileReleaser); ok { // this node returns its own handle instead
 		releaser.Release(ctx)
 	}
-	f, err := os.OpenFile(path, int(flags)&^(syscall.O_APPEND|syscall.O_TRUNC|syscall.O_EXCL|syscall.O_CREAT), 0)
+	f, err := os.OpenFile(path, int(flags)&^(notPassedOn|syscall.O_EXCL|syscall.O_CREAT), 0)
 	if err != nil {
 		return nil, nil, 0, fs.ToErrno(err)
 	}

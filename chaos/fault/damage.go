@@ -17,7 +17,7 @@ import (
 // damage returns the faults that damage stored data, or take an HSM away.
 func damage() []Fault {
 	list := []Fault{{Name: "hsm-gone", Needs: Tokens, Set: hsmGone}}
-	for _, part := range []string{"log", "state", "snapshot"} {
+	for _, part := range []string{"log", "journal", "state", "snapshot"} {
 		list = append(list, Fault{Name: "flipped-" + part, Set: func(ctx context.Context, s *Scene) (Lift, error) { return flipped(ctx, s, part) }})
 	}
 	return list
@@ -80,6 +80,7 @@ func (s *Scene) awaitSnapshot(ctx context.Context, n *lab.Node) {
 func filesOf(n *lab.Node, part string) ([]string, error) {
 	patterns := map[string][]string{
 		"log":      {"raft.db"},
+		"journal":  {"raft.journal"},
 		"state":    {"state/*/*.sst", "state/*/MANIFEST-*"},
 		"snapshot": {"snapshots/*/meta", "snapshots/*/db/*"},
 	}[part]

@@ -27,6 +27,9 @@ import (
 func openFile(path string, lock time.Duration) (backend, marks, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
+		if _, err := unusedJournal(path); err != nil {
+			return nil, marks{}, err
+		}
 		if err := create(path, lock); err != nil {
 			return nil, marks{}, err
 		}
@@ -72,7 +75,7 @@ func create(path string, lock time.Duration) error {
 	return durable.SyncDir(filepath.Dir(path))
 }
 
-// inspect reads and checks the whole database before it is opened for writing. bbolt itself does not handle damage: it panics
+// inspect reads and checks the database and its journal before either is written. bbolt itself does not handle damage: it panics
 // on a damaged page, partly in a goroutine of its own where the panic cannot be recovered. It causes a memory fault on a page
 // that is missing at the end of the file. And it takes an empty file for a new database.
 func inspect(path string, size int64, lock time.Duration) (held marks, err error) {
@@ -90,6 +93,7 @@ func inspect(path string, size int64, lock time.Duration) (held marks, err error
 		return held, openError(path, err)
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
+	var anchored []byte
 	err = db.View(func(tx *bbolt.Tx) error {
 		if tx.Size() > size {
 			return &CorruptError{Path: path, Err: fmt.Errorf("the file has %d of %d bytes", size, tx.Size())}
@@ -104,11 +108,23 @@ func inspect(path string, size int64, lock time.Duration) (held marks, err error
 				if string(name) == "logs" {
 					return inspectEntry(path, k, v, &held)
 				}
+				if bytes.Equal(k, keyAnchor) {
+					anchored = bytes.Clone(v)
+					return nil
+				}
 				_, err := openStable(path, k, v)
 				return err
 			})
 		})
 	})
+	if err != nil {
+		return held, err
+	}
+	if anchored == nil {
+		_, err = unusedJournal(path)
+	} else {
+		_, _, err = readJournal(path, anchored)
+	}
 	return held, err
 }
 

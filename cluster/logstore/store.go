@@ -5,8 +5,11 @@
 //	bucket "logs"  index (8 bytes, big endian) -> msgpack of raft.Log, whose Extensions end in a checksum (checksum.go)
 //	bucket "conf"  "CurrentTerm" -> term (8 bytes, big endian), checksum
 //	               "LastVote"    -> format, term, candidate, checksum (stable.go)
+//	               "Journal"     -> the anchor of the journal (journal_format.go)
 //
-// What a crash leaves behind: each write is one bbolt transaction with its own fsync, so the whole write is there or nothing of
+// After UseJournal, the newest entries are in a second file, until they are moved to the database (journal.go).
+//
+// What a crash leaves behind: each write is one bbolt transaction or one record of the journal, so all of it is there or nothing of
 // it. A prefix of the log is deleted in several transactions from the front: a crash leaves a shorter prefix, never a hole. A
 // suffix is deleted in one transaction, because half of a divergent tail would pass for the log.
 //
@@ -65,6 +68,7 @@ type Store struct {
 	log      *slog.Logger
 	file     backend        // with checksums, without the cache
 	cache    *raft.LogCache // of the log entries in file
+	journal  *journal       // below file
 	vote     voteBuffer
 	deadline time.Duration
 
@@ -110,15 +114,19 @@ func Open(path string, cfg Config) (*Store, error) {
 		path:     path,
 		cfg:      cfg,
 		log:      cfg.Logger.With("component", "raft log"),
-		file:     &checked{backend: raw, path: path},
 		deadline: cfg.WriteDeadline,
 		marks:    held,
 	}
+	s.journal = &journal{backend: raw, path: path, log: s.log, guard: s.guard}
+	s.file = &checked{backend: s.journal, path: path}
+	if err := s.journal.open(&s.marks); err != nil {
+		return nil, errors.Join(err, s.file.Close())
+	}
 	if s.cache, err = raft.NewLogCache(cacheEntries, s.file); err != nil {
-		return nil, errors.Join(err, raw.Close())
+		return nil, errors.Join(err, s.file.Close())
 	}
 	if err := s.settle(); err != nil {
-		return nil, errors.Join(err, raw.Close())
+		return nil, errors.Join(err, s.file.Close())
 	}
 	return s, nil
 }
@@ -219,6 +227,9 @@ func (s *Store) roomFor(entries []*raft.Log) error {
 
 // unappend deletes the entries from index on, which a failed append may have left behind.
 func (s *Store) unappend(index uint64) error {
+	if err := s.journal.failure(); err != nil {
+		return err
+	}
 	last, err := s.file.LastIndex()
 	if err != nil {
 		return err

@@ -1,0 +1,286 @@
+package logstore
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+
+	"github.com/hashicorp/raft"
+)
+
+const (
+	// journalHalf is the size of each half of a new journal. It bounds the memory of unmoved entries, and how long a move keeps the
+	// disk busy.
+	journalHalf = 1 << 20
+	// leastBuffer is large enough that Go aligns the buffer to a page, as direct writes need it.
+	leastBuffer = 64 << 10
+)
+
+// journal is a backend that appends with one write and one sync. bbolt needs two syncs, and writes the last entries again each time.
+//
+// Appends fill one half of the file, while a goroutine moves the entries of the other half to bbolt. A move stores the entries
+// first and the anchor second. After a crash between the two, the next start stores the same entries again. That is harmless,
+// because no entry is deleted or replaced before the anchor has passed its record.
+//
+// Without a file, all calls go to bbolt.
+type journal struct {
+	backend
+	path  string // of the database
+	log   *slog.Logger
+	guard func(what string, write func() error) error
+
+	// writing is held during an append, and guards these fields.
+	writing sync.Mutex
+	file    syncedFile
+	head    anchor     // its number is that of the next record
+	half    int        // 0 or 1: the half that appends fill
+	used    int        // bytes of that half
+	moving  chan error // gets the result of the last move; nil: no move is under way
+	behind  bool       // the last move failed, so the other half is not free
+	buffer  []byte
+
+	// mu guards these fields. It is not held during a write.
+	mu      sync.Mutex
+	unmoved []*raft.Log // entries of the records that count, by index
+	broken  error       // a failed append may still be in the file
+}
+
+// UseJournal has appends go through a journal, from now on and after each later Open. Builds without a journal can't open the log
+// afterwards. After an error the log works as before, and the call may be repeated.
+func (s *Store) UseJournal() error {
+	if err := s.guard("add a journal to", func() error { return s.journal.create(block + 2*journalHalf) }); err != nil {
+		return fmt.Errorf("create the journal of raft log %s: %w", s.path, err)
+	}
+	return nil
+}
+
+// HasJournal reports whether appends go through a journal.
+func (s *Store) HasJournal() bool {
+	s.journal.writing.Lock()
+	defer s.journal.writing.Unlock()
+	return s.journal.file != nil
+}
+
+func (j *journal) create(size int) error {
+	j.writing.Lock()
+	defer j.writing.Unlock()
+	if j.file != nil {
+		return nil
+	}
+	a, err := createJournal(j.path, size)
+	if err != nil {
+		return err
+	}
+	if err := j.backend.Set(keyAnchor, a.encode()); err != nil {
+		return err
+	}
+	j.head = *a
+	j.file, err = openSynced(JournalPath(j.path))
+	return err
+}
+
+// open moves the entries of the database's journal to bbolt, if it has one, and adds them to held.
+func (j *journal) open(held *marks) error {
+	stored, err := j.backend.Get(keyAnchor)
+	if isNotFound(err) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if j.unmoved, j.head, err = readJournal(j.path, stored); err != nil {
+		return err
+	}
+	for _, e := range j.unmoved {
+		held.push(e.Index, sizeOf(e)-sumSize)
+	}
+	if err := j.skipRecord(); err != nil {
+		return fmt.Errorf("write to raft log %s; check the disk: %w", j.path, err)
+	}
+	j.file, err = openSynced(JournalPath(j.path))
+	return err
+}
+
+// skipRecord empties the journal and gives up the next number. Whatever an unfinished write has left under it never counts then.
+// No record may be written after an error, because it is unknown which anchor the disk has.
+func (j *journal) skipRecord() error {
+	_ = j.awaitMove() // the next move repeats a failed one
+	j.head.next++
+	j.startMove()
+	return j.awaitMove()
+}
+
+func (j *journal) StoreLog(e *raft.Log) error { return j.StoreLogs([]*raft.Log{e}) }
+
+// StoreLogs keeps the entries, so the caller must not change them.
+func (j *journal) StoreLogs(entries []*raft.Log) error {
+	j.writing.Lock()
+	defer j.writing.Unlock()
+	if err := j.failure(); err != nil {
+		return err
+	}
+	size, half := recordSize(entries), (j.head.size-block)/2
+	if _, last := j.span(); j.file == nil || size > half || entries[0].Index <= last {
+		if err := j.empty(); err != nil {
+			return err
+		}
+		return j.backend.StoreLogs(entries)
+	}
+	if j.used+size > half {
+		if err := j.changeHalves(); err != nil {
+			return err
+		}
+	}
+	if len(j.buffer) < size {
+		j.buffer = make([]byte, max(leastBuffer, min(2*size, half)))
+	}
+	encodeRecord(j.buffer[:size], j.head.id, j.head.next, entries)
+	if _, err := j.file.WriteAt(j.buffer[:size], int64(block+j.half*half+j.used)); err != nil {
+		undo := j.skipRecord()
+		j.mu.Lock()
+		defer j.mu.Unlock()
+		j.broken = undo
+		return err
+	}
+	j.head.next++
+	j.used += size
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.unmoved = append(j.unmoved, entries...)
+	return nil
+}
+
+// changeHalves waits until the other half is free, and has the entries of this one moved.
+func (j *journal) changeHalves() error {
+	if _ = j.awaitMove(); j.behind {
+		if err := j.empty(); err != nil {
+			return err
+		}
+	}
+	j.startMove()
+	j.half, j.used = 1-j.half, 0
+	return nil
+}
+
+// empty moves all entries to bbolt, and waits for that.
+func (j *journal) empty() error {
+	_ = j.awaitMove() // the next move repeats a failed one
+	if first, _ := j.span(); first == 0 {
+		return nil
+	}
+	j.startMove()
+	return j.awaitMove()
+}
+
+// startMove begins to move all entries. No other move is under way.
+func (j *journal) startMove() {
+	j.mu.Lock()
+	entries := j.unmoved
+	j.mu.Unlock()
+	head, done := j.head, make(chan error, 1)
+	j.moving = done
+	go func() {
+		_ = j.guard("move the journal into", func() error {
+			err := j.move(entries, head)
+			if err != nil {
+				j.log.Error("entries stay in the journal, because the database can't be written; check the disk", "file", j.path, "error", err)
+			}
+			done <- err
+			return nil
+		})
+	}()
+}
+
+func (j *journal) awaitMove() error {
+	if j.moving == nil {
+		return nil
+	}
+	err := <-j.moving
+	j.moving, j.behind = nil, err != nil
+	return err
+}
+
+func (j *journal) move(entries []*raft.Log, head anchor) error {
+	if len(entries) > 0 {
+		if err := j.backend.StoreLogs(entries); err != nil {
+			return err
+		}
+	}
+	if err := j.backend.Set(keyAnchor, head.encode()); err != nil {
+		return err
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.unmoved = slices.Delete(j.unmoved, 0, len(entries))
+	return nil
+}
+
+// span returns the indexes of the first and the last unmoved entry, or zeros. Readers ask it before bbolt, so that they miss no
+// entry that is just being moved.
+func (j *journal) span() (first, last uint64) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if len(j.unmoved) == 0 {
+		return 0, 0
+	}
+	return j.unmoved[0].Index, j.unmoved[len(j.unmoved)-1].Index
+}
+
+// failure returns an error if a failed append could not be undone.
+func (j *journal) failure() error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.broken
+}
+
+func (j *journal) FirstIndex() (uint64, error) {
+	first, _ := j.span()
+	moved, err := j.backend.FirstIndex()
+	return cmp.Or(moved, first), err
+}
+
+func (j *journal) LastIndex() (uint64, error) {
+	_, last := j.span()
+	moved, err := j.backend.LastIndex()
+	return max(moved, last), err
+}
+
+func (j *journal) GetLog(index uint64, entry *raft.Log) error {
+	j.mu.Lock()
+	i, found := slices.BinarySearchFunc(j.unmoved, index, func(e *raft.Log, index uint64) int { return cmp.Compare(e.Index, index) })
+	if found {
+		*entry = *j.unmoved[i]
+	}
+	j.mu.Unlock()
+	if found {
+		return nil
+	}
+	return j.backend.GetLog(index, entry)
+}
+
+// DeleteRange holds appends up only if the range reaches into the journal.
+func (j *journal) DeleteRange(from, to uint64) error {
+	if first, _ := j.span(); first != 0 && first <= to {
+		j.writing.Lock()
+		err := j.empty()
+		j.writing.Unlock()
+		if err != nil {
+			return err
+		}
+	}
+	return j.backend.DeleteRange(from, to)
+}
+
+// Close empties the journal, so that later damage to its last record can't pass for a torn write.
+func (j *journal) Close() (err error) {
+	j.writing.Lock()
+	defer j.writing.Unlock()
+	if j.file != nil {
+		_ = j.empty() // the next start repeats a failed move
+		err, j.file = j.file.Close(), nil
+	}
+	return errors.Join(err, j.backend.Close())
+}
