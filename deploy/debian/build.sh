@@ -97,7 +97,7 @@ put hizod 644 /usr/lib/sysusers.d/hizod.conf deploy/systemd/hizod.sysusers
 put hizod 644 /usr/lib/tmpfiles.d/hizod.conf deploy/systemd/hizod.tmpfiles
 put hizod 644 /usr/share/doc/hizod/examples/hizod.yaml deploy/systemd/hizod.yaml
 put hizod 644 /usr/share/doc/hizod/examples/softhsm.conf deploy/systemd/softhsm.conf
-put hizod 644 /usr/share/doc/hizod/examples/tpm.conf deploy/systemd/tpm.conf
+put hizod 644 /usr/share/hizod/tpm.conf deploy/systemd/tpm.conf
 # Include the documentation, because in an emergency an operator may reach only the node. The folders are the same as here, so that links work.
 for page in deploy/systemd/README.md docs/*.md docs/runbooks/*.md; do
   put hizod 644 "/usr/share/doc/hizod/$page" "$page"
@@ -108,8 +108,8 @@ for script in postinst prerm postrm; do
 done
 copyright hizod
 control hizod "Depends: libc6 (>= ${glibc#GLIBC_}), systemd
-Recommends: hizo, default-dbus-system-bus | dbus-system-bus
-Suggests: tpm-udev, softhsm2, swtpm
+Recommends: hizo, tpm-udev, default-dbus-system-bus | dbus-system-bus
+Suggests: softhsm2, swtpm
 " "replicated secrets cluster, server" <<'TEXT'
 One node of Hizo, a secrets cluster replicated by Raft: it keeps credentials encrypted under keys in hardware (TPM 2.0 or PKCS#11), lets
 only security engineers read them, hands them to training jobs, and records every access in a log that can be proven whole.
