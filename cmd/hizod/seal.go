@@ -23,6 +23,9 @@ const (
 
 // openNodeSeal opens the configured seal. If data_dir belongs to a member, it refuses every seal but that member's.
 func openNodeSeal(cfg *Config, log *slog.Logger) (seal.Seal, error) {
+	if err := cfg.checkTPMOfMember(); err != nil {
+		return nil, err
+	}
 	conf, path := cfg.Seal, filepath.Join(cfg.DataDir, identityFile)
 	if cluster.BoundToSeal(cfg.DataDir) {
 		text, err := os.ReadFile(path)

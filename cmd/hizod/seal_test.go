@@ -116,7 +116,7 @@ func TestTokenFaults(t *testing.T) {
 	logins := n.module.Logins()
 	n.must(os.WriteFile(token.PINFile, []byte("wrong"), 0o600))
 	n.fails("CKR_PIN_INCORRECT", "server")
-	n.fails("has not changed", "server", "identity", "recover")
+	n.fails("has not changed", "server", "identity", "recover", "check --token")
 	if tries := n.module.Logins() - logins; tries != 1 {
 		t.Errorf("the wrong PIN was tried %d times", tries)
 	}
@@ -153,4 +153,14 @@ func TestTokenThatOnlySignsGetsNothing(t *testing.T) {
 			t.Errorf("data_dir has %v, %v", files, err)
 		}
 	}
+}
+
+// New keys would look like success, take room in the TPM, and stand in the place of the state file that has to come back.
+func TestMemberWithoutItsTPMFileGetsNoNewKeys(t *testing.T) {
+	data := t.TempDir()
+	n := &tokenNode{t: t, config: fmt.Sprintf(`{node: n1, data_dir: %q, peers: {listen: "127.0.0.1:7301"}, clients: {listen: "127.0.0.1:7300"},
+  seal: {type: tpm, tpm: {device: /nonexistent}}}`, data)}
+	n.must(os.MkdirAll(filepath.Join(data, "snapshots", "1"), 0o700))
+	n.must(os.WriteFile(filepath.Join(data, "raft.db"), nil, 0o600))
+	n.fails("belongs to a member", "tpm", "identity", "recover")
 }

@@ -31,6 +31,9 @@ func (c *tpmCmd) load() (node string, _ tpm.Config, _ error) {
 	if cfg.Seal.Type != "tpm" {
 		return "", tpm.Config{}, fmt.Errorf("%s has seal.type %s: set it to tpm, on a node that has not joined a cluster yet", c.Config, cfg.Seal.Type)
 	}
+	if err := cfg.checkTPMOfMember(); err != nil {
+		return "", tpm.Config{}, err
+	}
 	t, err := cfg.Seal.TPM.load()
 	return cfg.Node, t, err
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 
+	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/crypto/seal/tpm"
 )
 
@@ -77,6 +78,18 @@ func (c *Config) checkTPMPrepared() error {
 	if _, err := os.Stat(c.Seal.TPM.File); err != nil {
 		return fmt.Errorf("this node has no state file for its TPM (%w); if it had one, put it back; "+
 			"for a new node, stop the service and run `hizod tpm` (under systemd: `hizod-offline tpm`)", err)
+	}
+	return nil
+}
+
+// checkTPMOfMember keeps all commands from making new keys for a member whose state file is missing.
+func (c *Config) checkTPMOfMember() error {
+	if c.Seal.Type != "tpm" || !cluster.BoundToSeal(c.DataDir) {
+		return nil
+	}
+	if _, err := os.Stat(c.Seal.TPM.File); err != nil {
+		return fmt.Errorf("this node has no state file for its TPM (%w), and new keys would not open %s, which belongs to a member; "+
+			`put the file or the earlier seal.type back, or see "Starting over" in docs/tpm.md`, err, c.DataDir)
 	}
 	return nil
 }
