@@ -89,13 +89,16 @@ func (s *clusterService) Init(ctx context.Context, req *hizov1.InitRequest) (*hi
 	hash := code.Hash()
 	status := s.node.Status()
 	if req.GetRequireHardware() && status.SealKind == fsm.SealSoftware {
-		return nil, apierror.Invalid("require_hardware", "this node's keys are in a file: configure its PKCS#11 token, or initialise without demanding hardware")
+		return nil, apierror.Invalid("require_hardware", "this node's keys are in a file: configure its TPM or PKCS#11 token, or initialise without demanding hardware")
 	}
 	result, err := s.node.Init(ctx, cluster.InitRequest{
 		Name: req.GetName(), Operators: len(recipients), Threshold: int(req.GetThreshold()), Recipients: req.GetOperators(),
 		EnrolmentHash: hash[:], EnrolmentRoles: []string{policy.SecurityEngineer}, EnrolmentTTL: enrolmentTTL,
 		Development: s.development, RequireHardware: req.GetRequireHardware(),
 	})
+	if errors.Is(err, cluster.ErrInitSeal) { // the caller has the bootstrap file, so may read what the HSM says
+		return nil, apierror.Newf(hizov1.ReasonTarget, "%v", err)
+	}
 	if err != nil {
 		return nil, err
 	}

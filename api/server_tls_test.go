@@ -10,16 +10,20 @@ import (
 	"crypto/x509"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"filippo.io/age"
 	"google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
@@ -200,6 +204,75 @@ func TestServingKeyThroughItsLife(t *testing.T) {
 	awaitNew("after the loss")
 }
 
+// To a follower whose clock is years ahead, every certificate looks old.
+func TestWrongClockRenewsTheServingKeyOnce(t *testing.T) {
+	t.Parallel()
+	clock := &clustertest.Clock{}
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Clocks: map[string]*clustertest.Clock{"n3": clock}}})
+	keys := c.Nodes[2].Keys()
+	seen := map[[32]byte]bool{keys.ServingKey(): true}
+	clock.Advance(3 * 365 * 24 * time.Hour)
+	began := time.Now()
+	c.Await("some rounds of the leader", func() bool {
+		seen[keys.ServingKey()] = true
+		return len(seen) > 1 && time.Since(began) > 3*time.Second
+	})
+	if len(seen) != 2 {
+		t.Errorf("the node has made %d new keys", len(seen)-1)
+	}
+}
+
+func TestInitSaysThatTheHSMFailed(t *testing.T) {
+	t.Parallel()
+	n := clustertest.New(t, clustertest.Options{Nodes: 1}).Nodes[0]
+	_, addr := serve(t, n, "token")
+	operator, err := age.GenerateX25519Identity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := n.Seal.Close(); err != nil {
+		t.Fatal(err)
+	}
+	_, err = hizov1.NewClusterServiceClient(raw(t, addr)).Init(t.Context(),
+		&hizov1.InitRequest{BootstrapToken: "token", Operators: []string{operator.Recipient().String()}, Threshold: 1})
+	if err == nil || !strings.Contains(err.Error(), seal.ErrClosed.Error()) || n.Initialised() {
+		t.Errorf("init: %v", err)
+	}
+}
+
+func TestFollowerLearnsOfLogins(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, apitest.Options{Configure: func(c *api.Config) { c.Limits.Credit = 40 * time.Millisecond }})
+	guesser, user := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 8)}}, &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 9)}}
+	login := func(from *net.Dialer, password string) error {
+		cl, err := client.New(client.Config{Addrs: []string{c.Addr(c.Leader().ID)}, CA: c.CA,
+			Dial: func(ctx context.Context, addr string) (net.Conn, error) { return from.DialContext(ctx, "tcp", addr) }})
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		_, err = cl.Auth().Login(t.Context(), &hizov1.LoginRequest{User: "alice", Password: []byte(password)})
+		return err
+	}
+	if wrong, right := login(guesser, "not the password"), login(user, apitest.Password); apitest.Reason(wrong) != hizov1.ReasonUnauthenticated || right != nil {
+		t.Fatal(wrong, right)
+	}
+	unlimited := func(from *net.Dialer) bool {
+		for range 100 {
+			conn, err := tls.DialWithDialer(from, "tcp", c.Addr("n3"), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}})
+			if err != nil {
+				return false
+			}
+			conn.Close()
+		}
+		return true
+	}
+	c.Await("the follower to lift the budget", func() bool { return unlimited(user) })
+	if unlimited(guesser) {
+		t.Error("a failed login has lifted the budget")
+	}
+}
+
 // newClient is the whole life of the i-th client.
 type newClient func(ctx context.Context, c *apitest.Cluster, i int) error
 
@@ -214,11 +287,9 @@ func withToken(ctx context.Context, c *apitest.Cluster, i int) error {
 	return err
 }
 
-// withLogin knows all nodes, the first leader last, and only logs in. So it stays a stranger to the followers.
+// withLogin knows one follower, and only logs in. So it never shows that follower a token.
 func withLogin(ctx context.Context, c *apitest.Cluster, _ int) error {
-	addrs := c.Addrs()
-	slices.Reverse(addrs)
-	cl, err := client.New(client.Config{Addrs: addrs, CA: c.CA})
+	cl, err := client.New(client.Config{Addrs: c.Addrs()[2:], CA: c.CA})
 	if err != nil {
 		return err
 	}

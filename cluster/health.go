@@ -9,7 +9,7 @@ import (
 )
 
 // healthDuty hands leadership over when this leader's seal does not answer. Such a leader goes on replicating over the streams
-// that it has, but it can sign no TLS handshake: new clients, and nodes that come back, could not reach it.
+// that it has, but it can sign no checkpoint and no new stream: nodes that come back could not reach it.
 //
 // If all nodes have lost their HSMs, no successor is better. So a node hands over for this reason once a minute at most.
 func (n *Node) healthDuty(ctx context.Context) {

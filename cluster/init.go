@@ -42,6 +42,9 @@ type InitResult struct {
 	CA        []byte // PEM
 }
 
+// ErrInitSeal means that Init has stopped at an error of the seal, before it changed anything.
+var ErrInitSeal = errors.New("the cluster was not initialised")
+
 var errInitBadRequest = errors.New("init: bad request")
 
 // Init makes this node the first node of a new cluster, and leaves it unsealed. If the node belongs to a cluster already, Init
@@ -60,14 +63,14 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 		return InitResult{}, fmt.Errorf("%w: the cluster is to require seals in hardware, and this node has a software seal", errInitBadRequest)
 	}
 	if err := probeSeal(ctx, n.cfg.Seal); err != nil { // the node may have waited for days since Open
-		return InitResult{}, err
+		return InitResult{}, fmt.Errorf("%w: %w", ErrInitSeal, err)
 	}
 	if len(req.EnrolmentRoles) == 0 {
 		req.EnrolmentRoles = []string{fsm.RoleSecurityEngineer}
 	}
 	serving, err := n.keys.serving.first(ctx, n.store.HighestLevel())
 	if err != nil {
-		return InitResult{}, err
+		return InitResult{}, fmt.Errorf("%w: %w", ErrInitSeal, err)
 	}
 	genesis, root, list, err := makeGenesis(n.cfg, n.store.HighestLevel(), serving, req)
 	if err != nil {

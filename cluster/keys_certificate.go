@@ -242,7 +242,7 @@ func dnsName(s string) bool {
 }
 
 // needsCertificate says whether a member's certificate is missing, half over, or for other names.
-func (c *Custody) needsCertificate(m fsm.Member) bool {
+func (c *Custody) needsCertificate(m fsm.Member, now time.Time) bool {
 	cert, err := parseCertificate(m.ClientCert)
 	if err != nil {
 		return true
@@ -250,7 +250,6 @@ func (c *Custody) needsCertificate(m fsm.Member) bool {
 	if k, ok := c.store.KeyRenewal(fsm.RenewCertificates); ok && k.Due != 0 && !issuedSince(m, k.Due) {
 		return true
 	}
-	now := c.now()
 	return now.After(cert.NotBefore.Add(nodeLasts/2)) || now.Before(cert.NotBefore) ||
 		!slices.Equal(nodeNames(m.ID), cert.DNSNames) || len(cert.IPAddresses) > 0
 }

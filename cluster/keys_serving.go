@@ -157,14 +157,22 @@ func (s *servingKeys) first(ctx context.Context, level uint32) ([]byte, error) {
 // servingLoop saves this node's serving key once the node is a member, and makes a new one when its certificate is due.
 func (c *Custody) servingLoop() {
 	identity := publicOf(c.cfg.Seal.Identity())
+	var renewed time.Time
 	c.reconcile(c.ctx, func() error {
 		m, _ := c.store.Member(c.cfg.ID)
 		if c.store.Level() < memoryKeysLevel || !bytes.Equal(m.Key, identity) {
 			return nil
 		}
-		err := c.serving.save(c.ctx, certifies(m, c.serving.offer()) && c.needsCertificate(m))
+		now := c.now()
+		if time.Since(renewed) < 24*time.Hour { // by a clock that is far ahead, each new certificate would be due at once
+			now = time.UnixMilli(c.store.Time())
+		}
+		renew := certifies(m, c.serving.offer()) && c.needsCertificate(m, now)
+		err := c.serving.save(c.ctx, renew)
 		if err != nil {
 			Pause(c.ctx, time.Second)
+		} else if renew {
+			renewed = time.Now()
 		}
 		return err
 	})

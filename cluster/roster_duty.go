@@ -44,7 +44,7 @@ const maxOffer = 4 << 10
 // key. The key never comes from the state, because no MAC covers certificates there.
 func (r *Roster) certify(ctx context.Context, t *Term, m fsm.Member) (err error) {
 	var serving []byte
-	due := r.keys.needsCertificate(m)
+	due := r.keys.needsCertificate(m, r.now())
 	if r.store.Level() >= memoryKeysLevel {
 		if m.ID == r.cfg.ID {
 			serving = r.keys.serving.offer()

@@ -285,13 +285,14 @@ type floodCount struct {
 	tally
 }
 
-// Run records refused calls until ctx ends, and once more after that.
+// Run records refused calls until ctx ends, and once more after that. It also learns of logins at other nodes.
 func (g *Gate) Run(ctx context.Context) {
 	tick := time.NewTicker(floodEvery)
 	defer tick.Stop()
-	for {
+	for read := uint64(0); ; {
 		select {
 		case <-tick.C:
+			read = g.learnLogins(read)
 			g.flushFloods(ctx, false)
 		case <-ctx.Done():
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), floodEvery)

@@ -79,6 +79,7 @@ type Gate struct {
 	policies   *policies
 	federation *federation.Federation
 	floods     *floods
+	regulars   *limit.Regulars
 	meters     *meters
 	tracer     Tracer                    // may be nil
 	vouched    func(ctx context.Context) // may be nil
@@ -89,6 +90,7 @@ func New(c Config) *Gate {
 	return &Gate{
 		node: c.Node, limits: c.Limits, clock: c.Clock, log: c.Logger, callers: newCallers(), policies: newPolicies(),
 		federation: c.Federation, floods: newFloods(c.Limits, c.Regulars), meters: newMeters(), tracer: c.Tracer, vouched: c.Vouched,
+		regulars: c.Regulars,
 	}
 }
 
