@@ -32,7 +32,7 @@ func Families() []Family {
 		g("hizo_raft_last_index", "Last index of this node's log."),
 		g("hizo_raft_commit_index", "Last index that this node knows to be committed."),
 		g("hizo_applied_index", "Index that this node's state has reached."),
-		g("hizo_lag_seconds", "How long ago the leader reached a state that this node has not reached yet; 0 if the node keeps up."),
+		g("hizo_lag_seconds", "How long ago the leader reached a state that this node has not reached yet; 0 if the node keeps up. If the leader has not answered for over 5 s, at least that time."),
 		g("hizo_clock_skew_seconds", "How far the voters' clocks are ahead of this node's clock (median), at the leader's last comparison."),
 		g("hizo_cluster_time_seconds", "Cluster time, Unix seconds."),
 		g("hizo_members", "Members by state: voter, nonvoter, unapproved, quarantined, without_share. A member can have several states.", "state"),

@@ -45,6 +45,9 @@ func readiness(st cluster.Status, late, silent time.Duration) Readiness {
 		Node: st.ID, Initialised: st.Initialised, Sealed: st.Sealed || st.SealedFlag, Leading: st.IsLeader,
 		Leader: st.Leader.ID, LagMS: late.Milliseconds(), Reasons: []Reason{},
 	}
+	if st.Leader.ID != "" && silent > maxLag { // on a full link the answers are lost just when the node falls behind
+		r.LagMS = max(late, silent).Milliseconds()
+	}
 	no := func(reason, format string, args ...any) {
 		r.Reasons = append(r.Reasons, Reason{reason, fmt.Sprintf(format, args...)})
 	}

@@ -2,6 +2,7 @@ package observe
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -28,7 +29,7 @@ type lag struct {
 
 	mu    sync.Mutex // guards all below
 	lag   cluster.Lag
-	asked time.Time // when the leader was asked for the newest answer; zero: there is none
+	asked time.Time // when the leader was asked for the newest answer, or else first asked; zero: never
 }
 
 func newLag(now func() time.Time) *lag { return &lag{now: now} }
@@ -53,9 +54,21 @@ func (l *lag) ask(ctx context.Context, node progress) {
 	begin := l.now()
 	index, err := node.LeaderPosition(ctx)
 	if err != nil {
-		return // behind reports how long ago the last answer was
+		if _, leaderless := errors.AsType[*cluster.NotLeaderError](err); !leaderless {
+			l.unanswered(begin)
+		}
+		return
 	}
 	l.note(begin, index, node.Applied())
+}
+
+// unanswered starts the time of silence for a node that has never had an answer.
+func (l *lag) unanswered(at time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.asked.IsZero() {
+		l.asked = at
+	}
 }
 
 func (l *lag) note(at time.Time, index, applied uint64) {
@@ -66,7 +79,7 @@ func (l *lag) note(at time.Time, index, applied uint64) {
 }
 
 // behind returns how old the oldest position is that this node has not reached, and how long ago the leader has answered. The
-// second value is negative before the first answer.
+// second value is negative until a leader has been asked.
 func (l *lag) behind(applied uint64) (late, silent time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

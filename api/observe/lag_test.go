@@ -1,6 +1,7 @@
 package observe
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -36,6 +37,28 @@ func TestLag(t *testing.T) {
 	}
 	expect(200, (many-1)*time.Second, 0)
 	expect(300+4+many, 0, 0)
+}
+
+// unanswered is a node whose questions to the leader fail.
+type unanswered struct{ error }
+
+func (u unanswered) LeaderPosition(context.Context) (uint64, error) { return 0, u.error }
+func (unanswered) Applied() uint64                                  { return 1 }
+
+// A node that joins over a full link never learns how far the leader is. It must not say that it keeps up.
+func TestLagWithoutAnyAnswer(t *testing.T) {
+	now := time.Unix(1000, 0)
+	l := newLag(func() time.Time { return now })
+	l.ask(t.Context(), unanswered{&cluster.NotLeaderError{}})
+	now = now.Add(time.Hour) // the wait for a join token does not count
+	for range 40 {
+		l.ask(t.Context(), unanswered{context.DeadlineExceeded})
+		now = now.Add(time.Second)
+	}
+	late, silent := l.behind(1)
+	if r := readiness(cluster.Status{Initialised: true, Leader: cluster.LeaderInfo{ID: "n2"}}, late, silent); r.Ready || r.LagMS != 40_000 {
+		t.Errorf("ready %v with a lag of %d ms, want not ready and 40 s", r.Ready, r.LagMS)
+	}
 }
 
 func TestReadinessReasons(t *testing.T) {
