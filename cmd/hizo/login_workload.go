@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -16,6 +17,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/spiffe/go-spiffe/v2/svid/jwtsvid"
@@ -54,7 +56,7 @@ func (w *workloadLogin) given() bool {
 	return w.WorkloadToken != "" || w.Kubernetes || w.GitHub || w.GitLab != "" || w.SPIFFE || w.SPIFFEJWT
 }
 
-// login logs in once.
+// login logs in once, over a connection of its own.
 func (w *workloadLogin) login(ctx context.Context, s *session, cfg client.Config, ttl int64) (*hizov1.LoginResponse, error) {
 	if w.SPIFFE {
 		cert, err := fetchSVID(ctx)
@@ -63,15 +65,20 @@ func (w *workloadLogin) login(ctx context.Context, s *session, cfg client.Config
 		}
 		return loginSPIFFE(ctx, cfg, cert, w.As, ttl)
 	}
-	token, err := w.token(ctx, s, cfg)
-	if err != nil {
-		return nil, err
-	}
 	cl, err := client.New(cfg)
 	if err != nil {
 		return nil, err
 	}
 	defer cl.Close()
+	return w.loginToken(ctx, s, cfg, cl, ttl)
+}
+
+// loginToken logs in with a JWT.
+func (w *workloadLogin) loginToken(ctx context.Context, s *session, cfg client.Config, cl *client.Client, ttl int64) (*hizov1.LoginResponse, error) {
+	token, err := w.token(ctx, s, cfg)
+	if err != nil {
+		return nil, err
+	}
 	return cl.Auth().LoginToken(ctx, &hizov1.LoginTokenRequest{Token: token, Workload: w.As, ClientKey: newClientKey(), TtlSeconds: ttl})
 }
 
@@ -228,16 +235,39 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 	return tokenFrom([]byte(answer.Value), nil)
 }
 
-// source logs in and returns a source of tokens, which logs in again shortly before a token expires. Each login reads the
-// machine's identity again, because projected tokens and SVIDs are replaced from time to time.
-func (w *workloadLogin) source(ctx context.Context, s *session, cfg client.Config) (client.TokenSource, error) {
-	t := &workloadTokens{now: time.Now, login: func(ctx context.Context) (*hizov1.LoginResponse, error) {
-		return w.login(ctx, s, cfg, 0)
-	}}
-	if _, err := t.get(ctx); err != nil {
+// loggedIn returns a client that has logged in over its own connection, and logs in again shortly before a token expires. Each
+// login reads the machine's identity again, because projected tokens and SVIDs are replaced from time to time.
+func (w *workloadLogin) loggedIn(s *session, cfg client.Config) (*client.Client, error) {
+	tokens := &workloadTokens{now: time.Now}
+	cfg.Token = tokens.get
+	var svid atomic.Pointer[tls.Certificate] // set during the first login only
+	if w.SPIFFE {
+		cert, err := fetchSVID(s.ctx)
+		if err != nil {
+			return nil, err
+		}
+		svid.Store(cert)
+		defer svid.Store(nil)
+		cfg.Certificate = func() (*tls.Certificate, error) { return cmp.Or(svid.Load(), &tls.Certificate{}), nil }
+	}
+	cl, err := client.New(cfg)
+	if err != nil {
 		return nil, err
 	}
-	return t.get, nil
+	tokens.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
+		switch {
+		case !w.SPIFFE:
+			return w.loginToken(ctx, s, cfg, cl, 0)
+		case svid.Load() != nil:
+			return cl.Auth().LoginSPIFFE(ctx, &hizov1.LoginSPIFFERequest{Workload: w.As})
+		}
+		return w.login(ctx, s, cfg, 0) // only a new handshake can show a new SVID
+	}
+	if _, err := tokens.get(s.ctx); err != nil {
+		cl.Close()
+		return nil, err
+	}
+	return cl, nil
 }
 
 // workloadTokens keeps one valid token.
@@ -287,7 +317,8 @@ func (c *jobLogin) inherited() []string {
 	return values.WithoutCredentials(os.Environ(), c.KeepIdentity, c.GitLab)
 }
 
-// connect returns a client that is logged in. A token that it gets for that is not written anywhere.
+// connect returns a client that is logged in. A token that it gets for that is not written anywhere. The login and later calls
+// share one connection, because a new one costs three round trips.
 func (c *jobLogin) connect(s *session) (*client.Client, error) {
 	if c.LoginWorkload == "" && !c.given() {
 		return s.connect()
@@ -297,23 +328,17 @@ func (c *jobLogin) connect(s *session) (*client.Client, error) {
 		return nil, err
 	}
 	if c.given() {
-		if cfg.Token, err = c.workloadLogin.source(s.ctx, s, cfg); err != nil {
-			return nil, err
-		}
-		return client.New(cfg)
+		return c.loggedIn(s, cfg)
 	}
-	cl, err := client.New(cfg)
-	if err != nil {
+	var login *hizov1.LoginResponse
+	cfg.Token = func(context.Context) (string, error) { return login.GetToken(), nil }
+	if s.client, err = client.New(cfg); err != nil {
 		return nil, err
 	}
-	defer cl.Close()
-	login, err := loginWorkload(s.ctx, s, cl, c.LoginWorkload, c.SecretIDFile, 0)
-	if err != nil {
+	if login, err = loginWorkload(s.ctx, s, s.client, c.LoginWorkload, c.SecretIDFile, 0); err != nil {
 		return nil, err
 	}
-	cfg.Token = client.Token(login.GetToken())
-	s.client, err = client.New(cfg)
-	return s.client, err
+	return s.client, nil
 }
 
 // loginWorkload logs in as a workload with the secret id in a file. Without a file it asks for the secret id.

@@ -30,6 +30,7 @@ func awaiting(c *apitest.Cluster) map[string]func(*testscript.TestScript, bool, 
 		ts.Fatalf("in vain: %s; there is %q", what, got)
 	}
 	return map[string]func(*testscript.TestScript, bool, []string){
+		"one-connection": oneConnection(c),
 		"older": func(ts *testscript.TestScript, neg bool, args []string) {
 			if neg || len(args) != 1 {
 				ts.Fatalf("usage: older PIPELINE")

@@ -77,7 +77,7 @@ func TestClusterScripts(t *testing.T) {
 	t.Run("federation", func(t *testing.T) { // one after the other: a cluster knows an issuer once
 		f := newFederation(t, c)
 		testscript.Run(t, testscript.Params{
-			Dir: "testdata/federation", UpdateScripts: *update, RequireUniqueNames: true,
+			Dir: "testdata/federation", UpdateScripts: *update, RequireUniqueNames: true, Cmds: awaiting(c),
 			Setup: func(env *testscript.Env) error {
 				env.Vars = append(env.Vars, f.environ(t, env.WorkDir)...)
 				return connectScript(c, env)
