@@ -49,6 +49,7 @@ type clusterNode interface {
 	Roster() *cluster.Roster
 	Init(ctx context.Context, req cluster.InitRequest) (cluster.InitResult, error)
 	TransferLeadership(ctx context.Context, to string) error
+	KeepLeadership()
 }
 
 // Bounds of an initialisation.
@@ -272,7 +273,8 @@ func (s *clusterService) TransferLeader(ctx context.Context, req *hizov1.Transfe
 	if _, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{t}}); err != nil {
 		return nil, err
 	}
-	if to == s.node.ID() { // a retry, after the answer of the first try was lost
+	if to == s.node.ID() { // also a retry, after the answer of the first try was lost
+		s.node.KeepLeadership()
 		return s.leads(), nil
 	}
 	if err := s.node.TransferLeadership(ctx, to); err != nil {

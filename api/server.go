@@ -30,6 +30,7 @@ type Node interface {
 	gate.Node
 	Init(ctx context.Context, req cluster.InitRequest) (cluster.InitResult, error)
 	TransferLeadership(ctx context.Context, to string) error
+	KeepLeadership()
 	LeaderChanged() <-chan struct{}
 	Keys() *cluster.Custody
 	Roster() *cluster.Roster

@@ -171,3 +171,6 @@ func (n *Node) Joining() peerpb.JoiningServer { return n.joins }
 
 // DropKeys seals this node alone, as a renewal of the root key can.
 func (n *Node) DropKeys() { n.keys.seal() }
+
+// EndRest ends the pause of a preferred leader after a short term. It reports whether there was one.
+func (n *Node) EndRest() bool { return n.preference.rests.Swap(nil) != nil }

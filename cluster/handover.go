@@ -50,8 +50,15 @@ const (
 // TransferLeadership hands leadership to another voter, or to the best one if to is empty. It returns nil once the successor
 // leads. Requests that arrive meanwhile wait, and are then sent to the successor. The error is *NotLeaderError if this node
 // does not lead, ErrUnknownMember, or ErrHandOver. After an error this node usually still leads. Ask Leader to be sure.
+//
+// This overrules Config.PreferredLeader. A successor that is named keeps leadership for its term. Without a name, this node is
+// not preferred until it restarts or leads again.
 func (n *Node) TransferLeadership(ctx context.Context, to string) error {
-	return n.handover.to(ctx, "asked for", to)
+	if err := n.handover.to(ctx, "asked for", to); err != nil {
+		return err
+	}
+	n.overrulePreference(to)
+	return nil
 }
 
 // whyClock is the reason of a leader whose clock is wrong. It also hands over to a sealed voter: it takes no records, so no node can unseal
@@ -121,13 +128,14 @@ func (h *handover) successors(ctx context.Context, to string, evenSealed bool) (
 
 // candidate is a voter that could lead.
 type candidate struct {
-	id      string
-	sealed  bool
-	applied uint64
+	id        string
+	sealed    bool
+	preferred bool
+	applied   uint64
 }
 
 // candidates asks the other voters, and returns those that answer and have room on their disks. Unsealed voters come first, and
-// among them those whose state is newest.
+// among them preferred leaders that keep up, then those whose state is newest.
 func (h *handover) candidates(ctx context.Context) []candidate {
 	ctx, cancel := context.WithTimeout(ctx, askSuccessors)
 	defer cancel()
@@ -140,7 +148,7 @@ func (h *handover) candidates(ctx context.Context) []candidate {
 		if err != nil || status.DiskLow {
 			return candidate{}
 		}
-		return candidate{id, status.Sealed, status.Applied}
+		return candidate{id, status.Sealed, status.Preferred && status.Applied+catchUpSlack >= h.store.Position().Index, status.Applied}
 	})
 	found = slices.DeleteFunc(found, func(c candidate) bool { return c.id == "" })
 	slices.SortFunc(found, func(a, b candidate) int {
@@ -149,6 +157,12 @@ func (h *handover) candidates(ctx context.Context) []candidate {
 				return 1
 			}
 			return -1
+		}
+		if a.preferred != b.preferred {
+			if a.preferred {
+				return -1
+			}
+			return 1
 		}
 		return cmp.Or(cmp.Compare(b.applied, a.applied), cmp.Compare(a.id, b.id))
 	})

@@ -62,6 +62,8 @@ func (n *Node) followLeadership() {
 func (n *Node) lead(ctx context.Context) {
 	n.proposer.hold()
 	term := n.Term()
+	n.preference.yielded.Store(false)
+	defer n.restAfterShortTerm(time.Now())
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { n.healthDuty(ctx) }) // first, because a dead seal signs no clock reading, and the term would never open
@@ -85,6 +87,7 @@ func (n *Node) lead(ctx context.Context) {
 	wg.Go(func() { n.checkpoints.duty(ctx, term) })
 	wg.Go(func() { n.levelDuty(ctx, term) })
 	wg.Go(func() { n.sealedDuty(ctx) })
+	wg.Go(func() { n.returnDuty(ctx, term) })
 	for _, duty := range n.duties {
 		n.wg.Go(func() { duty(ctx, n, term) })
 	}

@@ -84,6 +84,11 @@ type Config struct {
 	// administrator sets the time in the state (fsm.Membership). The first three voters do not wait for the default.
 	Stabilise time.Duration
 
+	// PreferredLeader makes other leaders hand leadership to this node (preferred.go).
+	PreferredLeader bool
+	// ReturnAfter is how long a preferred leader has to be fit before this node hands leadership to it; default 1 minute.
+	ReturnAfter time.Duration
+
 	// CheckpointEvery is how often the leader makes a checkpoint while there are new audit records; default 10 s.
 	CheckpointEvery time.Duration
 
@@ -121,6 +126,9 @@ func (cfg *Config) fill() {
 	if cfg.Stabilise <= 0 {
 		cfg.Stabilise = stabilise
 	}
+	if cfg.ReturnAfter <= 0 {
+		cfg.ReturnAfter = time.Minute
+	}
 	if cfg.CheckpointEvery <= 0 {
 		cfg.CheckpointEvery = 10 * time.Second
 	}
@@ -150,6 +158,7 @@ func (cfg *Config) halt(err error) { cfg.Exit(1, err) }
 //	checkpoints  collects signatures of the audit log (checkpoints.go)
 //	proposer     commits records in groups (propose.go)
 //	handover     hands leadership to another node (handover.go)
+//	preference   brings leadership back to a preferred leader (preferred.go)
 //	clock        compares the clocks of the members (clock.go)
 //	catchUp      keeps the log for members that are behind (catchup.go)
 //	disk         watches the free disk space (disk.go)
@@ -166,6 +175,7 @@ type Node struct {
 	catchUp     *catchUp
 	disk        *disk
 	gossip      *gossiper
+	preference  preference
 
 	logs   *logstore.Store
 	snaps  *fsm.Snapshots

@@ -153,6 +153,7 @@ func (s *peerServer) Status(ctx context.Context, req *peerpb.StatusRequest) (*pe
 	}
 	reply := &peerpb.StatusReply{Sealed: s.n.keys.sealed(), Applied: s.n.store.Position().Index, DiskLow: s.n.disk.Status().Low}
 	reply.ServingKey = s.n.keys.serving.offer()
+	reply.Preferred = s.n.preferred()
 	if req.GetBrief() {
 		return reply, nil
 	}
@@ -167,6 +168,21 @@ func (s *peerServer) Clock(ctx context.Context, req *peerpb.ClockRequest) (*peer
 	}
 	reading, err := s.n.clock.read(ctx, req.GetState())
 	return &peerpb.ClockReply{Time: reading.Time, Signature: reading.Signature}, err
+}
+
+func (s *peerServer) WantsLead(ctx context.Context, _ *peerpb.WantsLeadRequest) (*peerpb.WantsLeadReply, error) {
+	if _, err := s.worker(ctx); err != nil {
+		return nil, err
+	}
+	return &peerpb.WantsLeadReply{Wants: s.n.preferred() && s.n.couldLead(ctx)}, nil
+}
+
+func (s *peerServer) KeepLead(ctx context.Context, _ *peerpb.KeepLeadRequest) (*peerpb.KeepLeadReply, error) {
+	if _, err := s.trusted(ctx); err != nil {
+		return nil, err
+	}
+	s.n.KeepLeadership()
+	return &peerpb.KeepLeadReply{}, nil
 }
 
 func (s *peerServer) Announce(ctx context.Context, req *peerpb.AnnounceRequest) (*peerpb.AnnounceReply, error) {

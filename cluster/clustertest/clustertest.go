@@ -53,10 +53,12 @@ type Options struct {
 	Seeds           bool              // each node knows the current peer addresses of all others as seeds
 	Profile         cluster.Profile
 	CheckpointEvery time.Duration
-	SnapshotBytes   int64         // default: as on a server
-	CatchUpBytes    int64         // default: as on a server
-	Stabilise       time.Duration // default: 1 ms
-	DiskReserve     uint64        // default: none
+	SnapshotBytes   int64           // default: as on a server
+	CatchUpBytes    int64           // default: as on a server
+	Stabilise       time.Duration   // default: 1 ms
+	Preferred       map[string]bool // the preferred leaders, by id; read at each start of a node
+	ReturnAfter     time.Duration   // default: as on a server
+	DiskReserve     uint64          // default: none
 	Development     bool
 	Logger          *slog.Logger // default: none; with HIZO_TEST_LOG=1 standard error
 	Gossip          cluster.StartGossip
@@ -477,6 +479,7 @@ func (c *Cluster) TryRestart(n *Node) error {
 		Profile: c.opts.Profile, Development: c.opts.Development, Clock: clock.Now, Logger: log,
 		Stabilise: c.opts.Stabilise, DiskReserve: c.opts.DiskReserve, CheckpointEvery: c.opts.CheckpointEvery,
 		CatchUpBytes: c.opts.CatchUpBytes, SnapshotBytes: c.opts.SnapshotBytes, Duties: duties, Level: c.opts.Levels[n.ID],
+		PreferredLeader: c.opts.Preferred[n.ID], ReturnAfter: c.opts.ReturnAfter,
 		Exit: func(_ int, why error) { panic(fmt.Sprintf("%s: %v", n.ID, why)) },
 	})
 	if err != nil {

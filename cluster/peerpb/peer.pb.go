@@ -75,6 +75,7 @@ type StatusReply struct {
 	Deals         []uint64               `protobuf:"varint,3,rep,packed,name=deals,proto3" json:"deals,omitempty"`                     // numbers of the deals of which the node holds a share
 	DiskLow       bool                   `protobuf:"varint,4,opt,name=disk_low,json=diskLow,proto3" json:"disk_low,omitempty"`         // the node has too little disk space to lead
 	ServingKey    []byte                 `protobuf:"bytes,5,opt,name=serving_key,json=servingKey,proto3" json:"serving_key,omitempty"` // PKIX: the key for clients that the leader is to certify
+	Preferred     bool                   `protobuf:"varint,6,opt,name=preferred,proto3" json:"preferred,omitempty"`                    // the node is a preferred leader, and does not stand back
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -144,6 +145,165 @@ func (x *StatusReply) GetServingKey() []byte {
 	return nil
 }
 
+func (x *StatusReply) GetPreferred() bool {
+	if x != nil {
+		return x.Preferred
+	}
+	return false
+}
+
+type WantsLeadRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WantsLeadRequest) Reset() {
+	*x = WantsLeadRequest{}
+	mi := &file_peerpb_peer_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WantsLeadRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WantsLeadRequest) ProtoMessage() {}
+
+func (x *WantsLeadRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_peerpb_peer_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WantsLeadRequest.ProtoReflect.Descriptor instead.
+func (*WantsLeadRequest) Descriptor() ([]byte, []int) {
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{2}
+}
+
+type WantsLeadReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Wants         bool                   `protobuf:"varint,1,opt,name=wants,proto3" json:"wants,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WantsLeadReply) Reset() {
+	*x = WantsLeadReply{}
+	mi := &file_peerpb_peer_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WantsLeadReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WantsLeadReply) ProtoMessage() {}
+
+func (x *WantsLeadReply) ProtoReflect() protoreflect.Message {
+	mi := &file_peerpb_peer_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WantsLeadReply.ProtoReflect.Descriptor instead.
+func (*WantsLeadReply) Descriptor() ([]byte, []int) {
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *WantsLeadReply) GetWants() bool {
+	if x != nil {
+		return x.Wants
+	}
+	return false
+}
+
+type KeepLeadRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepLeadRequest) Reset() {
+	*x = KeepLeadRequest{}
+	mi := &file_peerpb_peer_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepLeadRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepLeadRequest) ProtoMessage() {}
+
+func (x *KeepLeadRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_peerpb_peer_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepLeadRequest.ProtoReflect.Descriptor instead.
+func (*KeepLeadRequest) Descriptor() ([]byte, []int) {
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{4}
+}
+
+type KeepLeadReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepLeadReply) Reset() {
+	*x = KeepLeadReply{}
+	mi := &file_peerpb_peer_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepLeadReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepLeadReply) ProtoMessage() {}
+
+func (x *KeepLeadReply) ProtoReflect() protoreflect.Message {
+	mi := &file_peerpb_peer_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepLeadReply.ProtoReflect.Descriptor instead.
+func (*KeepLeadReply) Descriptor() ([]byte, []int) {
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{5}
+}
+
 type ClockRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	State         []byte                 `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"` // if set, the node waits until this is its own fsm.Store.ClockState, and signs it too
@@ -153,7 +313,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[2]
+	mi := &file_peerpb_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -165,7 +325,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[2]
+	mi := &file_peerpb_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -178,7 +338,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{2}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ClockRequest) GetState() []byte {
@@ -198,7 +358,7 @@ type ClockReply struct {
 
 func (x *ClockReply) Reset() {
 	*x = ClockReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[3]
+	mi := &file_peerpb_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -210,7 +370,7 @@ func (x *ClockReply) String() string {
 func (*ClockReply) ProtoMessage() {}
 
 func (x *ClockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[3]
+	mi := &file_peerpb_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -223,7 +383,7 @@ func (x *ClockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockReply.ProtoReflect.Descriptor instead.
 func (*ClockReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{3}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ClockReply) GetTime() int64 {
@@ -251,7 +411,7 @@ type AnnounceRequest struct {
 
 func (x *AnnounceRequest) Reset() {
 	*x = AnnounceRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[4]
+	mi := &file_peerpb_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -263,7 +423,7 @@ func (x *AnnounceRequest) String() string {
 func (*AnnounceRequest) ProtoMessage() {}
 
 func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[4]
+	mi := &file_peerpb_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -276,7 +436,7 @@ func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
 func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{4}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AnnounceRequest) GetPeerAddr() string {
@@ -309,7 +469,7 @@ type AnnounceReply struct {
 
 func (x *AnnounceReply) Reset() {
 	*x = AnnounceReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[5]
+	mi := &file_peerpb_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -321,7 +481,7 @@ func (x *AnnounceReply) String() string {
 func (*AnnounceReply) ProtoMessage() {}
 
 func (x *AnnounceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[5]
+	mi := &file_peerpb_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -334,7 +494,7 @@ func (x *AnnounceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceReply.ProtoReflect.Descriptor instead.
 func (*AnnounceReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{5}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AnnounceReply) GetLeader() string {
@@ -353,7 +513,7 @@ type ForwardRequest struct {
 
 func (x *ForwardRequest) Reset() {
 	*x = ForwardRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[6]
+	mi := &file_peerpb_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -365,7 +525,7 @@ func (x *ForwardRequest) String() string {
 func (*ForwardRequest) ProtoMessage() {}
 
 func (x *ForwardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[6]
+	mi := &file_peerpb_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -378,7 +538,7 @@ func (x *ForwardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardRequest.ProtoReflect.Descriptor instead.
 func (*ForwardRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{6}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ForwardRequest) GetCommand() []byte {
@@ -400,7 +560,7 @@ type ForwardReply struct {
 
 func (x *ForwardReply) Reset() {
 	*x = ForwardReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[7]
+	mi := &file_peerpb_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -412,7 +572,7 @@ func (x *ForwardReply) String() string {
 func (*ForwardReply) ProtoMessage() {}
 
 func (x *ForwardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[7]
+	mi := &file_peerpb_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -425,7 +585,7 @@ func (x *ForwardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardReply.ProtoReflect.Descriptor instead.
 func (*ForwardReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{7}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ForwardReply) GetCode() uint32 {
@@ -466,7 +626,7 @@ type ShareRequest struct {
 
 func (x *ShareRequest) Reset() {
 	*x = ShareRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[8]
+	mi := &file_peerpb_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -478,7 +638,7 @@ func (x *ShareRequest) String() string {
 func (*ShareRequest) ProtoMessage() {}
 
 func (x *ShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[8]
+	mi := &file_peerpb_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -491,7 +651,7 @@ func (x *ShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareRequest.ProtoReflect.Descriptor instead.
 func (*ShareRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{8}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ShareRequest) GetDeal() uint64 {
@@ -517,7 +677,7 @@ type ShareReply struct {
 
 func (x *ShareReply) Reset() {
 	*x = ShareReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[9]
+	mi := &file_peerpb_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -529,7 +689,7 @@ func (x *ShareReply) String() string {
 func (*ShareReply) ProtoMessage() {}
 
 func (x *ShareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[9]
+	mi := &file_peerpb_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -542,7 +702,7 @@ func (x *ShareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareReply.ProtoReflect.Descriptor instead.
 func (*ShareReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{9}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ShareReply) GetSealed() []byte {
@@ -560,7 +720,7 @@ type CallKeyRequest struct {
 
 func (x *CallKeyRequest) Reset() {
 	*x = CallKeyRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[10]
+	mi := &file_peerpb_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -572,7 +732,7 @@ func (x *CallKeyRequest) String() string {
 func (*CallKeyRequest) ProtoMessage() {}
 
 func (x *CallKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[10]
+	mi := &file_peerpb_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -585,7 +745,7 @@ func (x *CallKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallKeyRequest.ProtoReflect.Descriptor instead.
 func (*CallKeyRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{10}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{14}
 }
 
 type CallKeyReply struct {
@@ -598,7 +758,7 @@ type CallKeyReply struct {
 
 func (x *CallKeyReply) Reset() {
 	*x = CallKeyReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[11]
+	mi := &file_peerpb_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -610,7 +770,7 @@ func (x *CallKeyReply) String() string {
 func (*CallKeyReply) ProtoMessage() {}
 
 func (x *CallKeyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[11]
+	mi := &file_peerpb_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -623,7 +783,7 @@ func (x *CallKeyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallKeyReply.ProtoReflect.Descriptor instead.
 func (*CallKeyReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{11}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CallKeyReply) GetId() []byte {
@@ -652,7 +812,7 @@ type StoreShareRequest struct {
 
 func (x *StoreShareRequest) Reset() {
 	*x = StoreShareRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[12]
+	mi := &file_peerpb_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -664,7 +824,7 @@ func (x *StoreShareRequest) String() string {
 func (*StoreShareRequest) ProtoMessage() {}
 
 func (x *StoreShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[12]
+	mi := &file_peerpb_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -677,7 +837,7 @@ func (x *StoreShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreShareRequest.ProtoReflect.Descriptor instead.
 func (*StoreShareRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{12}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StoreShareRequest) GetDeal() uint64 {
@@ -717,7 +877,7 @@ type StoreShareReply struct {
 
 func (x *StoreShareReply) Reset() {
 	*x = StoreShareReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[13]
+	mi := &file_peerpb_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -729,7 +889,7 @@ func (x *StoreShareReply) String() string {
 func (*StoreShareReply) ProtoMessage() {}
 
 func (x *StoreShareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[13]
+	mi := &file_peerpb_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -742,7 +902,7 @@ func (x *StoreShareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreShareReply.ProtoReflect.Descriptor instead.
 func (*StoreShareReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{13}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StoreShareReply) GetProof() []byte {
@@ -763,7 +923,7 @@ type TakeRootRequest struct {
 
 func (x *TakeRootRequest) Reset() {
 	*x = TakeRootRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[14]
+	mi := &file_peerpb_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -775,7 +935,7 @@ func (x *TakeRootRequest) String() string {
 func (*TakeRootRequest) ProtoMessage() {}
 
 func (x *TakeRootRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[14]
+	mi := &file_peerpb_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -788,7 +948,7 @@ func (x *TakeRootRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeRootRequest.ProtoReflect.Descriptor instead.
 func (*TakeRootRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{14}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TakeRootRequest) GetCallKey() []byte {
@@ -820,7 +980,7 @@ type TakeRootReply struct {
 
 func (x *TakeRootReply) Reset() {
 	*x = TakeRootReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[15]
+	mi := &file_peerpb_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -832,7 +992,7 @@ func (x *TakeRootReply) String() string {
 func (*TakeRootReply) ProtoMessage() {}
 
 func (x *TakeRootReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[15]
+	mi := &file_peerpb_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -845,7 +1005,7 @@ func (x *TakeRootReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeRootReply.ProtoReflect.Descriptor instead.
 func (*TakeRootReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{15}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{19}
 }
 
 type CertifyRequest struct {
@@ -857,7 +1017,7 @@ type CertifyRequest struct {
 
 func (x *CertifyRequest) Reset() {
 	*x = CertifyRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[16]
+	mi := &file_peerpb_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -869,7 +1029,7 @@ func (x *CertifyRequest) String() string {
 func (*CertifyRequest) ProtoMessage() {}
 
 func (x *CertifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[16]
+	mi := &file_peerpb_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -882,7 +1042,7 @@ func (x *CertifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertifyRequest.ProtoReflect.Descriptor instead.
 func (*CertifyRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{16}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CertifyRequest) GetNonce() []byte {
@@ -905,7 +1065,7 @@ type CertifyReply struct {
 
 func (x *CertifyReply) Reset() {
 	*x = CertifyReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[17]
+	mi := &file_peerpb_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -917,7 +1077,7 @@ func (x *CertifyReply) String() string {
 func (*CertifyReply) ProtoMessage() {}
 
 func (x *CertifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[17]
+	mi := &file_peerpb_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -930,7 +1090,7 @@ func (x *CertifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertifyReply.ProtoReflect.Descriptor instead.
 func (*CertifyReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{17}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CertifyReply) GetCertificate() []byte {
@@ -972,7 +1132,7 @@ type CertifiedKey struct {
 
 func (x *CertifiedKey) Reset() {
 	*x = CertifiedKey{}
-	mi := &file_peerpb_peer_proto_msgTypes[18]
+	mi := &file_peerpb_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -984,7 +1144,7 @@ func (x *CertifiedKey) String() string {
 func (*CertifiedKey) ProtoMessage() {}
 
 func (x *CertifiedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[18]
+	mi := &file_peerpb_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -997,7 +1157,7 @@ func (x *CertifiedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertifiedKey.ProtoReflect.Descriptor instead.
 func (*CertifiedKey) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{18}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CertifiedKey) GetPublic() []byte {
@@ -1032,7 +1192,7 @@ type ActivateRequest struct {
 
 func (x *ActivateRequest) Reset() {
 	*x = ActivateRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[19]
+	mi := &file_peerpb_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1044,7 +1204,7 @@ func (x *ActivateRequest) String() string {
 func (*ActivateRequest) ProtoMessage() {}
 
 func (x *ActivateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[19]
+	mi := &file_peerpb_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1057,7 +1217,7 @@ func (x *ActivateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateRequest.ProtoReflect.Descriptor instead.
 func (*ActivateRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{19}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ActivateRequest) GetBlob() []byte {
@@ -1083,7 +1243,7 @@ type ActivateReply struct {
 
 func (x *ActivateReply) Reset() {
 	*x = ActivateReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[20]
+	mi := &file_peerpb_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1255,7 @@ func (x *ActivateReply) String() string {
 func (*ActivateReply) ProtoMessage() {}
 
 func (x *ActivateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[20]
+	mi := &file_peerpb_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1268,7 @@ func (x *ActivateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateReply.ProtoReflect.Descriptor instead.
 func (*ActivateReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{20}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ActivateReply) GetSecret() []byte {
@@ -1130,7 +1290,7 @@ type SignCheckpointRequest struct {
 
 func (x *SignCheckpointRequest) Reset() {
 	*x = SignCheckpointRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[21]
+	mi := &file_peerpb_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1142,7 +1302,7 @@ func (x *SignCheckpointRequest) String() string {
 func (*SignCheckpointRequest) ProtoMessage() {}
 
 func (x *SignCheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[21]
+	mi := &file_peerpb_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1155,7 +1315,7 @@ func (x *SignCheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignCheckpointRequest.ProtoReflect.Descriptor instead.
 func (*SignCheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{21}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SignCheckpointRequest) GetOrigin() string {
@@ -1195,7 +1355,7 @@ type SignCheckpointReply struct {
 
 func (x *SignCheckpointReply) Reset() {
 	*x = SignCheckpointReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[22]
+	mi := &file_peerpb_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1207,7 +1367,7 @@ func (x *SignCheckpointReply) String() string {
 func (*SignCheckpointReply) ProtoMessage() {}
 
 func (x *SignCheckpointReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[22]
+	mi := &file_peerpb_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1220,7 +1380,7 @@ func (x *SignCheckpointReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignCheckpointReply.ProtoReflect.Descriptor instead.
 func (*SignCheckpointReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{22}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SignCheckpointReply) GetSignature() []byte {
@@ -1245,7 +1405,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_peerpb_peer_proto_msgTypes[23]
+	mi := &file_peerpb_peer_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1257,7 +1417,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[23]
+	mi := &file_peerpb_peer_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1270,7 +1430,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{23}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *JoinRequest) GetSecret() []byte {
@@ -1335,7 +1495,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_peerpb_peer_proto_msgTypes[24]
+	mi := &file_peerpb_peer_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1347,7 +1507,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[24]
+	mi := &file_peerpb_peer_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1360,7 +1520,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{24}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *JoinReply) GetCluster() []byte {
@@ -1409,7 +1569,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_peerpb_peer_proto_msgTypes[25]
+	mi := &file_peerpb_peer_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1581,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_peerpb_peer_proto_msgTypes[25]
+	mi := &file_peerpb_peer_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1594,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_peerpb_peer_proto_rawDescGZIP(), []int{25}
+	return file_peerpb_peer_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Member) GetId() string {
@@ -1464,14 +1624,20 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\n" +
 	"\x11peerpb/peer.proto\x12\fhizo.peer.v1\"%\n" +
 	"\rStatusRequest\x12\x14\n" +
-	"\x05brief\x18\x01 \x01(\bR\x05brief\"\x91\x01\n" +
+	"\x05brief\x18\x01 \x01(\bR\x05brief\"\xaf\x01\n" +
 	"\vStatusReply\x12\x16\n" +
 	"\x06sealed\x18\x01 \x01(\bR\x06sealed\x12\x18\n" +
 	"\aapplied\x18\x02 \x01(\x04R\aapplied\x12\x14\n" +
 	"\x05deals\x18\x03 \x03(\x04R\x05deals\x12\x19\n" +
 	"\bdisk_low\x18\x04 \x01(\bR\adiskLow\x12\x1f\n" +
 	"\vserving_key\x18\x05 \x01(\fR\n" +
-	"servingKey\"$\n" +
+	"servingKey\x12\x1c\n" +
+	"\tpreferred\x18\x06 \x01(\bR\tpreferred\"\x12\n" +
+	"\x10WantsLeadRequest\"&\n" +
+	"\x0eWantsLeadReply\x12\x14\n" +
+	"\x05wants\x18\x01 \x01(\bR\x05wants\"\x11\n" +
+	"\x0fKeepLeadRequest\"\x0f\n" +
+	"\rKeepLeadReply\"$\n" +
 	"\fClockRequest\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\fR\x05state\">\n" +
 	"\n" +
@@ -1558,10 +1724,12 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\bpeerAddr\x12\x10\n" +
-	"\x03key\x18\x03 \x01(\fR\x03key2\x96\x06\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key2\xa9\a\n" +
 	"\x05Peers\x12@\n" +
 	"\x06Status\x12\x1b.hizo.peer.v1.StatusRequest\x1a\x19.hizo.peer.v1.StatusReply\x12=\n" +
-	"\x05Clock\x12\x1a.hizo.peer.v1.ClockRequest\x1a\x18.hizo.peer.v1.ClockReply\x12F\n" +
+	"\x05Clock\x12\x1a.hizo.peer.v1.ClockRequest\x1a\x18.hizo.peer.v1.ClockReply\x12I\n" +
+	"\tWantsLead\x12\x1e.hizo.peer.v1.WantsLeadRequest\x1a\x1c.hizo.peer.v1.WantsLeadReply\x12F\n" +
+	"\bKeepLead\x12\x1d.hizo.peer.v1.KeepLeadRequest\x1a\x1b.hizo.peer.v1.KeepLeadReply\x12F\n" +
 	"\bAnnounce\x12\x1d.hizo.peer.v1.AnnounceRequest\x1a\x1b.hizo.peer.v1.AnnounceReply\x12C\n" +
 	"\aForward\x12\x1c.hizo.peer.v1.ForwardRequest\x1a\x1a.hizo.peer.v1.ForwardReply\x12=\n" +
 	"\x05Share\x12\x1a.hizo.peer.v1.ShareRequest\x1a\x18.hizo.peer.v1.ShareReply\x12C\n" +
@@ -1587,66 +1755,74 @@ func file_peerpb_peer_proto_rawDescGZIP() []byte {
 	return file_peerpb_peer_proto_rawDescData
 }
 
-var file_peerpb_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_peerpb_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_peerpb_peer_proto_goTypes = []any{
 	(*StatusRequest)(nil),         // 0: hizo.peer.v1.StatusRequest
 	(*StatusReply)(nil),           // 1: hizo.peer.v1.StatusReply
-	(*ClockRequest)(nil),          // 2: hizo.peer.v1.ClockRequest
-	(*ClockReply)(nil),            // 3: hizo.peer.v1.ClockReply
-	(*AnnounceRequest)(nil),       // 4: hizo.peer.v1.AnnounceRequest
-	(*AnnounceReply)(nil),         // 5: hizo.peer.v1.AnnounceReply
-	(*ForwardRequest)(nil),        // 6: hizo.peer.v1.ForwardRequest
-	(*ForwardReply)(nil),          // 7: hizo.peer.v1.ForwardReply
-	(*ShareRequest)(nil),          // 8: hizo.peer.v1.ShareRequest
-	(*ShareReply)(nil),            // 9: hizo.peer.v1.ShareReply
-	(*CallKeyRequest)(nil),        // 10: hizo.peer.v1.CallKeyRequest
-	(*CallKeyReply)(nil),          // 11: hizo.peer.v1.CallKeyReply
-	(*StoreShareRequest)(nil),     // 12: hizo.peer.v1.StoreShareRequest
-	(*StoreShareReply)(nil),       // 13: hizo.peer.v1.StoreShareReply
-	(*TakeRootRequest)(nil),       // 14: hizo.peer.v1.TakeRootRequest
-	(*TakeRootReply)(nil),         // 15: hizo.peer.v1.TakeRootReply
-	(*CertifyRequest)(nil),        // 16: hizo.peer.v1.CertifyRequest
-	(*CertifyReply)(nil),          // 17: hizo.peer.v1.CertifyReply
-	(*CertifiedKey)(nil),          // 18: hizo.peer.v1.CertifiedKey
-	(*ActivateRequest)(nil),       // 19: hizo.peer.v1.ActivateRequest
-	(*ActivateReply)(nil),         // 20: hizo.peer.v1.ActivateReply
-	(*SignCheckpointRequest)(nil), // 21: hizo.peer.v1.SignCheckpointRequest
-	(*SignCheckpointReply)(nil),   // 22: hizo.peer.v1.SignCheckpointReply
-	(*JoinRequest)(nil),           // 23: hizo.peer.v1.JoinRequest
-	(*JoinReply)(nil),             // 24: hizo.peer.v1.JoinReply
-	(*Member)(nil),                // 25: hizo.peer.v1.Member
+	(*WantsLeadRequest)(nil),      // 2: hizo.peer.v1.WantsLeadRequest
+	(*WantsLeadReply)(nil),        // 3: hizo.peer.v1.WantsLeadReply
+	(*KeepLeadRequest)(nil),       // 4: hizo.peer.v1.KeepLeadRequest
+	(*KeepLeadReply)(nil),         // 5: hizo.peer.v1.KeepLeadReply
+	(*ClockRequest)(nil),          // 6: hizo.peer.v1.ClockRequest
+	(*ClockReply)(nil),            // 7: hizo.peer.v1.ClockReply
+	(*AnnounceRequest)(nil),       // 8: hizo.peer.v1.AnnounceRequest
+	(*AnnounceReply)(nil),         // 9: hizo.peer.v1.AnnounceReply
+	(*ForwardRequest)(nil),        // 10: hizo.peer.v1.ForwardRequest
+	(*ForwardReply)(nil),          // 11: hizo.peer.v1.ForwardReply
+	(*ShareRequest)(nil),          // 12: hizo.peer.v1.ShareRequest
+	(*ShareReply)(nil),            // 13: hizo.peer.v1.ShareReply
+	(*CallKeyRequest)(nil),        // 14: hizo.peer.v1.CallKeyRequest
+	(*CallKeyReply)(nil),          // 15: hizo.peer.v1.CallKeyReply
+	(*StoreShareRequest)(nil),     // 16: hizo.peer.v1.StoreShareRequest
+	(*StoreShareReply)(nil),       // 17: hizo.peer.v1.StoreShareReply
+	(*TakeRootRequest)(nil),       // 18: hizo.peer.v1.TakeRootRequest
+	(*TakeRootReply)(nil),         // 19: hizo.peer.v1.TakeRootReply
+	(*CertifyRequest)(nil),        // 20: hizo.peer.v1.CertifyRequest
+	(*CertifyReply)(nil),          // 21: hizo.peer.v1.CertifyReply
+	(*CertifiedKey)(nil),          // 22: hizo.peer.v1.CertifiedKey
+	(*ActivateRequest)(nil),       // 23: hizo.peer.v1.ActivateRequest
+	(*ActivateReply)(nil),         // 24: hizo.peer.v1.ActivateReply
+	(*SignCheckpointRequest)(nil), // 25: hizo.peer.v1.SignCheckpointRequest
+	(*SignCheckpointReply)(nil),   // 26: hizo.peer.v1.SignCheckpointReply
+	(*JoinRequest)(nil),           // 27: hizo.peer.v1.JoinRequest
+	(*JoinReply)(nil),             // 28: hizo.peer.v1.JoinReply
+	(*Member)(nil),                // 29: hizo.peer.v1.Member
 }
 var file_peerpb_peer_proto_depIdxs = []int32{
-	18, // 0: hizo.peer.v1.CertifyReply.identity:type_name -> hizo.peer.v1.CertifiedKey
-	18, // 1: hizo.peer.v1.CertifyReply.wrapping:type_name -> hizo.peer.v1.CertifiedKey
-	25, // 2: hizo.peer.v1.JoinReply.members:type_name -> hizo.peer.v1.Member
-	25, // 3: hizo.peer.v1.JoinReply.leader:type_name -> hizo.peer.v1.Member
+	22, // 0: hizo.peer.v1.CertifyReply.identity:type_name -> hizo.peer.v1.CertifiedKey
+	22, // 1: hizo.peer.v1.CertifyReply.wrapping:type_name -> hizo.peer.v1.CertifiedKey
+	29, // 2: hizo.peer.v1.JoinReply.members:type_name -> hizo.peer.v1.Member
+	29, // 3: hizo.peer.v1.JoinReply.leader:type_name -> hizo.peer.v1.Member
 	0,  // 4: hizo.peer.v1.Peers.Status:input_type -> hizo.peer.v1.StatusRequest
-	2,  // 5: hizo.peer.v1.Peers.Clock:input_type -> hizo.peer.v1.ClockRequest
-	4,  // 6: hizo.peer.v1.Peers.Announce:input_type -> hizo.peer.v1.AnnounceRequest
-	6,  // 7: hizo.peer.v1.Peers.Forward:input_type -> hizo.peer.v1.ForwardRequest
-	8,  // 8: hizo.peer.v1.Peers.Share:input_type -> hizo.peer.v1.ShareRequest
-	10, // 9: hizo.peer.v1.Peers.CallKey:input_type -> hizo.peer.v1.CallKeyRequest
-	12, // 10: hizo.peer.v1.Peers.StoreShare:input_type -> hizo.peer.v1.StoreShareRequest
-	14, // 11: hizo.peer.v1.Peers.TakeRoot:input_type -> hizo.peer.v1.TakeRootRequest
-	21, // 12: hizo.peer.v1.Peers.SignCheckpoint:input_type -> hizo.peer.v1.SignCheckpointRequest
-	16, // 13: hizo.peer.v1.Peers.Certify:input_type -> hizo.peer.v1.CertifyRequest
-	19, // 14: hizo.peer.v1.Peers.Activate:input_type -> hizo.peer.v1.ActivateRequest
-	23, // 15: hizo.peer.v1.Joining.Join:input_type -> hizo.peer.v1.JoinRequest
-	1,  // 16: hizo.peer.v1.Peers.Status:output_type -> hizo.peer.v1.StatusReply
-	3,  // 17: hizo.peer.v1.Peers.Clock:output_type -> hizo.peer.v1.ClockReply
-	5,  // 18: hizo.peer.v1.Peers.Announce:output_type -> hizo.peer.v1.AnnounceReply
-	7,  // 19: hizo.peer.v1.Peers.Forward:output_type -> hizo.peer.v1.ForwardReply
-	9,  // 20: hizo.peer.v1.Peers.Share:output_type -> hizo.peer.v1.ShareReply
-	11, // 21: hizo.peer.v1.Peers.CallKey:output_type -> hizo.peer.v1.CallKeyReply
-	13, // 22: hizo.peer.v1.Peers.StoreShare:output_type -> hizo.peer.v1.StoreShareReply
-	15, // 23: hizo.peer.v1.Peers.TakeRoot:output_type -> hizo.peer.v1.TakeRootReply
-	22, // 24: hizo.peer.v1.Peers.SignCheckpoint:output_type -> hizo.peer.v1.SignCheckpointReply
-	17, // 25: hizo.peer.v1.Peers.Certify:output_type -> hizo.peer.v1.CertifyReply
-	20, // 26: hizo.peer.v1.Peers.Activate:output_type -> hizo.peer.v1.ActivateReply
-	24, // 27: hizo.peer.v1.Joining.Join:output_type -> hizo.peer.v1.JoinReply
-	16, // [16:28] is the sub-list for method output_type
-	4,  // [4:16] is the sub-list for method input_type
+	6,  // 5: hizo.peer.v1.Peers.Clock:input_type -> hizo.peer.v1.ClockRequest
+	2,  // 6: hizo.peer.v1.Peers.WantsLead:input_type -> hizo.peer.v1.WantsLeadRequest
+	4,  // 7: hizo.peer.v1.Peers.KeepLead:input_type -> hizo.peer.v1.KeepLeadRequest
+	8,  // 8: hizo.peer.v1.Peers.Announce:input_type -> hizo.peer.v1.AnnounceRequest
+	10, // 9: hizo.peer.v1.Peers.Forward:input_type -> hizo.peer.v1.ForwardRequest
+	12, // 10: hizo.peer.v1.Peers.Share:input_type -> hizo.peer.v1.ShareRequest
+	14, // 11: hizo.peer.v1.Peers.CallKey:input_type -> hizo.peer.v1.CallKeyRequest
+	16, // 12: hizo.peer.v1.Peers.StoreShare:input_type -> hizo.peer.v1.StoreShareRequest
+	18, // 13: hizo.peer.v1.Peers.TakeRoot:input_type -> hizo.peer.v1.TakeRootRequest
+	25, // 14: hizo.peer.v1.Peers.SignCheckpoint:input_type -> hizo.peer.v1.SignCheckpointRequest
+	20, // 15: hizo.peer.v1.Peers.Certify:input_type -> hizo.peer.v1.CertifyRequest
+	23, // 16: hizo.peer.v1.Peers.Activate:input_type -> hizo.peer.v1.ActivateRequest
+	27, // 17: hizo.peer.v1.Joining.Join:input_type -> hizo.peer.v1.JoinRequest
+	1,  // 18: hizo.peer.v1.Peers.Status:output_type -> hizo.peer.v1.StatusReply
+	7,  // 19: hizo.peer.v1.Peers.Clock:output_type -> hizo.peer.v1.ClockReply
+	3,  // 20: hizo.peer.v1.Peers.WantsLead:output_type -> hizo.peer.v1.WantsLeadReply
+	5,  // 21: hizo.peer.v1.Peers.KeepLead:output_type -> hizo.peer.v1.KeepLeadReply
+	9,  // 22: hizo.peer.v1.Peers.Announce:output_type -> hizo.peer.v1.AnnounceReply
+	11, // 23: hizo.peer.v1.Peers.Forward:output_type -> hizo.peer.v1.ForwardReply
+	13, // 24: hizo.peer.v1.Peers.Share:output_type -> hizo.peer.v1.ShareReply
+	15, // 25: hizo.peer.v1.Peers.CallKey:output_type -> hizo.peer.v1.CallKeyReply
+	17, // 26: hizo.peer.v1.Peers.StoreShare:output_type -> hizo.peer.v1.StoreShareReply
+	19, // 27: hizo.peer.v1.Peers.TakeRoot:output_type -> hizo.peer.v1.TakeRootReply
+	26, // 28: hizo.peer.v1.Peers.SignCheckpoint:output_type -> hizo.peer.v1.SignCheckpointReply
+	21, // 29: hizo.peer.v1.Peers.Certify:output_type -> hizo.peer.v1.CertifyReply
+	24, // 30: hizo.peer.v1.Peers.Activate:output_type -> hizo.peer.v1.ActivateReply
+	28, // 31: hizo.peer.v1.Joining.Join:output_type -> hizo.peer.v1.JoinReply
+	18, // [18:32] is the sub-list for method output_type
+	4,  // [4:18] is the sub-list for method input_type
 	4,  // [4:4] is the sub-list for extension type_name
 	4,  // [4:4] is the sub-list for extension extendee
 	0,  // [0:4] is the sub-list for field type_name
@@ -1663,7 +1839,7 @@ func file_peerpb_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peerpb_peer_proto_rawDesc), len(file_peerpb_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   26,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

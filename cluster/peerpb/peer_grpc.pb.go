@@ -24,6 +24,8 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Peers_Status_FullMethodName         = "/hizo.peer.v1.Peers/Status"
 	Peers_Clock_FullMethodName          = "/hizo.peer.v1.Peers/Clock"
+	Peers_WantsLead_FullMethodName      = "/hizo.peer.v1.Peers/WantsLead"
+	Peers_KeepLead_FullMethodName       = "/hizo.peer.v1.Peers/KeepLead"
 	Peers_Announce_FullMethodName       = "/hizo.peer.v1.Peers/Announce"
 	Peers_Forward_FullMethodName        = "/hizo.peer.v1.Peers/Forward"
 	Peers_Share_FullMethodName          = "/hizo.peer.v1.Peers/Share"
@@ -43,6 +45,10 @@ type PeersClient interface {
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusReply, error)
 	// Clock returns the time of the called node's clock, signed.
 	Clock(ctx context.Context, in *ClockRequest, opts ...grpc.CallOption) (*ClockReply, error)
+	// WantsLead asks whether the called node is a preferred leader and could lead now.
+	WantsLead(ctx context.Context, in *WantsLeadRequest, opts ...grpc.CallOption) (*WantsLeadReply, error)
+	// KeepLead tells a new leader that an operator has named it, so that it does not hand over to a preferred leader.
+	KeepLead(ctx context.Context, in *KeepLeadRequest, opts ...grpc.CallOption) (*KeepLeadReply, error)
 	// Announce tells the leader the addresses and the feature level of the caller.
 	Announce(ctx context.Context, in *AnnounceRequest, opts ...grpc.CallOption) (*AnnounceReply, error)
 	// Forward has the leader propose a record of the caller. The record says that the caller was unsealed or releases a share, or
@@ -85,6 +91,26 @@ func (c *peersClient) Clock(ctx context.Context, in *ClockRequest, opts ...grpc.
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ClockReply)
 	err := c.cc.Invoke(ctx, Peers_Clock_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *peersClient) WantsLead(ctx context.Context, in *WantsLeadRequest, opts ...grpc.CallOption) (*WantsLeadReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WantsLeadReply)
+	err := c.cc.Invoke(ctx, Peers_WantsLead_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *peersClient) KeepLead(ctx context.Context, in *KeepLeadRequest, opts ...grpc.CallOption) (*KeepLeadReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeepLeadReply)
+	err := c.cc.Invoke(ctx, Peers_KeepLead_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -189,6 +215,10 @@ type PeersServer interface {
 	Status(context.Context, *StatusRequest) (*StatusReply, error)
 	// Clock returns the time of the called node's clock, signed.
 	Clock(context.Context, *ClockRequest) (*ClockReply, error)
+	// WantsLead asks whether the called node is a preferred leader and could lead now.
+	WantsLead(context.Context, *WantsLeadRequest) (*WantsLeadReply, error)
+	// KeepLead tells a new leader that an operator has named it, so that it does not hand over to a preferred leader.
+	KeepLead(context.Context, *KeepLeadRequest) (*KeepLeadReply, error)
 	// Announce tells the leader the addresses and the feature level of the caller.
 	Announce(context.Context, *AnnounceRequest) (*AnnounceReply, error)
 	// Forward has the leader propose a record of the caller. The record says that the caller was unsealed or releases a share, or
@@ -222,6 +252,12 @@ func (UnimplementedPeersServer) Status(context.Context, *StatusRequest) (*Status
 }
 func (UnimplementedPeersServer) Clock(context.Context, *ClockRequest) (*ClockReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Clock not implemented")
+}
+func (UnimplementedPeersServer) WantsLead(context.Context, *WantsLeadRequest) (*WantsLeadReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method WantsLead not implemented")
+}
+func (UnimplementedPeersServer) KeepLead(context.Context, *KeepLeadRequest) (*KeepLeadReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method KeepLead not implemented")
 }
 func (UnimplementedPeersServer) Announce(context.Context, *AnnounceRequest) (*AnnounceReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Announce not implemented")
@@ -303,6 +339,42 @@ func _Peers_Clock_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PeersServer).Clock(ctx, req.(*ClockRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Peers_WantsLead_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WantsLeadRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeersServer).WantsLead(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Peers_WantsLead_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeersServer).WantsLead(ctx, req.(*WantsLeadRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Peers_KeepLead_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeepLeadRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeersServer).KeepLead(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Peers_KeepLead_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeersServer).KeepLead(ctx, req.(*KeepLeadRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -483,6 +555,14 @@ var Peers_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Clock",
 			Handler:    _Peers_Clock_Handler,
+		},
+		{
+			MethodName: "WantsLead",
+			Handler:    _Peers_WantsLead_Handler,
+		},
+		{
+			MethodName: "KeepLead",
+			Handler:    _Peers_KeepLead_Handler,
 		},
 		{
 			MethodName: "Announce",

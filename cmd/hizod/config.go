@@ -105,6 +105,8 @@ type JoinConfig struct {
 // RaftConfig sets the timing of Raft and of snapshots.
 type RaftConfig struct {
 	Profile string `yaml:"profile"` // lan (default) or wan
+	// PreferredLeader brings leadership back to this node once it has been fit for a minute.
+	PreferredLeader bool `yaml:"preferred_leader"`
 	// SnapshotMiB is how much log, in MiB, is written between two snapshots; default 64.
 	SnapshotMiB int `yaml:"snapshot_mib"`
 	// CatchUpMiB is the most log, in MiB, that is kept for a member that is catching up; default 2048.

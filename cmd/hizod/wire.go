@@ -162,7 +162,8 @@ func openNode(cfg *Config, log *slog.Logger, s seal.Seal, dir *cluster.Directory
 		ID: cfg.Node, DataDir: cfg.DataDir,
 		AdvertisePeer: cfg.Peers.Advertise, AdvertiseClient: cfg.Clients.Advertise,
 		Seal: s, Directory: dir, Transport: mux,
-		Profile: cluster.Profile(cfg.Raft.Profile), SnapshotBytes: int64(cfg.Raft.SnapshotMiB) << 20, CatchUpBytes: int64(cfg.Raft.CatchUpMiB) << 20,
+		PreferredLeader: cfg.Raft.PreferredLeader,
+		Profile:         cluster.Profile(cfg.Raft.Profile), SnapshotBytes: int64(cfg.Raft.SnapshotMiB) << 20, CatchUpBytes: int64(cfg.Raft.CatchUpMiB) << 20,
 		Development: cfg.Development, Clock: cfg.clock, Logger: log,
 		DiskReserve: uint64(*cfg.Disk.ReserveMiB) << 20, Duties: duties, Seeds: func() []string { return cfg.Peers.Seeds },
 	}
