@@ -290,6 +290,12 @@ bench-leases: ## Measure a node with 100,000 leases: its start, and other reques
 	$(GO) test ./fsm -run '^$$' -bench OpenWithLeases -benchtime 100x
 	$(GO) test ./cluster/lease -run '^$$' -bench LeasesExpire -benchtime 1x -timeout 30m
 
+.PHONY: bench-regions
+bench-regions: hizo hizod ## Measure a cluster across regions, and fail above 1.5 times the round trips that a call needs (docs/regions.md; 3 minutes)
+	@tools/install-deps.sh iproute2 nftables
+	$(GO) build -o $(TOOLS)/regionbench ./chaos/regionbench
+	$(TOOLS)/regionbench $(BENCHFLAGS)
+
 .PHONY: bench-sizing
 bench-sizing: ## Measure disk and memory for 1,000,000 secrets and 10,000,000 audit records; BENCHFLAGS='-secrets 100000'
 	@mkdir -p $(TOOLS)

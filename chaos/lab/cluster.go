@@ -41,6 +41,10 @@ type Config struct {
 	Splice bool
 	// SnapshotMiB is raft.snapshot_mib. The default is 1, so that a short run has snapshots.
 	SnapshotMiB int
+	// WAN sets raft.profile to wan.
+	WAN bool
+	// Preferred is the number of the node that has raft.preferred_leader; 0: none.
+	Preferred int
 }
 
 // Threshold is how many of the three operators unseal the cluster.
@@ -76,7 +80,7 @@ gossip: {listen: "{{.Addr}}:{{.Gossip}}", allowed_cidrs: [10.77.0.0/24]}
   pkcs11: {module: "{{.Module}}", token_label: {{.Label}}, pin_file: "{{.PIN}}"}
 {{else}}seal: {type: software}
 {{end}}{{if .Join}}join: {token_file: "{{.Dir}}/join-token"}
-{{end}}raft: {snapshot_mib: {{.Snapshot}} }
+{{end}}raft: {snapshot_mib: {{.Snapshot}}{{if .WAN}}, profile: wan{{end}}{{if .Preferred}}, preferred_leader: true{{end}} }
 backup: {directory: "{{.Backups}}"}
 log: {level: info}
 `))
@@ -114,6 +118,7 @@ func New(cfg Config) (*Cluster, error) {
 		values := map[string]any{
 			"Name": n.Name, "Dir": n.Dir, "Addr": Addr(i), "Peer": PeerPort, "Client": ClientPort, "Gossip": GossipPort, "Join": i > 1, "Backups": c.Backups(),
 			"Label": "", "Module": "", "PIN": "", "Splice": cfg.Splice, "Snapshot": cmp.Or(cfg.SnapshotMiB, 1),
+			"WAN": cfg.WAN, "Preferred": cfg.Preferred == i,
 		}
 		if cfg.HSM == "softhsm" {
 			token, err := softhsm.Provision(n.Path("hsm"), "hizo-"+n.Name)

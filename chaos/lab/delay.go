@@ -1,10 +1,12 @@
 package lab
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -25,7 +27,27 @@ type Delay struct {
 }
 
 // NewDelay delays each frame from and to a node by a random time from least to most. The order of the frames stays.
-func NewDelay(node int, least, most time.Duration) (_ *Delay, err error) {
+func NewDelay(node int, least, most time.Duration) (*Delay, error) {
+	return newDelay(node, func([]byte) span { return span{least, most} })
+}
+
+// NewDistance delays the IPv4 packets from and to a node by what oneWay says for their addresses, give or take a tenth. A packet
+// between two nodes passes the Delay of both.
+func NewDistance(node int, oneWay func(from, to netip.Addr) time.Duration) (*Delay, error) {
+	const ip = 10 + 14 // bytes of the virtio and Ethernet headers
+	return newDelay(node, func(data []byte) span {
+		if len(data) < ip+20 || binary.BigEndian.Uint16(data[ip-2:]) != unix.ETH_P_IP {
+			return span{}
+		}
+		d := oneWay(netip.AddrFrom4([4]byte(data[ip+12:])), netip.AddrFrom4([4]byte(data[ip+16:])))
+		return span{d - d/10, d + d/10}
+	})
+}
+
+// span bounds the delay of a frame. Frames with the same span keep their order.
+type span struct{ least, most time.Duration }
+
+func newDelay(node int, spanOf func(frame []byte) span) (_ *Delay, err error) {
 	veth, wire, end := fmt.Sprintf("veth%d", node), fmt.Sprintf("w%d", node), fmt.Sprintf("x%d", node)
 	d := &Delay{node: node, fds: [2]int{-1, -1}, stop: make(chan struct{})}
 	defer func() {
@@ -35,9 +57,9 @@ func NewDelay(node int, least, most time.Duration) (_ *Delay, err error) {
 	}()
 	for _, args := range [][]string{
 		{"link", "add", wire, "type", "veth", "peer", "name", end},
-		{"link", "set", wire, "up"},
+		{"link", "set", wire, "arp", "off", "up"},
 		{"link", "set", end, "master", "br0", "up"},
-		{"link", "set", veth, "nomaster"},
+		{"link", "set", veth, "arp", "off", "nomaster"}, // or it answers for the lab's address, and frames for clients skip the delay
 	} {
 		if err := run("ip", args...); err != nil {
 			return d, err
@@ -49,9 +71,7 @@ func NewDelay(node int, least, most time.Duration) (_ *Delay, err error) {
 		}
 	}
 	for i := range d.fds {
-		queue := make(chan frame, 1<<14)
-		d.wg.Go(func() { d.read(d.fds[i], queue, least, most) })
-		d.wg.Go(func() { d.write(d.fds[1-i], queue) })
+		d.wg.Go(func() { d.relay(d.fds[i], d.fds[1-i], spanOf) })
 	}
 	return d, nil
 }
@@ -86,8 +106,13 @@ func frames(name string) (int, error) {
 	return fd, nil
 }
 
-func (d *Delay) read(fd int, queue chan<- frame, least, most time.Duration) {
-	defer close(queue)
+func (d *Delay) relay(from, to int, spanOf func([]byte) span) {
+	queues := map[span]chan frame{}
+	defer func() {
+		for _, queue := range queues {
+			close(queue)
+		}
+	}()
 	buf := make([]byte, 1<<17)
 	for {
 		select {
@@ -95,14 +120,21 @@ func (d *Delay) read(fd int, queue chan<- frame, least, most time.Duration) {
 			return
 		default:
 		}
-		n, _, err := unix.Recvfrom(fd, buf, 0)
+		n, _, err := unix.Recvfrom(from, buf, 0)
 		switch {
 		case errors.Is(err, unix.EAGAIN), errors.Is(err, unix.EINTR), errors.Is(err, unix.ENETDOWN):
 			continue
 		case err != nil:
 			return
 		}
-		f := frame{time.Now().Add(least + rand.N(most-least+1)), append([]byte(nil), buf[:n]...)}
+		s := spanOf(buf[:n])
+		queue := queues[s]
+		if queue == nil {
+			queue = make(chan frame, 1<<14)
+			queues[s] = queue
+			d.wg.Go(func() { d.write(to, queue) })
+		}
+		f := frame{time.Now().Add(s.least + rand.N(s.most-s.least+1)), append([]byte(nil), buf[:n]...)}
 		select {
 		case queue <- f:
 		default: // the queue is full, so the frame is lost

@@ -35,7 +35,7 @@ func namespace(i int) string { return fmt.Sprintf("n%d", i) }
 // NewNetwork creates the bridge and the network namespaces.
 func NewNetwork(nodes int) (*Network, error) {
 	steps := [][]string{
-		{"link", "add", "br0", "type", "bridge"},
+		{"link", "add", "br0", "address", "02:00:00:00:00:fe", "type", "bridge"}, // not the address of a port, which a Delay may take out
 		{"addr", "add", "10.77.0.254/24", "dev", "br0"},
 		{"addr", "add", Addr6(254) + "/64", "dev", "br0", "nodad"},
 		{"link", "set", "br0", "up"},
