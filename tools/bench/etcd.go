@@ -8,10 +8,9 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -21,7 +20,8 @@ import (
 
 // etcdCluster is a cluster of three etcd processes on this machine, with TLS for peers and clients.
 type etcdCluster struct {
-	procs []*exec.Cmd
+	system
+	procs processes
 	kvs   []etcdserverpb.KVClient // connections to the leader; the clients share them
 	conns []*grpc.ClientConn
 	value []byte
@@ -31,9 +31,9 @@ type etcdCluster struct {
 const connections = 8 // number of gRPC connections, for both systems
 
 func startEtcd(ctx context.Context, dir string, o options) (_ *etcdCluster, err error) {
-	bin, err := exec.LookPath("etcd")
+	version, err := versionOf(o.etcd)
 	if err != nil {
-		return nil, errors.New("etcd is not installed; apt-get install etcd-server")
+		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
@@ -56,11 +56,7 @@ func startEtcd(ctx context.Context, dir string, o options) (_ *etcdCluster, err 
 		initial = append(initial, fmt.Sprintf("e%d=https://%s", i+1, peers[i]))
 	}
 	for i := range nodes {
-		log, err := os.Create(filepath.Join(dir, fmt.Sprintf("e%d.log", i+1)))
-		if err != nil {
-			return nil, err
-		}
-		cmd := exec.Command(bin,
+		err := e.procs.start(filepath.Join(dir, fmt.Sprintf("e%d.log", i+1)), o.etcd,
 			"--name", fmt.Sprintf("e%d", i+1), "--data-dir", filepath.Join(dir, fmt.Sprintf("e%d", i+1)),
 			"--listen-client-urls", "https://"+clients[i], "--advertise-client-urls", "https://"+clients[i],
 			"--listen-peer-urls", "https://"+peers[i], "--initial-advertise-peer-urls", "https://"+peers[i],
@@ -68,19 +64,16 @@ func startEtcd(ctx context.Context, dir string, o options) (_ *etcdCluster, err 
 			"--cert-file", pki.cert, "--key-file", pki.key, "--trusted-ca-file", pki.ca, "--client-cert-auth",
 			"--peer-cert-file", pki.cert, "--peer-key-file", pki.key, "--peer-trusted-ca-file", pki.ca, "--peer-client-cert-auth",
 			"--quota-backend-bytes", "8589934592", "--logger", "zap")
-		cmd.Stdout, cmd.Stderr = log, log
-		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-		if err := cmd.Start(); err != nil {
+		if err != nil {
 			return nil, err
 		}
-		log.Close()
-		e.procs = append(e.procs, cmd)
 	}
 	creds := credentials.NewTLS(pki.client())
 	leader, err := etcdLeader(ctx, clients, creds)
 	if err != nil {
 		return nil, err
 	}
+	e.system = system{name: etcdName, version: version, put: e.put, read: e.read, pids: leaderFirst(e.procs.pids(), slices.Index(clients, leader))}
 	for range connections {
 		conn, err := grpc.NewClient("passthrough:///"+leader, grpc.WithTransportCredentials(creds))
 		if err != nil {
@@ -124,7 +117,7 @@ func etcdLeader(ctx context.Context, addrs []string, creds credentials.Transport
 }
 
 func (e *etcdCluster) key(client, i int) []byte {
-	return fmt.Appendf(nil, "bench/key-%06d", (client*7919+i)%e.keys)
+	return []byte("bench/" + keyName(client, i, e.keys))
 }
 
 func (e *etcdCluster) put(ctx context.Context, client, i int) error {
@@ -145,10 +138,7 @@ func (e *etcdCluster) Close() {
 	for _, c := range e.conns {
 		c.Close()
 	}
-	for _, p := range e.procs {
-		p.Process.Kill()
-		p.Wait()
-	}
+	e.procs.kill()
 }
 
 func freePort() string {

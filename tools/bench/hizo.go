@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"debug/buildinfo"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -15,7 +17,6 @@ import (
 	"github.com/google/uuid"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/hizo/hizo/api/hizov1"
@@ -26,17 +27,17 @@ const serverName = "cluster.hizo.internal"
 
 // hizoCluster is a development cluster (`hizod dev`) with three nodes.
 type hizoCluster struct {
+	system
 	dev     *exec.Cmd
 	conns   []*grpc.ClientConn
 	secrets []hizov1.SecretServiceClient
-	healths []healthpb.HealthClient
 	token   string
 	value   []byte
 	keys    int
 	status  *hizov1.StatusResponse
 }
 
-func startHizo(ctx context.Context, dir string, o options) (_ *hizoCluster, err error) {
+func startHizo(ctx context.Context, name, program, dir string, o options) (_ *hizoCluster, err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
@@ -46,7 +47,7 @@ func startHizo(ctx context.Context, dir string, o options) (_ *hizoCluster, err 
 	}
 	defer log.Close()
 	h := &hizoCluster{value: bytes.Repeat([]byte("v"), o.valueSize), keys: o.keys}
-	h.dev = exec.Command(o.hizod, "dev", "--nodes", "3", "--dir", dir, "--hsm", o.hsm)
+	h.dev = exec.Command(program, "dev", "--nodes", "3", "--dir", dir, "--hsm", o.hsm)
 	h.dev.Stdout, h.dev.Stderr = log, log
 	h.dev.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	if err := h.dev.Start(); err != nil {
@@ -71,9 +72,24 @@ func startHizo(ctx context.Context, dir string, o options) (_ *hizoCluster, err 
 	}
 	h.token = strings.TrimSpace(string(token))
 	creds := credentials.NewTLS(&tls.Config{RootCAs: pool(ca), ServerName: serverName, MinVersion: tls.VersionTLS13})
-	leader, err := h.findLeader(ctx, strings.Split(env["HIZO_ADDRS"], ","), creds)
+	addrs := strings.Split(env["HIZO_ADDRS"], ",")
+	leader, err := h.findLeader(ctx, addrs, creds)
 	if err != nil {
 		return nil, err
+	}
+	pids := make([]int, len(addrs))
+	for i := range pids {
+		text, err := os.ReadFile(filepath.Join(dir, "nodes", fmt.Sprint(i+1), "pid"))
+		if err == nil {
+			_, err = fmt.Sscan(string(text), &pids[i])
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	h.system = system{
+		name: name, version: fmt.Sprintf("%s (%s, %s)", name, commitOf(program), h.status.SealKind),
+		put: h.put, read: h.reveal, pids: leaderFirst(pids, slices.Index(addrs, leader)),
 	}
 	for range connections {
 		conn, err := grpc.NewClient("passthrough:///"+leader, grpc.WithTransportCredentials(creds))
@@ -82,7 +98,6 @@ func startHizo(ctx context.Context, dir string, o options) (_ *hizoCluster, err 
 		}
 		h.conns = append(h.conns, conn)
 		h.secrets = append(h.secrets, hizov1.NewSecretServiceClient(conn))
-		h.healths = append(h.healths, healthpb.NewHealthClient(conn))
 	}
 	if _, err := hizov1.NewVaultServiceClient(h.conns[0]).CreateVault(h.mutation(ctx), &hizov1.CreateVaultRequest{Name: "bench"}); err != nil {
 		return nil, err
@@ -137,8 +152,16 @@ func (h *hizoCluster) findLeader(ctx context.Context, addrs []string, creds cred
 	return "", fmt.Errorf("none of %v is the leader", addrs)
 }
 
-func (h *hizoCluster) describe() string {
-	return fmt.Sprintf("hizo %s, seal %s", h.status.Version, h.status.SealKind)
+// commitOf returns the commit that a program was built from. If the program does not know it, commitOf returns the name of its file.
+func commitOf(program string) string {
+	if info, err := buildinfo.ReadFile(program); err == nil {
+		for _, s := range info.Settings {
+			if s.Key == "vcs.revision" {
+				return s.Value[:7]
+			}
+		}
+	}
+	return filepath.Base(program)
 }
 
 func (h *hizoCluster) auth(ctx context.Context) context.Context {
@@ -149,27 +172,18 @@ func (h *hizoCluster) mutation(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(h.auth(ctx), "hizo-request-id", uuid.Must(uuid.NewV7()).String())
 }
 
-func (h *hizoCluster) path(client, i int) string {
-	return fmt.Sprintf("key-%06d", (client*7919+i)%h.keys)
-}
-
 func (h *hizoCluster) put(ctx context.Context, client, i int) error {
 	_, err := h.secrets[client%connections].Put(h.mutation(ctx), &hizov1.PutRequest{
-		Vault: "bench", Path: h.path(client, i), Fields: map[string][]byte{"value": h.value}})
+		Vault: "bench", Path: keyName(client, i, h.keys), Fields: map[string][]byte{"value": h.value}})
 	return err
 }
 
 func (h *hizoCluster) reveal(ctx context.Context, client, i int) error {
 	r, err := h.secrets[client%connections].Reveal(h.auth(ctx), &hizov1.RevealRequest{
-		Vault: "bench", Path: h.path(client, i), Field: "value"})
+		Vault: "bench", Path: keyName(client, i, h.keys), Field: "value"})
 	if err == nil && len(r.Fields["value"]) != len(h.value) {
 		return fmt.Errorf("revealed %d bytes", len(r.Fields["value"]))
 	}
-	return err
-}
-
-func (h *hizoCluster) health(ctx context.Context, client, _ int) error {
-	_, err := h.healths[client%connections].Check(ctx, &healthpb.HealthCheckRequest{})
 	return err
 }
 

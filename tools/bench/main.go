@@ -1,7 +1,8 @@
-// Command bench compares the speed of Hizo and etcd. Both have three nodes with TLS on this machine, and values of 256 bytes. Hizo runs with
+// Command bench compares the speed of Hizo with etcd, OpenBao or Vault, and an older Hizo.
+// All have three nodes with TLS on this machine, and values of 256 bytes. Hizo runs with
 // its HSM seal, audit log and authorisation. Each client sends its next request when it has the answer.
 //
-//	bench -hizod bin/hizod -dir build/bench -out docs/bench.md
+//	bench -hizod bin/hizod -etcd build/tools/etcd -dir build/bench -out docs/bench.md
 //
 // Rounds alternate between the systems, so that other load on the machine affects both. The table shows medians over the rounds.
 package main
@@ -21,27 +22,34 @@ import (
 )
 
 type options struct {
-	hizod, dir, out string
-	clients         []int
-	duration        time.Duration
-	rounds, keys    int
-	valueSize       int
-	hsm             string
+	hizod, dir, out   string
+	before, etcd, bao string
+	ops               []string
+	clients           []int
+	duration          time.Duration
+	rounds, keys      int
+	valueSize         int
+	hsm               string
 }
 
 func main() {
 	var o options
-	var clients string
+	var clients, ops string
 	flag.StringVar(&o.hizod, "hizod", "bin/hizod", "path of the hizod binary")
 	flag.StringVar(&o.dir, "dir", "build/bench", "working directory; emptied first")
 	flag.StringVar(&o.out, "out", "", "also write the report to this file, as Markdown")
 	flag.StringVar(&clients, "clients", "1,64,256", "numbers of clients, separated by commas")
-	flag.DurationVar(&o.duration, "duration", 5*time.Second, "length of each measurement")
-	flag.IntVar(&o.rounds, "rounds", 3, "number of rounds")
+	flag.DurationVar(&o.duration, "duration", 3*time.Second, "length of each measurement")
+	flag.IntVar(&o.rounds, "rounds", 5, "number of rounds")
 	flag.IntVar(&o.keys, "keys", 1000, "number of keys (secrets)")
 	flag.IntVar(&o.valueSize, "value", 256, "size of a value in bytes")
 	flag.StringVar(&o.hsm, "hsm", "auto", "seal of the Hizo nodes: auto, softhsm or software")
+	flag.StringVar(&o.before, "before", "", "path of an older hizod to compare with")
+	flag.StringVar(&o.etcd, "etcd", "", "path of etcd to compare with")
+	flag.StringVar(&o.bao, "bao", "", "path of OpenBao or Vault to compare with")
+	flag.StringVar(&ops, "ops", "put,read", "operations, separated by commas")
 	flag.Parse()
+	o.ops = strings.Split(ops, ",")
 	for s := range strings.SplitSeq(clients, ",") {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < 1 {
@@ -66,42 +74,70 @@ func run(ctx context.Context, o options, out io.Writer) (err error) {
 	if err := os.MkdirAll(o.dir, 0o700); err != nil {
 		return err
 	}
-	etcd, err := startEtcd(ctx, filepath.Join(o.dir, "etcd"), o)
-	if err != nil {
-		return fmt.Errorf("etcd: %w", err)
+	if o.dir, err = filepath.Abs(o.dir); err != nil {
+		return err
 	}
-	defer etcd.Close()
-	hizo, err := startHizo(ctx, filepath.Join(o.dir, "hizo"), o)
-	if err != nil {
-		return fmt.Errorf("hizo: %w", err)
+	rep := report{o: o, cells: make(map[cell][]measurement)}
+	if o.etcd != "" {
+		etcd, err := startEtcd(ctx, filepath.Join(o.dir, "etcd"), o)
+		if err != nil {
+			return fmt.Errorf("%s: %w", o.etcd, err)
+		}
+		defer etcd.Close()
+		rep.systems = append(rep.systems, etcd.system)
 	}
-	defer hizo.Close()
-
-	rep := newReport(o, hizo.describe())
+	for _, build := range []struct{ name, program, dir string }{{hizoNow, o.hizod, "hizo"}, {hizoBefore, o.before, "before"}} {
+		if build.program == "" {
+			continue
+		}
+		hizo, err := startHizo(ctx, build.name, build.program, filepath.Join(o.dir, build.dir), o)
+		if err != nil {
+			return fmt.Errorf("%s: %w", build.program, err)
+		}
+		defer hizo.Close()
+		rep.systems = append(rep.systems, hizo.system)
+	}
+	if o.bao != "" {
+		bao, err := startBao(ctx, filepath.Join(o.dir, "bao"), o)
+		if err != nil {
+			return fmt.Errorf("%s: %w", o.bao, err)
+		}
+		defer bao.Close()
+		rep.systems = append(rep.systems, bao.system)
+	}
 	for round := range o.rounds {
-		for _, n := range o.clients {
-			for _, cell := range []struct {
-				name string
-				op   operation
-			}{
-				{"etcd put", etcd.put}, {"hizo put", hizo.put},
-				{"etcd read", etcd.read}, {"hizo reveal", hizo.reveal},
-				{"gRPC health", hizo.health},
-			} {
-				m, err := measure(ctx, n, o.duration, cell.op)
-				if err != nil {
-					return fmt.Errorf("%s with %d clients: %w", cell.name, n, err)
-				}
-				rep.add(cell.name, n, m)
-				fmt.Fprintf(out, "round %d  %-12s %4d clients  %9.0f /s  p50 %8s  p99 %8s\n",
-					round+1, cell.name, n, m.rate, m.p50.Round(time.Microsecond), m.p99.Round(time.Microsecond))
-			}
+		fmt.Fprintln(out, "round", round+1)
+		if err := rep.round(ctx, out); err != nil {
+			return err
 		}
 	}
 	text := rep.markdown()
 	fmt.Fprint(out, "\n", text)
 	if o.out != "" {
 		return os.WriteFile(o.out, []byte(text), 0o644)
+	}
+	return nil
+}
+
+// round measures each cell once.
+func (r *report) round(ctx context.Context, out io.Writer) error {
+	for _, n := range r.o.clients {
+		for _, name := range r.o.ops {
+			for _, s := range r.systems {
+				op, ok := map[string]operation{"put": s.put, "read": s.read}[name]
+				if !ok {
+					return fmt.Errorf("-ops: %q is neither put nor read", name)
+				}
+				syscall.Sync() // so that no system waits for what the one before has left unwritten
+				m, err := s.measure(ctx, n, r.o.duration, op)
+				if err != nil {
+					return fmt.Errorf("%s: %s with %d clients: %w", s.version, name, n, err)
+				}
+				c := cell{s.name, name, n}
+				r.cells[c] = append(r.cells[c], m)
+				fmt.Fprintf(out, "  %-12s %-4s %4d clients  %6.0f /s  p50 %6.2f ms  p99 %6.2f ms\n", s.name, name, n, m.rate, p50(m), p99(m))
+			}
+		}
 	}
 	return nil
 }

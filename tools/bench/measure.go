@@ -2,8 +2,12 @@ package main
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -13,6 +17,38 @@ type operation func(ctx context.Context, client, i int) error
 type measurement struct {
 	rate     float64 // requests per second
 	p50, p99 time.Duration
+	requests int64 // with those of the warm-up
+
+	leader, follower, client time.Duration // processor time for one request
+	memory                   float64       // of the largest node afterwards, in MB
+}
+
+// keyName names the key of request number i of a client.
+func keyName(client, i, keys int) string { return fmt.Sprintf("key-%06d", (client*7919+i)%keys) }
+
+// measure is the function measure, and adds what the processes of the system have used.
+func (s *system) measure(ctx context.Context, n int, d time.Duration, op operation) (measurement, error) {
+	var errs []error
+	used := func() (times []time.Duration) {
+		for _, pid := range append([]int{os.Getpid()}, s.pids...) {
+			t, err := processorTime(pid)
+			times, errs = append(times, t), append(errs, err)
+		}
+		return times
+	}
+	before := used()
+	m, err := measure(ctx, n, d, op)
+	if err != nil {
+		return m, err
+	}
+	after := used()
+	each := func(i int) time.Duration { return (after[i] - before[i]) / time.Duration(m.requests) }
+	m.client, m.leader, m.follower = each(0), each(1), (each(2)+each(3))/2
+	for _, pid := range s.pids {
+		size, err := memory(pid)
+		m.memory, errs = max(m.memory, size), append(errs, err)
+	}
+	return m, errors.Join(errs...)
 }
 
 // measure runs n clients for the time d, after a warm-up of a fifth of d. If one request fails, the whole measurement fails, because errors can
@@ -23,6 +59,7 @@ func measure(ctx context.Context, n int, d time.Duration, op operation) (measure
 	start := time.Now().Add(d / 5)
 	end := start.Add(d)
 	perClient := make([][]time.Duration, n)
+	var requests atomic.Int64
 	var wg sync.WaitGroup
 	for c := range n {
 		wg.Go(func() {
@@ -36,6 +73,7 @@ func measure(ctx context.Context, n int, d time.Duration, op operation) (measure
 					cancel(err)
 					break
 				}
+				requests.Add(1)
 				if t1 := time.Now(); t0.After(start) && t1.Before(end) {
 					samples = append(samples, t1.Sub(t0))
 				}
@@ -53,8 +91,9 @@ func measure(ctx context.Context, n int, d time.Duration, op operation) (measure
 		return measurement{}, context.DeadlineExceeded
 	}
 	return measurement{
-		rate: float64(len(all)) / d.Seconds(),
-		p50:  all[len(all)/2],
-		p99:  all[len(all)*99/100],
+		requests: requests.Load(),
+		rate:     float64(len(all)) / d.Seconds(),
+		p50:      all[len(all)/2],
+		p99:      all[len(all)*99/100],
 	}, nil
 }

@@ -2,99 +2,121 @@ package main
 
 import (
 	"fmt"
-	"os/exec"
 	"runtime"
 	"slices"
 	"strings"
 	"time"
 )
 
-type cellKey struct {
-	name    string
-	clients int
+// cell is one kind of measurement, which each round repeats.
+type cell struct {
+	system, op string
+	clients    int
+}
+
+// figure takes one number from a measurement.
+type figure func(measurement) float64
+
+func rate(m measurement) float64         { return m.rate }
+func p50(m measurement) float64          { return m.p50.Seconds() * 1e3 }
+func p99(m measurement) float64          { return m.p99.Seconds() * 1e3 }
+func leaderTime(m measurement) float64   { return m.leader.Seconds() * 1e6 }
+func followerTime(m measurement) float64 { return m.follower.Seconds() * 1e6 }
+func clientTime(m measurement) float64   { return m.client.Seconds() * 1e6 }
+func nodeMemory(m measurement) float64   { return m.memory }
+
+// aims are the ratios that Hizo should reach. For rates more is better, for all other figures less.
+var aims = []struct {
+	text        string
+	base        cell
+	of          figure
+	least, most float64
+}{
+	{text: "reveals a second", base: cell{etcdName, "read", 64}, of: rate, least: 1.2},
+	{text: "reveals a second", base: cell{etcdName, "read", 256}, of: rate, least: 1.9},
+	{text: "puts a second", base: cell{etcdName, "put", 64}, of: rate, least: 1.3},
+	{text: "puts a second", base: cell{etcdName, "put", 256}, of: rate, least: 1.5},
+	{text: "puts a second", base: cell{etcdName, "put", 1}, of: rate, least: 1},
+	{text: "time of a reveal", base: cell{hizoBefore, "read", 1}, of: p50, most: 0.45},
+	{text: "p99 of reveals", base: cell{etcdName, "read", 64}, of: p99, most: 1},
+	{text: "p99 of puts", base: cell{etcdName, "put", 64}, of: p99, most: 1},
+	{text: "leader's processor time for a reveal", base: cell{hizoBefore, "read", 64}, of: leaderTime, most: 0.6},
+	{text: "memory of a node after the reveals", base: cell{hizoBefore, "read", 64}, of: nodeMemory, most: 0.5},
+	{text: "reveals a second", base: cell{baoName, "read", 64}, of: rate, least: 3},
+	{text: "reveals a second", base: cell{baoName, "read", 256}, of: rate, least: 5},
+	{text: "puts a second", base: cell{baoName, "put", 64}, of: rate, least: 5},
+	{text: "puts a second", base: cell{baoName, "put", 256}, of: rate, least: 8},
 }
 
 type report struct {
-	o     options
-	about string
-	cells map[cellKey][]measurement
+	o       options
+	systems []system
+	cells   map[cell][]measurement
 }
 
-func newReport(o options, about string) *report {
-	return &report{o: o, about: about, cells: make(map[cellKey][]measurement)}
-}
+func median(xs []float64) float64 { return slices.Sorted(slices.Values(xs))[len(xs)/2] }
 
-func (r *report) add(name string, clients int, m measurement) {
-	k := cellKey{name, clients}
-	r.cells[k] = append(r.cells[k], m)
-}
-
-// median returns the median of each figure over the rounds.
-func (r *report) median(name string, clients int) measurement {
-	ms := r.cells[cellKey{name, clients}]
-	return measurement{
-		rate: middle(ms, func(m measurement) float64 { return m.rate }),
-		p50:  middle(ms, func(m measurement) time.Duration { return m.p50 }),
-		p99:  middle(ms, func(m measurement) time.Duration { return m.p99 }),
+// figures returns a figure of each round.
+func (r *report) figures(c cell, of figure) (xs []float64) {
+	for _, m := range r.cells[c] {
+		xs = append(xs, of(m))
 	}
+	return xs
 }
 
-func middle[T float64 | time.Duration](ms []measurement, f func(measurement) T) T {
-	xs := make([]T, len(ms))
-	for i, m := range ms {
-		xs[i] = f(m)
+// ratios compares a system with base in each round, because the speed of a machine changes between rounds.
+func (r *report) ratios(system string, base cell, of figure) []float64 {
+	xs := r.figures(cell{system, base.op, base.clients}, of)
+	for i := range xs {
+		xs[i] /= of(r.cells[base][i])
 	}
-	slices.Sort(xs)
-	return xs[len(xs)/2]
-}
-
-// ratio returns the ratio of two measurements: the median of the ratios in each round.
-func (r *report) ratio(name, base string, clients int) float64 {
-	a, b := r.cells[cellKey{name, clients}], r.cells[cellKey{base, clients}]
-	xs := make([]float64, len(a))
-	for i := range a {
-		xs[i] = a[i].rate / b[i].rate
-	}
-	slices.Sort(xs)
-	return xs[len(xs)/2]
+	return xs
 }
 
 func (r *report) markdown() string {
 	var b strings.Builder
-	b.WriteString("# Speed, compared with etcd\n\nThis page compares Hizo with etcd, a replicated store that keeps no audit log and stores its data unencrypted. `make bench` measures both and writes this page.\n\n")
-	fmt.Fprintf(&b, "- **When and where**: %s; %d CPUs, %s, %s; %s.\n",
-		time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), runtime.Version(), etcdVersion(), r.about)
-	fmt.Fprintf(&b, "- **Set-up**: three nodes of each, and the clients, on one machine. All use TLS. There are %d keys with values of %d bytes, and %d connections to the leader. Each client sends its next request when it has the answer to the last one.\n",
+	b.WriteString("# Speed, side by side\n\nThis page compares Hizo with systems that people would use instead. `make bench` measures them and writes this page. [performance.md](performance.md) explains the figures.\n\n")
+	fmt.Fprintf(&b, "- **When and where**: %s; %d processors, %s.\n", time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), runtime.Version())
+	fmt.Fprintf(&b, "- **Set-up**: three nodes of each system, and the clients, on one machine. All use Raft and TLS. There are %d keys with values of %d bytes, and %d connections to the leader. Each client sends its next request when it has the answer to the last one.\n",
 		r.o.keys, r.o.valueSize, connections)
-	fmt.Fprintf(&b, "- **Figures**: medians of %d rounds of %s each. Hizo and etcd take turns.\n", r.o.rounds, r.o.duration)
-	b.WriteString("- **What Hizo does in addition**: it keeps its keys in an HSM, checks the caller's rights, and writes an audit record for every request.\n\n")
-	b.WriteString("| clients | operation | requests/s | p50 | p99 | rate against etcd | p99 against etcd | share of a bare gRPC call |\n|---:|---|---:|---:|---:|---:|---:|---:|\n")
-	for _, n := range r.o.clients {
-		health := r.median("gRPC health", n)
-		for _, row := range []struct{ name, base string }{
-			{"etcd put", ""}, {"hizo put", "etcd put"}, {"etcd read", ""}, {"hizo reveal", "etcd read"}, {"gRPC health", ""},
-		} {
-			m := r.median(row.name, n)
-			rate, tail := "", ""
-			if row.base != "" {
-				rate = fmt.Sprintf("**%.2f×**", r.ratio(row.name, row.base, n))
-				tail = fmt.Sprintf("%.2f×", float64(m.p99)/float64(r.median(row.base, n).p99))
-			}
-			fmt.Fprintf(&b, "| %d | %s | %.0f | %s | %s | %s | %s | %.0f %% |\n", n, row.name, m.rate,
-				ms(m.p50), ms(m.p99), rate, tail, 100*m.rate/health.rate)
-		}
-	}
-	b.WriteString("\nTo reveal a value, Hizo first commits an audit record on a majority of the nodes. A linearizable read of etcd asks the other nodes once and writes nothing.\n")
+	fmt.Fprintf(&b, "- **Figures**: medians of %d rounds of %s each. The systems take turns. Ratios are taken in each round.\n", r.o.rounds, r.o.duration)
+	b.WriteString("- **What a read is**: Hizo first commits an audit record on the disks of a majority. etcd asks the other nodes once and writes nothing. OpenBao and Vault write an audit log to a file of the leader.\n")
+	r.writeAims(&b)
+	r.writeCells(&b)
 	return b.String()
 }
 
-func ms(d time.Duration) string { return fmt.Sprintf("%.2f ms", float64(d)/float64(time.Millisecond)) }
-
-func etcdVersion() string {
-	out, err := exec.Command("etcd", "--version").Output()
-	if err != nil {
-		return "etcd (version unknown)"
+func (r *report) writeAims(b *strings.Builder) {
+	b.WriteString("\n## Aims\n\n| | clients | against | before | now | single rounds | aim | |\n|---|---:|---|---:|---:|---:|---:|---|\n")
+	for _, aim := range aims {
+		if len(r.cells[aim.base]) == 0 {
+			continue
+		}
+		before := ""
+		if xs := r.ratios(hizoBefore, aim.base, aim.of); len(xs) > 0 {
+			before = fmt.Sprintf("%.2f×", median(xs))
+		}
+		xs := r.ratios(hizoNow, aim.base, aim.of)
+		verdict := "met"
+		if now := median(xs); now < aim.least || aim.most > 0 && now > aim.most {
+			verdict = "**missed**"
+		}
+		base := r.systems[slices.IndexFunc(r.systems, func(s system) bool { return s.name == aim.base.system })]
+		fmt.Fprintf(b, "| %s | %d | %s | %s | **%.2f×** | %.2f to %.2f | %g× | %s |\n",
+			aim.text, aim.base.clients, base.version, before, median(xs), slices.Min(xs), slices.Max(xs), aim.least+aim.most, verdict)
 	}
-	line, _, _ := strings.Cut(string(out), "\n")
-	return strings.Replace(line, "etcd Version: ", "etcd ", 1)
+}
+
+func (r *report) writeCells(b *strings.Builder) {
+	b.WriteString("\n## All figures\n\nProcessor time is for one request. Memory is that of the largest node after the measurement, without mapped files.\n\n" +
+		"| clients | operation | system | requests/s | p50, ms | p99, ms | leader, µs | a follower, µs | clients, µs | memory, MB |\n|---:|---|---|---:|---:|---:|---:|---:|---:|---:|\n")
+	for _, n := range r.o.clients {
+		for _, op := range r.o.ops {
+			for _, s := range r.systems {
+				m := func(of figure) float64 { return median(r.figures(cell{s.name, op, n}, of)) }
+				fmt.Fprintf(b, "| %d | %s | %s | %.0f | %.2f | %.2f | %.0f | %.0f | %.0f | %.0f |\n",
+					n, op, s.version, m(rate), m(p50), m(p99), m(leaderTime), m(followerTime), m(clientTime), m(nodeMemory))
+			}
+		}
+	}
 }

@@ -9,22 +9,19 @@ import (
 )
 
 func TestReportTakesMediansAndRatiosOfTheSameRound(t *testing.T) {
-	r := newReport(options{clients: []int{1}, rounds: 3}, "hizo test")
-	for i, rate := range []float64{100, 200, 300} {
-		r.add("etcd put", 1, measurement{rate: rate, p99: time.Millisecond})
-		r.add("hizo put", 1, measurement{rate: rate * float64(i+2), p99: 2 * time.Millisecond})
-		r.add("etcd read", 1, measurement{rate: 50})
-		r.add("hizo reveal", 1, measurement{rate: 100})
-		r.add("gRPC health", 1, measurement{rate: 1000})
+	r := report{
+		o:       options{clients: []int{64}, ops: []string{"put"}, rounds: 3},
+		systems: []system{{name: hizoNow}, {name: etcdName, version: "etcd 3"}},
+		cells: map[cell][]measurement{
+			{etcdName, "put", 64}: {{rate: 100, p99: 1}, {rate: 200, p99: 1}, {rate: 300, p99: 1}},
+			{hizoNow, "put", 64}:  {{rate: 400, p99: 2}, {rate: 400, p99: 2}, {rate: 900, p99: 2}},
+		},
 	}
-	if got := r.median("etcd put", 1).rate; got != 200 {
-		t.Errorf("median rate %v, want 200", got)
-	}
-	if got := r.ratio("hizo put", "etcd put", 1); got != 3 {
-		t.Errorf("ratio %v, want 3: the median of 2, 3, 4", got)
-	}
-	if text := r.markdown(); !strings.Contains(text, "**2.00×**") || !strings.Contains(text, "**3.00×**") {
-		t.Errorf("ratios missing in:\n%s", text)
+	text := r.markdown()
+	for _, want := range []string{"**3.00×** | 2.00 to 4.00 | 1.3× | met", "**2.00×** | 2.00 to 2.00 | 1× | **missed**", "| put | etcd 3 | 200 |"} {
+		if !strings.Contains(text, want) {
+			t.Errorf("%q is missing in:\n%s", want, text)
+		}
 	}
 }
 

@@ -1,0 +1,97 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// Names of the systems in the report.
+const (
+	hizoNow    = "Hizo"
+	hizoBefore = "Hizo before"
+	etcdName   = "etcd"
+	baoName    = "Bao or Vault"
+)
+
+// system is a running cluster of three nodes.
+type system struct {
+	name, version string
+	put, read     operation
+	pids          []int // the leader first
+}
+
+// leaderFirst moves the process of the leader to the front.
+func leaderFirst(pids []int, leader int) []int {
+	return slices.Concat(pids[leader:], pids[:leader])
+}
+
+// processes are servers that end with this program.
+type processes []*exec.Cmd
+
+func (p *processes) start(log, program string, args ...string) error {
+	out, err := os.Create(log)
+	if err != nil {
+		return err
+	}
+	defer out.Close()
+	cmd := exec.Command(program, args...)
+	cmd.Stdout, cmd.Stderr = out, out
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	*p = append(*p, cmd)
+	return nil
+}
+
+func (p processes) pids() (pids []int) {
+	for _, cmd := range p {
+		pids = append(pids, cmd.Process.Pid)
+	}
+	return pids
+}
+
+func (p processes) kill() {
+	for _, cmd := range p {
+		cmd.Process.Kill()
+		cmd.Wait()
+	}
+}
+
+// versionOf returns the first line that a program prints about its version.
+func versionOf(program string) (string, error) {
+	out, err := exec.Command(program, "--version").Output()
+	line, _, _ := strings.Cut(string(out), "\n")
+	line, _, _ = strings.Cut(line, " (")
+	return strings.Replace(line, " Version:", "", 1), err
+}
+
+// processorTime returns the user and system time of a process, in steps of 10 ms (proc_pid_stat(5), fields 14 and 15).
+func processorTime(pid int) (time.Duration, error) {
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	if err != nil {
+		return 0, err
+	}
+	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
+	var user, kernel time.Duration
+	_, err = fmt.Sscan(fields[11]+" "+fields[12], &user, &kernel)
+	return (user + kernel) * 10 * time.Millisecond, err
+}
+
+// memory returns the resident memory of a process in MB, without mapped files: the kernel takes their pages back when it needs them.
+func memory(pid int) (float64, error) {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	if err != nil {
+		return 0, err
+	}
+	_, rest, _ := strings.Cut(string(status), "RssAnon:")
+	text, _, _ := strings.Cut(rest, "kB")
+	kib, err := strconv.Atoi(strings.TrimSpace(text))
+	return float64(kib<<10) / 1e6, err
+}
