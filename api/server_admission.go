@@ -50,16 +50,17 @@ func (c *crowds) of(method string) *limit.Places {
 
 // admission is what a call holds until its message has arrived, and without a login until its end.
 type admission struct {
-	client limit.Client
-	bytes  *limit.Pool // for a large message
-	unread *limit.Pool // for an answer that the client does not read
-	place  *limit.Place
-	stop   func(why string) func() // makes a function that ends the call and counts it
-	timer  *time.Timer             // ends the call
-	known  bool                    // the cluster has the token of the call
-	stays  bool                    // the call may last for as long as its connection
-	brief  bool                    // it ends at once unless an operator makes it
-	errand bool                    // its time has begun
+	client  limit.Client
+	bytes   *limit.Pool // for a large message
+	unread  *limit.Pool // for an answer that the client does not read
+	place   *limit.Place
+	stop    func(why string) func() // makes a function that ends the call and counts it
+	timer   *time.Timer             // ends the call
+	unwatch func() bool             // saves the goroutine that would give the place back when the call ends
+	known   bool                    // the cluster has the token of the call
+	stays   bool                    // the call may last for as long as its connection
+	brief   bool                    // it ends at once unless an operator makes it
+	errand  bool                    // its time has begun
 }
 
 type admissionKey struct{}
@@ -97,7 +98,7 @@ func (s *Server) admit(ctx context.Context, call *tap.Info) (context.Context, er
 		return nil, refuse(gate.TooManyCalls).GRPCStatus().Err()
 	}
 	a.timer = time.AfterFunc(s.limits.Arrival, stop(gate.TooLate))
-	context.AfterFunc(ctx, a.leave) // at the latest with the stream
+	a.unwatch = context.AfterFunc(ctx, a.leave) // at the latest with the stream
 	return context.WithValue(ctx, admissionKey{}, a), nil
 }
 
@@ -110,6 +111,7 @@ func (a *admission) leave() {
 func (s *Server) arrived(a *admission) {
 	switch {
 	case a.known:
+		a.unwatch()
 		a.leave()
 	case a.stays:
 		a.timer.Stop()

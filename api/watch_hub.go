@@ -36,7 +36,7 @@ func newHub(store *fsm.Store) *hub {
 // follow runs until ctx ends.
 func (h *hub) follow(ctx context.Context) {
 	for {
-		changed := h.store.Changed()
+		changed := h.store.Emitted()
 		for h.step() {
 		}
 		select {

@@ -71,12 +71,12 @@ func (n *common) voters() []string {
 	return ids
 }
 
-// reconcile calls step until ctx ends: after each change of the state, at most every 50 ms and at least every 300 ms.
+// reconcile calls step until ctx ends: after each notable change of the state, at most every 50 ms and at least every 300 ms.
 func (n *common) reconcile(ctx context.Context, step func() error) {
 	const minPause, maxPause = 50 * time.Millisecond, 300 * time.Millisecond
 	told, failed := "", time.Time{}
 	for {
-		changed := n.store.Changed()
+		changed := n.store.Notable()
 		if err := step(); err != nil && ctx.Err() == nil && !errors.Is(err, ErrSealed) {
 			// The same error is logged once a minute. Steps without an error in between do not end the minute.
 			if text := err.Error(); text != told || time.Since(failed) > time.Minute {

@@ -49,12 +49,12 @@ func (n *Node) followFiles() {
 	})
 }
 
-// eachChange calls step now and after each change of the state, until the node closes.
+// eachChange calls step now and after each notable change of the state, until the node closes.
 func (n *Node) eachChange(step func()) {
 	tick := time.NewTicker(followEvery)
 	defer tick.Stop()
 	for {
-		changed := n.store.Changed()
+		changed := n.store.Notable()
 		step()
 		select {
 		case <-changed:

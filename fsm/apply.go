@@ -27,6 +27,7 @@ func (s *Store) Apply(log *raft.Log) any {
 		r := &records[i]
 		r.cmd, r.kind, r.err = decodeCommand(data)
 		s.stopAtUnknown(log, r.err)
+		t.notable = t.notable || r.kind == nil || !r.kind.Routine
 	}
 	results := make([]Result, len(records))
 	t.setTime(entry.Time)
@@ -82,6 +83,9 @@ func (t *tx) apply() Result {
 		return Result{Code: CodeInvalid, Index: t.index, Time: t.time}
 	}
 	out := t.decide()
+	if _, read := t.cmd.Body.(*ReadVersions); !read || t.first { // only reads leave objects and time as they are
+		t.checked = nil
+	}
 	if out.Index == 0 {
 		out.Index = t.index
 	}
@@ -192,6 +196,9 @@ func (t *tx) wellFormed() bool {
 // have changed them too. If one has changed, the proposer has to decide again.
 func (t *tx) checkReads(reads []Read) outcome {
 	for i := range reads {
+		if i < len(t.checked) && t.checked[i] == reads[i] {
+			continue
+		}
 		o := t.lookup(reads[i].Object)
 		index := uint64(0)
 		if o != nil {
@@ -207,5 +214,6 @@ func (t *tx) checkReads(reads []Read) outcome {
 			return superseded(reads[i].Object)
 		}
 	}
+	t.checked = reads
 	return done()
 }

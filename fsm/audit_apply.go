@@ -1,6 +1,10 @@
 package fsm
 
-import "golang.org/x/mod/sumdb/tlog"
+import (
+	"math/bits"
+
+	"golang.org/x/mod/sumdb/tlog"
+)
 
 // audit appends the audit records of the command to the tree.
 func (t *tx) audit(out *outcome) {
@@ -45,8 +49,16 @@ func joinDetails(detail, more string) string {
 
 func (t *tx) appendLeaf(r *AuditRecord) {
 	t.leaf = r.appendLeaf(t.leaf[:0])
-	t.hashes = t.edge.hashes(t.hashes[:0], t.size, tlog.RecordHash(t.leaf))
+	t.hashes = t.edge.hashes(t.hashes, t.size, tlog.RecordHash(t.leaf))
 	t.set(prefixLeaf, t.size, t.leaf)
-	t.set(prefixHash, t.size, t.hashes)
 	t.size++
+}
+
+// writeHashes writes the hashes that each leaf of this entry has completed: its own, and one for each subtree that ends with it.
+func (t *tx) writeHashes() {
+	for n, rest := t.s.size, t.hashes; n < t.size; n++ {
+		size := (1 + bits.TrailingZeros64(n+1)) * tlog.HashSize
+		t.set(prefixHash, n, rest[:size])
+		rest = rest[size:]
+	}
 }

@@ -72,19 +72,11 @@ func exportWorld(t *testing.T) (*world, *exportFS, *fsm.Snapshots) {
 	}
 	snaps, err := fsm.NewSnapshots(s, fsm.SnapshotOptions{Dir: "snapshots"})
 	check(err)
-	tables := 0
-	fs.linked = func() { tables++ }
-	for began := time.Now(); tables != 1; { // until the compaction is over
-		if time.Since(began) > 10*time.Second {
-			t.Fatalf("the state still has %d tables", tables)
-		}
-		tables = 0
-		point, err := s.Snapshot()
-		check(err)
-		sink, err := snaps.Create(1, s.Position().Index, s.Position().Term, raft.Configuration{}, 1, nil)
-		check(err)
-		check(point.Persist(sink))
-	}
+	point, err := s.Snapshot() // too few flushes for a compaction, so the tables stay those of the snapshot
+	check(err)
+	sink, err := snaps.Create(1, s.Position().Index, s.Position().Term, raft.Configuration{}, 1, nil)
+	check(err)
+	check(point.Persist(sink))
 	return w, fs, snaps
 }
 

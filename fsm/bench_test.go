@@ -12,7 +12,7 @@ import (
 )
 
 // benchStore is a store on disk with a vault, 64 secrets and a workload with a token.
-func benchStore(b *testing.B, fs vfs.FS, dir string) (*fsm.Store, *fsmtest.Builder) {
+func benchStore(b testing.TB, fs vfs.FS, dir string) (*fsm.Store, *fsmtest.Builder) {
 	b.Helper()
 	s, err := fsm.Open(fsm.Options{Dir: dir, FS: fs})
 	if err != nil {
@@ -67,6 +67,7 @@ func BenchmarkApplyRead(b *testing.B) {
 func BenchmarkApplyPut(b *testing.B) {
 	s, build := benchStore(b, nil, b.TempDir())
 	const records = 64
+	defer reportWritten(b, s)
 	versions := uint32(1)
 	read := reads(s)
 	b.ReportAllocs()
@@ -91,6 +92,7 @@ func BenchmarkApplyPut(b *testing.B) {
 
 func benchApply(b *testing.B, s *fsm.Store, build *fsmtest.Builder, commands []fsm.Command) {
 	b.Helper()
+	defer reportWritten(b, s)
 	e := fsm.Entry{Time: build.Now()}
 	for _, c := range commands {
 		e.Records = append(e.Records, fsm.EncodeCommand(c))
@@ -149,4 +151,8 @@ func BenchmarkHotReads(b *testing.B) {
 			b.Fatal("missing")
 		}
 	}
+}
+
+func reportWritten(b *testing.B, s *fsm.Store) {
+	b.ReportMetric(float64(s.Numbers().WrittenBytes)/float64(b.N), "written-B/op")
 }

@@ -67,11 +67,27 @@ func (c *cache) put(name string, o object, size int) {
 		c.used += cost
 	}
 	for c.used > c.limit && c.root.prev != &c.root {
-		e := c.root.prev
-		e.unlink()
-		delete(c.byName, e.name)
-		c.used -= e.cost
+		c.remove(c.root.prev)
 	}
+}
+
+// wrote is put for an object that was just written or deleted.
+func (c *cache) wrote(name string, o object, size int) {
+	if !kindOf(name).cold {
+		c.put(name, o, size)
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e := c.byName[name]; e != nil {
+		c.remove(e)
+	}
+}
+
+func (c *cache) remove(e *cached) {
+	e.unlink()
+	delete(c.byName, e.name)
+	c.used -= e.cost
 }
 
 // size is about how many bytes are in use.

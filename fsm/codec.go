@@ -194,6 +194,9 @@ func EncodeBody(body Body) []byte {
 	if body == nil {
 		return nil
 	}
+	if read, ok := body.(*ReadVersions); ok && read.Refs != nil {
+		return writeReadVersions(read)
+	}
 	return encode(BodyFormat, body)
 }
 

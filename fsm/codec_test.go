@@ -59,6 +59,9 @@ func TestWireEqualsLibrary(t *testing.T) {
 	}
 	for i, b := range []ReadVersions{{}, {Refs: []Ref{}}, {Refs: []Ref{{"v", "p", 0}, {"v", strings.Repeat("p", 500), 1 << 31}}}} {
 		data := encode(BodyFormat, &b)
+		if library := encode(BodyFormat, &b); !bytes.Equal(EncodeBody(&b), library) {
+			t.Errorf("%d: encoded as %x, by the library as %x", i, EncodeBody(&b), library)
+		}
 		var fast ReadVersions
 		if !readReadVersions(data[1:], &fast) || !reflect.DeepEqual(fast, b) {
 			t.Errorf("read %d: %+v", i, fast)

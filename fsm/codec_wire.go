@@ -331,3 +331,11 @@ func writeCommand(c *storedCommand) []byte {
 	}
 	return w.bytes(c.Body)
 }
+
+func writeReadVersions(b *ReadVersions) []byte {
+	w := append(make(wireWriter, 0, 64), BodyFormat).array(1).array(len(b.Refs))
+	for _, ref := range b.Refs {
+		w = w.array(3).string(ref.Vault).string(ref.Path).uint(uint64(ref.Version))
+	}
+	return w
+}

@@ -86,11 +86,15 @@ func openPebble(fs vfs.FS, dir string, log *slog.Logger, halt func(error), still
 		FS:                          fs,
 		DisableWAL:                  true,
 		MemTableSize:                8 << 20,
-		CacheSize:                   64 << 20,
+		CacheSize:                   32 << 20, // with the memtables; the kernel caches the files too
+		L0CompactionThreshold:       12,       // six flushes are merged at once
+		L0StopWritesThreshold:       36,
 		FormatMajorVersion:          pebble.FormatTableFormatV6, // a build with an older format can't open a newer one, so raise it only on purpose
 		LoggerAndTracer:             pebbleLogger{log: log, halt: halt},
 		DisableAutomaticCompactions: still,
 	}
+	opts.TargetFileSizes[0] = 8 << 20
+	opts.Experimental.SpanPolicyFunc = tableEnd
 	// Large values are ciphertext or hashes. Compressing them costs time and saves nothing.
 	opts.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })
 	for i := range opts.Levels {
@@ -118,4 +122,17 @@ func openPebble(fs vfs.FS, dir string, log *slog.Logger, halt func(error), still
 		return nil, fmt.Errorf("open state in %s: %w", dir, err)
 	}
 	return db, nil
+}
+
+// tableEnd says where a table that begins with key ends at the latest. It gives the ranges that only grow at their end tables of their
+// own. Otherwise each new table would overlap all older ones, and compactions would write the audit tree again and again.
+func tableEnd(key []byte) (_ pebble.SpanPolicy, end []byte, _ error) {
+	for _, prefix := range []string{prefixHash, prefixLeaf, prefixRequest} { // sorted
+		for _, end := range []string{prefix, prefix + "\xff"} {
+			if string(key) < end {
+				return pebble.SpanPolicy{}, []byte(end), nil
+			}
+		}
+	}
+	return pebble.SpanPolicy{}, nil, nil
 }

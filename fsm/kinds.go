@@ -23,6 +23,7 @@ type Kind struct {
 	Afresh       bool   // a retry is decided again, because the first answer had a token or password that is not stored
 	WhileSealed  bool   // allowed while the cluster is sealed
 	Keyless      bool   // a leader without keys may propose it; such a leader can neither make nor check MACs
+	Routine      bool   // frequent, and gives no work to the background (Store.Notable)
 	Action       string // action of its audit record if Apply words that record; no other command may use this action
 }
 
@@ -34,8 +35,8 @@ var kinds = []Kind{
 	{Number: 4, Body: &ClockJump{}, Unremembered: true, WhileSealed: true, Keyless: true},
 	{Number: 5, Body: &ClockCorrect{}, Since: 2, WhileSealed: true},
 
-	{Number: 10, Body: &ReadVersions{}, Unremembered: true},
-	{Number: 11, Body: &SecretPut{}},
+	{Number: 10, Body: &ReadVersions{}, Routine: true, Unremembered: true},
+	{Number: 11, Body: &SecretPut{}, Routine: true},
 	{Number: 12, Body: &SecretDelete{}},
 	{Number: 13, Body: &SecretRestore{}},
 	{Number: 14, Body: &SecretDestroy{}},
@@ -78,8 +79,8 @@ var kinds = []Kind{
 	{Number: 100, Body: &PipelinePut{}},
 	{Number: 101, Body: &PipelineDelete{}},
 	{Number: 102, Body: &SealedValueRevocation{}},
-	{Number: 103, Body: &Injection{}, Unremembered: true},
-	{Number: 104, Body: &Delivery{}, Since: 3, Unremembered: true},
+	{Number: 103, Body: &Injection{}, Routine: true, Unremembered: true},
+	{Number: 104, Body: &Delivery{}, Routine: true, Since: 3, Unremembered: true},
 	{Number: 110, Body: &IssuerPut{}},
 	{Number: 111, Body: &IssuerDelete{}},
 	{Number: 112, Body: &ClaimBindingPut{}},

@@ -106,3 +106,27 @@ func (ws *waiters) signalAll() {
 		}
 	}
 }
+
+// broadcast wakes all goroutines that wait for it.
+type broadcast struct {
+	mu   sync.Mutex
+	next chan struct{} // nil: nobody waits
+}
+
+func (b *broadcast) wait() <-chan struct{} {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.next == nil {
+		b.next = make(chan struct{})
+	}
+	return b.next
+}
+
+func (b *broadcast) fire() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.next != nil {
+		close(b.next)
+		b.next = nil
+	}
+}

@@ -6,6 +6,7 @@ type Numbers struct {
 	MemtableBytes uint64
 	CacheBytes    int // used by decoded objects
 	Compactions   int64
+	WrittenBytes  uint64 // by flushes and compactions since the start
 }
 
 // Numbers measures the state.
@@ -19,5 +20,9 @@ func (s *Store) Numbers() Numbers {
 	}
 	defer db.release()
 	m := pebbleOf(db).Metrics()
-	return Numbers{DiskBytes: m.DiskSpaceUsage(), MemtableBytes: m.MemTable.Size, CacheBytes: cache, Compactions: m.Compact.Count}
+	n := Numbers{DiskBytes: m.DiskSpaceUsage(), MemtableBytes: m.MemTable.Size, CacheBytes: cache, Compactions: m.Compact.Count}
+	for i := range m.Levels {
+		n.WrittenBytes += m.Levels[i].TableBytesFlushed + m.Levels[i].TableBytesCompacted
+	}
+	return n
 }

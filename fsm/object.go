@@ -17,6 +17,7 @@ type storedKind struct {
 	object   object // an example of its type
 	readable bool   // read sets may name it, so that decisions can depend on it; its type must be indexed
 	uncached bool   // the cache leaves it out, because it is looked up only once or found by scanning
+	cold     bool   // the cache takes it only when it is read, because most objects of this kind are not read soon
 }
 
 // stored is the table of everything that the state consists of. The name of an object is also its key on the disk and in read sets.
@@ -67,8 +68,8 @@ var stored = map[string]storedKind{
 	"keyrotation": {object: &KeyRenewal{}, readable: true},  // NAME
 	"operators":   {object: &OperatorSet{}, readable: true}, // next, current
 	"secret":      {object: &Secret{}, readable: true},      // VAULT / PATH
-	"version":     {object: &storedVersion{}},               // VAULT / PATH NUL VERSION
-	"data":        {object: &EncryptedValue{}},              // VAULT / PATH NUL VERSION
+	"version":     {object: &storedVersion{}, cold: true},   // VAULT / PATH NUL VERSION
+	"data":        {object: &EncryptedValue{}, cold: true},  // VAULT / PATH NUL VERSION
 
 	"rotation":       {object: &Rotation{}, readable: true}, // VAULT / PATH
 	"rotations":      {object: &changeMark{}, readable: true},
@@ -131,7 +132,10 @@ type changeMark struct{ Changed uint64 }
 func (o *changeMark) changed() uint64 { return o.Changed }
 
 // mark records that an object of a kind has changed. name is that of the kind's mark.
-func (t *tx) mark(name string) { t.put(name, &changeMark{Changed: t.index}) }
+func (t *tx) mark(name string) {
+	t.notable = true
+	t.put(name, &changeMark{Changed: t.index})
+}
 
 // remove deletes an object of a kind that has a mark.
 func (t *tx) remove(name, mark string) outcome {

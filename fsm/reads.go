@@ -39,23 +39,20 @@ func indexOf(f finder, name string) uint64 {
 
 // Changed returns a channel that is closed when the next entry or Raft configuration has applied. Call it before you look at the
 // state, so that you miss no change. Every entry wakes every caller, so calls of clients wait by Outdated where they can.
-func (s *Store) Changed() <-chan struct{} {
-	s.listeners.Lock()
-	defer s.listeners.Unlock()
-	if s.notify == nil {
-		s.notify = make(chan struct{})
-	}
-	return s.notify
-}
+func (s *Store) Changed() <-chan struct{} { return s.changed.wait() }
 
-// wake closes the channel that Changed has returned.
+// Notable is like Changed, for work in the background. Entries that have only routine commands (Kind.Routine) close the channel once in
+// a second of cluster time, so that a busy node does not look at its members or leases for each request.
+func (s *Store) Notable() <-chan struct{} { return s.notable.wait() }
+
+// Emitted is like Notable, and the channel is also closed by each entry that has events.
+func (s *Store) Emitted() <-chan struct{} { return s.emitted.wait() }
+
+// wake closes the channels of Changed, Notable and Emitted.
 func (s *Store) wake() {
-	s.listeners.Lock()
-	defer s.listeners.Unlock()
-	if s.notify != nil {
-		close(s.notify)
-		s.notify = nil
-	}
+	s.changed.fire()
+	s.notable.fire()
+	s.emitted.fire()
 }
 
 // WaitApplied waits until the entry at index has applied. Take index from a Result. Raft has other entries too, which never reach the

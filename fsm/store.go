@@ -72,9 +72,8 @@ type Store struct {
 	history  uint64 // of events (event.go); the same on all nodes, unlike position.RestoreID
 	closed   bool
 
-	listeners sync.Mutex
-	notify    chan struct{} // closed when the next entry has applied; nil: nobody waits
-	waiters   waiters
+	changed, notable, emitted broadcast
+	waiters                   waiters
 
 	exporting sync.Mutex // one Export at a time
 

@@ -18,13 +18,15 @@ type tx struct {
 	proposed    int64 // time of the entry, as the leader proposed it
 	time        int64 // cluster time
 	timeTooFar  bool  // proposed is too far ahead
+	notable     bool  // see Store.Notable
 
 	record                // the one that is being decided
 	first        bool     // it is the first of its entry
 	firstAttempt *request // set if it is a retry that is decided afresh
+	checked      []Read   // of the record before; they still hold
 
 	overlay map[string]object // changes of earlier records; nil: deleted
-	order   []string          // names in overlay, oldest first, because the order of a map must not reach the disk
+	order   []string          // names in overlay, because the order of a map must not reach the disk
 	staged  []staged          // changes of the present record
 
 	events, stagedEvents []Event // of earlier records, and of the present one
@@ -33,7 +35,7 @@ type tx struct {
 	size   uint64 // of the audit tree
 	edge   edge
 	leaf   []byte // buffer
-	hashes []byte // buffer
+	hashes []byte // that the leaves of this entry have completed
 	due    sweeps // the earliest that this entry has added
 }
 
@@ -113,6 +115,9 @@ func (t *tx) must(err error) {
 // commit writes the whole entry in one batch. Then readers see it.
 func (t *tx) commit() {
 	s := t.s
+	// Pebble finds the place of a key fastest if it follows the key before it.
+	t.writeHashes()
+	slices.Sort(t.order)
 	sizes := make([]int, len(t.order)) // of the encoded objects, for the cache
 	for i, name := range t.order {
 		o := t.overlay[name]
@@ -128,6 +133,7 @@ func (t *tx) commit() {
 		t.time = 0 // before Genesis there is no cluster time
 	}
 	if t.time != s.time {
+		t.notable = t.notable || t.time/1000 != s.time/1000
 		t.setUint64(keyTime, uint64(t.time))
 	}
 	if t.size != s.size {
@@ -139,7 +145,7 @@ func (t *tx) commit() {
 	s.mu.Lock()
 	t.must(pebbleOf(s.db).Apply(batchOf(t), pebble.NoSync))
 	for i, name := range t.order {
-		s.cache.put(name, t.overlay[name], sizes[i])
+		s.cache.wrote(name, t.overlay[name], sizes[i])
 	}
 	s.position, s.time, s.size, s.edge = position, t.time, t.size, t.edge
 	s.mu.Unlock()
@@ -150,7 +156,13 @@ func (t *tx) commit() {
 		t.must(pebbleOf(s.db).Flush())
 	}
 	s.waiters.signal(t.order...)
-	s.wake()
+	s.changed.fire()
+	if t.notable {
+		s.notable.fire()
+	}
+	if t.notable || len(t.events) > 0 {
+		s.emitted.fire()
+	}
 }
 
 // changesMembers says whether the entry changed how nodes recognise each other. Such changes go to the disk before anybody hears of

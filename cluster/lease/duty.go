@@ -29,7 +29,7 @@ func (e *Engine) Duty(ctx context.Context, _ *cluster.Node, t *cluster.Term) {
 	wg.Go(func() { e.dispatch(ctx, t) })
 }
 
-// pause waits until a time or the next log entry, whichever is first, and at least for Config.Pause.
+// pause waits until a time or the next notable log entry, whichever is first, and at least for Config.Pause.
 func (e *Engine) pause(ctx context.Context, t *cluster.Term, changed, ended <-chan struct{}, until int64, known bool) bool {
 	if !cluster.Pause(ctx, e.cfg.Pause) {
 		return false
@@ -57,7 +57,7 @@ func rest(ctx context.Context, since time.Time) bool {
 
 func (e *Engine) sweep(ctx context.Context, t *cluster.Term) {
 	for {
-		changed := t.Store().Changed()
+		changed := t.Store().Notable()
 		due, known := t.Store().LeasesDue()
 		if begin := time.Now(); known && due <= t.Now().UnixMilli() && e.sweepOnce(ctx, t) {
 			if !rest(ctx, begin) {
@@ -94,7 +94,7 @@ func (e *Engine) dispatch(ctx context.Context, t *cluster.Term) {
 	busy := map[string]bool{} // servers with a goroutine
 	ended := make(chan struct{}, 1)
 	for {
-		changed := t.Store().Changed()
+		changed := t.Store().Notable()
 		var next int64
 		known := false
 		for server, at := range t.Store().LeaseServers() {

@@ -110,7 +110,7 @@ func (t *turn) run(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
-		changed := t.Store().Changed()
+		changed := t.Store().Notable()
 		t.read()
 		next := t.dispatch(ctx)
 		timer.Reset(next)
@@ -123,7 +123,7 @@ func (t *turn) run(ctx context.Context) {
 			case <-changed:
 				// Most log entries have nothing to do with rotations. Changes by people show in one object, and a clock that
 				// was set shows in cluster time.
-				changed = t.Store().Changed()
+				changed = t.Store().Notable()
 				again = t.Store().Index(fsm.ObjRotations) != t.seen || t.Store().Time() >= wake
 			case <-timer.C:
 				again = true
