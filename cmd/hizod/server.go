@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"runtime/debug"
 	"strings"
 	"syscall"
 	"time"
@@ -38,11 +37,7 @@ func (c *serverCmd) Run() error {
 	if err != nil {
 		return err
 	}
-	// A node has a small live heap (caches of some tens of MiB), and each request leaves garbage. Collecting garbage at five
-	// times the live heap, instead of twice, costs some memory and saves processor time. GOGC overrides it.
-	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(400)
-	}
+	limitMemory()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
 	return serve(ctx, cfg, cfg.Log.logger(os.Stderr))
