@@ -100,7 +100,11 @@ hizo: ## Build the client alone; needs no C compiler
 .PHONY: hizod
 hizod: ## Build the server alone
 	@tools/install-deps.sh gcc
-	CGO_ENABLED=1 $(GO) build -ldflags '$(LDFLAGS)' -o bin/hizod ./cmd/hizod
+	CGO_ENABLED=1 $(GO) build -pgo=$(or $(PGO),off) -ldflags '$(LDFLAGS)' -o bin/hizod ./cmd/hizod
+
+# Packages and the image are optimised by a profile (`make profile`). Go compiles everything again for that, which takes minutes. PGO=off saves
+# them.
+deb image bench: PGO ?= cmd/hizod/bench.pgo
 
 .PHONY: deb
 deb: build ## Build the Debian packages hizo and hizod into build/deb
@@ -255,12 +259,29 @@ sentences: ## Print 100 random sentences of code and docs, for readers who do no
 fuzz: ## Run each fuzz target for FUZZTIME
 	@GO='$(GO)' tools/fuzz.sh $(FUZZTIME)
 
+$(TOOLS)/etcd: tools/etcd/go.mod
+	$(GO) -C tools/etcd build -o ../../$@ go.etcd.io/etcd/server/v3
+
+# The build that `make bench` compares with. Any commit will do.
+BEFORE ?= a47d082
+$(TOOLS)/$(BEFORE):
+	rm -rf $@.src && mkdir -p $@.src && git archive $(BEFORE) | tar -x -C $@.src
+	$(GO) -C $@.src build -buildvcs=false -o $(abspath $@) ./cmd/hizod
+	rm -rf $@.src
+
 .PHONY: bench
-bench: hizod ## Compare the speed with etcd and write docs/bench.md (installs etcd-server); BENCHFLAGS='-rounds 1'
-	@tools/install-deps.sh --require etcd-server softhsm2
-	@mkdir -p $(TOOLS) docs
+bench: hizod $(TOOLS)/etcd $(TOOLS)/$(BEFORE) ## Compare the speed with etcd and the commit BEFORE, and write docs/bench.md; BENCHFLAGS='-bao PATH' adds OpenBao or Vault
+	@tools/install-deps.sh --require softhsm2
 	@$(GO) -C tools/bench build -o ../../$(TOOLS)/bench .
-	$(TOOLS)/bench -hizod bin/hizod -dir build/bench -out docs/bench.md $(BENCHFLAGS)
+	$(TOOLS)/bench -hizod bin/hizod -before $(TOOLS)/$(BEFORE) -etcd $(TOOLS)/etcd -dir build/bench -out docs/bench.md $(BENCHFLAGS)
+
+.PHONY: profile
+profile: ## Profile each node under the load of the benchmark into build/profiles, and write the profile that packages are optimised by
+	rm -rf build/profiles && mkdir -p build/profiles
+	$(GO) build -tags=$(TAGS),profile -o $(TOOLS)/hizod-profile ./cmd/hizod
+	@$(GO) -C tools/bench build -o ../../$(TOOLS)/bench .
+	PROFILES=$(abspath build/profiles) $(TOOLS)/bench -hizod $(TOOLS)/hizod-profile -rounds 1 -duration 6s $(BENCHFLAGS)
+	$(GO) -C tools/bench run ./merge $(abspath build/profiles)/*.cpu >cmd/hizod/bench.pgo
 
 .PHONY: bench-tokens
 bench-tokens: ## Measure new client connections on fast and slow tokens (docs/crowds.md; 5 minutes)

@@ -68,7 +68,7 @@ func (p processes) kill() {
 func versionOf(program string) (string, error) {
 	out, err := exec.Command(program, "--version").Output()
 	line, _, _ := strings.Cut(string(out), "\n")
-	line, _, _ = strings.Cut(line, " (")
+	line, _, _ = strings.Cut(strings.Replace(line, ",", " (", 1), " (")
 	return strings.Replace(line, " Version:", "", 1), err
 }
 
