@@ -43,11 +43,17 @@ type lab struct {
 // stopped and unseal each other.
 func newLab(t *testing.T, nodes int, prepare ...func(*node)) *lab {
 	t.Helper()
+	return newLabOf(t, filepath.Join(bin, "hizod"), nodes, prepare...)
+}
+
+// newLabOf is newLab for a cluster that the given hizod initialises.
+func newLabOf(t *testing.T, hizod string, nodes int, prepare ...func(*node)) *lab {
+	t.Helper()
 	if testing.Short() {
 		t.Skip("starts processes; not with -short")
 	}
 	l := &lab{t: t, whole: t, dir: filepath.Join(t.TempDir(), "lab")}
-	out := l.run(exec.Command(filepath.Join(bin, "hizod"), "dev", "--nodes", strconv.Itoa(nodes), "--dir", l.dir,
+	out := l.run(exec.Command(hizod, "dev", "--nodes", strconv.Itoa(nodes), "--dir", l.dir,
 		"--hsm", sealKind(), "--exec", `echo "$HIZO_ADDRS"`))
 	if out.code != 0 {
 		t.Fatalf("hizod dev: exit code %d\n%s", out.code, out.err)
