@@ -177,10 +177,11 @@ type Node struct {
 	gossip      *gossiper
 	preference  preference
 
-	logs   *logstore.Store
-	snaps  *fsm.Snapshots
-	notify chan bool // from Raft: whether this node leads now
-	meter  *nodeMeter
+	logs     *logstore.Store
+	parallel *parallelLog // logs, as Raft uses it
+	snaps    *fsm.Snapshots
+	notify   chan bool // from Raft: whether this node leads now
+	meter    *nodeMeter
 
 	servers   []*grpc.Server
 	joins     *joinServer
@@ -253,10 +254,12 @@ func Open(cfg Config) (_ *Node, err error) {
 	trans := raftTransport(cfg.Transport.Raft(), cfg.Logger)
 	undo = append(undo, func() { _ = trans.Close() })
 	n.catchUp.logs = n.logs
-	logs := keptLog{Store: n.logs, catchUp: n.catchUp, snapshot: n.snaps.Newest}
-	if n.raft, err = raft.NewRaft(rc, n.store, logs, n.logs, n.snaps, snapshotSender{trans, n.catchUp}); err != nil {
+	n.parallel = &parallelLog{twoStepLog: keptLog{Store: n.logs, catchUp: n.catchUp, snapshot: n.snaps.Newest}, halt: n.cfg.halt}
+	sender := parallelTransport{snapshotSender{trans, n.catchUp}, n.parallel}
+	if n.raft, err = raft.NewRaft(rc, n.store, n.parallel, n.logs, parallelSnapshots{n.snaps, n.parallel}, sender); err != nil {
 		return nil, fmt.Errorf("start raft: %w", err)
 	}
+	n.parallel.raft.Store(n.raft)
 	n.proposer = newProposer(n.raft, func() int64 { return cfg.Clock().UnixMilli() }, n.leaderInfo, n.IsLeader)
 	n.handover.proposer = n.proposer
 	n.serve()
@@ -313,7 +316,7 @@ func (n *Node) Close(ctx context.Context) error {
 	n.wg.Wait()
 	n.peers.close()
 	n.keys.close()
-	return errors.Join(err, n.store.Close(), n.logs.Close())
+	return errors.Join(err, n.parallel.flush(), n.store.Close(), n.logs.Close())
 }
 
 // Keys returns the part of the node that keeps the cluster's keys.

@@ -74,17 +74,19 @@ type world struct {
 	dutyOpens bool // duty opens the proposer
 }
 
-// simNode is a node. Its log survives crashes, because the real one syncs each entry. Of its state, the synced data survives,
+// simNode is a node. Of its log, the finished appends survive a crash. Of its state, the synced data survives,
 // and a part of the rest.
 type simNode struct {
 	number int
 	id     raft.ServerID
 	fs     *vfs.MemFS
-	log    simLog
+	log    *simLog
+	halted atomic.Bool  // a write to its log has ended the process
 	ahead  atomic.Int64 // of its clock, in nanoseconds
 
 	store    *fsm.Store
 	raft     *raft.Raft
+	parallel *parallelLog
 	trans    *raft.InmemTransport
 	proposer *proposer
 	stop     chan struct{}
@@ -94,24 +96,17 @@ type simNode struct {
 
 func (n *simNode) now() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) }
 
-// simLog is slow, like a disk, so that other things happen between two entries.
-type simLog struct{ *raft.InmemStore }
-
-func (l simLog) StoreLogs(entries []*raft.Log) error {
-	time.Sleep(time.Duration(rand.IntN(2000)) * time.Microsecond)
-	return l.InmemStore.StoreLogs(entries)
-}
-
 func newWorld(t *testing.T, seed uint64, size int) *world {
 	w := &world{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), log: slog.New(slog.DiscardHandler), cut: map[[2]int]bool{}, begun: time.Now()}
 	for i := range size {
-		w.nodes = append(w.nodes, &simNode{number: i, id: raft.ServerID(fmt.Sprintf("n%d", i+1)), fs: vfs.NewCrashableMem(), log: simLog{raft.NewInmemStore()}})
+		w.nodes = append(w.nodes, &simNode{number: i, id: raft.ServerID(fmt.Sprintf("n%d", i+1)), fs: vfs.NewCrashableMem(), log: &simLog{InmemStore: raft.NewInmemStore()}})
 	}
 	return w
 }
 
 // start starts a node with the data that it has. Clients see it when it is ready.
 func (w *world) start(n *simNode, bootstrap bool) {
+	n.log.off.Store(false)
 	halt := func(err error) { w.t.Errorf("%s halts: %v", n.id, err) }
 	store, err := fsm.Open(fsm.Options{Dir: "state", FS: n.fs, Logger: w.log, Halt: halt})
 	if err != nil {
@@ -140,10 +135,13 @@ func (w *world) start(n *simNode, bootstrap bool) {
 			w.t.Fatal(err)
 		}
 	}
-	r, err := raft.NewRaft(rc, store, n.log, n.log, snaps, newAppendGuard(trans))
+	n.parallel = &parallelLog{twoStepLog: n.log, halt: func(error) { n.halted.Store(true) }}
+	sender := parallelTransport{newAppendGuard(checkedAnswers{trans, w}), n.parallel}
+	r, err := raft.NewRaft(rc, checkedState{store, w.t, n}, mortalLog{n.parallel}, n.log, parallelSnapshots{snaps, n.parallel}, sender)
 	if err != nil {
 		w.t.Fatal(err)
 	}
+	n.parallel.raft.Store(r)
 	p := newProposer(r, func() int64 { return n.now().UnixMilli() }, func() LeaderInfo {
 		_, id := r.LeaderWithID()
 		return LeaderInfo{ID: string(id)}
@@ -225,6 +223,7 @@ func (w *world) crash(n *simNode) {
 		return
 	}
 	n.up = false
+	n.log.off.Store(true)
 	for _, o := range w.nodes {
 		if o != n && o.up {
 			o.trans.Disconnect(raft.ServerAddress(n.id))
@@ -238,6 +237,7 @@ func (w *world) crash(n *simNode) {
 	if err := n.raft.Shutdown().Error(); err != nil {
 		w.t.Error(err)
 	}
+	_ = n.parallel.flush() // an append that was under way is lost
 	n.proposer.shutdown()
 	close(n.stop)
 	n.wg.Wait()
@@ -314,6 +314,10 @@ func (w *world) fault() {
 				n, i = o, o.number
 			}
 		}
+	}
+	if w.rng.IntN(3) == 0 { // the fault meets an append that takes long
+		n.log.hang.Store(w.rng.Int64N(int64(1500 * time.Millisecond)))
+		time.Sleep(100 * time.Millisecond)
 	}
 	switch w.rng.IntN(6) {
 	case 0, 1: // one node is cut off

@@ -238,4 +238,64 @@ func (g *appendGuard) EncodePeer(id raft.ServerID, address raft.ServerAddress) [
 		edits: []edit{{"fsm/apply.go", "import (\n", "import (\n	\"strings\"\n"}, {"fsm/apply.go", "		o := t.lookup(reads[i].Object)\n		index := uint64(0)\n", "		if strings.HasPrefix(reads[i].Object, \"token/\") {\n			continue\n		}\n		o := t.lookup(reads[i].Object)\n		index := uint64(0)\n"}},
 		test:  []string{"./cluster", "-run", "TestSim$", "-sim.seeds=150"}, says: `revocation`,
 	},
+	{
+		name: "follower-answers-early", promise: "3: an acknowledged write is durable",
+		edits: []edit{{"cluster/parallellog.go", "len(entries) == 0 || !l.leads()", "len(entries) == 0 || l.raft.Load() == nil"}},
+		test:  []string{"./cluster", "-run", "TestSim$", "-sim.seeds=20"}, says: `durability`,
+	},
+	{
+		name: "only-voter-commits-early", promise: "3: an acknowledged write is durable",
+		edits: []edit{{"cluster/parallellog.go", "voters >= 2", "voters >= 1"}},
+		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
+	},
+	{
+		name: "configuration-commits-early", promise: "3: an acknowledged write is durable",
+		edits: []edit{{"cluster/parallellog.go", "return e.Type != raft.LogCommand", "return false"}},
+		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
+	},
+	{
+		name: "answer-before-own-disk", promise: "3: an acknowledged write is durable",
+		edits: []edit{{"cluster/parallellog.go", "return t.log.await(args.Entries[len(args.Entries)-1].Index)", "return nil"}},
+		test:  []string{"./cluster", "-run", "TestSim$", "-sim.seeds=20"}, says: `durability`,
+	},
+	{
+		name: "deposed-reads-unwritten", promise: "3: an acknowledged write is durable",
+		edits: []edit{{"cluster/parallellog.go", "w != nil && l.leads()", "w != nil"}},
+		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
+	},
+	{
+		name: "room-not-checked", promise: "3: an acknowledged write is durable",
+		edits: []edit{{"cluster/parallellog.go", "l.Prepare(entries)", "true, error(nil)"}},
+		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
+	},
+	{
+		name: "lost-write-ignored", promise: "3: an acknowledged write is durable",
+		edits: []edit{{"cluster/parallellog.go", "w.err = l.StorePrepared(entries);", "_ = l.StorePrepared(entries);"}},
+		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
+	},
+	{
+		name: "appends-pipelined", promise: "3: an acknowledged write is durable",
+		edits: []edit{{"cluster/appendguard.go", "(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {\n\treturn nil, raft.ErrPipelineReplicationNotSupported", "(id raft.ServerID, to raft.ServerAddress) (raft.AppendPipeline, error) {\n\treturn g.raftRPC.AppendEntriesPipeline(id, to)"}},
+		test:  []string{"./cluster", "-run", "TestSim$", "-sim.seeds=20"}, says: `durability`,
+	},
+	{
+		name: "snapshot-overtakes-append", promise: "3: an acknowledged write is durable",
+		edits: []edit{{"cluster/parallellog.go", "s.log.flush()", "s.log.await(0)"}},
+		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
+	},
+	{
+		name: "journal-overwritten-early", promise: "3: an acknowledged write is durable",
+		edits: []edit{{"cluster/logstore/journal.go", "j.awaitMove(); j.behind {", "j.awaitMove(); false {"}},
+		test:  []string{"./cluster/logstore", "-run", "TestFailedMove"}, says: `the log is|full journal|not found`,
+	},
+	{
+		name: "journal-anchor-first", promise: "3: an acknowledged write is durable",
+		edits: []edit{{"cluster/logstore/journal.go", "\tif len(entries) > 0 {\n", "\tif _ = j.backend.Set(keyAnchor, head.encode()); len(entries) > 0 {\n"}},
+		test:  []string{"./cluster/logstore", "-run", "TestPowerCut"}, says: `the log is|full journal|not found`,
+	},
+	{
+		name: "journal-keeps-failed-append", promise: "3: an acknowledged write is durable",
+		edits: []edit{{"cluster/logstore/journal.go", "undo := j.skipRecord()", "undo := j.empty()"}},
+		test:  []string{"./cluster/logstore", "-run", "TestFailedJournalWrite"}, says: `the log is|full journal|not found`,
+	},
 }

@@ -153,6 +153,13 @@ func (j *journal) StoreLogs(entries []*raft.Log) error {
 	return nil
 }
 
+// fits reports whether a record of this size can be written without help from bbolt, which may need more disk space.
+func (j *journal) fits(size int) bool {
+	j.writing.Lock()
+	defer j.writing.Unlock()
+	return j.file != nil && j.used+size <= (j.head.size-block)/2
+}
+
 // changeHalves waits until the other half is free, and has the entries of this one moved.
 func (j *journal) changeHalves() error {
 	if _ = j.awaitMove(); j.behind {

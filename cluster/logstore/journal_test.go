@@ -301,3 +301,22 @@ func FuzzJournal(f *testing.F) {
 		}
 	})
 }
+
+// Prepare promises space only where bbolt is not needed, and refuses while the disk is full.
+func TestPrepare(t *testing.T) {
+	var room error
+	s := open(t, path(t), Config{Room: func(int) error { return room }})
+	expect := func(size int, want bool) {
+		t.Helper()
+		if got, err := s.Prepare([]*raft.Log{entry(9, 1, strings.Repeat("x", size))}); got != want || !errors.Is(err, room) {
+			t.Errorf("%d bytes: %v, %v", size, got, err)
+		}
+	}
+	expect(1, false)
+	must(t, s.journal.create(smallJournal))
+	expect(1, true)
+	appendEach(t, s, 1, 3)
+	expect(block, false)
+	room = errDisk
+	expect(1, false)
+}

@@ -181,12 +181,26 @@ func (s *Store) StoreLogs(entries []*raft.Log) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	if err := s.settle(); err != nil {
+	if _, err := s.Prepare(entries); err != nil {
 		return err
+	}
+	return s.StorePrepared(entries)
+}
+
+// Prepare is the first step of StoreLogs, for one or more entries. It appends nothing, and refuses entries for which the disk has no
+// room. It reports whether the journal has reserved space for them. Then only a fault of the disk lets StorePrepared fail.
+func (s *Store) Prepare(entries []*raft.Log) (reserved bool, err error) {
+	if err := s.settle(); err != nil {
+		return false, err
 	}
 	if err := s.roomFor(entries); err != nil {
-		return err
+		return false, err
 	}
+	return s.journal.fits(recordSize(entries) + len(entries)*sumSize), nil
+}
+
+// StorePrepared is the second step of StoreLogs. No other append may come between the steps.
+func (s *Store) StorePrepared(entries []*raft.Log) error {
 	return s.guard("append to", func() error {
 		begin := time.Now()
 		err := s.cache.StoreLogs(seal(entries))

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// directFile writes past the page cache, and syncs in the same system call. That takes less processor time than a write and an
+// directFile writes past the page cache, and syncs in the same system call. That takes a little less processor time than a write and an
 // fdatasync (BenchmarkSyncedWrite).
 type directFile struct{ *os.File }
 

@@ -1,0 +1,219 @@
+package cluster
+
+import (
+	"errors"
+	"math/rand/v2"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hizo/hizo/fsm"
+)
+
+var errPowerCut = errors.New("the disk has no power")
+
+// simLog is a log on a disk. Appends take time, so that other things happen meanwhile. An append that has not ended when the power
+// is cut is lost.
+type simLog struct {
+	*raft.InmemStore
+	off, full atomic.Bool
+	hang      atomic.Int64 // how many ns longer the next append takes
+	synced    sync.Map     // index and term of each entry that was ever on the disk
+}
+
+func (l *simLog) had(e *raft.Log) bool {
+	_, ok := l.synced.Load([2]uint64{e.Index, e.Term})
+	return ok
+}
+
+func (l *simLog) Prepare([]*raft.Log) (bool, error) {
+	if l.full.Load() {
+		return false, ErrDiskFull
+	}
+	return true, nil
+}
+
+func (l *simLog) StorePrepared(entries []*raft.Log) error { return l.StoreLogs(entries) }
+func (l *simLog) StoreLog(entry *raft.Log) error          { return l.StoreLogs([]*raft.Log{entry}) }
+
+func (l *simLog) StoreLogs(entries []*raft.Log) error {
+	if l.full.Load() {
+		return ErrDiskFull
+	}
+	time.Sleep(time.Duration(l.hang.Swap(0)) + time.Duration(rand.IntN(2000))*time.Microsecond)
+	if l.off.Load() {
+		return errPowerCut
+	}
+	for _, e := range entries {
+		l.synced.Store([2]uint64{e.Index, e.Term}, true)
+	}
+	return l.InmemStore.StoreLogs(entries)
+}
+
+// mortalLog ends a goroutine that waited for an entry when the power was cut. Raft would panic, and end the other nodes too.
+type mortalLog struct{ raft.LogStore }
+
+func (l mortalLog) GetLog(index uint64, entry *raft.Log) error {
+	err := l.LogStore.GetLog(index, entry)
+	if errors.Is(err, errPowerCut) {
+		runtime.Goexit()
+	}
+	return err
+}
+
+// checkedState and checkedAnswers check together that a committed entry is on the disks of all nodes that Raft has counted.
+type checkedState struct {
+	*fsm.Store
+	t *testing.T
+	n *simNode
+}
+
+func (s checkedState) Apply(e *raft.Log) any {
+	if !s.n.log.had(e) {
+		s.t.Errorf("durability: %s applies entry %d, which is not on its disk", s.n.id, e.Index)
+	}
+	return s.Store.Apply(e)
+}
+
+type checkedAnswers struct {
+	raftRPC
+	w *world
+}
+
+func (c checkedAnswers) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	err := c.raftRPC.AppendEntries(id, to, args, resp)
+	for _, n := range c.w.nodes {
+		for _, e := range args.Entries {
+			if n.id == id && err == nil && resp.Success && !n.log.had(e) {
+				c.w.t.Errorf("durability: %s acknowledges entry %d, which is not on its disk", id, e.Index)
+			}
+		}
+	}
+	return err
+}
+
+// TestSimLeadersDisk brings about the moments that the rules of parallelLog are for, and that random faults rarely hit. In each,
+// the leader's next append takes a second.
+func TestSimLeadersDisk(t *testing.T) {
+	for name, scene := range map[string]func(diskScene){
+		"followers write meanwhile": diskScene.followersWrite,
+		"power cut":                 diskScene.powerCut,
+		"one voter":                 diskScene.oneVoter,
+		"deposed":                   diskScene.deposed,
+		"snapshot":                  diskScene.snapshot,
+		"full":                      diskScene.full,
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := diskScene{world: newWorld(t, 1, 3)}
+				for _, n := range s.nodes {
+					s.start(n, true)
+					defer s.crash(n)
+				}
+				s.found()
+				time.Sleep(100 * time.Millisecond)
+				for _, n := range s.nodes {
+					if n.raft.State() == raft.Leader {
+						s.leader = n
+					} else {
+						s.others = append(s.others, n)
+					}
+				}
+				s.leader.log.hang.Store(int64(time.Second))
+				scene(s)
+			})
+		})
+	}
+}
+
+type diskScene struct {
+	*world
+	leader *simNode
+	others []*simNode
+}
+
+// propose returns when the followers have had the time to store the entry.
+func (s diskScene) propose() (*raft.Log, raft.ApplyFuture) {
+	r, record := s.leader.raft, fsm.EncodeCommand(simLogin(s.requestID(), "s"))
+	e := &raft.Log{Index: r.LastIndex() + 1, Term: r.CurrentTerm(), Data: fsm.EncodeEntry(fsm.Entry{Time: time.Now().UnixMilli(), Records: [][]byte{record}})}
+	future := r.Apply(e.Data, 0)
+	time.Sleep(20 * time.Millisecond)
+	return e, future
+}
+
+func (s diskScene) followersWrite() {
+	e, future := s.propose()
+	if !s.others[0].log.had(e) || s.leader.log.had(e) {
+		s.t.Error("the followers wait for the leader's disk")
+	}
+	if err := future.Error(); err != nil {
+		s.t.Error(err)
+	}
+}
+
+// The leader comes back without an entry that it has sent, and gets it from its successor.
+func (s diskScene) powerCut() {
+	e, future := s.propose()
+	s.leader.log.off.Store(true)
+	time.Sleep(2 * time.Second)
+	s.crash(s.leader)
+	if future.Error() == nil || s.leader.log.had(e) || !s.leader.halted.Load() {
+		s.t.Error("durability: the leader went on after its write was lost")
+	}
+	s.start(s.leader, false)
+	time.Sleep(5 * time.Second)
+	if !s.leader.log.had(e) {
+		s.t.Error("the former leader did not get its entry back")
+	}
+	s.judge()
+}
+
+// The others stay as members without a vote. So the leader commits alone, beginning with the entry that takes the last vote away.
+func (s diskScene) oneVoter() {
+	for _, n := range s.others {
+		if err := s.leader.raft.DemoteVoter(n.id, 0, 0).Error(); err != nil ||
+			!s.leader.log.had(&raft.Log{Index: s.leader.raft.LastIndex(), Term: s.leader.raft.CurrentTerm()}) {
+			s.t.Errorf("durability: a configuration is in force that is not on the leader's disk: %v", err)
+		}
+		s.leader.log.hang.Store(int64(time.Second))
+	}
+	if _, future := s.propose(); future.Error() != nil {
+		s.t.Error(future.Error())
+	}
+	_ = s.leader.raft.Shutdown().Error() // crash would wait for ever for the only voter to step down
+}
+
+// A successor sends the leader the entry that it is still writing.
+func (s diskScene) deposed() {
+	e, _ := s.propose()
+	id, to := []byte(s.others[0].id), s.leader.trans.LocalAddr()
+	_, successor := raft.NewInmemTransportWithTimeout("", time.Minute)
+	successor.Connect(to, s.leader.trans)
+	var resp raft.AppendEntriesResponse
+	err := checkedAnswers{successor, s.world}.AppendEntries(s.leader.id, to, &raft.AppendEntriesRequest{
+		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: id, Addr: id},
+		Term:      e.Term + 1, PrevLogEntry: e.Index - 1, PrevLogTerm: e.Term, Entries: []*raft.Log{e},
+	}, &resp)
+	if err != nil || !resp.Success {
+		s.t.Errorf("append: %v, %+v", err, resp)
+	}
+}
+
+func (s diskScene) snapshot() {
+	e, _ := s.propose()
+	if err := s.leader.raft.Snapshot().Error(); err != nil || !s.leader.log.had(e) {
+		s.t.Errorf("durability: a snapshot has overtaken an append: %v", err)
+	}
+}
+
+func (s diskScene) full() {
+	s.leader.log.full.Store(true)
+	if e, future := s.propose(); s.others[0].log.had(e) || s.leader.halted.Load() || !errors.Is(future.Error(), ErrDiskFull) {
+		s.t.Error("durability: the leader has taken an entry for which it has no room")
+	}
+}
