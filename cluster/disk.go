@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/hizo/hizo/cluster/logstore"
 )
 
 // A node must stop writing before its disk is full. If an append to the log fails, the leader's term ends with unknown
@@ -22,7 +24,7 @@ import (
 //	                       follower goes on.
 //	free  < reserve / 8    The node deletes the ballast, and uses its space.
 //	avail < reserve / 4    Full: the node appends no commands to its log. Raft sends them again later. The node still votes, which
-//	                       takes a few bytes.
+//	                       takes a few bytes. With a reserve below 24 MiB, this limit is up to 2 MiB higher.
 //	avail > reserve * 9/8  The node works normally again, and makes the ballast again.
 //
 // The node measures the free space every diskEvery, and after each 1/64 of the reserve that it appends to the log. A record is
@@ -132,7 +134,9 @@ func (d *disk) look() DiskStatus {
 		mark += d.reserve / 8 // so that the state does not change back and forth when small files are deleted
 	}
 	now.Low = now.Free < mark
-	now.Full = now.Free < d.reserve/4 || was.Full && now.Free < d.reserve*3/8
+	// Entries in the journal take their space in the database later. A quarter of a small reserve has no room to spare for them.
+	full := max(d.reserve/4, min(leastReserve/4+logstore.JournalBytes, d.reserve*3/8))
+	now.Full = now.Free < full || was.Full && now.Free < full+d.reserve/8
 	switch {
 	case !now.Low && d.held == 0:
 		d.hold()

@@ -49,7 +49,7 @@ const journalLevel = 4
 // startJournal gives the log a journal, once the feature level on this node's disk keeps older builds from starting.
 func (n *Node) startJournal() {
 	for n.ctx.Err() == nil && !n.logs.HasJournal() {
-		if changed := n.store.Changed(); n.store.Level() < journalLevel {
+		if changed := n.store.Changed(); n.store.Level() < journalLevel || n.disk.Status().Low {
 			select {
 			case <-changed:
 				Pause(n.ctx, followEvery)

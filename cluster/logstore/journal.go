@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// journalHalf is the size of each half of a new journal. It bounds the memory of unmoved entries, and how long a move keeps the
-	// disk busy.
-	journalHalf = 1 << 20
+	// JournalBytes is the size of both halves of a new journal. It bounds the memory and the disk space that unmoved entries need,
+	// and how long a move keeps the disk busy.
+	JournalBytes = 2 << 20
 	// leastBuffer is large enough that Go aligns the buffer to a page, as direct writes need it.
 	leastBuffer = 64 << 10
 )
@@ -51,7 +51,7 @@ type journal struct {
 // UseJournal has appends go through a journal, from now on and after each later Open. Builds without a journal can't open the log
 // afterwards. After an error the log works as before, and the call may be repeated.
 func (s *Store) UseJournal() error {
-	if err := s.guard("add a journal to", func() error { return s.journal.create(block + 2*journalHalf) }); err != nil {
+	if err := s.guard("add a journal to", func() error { return s.journal.create(block + JournalBytes) }); err != nil {
 		return fmt.Errorf("create the journal of raft log %s: %w", s.path, err)
 	}
 	return nil
