@@ -21,6 +21,7 @@ var errPowerCut = errors.New("the disk has no power")
 // is cut is lost.
 type simLog struct {
 	*raft.InmemStore
+	snapshot  func() (index, term uint64) // the newest
 	off, full atomic.Bool
 	hang      atomic.Int64 // how many ns longer the next append takes
 	synced    sync.Map     // index and term of each entry that was ever on the disk
@@ -29,6 +30,19 @@ type simLog struct {
 func (l *simLog) had(e *raft.Log) bool {
 	_, ok := l.synced.Load([2]uint64{e.Index, e.Term})
 	return ok
+}
+
+// GetLog answers for the newest snapshot if the log does not, as logstore.Store does. Otherwise a follower whose log goes on behind
+// the snapshot would be sent this snapshot for ever (raft issue 697).
+func (l *simLog) GetLog(index uint64, entry *raft.Log) error {
+	if at, term := l.snapshot(); index <= at && (l.InmemStore.GetLog(at, entry) != nil || entry.Term != term) {
+		if index < at {
+			return raft.ErrLogNotFound
+		}
+		*entry = raft.Log{Index: at, Term: term, Type: raft.LogNoop}
+		return nil
+	}
+	return l.InmemStore.GetLog(index, entry)
 }
 
 func (l *simLog) Prepare([]*raft.Log) (bool, error) {
