@@ -32,6 +32,15 @@ func (l *simLog) had(e *raft.Log) bool {
 	return ok
 }
 
+// open deletes a log that ends before the newest snapshot, as logstore.Open does.
+func (l *simLog) open(snapshot func() (index, term uint64)) {
+	l.snapshot = snapshot
+	at, _ := snapshot()
+	if last, _ := l.LastIndex(); last < at {
+		_ = l.DeleteRange(1, at) // an InmemStore does not fail
+	}
+}
+
 // GetLog answers for the newest snapshot if the log does not, as logstore.Store does. Otherwise a follower whose log goes on behind
 // the snapshot would be sent this snapshot for ever (raft issue 697).
 func (l *simLog) GetLog(index uint64, entry *raft.Log) error {

@@ -116,7 +116,7 @@ func (w *world) start(n *simNode, bootstrap bool) {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	n.log.snapshot = snaps.Newest
+	n.log.open(snaps.Newest)
 	notify := make(chan bool, 8)
 	rc, err := raftConfig(Config{ID: string(n.id), Profile: LAN, Logger: w.log}, notify)
 	if err != nil {

@@ -87,7 +87,7 @@ func (d *Disk) mount() error {
 	second := time.Second
 	_, err := fs.Mount(d.at, top, &fs.Options{
 		EntryTimeout: &second, AttrTimeout: &second,
-		MountOptions: fuse.MountOptions{FsName: "chaos", Name: "chaos", DirectMountStrict: true, DisableXAttrs: true, MaxWrite: 1 << 20},
+		MountOptions: fuse.MountOptions{DisableSplice: true, FsName: "chaos", Name: "chaos", DirectMountStrict: true, DisableXAttrs: true, MaxWrite: 1 << 20},
 	})
 	if err != nil {
 		return fmt.Errorf("mount a disk at %s: %w", d.at, err)
