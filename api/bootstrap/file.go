@@ -15,6 +15,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
 )
 
 const maxSize = 4 << 10
@@ -89,7 +90,7 @@ func Read(path string) (File, error) {
 	if err != nil {
 		return File{}, fmt.Errorf("bootstrap file: %w", err)
 	}
-	if st.Mode().Perm()&0o077 != 0 {
+	if st.Mode().Perm()&0o077 != 0 && runtime.GOOS != "windows" { // Windows has no modes
 		return File{}, fmt.Errorf("bootstrap file %s: %w", path, ErrPermissions)
 	}
 	data, err := io.ReadAll(io.LimitReader(h, maxSize))

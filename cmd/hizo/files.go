@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"syscall"
 
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
@@ -53,9 +52,7 @@ func writeOver(path string, data []byte, mode os.FileMode) error {
 	}
 	return atomicfile.Replace(path, func(f *os.File) error {
 		if old != nil {
-			if st, ok := old.Sys().(*syscall.Stat_t); ok {
-				_ = f.Chown(int(st.Uid), int(st.Gid)) // only root may; otherwise the file is ours, as after an editor
-			}
+			atomicfile.CopyAccess(f, path)
 		}
 		_, err := f.Write(data)
 		return errors.Join(err, f.Chmod(mode))
@@ -64,7 +61,7 @@ func writeOver(path string, data []byte, mode os.FileMode) error {
 
 // writeNew writes a file that must not exist yet.
 func writeNew(path string, data []byte, mode os.FileMode) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	f, err := atomicfile.Create(path, mode)
 	if err != nil {
 		return err
 	}

@@ -19,6 +19,9 @@ func TestCommandsStandInTheFileOfTheirName(t *testing.T) {
 	}
 	fileOf := map[string]string{} // by type
 	for _, path := range files {
+		if strings.HasSuffix(path, "_windows.go") {
+			continue
+		}
 		parsed, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)

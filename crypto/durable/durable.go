@@ -12,25 +12,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"syscall"
 )
 
 // WriteFile replaces the content of a file. Only the file's owner can read it. The caller makes sure that a file has one writer
 // at a time.
 func WriteFile(path string, content []byte) error {
 	return write(path, content, func(*os.File) error { return nil })
-}
-
-// Rewrite is WriteFile for an existing file that another program reads. The file keeps its owner, group and mode.
-func Rewrite(path string, content []byte) error {
-	info, err := os.Stat(path)
-	if err != nil {
-		return err
-	}
-	return write(path, content, func(f *os.File) error {
-		owner := info.Sys().(*syscall.Stat_t)
-		return errors.Join(f.Chown(int(owner.Uid), int(owner.Gid)), f.Chmod(info.Mode().Perm()))
-	})
 }
 
 func write(path string, content []byte, prepare func(*os.File) error) (err error) {

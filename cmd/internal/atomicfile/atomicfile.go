@@ -1,7 +1,8 @@
-// Package atomicfile replaces files in one step.
+// Package atomicfile replaces files in one step, and creates files that are private from their first byte.
 package atomicfile
 
 import (
+	"crypto/rand"
 	"errors"
 	"os"
 	"path/filepath"
@@ -10,7 +11,7 @@ import (
 // Replace puts a new file, which fill writes, in the place of path. After a crash, or when fill fails, path holds the
 // whole old file or the whole new one. The new file has mode 0600 unless fill changes it.
 func Replace(path string, fill func(*os.File) error) error {
-	tmp, err := os.CreateTemp(filepath.Dir(path), ".hizo-*") // mode 0600
+	tmp, err := Create(filepath.Join(filepath.Dir(path), ".hizo-"+rand.Text()), 0o600)
 	if err != nil {
 		return err
 	}
@@ -18,7 +19,7 @@ func Replace(path string, fill func(*os.File) error) error {
 	if err := errors.Join(fill(tmp), tmp.Sync(), tmp.Close()); err != nil {
 		return err
 	}
-	return os.Rename(tmp.Name(), path)
+	return rename(tmp.Name(), path)
 }
 
 // Write is Replace by data, in a file of mode 0600.

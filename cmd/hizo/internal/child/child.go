@@ -1,3 +1,5 @@
+//go:build unix
+
 // Package child runs commands as child processes, as a shell does. Each child has a process group of its own and gets the
 // terminal and the signals of this process. Its output can be masked.
 //

@@ -14,7 +14,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 )
 
 // GuardCommand is the hidden command that starts the guard. Its argument is the directory.
@@ -73,7 +72,7 @@ func (d *Dir) watch() error {
 	defer r.Close()
 	d.guard = &exec.Cmd{
 		Path: executable(), Args: []string{os.Args[0], GuardCommand, d.path}, Env: []string{}, Dir: "/",
-		Stdin: r, SysProcAttr: &syscall.SysProcAttr{Setsid: true},
+		Stdin: r, SysProcAttr: detached(),
 	}
 	if err := d.guard.Start(); err != nil {
 		w.Close()

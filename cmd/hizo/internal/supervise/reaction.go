@@ -2,12 +2,8 @@ package supervise
 
 import (
 	"errors"
-	"fmt"
-	"slices"
 	"strings"
 	"syscall"
-
-	"golang.org/x/sys/unix"
 )
 
 // Kind is what happens when values have changed. Files with values are updated in every case.
@@ -43,20 +39,4 @@ func ParseReaction(s string) (Reaction, error) {
 		return Reaction{Kind: Exec, Command: rest}, nil
 	}
 	return Reaction{}, errors.New("use none, restart, signal:NAME (such as signal:HUP) or exec:COMMAND")
-}
-
-// harmful are the signals that a command can't handle.
-var harmful = []syscall.Signal{unix.SIGKILL, unix.SIGSTOP}
-
-// ParseSignal reads "HUP" or "SIGHUP".
-func ParseSignal(name string) (syscall.Signal, error) {
-	upper := strings.ToUpper(name)
-	if !strings.HasPrefix(upper, "SIG") {
-		upper = "SIG" + upper
-	}
-	sig := unix.SignalNum(upper)
-	if sig == 0 || slices.Contains(harmful, sig) {
-		return 0, fmt.Errorf("%q is no signal that a command can handle: use a name such as HUP, USR1 or TERM", name)
-	}
-	return sig, nil
 }

@@ -20,8 +20,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
@@ -69,7 +67,7 @@ type supervision struct {
 // Run starts the command and returns how the last child ended. An error means that the command could not be started.
 func Run(ctx context.Context, cfg Config) (child.Status, error) {
 	if cfg.Stop == 0 {
-		cfg.Stop = unix.SIGTERM
+		cfg.Stop = syscall.SIGTERM
 	}
 	s := &supervision{Config: cfg}
 	if err := s.start(cfg.First); err != nil {
@@ -84,7 +82,7 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 		select {
 		case sig := <-s.Keeper.Signals():
 			switch sig {
-			case unix.SIGTERM, unix.SIGINT, unix.SIGQUIT, unix.SIGHUP:
+			case syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGHUP:
 				s.ending = true
 			}
 			s.Keeper.Forward(sig)
@@ -194,7 +192,7 @@ func (s *supervision) act(ctx context.Context) {
 		}
 	}
 	if s.OnChange.Kind == Signal {
-		s.Note("hizo: changed: %s: the command gets %s", names, unix.SignalName(s.OnChange.Signal))
+		s.Note("hizo: changed: %s: the command gets %s", names, signalName(s.OnChange.Signal))
 		s.child.Signal(s.OnChange.Signal)
 	} else if len(stale) == 0 {
 		s.Note("hizo: changed: %s", names)
@@ -250,8 +248,7 @@ func (s *supervision) reload(ctx context.Context, set *values.Set) {
 	run, cancel := context.WithTimeout(ctx, s.Grace)
 	hook := exec.CommandContext(run, "/bin/sh", "-c", s.OnChange.Command)
 	hook.Env = append(cmd.Env, "HIZO_CHILD_PID="+strconv.Itoa(s.child.Pid()))
-	hook.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	hook.Cancel = func() error { return unix.Kill(-hook.Process.Pid, unix.SIGKILL) }
+	cancelAsGroup(hook)
 	hook.WaitDelay = time.Second
 	out, closeOutput := masked(cmd, s.Output)
 	hook.Stdout, hook.Stderr = out, out

@@ -1,0 +1,210 @@
+// Package child runs a command on Windows, where no program can replace a process. This process stays as the parent.
+//
+//   - Ctrl-C reaches every process of the console. The command decides what follows, and this process waits for it.
+//   - If this process is killed, a job object ends the command and everything that the command has started.
+//   - If the command ends by itself, processes that it left go on, as they would without this parent.
+package child
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/windows"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/mask"
+)
+
+// Command is a command that is ready to start.
+type Command struct {
+	Path  string
+	Argv  []string
+	Env   []string       // of two names that differ only in case, the later one counts
+	Files []*os.File     // must be empty
+	Masks *mask.Patterns // must be nil
+}
+
+// StartError says why the system did not start a command.
+type StartError struct{ Err error }
+
+func (e *StartError) Error() string { return "start the command: " + e.Err.Error() }
+func (e *StartError) Unwrap() error { return e.Err }
+
+// Replace runs the command and ends this process with the command's exit code. It returns only if the start fails.
+func (c Command) Replace() error {
+	child, err := NewKeeper(Streams{os.Stdin, os.Stdout, os.Stderr}).Start(c)
+	if err == nil {
+		os.Exit(child.Status().Code)
+	}
+	return err
+}
+
+// isBatch reports whether cmd.exe runs the file. Windows ignores dots and blanks at the end of a name.
+func (c Command) isBatch() bool {
+	extension := strings.ToLower(filepath.Ext(strings.TrimRight(c.Path, ". ")))
+	return extension == ".bat" || extension == ".cmd"
+}
+
+// Check refuses arguments that would not arrive as they are. cmd.exe reads the arguments of a batch file again, and no quoting
+// holds in every batch file. The error does not show the argument, which may be a secret.
+func (c Command) Check() error {
+	if !c.isBatch() {
+		return nil
+	}
+	const why = "%s is a batch file, and cmd would read %q in %s as a variable or as syntax: run the program that the file starts"
+	if strings.Contains(c.Path, "%") {
+		return fmt.Errorf(why, c.Path, '%', "its path")
+	}
+	for n, arg := range c.Argv[1:] {
+		if i := strings.IndexAny(arg, "%!^&|<>\"\r\n"); i >= 0 {
+			return fmt.Errorf(why, c.Path, arg[i], fmt.Sprint("argument ", n+1))
+		}
+	}
+	return nil
+}
+
+// prepare turns the command into a process that can be started.
+func (c Command) prepare() (*exec.Cmd, error) {
+	if c.Masks != nil || len(c.Files) > 0 {
+		return nil, errors.New("masked output and open files are not available on Windows")
+	}
+	cmd := &exec.Cmd{Path: c.Path, Args: c.Argv, Env: append([]string{}, c.Env...)} // nil would mean our own environment
+	if !c.isBatch() {
+		return cmd, nil
+	}
+	system, err := windows.GetSystemDirectory()
+	if err != nil {
+		return nil, err
+	}
+	// /s removes exactly the outer quotes, so that both the path and the arguments may have blanks. /d skips AutoRun commands.
+	words := []string{`"` + filepath.FromSlash(c.Path) + `"`}
+	for _, arg := range c.Argv[1:] {
+		words = append(words, syscall.EscapeArg(arg))
+	}
+	cmd.Path = filepath.Join(system, "cmd.exe")
+	cmd.SysProcAttr = &syscall.SysProcAttr{CmdLine: `cmd.exe /d /s /c "` + strings.Join(words, " ") + `"`}
+	return cmd, c.Check()
+}
+
+// Status is how a child ended.
+type Status struct{ Code int }
+
+// ExitCode returns all 32 bits of the exit code.
+func (s Status) ExitCode() int { return s.Code }
+
+// Raise does nothing, because no signal ends a process on Windows.
+func (Status) Raise() {}
+
+func (s Status) String() string { return fmt.Sprintf("exited with %d", s.Code) }
+
+// Streams are the standard streams of this process.
+type Streams struct{ In, Out, Err *os.File }
+
+// Keeper starts a child, and keeps this process alive until the child has ended.
+type Keeper struct {
+	PassIgnored bool // has no meaning on Windows
+
+	streams Streams
+	signals chan os.Signal
+}
+
+// NewKeeper makes a Keeper. From now on Ctrl-C and Ctrl-Break don't end this process.
+func NewKeeper(s Streams) *Keeper {
+	k := &Keeper{streams: s, signals: make(chan os.Signal, 1)}
+	// After signal.Ignore, Ctrl-C would still end this process. SIGTERM means that the console window is closing.
+	signal.Notify(k.signals, os.Interrupt, syscall.SIGTERM)
+	return k
+}
+
+// Close stops catching the events of the console.
+func (k *Keeper) Close() { signal.Stop(k.signals) }
+
+// Signals returns the events of the console.
+func (k *Keeper) Signals() <-chan os.Signal { return k.signals }
+
+// Forward does nothing, because the console has told the child already.
+func (*Keeper) Forward(os.Signal) {}
+
+// Start starts a command.
+func (k *Keeper) Start(command Command) (*Child, error) {
+	cmd, err := command.prepare()
+	if err != nil {
+		return nil, err
+	}
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = k.streams.In, k.streams.Out, k.streams.Err
+	job, err := joinJob()
+	if err != nil {
+		return nil, fmt.Errorf("make the job object that ends the command together with this process: %w", err)
+	}
+	if err := cmd.Start(); err != nil {
+		return nil, errors.Join(&StartError{err}, limitJob(job, 0))
+	}
+	c := &Child{process: cmd.Process, done: make(chan struct{})}
+	go func() {
+		defer close(c.done)
+		_ = cmd.Wait() // the exit code tells the same
+		c.status = Status{cmd.ProcessState.ExitCode()}
+		_ = limitJob(job, 0) // if that fails, processes that the command left end with this one
+	}()
+	return c, nil
+}
+
+// joinJob puts this process into a new job object, so that children are members from their first instruction on. The handle stays
+// open. Windows closes it when this process ends, and then kills the members.
+func joinJob() (windows.Handle, error) {
+	job, err := windows.CreateJobObject(nil, nil)
+	if err != nil {
+		return 0, err
+	}
+	if err := limitJob(job, windows.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE); err != nil {
+		return 0, err
+	}
+	return job, windows.AssignProcessToJobObject(job, windows.CurrentProcess())
+}
+
+// limitJob sets the limits of a job object. A process may always ask to start outside of it: otherwise that start would fail.
+func limitJob(job windows.Handle, flags uint32) error {
+	var limits windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION
+	limits.BasicLimitInformation.LimitFlags = flags | windows.JOB_OBJECT_LIMIT_BREAKAWAY_OK
+	var pinner runtime.Pinner // the call takes the address as a number
+	pinner.Pin(&limits)
+	defer pinner.Unpin()
+	_, err := windows.SetInformationJobObject(job, windows.JobObjectExtendedLimitInformation, uintptr(unsafe.Pointer(&limits)), uint32(unsafe.Sizeof(limits)))
+	return err
+}
+
+// Child is a running command.
+type Child struct {
+	process *os.Process
+	done    chan struct{} // closed when status is set
+	status  Status
+}
+
+// Pid of the child.
+func (c *Child) Pid() int { return c.process.Pid }
+
+// Done is closed when the child has ended.
+func (c *Child) Done() <-chan struct{} { return c.done }
+
+// Status waits for the end of the child and returns how it ended.
+func (c *Child) Status() Status {
+	<-c.done
+	return c.status
+}
+
+// Signal has an effect only for SIGKILL.
+func (c *Child) Signal(sig syscall.Signal) { _ = c.process.Signal(sig) }
+
+// Stop kills the child, because Windows can't ask a single process to end.
+func (c *Child) Stop(syscall.Signal, time.Duration) Status {
+	c.Signal(syscall.SIGKILL)
+	return c.Status()
+}

@@ -1,0 +1,21 @@
+package supervise
+
+import (
+	"errors"
+	"os/exec"
+	"syscall"
+)
+
+// On Windows a supervision only waits for its command. Config.News is nil there, so nothing is signalled or reloaded.
+
+// ParseSignal accepts only "TERM", the default for stopping a command.
+func ParseSignal(name string) (syscall.Signal, error) {
+	if name != "TERM" {
+		return 0, errors.New("there are no signals on Windows: leave this flag out")
+	}
+	return syscall.SIGTERM, nil
+}
+
+func signalName(sig syscall.Signal) string { return sig.String() }
+
+func cancelAsGroup(*exec.Cmd) {}

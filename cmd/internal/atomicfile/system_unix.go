@@ -1,0 +1,26 @@
+//go:build unix
+
+package atomicfile
+
+import (
+	"os"
+	"syscall"
+)
+
+// Create opens a new file for reading and writing. It fails if the path exists.
+func Create(path string, mode os.FileMode) (*os.File, error) {
+	return os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, mode)
+}
+
+// Mkdir makes a directory that no other user can enter. It fails if the path exists.
+func Mkdir(path string) error { return os.Mkdir(path, 0o700) }
+
+// CopyAccess gives f the owner and group of another file. Only root may do that. Otherwise f stays ours, as after an editor.
+func CopyAccess(f *os.File, from string) {
+	var st syscall.Stat_t
+	if syscall.Stat(from, &st) == nil {
+		_ = f.Chown(int(st.Uid), int(st.Gid))
+	}
+}
+
+func rename(from, to string) error { return os.Rename(from, to) }

@@ -1,0 +1,86 @@
+package atomicfile
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/windows"
+)
+
+// Create opens a new file for reading and writing. It fails if the path exists. Windows has no modes: if mode gives nothing to
+// group and others, only this user and the system get access. Otherwise the file inherits the access list of its directory.
+func Create(path string, mode os.FileMode) (*os.File, error) {
+	if mode&0o077 != 0 {
+		return os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, mode)
+	}
+	name, attributes, err := private(path, "")
+	if err != nil {
+		return nil, &os.PathError{Op: "open", Path: path, Err: err}
+	}
+	h, err := windows.CreateFile(name, windows.GENERIC_READ|windows.GENERIC_WRITE, windows.FILE_SHARE_READ|windows.FILE_SHARE_WRITE,
+		attributes, windows.CREATE_NEW, windows.FILE_ATTRIBUTE_NORMAL|windows.FILE_FLAG_OPEN_REPARSE_POINT, 0)
+	if err != nil {
+		return nil, &os.PathError{Op: "open", Path: path, Err: err}
+	}
+	return os.NewFile(uintptr(h), path), nil
+}
+
+// Mkdir makes a directory whose content only this user and the system can reach. It fails if the path exists.
+func Mkdir(path string) error {
+	name, attributes, err := private(path, "OICI") // files and directories inherit the entries
+	if err == nil {
+		err = windows.CreateDirectory(name, attributes)
+	}
+	if err != nil {
+		return &os.PathError{Op: "mkdir", Path: path, Err: err}
+	}
+	return nil
+}
+
+// private returns the path for a system call, and an access list that inherits nothing (P) and gives all rights (FA) to this user
+// and the system (SY). The notation is Microsoft's SDDL; flags are those of both entries.
+func private(path, flags string) (*uint16, *windows.SecurityAttributes, error) {
+	user, err := windows.GetCurrentProcessToken().GetTokenUser()
+	if err != nil {
+		return nil, nil, err
+	}
+	descriptor, err := windows.SecurityDescriptorFromString(fmt.Sprintf("D:P(A;%[1]s;FA;;;%[2]s)(A;%[1]s;FA;;;SY)", flags, user.User.Sid))
+	if err != nil {
+		return nil, nil, err
+	}
+	name, err := windows.UTF16PtrFromString(path)
+	return name, &windows.SecurityAttributes{Length: uint32(unsafe.Sizeof(windows.SecurityAttributes{})), SecurityDescriptor: descriptor}, err
+}
+
+// CopyAccess gives f the access list of another file. If that fails, f keeps its own.
+func CopyAccess(f *os.File, from string) {
+	descriptor, err := windows.GetNamedSecurityInfo(from, windows.SE_FILE_OBJECT, windows.DACL_SECURITY_INFORMATION)
+	if err != nil || descriptor == nil {
+		return
+	}
+	list, _, err := descriptor.DACL()
+	if err != nil {
+		return
+	}
+	var inheritance windows.SECURITY_INFORMATION = windows.PROTECTED_DACL_SECURITY_INFORMATION
+	if control, _, err := descriptor.Control(); err == nil && control&windows.SE_DACL_PROTECTED == 0 {
+		inheritance = windows.UNPROTECTED_DACL_SECURITY_INFORMATION
+	}
+	_ = windows.SetNamedSecurityInfo(f.Name(), windows.SE_FILE_OBJECT, windows.DACL_SECURITY_INFORMATION|inheritance, nil, nil, list, nil)
+}
+
+// renameFor is how long rename tries. Windows does not replace a file that another program, such as a virus scanner, has open.
+const renameFor = 2 * time.Second
+
+func rename(from, to string) error {
+	for deadline := time.Now().Add(renameFor); ; time.Sleep(20 * time.Millisecond) {
+		err := os.Rename(from, to)
+		busy := errors.Is(err, windows.ERROR_ACCESS_DENIED) || errors.Is(err, windows.ERROR_SHARING_VIOLATION)
+		if !busy || time.Now().After(deadline) {
+			return err
+		}
+	}
+}
