@@ -41,6 +41,7 @@ func (c *agentCmd) Run(s *session) error {
 		return c.show(s, job)
 	}
 	harden()
+	s.sweep()
 	ctx := s.ctx
 	if cfg.Command == nil { // otherwise the command gets the signals, and the agent ends with the command
 		var stop context.CancelFunc

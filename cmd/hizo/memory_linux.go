@@ -13,7 +13,7 @@ import (
 func harden() { _ = unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) } // if the kernel refuses, go on without
 
 // memoryFile makes a read-only file in memory, without a name. It is gone when its last descriptor is closed.
-func memoryFile(label string, content []byte) (*os.File, error) {
+func memoryFile(label string, content []byte, mode os.FileMode) (*os.File, error) {
 	fd, err := unix.MemfdCreate("hizo-"+label, unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
 		return nil, fmt.Errorf("make a file in memory: %w", err)
@@ -21,6 +21,9 @@ func memoryFile(label string, content []byte) (*os.File, error) {
 	f := os.NewFile(uintptr(fd), label)
 	if _, err := f.Write(content); err != nil {
 		return nil, errors.Join(fmt.Errorf("fill a file in memory: %w", err), f.Close())
+	}
+	if err := f.Chmod(mode); err != nil { // it begins as 0777, which ssh and libpq refuse
+		return nil, errors.Join(fmt.Errorf("set the mode of a file in memory: %w", err), f.Close())
 	}
 	const seals = unix.F_SEAL_SEAL | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_WRITE
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, seals); err != nil {

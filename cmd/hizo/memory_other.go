@@ -9,7 +9,7 @@ import (
 
 func harden() {}
 
-func memoryFile(string, []byte) (*os.File, error) {
+func memoryFile(string, []byte, os.FileMode) (*os.File, error) {
 	return nil, errors.New("files in memory exist on Linux only: use --env")
 }
 

@@ -32,7 +32,7 @@ type runCmd struct {
 	SecretFile []string `sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value into a file in memory (tmpfs), and its path into the variable. The file is removed when the command ends."`
 	SecretFD   []string `name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an open file without a name, and its path (/proc/self/fd/N) in the variable."`
 	SecretDir  string   `type:"path" placeholder:"DIR" help:"Directory in memory (tmpfs) for --secret-file (default: XDG_RUNTIME_DIR, /run/user/UID or /dev/shm)."`
-	SecretMode string   `default:"0400" placeholder:"MODE" help:"File mode for --secret-file."`
+	SecretMode string   `default:"0400" placeholder:"MODE" help:"File mode for --secret-file and --secret-fd."`
 
 	Pristine      bool `help:"Pass no variables of this environment to the command, only those set here."`
 	AllowReserved bool `help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that decide what runs."`
@@ -48,7 +48,7 @@ type runCmd struct {
 	jobLogin
 	Execution string `placeholder:"TEXT" help:"Name of this run in the audit log (default: the command's name)."`
 
-	Command []string `arg:"" passthrough:"" name:"command" help:"The command and its arguments, after --."`
+	Command []string `arg:"" passthrough:"partial" name:"command" help:"The command and its arguments, after --."`
 }
 
 // Run checks everything that can be checked on this machine before it uses a one-time credential or starts anything.
@@ -72,19 +72,19 @@ func (c *runCmd) Run(s *session) error {
 		return s.cannotStart(argv[0], err)
 	}
 	harden()
+	s.sweep(c.SecretDir)
 	source, err := c.source(s, job.wants)
 	if err != nil {
 		return err
 	}
 	var status child.Status
-	if c.Hold {
-		defer func() { status.Raise() }() // after the consumer has left
-	}
+	defer func() { status.Raise() }() // after the consumer has left
 	defer s.closeSource(source)
 	set, err := source.Fetch(s.ctx)
 	if err != nil {
 		return err
 	}
+	job.warnOfReferences(set, s.note)
 	if !c.Mask && !job.wants.Consumer && !job.hasFiles() && !source.Leased() {
 		cmd, err := job.Command(set)
 		if err != nil {
@@ -137,7 +137,7 @@ func (c *runCmd) supervise(s *session, job *runJob, source *values.Cluster, set 
 		cfg.News = values.Follow(ctx, source, false, s.note)
 	}
 	cfg.Keeper = child.NewKeeper(child.Streams{In: s.stdin, Out: s.stdout, Err: s.stderr})
-	cfg.Keeper.PassIgnored = c.Hold
+	cfg.Keeper.PassIgnored = c.Hold || cfg.OnChange.Kind == supervise.Keep // other reactions may need these signals
 	defer cfg.Keeper.Close()
 	return supervise.Run(ctx, cfg)
 }

@@ -30,6 +30,19 @@ func (j *runJob) hasFiles() bool {
 	return slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asFile })
 }
 
+// warnOfReferences warns of references that reach the command as text.
+func (j *runJob) warnOfReferences(set *values.Set, note func(format string, args ...any)) {
+	inherited := slices.DeleteFunc(slices.Clone(j.inherited), func(entry string) bool {
+		return j.pristine || slices.ContainsFunc(j.vars, func(v variable) bool { return strings.HasPrefix(entry, v.name+"=") })
+	})
+	values.WarnOfReferences(j.argv, inherited, set, "pass it with --env or --env-file", note)
+	for _, v := range j.vars {
+		if value, ok := set.Get(v.name); ok && v.as != asVariable && values.Resolved(v.name, value.Bytes.Reveal()) != nil {
+			note("warning: the file of %s has a reference, which the command gets as text: references inside of values are not resolved", v.name)
+		}
+	}
+}
+
 // Live implements supervise.Job.
 func (j *runJob) Live(name string) bool {
 	return slices.ContainsFunc(j.vars, func(v variable) bool { return v.name == name && v.as == asFile })
@@ -100,7 +113,7 @@ func (j *runJob) add(cmd *child.Command, v values.Value) error {
 	case asFile:
 		return addVariable(cmd, v.Name, []byte(j.dir.Path(v.Name)))
 	case asDescriptor:
-		f, err := memoryFile(v.Name, v.Bytes.Reveal())
+		f, err := memoryFile(v.Name, v.Bytes.Reveal(), j.mode)
 		if err != nil {
 			return fmt.Errorf("%s: %w", v.Name, err)
 		}
@@ -158,3 +171,10 @@ type guardCmd struct {
 }
 
 func (c *guardCmd) Run(s *session) error { return ramdir.Guard(c.Dir, s.stdin) }
+
+// sweep removes the files that killed runs have left in memory.
+func (s *session) sweep(under ...string) {
+	if err := ramdir.Sweep(under...); err != nil {
+		s.note("warning: the files of a killed run could not be removed from memory: %v", err)
+	}
+}

@@ -199,6 +199,9 @@ func (a *Agent) update(ctx context.Context, set *values.Set, until time.Time) er
 		if changed {
 			a.log.Info("written", slog.String("file", f.Path))
 		}
+		if changed && f.unresolved {
+			a.log.Warn("the file has a reference as text: in a template, pass it to the function secret", slog.String("file", f.Path))
+		}
 		a.uses("file "+f.Path, f.inUse.Versions())
 	}
 	if a.socket != nil {
@@ -262,6 +265,9 @@ func (a *Agent) command(ctx context.Context, first *values.Set) result {
 	if err != nil {
 		return result{err: err}
 	}
+	values.WarnOfReferences(cfg.Argv, a.environ, first, "list it below variables", func(format string, args ...any) {
+		a.log.Warn(strings.TrimPrefix(fmt.Sprintf(format, args...), "warning: "))
+	})
 	keeper := child.NewKeeper(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
 	defer keeper.Close()
 	status, err := supervise.Run(ctx, supervise.Config{

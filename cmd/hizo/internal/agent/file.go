@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
@@ -25,6 +26,8 @@ type file struct {
 	FileConfig
 	environ []string    // of the reload command
 	inUse   *values.Set // the values that the file's reader has: written and, if configured, reloaded
+
+	unresolved bool // the content has a reference as text
 }
 
 // update writes the file and, if its content has changed, makes its reader reload it. The next update repeats a reload
@@ -35,6 +38,7 @@ func (f *file) update(ctx context.Context, set *values.Set) (changed bool, err e
 		return false, err
 	}
 	defer clear(content)
+	f.unresolved = values.Resolved(f.Path, content) != nil
 	changed, err = f.replace(content)
 	if err != nil {
 		return false, err
@@ -67,6 +71,9 @@ func (f *file) replace(content []byte) (changed bool, err error) {
 		_, err := tmp.Write(content)
 		return errors.Join(err, tmp.Chmod(f.mode))
 	})
+	if errors.Is(err, syscall.EBUSY) {
+		err = errors.New("a single mounted file can't be replaced: mount its directory instead, also in the containers that read it")
+	}
 	return err == nil, err
 }
 
@@ -102,7 +109,7 @@ func (r *ReloadConfig) run(ctx context.Context, environ []string) error {
 	cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
 	cmd.Env = environ
 	cmd.WaitDelay = time.Second
-	return cmd.Run()
+	return child.Run(cmd)
 }
 
 // maxPID bounds a pid file, in bytes.

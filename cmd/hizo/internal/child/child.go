@@ -89,6 +89,7 @@ type Child struct {
 	pid     int      // also the id of its process group
 	pty     *os.File // our end of the child's own terminal; nil: it has none
 	outputs outputs
+	started time.Time
 
 	exited chan struct{} // closed when the first process has ended and status is set
 	done   chan struct{} // closed when its output has been written, too
@@ -136,6 +137,7 @@ func (c *Child) watch() {
 			c.status = Status{Code: status.ExitStatus()}
 		}
 		leader = false
+		disown(c.pid)
 		_ = c.process.Release()
 		c.k.ended(c)
 		close(c.exited)

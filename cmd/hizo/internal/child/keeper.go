@@ -7,6 +7,7 @@ import (
 	"os/signal"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/creack/pty"
 	"golang.org/x/sys/unix"
@@ -22,6 +23,7 @@ type Keeper struct {
 
 	ignored []os.Signal
 	streams Streams
+	witness *witness
 	signals chan os.Signal
 	tty     *terminal // of this process; nil: there is none
 
@@ -57,13 +59,15 @@ func NewKeeper(s Streams) *Keeper {
 		}
 	}
 	signal.Notify(k.signals, caught()...)
-	becomeReaper()
+	reapOrphans(k.over)
+	k.witness = newWitness()
 	return k
 }
 
 // Close restores the terminal and stops catching signals.
 func (k *Keeper) Close() {
 	signal.Stop(k.signals)
+	k.witness.close()
 	close(k.over)
 	if k.tty != nil {
 		k.tty.close()
@@ -110,12 +114,18 @@ func (k *Keeper) Start(cmd Command) (*Child, error) {
 		defer signal.Notify(k.signals, k.ignored...) // the child may set a handler
 	}
 	env := append([]string{}, cmd.Env...) // for nil, the child would inherit the environment of this process
-	p, err := os.StartProcess(cmd.Path, cmd.Argv, &os.ProcAttr{Env: env, Files: files, Sys: attr})
+	err := own(func() (int, error) {
+		c.started = time.Now()
+		p, err := os.StartProcess(cmd.Path, cmd.Argv, &os.ProcAttr{Env: env, Files: files, Sys: attr})
+		if err == nil {
+			c.process, c.pid = p, p.Pid
+		}
+		return c.pid, err
+	})
 	if err != nil {
 		c.outputs.close()
 		return nil, &StartError{err}
 	}
-	c.process, c.pid = p, p.Pid
 	k.child = c
 	c.outputs.start(cmd.Masks)
 	if c.pty != nil && k.tty != nil && !k.keys {
@@ -167,7 +177,7 @@ func (k *Keeper) newest() *Child {
 	return k.child
 }
 
-// Forward passes a signal on to the child's group.
+// Forward passes a signal on to the child's group, unless the sender has signalled every process of the job.
 func (k *Keeper) Forward(sig os.Signal) {
 	n, ok := sig.(syscall.Signal)
 	c := k.newest()
@@ -187,7 +197,7 @@ func (k *Keeper) Forward(sig os.Signal) {
 	case n == unix.SIGCONT:
 		k.resume(c)
 		c.Signal(n)
-	default:
+	case !k.witness.saw(n, c.started):
 		c.Signal(n)
 	}
 }

@@ -7,9 +7,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// becomeReaper makes this process the parent of orphans that the child leaves, so that it can wait for their end.
-func becomeReaper() { _ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) }
-
 // quietly runs f on a thread with SIGTTOU blocked.
 func quietly(f func()) {
 	runtime.LockOSThread()

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func becomeReaper() {}
+func reapOrphans(<-chan struct{}) {}
 
 // quietly runs f with SIGTTOU ignored.
 func quietly(f func()) {

@@ -2,8 +2,8 @@
 // directory on a tmpfs.
 //
 // Failure model: Close removes the directory. If this process is killed before, its guard removes the directory: a second
-// process of the same program, which waits for the end of the first. The files stay only if both are killed. They are then
-// gone at the next boot. The kernel may write a tmpfs to swap.
+// process of the same program, which waits for the end of the first. The files stay only if both are killed. The next run
+// then removes them (Sweep). The kernel may write a tmpfs to swap.
 package ramdir
 
 import (
@@ -30,6 +30,7 @@ type Dir struct {
 	path  string
 	leash *os.File // the guard removes the directory when this is closed
 	guard *exec.Cmd
+	lock  *os.File // keeps Sweep away
 }
 
 // candidates returns the directories where a user normally has a tmpfs.
@@ -51,9 +52,13 @@ func New(under string) (*Dir, error) {
 		if err != nil {
 			continue
 		}
-		d := &Dir{path: path}
+		d := &Dir{}
+		if d.path, d.lock, err = hold(path); err != nil {
+			return nil, errors.Join(fmt.Errorf("lock %s: %w", path, err), os.Remove(path))
+		}
 		if err := d.watch(); err != nil {
-			return nil, errors.Join(fmt.Errorf("start the guard of %s: %w", path, err), os.RemoveAll(path))
+			d.lock.Close()
+			return nil, errors.Join(fmt.Errorf("start the guard of %s: %w", d.path, err), os.RemoveAll(d.path))
 		}
 		return d, nil
 	}
@@ -108,6 +113,7 @@ func (d *Dir) Remove(name string) error { return os.Remove(d.Path(name)) }
 // Close removes the directory.
 func (d *Dir) Close() error {
 	err := os.RemoveAll(d.path)
+	d.lock.Close()
 	d.leash.Close()
 	_ = d.guard.Wait() // it ends, because the leash is closed
 	return err

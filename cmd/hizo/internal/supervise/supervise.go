@@ -254,7 +254,7 @@ func (s *supervision) reload(ctx context.Context, set *values.Set) {
 	hook.Stdout, hook.Stderr = out, out
 	go func(ended chan<- error) {
 		defer cancel()
-		err := hook.Run()
+		err := child.Run(hook)
 		closeOutput()
 		ended <- err
 	}(s.reloaded)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"strings"
 
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
@@ -67,6 +68,22 @@ func Resolved(variable string, value []byte) error {
 		return fmt.Errorf("the value of %s has an unresolved reference: references count where the variable is declared, not inside of stored or sealed values", variable)
 	}
 	return nil
+}
+
+// WarnOfReferences warns of references that a command gets as text: in its arguments, or in inherited variables that set does not
+// replace. They are not resolved, because a stranger may have written them, as the title of a pull request for example.
+func WarnOfReferences(argv, inherited []string, set *Set, advice string, note func(format string, args ...any)) {
+	for _, entry := range inherited {
+		key, text, _ := strings.Cut(entry, "=")
+		if _, replaced := set.Get(key); !replaced && name.HasReference(text) {
+			note("warning: the variable %s has a reference, which the command gets as text: to get the value, %s", key, advice)
+		}
+	}
+	for i, arg := range argv {
+		if name.HasReference(arg) {
+			note("warning: argument %d has a reference, which the command gets as text: all users can see arguments, so use a variable or a file", i)
+		}
+	}
 }
 
 // Job names all values that one run gets.

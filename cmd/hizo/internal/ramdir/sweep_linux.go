@@ -1,0 +1,71 @@
+package ramdir
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// lockedSuffix ends the name of a directory that is locked as long as it is in use. A directory gets this name after its lock. So Sweep
+// takes neither one that is being made, nor one of an older release, which locks nothing.
+const lockedSuffix = ".locked"
+
+// hold locks a new directory until the returned file is closed, and returns the directory's new path.
+func hold(path string) (string, *os.File, error) {
+	f, err := lock(path)
+	if err != nil {
+		return "", nil, err
+	}
+	if err := os.Rename(path, path+lockedSuffix); err != nil {
+		f.Close()
+		return "", nil, err
+	}
+	return path + lockedSuffix, f, nil
+}
+
+func lock(path string) (*os.File, error) {
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
+}
+
+// Sweep removes the directories that killed runs have left, in the usual places and below the given ones. It removes those of this
+// user, and for root those of all users.
+func Sweep(under ...string) error {
+	var errs []error
+	for _, dir := range append(candidates(), under...) {
+		entries, _ := os.ReadDir(dir) // most places don't exist
+		for _, e := range entries {
+			if strings.HasPrefix(e.Name(), prefix) && strings.HasSuffix(e.Name(), lockedSuffix) {
+				errs = append(errs, removeUnused(filepath.Join(dir, e.Name())))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func removeUnused(path string) error {
+	f, err := lock(path)
+	if err != nil {
+		return nil // in use, gone, or of another user
+	}
+	defer f.Close()
+	var st unix.Stat_t
+	if me := os.Geteuid(); unix.Fstat(int(f.Fd()), &st) != nil || me != 0 && int(st.Uid) != me {
+		return nil
+	}
+	if err := os.RemoveAll(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
