@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
@@ -143,10 +144,28 @@ func (s *auditService) Search(ctx context.Context, req *hizov1.SearchRequest) (*
 			return nil, err
 		}
 	}
+	if req.GetAction() != "" && out.GetNextBefore() == 0 {
+		if known := recordedActions(); !slices.Contains(known, req.GetAction()) {
+			out.KnownActions = known
+		}
+	}
 	if _, err := s.gate.Recheck(ctx, a, search); err != nil {
 		return nil, err
 	}
 	return out, nil
+}
+
+// recordedActions are the actions of policies, and those that no policy decides. The list only serves to point out mistyped
+// words: a search finds the records of an action that is missing here too.
+func recordedActions() []string {
+	all := strings.Fields(`access.approve access.enrol approve authenticate authorise backup backup.drop clock.jump cluster.clean-up
+		cluster.unseal genesis join keys.retire lease.admin lease.drop level.raise login operators.commit recover remove restore
+		root.rotate rotation.apply rotation.fail rotation.give-up rotation.grace rotation.promote rotation.retire rotation.stage
+		rotation.verify share.release unseal`)
+	for _, a := range policy.Actions() {
+		all = append(all, string(a))
+	}
+	return all
 }
 
 // searchPage reads records of the time in question, until the page is full or searchBudget is used up.

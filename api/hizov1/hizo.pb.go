@@ -3666,9 +3666,10 @@ func (x *SearchRequest) GetContinuation() []byte {
 
 type SearchResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Records       []*AuditRecord         `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`                          // newest first
-	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // 0: no more
-	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`          // for the request that continues at next_before
+	Records       []*AuditRecord         `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`                               // newest first
+	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"`      // 0: no more
+	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`               // for the request that continues at next_before
+	KnownActions  []string               `protobuf:"bytes,4,rep,name=known_actions,json=knownActions,proto3" json:"known_actions,omitempty"` // on the last page, if the action of the request is none of these
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3720,6 +3721,13 @@ func (x *SearchResponse) GetNextBefore() uint64 {
 func (x *SearchResponse) GetContinuation() []byte {
 	if x != nil {
 		return x.Continuation
+	}
+	return nil
+}
+
+func (x *SearchResponse) GetKnownActions() []string {
+	if x != nil {
+		return x.KnownActions
 	}
 	return nil
 }
@@ -6616,12 +6624,13 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\runtil_unix_ms\x18\x06 \x01(\x03R\vuntilUnixMs\x12\x14\n" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x16\n" +
 	"\x06before\x18\b \x01(\x04R\x06before\x12\"\n" +
-	"\fcontinuation\x18\t \x01(\fR\fcontinuation\"\x9b\x01\n" +
+	"\fcontinuation\x18\t \x01(\fR\fcontinuation\"\xc0\x01\n" +
 	"\x0eSearchResponse\x12.\n" +
 	"\arecords\x18\x01 \x03(\v2\x14.hizo.v1.AuditRecordR\arecords\x12\x1f\n" +
 	"\vnext_before\x18\x02 \x01(\x04R\n" +
 	"nextBefore\x12'\n" +
-	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01B\x0f\n" +
+	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x12#\n" +
+	"\rknown_actions\x18\x04 \x03(\tR\fknownActionsB\x0f\n" +
 	"\r_continuation\"3\n" +
 	"\rExportRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +

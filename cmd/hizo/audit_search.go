@@ -1,6 +1,10 @@
 package main
 
 import (
+	"fmt"
+	"slices"
+	"strings"
+
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 )
@@ -29,6 +33,11 @@ func (c *auditSearchCmd) Run(s *session, cl *client.Client) error {
 		}
 		found.Records = append(found.Records, page.GetRecords()...)
 		found.NextBefore, continuation = page.GetNextBefore(), page.GetContinuation()
+		if found.NextBefore == 0 && len(found.Records) == 0 {
+			if err := c.unknownWord(page.GetKnownActions()); err != nil {
+				return err
+			}
+		}
 		if found.NextBefore == 0 || c.Limit > 0 && len(found.Records) >= c.Limit {
 			break
 		}
@@ -41,4 +50,53 @@ func (c *auditSearchCmd) Run(s *session, cl *client.Client) error {
 		s.note("there may be more: raise --limit")
 	}
 	return s.show(found, t)
+}
+
+// auditSynonyms has the audit log's words for those that other tools use.
+var auditSynonyms = map[string][]string{
+	"read": {"reveal", "inject"}, "get": {"reveal", "inject"}, "export": {"reveal", "audit.export"}, "run": {"inject"},
+	"write": {"put"}, "set": {"put"}, "update": {"put"}, "logout": {"token.revoke"},
+	"refused": {"denied"}, "rejected": {"denied"}, "forbidden": {"denied"}, "deny": {"denied"},
+	"ok": {"allowed"}, "granted": {"allowed"}, "permitted": {"allowed"}, "success": {"allowed"}, "error": {"failed"},
+}
+
+// unknownWord returns an error if a filter can't match any record, because an empty table would mean "nobody did that".
+// It is called after a search that found nothing, so it never hides a record of another release. actions is empty if the cluster
+// knows the action.
+func (c *auditSearchCmd) unknownWord(actions []string) error {
+	meant := func(word string, known []string) []string {
+		if same := auditSynonyms[strings.ToLower(word)]; len(same) > 0 && slices.Contains(known, same[0]) {
+			return same
+		}
+		near, _ := nearest(word, known)
+		return near
+	}
+	unknown := func(flag, word string, meant ...string) error {
+		return fmt.Errorf("no record has the %s %q: %s", flag, word, didYouMean(meant))
+	}
+	if len(actions) > 0 {
+		return unknown("action", c.Action, meant(c.Action, actions)...)
+	}
+	if known := []string{"allowed", "denied", "failed"}; c.Decision != "" && !slices.Contains(known, c.Decision) {
+		return unknown("decision", c.Decision, meant(c.Decision, known)...)
+	}
+	kinds := []string{"user", "workload", "node"}
+	switch kind, who, ok := strings.Cut(c.Principal, "/"); {
+	case c.Principal == "" || c.Principal == "anonymous":
+	case !ok:
+		return unknown("principal", c.Principal, "user/"+c.Principal, "workload/"+c.Principal)
+	case !slices.Contains(kinds, kind):
+		return unknown("principal", c.Principal, meant(kind, kinds)[0]+"/"+who)
+	}
+	resource := c.Resource
+	if _, rest, ok := strings.Cut(resource, "://"); ok {
+		resource = rest
+	}
+	if i := strings.IndexAny(resource, "#@*"); i >= 0 && !strings.HasPrefix(resource, "user/") {
+		resource = resource[:i]
+	}
+	if resource != c.Resource {
+		return unknown("resource", c.Resource, resource)
+	}
+	return nil
 }

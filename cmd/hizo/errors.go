@@ -34,8 +34,24 @@ func (s *session) fail(err error) int {
 	if code != exitUnknown && (signalled || errors.Is(err, errInterrupted)) {
 		text, code = s.interrupted()
 	}
-	s.note("hizo: %s", text)
+	if mayQuoteStrangers(err) {
+		text = printable(text)
+	}
+	prefix := "hizo: "
+	for line := range strings.SplitSeq(strings.TrimRight(text, "\n"), "\n") {
+		s.note("%s%s", prefix, line)
+		prefix = "      " // so that no line can pass for a message of its own
+	}
 	return code
+}
+
+// mayQuoteStrangers is true of what the cluster reports, except for mistakes in the caller's own request.
+func mayQuoteStrangers(err error) bool {
+	if e, ok := errors.AsType[*client.Error](err); ok {
+		return e.Reason != hizov1.ReasonInvalid
+	}
+	_, ok := errors.AsType[*rotationFailedError](err)
+	return ok
 }
 
 // describe returns the text of an error, with the next step for the user, and the exit code.
@@ -83,5 +99,5 @@ func usageError(err error) error {
 			path = node.FullPath()
 		}
 	}
-	return fmt.Errorf("%w: see `%s --help`", err, path)
+	return fmt.Errorf("%w: see `%s --help`", suggestCommand(err), path)
 }

@@ -101,6 +101,7 @@ func newParser(c *cli) (*kong.Kong, error) {
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, WrapUpperBound: 100}),
 		kong.ExplicitGroups([]kong.Group{{Key: "globals", Title: "Flags of every command:"}}),
 		kong.ValueFormatter(func(v *kong.Value) string { return v.Help }), // the help texts name environment variables themselves
+		durationsAsSpans(),
 		kong.Vars{"role": roleHelp},
 	)
 	if err == nil {

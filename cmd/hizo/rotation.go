@@ -132,9 +132,9 @@ func rotationTable(r *hizov1.Rotation) table {
 		t.add("began", clock(r.GetStartedUnix()))
 	}
 	if r.GetRetiresUnix() != 0 {
-		label := "old value goes"
+		label := "old value ends"
 		if r.GetWaitForConsumers() {
-			label = "goes at the latest"
+			label = "old value ends by"
 		}
 		t.add(label, clock(r.GetRetiresUnix()))
 	}

@@ -2,9 +2,12 @@ package main
 
 import (
 	"fmt"
+	"reflect"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/alecthomas/kong"
 )
 
 // span is an argument that is a length of time: 90m, 12h, 30d, 1d12h. A day has 24 hours.
@@ -29,6 +32,20 @@ func (d *span) UnmarshalText(text []byte) error {
 	}
 	*d = span(time.Duration(days)*24*time.Hour + n)
 	return nil
+}
+
+// durationsAsSpans gives flags of the type time.Duration the grammar of span.
+func durationsAsSpans() kong.Option {
+	return kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
+		var text string
+		if err := ctx.Scan.PopValueInto("duration", &text); err != nil {
+			return err
+		}
+		var d span
+		err := d.UnmarshalText([]byte(text))
+		target.SetInt(int64(d))
+		return err
+	}))
 }
 
 // seconds rounds up: 0 means "the default" in many requests, which a short time must not become.

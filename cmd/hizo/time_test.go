@@ -1,8 +1,11 @@
 package main
 
 import (
+	"reflect"
 	"testing"
 	"time"
+
+	"github.com/alecthomas/kong"
 )
 
 func TestParseMoment(t *testing.T) {
@@ -26,5 +29,28 @@ func TestParseMoment(t *testing.T) {
 	}
 	if ms, err := parseMoment("", now); ms != 0 || err != nil {
 		t.Errorf("nothing: %d, %v", ms, err)
+	}
+}
+
+func TestEveryLengthOfTimeTakesDays(t *testing.T) {
+	parser, err := newParser(&cli{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	flags := 0
+	err = kong.Visit(parser.Model, func(n kong.Visitable, next kong.Next) error {
+		if f, ok := n.(*kong.Flag); ok {
+			switch f.Target.Interface().(type) {
+			case span, *span, time.Duration, *time.Duration:
+				flags++
+				if err := f.Parse(kong.Scan("365d"), f.Target); err != nil || reflect.Indirect(f.Target).Int() != int64(365*24*time.Hour) {
+					t.Errorf("--%s 365d: %v, %v", f.Name, f.Target, err)
+				}
+			}
+		}
+		return next(nil)
+	})
+	if err != nil || flags < 10 {
+		t.Errorf("%d flags: %v", flags, err)
 	}
 }

@@ -112,7 +112,7 @@ Recommends: hizo, tpm-udev, default-dbus-system-bus | dbus-system-bus
 Suggests: softhsm2, swtpm
 " "replicated secrets cluster, server" <<'TEXT'
 One node of Hizo, a secrets cluster replicated by Raft: it keeps credentials encrypted under keys in hardware (TPM 2.0 or PKCS#11), lets
-only security engineers read them, hands them to training jobs, and records every access in a log that can be proven whole.
+only security engineers read them, hands them to training jobs, and records every access in a tamper-evident audit log.
 
 Nothing is started by installing or upgrading it: a node needs a configuration first, and an upgrade restarts one node after
 the other. See /usr/share/doc/hizod/README.md.

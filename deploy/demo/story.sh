@@ -146,7 +146,7 @@ step "Nothing that the cluster wrote holds the password"
   { if grep -rlF -f - "$DEMO_DIR/cluster"; then fail "the password is in the files above"; fi; }
 say "searched $(find "$DEMO_DIR/cluster" -type f | wc -l) files of logs, state and keys: in plain, base64 and hex"
 
-step "Every access is in the replicated audit log, refusals too, and the log can be proven whole"
+step "Every access is in the replicated audit log, refusals too, and a check shows that no record is missing or changed"
 run hizo audit search --resource ml/iris/source
 if postgres_installed; then run hizo audit search --resource ml/pg/train; fi
 run hizo audit verify

@@ -183,7 +183,7 @@ permit (
   resource
 );
 
-// Whose word is taken for who a machine is, and which workload it then is.
+// Trusted identity providers, and the bindings that map their tokens to workloads.
 @id("shipped/security-engineer-federation")
 permit (
   principal in Hizo::Role::"SecurityEngineer",
