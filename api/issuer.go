@@ -139,7 +139,9 @@ func (s *issuerService) GetIssuer(ctx context.Context, req *hizov1.GetIssuerRequ
 		if !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
-		return issuerOut(i), nil
+		out := issuerOut(i)
+		out.FetchFailure, out.UnknownKeyUnix = s.federation.KeyTrouble(i)
+		return out, nil
 	})
 }
 

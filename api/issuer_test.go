@@ -465,7 +465,7 @@ func TestIssuersAndBindings(t *testing.T) {
 		}
 	}
 	got, err := c.Engineer.Issuers().GetIssuer(ctx, &hizov1.GetIssuerRequest{Name: "ci"})
-	if err != nil || got.GetAudiences()[0] != c.audience || got.GetBy() != "user/alice" || string(got.GetKeys()) != string(c.JWKS()) || got.GetMaxAgeSeconds() != 24*3600 {
+	if err != nil || got.GetAudiences()[0] != c.audience || got.GetBy() != "user/alice" || string(got.GetKeys()) != string(c.JWKS()) || got.GetMaxAgeSeconds() != 25*3600 {
 		t.Errorf("%v, %v", got, err)
 	}
 	one, err := c.Engineer.Issuers().GetBinding(ctx, &hizov1.GetBindingRequest{Name: "main"})

@@ -63,7 +63,11 @@ func (s *issuerService) testBinding(ctx context.Context, a *gate.Answer, req *hi
 	}
 	assertion, err := own.Verify(ctx, e, a.Now)
 	if why, refused := issuer.Reason(err); refused {
-		t.check(false, "issuer "+own.Name, detailOf(why, own, claims, a.Now))
+		detail := detailOf(why, own, claims, a.Now)
+		if failure, _ := s.federation.KeyTrouble(own.Issuer); why == issuer.NoKeys && failure != "" {
+			detail = string(why) + ": " + failure
+		}
+		t.check(false, "issuer "+own.Name, detail)
 	} else if err != nil {
 		return nil, err
 	} else {

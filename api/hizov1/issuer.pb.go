@@ -35,11 +35,14 @@ type Issuer struct {
 	Ca            []byte                 `protobuf:"bytes,8,opt,name=ca,proto3" json:"ca,omitempty"`                          // PEM
 	AllowLocal    bool                   `protobuf:"varint,9,opt,name=allow_local,json=allowLocal,proto3" json:"allow_local,omitempty"`
 	Once          bool                   `protobuf:"varint,10,opt,name=once,proto3" json:"once,omitempty"`                                          // each token logs in once
-	MaxAgeSeconds int64                  `protobuf:"varint,11,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // 0 in a request: 24 h
+	MaxAgeSeconds int64                  `protobuf:"varint,11,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // 0 in a request: 25 h
 	By            string                 `protobuf:"bytes,12,opt,name=by,proto3" json:"by,omitempty"`                                               // answers only, as those below
 	CreatedUnix   int64                  `protobuf:"varint,13,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// GetIssuer only: what the answering node has seen since it started and since the issuer was put.
+	FetchFailure   string `protobuf:"bytes,14,opt,name=fetch_failure,json=fetchFailure,proto3" json:"fetch_failure,omitempty"`          // why the last fetch of the keys failed
+	UnknownKeyUnix int64  `protobuf:"varint,15,opt,name=unknown_key_unix,json=unknownKeyUnix,proto3" json:"unknown_key_unix,omitempty"` // when the last token with an unknown key came
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Issuer) Reset() {
@@ -159,6 +162,20 @@ func (x *Issuer) GetBy() string {
 func (x *Issuer) GetCreatedUnix() int64 {
 	if x != nil {
 		return x.CreatedUnix
+	}
+	return 0
+}
+
+func (x *Issuer) GetFetchFailure() string {
+	if x != nil {
+		return x.FetchFailure
+	}
+	return ""
+}
+
+func (x *Issuer) GetUnknownKeyUnix() int64 {
+	if x != nil {
+		return x.UnknownKeyUnix
 	}
 	return 0
 }
@@ -1043,7 +1060,7 @@ var File_hizov1_issuer_proto protoreflect.FileDescriptor
 
 const file_hizov1_issuer_proto_rawDesc = "" +
 	"\n" +
-	"\x13hizov1/issuer.proto\x12\ahizo.v1\"\xcf\x02\n" +
+	"\x13hizov1/issuer.proto\x12\ahizo.v1\"\x9e\x03\n" +
 	"\x06Issuer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
@@ -1061,7 +1078,9 @@ const file_hizov1_issuer_proto_rawDesc = "" +
 	" \x01(\bR\x04once\x12&\n" +
 	"\x0fmax_age_seconds\x18\v \x01(\x03R\rmaxAgeSeconds\x12\x0e\n" +
 	"\x02by\x18\f \x01(\tR\x02by\x12!\n" +
-	"\fcreated_unix\x18\r \x01(\x03R\vcreatedUnix\"Z\n" +
+	"\fcreated_unix\x18\r \x01(\x03R\vcreatedUnix\x12#\n" +
+	"\rfetch_failure\x18\x0e \x01(\tR\ffetchFailure\x12(\n" +
+	"\x10unknown_key_unix\x18\x0f \x01(\x03R\x0eunknownKeyUnix\"Z\n" +
 	"\x10PutIssuerRequest\x12'\n" +
 	"\x06issuer\x18\x01 \x01(\v2\x0f.hizo.v1.IssuerR\x06issuer\x12\x1d\n" +
 	"\n" +

@@ -36,7 +36,7 @@ type issuerPutCmd struct {
 	Audience  []string `placeholder:"TEXT" help:"Audience that the provider's tokens must name (claim aud; default: this cluster)."`
 	Algorithm []string `placeholder:"ALG" help:"Accepted signature algorithms (default: RS256,ES256)."`
 	Once      bool     `help:"Accept each token for one login only."`
-	MaxAge    span     `placeholder:"DURATION" help:"Accept tokens only up to this time after they were issued (default: 24h)."`
+	MaxAge    span     `placeholder:"DURATION" help:"Accept tokens only up to this time after they were issued (default: 25h)."`
 	EndLogins bool     `help:"End every login made with this identity provider."`
 }
 
@@ -95,7 +95,7 @@ func issuerTable(i *hizov1.Issuer) table {
 		{"algorithms", strings.Join(i.GetAlgorithms(), ", ")},
 		{"keys", keysOf(i)},
 		{"each token", map[bool]string{true: "logs in once", false: "logs in while it lasts"}[i.GetOnce()]},
-		{"taken for", lasting(i.GetMaxAgeSeconds())},
+		{"max age", lasting(i.GetMaxAgeSeconds())},
 		{"by", i.GetBy()},
 		{"created", clock(i.GetCreatedUnix())},
 	}}
@@ -131,7 +131,18 @@ type issuerShowCmd struct {
 
 func (c *issuerShowCmd) Run(s *session, cl *client.Client) error {
 	i, err := cl.Issuers().GetIssuer(s.ctx, &hizov1.GetIssuerRequest{Name: c.Name})
-	return s.showResult(i, err, issuerTable(i))
+	t := issuerTable(i)
+	if failure := i.GetFetchFailure(); failure != "" {
+		t.add("warning", "the provider's keys cannot be fetched: "+failure)
+	}
+	if at := i.GetUnknownKeyUnix(); at != 0 {
+		text := "a token with an unknown key came at " + clock(at)
+		if len(i.GetKeys()) > 0 {
+			text += ": if the provider has new keys, run `hizo issuer put` with them"
+		}
+		t.add("warning", text)
+	}
+	return s.showResult(i, err, t)
 }
 
 type issuerDeleteCmd struct {

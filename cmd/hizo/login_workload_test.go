@@ -86,6 +86,10 @@ func newFederation(t *testing.T, c *apitest.Cluster) *federation {
 	f := &federation{ci: issuertest.New(t), domain: issuertest.NewTrustDomain(t, "prod.example")}
 	f.audience = fmt.Sprintf("%s%x", hizov1.AudiencePrefix, c.ID)
 	f.ci.Answer(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/forbidden" {
+			w.WriteHeader(http.StatusForbidden)
+			return
+		}
 		if r.URL.Path != "/job/identity" {
 			f.ci.Serve(w, r)
 			return
@@ -106,6 +110,7 @@ func (f *federation) environ(t *testing.T, dir string) []string {
 	t.Helper()
 	for name, content := range map[string]string{
 		"issuer-ca.pem": string(f.ci.CA), "jwks.json": string(f.ci.JWKS()), "bundle.json": string(f.domain.Bundle()),
+		"api-token":   f.ci.Kubernetes(f.audience, nil),
 		"pod-token":   f.ci.Kubernetes(f.audience, map[string]any{"iss": "https://kubernetes.default.svc.cluster.local"}),
 		"other-token": f.ci.Kubernetes(f.audience, map[string]any{"iss": "https://kubernetes.default.svc.cluster.local", "sub": "system:serviceaccount:web:frontend", "kubernetes.io": map[string]any{"namespace": "web", "serviceaccount": map[string]any{"name": "frontend"}}}),
 	} {
@@ -117,6 +122,7 @@ func (f *federation) environ(t *testing.T, dir string) []string {
 		"SSL_CERT_FILE=" + filepath.Join(dir, "issuer-ca.pem"), // of the server that stands for GitHub's
 		"ACTIONS_ID_TOKEN_REQUEST_URL=" + f.ci.URL + "/job/identity?api-version=2.0", "ACTIONS_ID_TOKEN_REQUEST_TOKEN=of-the-job",
 		"HIZO_KUBERNETES_TOKEN_FILE=" + filepath.Join(dir, "pod-token"),
+		"ISSUER=" + f.ci.URL,
 		"HIZO_ID_TOKEN=" + f.ci.GitLab(f.audience, map[string]any{"iss": gitlabIssuer}),
 		"SPIFFE_ENDPOINT_SOCKET=" + f.domain.WorkloadAPI(t, "/ns/ml/sa/train", time.Hour),
 	}

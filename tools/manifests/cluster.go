@@ -34,6 +34,9 @@ func (o *Objects) Cluster() []string {
 	if o.Namespaces[0].Labels["pod-security.kubernetes.io/enforce"] != "restricted" {
 		say("the namespace does not demand restricted pods")
 	}
+	if v := o.Namespaces[0].Labels["pod-security.kubernetes.io/enforce-version"]; v == "" || v == "latest" {
+		say("the namespace pins no version of the Pod Security Standard")
+	}
 	if set.Spec.PodManagementPolicy != "Parallel" {
 		say("a cold cluster would wait for its first node for ever: podManagementPolicy is not Parallel")
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	corev1 "k8s.io/api/core/v1"
 	netv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
@@ -19,10 +20,13 @@ var audience = regexp.MustCompile(`^hizo:[0-9a-f]{32}$`)
 
 // Job returns all reasons why a job would not get its secrets from a cluster.
 func (o *Objects) Job(cluster *Objects) []string {
-	if len(o.Jobs) != 1 || len(cluster.Sets) != 1 {
-		return []string{"want one job and one cluster"}
+	if len(o.Jobs) != 1 || len(o.CronJobs) != 1 || len(cluster.Sets) != 1 {
+		return []string{"want one Job, one CronJob and one cluster"}
 	}
-	pod := o.Jobs[0].Spec.Template
+	return append(o.jobPod(o.Jobs[0].Spec.Template, cluster), o.jobPod(o.CronJobs[0].Spec.JobTemplate.Spec.Template, cluster)...)
+}
+
+func (o *Objects) jobPod(pod corev1.PodTemplateSpec, cluster *Objects) []string {
 	bad := slices.Concat(Restricted("job", pod.Spec), o.References("job", pod.Spec, nil))
 	say := func(format string, args ...any) { bad = append(bad, "job: "+fmt.Sprintf(format, args...)) }
 	c := pod.Spec.Containers[0]
@@ -42,8 +46,8 @@ func (o *Objects) Job(cluster *Objects) []string {
 				if !audience.MatchString(t.Audience) {
 					say("the token's audience is %q, and a cluster's is hizo: and its id", t.Audience)
 				}
-				if t.ExpirationSeconds == nil || *t.ExpirationSeconds > 3600 {
-					say("the token lives longer than an hour")
+				if t.ExpirationSeconds == nil || *t.ExpirationSeconds != 600 {
+					say("the token does not have the shortest lifetime, 600 seconds")
 				}
 			}
 		}

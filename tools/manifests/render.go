@@ -27,6 +27,7 @@ type Objects struct {
 	Services    []corev1.Service
 	Sets        []appsv1.StatefulSet
 	Jobs        []batchv1.Job
+	CronJobs    []batchv1.CronJob
 	Disruptions []policyv1.PodDisruptionBudget
 	Policies    []netv1.NetworkPolicy
 }
@@ -78,6 +79,8 @@ func Render(files filesys.FileSystem, overlay string) (*Objects, error) {
 			err = decode(text, &all.Sets)
 		case "batch/v1 Job":
 			err = decode(text, &all.Jobs)
+		case "batch/v1 CronJob":
+			err = decode(text, &all.CronJobs)
 		case "policy/v1 PodDisruptionBudget":
 			err = decode(text, &all.Disruptions)
 		case "networking.k8s.io/v1 NetworkPolicy":

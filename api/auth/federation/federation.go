@@ -227,6 +227,17 @@ func (i *Issuer) Verify(ctx context.Context, e *Evidence, now int64) (*issuer.As
 	return i.verifier.Verify(ctx, e.Token, time.UnixMilli(now))
 }
 
+// KeyTrouble returns what this node has seen since the issuer was put: why the last fetch of its keys failed, and when the last
+// token with an unknown key came, in Unix seconds. Zero values mean none.
+func (f *Federation) KeyTrouble(i fsm.Issuer) (fetchFailure string, unknownKey int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if used, ok := f.issuers.byName[i.Name]; ok && used.Changed == i.Changed {
+		return used.verifier.FetchFailure(), used.verifier.LastUnknownKey()
+	}
+	return "", 0
+}
+
 // Proof is why a machine is a workload. After a refusal it holds what was found until then.
 type Proof struct {
 	Issuer    *Issuer

@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -79,7 +80,7 @@ type remote struct {
 	keys    keySet
 	fetched time.Time // when keys were fetched
 	begun   time.Time // when the last fetch began
-	failed  bool      // the last fetch failed
+	failure string    // why the last fetch failed, from reasonOf; empty if it did not
 	flight  chan struct{}
 	waiting int
 }
@@ -117,6 +118,29 @@ var (
 	errLocal    = errors.New("its address is of this machine or this link: an issuer there is put with --allow-local")
 	errAnswer   = errors.New("its answer is not what it should be")
 )
+
+// statusError is an HTTP status other than 200.
+type statusError int
+
+func (e statusError) Error() string {
+	text := strings.TrimSpace(fmt.Sprintf("it answers with HTTP status %d %s", int(e), http.StatusText(int(e))))
+	if e == http.StatusUnauthorized || e == http.StatusForbidden {
+		text += ": let anonymous callers read the keys (in Kubernetes with the role system:service-account-issuer-discovery), or put the issuer with --keys"
+	}
+	return text
+}
+
+// FetchFailure says why the last fetch of the keys failed, without any text of the issuer's server. It is empty if that fetch
+// succeeded, or if there was none.
+func (i *Issuer) FetchFailure() string {
+	r, ok := i.keys.(*remote)
+	if !ok {
+		return ""
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.failure
+}
 
 // refuseLocal refuses addresses of this machine and of its local network. Otherwise the URL of an issuer could lead to services
 // that trust this machine, or to the metadata service of a cloud.
@@ -176,7 +200,7 @@ func (r *remote) look(kid string) ([]jose.JSONWebKey, <-chan struct{}, error) {
 		}
 	}
 	switch {
-	case r.flight == nil && !due && r.failed:
+	case r.flight == nil && !due && r.failure != "":
 		return nil, nil, refuse(NoKeys)
 	case r.flight == nil && !due:
 		return nil, nil, refuse(UnknownKey)
@@ -201,8 +225,10 @@ func (r *remote) fetch(now time.Time) bool {
 		}
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if r.failed = err != nil; err == nil {
-			r.keys, r.fetched = keys, now
+		if err != nil {
+			r.failure = reasonOf(err)
+		} else {
+			r.keys, r.fetched, r.failure = keys, now, ""
 		}
 		r.flight = nil
 		close(flight)
@@ -223,6 +249,9 @@ func reasonOf(err error) string {
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return "its certificate does not verify: put the issuer with --ca if it has a CA of its own"
 	}
+	if e, ok := errors.AsType[statusError](err); ok {
+		return e.Error()
+	}
 	if e, ok := errors.AsType[*ConfigError](err); ok {
 		return e.Error()
 	}
@@ -236,7 +265,7 @@ func (r *remote) load(ctx context.Context) (keySet, error) {
 	from := r.conf.KeysURL
 	if from == "" {
 		// OpenID Connect Discovery 1.0, section 4.
-		data, err := r.get(ctx, strings.TrimSuffix(r.conf.URL, "/")+"/.well-known/openid-configuration")
+		data, err := r.get(ctx, strings.TrimSuffix(r.conf.URL, "/")+"/.well-known/openid-configuration", "application/json")
 		if err != nil {
 			return nil, err
 		}
@@ -249,26 +278,27 @@ func (r *remote) load(ctx context.Context) (keySet, error) {
 		}
 		from = doc.Keys
 	}
-	data, err := r.get(ctx, from)
+	// A Kubernetes API server has its keys only in the media type of RFC 7517, section 8.5.
+	data, err := r.get(ctx, from, "application/jwk-set+json, application/json")
 	if err != nil {
 		return nil, err
 	}
 	return parseKeySet(data)
 }
 
-func (r *remote) get(ctx context.Context, from string) ([]byte, error) {
+func (r *remote) get(ctx context.Context, from, accept string) ([]byte, error) {
 	u, err := url.Parse(from)
 	if err != nil {
 		return nil, errAnswer
 	}
-	req := (&http.Request{Method: http.MethodGet, URL: u, Host: u.Host, Header: http.Header{"Accept": {"application/json"}}}).WithContext(ctx)
+	req := (&http.Request{Method: http.MethodGet, URL: u, Host: u.Host, Header: http.Header{"Accept": {accept}}}).WithContext(ctx)
 	resp, err := r.client.Do(req)
 	if err != nil {
 		return nil, err
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return nil, errAnswer
+		return nil, statusError(resp.StatusCode)
 	}
 	data, err := io.ReadAll(io.LimitReader(resp.Body, MaxKeySet+1))
 	if err != nil {

@@ -268,3 +268,16 @@ func TestClosedFetcher(t *testing.T) {
 		t.Errorf("%v, %d fetches", err, ci.Fetched.Load())
 	}
 }
+
+// A kubelet renews a long-lived token at its first look at the pod after 24 hours.
+func TestTokenOfALateKubelet(t *testing.T) {
+	ci := issuertest.New(t)
+	p, now := fetching(t, ci, nil), time.Now()
+	token := ci.Kubernetes(audience, map[string]any{"exp": now.Add(48 * time.Hour).Unix()})
+	if _, err := verify(t, p.Issuer, token, now.Add(24*time.Hour+5*time.Minute)); err != nil {
+		t.Errorf("after a day: %v", err)
+	}
+	if _, err := verify(t, p.Issuer, token, now.Add(25*time.Hour+time.Minute)); why(err) != string(issuer.TooOld) {
+		t.Errorf("after 25 hours: %v", err)
+	}
+}

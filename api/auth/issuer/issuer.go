@@ -16,6 +16,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-jose/go-jose/v4"
@@ -42,8 +43,9 @@ const (
 	MaxAge       = 366 * 24 * time.Hour
 )
 
-// DefaultMaxAge is how old an assertion may be, unless its issuer is configured otherwise.
-const DefaultMaxAge = 24 * time.Hour
+// DefaultMaxAge is how old an assertion may be, unless its issuer is configured otherwise. A kubelet renews a token
+// shortly after its 24th hour at the latest, so a day would be too short.
+const DefaultMaxAge = 25 * time.Hour
 
 // Algorithms of signatures that can be allowed (RFC 7518, section 3.1, RFC 8037). The algorithm "none" is missing because it is
 // no signature. HS256 and its relatives are missing because everybody who can verify them can also sign.
@@ -83,7 +85,12 @@ type Issuer struct {
 	keys       keySource
 	domain     spiffeid.TrustDomain // of SPIFFE
 	bundle     *spiffebundle.Bundle // of SPIFFE
+	unknownKey atomic.Int64         // see LastUnknownKey
 }
+
+// LastUnknownKey returns when this Issuer last refused a token because of an unknown key, in Unix seconds; 0: never.
+// Everybody can send such a token, so this is a hint and proves nothing.
+func (i *Issuer) LastUnknownKey() int64 { return i.unknownKey.Load() }
 
 // keySource finds the keys that may have signed a token. kid is empty if the token names no key.
 type keySource interface {

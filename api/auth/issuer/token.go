@@ -135,6 +135,9 @@ func (i *Issuer) Verify(ctx context.Context, t *Token, now time.Time) (*Assertio
 		return nil, refuse(Algorithm)
 	}
 	if err := i.signature(ctx, t); err != nil {
+		if why, _ := Reason(err); why == UnknownKey {
+			i.unknownKey.Store(now.Unix())
+		}
 		return nil, err
 	}
 	if err := i.times(&t.standard, now); err != nil {

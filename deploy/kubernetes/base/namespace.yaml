@@ -4,6 +4,7 @@ metadata:
   name: hizo
   labels:
     pod-security.kubernetes.io/enforce: restricted
+    pod-security.kubernetes.io/enforce-version: v1.29 # otherwise an upgrade of Kubernetes changes the rules
     pod-security.kubernetes.io/warn: restricted
 ---
 apiVersion: v1

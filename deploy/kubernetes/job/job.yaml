@@ -49,6 +49,6 @@ spec:
               - serviceAccountToken:
                   path: token
                   audience: hizo:00000000000000000000000000000000 # printed by `hizo issuer put`
-                  expirationSeconds: 3600
+                  expirationSeconds: 600 # the minimum; the token of a deleted pod logs in until it expires
         - name: hizo-ca
           configMap: {name: hizo-ca}

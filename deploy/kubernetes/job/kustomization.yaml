@@ -2,7 +2,7 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: ml
-resources: [job.yaml]
+resources: [job.yaml, cronjob.yaml]
 configMapGenerator:
   - name: hizo-ca
     files: [ca.pem] # replace this example by the CA from `hizo cluster init`

@@ -18,6 +18,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -84,6 +85,11 @@ func (i *Issuer) Serve(w http.ResponseWriter, r *http.Request) {
 	case "/.well-known/openid-configuration":
 		fmt.Fprintf(w, `{"issuer": %q, "jwks_uri": %q}`, i.URL, i.URL+"/keys")
 	case "/keys":
+		// A Kubernetes API server has no other media type.
+		if accept := r.Header.Get("Accept"); accept != "" && !strings.Contains(accept, "application/jwk-set+json") && !strings.Contains(accept, "*/*") {
+			w.WriteHeader(http.StatusNotAcceptable)
+			return
+		}
 		i.Fetched.Add(1)
 		_, _ = w.Write(i.JWKS())
 	default:
