@@ -47,7 +47,7 @@ PLAIN_PKG = ./chaos/... ./cmd/... ./cluster ./cluster/rotate/... ./cluster/sched
 
 .PHONY: test
 test: ## Run all tests (installs missing programs if possible); RACE=1: some with the race detector
-	@tools/install-deps.sh gcc softhsm2 swtpm swtpm-tools openssl openssh-client python3 python3-boto3 faketime postgresql pgbouncer mariadb-server redis-server slapd prometheus rabbitmq-server etcd-server
+	@tools/install-deps.sh busybox curl gcc softhsm2 swtpm swtpm-tools openssl openssh-client python3 python3-boto3 faketime postgresql pgbouncer mariadb-server redis-server slapd prometheus rabbitmq-server etcd-server
 ifdef RACE
 	$(GO) test -vet=off -race -timeout 10m $(RACE_PKG)
 	$(GO) test -vet=off -race -timeout 10m ./cluster -run '$(RACE_CLUSTER)'
@@ -83,6 +83,16 @@ test-tokens: build token-suite ## Test all tokens of Debian's packages, with a c
 token-suite:
 	@$(GO) test -c -vet=off -o $(TOOLS)/token.test ./crypto/seal/sealtest
 
+.PHONY: test-windows
+test-windows: hizod ## Test the client for Windows under Wine, against a real cluster
+	@tools/install-deps.sh --require wine wine64 binutils-mingw-w64-x86-64
+	GO='$(GO)' cmd/hizo/windowstest/wine.sh $(TESTFLAGS)
+
+.PHONY: test-dist
+test-dist: dist ## Check that another clone gives the same release, and install the release
+	@tools/install-deps.sh --require mandoc python3
+	PGO='$(PGO)' deploy/release/test.sh
+
 .PHONY: test-compose
 test-compose: build ## Test the cluster in containers of deploy/compose (root; installs podman); under two minutes
 	@tools/install-deps.sh --require softhsm2 debootstrap podman runc podman-compose netavark aardvark-dns iptables
@@ -102,13 +112,22 @@ hizod: ## Build the server alone
 	@tools/install-deps.sh gcc
 	CGO_ENABLED=1 $(GO) build -pgo=$(or $(PGO),off) -ldflags '$(LDFLAGS)' -o bin/hizod ./cmd/hizod
 
-# Packages and the image are optimised by a profile (`make profile`). Go compiles everything again for that, which takes minutes. PGO=off saves
+# Packages, releases and the image are optimised by a profile (`make profile`). Go compiles everything again for that, which takes minutes. PGO=off saves
 # them.
-deb image bench: PGO ?= cmd/hizod/bench.pgo
+deb dist test-dist image bench: PGO ?= cmd/hizod/bench.pgo
 
 .PHONY: deb
 deb: build ## Build the Debian packages hizo and hizod into build/deb
 	@deploy/debian/build.sh
+
+.PHONY: dist
+dist: ## Build the archives of a release into build/dist (deploy/release/README.md); CLIENTS=darwin/arm64 SERVERS=linux/amd64
+	GO='$(GO)' GOFLAGS='-trimpath -tags=$(TAGS)' PGO='$(PGO)' CYCLONEDX=$(CYCLONEDX) deploy/release/build.sh
+
+.PHONY: laptops
+laptops: ## Check that the client builds for macOS and Windows
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) build -ldflags '$(LDFLAGS)' -o build/darwin/ ./cmd/hizo
+	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 $(GO) build -ldflags '$(LDFLAGS)' -o build/windows/ ./cmd/hizo
 
 .PHONY: sbom
 sbom: build ## List all modules that are in bin/hizo and bin/hizod (an SBOM in CycloneDX), in build/sbom

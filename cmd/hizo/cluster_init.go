@@ -10,6 +10,7 @@ import (
 	"github.com/hizo/hizo/api/bootstrap"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/internal/about"
 )
 
 type clusterInitCmd struct {
@@ -47,7 +48,7 @@ func (c *clusterInitCmd) Run(s *session) error {
 	if len(s.g.Addrs) > 0 {
 		addr = s.g.Addrs[0]
 	}
-	cl, err := client.New(client.Config{Addrs: []string{addr}, PinnedKey: &pin, Timeout: s.g.Timeout, UserAgent: "hizo/" + version(), Sending: s.sending})
+	cl, err := client.New(client.Config{Addrs: []string{addr}, PinnedKey: &pin, Timeout: s.g.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.sending})
 	if err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 type completionCmd struct {
-	Shell string `arg:"" enum:"bash,zsh,fish" help:"bash, zsh or fish."`
+	Shell string `arg:"" enum:"bash,zsh,fish,powershell" help:"bash, zsh, fish or powershell."`
 }
 
 // completionScripts ask this program for candidates, so they know the current commands, vaults and paths.
@@ -34,10 +34,18 @@ _hizo() {
 	found=("${(@f)$(hizo __complete -- "${(@)words[2,CURRENT]}" 2>/dev/null)}")
 	if [[ -n ${found[1]} ]]; then compadd -S '' -- $found; else _files; fi
 }
-compdef _hizo hizo
+if [[ $funcstack[1] == _hizo ]]; then _hizo; else compdef _hizo hizo; fi # loaded from fpath, or sourced
 `,
 	"fish": `# hizo completion for fish:  hizo completion fish | source
 complete -c hizo -a '(hizo __complete -- (commandline -opc)[2..] (commandline -ct) 2>/dev/null)'
+`,
+	"powershell": `# hizo completion for PowerShell:  hizo completion powershell | Out-String | Invoke-Expression
+Register-ArgumentCompleter -Native -CommandName hizo, hizo.exe -ScriptBlock {
+	param($word, $command, $cursor)
+	$words = @($command.CommandElements | Select-Object -Skip 1 | Where-Object { $_.Extent.EndOffset -lt $cursor } | ForEach-Object { $_.Extent.Text })
+	if (-not $word) { $word = ' ' } # before version 7.3, PowerShell drops an empty argument
+	hizo __complete '--' @words $word 2>$null
+}
 `,
 }
 
@@ -62,7 +70,7 @@ func (c *completeCmd) Run(s *session) error {
 	}
 	last := ""
 	if len(words) > 0 {
-		last, words = words[len(words)-1], words[:len(words)-1]
+		last, words = strings.TrimSpace(words[len(words)-1]), words[:len(words)-1]
 	}
 	for _, candidate := range s.complete(parser.Model.Node, words, last) {
 		if strings.HasPrefix(candidate, last) {

@@ -16,6 +16,8 @@ import (
 	"syscall"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/hizo/hizo/cmd/internal/about"
 )
 
 // cli is the grammar of the command line.
@@ -52,6 +54,7 @@ type cli struct {
 	Version    versionCmd       `cmd:"" help:"Show the version of this program."`
 	Completion completionCmd    `cmd:"" help:"Print a completion script for a shell."`
 	Guard      guardCmd         `cmd:"" name:"__guard" hidden:"" help:"Removes files in memory when the program that made them has ended."`
+	Man        about.ManCmd     `cmd:"" name:"__man" hidden:"" help:"Prints the man page."`
 	Complete   completeCmd      `cmd:"" name:"__complete" hidden:"" help:"Candidates for a completion script."`
 }
 

@@ -61,7 +61,11 @@ func (s *session) password(prompt string, fromStdin, isNew bool) ([]byte, error)
 		return s.stdinSecret(prompt)
 	}
 	if !s.interactive() {
-		return nil, fmt.Errorf("%s: there is no terminal to type it in: pass it with --password-stdin", prompt)
+		advice := "pass it with --password-stdin"
+		if onWindows {
+			advice += ", or in Git Bash put winpty before hizo"
+		}
+		return nil, fmt.Errorf("%s: there is no terminal to type it in: %s", prompt, advice)
 	}
 	p, err := s.ask(prompt)
 	if err != nil {

@@ -71,6 +71,9 @@ func (c *runCmd) Run(s *session) error {
 	if job.path, err = exec.LookPath(argv[0]); err != nil {
 		return s.cannotStart(argv[0], err)
 	}
+	if err := c.fitSystem(s, job); err != nil {
+		return err
+	}
 	harden()
 	s.sweep(c.SecretDir)
 	source, err := c.source(s, job.wants)
@@ -81,6 +84,9 @@ func (c *runCmd) Run(s *session) error {
 	defer func() { status.Raise() }() // after the consumer has left
 	defer s.closeSource(source)
 	set, err := source.Fetch(s.ctx)
+	if err == nil {
+		err = c.checkSpelling(job, set.Values)
+	}
 	if err != nil {
 		return err
 	}
@@ -224,7 +230,9 @@ func (s *session) cannotStart(command string, err error) error {
 		err = e
 	}
 	check := "check the command"
-	if strings.Contains(command, " ") {
+	if advice := startAdvice(command, err); advice != "" {
+		check = advice
+	} else if strings.Contains(command, " ") {
 		check += ": its arguments are separate words, not in the same quotes"
 	}
 	s.note("hizo: cannot run %q: %v: %s", command, err, check)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,11 +15,18 @@ import (
 type secretGetCmd struct {
 	Secret  secretName `arg:"" name:"vault/path" help:"The secret to reveal."`
 	Field   string     `placeholder:"FIELD" help:"Print only the value of this field."`
+	Out     string     `type:"path" placeholder:"FILE" help:"Write the value of --field, byte for byte, into a new file that only you can read."`
 	Version uint32     `placeholder:"N" help:"Reveal this version instead of the current one."`
 	Reason  string     `placeholder:"TEXT" help:"Why you need the value. The audit log keeps the reason."`
 }
 
 func (c *secretGetCmd) Run(s *session, cl *client.Client) error {
+	if c.Out != "" && c.Field == "" {
+		return errors.New("--out writes one value: name it with --field")
+	}
+	if err := checkNew(c.Out); err != nil {
+		return err
+	}
 	got, err := cl.Secrets().Reveal(s.ctx, &hizov1.RevealRequest{
 		Vault: c.Secret.Vault, Path: c.Secret.Path, Version: c.Version, Field: c.Field, Reason: c.Reason,
 	})
@@ -26,10 +34,13 @@ func (c *secretGetCmd) Run(s *session, cl *client.Client) error {
 		return err
 	}
 	defer wipeFields(got.GetFields())
-	if c.Field != "" && s.g.Format == "table" {
+	if c.Out != "" || c.Field != "" && s.g.Format == "table" {
 		value, ok := got.GetFields()[c.Field]
 		if !ok {
 			return fmt.Errorf("the server's answer lacks the field %s: check that the server has the same version as this program", c.Field)
+		}
+		if c.Out != "" {
+			return writeNew(c.Out, value, 0o600)
 		}
 		if _, err := s.stdout.Write(value); err != nil {
 			return err

@@ -112,6 +112,10 @@ func (s *session) fieldValue(field, source string, given bool) ([]byte, error) {
 // as keys, end with one on purpose.
 func (s *session) warnNewline(field string, value []byte) {
 	if i := bytes.IndexByte(value, '\n'); i >= 0 && i == len(value)-1 {
-		s.note("warning: the value of %s ends with a newline, which is stored as well: use printf '%%s' to leave it out", field)
+		advice := "use printf '%s' to leave it out"
+		if onWindows {
+			advice = fmt.Sprintf("write %s alone to be asked for the value, or %[1]s=@FILE for a file without a newline", field)
+		}
+		s.note("warning: the value of %s ends with a newline, which is stored as well: %s", field, advice)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/cmd/internal/about"
 )
 
 // Globals are the flags of every command.
@@ -47,7 +48,7 @@ func (s *session) config() (client.Config, error) {
 	if len(s.g.Addrs) == 0 {
 		return client.Config{}, errors.New("no node's address is known: set HIZO_ADDRS or --addrs to HOST:PORT of one or more nodes")
 	}
-	cfg := client.Config{Addrs: s.g.Addrs, Timeout: s.g.Timeout, UserAgent: "hizo/" + version(), Sending: s.sending}
+	cfg := client.Config{Addrs: s.g.Addrs, Timeout: s.g.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.sending}
 	if s.g.Verbose {
 		cfg.Logger = slog.New(slog.NewTextHandler(s.stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}
@@ -116,6 +117,9 @@ func (s *session) tokenPath() (string, error) {
 		return s.g.TokenFile, nil
 	}
 	dir, err := os.UserConfigDir()
+	if onWindows {
+		dir, err = os.UserCacheDir() // %LocalAppData%, because companies copy %AppData% to a server
+	}
 	if err != nil {
 		return "", fmt.Errorf("no place for the token is known (%w): set HIZO_TOKEN_FILE", err)
 	}
@@ -123,9 +127,9 @@ func (s *session) tokenPath() (string, error) {
 }
 
 // warnIfReadable warns of a credential file that other users can read. It is no error, because mounted credentials
-// often have such a mode.
+// often have such a mode. Windows has no modes.
 func (s *session) warnIfReadable(path string) {
-	if st, err := os.Stat(path); err == nil && st.Mode().IsRegular() && st.Mode().Perm()&0o077 != 0 {
+	if st, err := os.Stat(path); err == nil && !onWindows && st.Mode().IsRegular() && st.Mode().Perm()&0o077 != 0 {
 		s.note("warning: others can read %s (mode %04o): chmod 600 it", path, st.Mode().Perm())
 	}
 }

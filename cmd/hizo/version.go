@@ -3,49 +3,21 @@ package main
 import (
 	"fmt"
 	"runtime"
-	"runtime/debug"
+
+	"github.com/hizo/hizo/cmd/internal/about"
 )
-
-// release is the version of a released build. The linker sets it.
-var release string
-
-// version returns the version of this program: the release, or else the module version or revision that Go recorded.
-func version() string {
-	if release != "" {
-		return release
-	}
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return "unknown"
-	}
-	if v := info.Main.Version; v != "" && v != "(devel)" {
-		return v
-	}
-	revision, changed := "", ""
-	for _, set := range info.Settings {
-		switch {
-		case set.Key == "vcs.revision":
-			revision = set.Value[:min(12, len(set.Value))]
-		case set.Key == "vcs.modified" && set.Value == "true":
-			changed = "+changes"
-		}
-	}
-	if revision == "" {
-		return "devel"
-	}
-	return revision + changed
-}
 
 type versionCmd struct{}
 
 func (versionCmd) Run(s *session) error {
 	v := struct {
 		Version string `json:"version"`
+		Commit  string `json:"commit"`
 		Go      string `json:"go"`
 		System  string `json:"system"`
-	}{version(), runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH}
+	}{about.Version(), about.Commit(), runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH}
 	if s.g.Format == "table" {
-		_, err := fmt.Fprintf(s.stdout, "hizo %s (%s, %s)\n", v.Version, v.Go, v.System)
+		_, err := fmt.Fprintf(s.stdout, "hizo %s (%s, %s)\n", about.Build(), v.Go, v.System)
 		return err
 	}
 	return s.showValue(v, table{})

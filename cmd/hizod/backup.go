@@ -15,6 +15,7 @@ import (
 	"github.com/hizo/hizo/cluster/backup/keeper"
 	"github.com/hizo/hizo/cluster/backup/s3"
 	"github.com/hizo/hizo/cluster/schedule"
+	"github.com/hizo/hizo/cmd/internal/about"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -98,7 +99,7 @@ func newBackups(c BackupConfig, log *slog.Logger) (*keeper.Keeper, error) {
 		return nil, err
 	}
 	return keeper.New(keeper.Config{
-		Place: place, Schedule: c.schedule(), Keep: c.Keep, KeepFor: c.KeepFor, Version: version(), Logger: log,
+		Place: place, Schedule: c.schedule(), Keep: c.Keep, KeepFor: c.KeepFor, Version: about.Build(), Logger: log,
 		Check: func(r io.Reader, store *fsm.Store) error {
 			trust, err := api.TrustOf(store)
 			if err != nil {

@@ -102,7 +102,7 @@ func (d *devCmd) run(ctx context.Context, out *devReport) error {
 	}
 	defer func() {
 		// Delete the file env first: scripts wait for it to know that the cluster is ready.
-		if err := errors.Join(removeFile(dir.path("env")), cluster.stop()); err != nil {
+		if err := errors.Join(removeFile(dir.path("env")), removeFile(dir.path("env.ps1")), cluster.stop()); err != nil {
 			out.warn("%v", err)
 		}
 		if ctx.Err() != nil {

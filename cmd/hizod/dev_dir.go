@@ -101,7 +101,7 @@ func openDevDir(cmd *devCmd, out *devReport) (_ *devDir, err error) {
 		return nil, err
 	}
 	// A run that was killed leaves this file. Scripts wait for it, so it must not exist before the cluster is ready.
-	if err := removeFile(d.path("env")); err != nil {
+	if err := errors.Join(removeFile(d.path("env")), removeFile(d.path("env.ps1"))); err != nil {
 		return nil, err
 	}
 	if d.plan.Ready {

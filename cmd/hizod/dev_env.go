@@ -18,7 +18,7 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// writeEnv writes DIR/env and returns the same variables for a command.
+// writeEnv writes DIR/env and DIR/env.ps1, and returns the same variables for a command.
 func (c *devCluster) writeEnv() ([]string, error) {
 	addrs := make([]string, 0, len(c.nodes))
 	for _, n := range c.nodes {
@@ -29,6 +29,14 @@ func (c *devCluster) writeEnv() ([]string, error) {
 		{"HIZO_CACERT", c.dir.path("ca.pem")},
 		{"HIZO_TOKEN_FILE", c.dir.path("admin.token")},
 		{"HIZO_TRUST", c.dir.path("trust")},
+	}
+	// Windows sees the directory under another path, so the files are named relative to the script.
+	script := fmt.Appendf(nil, "$env:%s = \"%s\"\n", vars[0][0], vars[0][1])
+	for _, v := range vars[1:] {
+		script = fmt.Appendf(script, "$env:%s = \"$PSScriptRoot/%s\"\n", v[0], filepath.Base(v[1]))
+	}
+	if err := atomicfile.Write(c.dir.path("env.ps1"), script); err != nil {
+		return nil, err
 	}
 	var text strings.Builder
 	env := withoutHizo(os.Environ())

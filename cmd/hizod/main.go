@@ -8,10 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"runtime/debug"
-	"strings"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/hizo/hizo/cmd/internal/about"
 )
 
 type cli struct {
@@ -25,6 +25,7 @@ type cli struct {
 	Recover   recoverCmd       `cmd:"" help:"Continue with the remaining nodes after a majority was lost for good. Without --confirm, it changes nothing."`
 	Identity  identityCmd      `cmd:"" help:"Print the fingerprint of this node's identity key, for \"hizo cluster join-token\". Makes the key if there is none."`
 	Pgbouncer pgbouncerCmd     `cmd:"" help:"Run beside a PgBouncer, and update its auth_file when a rotation changes a password."`
+	Man       about.ManCmd     `cmd:"" name:"__man" hidden:"" help:"Prints the man page."`
 	Version   kong.VersionFlag `help:"Print the version and exit."`
 }
 
@@ -32,7 +33,7 @@ func main() {
 	parser, err := kong.New(&cli{},
 		kong.Name("hizod"),
 		kong.Description("A node of Hizo, a replicated secrets cluster."),
-		kong.Vars{"version": version()},
+		kong.Vars{"version": about.Build()},
 	)
 	if err != nil {
 		fatal(err)
@@ -70,22 +71,4 @@ func fatal(err error) {
 		fmt.Fprintln(os.Stderr, "hizod:", text)
 	}
 	os.Exit(code)
-}
-
-// version returns the version of the module, with the commit that it was built from if Go recorded it.
-func version() string {
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return "unknown"
-	}
-	v := info.Main.Version
-	if v == "" || v == "(devel)" {
-		v = "dev"
-	}
-	for _, s := range info.Settings {
-		if s.Key == "vcs.revision" && len(s.Value) >= 12 && !strings.Contains(v, s.Value[:12]) {
-			v += " " + s.Value[:12]
-		}
-	}
-	return v
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/observe"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cmd/internal/about"
 )
 
 // observing has the port for probes and metrics, and the traces. Each is nil if it is not configured.
@@ -27,7 +28,7 @@ func startObserving(cfg *Config, log *slog.Logger) (o observing, err error) {
 			sample = *t.Sample
 		}
 		o.traces, err = observe.NewTraces(context.Background(), observe.TracesConfig{
-			Endpoint: t.Endpoint, Plaintext: t.Plaintext, CAFile: t.CAFile, Sample: sample, Node: cfg.Node, Version: version(), Logger: log,
+			Endpoint: t.Endpoint, Plaintext: t.Plaintext, CAFile: t.CAFile, Sample: sample, Node: cfg.Node, Version: about.Build(), Logger: log,
 		})
 		if err != nil {
 			return o, err
@@ -36,7 +37,7 @@ func startObserving(cfg *Config, log *slog.Logger) (o observing, err error) {
 	if cfg.Observe.Listen == "" {
 		return o, nil
 	}
-	s, err := observe.Listen(observe.Config{Listen: cfg.Observe.Listen, Node: cfg.Node, Version: version(), Logger: log})
+	s, err := observe.Listen(observe.Config{Listen: cfg.Observe.Listen, Node: cfg.Node, Version: about.Build(), Logger: log})
 	if err != nil {
 		return o, errors.Join(err, o.Close())
 	}

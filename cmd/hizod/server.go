@@ -20,6 +20,7 @@ import (
 	"github.com/hizo/hizo/api/bootstrap"
 	"github.com/hizo/hizo/api/observe"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cmd/internal/about"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/transport"
 )
@@ -117,7 +118,7 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 		log.Info("this node waits to be initialised: hizo cluster init --bootstrap FILE", "file", boot.path, "identity_sha256", fp)
 	}
 	serving := api.Config{
-		Node: node, BootstrapToken: boot.token, Development: cfg.Development, Clock: cfg.clock, Logger: log, Version: version(), Rotations: rotations, Leases: leases,
+		Node: node, BootstrapToken: boot.token, Development: cfg.Development, Clock: cfg.clock, Logger: log, Version: about.Build(), Rotations: rotations, Leases: leases,
 	}
 	if backups != nil {
 		serving.Backups = backupsOf{backups, node}

@@ -34,6 +34,9 @@ type Command struct {
 	Masks *mask.Patterns
 }
 
+// Check refuses arguments that would not arrive as they are. Only Windows has such arguments.
+func (Command) Check() error { return nil }
+
 // StartError says why the system did not start a command.
 type StartError struct{ Err error }
 

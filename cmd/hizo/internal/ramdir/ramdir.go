@@ -7,13 +7,17 @@
 package ramdir
 
 import (
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
+
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
 // GuardCommand is the hidden command that starts the guard. Its argument is the directory.
@@ -21,6 +25,9 @@ const GuardCommand = "__guard"
 
 // prefix begins the name of every directory. The guard removes no others.
 const prefix = "hizo-run-"
+
+// onDisk is true on macOS and Windows, which have no tmpfs. Any directory will do there, and the caller has to tell the user.
+const onDisk = runtime.GOOS != "linux"
 
 // ErrNoMemory means that there is no writable tmpfs.
 var ErrNoMemory = errors.New("no file system in memory (tmpfs) is writable: mount one and name it with --secret-dir")
@@ -35,6 +42,9 @@ type Dir struct {
 
 // candidates returns the directories where a user normally has a tmpfs.
 func candidates() []string {
+	if onDisk {
+		return []string{os.TempDir()}
+	}
 	return []string{os.Getenv("XDG_RUNTIME_DIR"), fmt.Sprintf("/run/user/%d", os.Getuid()), "/dev/shm"}
 }
 
@@ -45,10 +55,14 @@ func New(under string) (*Dir, error) {
 		where = candidates()
 	}
 	for _, w := range where {
-		if w == "" || !inMemory(w) {
+		if w == "" || !onDisk && !inMemory(w) {
 			continue
 		}
-		path, err := os.MkdirTemp(w, prefix+"*") // mode 0700
+		path := filepath.Join(w, prefix+rand.Text())
+		err := atomicfile.Mkdir(path)
+		if err != nil && onDisk {
+			return nil, fmt.Errorf("%w: name a writable directory with --secret-dir", err)
+		}
 		if err != nil {
 			continue
 		}
@@ -96,7 +110,7 @@ func (d *Dir) Write(name string, content []byte, mode os.FileMode) error {
 		return fmt.Errorf("%q is not a valid name of a file", name)
 	}
 	tmp := d.Path(".new-" + name)
-	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	f, err := atomicfile.Create(tmp, 0o600)
 	if err != nil {
 		return err
 	}

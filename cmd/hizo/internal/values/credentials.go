@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -38,18 +39,23 @@ func WithoutCredentials(env []string, keepIdentity bool, more ...string) []strin
 	var secrets []string // a job may have copied them into other variables
 	for _, entry := range env {
 		name, value, _ := strings.Cut(entry, "=")
-		if value = strings.TrimSpace(value); value != "" && (name == GitHubBearer || slices.Contains(more, name)) {
+		if value = strings.TrimSpace(value); value != "" && (listed([]string{GitHubBearer}, name) || listed(more, name)) {
 			secrets = append(secrets, value)
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(env), func(entry string) bool {
 		name, value, _ := strings.Cut(entry, "=")
-		if slices.Contains(own, name) || tokenText.MatchString(value) {
+		if listed(own, name) || tokenText.MatchString(value) {
 			return true
 		}
 		copied := slices.Contains(secrets, strings.TrimSpace(value))
-		return !keepIdentity && (copied || slices.Contains(platform, name) || slices.Contains(more, name) || isForCluster(value))
+		return !keepIdentity && (copied || listed(platform, name) || listed(more, name) || isForCluster(value))
 	})
+}
+
+// listed reports whether a variable is one of the given ones. Windows ignores the case of names.
+func listed(names []string, name string) bool {
+	return slices.ContainsFunc(names, func(n string) bool { return n == name || runtime.GOOS == "windows" && strings.EqualFold(n, name) })
 }
 
 // tokenText finds a token, a secret id or an enrolment code of Hizo (auth.TokenKind).
