@@ -118,7 +118,7 @@ func (c *runCmd) supervise(s *session, job *runJob, source *values.Cluster, set 
 		}
 		defer func() {
 			if err := dir.Close(); err != nil {
-				s.note("hizo: the files with secrets could not be removed from memory: %v", err)
+				s.note("hizo: the files with secrets could not be removed: %v", err)
 			}
 		}()
 		job.dir = dir

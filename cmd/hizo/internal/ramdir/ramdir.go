@@ -1,5 +1,5 @@
 // Package ramdir keeps files with secrets in memory, for programs that read secrets from files. The files are in a private
-// directory on a tmpfs.
+// directory on a tmpfs. On macOS and Windows that directory is on the disk.
 //
 // Failure model: Close removes the directory. If this process is killed before, its guard removes the directory: a second
 // process of the same program, which waits for the end of the first. The files stay only if both are killed. The next run
@@ -72,7 +72,7 @@ func New(under string) (*Dir, error) {
 		}
 		if err := d.watch(); err != nil {
 			d.lock.Close()
-			return nil, errors.Join(fmt.Errorf("start the guard of %s: %w", d.path, err), os.RemoveAll(d.path))
+			return nil, errors.Join(fmt.Errorf("start the guard of %s: %w", d.path, err), removeAll(d.path))
 		}
 		return d, nil
 	}
@@ -126,7 +126,7 @@ func (d *Dir) Remove(name string) error { return os.Remove(d.Path(name)) }
 
 // Close removes the directory.
 func (d *Dir) Close() error {
-	err := os.RemoveAll(d.path)
+	err := removeAll(d.path)
 	d.lock.Close()
 	d.leash.Close()
 	_ = d.guard.Wait() // it ends, because the leash is closed
@@ -140,5 +140,5 @@ func Guard(path string, stdin io.Reader) error {
 		return fmt.Errorf("%s is no directory of hizo run", path)
 	}
 	_, _ = io.Copy(io.Discard, stdin)
-	return os.RemoveAll(path)
+	return removeAll(path)
 }

@@ -1,3 +1,5 @@
+//go:build unix
+
 package ramdir
 
 import (
@@ -69,3 +71,5 @@ func removeUnused(path string) error {
 	}
 	return nil
 }
+
+func removeAll(path string) error { return os.RemoveAll(path) }

@@ -1,0 +1,65 @@
+package ramdir
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/windows"
+
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
+)
+
+// lockSuffix names an empty file beside each directory. The file is open as long as the directory is in use. Sweep removes it
+// after the directory, so that a removal that fails is tried again.
+const lockSuffix = ".lock"
+
+// hold locks a new directory until the returned file is closed, and returns the directory's path.
+func hold(path string) (string, *os.File, error) {
+	f, err := atomicfile.Create(path+lockSuffix, 0o600)
+	return path, f, err
+}
+
+// Sweep removes the directories that killed runs of this user have left, in the usual place and below the given ones.
+func Sweep(under ...string) error {
+	var errs []error
+	for _, dir := range append(candidates(), under...) {
+		entries, _ := os.ReadDir(dir) // a missing place holds nothing
+		for _, e := range entries {
+			if name, ok := strings.CutSuffix(e.Name(), lockSuffix); ok && strings.HasPrefix(name, prefix) {
+				errs = append(errs, removeUnused(filepath.Join(dir, name)))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func removeUnused(path string) error {
+	name, err := windows.UTF16PtrFromString(path + lockSuffix)
+	if err != nil {
+		return err
+	}
+	const unshared = 0
+	lock, err := windows.CreateFile(name, windows.GENERIC_READ, unshared, nil, windows.OPEN_EXISTING, 0, 0)
+	if err != nil {
+		return nil // in use, gone, or of another user
+	}
+	if err := errors.Join(removeAll(path), windows.CloseHandle(lock)); err != nil {
+		return err
+	}
+	_ = os.Remove(path + lockSuffix) // another run may be at it
+	return nil
+}
+
+// removeAll is os.RemoveAll. Wine 8 lacks a system call that os.RemoveAll needs, so there the files are removed one by one.
+func removeAll(path string) error {
+	if err := os.RemoveAll(path); !errors.Is(err, windows.ERROR_INVALID_FUNCTION) {
+		return err
+	}
+	entries, err := os.ReadDir(path)
+	for _, e := range entries {
+		err = errors.Join(err, os.Remove(filepath.Join(path, e.Name())))
+	}
+	return errors.Join(err, os.Remove(path))
+}
