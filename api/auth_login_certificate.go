@@ -53,7 +53,7 @@ func (s *authService) LoginCertificate(ctx context.Context, req *hizov1.LoginCer
 		if err := r.VerifyMAC(c, c.MAC, object); err != nil {
 			return false, err
 		}
-		l.Until = c.Expires
+		l.Until, l.CredentialEnd = c.Expires, c.Expires
 		r.DependOn(gate.ObjPrincipal(l.Account))
 		return r.Enabled(l.Account)
 	}

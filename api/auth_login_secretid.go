@@ -1,6 +1,7 @@
 package api
 
 import (
+	"bytes"
 	"context"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -10,7 +11,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LoginWorkload logs a workload in by a secret id, which works once.
+// LoginWorkload logs a workload in by a secret id, which works once. Only the client that used it can replace its token.
 func (s *authService) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRequest) (*hizov1.LoginResponse, error) {
 	account, err := workload(req.GetWorkload())
 	if err != nil {
@@ -29,7 +30,8 @@ func (s *authService) LoginWorkload(ctx context.Context, req *hizov1.LoginWorklo
 		return nil, apierror.Invalid("secret_id", "not a secret id: it is cut, mistyped, or of another kind")
 	}
 	hash := id.Hash()
-	return s.gate.Login(ctx, &gate.Login{
+	var l *gate.Login
+	l = &gate.Login{
 		Account: account, Method: gate.MethodSecretID, TTL: ttl, Mutation: req,
 		Prove: func(_ context.Context, r *gate.Round) (bool, error) {
 			r.DependOn(fsm.ObjWorkload(account.Name))
@@ -40,19 +42,32 @@ func (s *authService) LoginWorkload(ctx context.Context, req *hizov1.LoginWorklo
 			if err := r.VerifyMAC(stored, stored.MAC, fsm.ObjSecretID(hash[:])); err != nil {
 				return false, err
 			}
+			if r.Store.Level() >= fsm.LongLoginLevel {
+				l.CredentialEnd = stored.Expires
+			}
+			if req.GetAgain() {
+				token, _ := r.Store.Token(stored.UsedToken)
+				if token.Expires <= r.Now || !bytes.Equal(stored.UsedClient, client) {
+					return false, nil
+				}
+			}
 			return r.Enabled(account)
 		},
 		Spent: func(r *gate.Round) fsm.Code {
 			switch stored, _ := r.Store.SecretID(hash[:]); {
 			case stored.Expires <= r.Store.Time():
 				return fsm.CodeExpired
-			case stored.Used:
+			case stored.Used && !req.GetAgain():
 				return fsm.CodeUsed
 			}
 			return fsm.CodeOK
 		},
 		Body: func(_ *gate.Round, token fsm.Token) (fsm.Body, error) {
-			return &fsm.Login{Token: token, SecretID: hash[:], ClientKey: client}, nil
+			return &fsm.Login{Token: token, SecretID: hash[:], ClientKey: client, Again: req.GetAgain()}, nil
 		},
-	})
+	}
+	if req.GetAgain() {
+		l.Mutation = nil // a retry replaces the token once more
+	}
+	return s.gate.Login(ctx, l)
 }

@@ -13,7 +13,7 @@ import (
 // Logout revokes the caller's token, or all tokens of the caller.
 func (s *authService) Logout(ctx context.Context, req *hizov1.LogoutRequest) (*hizov1.LogoutResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
-		Mutation: req, Self: policy.TokenRevoke,
+		Mutation: req, Self: policy.TokenRevoke, ForLeaseHolders: !req.GetAll(),
 		Body: func(r *gate.Round) (fsm.Body, error) {
 			if req.GetAll() {
 				return &fsm.TokenRevoke{Principal: r.Caller.Name}, nil

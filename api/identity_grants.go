@@ -84,7 +84,7 @@ func (l *grants) credentials() {
 		object, until, allows := fsm.ObjSecretID(id.Hash), id.Expires, "workload/"+id.Workload+" logs in once"
 		if id.Used {
 			token, _ := l.store.Token(id.UsedToken)
-			until, allows = max(token.Expires, id.RetryUntil()), "workload/"+id.Workload+" has logged in"
+			until, allows = max(token.Expires, l.store.LeasesUntil(id.UsedToken), id.RetryUntil()), "workload/"+id.Workload+" has logged in"
 		}
 		if until > l.now {
 			l.add(l.maker(object, id.Changed, "workload/"+id.Workload, policy.WorkloadSecretID), &hizov1.Grant{

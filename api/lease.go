@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"crypto/rand"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -190,6 +191,7 @@ func (s *leaseService) release(answer *gate.Answer, req *hizov1.IssueLeaseReques
 	}
 	out := &hizov1.IssueLeaseResponse{
 		Lease: leaseOf(l), ClusterId: inject.ClusterText(answer.Cluster.ID), AuditSequence: answer.Audit,
+		RenewableUnix: renewable(answer, l) / 1000,
 	}
 	for field, half := range map[string]struct {
 		value secret.Bytes
@@ -207,6 +209,19 @@ func (s *leaseService) release(answer *gate.Answer, req *hizov1.IssueLeaseReques
 		}
 	}
 	return out, nil
+}
+
+// renewable returns the cluster time up to which the caller's token can renew a lease.
+func renewable(answer *gate.Answer, l fsm.Lease) int64 {
+	hash := answer.Caller.TokenHash[:]
+	until := min(l.MaxExpires, max(answer.Caller.MaxExpires, answer.Store.LeasesUntil(hash)))
+	if token, _ := answer.Store.Token(hash); token.Method == gate.MethodCertificate && len(token.Claims) > 0 {
+		key, _ := hex.DecodeString(token.Claims[0].Value)
+		if c, ok := answer.Store.Certificate(key); ok { // the token ends with its certificate
+			until = min(until, c.Expires)
+		}
+	}
+	return until
 }
 
 // abandon ends a lease whose credential will not be released, without waiting for its deadline. A node that has lost its lead can't
@@ -251,7 +266,7 @@ func (s *leaseService) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest)
 		return nil, err
 	}
 	answer, err := s.gate.Do(ctx, &gate.Call{
-		Mutation: req,
+		Mutation: req, ForLeaseHolders: true,
 		Prepare: func(r *gate.Round) error {
 			l, ok := r.Store.Lease(id)
 			if !ok {

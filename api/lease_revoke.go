@@ -16,7 +16,8 @@ import (
 func (s *leaseService) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (*hizov1.RevokeLeasesResponse, error) {
 	body := &fsm.LeaseRevoke{}
 	c := &gate.Call{
-		Mutation: req, Body: func(*gate.Round) (fsm.Body, error) { return body, nil },
+		ForLeaseHolders: true,
+		Mutation:        req, Body: func(*gate.Round) (fsm.Body, error) { return body, nil },
 	}
 	if req.GetId() != "" {
 		if req.GetRole() != "" || req.GetPipeline() != "" || req.GetIdentity() != "" {

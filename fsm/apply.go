@@ -195,6 +195,7 @@ func (t *tx) wellFormed() bool {
 // checkReads compares the objects that the proposer's decision depended on with the present ones. Earlier records of this entry may
 // have changed them too. If one has changed, the proposer has to decide again.
 func (t *tx) checkReads(reads []Read) outcome {
+	checked := reads
 	for i := range reads {
 		if i < len(t.checked) && t.checked[i] == reads[i] {
 			continue
@@ -205,7 +206,10 @@ func (t *tx) checkReads(reads []Read) outcome {
 			index = o.(indexed).changed()
 		}
 		if token, ok := o.(*storedToken); ok && token.Token.Expires <= t.time {
-			return refuse(CodeExpired)
+			if !t.allowedAfterExpiry(token) {
+				return refuse(CodeExpired)
+			}
+			checked = nil // the next record may not be allowed
 		}
 		if o != nil && !alive(t, o) {
 			index = 0
@@ -214,6 +218,6 @@ func (t *tx) checkReads(reads []Read) outcome {
 			return superseded(reads[i].Object)
 		}
 	}
-	t.checked = reads
+	t.checked = checked
 	return done()
 }

@@ -69,6 +69,9 @@ func bodySince(body Body) uint32 {
 			return algorithm.Level
 		}
 	}
+	if login, ok := body.(*Login); ok && login.Again {
+		return LongLoginLevel
+	}
 	if g, ok := body.(grown); ok && g.firstForm() == nil {
 		return 2
 	}

@@ -6,7 +6,7 @@ func (v *verifier) expiries() {
 	for name, o := range v.objects {
 		switch o := o.(type) {
 		case *storedToken:
-			expected[name] = o.Token.Expires + millis(TokenMemory)
+			expected[name] = o.deleteAt()
 		case *SecretID:
 			expected[name] = o.Expires + millis(OneTimeMemory)
 		case *Enrolment:

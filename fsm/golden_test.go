@@ -25,7 +25,7 @@ var firstNames = map[string]string{
 
 // laterFields are fields that the first release does not have. While they are empty, the lines of the first release stay as they
 // are. Forms that have them get a line of their own.
-var laterFields = map[string]bool{"Pipeline.Confirmed": true, "Rotation.Reset": true}
+var laterFields = map[string]bool{"Login.Again": true, "storedToken.LeasesUntil": true, "Pipeline.Confirmed": true, "Rotation.Reset": true}
 
 // fill sets every field below v to a value that is not zero and differs from that of its neighbours.
 func fill(v reflect.Value, path string, n *int) {
@@ -148,6 +148,9 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 	add("object/pipeline+2", encodeObject(pipeline), pipeline, func(b []byte) (any, error) { return decodeObject(ObjPipeline("v", "p"), b) })
 	add("body/100+2", EncodeBody(put), put, func(b []byte) (any, error) { return kindByNumber[100].decodeBody(b) })
 	add("mac/hizo-mac-pipeline-1+2", pipeline.MACBody(), nil, nil)
+	again, holding := filled(&Login{Again: true}), filled(&storedToken{LeasesUntil: 7})
+	add("body/36+4", EncodeBody(again), again, func(b []byte) (any, error) { return kindByNumber[36].decodeBody(b) })
+	add("object/token+4", encodeObject(holding), holding, func(b []byte) (any, error) { return decodeObject(ObjToken(nil), b) })
 	reset := filled(&Rotation{Reset: true})
 	add("object/rotation+3", encodeObject(reset), reset, func(b []byte) (any, error) { return decodeObject(ObjRotation("v", "p"), b) })
 	add("checkpoint/note", filled(&Checkpoint{}).NoteText(), nil, nil)

@@ -148,6 +148,7 @@ func (t *tx) changeLease(have, next *Lease) outcome {
 	next.Changed = t.index
 	t.put(ObjLease(next.ID), next)
 	t.setDue(next)
+	t.holdLease(next)
 	out := done()
 	out.note = leaseNote(next)
 	return out

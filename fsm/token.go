@@ -25,6 +25,7 @@ type Token struct {
 type storedToken struct {
 	Token       Token
 	Revocations uint64
+	LeasesUntil int64 // cluster time; see token_lease.go
 }
 
 func (o *storedToken) changed() uint64 { return o.Token.Changed }
@@ -53,6 +54,16 @@ type Login struct {
 	Assertion        []byte
 	AssertionExpires int64
 	AssertionIssued  int64 // cluster time; the assertion can't have logged in before
+	// Again replaces the token of a used secret id. The secret id and that token must still be valid, and the client key the same.
+	Again bool
+}
+
+// firstForm implements grown.
+func (b *Login) firstForm() any {
+	if b.Again {
+		return nil
+	}
+	return []any{b.Token, b.SecretID, b.ClientKey, b.Certificate, b.Assertion, b.AssertionExpires, b.AssertionIssued}
 }
 
 // TokenRevoke revokes one token (Hash), or all tokens of a principal. With Credentials it also revokes the principal's client

@@ -32,12 +32,15 @@ func (t *tx) dropToken(hash []byte) bool {
 	}
 	live := alive(t, have)
 	t.del(name)
-	t.clearExpiry(have.Token.Expires+millis(TokenMemory), name)
+	t.clearExpiry(have.deleteAt(), name)
 	return live
 }
 
 // apply stores a token. A retry revokes the token of the first attempt, whose answer may have been lost, so that nobody holds two.
 func (b *Login) apply(t *tx) outcome {
+	if b.Again {
+		return b.again(t)
+	}
 	out := done()
 	if t.firstAttempt != nil {
 		if !bytes.Equal(t.firstAttempt.ClientKey, b.ClientKey) {
@@ -105,6 +108,34 @@ func (b *Login) apply(t *tx) outcome {
 	return out
 }
 
+// again replaces the token of a secret id. So a secret id has one token at a time, and revoking that token ends the login for good.
+func (b *Login) again(t *tx) outcome {
+	name := ObjSecretID(b.SecretID)
+	have := find[SecretID](t, name)
+	switch {
+	case have == nil || !alive(t, have):
+		return refuse(CodeNotFound)
+	case !have.Used || ObjWorkload(have.Workload) != b.Token.Principal:
+		return refuse(CodeDenied)
+	case have.Expires <= t.time:
+		return refuse(CodeExpired)
+	}
+	old := find[storedToken](t, ObjToken(have.UsedToken))
+	if old == nil || !alive(t, old) || old.Token.Expires <= t.time || !bytes.Equal(have.UsedClient, b.ClientKey) {
+		return refuse(CodeUsed)
+	}
+	if code := t.putToken(b.Token); code != CodeOK {
+		return refuse(code)
+	}
+	t.keepToken(ObjToken(b.Token.Hash), old.LeasesUntil)
+	t.dropToken(have.UsedToken)
+	used := *have
+	used.UsedToken, used.Changed = b.Token.Hash, t.index
+	t.put(name, &used)
+	t.usedNow(name)
+	return done()
+}
+
 func (b *TokenRevoke) apply(t *tx) outcome {
 	switch {
 	case len(b.Hash) > 0 && (b.Principal != "" || b.Credentials):
@@ -141,8 +172,8 @@ func (b *TokenRenew) apply(t *tx) outcome {
 	next := *have
 	next.Token.Expires, next.Token.MAC, next.Token.Changed = b.Expires, b.MAC, t.index
 	t.put(name, &next)
-	t.clearExpiry(have.Token.Expires+millis(TokenMemory), name)
-	t.setExpiry(b.Expires+millis(TokenMemory), name)
+	t.clearExpiry(have.deleteAt(), name)
+	t.setExpiry(next.deleteAt(), name)
 	return done()
 }
 

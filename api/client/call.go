@@ -159,7 +159,7 @@ func (k *call) outgoing(ctx context.Context) (context.Context, error) {
 		md.Set(hizov1.MetaLeaderGone, k.gone...)
 	}
 	if k.c.cfg.Token != nil && needsToken(k.method) {
-		token, err := k.c.token(ctx)
+		token, err := k.c.CurrentToken(ctx)
 		switch {
 		case err == nil:
 			md.Set(hizov1.MetaAuthorization, "Bearer "+token)

@@ -27,9 +27,23 @@ const maxTokenFile = 4 << 10
 // errToken does not quote the text, which may be a secret.
 var errToken = errors.New("the token is not valid: it has spaces or characters that can't be printed")
 
-// token gets the token from the source and checks its characters. gRPC would refuse an invalid one at every attempt.
-func (c *Client) token(ctx context.Context) (string, error) {
-	token, err := c.cfg.Token(ctx)
+type tokenKey struct{}
+
+// WithToken makes calls with ctx use this token instead of the one from Config.Token, which must still be set.
+func WithToken(ctx context.Context, token string) context.Context {
+	return context.WithValue(ctx, tokenKey{}, Token(token))
+}
+
+// CurrentToken gets the token from the source and checks its characters. gRPC would refuse an invalid one at every attempt.
+func (c *Client) CurrentToken(ctx context.Context) (string, error) {
+	source, ok := ctx.Value(tokenKey{}).(TokenSource)
+	if !ok {
+		source = c.cfg.Token
+	}
+	if source == nil {
+		return "", ErrNoToken
+	}
+	token, err := source(ctx)
 	if err != nil {
 		return "", err
 	}

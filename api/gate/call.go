@@ -53,6 +53,8 @@ type Call struct {
 	Unrecorded bool
 	// Afresh has a retry decided again, because nobody has stored the first answer. It may have held a password.
 	Afresh bool
+	// ForLeaseHolders admits an expired token that still keeps leases. Apply checks what the command does with it.
+	ForLeaseHolders bool
 	// Body makes the command that changes or releases something. It runs in each round, after the call was allowed. nil: the call
 	// only leaves its audit records. The audit log shows an error of Deny as a denial, and any other error as a failure.
 	Body func(r *Round) (fsm.Body, error)
@@ -74,6 +76,7 @@ type Round struct {
 
 	gate    *Gate
 	origin  origin
+	holders bool       // see Call.ForLeaseHolders
 	guessed bool       // the caller has given a password
 	timed   bool       // set by Recheck: a policy has read the time
 	counted bool       // a call that needs no right was taken from its budget

@@ -204,7 +204,11 @@ func (g *Gate) authenticate(ctx context.Context, r *Round) (*Caller, error) {
 		}
 		g.callers.put(c.TokenHash, c)
 	}
-	if expired(r.Store, r.Now, c.Expires) {
+	end := c.Expires
+	if r.holders {
+		end = max(end, r.Store.LeasesUntil(c.TokenHash[:]))
+	}
+	if expired(r.Store, r.Now, end) {
 		return nil, g.stranger(ctx, r.origin)
 	}
 	if !r.origin.known && g.vouched != nil {

@@ -237,6 +237,7 @@ func (g *Gate) begin(c *Call, from origin) (*Round, error) {
 
 // prepare finds out who calls and what the call is about.
 func (g *Gate) prepare(ctx context.Context, c *Call, r *Round) (err error) {
+	r.holders = c.ForLeaseHolders
 	if r.Caller, err = g.authenticate(ctx, r); err != nil {
 		return err
 	}

@@ -42,6 +42,8 @@ type Login struct {
 	// Certificate is the hash of the client certificate's key, for MethodCertificate. The login ends with the certificate.
 	Certificate []byte
 	Until       int64 // the latest end of the token, renewals included, in Unix milliseconds; 0: no such limit
+	// CredentialEnd tells the client up to when it can log in again in the same way, in Unix milliseconds; 0: unknown.
+	CredentialEnd int64
 	// Mutation is the request of a login that takes effect once, by its request id, because it uses something up. nil: the login
 	// may be repeated.
 	Mutation proto.Message
@@ -251,6 +253,7 @@ func (g *Gate) logIn(ctx context.Context, l *Login, r *Round) (*hizov1.LoginResp
 	}
 	g.meters.login(l.Method, true)
 	out := &hizov1.LoginResponse{Token: text.Reveal(), Principal: who, ExpiresUnix: token.Expires / 1000}
+	out.MaxExpiresUnix, out.CredentialExpiresUnix = token.MaxExpires/1000, l.CredentialEnd/1000
 	for _, b := range r.Store.Roles(who) {
 		out.Roles = append(out.Roles, b.Role)
 	}

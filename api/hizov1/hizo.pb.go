@@ -99,6 +99,7 @@ type LoginWorkloadRequest struct {
 	SecretId      string                 `protobuf:"bytes,2,opt,name=secret_id,json=secretId,proto3" json:"secret_id,omitempty"`
 	ClientKey     []byte                 `protobuf:"bytes,3,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"` // 32 random bytes chosen once per login, the same over its retries
 	TtlSeconds    int64                  `protobuf:"varint,4,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
+	Again         bool                   `protobuf:"varint,5,opt,name=again,proto3" json:"again,omitempty"` // replace the valid token that this secret id and client key have got
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -159,6 +160,13 @@ func (x *LoginWorkloadRequest) GetTtlSeconds() int64 {
 		return x.TtlSeconds
 	}
 	return 0
+}
+
+func (x *LoginWorkloadRequest) GetAgain() bool {
+	if x != nil {
+		return x.Again
+	}
+	return false
 }
 
 type LoginCertificateRequest struct {
@@ -394,13 +402,15 @@ func (x *EnrolRequest) GetClientKey() []byte {
 }
 
 type LoginResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
-	Principal     string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
-	ExpiresUnix   int64                  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
-	Roles         []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state                 protoimpl.MessageState `protogen:"open.v1"`
+	Token                 string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	Principal             string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
+	ExpiresUnix           int64                  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
+	Roles                 []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
+	MaxExpiresUnix        int64                  `protobuf:"varint,5,opt,name=max_expires_unix,json=maxExpiresUnix,proto3" json:"max_expires_unix,omitempty"`                      // with all renewals; set by logins
+	CredentialExpiresUnix int64                  `protobuf:"varint,6,opt,name=credential_expires_unix,json=credentialExpiresUnix,proto3" json:"credential_expires_unix,omitempty"` // up to this time the certificate or secret id gives further logins; 0: unknown
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *LoginResponse) Reset() {
@@ -459,6 +469,20 @@ func (x *LoginResponse) GetRoles() []string {
 		return x.Roles
 	}
 	return nil
+}
+
+func (x *LoginResponse) GetMaxExpiresUnix() int64 {
+	if x != nil {
+		return x.MaxExpiresUnix
+	}
+	return 0
+}
+
+func (x *LoginResponse) GetCredentialExpiresUnix() int64 {
+	if x != nil {
+		return x.CredentialExpiresUnix
+	}
+	return 0
 }
 
 type LogoutRequest struct {
@@ -6315,14 +6339,15 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\fR\bpassword\x12\x1f\n" +
 	"\vttl_seconds\x18\x03 \x01(\x03R\n" +
-	"ttlSeconds\"\x8f\x01\n" +
+	"ttlSeconds\"\xa5\x01\n" +
 	"\x14LoginWorkloadRequest\x12\x1a\n" +
 	"\bworkload\x18\x01 \x01(\tR\bworkload\x12\x1b\n" +
 	"\tsecret_id\x18\x02 \x01(\tR\bsecretId\x12\x1d\n" +
 	"\n" +
 	"client_key\x18\x03 \x01(\fR\tclientKey\x12\x1f\n" +
 	"\vttl_seconds\x18\x04 \x01(\x03R\n" +
-	"ttlSeconds\":\n" +
+	"ttlSeconds\x12\x14\n" +
+	"\x05again\x18\x05 \x01(\bR\x05again\":\n" +
 	"\x17LoginCertificateRequest\x12\x1f\n" +
 	"\vttl_seconds\x18\x01 \x01(\x03R\n" +
 	"ttlSeconds\"\x85\x01\n" +
@@ -6342,12 +6367,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x1a\n" +
 	"\bpassword\x18\x03 \x01(\fR\bpassword\x12\x1d\n" +
 	"\n" +
-	"client_key\x18\x04 \x01(\fR\tclientKey\"|\n" +
+	"client_key\x18\x04 \x01(\fR\tclientKey\"\xde\x01\n" +
 	"\rLoginResponse\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1c\n" +
 	"\tprincipal\x18\x02 \x01(\tR\tprincipal\x12!\n" +
 	"\fexpires_unix\x18\x03 \x01(\x03R\vexpiresUnix\x12\x14\n" +
-	"\x05roles\x18\x04 \x03(\tR\x05roles\"!\n" +
+	"\x05roles\x18\x04 \x03(\tR\x05roles\x12(\n" +
+	"\x10max_expires_unix\x18\x05 \x01(\x03R\x0emaxExpiresUnix\x126\n" +
+	"\x17credential_expires_unix\x18\x06 \x01(\x03R\x15credentialExpiresUnix\"!\n" +
 	"\rLogoutRequest\x12\x10\n" +
 	"\x03all\x18\x01 \x01(\bR\x03all\"*\n" +
 	"\x0eLogoutResponse\x12\x18\n" +

@@ -522,6 +522,7 @@ type IssueLeaseResponse struct {
 	SealedUsername []byte                 `protobuf:"bytes,3,opt,name=sealed_username,json=sealedUsername,proto3" json:"sealed_username,omitempty"` // HPKE, info as in package api/inject
 	SealedPassword []byte                 `protobuf:"bytes,4,opt,name=sealed_password,json=sealedPassword,proto3" json:"sealed_password,omitempty"`
 	AuditSequence  uint64                 `protobuf:"varint,5,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"` // of the audit record
+	RenewableUnix  int64                  `protobuf:"varint,6,opt,name=renewable_unix,json=renewableUnix,proto3" json:"renewable_unix,omitempty"` // up to this time the token of this call can renew the lease, even after the token has expired
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -587,6 +588,13 @@ func (x *IssueLeaseResponse) GetSealedPassword() []byte {
 func (x *IssueLeaseResponse) GetAuditSequence() uint64 {
 	if x != nil {
 		return x.AuditSequence
+	}
+	return 0
+}
+
+func (x *IssueLeaseResponse) GetRenewableUnix() int64 {
+	if x != nil {
+		return x.RenewableUnix
 	}
 	return 0
 }
@@ -1286,14 +1294,15 @@ const file_hizov1_lease_proto_rawDesc = "" +
 	"\vttl_seconds\x18\x03 \x01(\x03R\n" +
 	"ttlSeconds\x12#\n" +
 	"\rexecution_key\x18\x04 \x01(\fR\fexecutionKey\x12\x1c\n" +
-	"\texecution\x18\x05 \x01(\tR\texecution\"\xd2\x01\n" +
+	"\texecution\x18\x05 \x01(\tR\texecution\"\xf9\x01\n" +
 	"\x12IssueLeaseResponse\x12$\n" +
 	"\x05lease\x18\x01 \x01(\v2\x0e.hizo.v1.LeaseR\x05lease\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12'\n" +
 	"\x0fsealed_username\x18\x03 \x01(\fR\x0esealedUsername\x12'\n" +
 	"\x0fsealed_password\x18\x04 \x01(\fR\x0esealedPassword\x12%\n" +
-	"\x0eaudit_sequence\x18\x05 \x01(\x04R\rauditSequence\"D\n" +
+	"\x0eaudit_sequence\x18\x05 \x01(\x04R\rauditSequence\x12%\n" +
+	"\x0erenewable_unix\x18\x06 \x01(\x03R\rrenewableUnix\"D\n" +
 	"\x11RenewLeaseRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vttl_seconds\x18\x02 \x01(\x03R\n" +

@@ -66,9 +66,7 @@ func (c *agentCmd) Run(s *session) error {
 	}
 	keep, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if !c.given() { // otherwise the client logs in again by itself
-		go values.KeepToken(keep, cl.Auth(), func(format string, args ...any) { log.Warn(fmt.Sprintf(format, args...)) })
-	}
+	c.keep(keep, s, func(format string, args ...any) { log.Warn(fmt.Sprintf(format, args...)) })
 	code, err := a.Run(ctx)
 	if err != nil {
 		return s.cannotStart("the command", err)

@@ -237,8 +237,7 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 
 // loggedIn returns a client that has logged in over its own connection, and logs in again shortly before a token expires. Each
 // login reads the machine's identity again, because projected tokens and SVIDs are replaced from time to time.
-func (w *workloadLogin) loggedIn(s *session, cfg client.Config) (*client.Client, error) {
-	tokens := &workloadTokens{now: time.Now}
+func (w *workloadLogin) loggedIn(s *session, cfg client.Config, tokens *workloadTokens) (*client.Client, error) {
 	cfg.Token = tokens.get
 	var svid atomic.Pointer[tls.Certificate] // set during the first login only
 	if w.SPIFFE {
@@ -254,8 +253,11 @@ func (w *workloadLogin) loggedIn(s *session, cfg client.Config) (*client.Client,
 	if err != nil {
 		return nil, err
 	}
+	tokens.auth = cl.Auth()
 	tokens.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
 		switch {
+		case w.WorkloadToken == "-" && tokens.token != "": // standard input belongs to the command now
+			return nil, errSpent
 		case !w.SPIFFE:
 			return w.loginToken(ctx, s, cfg, cl, 0)
 		case svid.Load() != nil:
@@ -272,13 +274,17 @@ func (w *workloadLogin) loggedIn(s *session, cfg client.Config) (*client.Client,
 
 // workloadTokens keeps one valid token.
 type workloadTokens struct {
-	login func(ctx context.Context) (*hizov1.LoginResponse, error)
-	now   func() time.Time
+	login    func(ctx context.Context) (*hizov1.LoginResponse, error)
+	now      func() time.Time
+	auth     hizov1.AuthServiceClient // for renewals; nil: there are none
+	unbroken bool                     // a further login needs a token that has not expired
 
 	mu      sync.Mutex
 	token   string
 	renew   time.Time // from this time on, log in again
 	expires time.Time
+	// In Unix seconds: the end of the token with all renewals, and of the credential that gives further tokens.
+	longest, credentialEnd int64
 }
 
 // retryLogin is the pause after a failed login while the old token is still valid.
@@ -291,15 +297,16 @@ func (t *workloadTokens) get(ctx context.Context) (string, error) {
 	if t.token != "" && now.Before(t.renew) && now.Before(t.expires) {
 		return t.token, nil
 	}
-	answer, err := t.login(ctx)
-	if err != nil {
+	if t.token != "" && t.unbroken && !now.Before(t.expires) {
+		return t.token, nil // it still keeps its leases
+	}
+	if err := t.refresh(ctx); err != nil {
 		if t.token != "" && now.Before(t.expires) {
 			t.renew = now.Add(retryLogin)
 			return t.token, nil
 		}
 		return "", err
 	}
-	t.token, t.expires = answer.GetToken(), time.Unix(answer.GetExpiresUnix(), 0)
 	t.renew = t.expires.Add(-max(t.expires.Sub(now)/5, 0))
 	return t.token, nil
 }
@@ -309,7 +316,11 @@ type jobLogin struct {
 	workloadLogin
 	LoginWorkload string `xor:"who" placeholder:"NAME" help:"Log in as this workload with a one-time secret id. The token stays in memory."`
 	SecretIDFile  string `name:"secret-id-file" type:"path" placeholder:"FILE" help:"File with the secret id for --login-workload."`
+	Cert          string `xor:"who" and:"cert" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM), again and again while it is valid. The token stays in memory."`
+	Key           string `and:"cert" type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
 	KeepIdentity  bool   `help:"Leave the identity that GitHub, GitLab, Kubernetes or SPIFFE gives this job in the command's environment. The command can then log in as this workload."`
+
+	tokens *workloadTokens // set by connect; nil: the token file is used
 }
 
 // inherited is the environment that a command gets from this process.
@@ -320,29 +331,34 @@ func (c *jobLogin) inherited() []string {
 // connect returns a client that is logged in. A token that it gets for that is not written anywhere. The login and later calls
 // share one connection, because a new one costs three round trips.
 func (c *jobLogin) connect(s *session) (*client.Client, error) {
-	if c.LoginWorkload == "" && !c.given() {
+	if c.LoginWorkload == "" && c.Cert == "" && !c.given() {
 		return s.connect()
 	}
 	cfg, err := s.config()
 	if err != nil {
 		return nil, err
 	}
-	if c.given() {
-		return c.loggedIn(s, cfg)
+	c.tokens = &workloadTokens{now: time.Now}
+	switch {
+	case c.given():
+		return c.loggedIn(s, cfg, c.tokens)
+	case c.Cert != "":
+		return c.byCertificate(s, cfg)
 	}
-	var login *hizov1.LoginResponse
-	cfg.Token = func(context.Context) (string, error) { return login.GetToken(), nil }
-	if s.client, err = client.New(cfg); err != nil {
-		return nil, err
-	}
-	if login, err = loginWorkload(s.ctx, s, s.client, c.LoginWorkload, c.SecretIDFile, 0); err != nil {
-		return nil, err
-	}
-	return s.client, nil
+	return c.bySecretID(s, cfg)
 }
 
-// loginWorkload logs in as a workload with the secret id in a file. Without a file it asks for the secret id.
+// loginWorkload logs in as a workload with a secret id.
 func loginWorkload(ctx context.Context, s *session, cl *client.Client, workload, file string, ttl int64) (*hizov1.LoginResponse, error) {
+	request, err := secretIDRequest(s, workload, file, ttl)
+	if err != nil {
+		return nil, err
+	}
+	return cl.Auth().LoginWorkload(ctx, request)
+}
+
+// secretIDRequest reads the secret id from a file. Without a file it asks for the secret id.
+func secretIDRequest(s *session, workload, file string, ttl int64) (*hizov1.LoginWorkloadRequest, error) {
 	var id []byte
 	var err error
 	switch {
@@ -357,7 +373,7 @@ func loginWorkload(ctx context.Context, s *session, cl *client.Client, workload,
 		return nil, err
 	}
 	defer clear(id)
-	return cl.Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
+	return &hizov1.LoginWorkloadRequest{
 		Workload: workload, SecretId: string(id), ClientKey: newClientKey(), TtlSeconds: ttl,
-	})
+	}, nil
 }

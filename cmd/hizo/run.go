@@ -128,8 +128,8 @@ func (c *runCmd) supervise(s *session, job *runJob, source *values.Cluster, set 
 	}
 	cfg.Job, cfg.First, cfg.Note, cfg.Output = job, set, s.note, s.stderr
 	cfg.Splay, cfg.Grace = c.Splay, c.KillAfter
-	if s.client != nil && !c.given() && (job.wants.Consumer || source.Leased()) {
-		go values.KeepToken(ctx, s.client.Auth(), s.note)
+	if !job.wants.Empty() && (job.wants.Consumer || source.Leased()) {
+		<-c.keep(ctx, s, s.note)
 	}
 	if job.wants.Consumer {
 		// Register as a consumer before the command gets the values, so that a rotation waits for it from the start.

@@ -92,6 +92,7 @@ func TestClusterScripts(t *testing.T) {
 			Setup: func(env *testscript.Env) error { return leaseScript(c, pg, env) },
 		})
 	})
+	t.Run("long jobs", func(t *testing.T) { testLongJobs(t, c) })
 	t.Run("invisible", func(t *testing.T) { testInvisible(t, c) })
 	t.Run("terminal", func(t *testing.T) { testTerminal(t, c) })
 }

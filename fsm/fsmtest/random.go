@@ -228,6 +228,7 @@ func (r *Random) make() fsm.Command {
 			body.SecretID = HashOf(r.name("id", 20))
 			if id, ok := r.store.SecretID(body.SecretID); ok {
 				body.Token.Principal = "workload/" + id.Workload
+				body.Again = id.Used && r.Index%2 == 0 && r.store.Level() >= fsm.LongLoginLevel
 			}
 		}
 		return r.Command(principal, "login", principal, &body)

@@ -37,7 +37,7 @@ type Cluster struct {
 func NewCluster(job Job, cluster *client.Client, note func(format string, args ...any)) *Cluster {
 	c := &Cluster{job: job, cluster: cluster}
 	if cluster != nil {
-		c.leases = newLeased(cluster.Leases(), job.Execution, note)
+		c.leases = newLeased(cluster, job.Execution, note)
 	}
 	c.life, c.end = context.WithCancel(context.Background())
 	return c

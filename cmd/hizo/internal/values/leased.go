@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/client/leases"
-	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/crypto/secret"
 )
@@ -16,7 +16,7 @@ import (
 // time that its role allows, the next Fetch gets a new one. All leases are revoked at the end and not before, because the
 // command may still use old ones.
 type leased struct {
-	service   hizov1.LeaseServiceClient
+	cluster   *client.Client
 	execution string
 	note      func(format string, args ...any)
 	life      context.Context // ends the renewals
@@ -29,9 +29,9 @@ type leased struct {
 	all  []*leases.Set                  // also the dropped ones
 }
 
-func newLeased(service hizov1.LeaseServiceClient, execution string, note func(format string, args ...any)) *leased {
+func newLeased(cluster *client.Client, execution string, note func(format string, args ...any)) *leased {
 	l := &leased{
-		service: service, execution: execution, note: note, ended: make(chan struct{}, 1), held: map[name.LeaseRole]*leases.Set{},
+		cluster: cluster, execution: execution, note: note, ended: make(chan struct{}, 1), held: map[name.LeaseRole]*leases.Set{},
 	}
 	l.life, l.end = context.WithCancel(context.Background())
 	return l
@@ -44,13 +44,17 @@ func (l *leased) credential(ctx context.Context, ref name.LeaseReference) (secre
 	l.mu.Unlock()
 	if set == nil {
 		var err error
-		if set, err = leases.Issue(ctx, l.service, l.execution, []name.LeaseReference{ref}); err != nil {
+		h := &holder{LeaseServiceClient: l.cluster.Leases(), cluster: l.cluster}
+		if set, err = leases.Issue(ctx, h, l.execution, []name.LeaseReference{ref}); err != nil {
 			return secret.Bytes{}, err
 		}
 		l.mu.Lock()
 		l.held[ref.LeaseRole] = set
 		l.all = append(l.all, set)
 		l.mu.Unlock()
+		if h.until != 0 {
+			l.note("hizo: the lease of %s is renewed until %s", ref.LeaseRole, time.Unix(h.until, 0).UTC().Format(time.RFC3339))
+		}
 		l.keep(ref.LeaseRole, set)
 	}
 	v, ok := set.Value(ref)

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
 )
 
 // stream receives the changes of two watches: one of the secrets, and one of the pipeline.
@@ -76,11 +77,20 @@ func (c *Cluster) open(secrets []string) *stream {
 
 // read passes on the changes of one watch. An error is the last thing that it passes on.
 func (s *stream) read(ctx context.Context, cluster *client.Client, cfg client.WatchConfig) {
-	for change, err := range cluster.Watch(ctx, cfg) {
-		select {
-		case s.changes <- told{change, cfg.Pipeline, err}:
-		case <-ctx.Done():
-			return
+	for again := true; again; {
+		again = false
+		began := false
+		for change, err := range cluster.Watch(ctx, cfg) {
+			// A watch ends with the token that it began with. The client may have a newer one.
+			if again = began && client.IsReason(err, hizov1.ReasonUnauthenticated); again {
+				break
+			}
+			began = true
+			select {
+			case s.changes <- told{change, cfg.Pipeline, err}:
+			case <-ctx.Done():
+				return
+			}
 		}
 	}
 }
