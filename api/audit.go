@@ -207,7 +207,7 @@ func matches(req *hizov1.SearchRequest, rec *fsm.AuditRecord) bool {
 		resource = strings.HasPrefix(rec.Resource, req.GetResource())
 	}
 	until := req.GetUntilUnixMs()
-	return resource && is(req.GetPrincipal(), rec.Principal) && is(req.GetAction(), rec.Action) &&
+	return resource && is(req.GetAsPipeline(), gate.ActedAs(rec.Detail)) && is(req.GetPrincipal(), rec.Principal) && is(req.GetAction(), rec.Action) &&
 		is(req.GetDecision(), audit.DecisionText(uint8(rec.Decision))) && rec.Time >= req.GetSinceUnixMs() && (until == 0 || rec.Time < until)
 }
 

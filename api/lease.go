@@ -127,7 +127,7 @@ func overtaken(err error) error {
 	return err
 }
 
-// leaseWish is a request for a lease, or for its renewal. A pipeline with a reference to the role grants both to the workloads that
+// leaseWish is a request for a lease, or for its renewal. A pipeline with a reference to the role grants both to those who
 // run it.
 type leaseWish struct {
 	*leaseService
@@ -139,10 +139,7 @@ func (w *leaseWish) prepare(r *gate.Round) error {
 	if err := r.SetSubjects([]gate.Subject{w.subject}); err != nil {
 		return err
 	}
-	w.pipeline = ""
-	if p, runs := r.Store.PipelineOf(r.Caller.Name); runs { // setTargets has made the decision depend on it
-		w.pipeline = p.Vault + "/" + p.Name
-	}
+	w.pipeline = r.PipelineName()
 	return nil
 }
 

@@ -58,7 +58,7 @@ var defaultLimits = Limits{
 	Message:  1 << 20,
 	Small:    64 << 10,
 	Value:    512 << 10,
-	Fields:   64,
+	Fields:   512,
 	Text:     1 << 10,
 	ListPage: 1000,
 	Refs:     64,
@@ -95,15 +95,17 @@ var defaultLimits = Limits{
 	Hashing: 2,
 }
 
-// large are the methods whose messages carry values, sealed values or keys. Their messages may be as large as Limits.Message.
+// large are the methods whose messages carry values, sealed values, keys or hundreds of paths. Their messages may be as large as Limits.Message.
 var large = map[string]bool{
-	hizov1.SecretService_Put_FullMethodName:            true,
-	hizov1.SecretService_Inject_FullMethodName:         true,
-	hizov1.PipelineService_SetVariables_FullMethodName: true,
-	hizov1.PipelineService_Reseal_FullMethodName:       true,
-	hizov1.PipelineService_RevokeSeal_FullMethodName:   true,
-	hizov1.IssuerService_PutIssuer_FullMethodName:      true,
-	hizov1.ClusterService_Attest_FullMethodName:        true,
+	hizov1.SecretService_Put_FullMethodName:             true,
+	hizov1.SecretService_Inject_FullMethodName:          true,
+	hizov1.PipelineService_SetVariables_FullMethodName:  true,
+	hizov1.PipelineService_Reseal_FullMethodName:        true,
+	hizov1.PipelineService_RevokeSeal_FullMethodName:    true,
+	hizov1.WatchService_RegisterConsumer_FullMethodName: true,
+	hizov1.WatchService_AckConsumer_FullMethodName:      true,
+	hizov1.IssuerService_PutIssuer_FullMethodName:       true,
+	hizov1.ClusterService_Attest_FullMethodName:         true,
 }
 
 func (l Limits) withDefaults() Limits {

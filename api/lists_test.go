@@ -68,6 +68,7 @@ var fullLists = map[string]struct {
 		{"PipelineService.ListPipelines", "items", "{}", fsm.MaxPipelines},
 		{"PipelineService.GetPipeline", "identities", ofPipeline, fsm.MaxPipelineIdentities},
 		{"PipelineService.GetPipeline", "variables", ofPipeline, fsm.MaxPipelineVariables},
+		{"PipelineService.GetPipeline", "users", ofPipeline, fsm.MaxPipelineUsers},
 		{"PipelineService.GetPipeline", "keys", ofPipeline, fsm.MaxPipelineKeys},
 	}},
 	"rotations": {fillRotations, []fullList{
@@ -93,7 +94,7 @@ var shortLists = map[string]string{
 	"the claims of one token of 16 KiB, and the checks of one binding": "WhoAmIResponse.claims TestBindingResponse.claims TestBindingResponse.checks",
 	"part of one record of the log, which has at most 1 MiB": "RevealResponse.fields Issuer.audiences Issuer.algorithms Binding.match " +
 		"Binding.carry LeaseRole.config Rotation.options AuditRecord.policies AuditRecord.claims ChangeVersionsResponse.versions",
-	"as many as the request or the pipeline names": "InjectResponse.values InjectResponse.variables InjectResponse.missing " +
+	"as many as the request or the pipeline names": "InjectResponse.values InjectResponse.variables InjectResponse.missing InjectResponse.warnings " +
 		"ResealResponse.items WatchResponse.Position.secrets",
 	"a stream sends 256 at a time":         "WatchResponse.events",
 	"one hash for each level of the tree":  "ProveResponse.path",
@@ -101,7 +102,7 @@ var shortLists = map[string]string{
 	"at most 200, and three versions":      "TryRotationResponse.findings Rotation.server_may_have",
 	"at most 102 for each of two values":   "Rotation.recipients",
 	"a few for each node":                  "MembersResponse.members StatusResponse.warnings",
-	"abridged, see fillPolicies":           "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing",
+	"abridged, see fillPolicies":           "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing ExplainResponse.only",
 }
 
 func TestListsReachTheirLimits(t *testing.T) {
@@ -273,7 +274,16 @@ func fillPipelines(f *filler) {
 		set.Set = append(set.Set, &hizov1.PipelineVariable{Name: padded(i, name.MaxVariable), Reference: "hizo://ml/" + padded(i, name.MaxPath) + "#a"})
 	}
 	f.check(errOf(pipelines.CreatePipeline(ctx, create)))
-	f.check(errOf(pipelines.SetVariables(ctx, set)))
+	for some := range slices.Chunk(set.Set, fsm.MaxPipelineVariables/2) { // all of these longest names do not fit one record
+		set.Set = some
+		f.check(errOf(pipelines.SetVariables(ctx, set)))
+	}
+	allow := &hizov1.SetUsersRequest{Vault: "ml", Name: "full"}
+	for i := range fsm.MaxPipelineUsers {
+		allow.Users = append(allow.Users, padded(i, name.MaxUser))
+	}
+	f.apply(len(allow.Users), func(i int) fsm.Body { return &fsm.UserPut{User: fsm.User{Name: allow.Users[i]}} })
+	f.check(errOf(pipelines.SetUsers(ctx, allow)))
 	for range fsm.MaxPipelineKeys - 1 {
 		f.check(errOf(pipelines.RotatePipelineKey(ctx, &hizov1.RotatePipelineKeyRequest{Vault: "ml", Name: "full", KeepSeconds: 3600})))
 	}

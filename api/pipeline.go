@@ -100,6 +100,9 @@ func identities(given []string) ([]string, error) {
 	}
 	var out []string
 	for _, n := range given {
+		if strings.HasPrefix(n, "user/") {
+			return nil, apierror.Invalid("identities", "this takes workloads: for people, use `hizo pipeline allow` and `hizo pipeline disallow`")
+		}
 		n = strings.TrimPrefix(n, "workload/")
 		p, err := workload(n)
 		if err != nil {
@@ -299,9 +302,12 @@ func pipelineNow(a *gate.Answer, n name.PipelineName) (*hizov1.Pipeline, error) 
 		return nil, noPipeline(n)
 	}
 	out := &hizov1.Pipeline{Vault: p.Vault, Name: p.Name, Identities: p.Identities, CreatedUnix: p.Created / 1000, OfflineSeconds: p.Offline}
+	for _, u := range a.Store.PipelineUsers(n.Vault, n.Name) {
+		out.Users = append(out.Users, u.Principal)
+	}
 	for _, v := range p.Variables {
 		out.Variables = append(out.Variables, &hizov1.PipelineVariable{
-			Name: v.Name, Reference: v.Reference, Seal: string(v.SealedValue), Unconfirmed: !p.IsConfirmed(v.Name),
+			Name: shownName(v.Name), Reference: v.Reference, Seal: string(v.SealedValue), Unconfirmed: !p.IsConfirmed(v.Name),
 		})
 	}
 	for _, k := range p.Keys {

@@ -62,6 +62,11 @@ func TestPipelines(t *testing.T) {
 		{"NewNamesAreGrants", testNewNamesAreGrants},
 		{"WhatCommittedInBetweenCounts", testWhatCommittedInBetweenCounts},
 		{"ForgedPipelinesGrantNothing", testForgedPipelinesGrantNothing},
+		{"PeopleRunWhatIsAllowed", testPeopleRunWhatIsAllowed},
+		{"GrantsOfPeopleEnd", testGrantsOfPeopleEnd},
+		{"AllFields", testAllFields},
+		{"ExplainAgreesWithTheRun", testExplainAgreesWithTheRun},
+		{"ManySealedValues", testManySealedValues},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p.t = t

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"unicode"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
@@ -27,6 +29,13 @@ func (s *pipelineService) SetVariables(ctx context.Context, req *hizov1.SetVaria
 	if err := checkVariables(req); err != nil {
 		return nil, err
 	}
+	req = proto.CloneOf(req)
+	for _, v := range req.GetSet() {
+		v.Name = storedName(v.GetName(), v.GetReference())
+	}
+	for i, n := range req.GetUnset() {
+		req.Unset[i] = storedName(n, n)
+	}
 	answer, err := s.change(ctx, pipelineChange{
 		request: req, name: p,
 		subjects: func(have *fsm.Pipeline) ([]gate.Subject, error) { return variableSubjects(p, have, req), nil },
@@ -41,13 +50,13 @@ func (s *pipelineService) SetVariables(ctx context.Context, req *hizov1.SetVaria
 func checkVariables(req *hizov1.SetVariablesRequest) error {
 	named := map[string]bool{}
 	check := func(n string) error {
-		if _, err := name.Variable(n); err != nil {
+		if _, err := name.Variable(n); err != nil && !name.IsAllFields(n) {
 			return err
 		}
-		if named[n] {
+		if named[storedName(n, n)] {
 			return apierror.Invalid(n, "the variable %s is given twice", n)
 		}
-		named[n] = true
+		named[storedName(n, n)] = true
 		return nil
 	}
 	if n := len(req.GetSet()) + len(req.GetUnset()) + len(req.GetConfirm()); n == 0 || n > fsm.MaxPipelineVariables {
@@ -58,20 +67,30 @@ func checkVariables(req *hizov1.SetVariablesRequest) error {
 			return err
 		}
 	}
-	allow := func(n string) error {
-		if name.ReservedVariable(n) {
-			return apierror.Invalid(n, "a pipeline can't set %s, which decides what a program runs: use another name", n)
+	allow := func(n string, reserved bool) error {
+		if _, err := name.Variable(n); err != nil {
+			return err
+		}
+		if name.ReservedVariable(n) && !reserved {
+			return apierror.Invalid(n, "a pipeline can't set %s, which decides what a program runs: use another name, or set it to a reference with --allow-reserved", n)
 		}
 		return check(n)
 	}
 	for _, n := range req.GetConfirm() {
-		if err := allow(n); err != nil {
+		if err := allow(n, false); err != nil {
 			return err
 		}
 	}
 	for _, v := range req.GetSet() {
 		n := v.GetName()
-		if err := allow(n); err != nil {
+		if all, _ := name.ParseGrant(v.GetReference()); all.Field == name.AllFields && all.Version <= math.MaxUint32 && (n == name.AllFields || n == "") && v.GetSeal() == "" {
+			if err := check(v.GetReference()); err != nil {
+				return err
+			}
+			continue
+		}
+		// A reserved variable is never sealed, because then a PipelineOwner or the job's configuration would choose its value.
+		if err := allow(n, req.GetAllowReserved() && v.GetReference() != ""); err != nil {
 			return err
 		}
 		if v.GetReference() != "" && v.GetSeal() != "" {
@@ -149,7 +168,7 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 			t.Action = policy.PipelineGrant
 			t.Hint = fmt.Sprintf("no SecurityEngineer has confirmed the variable %s: ask for `hizo pipeline env confirm %s %s`", v.GetName(), p, v.GetName())
 		}
-		t.Detail = "variable " + v.GetName() + " " + is
+		t.Detail = "variable " + shownName(v.GetName()) + " " + is
 		out = append(out, t)
 	}
 	for _, n := range req.GetConfirm() {
@@ -160,7 +179,7 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 		if old, _ := have.Variable(n); old.Reference != "" {
 			action, was = policy.PipelineGrant, ", was "+old.Reference
 		}
-		out = append(out, onPipeline(action, p, "variable "+n+" is removed"+was))
+		out = append(out, onPipeline(action, p, "variable "+shownName(n)+" is removed"+was))
 	}
 	return out
 }
@@ -169,12 +188,15 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 func (s *pipelineService) setVariables(r *gate.Round, next *fsm.Pipeline, req *hizov1.SetVariablesRequest) error {
 	for _, n := range slices.Concat(req.GetUnset(), req.GetConfirm()) {
 		if _, ok := next.Variable(n); !ok {
-			return apierror.NotFound("the pipeline has no variable %s: `hizo pipeline show` lists them", n)
+			return apierror.NotFound("the pipeline has no variable %s: `hizo pipeline show` lists them", shownName(n))
 		}
 	}
 	for i, v := range req.GetSet() { // their subjects are the first, in this order
 		if name.IsComposition(v.GetReference()) && r.Store.Level() < 3 { // an older leader would not release its parts
 			return apierror.Conflict("a composed variable needs feature level 3: upgrade hizod on all nodes")
+		}
+		if name.IsAllFields(v.GetReference()) && r.Store.Level() < 4 { // an older leader would refuse every run
+			return apierror.Conflict("a reference to all fields needs feature level 4: upgrade hizod on all nodes")
 		}
 		if v.GetSeal() == "" {
 			continue
@@ -203,9 +225,11 @@ func (s *pipelineService) setVariables(r *gate.Round, next *fsm.Pipeline, req *h
 	}
 	switch {
 	case len(next.Variables) > fsm.MaxPipelineVariables:
-		return apierror.Invalid("set", "a pipeline has at most %d variables", fsm.MaxPipelineVariables)
+		return apierror.Invalid("set", "a pipeline has at most %d variables: split the job into several pipelines", fsm.MaxPipelineVariables)
 	case len(referencesOf(next)) > fsm.MaxPipelineVariables:
 		return apierror.Invalid("set", "the variables of a pipeline have at most %d references in all", fsm.MaxPipelineVariables)
+	case max(len(next.Variables), len(referencesOf(next))) > fsm.CountsAt(r.Store.Level()).Variables:
+		return apierror.Conflict("more than %d variables or references need feature level 4: upgrade hizod on all nodes", fsm.CountsAt(1).Variables)
 	case sealed > fsm.MaxPipelineSealed:
 		return apierror.Invalid("set", "a pipeline keeps at most %d bytes of sealed values: leave them in the job's configuration (NAME=sealed), or use references", fsm.MaxPipelineSealed)
 	}

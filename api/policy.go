@@ -2,7 +2,9 @@ package api
 
 import (
 	"context"
+	"fmt"
 	"iter"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -12,6 +14,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -146,19 +149,88 @@ func (s *policyService) Explain(ctx context.Context, req *hizov1.ExplainRequest)
 	if err != nil {
 		return nil, err
 	}
-	resource, err := resourceOf(policy.Action(req.GetAction()), req.GetResource())
+	asked, err := subjectOf(policy.Action(req.GetAction()), req.GetResource())
 	if err != nil {
 		return nil, err
 	}
 	t := gate.OnIdentity(policy.PolicyExplain, p)
 	t.Detail = req.GetAction() + " " + req.GetResource()
-	asked := gate.Subject{Action: policy.Action(req.GetAction()), Resource: resource, Name: req.GetResource()}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(answer *gate.Answer) (*hizov1.ExplainResponse, error) {
-		e, err := s.gate.Explain(answer, p, asked)
-		return &hizov1.ExplainResponse{
-			Allowed: e.Allowed, Policies: s.limits.abridge(e.Policies), Errors: s.limits.abridge(e.Errors), Missing: s.limits.abridge(e.Missing),
-		}, err
-	})
+	var e gate.Explanation
+	var looks bool // a run also fails if the field does not exist. Only the value tells that, so it is read on this record
+	answer, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{t}, Body: func(r *gate.Round) (_ fsm.Body, err error) {
+		e, err = r.Explain(p, req.GetPipeline(), asked)
+		if looks = err == nil && e.Allowed && asked.Ref != nil; !looks {
+			return nil, err
+		}
+		return &fsm.ReadVersions{Refs: []fsm.Ref{reference{Reference: *asked.Ref}.read()}}, nil
+	}})
+	if looks && err == nil {
+		err = fieldExists(answer, *asked.Ref)
+	}
+	if err != nil {
+		absent := []string{hizov1.ReasonNotFound, hizov1.ReasonDeleted, hizov1.ReasonDestroyed}
+		if !looks || !slices.Contains(absent, apierror.From(err).Reason) {
+			return nil, err
+		}
+		e.Allowed = false
+		e.Missing = []string{fmt.Sprintf("the policies allow it, but %s does not exist or is deleted: check its spelling, or ask a SecurityEngineer to store it", asked.Ref)}
+	}
+	return &hizov1.ExplainResponse{
+		Allowed: e.Allowed, Policies: s.limits.abridge(e.Policies), Errors: s.limits.abridge(e.Errors), Missing: s.limits.abridge(e.Missing),
+		Only: s.limits.abridge(e.Only),
+	}, nil
+}
+
+// fieldExists is an error unless the version that was released has the field of a reference.
+func fieldExists(a *gate.Answer, ref name.Reference) error {
+	data, err := a.Released(1)
+	if err != nil {
+		return err
+	}
+	value, err := a.Decrypt(data[0])
+	if err != nil {
+		return err
+	}
+	defer envelope.WipeValue(value)
+	if _, ok := value[ref.Field]; !ok && ref.Field != name.AllFields {
+		return noField(ref.Resource.String(), ref.Field)
+	}
+	return nil
+}
+
+// subjectOf reads what an explanation is about: a resource, a field (VAULT/PATH#FIELD), or a reference as a run has it.
+func subjectOf(action policy.Action, text string) (t gate.Subject, err error) {
+	t = gate.Subject{Action: action, Name: text}
+	switch field := strings.Contains(text, "#"); {
+	case name.IsLeaseReference(text) || field && action == policy.Lease:
+		ref, err := name.ParseLeaseReference(name.LeaseScheme + strings.TrimPrefix(text, name.LeaseScheme))
+		if err != nil {
+			return t, err
+		}
+		if t.Name = ref.LeaseRole.String(); action == policy.Inject {
+			t.Action = policy.Lease // as in a run
+		}
+	case name.IsReference(text) || field:
+		ref, err := name.ParseGrant(name.Scheme + strings.TrimPrefix(text, name.Scheme))
+		if err != nil {
+			return t, err
+		}
+		if ref.Version > math.MaxUint32 {
+			return t, apierror.Invalid("resource", "%s: there is no such version", ref)
+		}
+		if t.Name = ref.Resource.String(); action == policy.Inject {
+			t.Ref = &ref
+		}
+	}
+	if action == policy.Watch || action == policy.Consume {
+		_, notPrincipal := name.ParsePrincipal(text)
+		if r, err := name.ParseResource(t.Name); err == nil && notPrincipal != nil {
+			t.Resource, t.Fallback = policy.Secret(r.Vault, r.Path), policy.Inject
+			return t, nil
+		}
+	}
+	t.Resource, err = resourceOf(t.Action, t.Name)
+	return t, err
 }
 
 // resourceOf reads the resource that an explanation is about: "VAULT/PATH", "VAULT", "user/NAME", …, or nothing for the cluster.

@@ -308,7 +308,7 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 	}
 }
 
-// Promise 7: only SecurityEngineers reveal, only workloads inject, and neither can be had by a policy.
+// Promise 7: only SecurityEngineers reveal, people inject only as a pipeline, and neither can be had by a policy.
 func TestWhoRevealsAndWhoInjects(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})

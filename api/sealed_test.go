@@ -66,8 +66,8 @@ func testSealedValuesOpenInTheirPlaceOnly(t *testing.T, p *pipelines) {
 	p.refused("a fork's configuration, run by an identity of no pipeline", stranger, sealed("A", a), denied, "workload/stranger runs no pipeline")
 	p.refused("a variable that is not declared", p.train, sealed("C", p.seal("train", "C", "x")), denied, "declares no variable C")
 	p.refused("a variable that is a reference", p.train, sealed("REF", p.seal("train", "REF", "x")), denied, "as a reference")
-	p.refused("a user", p.Engineer, sealed("A", a), denied, "user/alice may not open: only workloads have values injected")
-	p.refused("a user who asks for a pipeline", p.owner, inject.Request{Pipeline: true}, denied, "user/olga may not open: only workloads have values injected")
+	p.refused("a user", p.Engineer, sealed("A", a), denied, "user/alice may not open: a person gets values only as a pipeline")
+	p.refused("a user who asks for a pipeline", p.owner, inject.Request{Pipeline: true}, denied, "user/olga may not open: a person gets values only as a pipeline")
 	p.refused("an identity of no pipeline that asks for it", stranger, inject.Request{Pipeline: true}, denied, "workload/stranger runs no pipeline")
 
 	// The pipeline is the caller's, whatever was sealed for whom: a key of one's own pipeline in the head of another's
@@ -310,7 +310,7 @@ func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 	p.refused("another field than granted", p.train, ref("user", 0), denied, "may not inject")
 	other := p.Workload("other", "")
 	p.refused("another workload", other, ref("password", 0), denied, "may not inject")
-	p.refused("a user with every right", p.Engineer, ref("password", 0), denied, "only workloads")
+	p.refused("a user with every right", p.Engineer, ref("password", 0), denied, "a person gets values only as a pipeline")
 	free := p.Workload("free", `permit (principal == Hizo::Workload::"free", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
 	if _, err := fetch(ctx, free, ref("password", 0)); err != nil {
 		t.Errorf("by a policy, without a pipeline: %v", err)

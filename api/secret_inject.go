@@ -46,13 +46,16 @@ type injection struct {
 	sealed  map[string]struct{} // variables whose sealed values are in the request
 
 	// Of one round.
-	pipeline fsm.Pipeline
-	runs     bool
-	refs     []reference // those of the request, then those of the pipeline
-	seals    []sealedVariable
-	leases   []fsm.PipelineVariable // and composed variables: the client makes their values
-	missing  []string
-	values   []*opened // of seals
+	*gate.Run
+	refs    []reference // those of the request, then those of the pipeline
+	seals   []sealedVariable
+	leases  []fsm.PipelineVariable // and composed variables: the client makes their values
+	missing []string
+	values  []*opened // of seals
+
+	// Of the answer.
+	expanded map[string]name.Resource // the secret of each variable that a reference with #* has given
+	size     int                      // bytes of the values so far
 }
 
 // reference is one value that is injected: for a variable of the pipeline, or for a reference in the request.
@@ -79,8 +82,8 @@ func (s *secretService) injection(req *hizov1.InjectRequest) (*injection, error)
 		return nil, apierror.Invalid("lifetime_seconds", "a lifetime is at most %v", fsm.MaxLifetime)
 	case len(req.GetRefs()) > s.limits.Refs:
 		return nil, apierror.Invalid("refs", "at most %d references at a time: split the request", s.limits.Refs)
-	case len(req.GetSealed()) > s.limits.Refs:
-		return nil, apierror.Invalid("sealed", "at most %d sealed values at a time: split the request", s.limits.Refs)
+	case len(req.GetSealed()) > fsm.MaxPipelineVariables:
+		return nil, apierror.Invalid("sealed", "at most %d sealed values at a time: split the request", fsm.MaxPipelineVariables)
 	}
 	if err := s.limits.text("execution", req.GetExecution()); err != nil {
 		return nil, err
@@ -119,33 +122,34 @@ func (s *secretService) injection(req *hizov1.InjectRequest) (*injection, error)
 // prepare finds out what is to be released, and whether the caller's pipeline grants it.
 func (in *injection) prepare(r *gate.Round) error {
 	var err error
-	if in.pipeline, in.runs, err = r.CallerPipeline(); err != nil {
+	if in.Run, err = r.CallerRun(); err != nil {
 		return err
 	}
 	in.refs, in.seals, in.leases, in.missing = slices.Clone(in.given), nil, nil, nil
 	for _, v := range in.req.GetSealed() {
 		in.seals = append(in.seals, sealedVariable{v.GetName(), v.GetText()})
 	}
-	if in.req.GetPipeline() && in.runs {
+	if in.req.GetPipeline() && in.Name != "" {
 		if err := in.declared(); err != nil {
 			return err
 		}
 	}
 	r.Subjects = nil
-	granted := referencesOf(&in.pipeline)
 	for _, ref := range in.refs {
 		t := gate.Subject{Action: policy.Inject, Resource: policy.Secret(ref.Vault, ref.Path), Name: ref.Resource.String(), Detail: "field " + ref.Field}
-		if ref.variable != "" {
+		if ref.Field == name.AllFields {
+			t.Detail = "all fields"
+		} else if ref.variable != "" {
 			t.Detail += " for the variable " + ref.variable
 		}
-		t.Granted = in.runs && slices.Contains(granted, ref.String()) // with its field and version
-		t.Hint = notAPerson(r)
+		t.Ref = &ref.Reference
+		in.Mark(&t)
 		r.Subjects = append(r.Subjects, t)
 	}
 	for _, v := range in.seals {
 		r.Subjects = append(r.Subjects, in.opening(r, v))
 	}
-	if len(r.Subjects) == 0 || in.req.GetPipeline() && !in.runs {
+	if len(r.Subjects) == 0 || in.req.GetPipeline() && in.Name == "" {
 		r.Subjects = append(r.Subjects, in.onOwn(r, "no values"))
 	}
 	return nil
@@ -153,10 +157,10 @@ func (in *injection) prepare(r *gate.Round) error {
 
 // declared adds the variables that the pipeline declares.
 func (in *injection) declared() error {
-	for _, v := range in.pipeline.Variables {
+	for _, v := range in.Pipeline.Variables {
 		switch {
 		case name.IsReference(v.Reference):
-			ref, err := name.ParseReference(v.Reference)
+			ref, err := name.ParseGrant(v.Reference)
 			if err != nil {
 				return err
 			}
@@ -192,38 +196,27 @@ func (in *injection) declared() error {
 
 // onOwn is the action "open" on the pipeline that the caller runs.
 func (in *injection) onOwn(r *gate.Round, detail string) gate.Subject {
-	if !in.runs {
+	if in.Name == "" {
 		t := gate.OnIdentity(policy.Open, r.Caller.Principal)
 		t.Detail = detail
-		if t.Hint = notAPerson(r); t.Hint == "" {
-			t.Hint = fmt.Sprintf("%s runs no pipeline: `hizo pipeline identity add VAULT/NAME %s`", r.Caller.Name, r.Caller.Principal.Name)
-		}
+		in.Mark(&t)
 		return t
 	}
-	where := in.pipeline.Vault + "/" + in.pipeline.Name
-	return gate.Subject{Action: policy.Open, Resource: policy.Pipeline(in.pipeline.Vault, in.pipeline.Name), Name: where, Detail: detail, Granted: true}
-}
-
-// notAPerson tells people how to run a job. It is empty for workloads.
-func notAPerson(r *gate.Round) string {
-	if r.Caller.Principal.Kind == name.KindWorkload {
-		return ""
-	}
-	return "only workloads have values injected, people never do: log in as the job's workload (`hizo login --workload NAME --token-file FILE`) and run it with HIZO_TOKEN_FILE=FILE"
+	return gate.Subject{Action: policy.Open, Resource: policy.Pipeline(in.Pipeline.Vault, in.Pipeline.Name), Name: in.Name, Detail: detail, Granted: true}
 }
 
 // opening is the subject for one sealed value. The digest in the audit record tells which value it was.
 func (in *injection) opening(r *gate.Round, v sealedVariable) gate.Subject {
 	digest := sha256.Sum256([]byte(v.text))
 	t := in.onOwn(r, "variable "+v.variable+" "+sealSource(digest[:]))
-	if !in.runs {
+	if in.Name == "" {
 		return t
 	}
 	_, given := in.sealed[v.variable]
-	d, ok := in.pipeline.Variable(v.variable)
+	d, ok := in.Pipeline.Variable(v.variable)
 	switch {
 	case !ok:
-		t.Hint = fmt.Sprintf("the pipeline declares no variable %s: `hizo pipeline env set %s %s=sealed`", v.variable, t.Name, v.variable)
+		t.Hint = fmt.Sprintf("the pipeline declares no variable %s: ask a SecurityEngineer for `hizo pipeline env set %s %s=sealed`", v.variable, t.Name, v.variable)
 	case d.Reference != "":
 		t.Hint = fmt.Sprintf("the pipeline declares the variable %s as a reference, not as sealed", v.variable)
 	case given && len(d.SealedValue) > 0:
@@ -250,9 +243,12 @@ func (in *injection) body(r *gate.Round) (fsm.Body, error) {
 	if len(in.seals)+len(reads) == 0 {
 		return nil, nil
 	}
-	body := fsm.Injection{Vault: in.pipeline.Vault, Pipeline: in.pipeline.Name, Refs: reads}
+	if err := in.checkSize(r.Store, reads); err != nil {
+		return nil, err
+	}
+	body := fsm.Injection{Vault: in.Pipeline.Vault, Pipeline: in.Pipeline.Name, Refs: reads}
 	for i, v := range in.seals {
-		o, err := openSealed(r, &in.pipeline, v.variable, v.text)
+		o, err := openSealed(r, &in.Pipeline, v.variable, v.text)
 		if err != nil {
 			return nil, gate.ForSubject(err, len(in.refs)+i)
 		}
@@ -280,11 +276,11 @@ func (in *injection) answer(a *gate.Answer) (*hizov1.InjectResponse, error) {
 	if in.lifetime() > 0 {
 		out.UntilUnix = time.UnixMilli(a.Time).Add(in.lifetime()).Unix()
 	}
-	if in.runs {
-		out.OfflineSeconds = in.pipeline.Offline
+	if in.Name != "" {
+		out.OfflineSeconds = in.Pipeline.Offline
 	}
-	if in.runs && (in.req.GetPipeline() || len(in.sealed) > 0) {
-		out.Pipeline = in.pipeline.Vault + "/" + in.pipeline.Name
+	if in.Name != "" && (in.req.GetPipeline() || len(in.sealed) > 0) {
+		out.Pipeline = in.Name
 	}
 	given, declared, err := in.releasedRefs(a, out)
 	if err != nil {
@@ -326,6 +322,7 @@ func (in *injection) releasedRefs(a *gate.Answer, out *hizov1.InjectResponse) (g
 	if err != nil {
 		return nil, nil, err
 	}
+	in.expanded = map[string]name.Resource{}
 	decrypted := make(map[fsm.Ref]map[string]secret.Bytes, len(data))
 	defer func() {
 		for _, value := range decrypted {
@@ -341,6 +338,20 @@ func (in *injection) releasedRefs(a *gate.Answer, out *hizov1.InjectResponse) (g
 			decrypted[d.Ref] = value
 		}
 		ref, sequence := in.refs[i], a.Audit+uint64(i)
+		if ref.Field == name.AllFields {
+			fields, err := in.expand(ref, value, out)
+			if err != nil {
+				return nil, nil, err
+			}
+			for _, f := range fields {
+				v := &hizov1.InjectResponse_Variable{Name: f.variable, Source: f.String(), Version: d.Ref.Version, AuditSequence: sequence}
+				if err := in.sealVariable(out, v, value[f.Field]); err != nil {
+					return nil, nil, err
+				}
+				declared = append(declared, v)
+			}
+			continue
+		}
 		b, ok := value[ref.Field]
 		if !ok {
 			return nil, nil, noField(ref.Resource.String(), ref.Field)
@@ -352,6 +363,9 @@ func (in *injection) releasedRefs(a *gate.Answer, out *hizov1.InjectResponse) (g
 			}
 			declared = append(declared, v)
 			continue
+		}
+		if err := in.count(b); err != nil {
+			return nil, nil, err
 		}
 		sealed, err := inject.SealValue(in.req.GetExecutionKey(), inject.Target{
 			Cluster: out.ClusterId, Principal: out.Principal,
@@ -366,9 +380,43 @@ func (in *injection) releasedRefs(a *gate.Answer, out *hizov1.InjectResponse) (g
 }
 
 func (in *injection) sealVariable(out *hizov1.InjectResponse, v *hizov1.InjectResponse_Variable, value secret.Bytes) (err error) {
+	if err := in.count(value); err != nil {
+		return err
+	}
 	v.Sealed, err = inject.SealVariable(in.req.GetExecutionKey(), inject.VariableTarget{
 		Cluster: out.GetClusterId(), Principal: out.GetPrincipal(), Pipeline: out.GetPipeline(),
 		Variable: v.GetName(), Source: v.GetSource(), Version: v.GetVersion(),
 	}, value)
 	return err
+}
+
+// count stops an answer that can't be sent, before it takes much memory.
+func (in *injection) count(value secret.Bytes) error {
+	if in.size += len(value.Reveal()); in.size > in.limits.answer() {
+		return apierror.Newf(hizov1.ReasonTooLarge, "the values of one run have at most %d bytes: store large data elsewhere and its key here", in.limits.answer())
+	}
+	return nil
+}
+
+// checkSize bounds what every node has to read for a large pipeline: as much as the largest request without one.
+func (in *injection) checkSize(store *fsm.Store, reads []fsm.Ref) error {
+	if len(reads) <= in.limits.Refs {
+		return nil
+	}
+	size, most, seen := 0, in.limits.Refs*in.limits.Value, map[fsm.Ref]bool{}
+	for _, ref := range reads {
+		if seen[ref] {
+			continue
+		}
+		seen[ref] = true
+		for _, v := range store.Versions(ref.Vault, ref.Path) {
+			if v.Number == ref.Version || ref.Version == 0 && v.Stage == fsm.StageCurrent {
+				size += int(v.Size)
+			}
+		}
+	}
+	if size > most {
+		return apierror.Newf(hizov1.ReasonTooLarge, "the secrets of one run have at most %d bytes with all their fields: move large fields to other secrets", most)
+	}
+	return nil
 }

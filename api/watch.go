@@ -186,25 +186,26 @@ func (s *watchService) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreami
 		return nil, err
 	}
 	defer func() { leave() }()
+	var own string
 	if w.pipeline {
 		if len(w.subjects) > 0 {
 			return apierror.Invalid("pipeline", "watch the pipeline on a stream of its own, without filters")
 		}
 		open.Self, open.Detail = policy.Watch, "pipeline"
 		open.Prepare = func(r *gate.Round) error {
-			_, r.Entitled = r.Store.PipelineOf(r.Caller.Name)
-			return nil
+			_, err := r.CallerRun()
+			own = r.PipelineName()
+			r.Entitled = own != ""
+			r.Subjects[0].Granted = r.Entitled && r.Caller.Principal.Kind == name.KindUser // a workload needs no grant for this
+			return err
 		}
 	}
 	a, err := s.gate.Do(ctx, open)
 	if err != nil {
 		return err
 	}
-	k := &watch{watched: w, s: s, call: open, a: a, out: newSender(ctx, stream, s.limits.SlowWatch)}
+	k := &watch{watched: w, s: s, call: open, a: a, own: own, out: newSender(ctx, stream, s.limits.SlowWatch)}
 	k.alarm.beatTime = time.Now().Add(watchBeat) // the first heartbeat needs no events: it tells the client that its cursor was accepted
-	if w.pipeline {
-		k.own = ownPipeline(a.Store, a.Caller.Name)
-	}
 	if err := k.begin(ctx, req.GetCursor()); err != nil {
 		return err
 	}
@@ -347,14 +348,6 @@ func (k *watch) permitted(ctx context.Context, events []fsm.Event) ([]*hizov1.Wa
 	return told, nil
 }
 
-func ownPipeline(store *fsm.Store, principal string) string {
-	p, ok := store.PipelineOf(principal)
-	if !ok {
-		return ""
-	}
-	return p.Vault + "/" + p.Name
-}
-
 // about reports whether an event belongs to the stream.
 func (k *watch) about(r *gate.Round, e *fsm.Event) (bool, error) {
 	if k.pipeline {
@@ -363,7 +356,7 @@ func (k *watch) about(r *gate.Round, e *fsm.Event) (bool, error) {
 		}
 		// The stream also reports that the caller no longer runs the pipeline.
 		before, changed := k.own, e.Vault+"/"+e.Path
-		k.own = ownPipeline(r.Store, r.Caller.Name)
+		k.own = r.PipelineName()
 		return changed == before || changed == k.own, nil
 	}
 	secret := e.Kind != fsm.EventPipelineChanged && e.Kind != fsm.EventLeaseRevoked

@@ -229,7 +229,12 @@ func (s *watchService) LeaveConsumer(ctx context.Context, req *hizov1.LeaveConsu
 		Self: policy.Consume, Detail: "leave " + req.GetId(),
 		Prepare: func(r *gate.Round) error {
 			_, r.Entitled = r.Store.Consumer(r.Caller.Name, req.GetId())
-			return nil
+			if r.Caller.Principal.Kind != name.KindUser {
+				return nil
+			}
+			r.Subjects[0].Granted = r.Entitled // also after the pipeline was taken away, or rotations would wait for this consumer
+			_, err := r.CallerRun()
+			return err
 		},
 		Body: func(*gate.Round) (fsm.Body, error) { return &fsm.ConsumerLeave{ID: req.GetId()}, nil },
 	})

@@ -79,7 +79,7 @@ func superseded(object string) outcome {
 
 // apply decides one record. Its changes become visible to the records behind it only if it was accepted.
 func (t *tx) apply() Result {
-	if t.err != nil && (t.kind == nil || len(t.cmd.Audits) > MaxRefs) {
+	if t.err != nil && (t.kind == nil || TooManyRefs(len(t.cmd.Audits), t.level)) {
 		return Result{Code: CodeInvalid, Index: t.index, Time: t.time}
 	}
 	out := t.decide()
@@ -120,7 +120,7 @@ func (t *tx) decide() outcome {
 	if _, jump := t.kind.Body.(*ClockJump); t.timeTooFar && !(t.first && jump) {
 		return refuse(CodeClock)
 	}
-	if len(cmd.Audits) > MaxRefs {
+	if TooManyRefs(len(cmd.Audits), t.level) {
 		cmd.Audits = nil
 		return refuse(CodeInvalid)
 	}
@@ -155,7 +155,7 @@ func (t *tx) decide() outcome {
 // wellFormed checks everything that does not depend on the state.
 func (t *tx) wellFormed() bool {
 	cmd := &t.cmd
-	if cmd.Principal == "" || !isPath(cmd.Principal) || len(cmd.Reads) > MaxReads {
+	if cmd.Principal == "" || !isPath(cmd.Principal) || TooManyRefs(len(cmd.Reads), t.level) {
 		return false
 	}
 	for i := range cmd.Reads {

@@ -450,9 +450,9 @@ func TestBadRecordStandsAlone(t *testing.T) {
 		return append(append(record[:end:end], 0xc4, byte(len(body))), body...)
 	}
 	many := w.Put("ml", "db", 2)
-	many.Audits = make([]fsm.Audit, fsm.MaxRefs+1)
+	many.Audits = make([]fsm.Audit, fsm.CountsAt(1).Refs+1)
 	deep := w.Put("ml", "db", 2)
-	deep.Reads = make([]fsm.Read, fsm.MaxReads+1)
+	deep.Reads = make([]fsm.Read, fsm.CountsAt(1).Refs+1)
 	strange := w.Put("ml", "db", 2)
 	strange.Reads = []fsm.Read{{Object: "data/ml/db\x00\x00\x00\x00\x01"}}
 	nobody := w.Put("ml", "db", 2)

@@ -79,6 +79,7 @@ func (b *PrincipalDisable) apply(t *tx) outcome {
 	}
 	if b.Disabled {
 		t.revokeCredentials(b.Principal)
+		t.leavePipelines(b.Principal)
 	}
 	return done()
 }

@@ -81,6 +81,7 @@ var kinds = []Kind{
 	{Number: 102, Body: &SealedValueRevocation{}},
 	{Number: 103, Body: &Injection{}, Routine: true, Unremembered: true},
 	{Number: 104, Body: &Delivery{}, Routine: true, Since: 3, Unremembered: true},
+	{Number: 105, Body: &PipelineUsersSet{}, Since: 4},
 	{Number: 110, Body: &IssuerPut{}},
 	{Number: 111, Body: &IssuerDelete{}},
 	{Number: 112, Body: &ClaimBindingPut{}},

@@ -145,6 +145,9 @@ func (l *Lease) scopes() []string {
 	scopes := []string{leaseScope(LeasesOfRole, leaseRoleOf(l.Vault, l.Role)), leaseScope(LeasesOfPrincipal, l.Principal)}
 	if l.Pipeline != "" {
 		scopes = append(scopes, leaseScope(LeasesOfPipeline, l.Pipeline))
+		if isUser(l.Principal) {
+			scopes = append(scopes, leaseScope(leasesOfPipelineUser, l.Pipeline+"/"+l.Principal))
+		}
 	}
 	return scopes
 }

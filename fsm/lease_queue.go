@@ -11,9 +11,11 @@ import (
 // Scopes by which leases are listed and revoked.
 const (
 	LeasesOfRole      = "role"      // VAULT/NAME
-	LeasesOfPrincipal = "principal" // workload/NAME
+	LeasesOfPrincipal = "principal" // workload/NAME or user/NAME
 	LeasesOfPipeline  = "pipeline"  // VAULT/NAME
 	LeasesOfAdmin     = "admin"     // VAULT/PATH of the secret that made the users; for revocation only
+
+	leasesOfPipelineUser = "pipelineuser" // VAULT/NAME/user/NAME; people have leases from feature level 4 on
 )
 
 func leaseScope(kind, name string) string { return kind + "/" + name }

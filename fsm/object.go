@@ -76,6 +76,7 @@ var stored = map[string]storedKind{
 	"rotated":        {object: &RotationRecord{}, uncached: true},        // VAULT / PATH NUL NUMBER
 	"pipeline":       {object: &Pipeline{}, readable: true},              // VAULT / NAME
 	"pipelinemark":   {object: &pipelineMark{}},                          // VAULT / NAME
+	"pipelineuser":   {object: &PipelineUser{}, readable: true},          // VAULT / NAME / PRINCIPAL
 	"runner":         {object: &runner{}, readable: true},                // PRINCIPAL
 	"sealrevocation": {object: &SealedValueRevocation{}, readable: true}, // VAULT / PIPELINE / HASH
 

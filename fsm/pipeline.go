@@ -77,7 +77,7 @@ type runner struct {
 const (
 	MaxPipelines          = 2000
 	MaxPipelineIdentities = 64
-	MaxPipelineVariables  = 64
+	MaxPipelineVariables  = 512 // see CountsAt
 	MaxPipelineKeys       = 16
 	MaxPipelineSealed     = 256 << 10 // bytes of the sealed values of one pipeline
 	MaxSealRevocations    = 4096      // of one pipeline

@@ -40,7 +40,7 @@ func (p *Pipeline) valid() bool {
 
 func (b *PipelinePut) apply(t *tx) outcome {
 	p := b.Pipeline
-	if !p.valid() {
+	if !p.valid() || len(p.Variables) > CountsAt(t.level()).Variables {
 		return refuse(CodeInvalid)
 	}
 	name := ObjPipeline(p.Vault, p.Name)
@@ -88,6 +88,9 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 	}
 	for _, id := range have.Identities {
 		t.del(ObjRunner(id))
+	}
+	for name := range t.scan(ObjPipelineUser(b.Vault, b.Name, "")) {
+		t.del(name)
 	}
 	t.revokeLeases(LeasesOfPipeline, b.Vault+"/"+b.Name)
 	for name, o := range t.scan(revocationPrefix(b.Vault, b.Name)) {

@@ -15,6 +15,10 @@ func (v *verifier) pipelines() {
 					v.problem("%q runs another pipeline than %q", id, name)
 				}
 			}
+		case *PipelineUser:
+			if name != o.name() || v.objects[ObjPipeline(o.Vault, o.Pipeline)] == nil || enabled(v, o.Principal) != CodeOK {
+				v.problem("grant %q belongs to no pipeline, or to no enabled user", name)
+			}
 		case *runner:
 			runners--
 		case *SealedValueRevocation:

@@ -180,7 +180,7 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 	if len(numbers) == 0 {
 		numbers = []uint32{have.Current}
 	}
-	if len(numbers) > MaxRefs {
+	if TooManyRefs(len(numbers), t.level) {
 		return refuse(CodeLimit)
 	}
 	seen := make(map[uint32]bool, len(numbers))

@@ -155,6 +155,9 @@ func (k *call) outgoing(ctx context.Context) (context.Context, error) {
 		md = metadata.MD{}
 	}
 	md.Set(hizov1.MetaRequestID, k.id)
+	if k.c.cfg.Pipeline != "" {
+		md.Set(hizov1.MetaPipeline, k.c.cfg.Pipeline)
+	}
 	if len(k.gone) > 0 {
 		md.Set(hizov1.MetaLeaderGone, k.gone...)
 	}

@@ -38,6 +38,8 @@ type Config struct {
 	Clock func() time.Time
 	// Token returns the token for each attempt. It may be nil if no call needs a token.
 	Token TokenSource
+	// Pipeline (VAULT/NAME) is the pipeline that the caller runs. A person needs it for injections, leases and consumers.
+	Pipeline string
 	// Certificate returns the client certificate for LoginCertificate and LoginSPIFFE.
 	Certificate Certificate
 	// Timeout bounds a call whose context has no deadline.

@@ -19,11 +19,12 @@ import (
 type Subject struct {
 	Action   policy.Action
 	Resource policy.Resource
-	Name     string        // of the resource, as the audit record shows it
-	Detail   string        // further text of the audit record; not for values
-	Granted  bool          // the caller runs a pipeline that grants the action
-	Hint     string        // tells a denied caller what to do, if no pipeline grants the action
-	Fallback policy.Action // the action to decide about instead, if no policy mentions Action
+	Name     string          // of the resource, as the audit record shows it
+	Detail   string          // further text of the audit record; not for values
+	Ref      *name.Reference // the field and version of an injection; nil for other actions
+	Granted  bool            // the caller runs a pipeline that grants the action
+	Hint     string          // tells a denied caller what to do, if no pipeline grants the action
+	Fallback policy.Action   // the action to decide about instead, if no policy mentions Action
 }
 
 // OnSystem is an action on the cluster as a whole.
@@ -77,6 +78,8 @@ type Round struct {
 	gate    *Gate
 	origin  origin
 	holders bool       // see Call.ForLeaseHolders
+	named   string     // the pipeline that the call names; not checked yet
+	run     *Run       // set by CallerRun
 	guessed bool       // the caller has given a password
 	timed   bool       // set by Recheck: a policy has read the time
 	counted bool       // a call that needs no right was taken from its budget

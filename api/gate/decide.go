@@ -1,15 +1,16 @@
 package gate
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/fsm"
@@ -18,6 +19,7 @@ import (
 // verdict is the decision about one subject, with everything that it depends on. It never changes, and many calls share it.
 type verdict struct {
 	decision policy.Decision
+	granted  bool        // as in the subject
 	free     bool        // everybody may do it
 	reads    []fsm.Read  // token, principal, roles, and policies as the last
 	audit    fsm.Audit   // the record of an allowed call, without its private part
@@ -140,6 +142,7 @@ func (g *Gate) decide(r *Round, t *Subject) (*verdict, error) {
 	v := &verdict{
 		decision: decision,
 		free:     decision.Allowed && policy.NeedsNoRight(r.question(t)),
+		granted:  t.Granted,
 		set:      set,
 		reads:    append(append(make([]fsm.Read, 0, len(r.Caller.reads)+1), r.Caller.reads...), fsm.Read{Object: fsm.ObjPolicies, Index: index}),
 		bind:     envelope.AuditBind(r.Caller.Name, string(t.Action), t.Name),
@@ -178,21 +181,21 @@ func firstDenied(verdicts []*verdict) *verdict {
 func (v *verdict) denied(r *Round) error {
 	t, missing := r.Subjects[max(0, v.subject-1)], v.missing
 	for i := range r.Subjects {
-		if v.set != nil && r.Subjects[i].Name == v.audit.Resource && string(r.Subjects[i].Action) == v.audit.Action && r.Subjects[i].Detail == v.audit.Detail {
+		if v.set != nil && r.Subjects[i].Granted == v.granted && r.Subjects[i].Name == v.audit.Resource && string(r.Subjects[i].Action) == v.audit.Action && r.Subjects[i].Detail == v.audit.Detail {
 			t = r.Subjects[i]
 		}
 	}
-	if v.set != nil && !t.Granted {
-		missing = cmp.Or(missing, t.Hint)
-	}
-	if missing == "" && v.set != nil {
-		if e := v.set.Explain(r.question(&t)); len(e.Missing) > 0 {
-			missing = e.Missing[0]
+	if v.set != nil {
+		if list := reasons(v.set.Explain(r.question(&t)), &t); len(list) > 0 {
+			missing = list[0]
 		}
 	}
 	on := ""
 	if t.Name != "" && (t.Name != r.Caller.Name || t.Hint == "") {
 		on = " " + t.Name
+	}
+	if t.Ref != nil {
+		on = " " + strings.TrimPrefix(t.Ref.String(), name.Scheme)
 	}
 	e := &apierror.Error{
 		Reason:  hizov1.ReasonPermissionDenied,

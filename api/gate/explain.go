@@ -2,36 +2,71 @@ package gate
 
 import (
 	"fmt"
-	"time"
+	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 )
 
-// Explain says how the gate would decide about another principal now, and which policies would decide.
-func (g *Gate) Explain(a *Answer, p name.Principal, t Subject) (policy.Explanation, error) {
-	set, _, err := g.policies.get(a.View)
+// Explanation is how the gate would decide.
+type Explanation struct {
+	policy.Explanation
+	Only []string // of an injection without a field: the references that are allowed, unless all are
+}
+
+// Explain says how the gate would decide about a principal now, and which policies would decide. pipeline is the one that the
+// principal would name, or empty.
+func (r *Round) Explain(p name.Principal, pipeline string, t Subject) (Explanation, error) {
+	set, _, err := r.gate.policies.get(r.View)
 	if err != nil {
-		return policy.Explanation{}, err
+		return Explanation{}, err
 	}
-	roles, err := a.rolesOf(p.String())
+	roles, err := r.rolesOf(p.String())
 	if err != nil {
-		return policy.Explanation{}, err
+		return Explanation{}, err
 	}
-	question := policy.Request{
-		Principal: p, Roles: roles, Action: t.Action, Resource: t.Resource, Time: time.UnixMilli(a.Now), Addr: a.origin.addr,
+	run, err := r.runOf(p, pipeline)
+	if err != nil {
+		return Explanation{}, err
 	}
-	if pipeline, ok := a.Store.PipelineOf(p.String()); ok {
-		question.Granted = grants(&pipeline, t.Action, t.Name)
+	run.Mark(&t)
+	question := r.question(&t)
+	if p != r.Caller.Principal { // how another principal would log in is not known
+		question.Principal, question.Roles, question.Method, question.Claims = p, roles, "", nil
 	}
-	if p == a.Caller.Principal { // how another principal would log in is not known
-		question.Method, question.Claims = a.Caller.Method, a.Caller.Claims
+	e := Explanation{Explanation: set.Explain(question)}
+	if t.Fallback != "" && !e.Allowed && len(e.Policies) == 0 {
+		question.Action = t.Fallback
+		if second := set.Explain(question); second.Allowed {
+			e.Explanation = second
+		}
 	}
-	e := set.Explain(question)
-	enabled, err := a.Enabled(p)
+	e.Missing = reasons(e.Explanation, &t)
+	if question.Granted = false; e.Allowed && t.Action == policy.Inject && t.Ref == nil && !set.Decide(question).Allowed {
+		e.Only = slices.Compact(slices.Sorted(slices.Values(run.refs[name.Scheme+t.Name])))
+	}
+	enabled, err := r.Enabled(p)
 	if err == nil && !enabled {
-		e.Allowed = false
+		e.Allowed, e.Only = false, nil
 		e.Missing = append([]string{fmt.Sprintf("%s does not exist or is disabled", p)}, e.Missing...)
 	}
 	return e, err
+}
+
+// reasons says why a subject is denied. A refusal gives the first reason, which names the policy and the role that can help.
+func reasons(e policy.Explanation, t *Subject) []string {
+	if len(e.Missing) == 0 {
+		return nil
+	}
+	shipped := func(id string) bool { return strings.HasPrefix(id, policy.ShippedPrefix) }
+	byShipped := slices.ContainsFunc(e.Policies, shipped)
+	switch first := e.Missing[0]; {
+	case !t.Granted && t.Hint != "" && (byShipped || len(e.Policies) == 0):
+		decided, _, _ := strings.Cut(first, ": ")
+		e.Missing[0] = t.Hint + " (" + decided + ")"
+	case !byShipped && !strings.Contains(first, policy.SecurityEngineer):
+		e.Missing[0] += " (a SecurityEngineer can change that)"
+	}
+	return e.Missing
 }

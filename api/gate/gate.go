@@ -14,9 +14,11 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/time/rate"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/auth/federation"
@@ -206,9 +208,7 @@ func (r *Round) Validity() (basis []fsm.Read, until int64) {
 
 // Allows decides about one more subject for the caller of a long call, without a record.
 func (r *Round) Allows(t Subject) (bool, error) {
-	if p, ok := r.Store.PipelineOf(r.Caller.Name); ok {
-		t.Granted = grants(&p, t.Action, t.Name)
-	}
+	t.Granted = r.run != nil && r.run.grants(&t)
 	v, err := r.gate.decide(r, &t)
 	if err != nil {
 		return false, err
@@ -245,7 +245,14 @@ func (g *Gate) prepare(ctx context.Context, c *Call, r *Round) (err error) {
 		r.Subjects = []Subject{OnIdentity(c.Self, r.Caller.Principal)}
 	}
 	if c.Prepare != nil {
-		return c.Prepare(r)
+		r.named = strings.Join(metadata.ValueFromIncomingContext(ctx, hizov1.MetaPipeline), ",") // several are no valid name
+		if err := c.Prepare(r); err != nil {
+			return err
+		}
+	}
+	if fsm.TooManyRefs(len(r.Subjects), r.Store.Level) {
+		level := r.Store.Level()
+		return apierror.Invalid("request", "at feature level %d a request is about at most %d values: split it", level, fsm.CountsAt(level).Refs)
 	}
 	return nil
 }
@@ -432,7 +439,7 @@ func (g *Gate) fail(ctx context.Context, c *Call, r *Round, verdicts []*verdict,
 		// The record names the reason, which is one of a fixed set. The message of an invalid request may quote what was typed, and
 		// so may the detail.
 		if reason == hizov1.ReasonInvalid {
-			audits[i].Detail = ""
+			audits[i].Detail = r.withPipeline("")
 		}
 		audits[i].Decision, audits[i].Detail = fsm.Failed, because(audits[i].Detail, "not carried out: "+reason)
 	}

@@ -10,13 +10,69 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// CallerPipeline returns the pipeline that the caller runs, and false if there is none. Which one it is follows from the caller's
-// identity and never from the request. The decision then depends on the pipeline.
-func (r *Round) CallerPipeline() (fsm.Pipeline, bool, error) {
-	who := r.Caller.Name
-	if r.Caller.Principal.Kind != name.KindWorkload {
+// Run says which pipeline a principal runs, and what that grants. Runs and explanations both decide by it.
+type Run struct {
+	Pipeline fsm.Pipeline
+	Name     string // VAULT/NAME; empty: the principal runs no pipeline, or not the one that it has named
+
+	who   name.Principal
+	named string              // the pipeline that the principal has named, or none
+	refs  map[string][]string // the pipeline's references, by their text before the '#'
+}
+
+// CallerRun finds the pipeline that the caller runs. That of a workload follows from its identity. A person names one, and needs a
+// grant for it. The decision then depends on the pipeline and the grant.
+func (r *Round) CallerRun() (*Run, error) {
+	run, err := r.runOf(r.Caller.Principal, r.named)
+	r.run = run
+	return run, err
+}
+
+func (r *Round) runOf(who name.Principal, named string) (*Run, error) {
+	var n name.PipelineName
+	var err error
+	if named != "" {
+		if n, err = name.ParsePipeline(named); err != nil {
+			return nil, err
+		}
+	}
+	var p fsm.Pipeline
+	var runs bool
+	switch {
+	case who.Kind == name.KindWorkload:
+		p, runs, err = r.pipelineOfWorkload(who.String())
+	case who.Kind == name.KindUser && named != "":
+		p, runs, err = r.pipelineOfUser(who.String(), n)
+	}
+	run := &Run{who: who, named: named}
+	if err != nil || !runs || named != "" && named != p.Vault+"/"+p.Name {
+		return run, err
+	}
+	run.Pipeline, run.Name, run.refs = p, p.Vault+"/"+p.Name, map[string][]string{}
+	for _, v := range p.Variables {
+		for _, ref := range name.References(v.Reference) {
+			where, _, _ := strings.Cut(ref, "#")
+			run.refs[where] = append(run.refs[where], ref)
+		}
+	}
+	return run, nil
+}
+
+func (r *Round) pipelineOfUser(who string, n name.PipelineName) (fsm.Pipeline, bool, error) {
+	object := fsm.ObjPipelineUser(n.Vault, n.Name, who)
+	stored, ok := r.Store.PipelineUser(n.Vault, n.Name, who)
+	r.dependOnIndex(object, stored.Changed)
+	if !ok {
 		return fsm.Pipeline{}, false, nil
 	}
+	// The MAC must fit the names that were asked for, because somebody may have copied another grant to this place.
+	if err := r.VerifyMAC(fsm.PipelineUser{Vault: n.Vault, Pipeline: n.Name, Principal: who}, stored.MAC, object); err != nil {
+		return fsm.Pipeline{}, false, err
+	}
+	return r.FindPipeline(n)
+}
+
+func (r *Round) pipelineOfWorkload(who string) (fsm.Pipeline, bool, error) {
 	r.DependOn(fsm.ObjRunner(who))
 	p, ok := r.Store.PipelineOf(who)
 	if !ok {
@@ -49,33 +105,96 @@ func (r *Round) dependOnPipeline(p *fsm.Pipeline) error {
 
 // SetSubjects sets the subjects of the round, and marks those that the caller's pipeline grants.
 func (r *Round) SetSubjects(subjects []Subject) error {
-	p, runs, err := r.CallerPipeline()
+	run, err := r.CallerRun()
 	if err != nil {
 		return err
 	}
 	r.Subjects = slices.Clone(subjects)
 	for i := range r.Subjects {
-		t := &r.Subjects[i]
-		t.Granted = runs && grants(&p, t.Action, t.Name)
+		run.Mark(&r.Subjects[i])
 	}
 	return nil
 }
 
-// grants reports whether a pipeline grants an action on a resource to the workloads that run it. For the injection of a
-// secret one reference to it is enough here; the injection itself checks each reference with its field and version.
-func grants(p *fsm.Pipeline, action policy.Action, resource string) bool {
-	refers := func(prefix string) bool {
-		return slices.ContainsFunc(p.Variables, func(v fsm.PipelineVariable) bool {
-			return slices.ContainsFunc(name.References(v.Reference), func(ref string) bool { return strings.HasPrefix(ref, prefix) })
-		})
+// PipelineName is VAULT/NAME of the pipeline that CallerRun or SetSubjects has found, or empty.
+func (r *Round) PipelineName() string {
+	if r.run == nil {
+		return ""
 	}
-	switch action {
+	return r.run.Name
+}
+
+// Mark notes in a subject whether the pipeline grants it, and otherwise what to do.
+func (run *Run) Mark(t *Subject) {
+	if t.Granted = run.grants(t); !t.Granted {
+		t.Hint = run.hint(t)
+	}
+}
+
+// grants takes any reference to a secret as enough for a subject without a field.
+func (run *Run) grants(t *Subject) bool {
+	switch t.Action {
 	case policy.Open:
-		return resource == p.Vault+"/"+p.Name
+		return run.Name != "" && t.Name == run.Name
 	case policy.Lease:
-		return refers(name.LeaseScheme + resource + "#")
+		return len(run.refs[name.LeaseScheme+t.Name]) > 0
 	case policy.Inject, policy.Watch, policy.Consume:
-		return refers(name.Scheme + resource + "#")
+		refs := run.refs[name.Scheme+t.Name]
+		if t.Ref == nil || len(refs) == 0 {
+			return len(refs) > 0
+		}
+		all := *t.Ref
+		all.Field = name.AllFields
+		return slices.Contains(refs, t.Ref.String()) || slices.Contains(refs, all.String())
 	}
 	return false
+}
+
+// hint says the same whether a pipeline exists or not, unless the principal runs it.
+func (run *Run) hint(t *Subject) string {
+	person := run.who.Kind == name.KindUser
+	switch {
+	case !slices.Contains([]policy.Action{policy.Inject, policy.Open, policy.Lease, policy.Consume}, t.Action) && (t.Action != policy.Watch || run.named == ""):
+		return ""
+	case run.Name != "" && t.Ref != nil:
+		variable := "NAME="
+		if t.Ref.Field == name.AllFields {
+			variable = ""
+		}
+		return fmt.Sprintf("the pipeline %s does not have this reference: check its spelling, or ask a SecurityEngineer for `hizo pipeline env set %[1]s '%s%s'`", run.Name, variable, t.Ref)
+	case run.Name != "":
+		return fmt.Sprintf("the pipeline %s has no reference to it: ask a SecurityEngineer for `hizo pipeline env set`", run.Name)
+	case person && run.named == "":
+		return fmt.Sprintf("a person gets values only as a pipeline: pass --pipeline VAULT/NAME, which a SecurityEngineer allows with `hizo pipeline allow VAULT/NAME %s`", run.who)
+	case person:
+		return fmt.Sprintf("this user is not allowed to run a pipeline %s: ask a SecurityEngineer for `hizo pipeline allow %[1]s %s`", run.named, run.who)
+	case run.named != "":
+		return fmt.Sprintf("this workload does not run a pipeline %s: ask a SecurityEngineer for `hizo pipeline identity add %[1]s %s`", run.named, run.who.Name)
+	case t.Action == policy.Open:
+		return fmt.Sprintf("%s runs no pipeline: ask a SecurityEngineer for `hizo pipeline identity add VAULT/NAME %s`", run.who, run.who.Name)
+	}
+	return ""
+}
+
+// asPipeline begins the detail of every audit record that a person causes as a pipeline, allowed or not. The log stores it.
+const asPipeline = "as pipeline "
+
+// withPipeline adds the pipeline that a person has named to the detail of an audit record.
+func (r *Round) withPipeline(detail string) string {
+	if r.run == nil || r.run.named == "" || r.run.who.Kind != name.KindUser {
+		return detail
+	}
+	if detail == "" {
+		return asPipeline + r.run.named
+	}
+	return asPipeline + r.run.named + ": " + detail
+}
+
+// ActedAs returns the pipeline that the detail of a person's audit record names, or "".
+func ActedAs(detail string) string {
+	rest, ok := strings.CutPrefix(detail, asPipeline)
+	if !ok {
+		return ""
+	}
+	return rest[:strings.IndexAny(rest+":", ":;")]
 }

@@ -62,6 +62,7 @@ func (g *Gate) audits(c *Call, r *Round, verdicts []*verdict) ([]fsm.Audit, erro
 		if c.Detail != "" {
 			audits[i].Detail = strings.TrimLeft(audits[i].Detail+" "+c.Detail, " ")
 		}
+		audits[i].Detail = r.withPipeline(audits[i].Detail)
 		audits[i].Generation = r.Cluster.AuditGeneration
 		var err error
 		if audits[i].Private, err = r.sealPrivate(v.bind, r.origin.addr, c.Reason, r.RequestID, r.Caller.private); err != nil {

@@ -1331,6 +1331,7 @@ type InjectResponse struct {
 	Pipeline       string                     `protobuf:"bytes,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"`                                    // VAULT/NAME, if the request had sealed or pipeline
 	Missing        []string                   `protobuf:"bytes,6,rep,name=missing,proto3" json:"missing,omitempty"`                                      // variables that the pipeline expects from the job, and that the request did not have
 	OfflineSeconds uint32                     `protobuf:"varint,7,opt,name=offline_seconds,json=offlineSeconds,proto3" json:"offline_seconds,omitempty"` // how long the caller's machine may keep the values; 0: not at all
+	Warnings       []string                   `protobuf:"bytes,20,rep,name=warnings,proto3" json:"warnings,omitempty"`                                   // for people: which fields of a reference with #* are left out
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1419,6 +1420,13 @@ func (x *InjectResponse) GetOfflineSeconds() uint32 {
 		return x.OfflineSeconds
 	}
 	return 0
+}
+
+func (x *InjectResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type ListSecretsRequest struct {
@@ -3230,7 +3238,8 @@ type ExplainRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"` // "user/alice"
 	Action        string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`       // "reveal"
-	Resource      string                 `protobuf:"bytes,3,opt,name=resource,proto3" json:"resource,omitempty"`   // "ml/db/main", a vault "ml", or empty for the system
+	Resource      string                 `protobuf:"bytes,3,opt,name=resource,proto3" json:"resource,omitempty"`   // "ml/db/main", a vault "ml", a field "ml/db#password", a reference, or empty for the system
+	Pipeline      string                 `protobuf:"bytes,4,opt,name=pipeline,proto3" json:"pipeline,omitempty"`   // VAULT/NAME that the principal would name for its run
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3286,12 +3295,20 @@ func (x *ExplainRequest) GetResource() string {
 	return ""
 }
 
+func (x *ExplainRequest) GetPipeline() string {
+	if x != nil {
+		return x.Pipeline
+	}
+	return ""
+}
+
 type ExplainResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Allowed       bool                   `protobuf:"varint,1,opt,name=allowed,proto3" json:"allowed,omitempty"`
 	Policies      []string               `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
 	Errors        []string               `protobuf:"bytes,3,rep,name=errors,proto3" json:"errors,omitempty"`
 	Missing       []string               `protobuf:"bytes,4,rep,name=missing,proto3" json:"missing,omitempty"`
+	Only          []string               `protobuf:"bytes,5,rep,name=only,proto3" json:"only,omitempty"` // if the question names no field, and only these references to the secret are allowed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3350,6 +3367,13 @@ func (x *ExplainResponse) GetErrors() []string {
 func (x *ExplainResponse) GetMissing() []string {
 	if x != nil {
 		return x.Missing
+	}
+	return nil
+}
+
+func (x *ExplainResponse) GetOnly() []string {
+	if x != nil {
+		return x.Only
 	}
 	return nil
 }
@@ -3581,6 +3605,7 @@ func (x *TailRequest) GetFollow() bool {
 
 type SearchRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
+	AsPipeline  string                 `protobuf:"bytes,20,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"` // VAULT/NAME: requests that people made as this pipeline
 	Principal   string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
 	Resource    string                 `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"` // exact, or a prefix that ends in "/"
 	Action      string                 `protobuf:"bytes,3,opt,name=action,proto3" json:"action,omitempty"`
@@ -3623,6 +3648,13 @@ func (x *SearchRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use SearchRequest.ProtoReflect.Descriptor instead.
 func (*SearchRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *SearchRequest) GetAsPipeline() string {
+	if x != nil {
+		return x.AsPipeline
+	}
+	return ""
 }
 
 func (x *SearchRequest) GetPrincipal() string {
@@ -6453,7 +6485,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\aversion\x18\x04 \x01(\rR\aversion\x1a0\n" +
 	"\x06Sealed\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"\xb6\x04\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"\xd2\x04\n" +
 	"\x0eInjectResponse\x125\n" +
 	"\x06values\x18\x01 \x03(\v2\x1d.hizo.v1.InjectResponse.ValueR\x06values\x12\x1d\n" +
 	"\n" +
@@ -6465,7 +6497,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\tvariables\x18\x04 \x03(\v2 .hizo.v1.InjectResponse.VariableR\tvariables\x12\x1a\n" +
 	"\bpipeline\x18\x05 \x01(\tR\bpipeline\x12\x18\n" +
 	"\amissing\x18\x06 \x03(\tR\amissing\x12'\n" +
-	"\x0foffline_seconds\x18\a \x01(\rR\x0eofflineSeconds\x1a`\n" +
+	"\x0foffline_seconds\x18\a \x01(\rR\x0eofflineSeconds\x12\x1a\n" +
+	"\bwarnings\x18\x14 \x03(\tR\bwarnings\x1a`\n" +
 	"\x05Value\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x16\n" +
 	"\x06sealed\x18\x02 \x01(\fR\x06sealed\x12%\n" +
@@ -6605,16 +6638,18 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\")\n" +
 	"\x13DeletePolicyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x16\n" +
-	"\x14DeletePolicyResponse\"b\n" +
+	"\x14DeletePolicyResponse\"~\n" +
 	"\x0eExplainRequest\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x1a\n" +
-	"\bresource\x18\x03 \x01(\tR\bresource\"y\n" +
+	"\bresource\x18\x03 \x01(\tR\bresource\x12\x1a\n" +
+	"\bpipeline\x18\x04 \x01(\tR\bpipeline\"\x8d\x01\n" +
 	"\x0fExplainResponse\x12\x18\n" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12\x1a\n" +
 	"\bpolicies\x18\x02 \x03(\tR\bpolicies\x12\x16\n" +
 	"\x06errors\x18\x03 \x03(\tR\x06errors\x12\x18\n" +
-	"\amissing\x18\x04 \x03(\tR\amissing\"\xa7\x04\n" +
+	"\amissing\x18\x04 \x03(\tR\amissing\x12\x12\n" +
+	"\x04only\x18\x05 \x03(\tR\x04only\"\xa7\x04\n" +
 	"\vAuditRecord\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12 \n" +
 	"\ftime_unix_ms\x18\x02 \x01(\x03R\n" +
@@ -6641,8 +6676,10 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\vTailRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\rR\x04last\x12\x16\n" +
-	"\x06follow\x18\x03 \x01(\bR\x06follow\"\x97\x02\n" +
-	"\rSearchRequest\x12\x1c\n" +
+	"\x06follow\x18\x03 \x01(\bR\x06follow\"\xb8\x02\n" +
+	"\rSearchRequest\x12\x1f\n" +
+	"\vas_pipeline\x18\x14 \x01(\tR\n" +
+	"asPipeline\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12\x16\n" +
 	"\x06action\x18\x03 \x01(\tR\x06action\x12\x1a\n" +

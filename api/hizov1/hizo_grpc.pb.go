@@ -610,7 +610,7 @@ type SecretServiceClient interface {
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
 	// Reveal returns a value in the clear. Only the role SecurityEngineer may call it.
 	Reveal(ctx context.Context, in *RevealRequest, opts ...grpc.CallOption) (*RevealResponse, error)
-	// Inject returns values, encrypted to the public key of one execution. Only workloads may call it. One call gets them all:
+	// Inject returns values, encrypted to the public key of one execution. Users must run a pipeline for it. One call gets them all:
 	// references, sealed values, and the variables of the pipeline that the caller runs.
 	Inject(ctx context.Context, in *InjectRequest, opts ...grpc.CallOption) (*InjectResponse, error)
 	List(ctx context.Context, in *ListSecretsRequest, opts ...grpc.CallOption) (*ListSecretsResponse, error)
@@ -715,7 +715,7 @@ type SecretServiceServer interface {
 	Put(context.Context, *PutRequest) (*PutResponse, error)
 	// Reveal returns a value in the clear. Only the role SecurityEngineer may call it.
 	Reveal(context.Context, *RevealRequest) (*RevealResponse, error)
-	// Inject returns values, encrypted to the public key of one execution. Only workloads may call it. One call gets them all:
+	// Inject returns values, encrypted to the public key of one execution. Users must run a pipeline for it. One call gets them all:
 	// references, sealed values, and the variables of the pipeline that the caller runs.
 	Inject(context.Context, *InjectRequest) (*InjectResponse, error)
 	List(context.Context, *ListSecretsRequest) (*ListSecretsResponse, error)

@@ -45,7 +45,7 @@ type LeaseServiceClient interface {
 	ShowRole(ctx context.Context, in *LeaseRoleRequest, opts ...grpc.CallOption) (*LeaseRole, error)
 	// DeleteRole removes a role and revokes its leases.
 	DeleteRole(ctx context.Context, in *LeaseRoleRequest, opts ...grpc.CallOption) (*DeleteLeaseRoleResponse, error)
-	// Issue makes a user and returns its name and password, encrypted to the public key of one execution. Only workloads may call
+	// Issue makes a user and returns its name and password, encrypted to the public key of one execution. Users must run a pipeline to call
 	// it. A retry with the same request id revokes the first lease and makes another one.
 	Issue(ctx context.Context, in *IssueLeaseRequest, opts ...grpc.CallOption) (*IssueLeaseResponse, error)
 	// Renew extends a lease of the caller, at most to the maximum of the role. The caller must still have the right to lease.
@@ -200,7 +200,7 @@ type LeaseServiceServer interface {
 	ShowRole(context.Context, *LeaseRoleRequest) (*LeaseRole, error)
 	// DeleteRole removes a role and revokes its leases.
 	DeleteRole(context.Context, *LeaseRoleRequest) (*DeleteLeaseRoleResponse, error)
-	// Issue makes a user and returns its name and password, encrypted to the public key of one execution. Only workloads may call
+	// Issue makes a user and returns its name and password, encrypted to the public key of one execution. Users must run a pipeline to call
 	// it. A retry with the same request id revokes the first lease and makes another one.
 	Issue(context.Context, *IssueLeaseRequest) (*IssueLeaseResponse, error)
 	// Renew extends a lease of the caller, at most to the maximum of the role. The caller must still have the right to lease.

@@ -9,6 +9,8 @@ const (
 	// MetaLeaderGone is the address (leader_addr) of a leader that the client could not reach. If the node believes that this
 	// leader still leads, it waits a moment for the next one, and does not send the client back.
 	MetaLeaderGone = "hizo-leader-gone"
+	// MetaPipeline is the pipeline (VAULT/NAME) that the caller runs. A person must name it. A workload may name its own.
+	MetaPipeline = "hizo-pipeline"
 	// MetaNotice comes with answers. It is a text that the caller should read once.
 	MetaNotice = "hizo-notice"
 )

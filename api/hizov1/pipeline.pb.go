@@ -31,6 +31,7 @@ type Pipeline struct {
 	CreatedUnix    int64                  `protobuf:"varint,6,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
 	RevokedSeals   uint32                 `protobuf:"varint,7,opt,name=revoked_seals,json=revokedSeals,proto3" json:"revoked_seals,omitempty"` // GetPipeline only
 	OfflineSeconds uint32                 `protobuf:"varint,8,opt,name=offline_seconds,json=offlineSeconds,proto3" json:"offline_seconds,omitempty"`
+	Users          []string               `protobuf:"bytes,9,rep,name=users,proto3" json:"users,omitempty"` // "user/alice"
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -121,9 +122,16 @@ func (x *Pipeline) GetOfflineSeconds() uint32 {
 	return 0
 }
 
+func (x *Pipeline) GetUsers() []string {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
 type PipelineVariable struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                // "*" with the reference hizo://VAULT/PATH#*: all fields under their names
 	Reference     string                 `protobuf:"bytes,2,opt,name=reference,proto3" json:"reference,omitempty"`      // hizo://…; empty: the variable is sealed
 	Seal          string                 `protobuf:"bytes,3,opt,name=seal,proto3" json:"seal,omitempty"`                // hizo:v1:… that the pipeline keeps; if reference and seal are empty, the job brings the sealed value
 	Unconfirmed   bool                   `protobuf:"varint,4,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // no SecurityEngineer has allowed this name yet, so PipelineOwners can't change it; ignored in requests
@@ -629,20 +637,89 @@ func (x *SetIdentitiesRequest) GetRemove() []string {
 	return nil
 }
 
+type SetUsersRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Users         []string               `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"` // "alice" or "user/alice"
+	Remove        bool                   `protobuf:"varint,4,opt,name=remove,proto3" json:"remove,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetUsersRequest) Reset() {
+	*x = SetUsersRequest{}
+	mi := &file_hizov1_pipeline_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetUsersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetUsersRequest) ProtoMessage() {}
+
+func (x *SetUsersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_pipeline_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetUsersRequest.ProtoReflect.Descriptor instead.
+func (*SetUsersRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *SetUsersRequest) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+func (x *SetUsersRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetUsersRequest) GetUsers() []string {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *SetUsersRequest) GetRemove() bool {
+	if x != nil {
+		return x.Remove
+	}
+	return false
+}
+
 type SetVariablesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Set           []*PipelineVariable    `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty"`
-	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`
-	Confirm       []string               `protobuf:"bytes,5,rep,name=confirm,proto3" json:"confirm,omitempty"` // names that PipelineOwners may change from now on
+	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`                                       // names, or hizo://VAULT/PATH#*
+	Confirm       []string               `protobuf:"bytes,5,rep,name=confirm,proto3" json:"confirm,omitempty"`                                   // names that PipelineOwners may change from now on
+	AllowReserved bool                   `protobuf:"varint,6,opt,name=allow_reserved,json=allowReserved,proto3" json:"allow_reserved,omitempty"` // references in set may have names such as PATH; it does not hold for the fields of #*
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetVariablesRequest) Reset() {
 	*x = SetVariablesRequest{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[10]
+	mi := &file_hizov1_pipeline_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -654,7 +731,7 @@ func (x *SetVariablesRequest) String() string {
 func (*SetVariablesRequest) ProtoMessage() {}
 
 func (x *SetVariablesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[10]
+	mi := &file_hizov1_pipeline_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -667,7 +744,7 @@ func (x *SetVariablesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVariablesRequest.ProtoReflect.Descriptor instead.
 func (*SetVariablesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{10}
+	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SetVariablesRequest) GetVault() string {
@@ -705,6 +782,13 @@ func (x *SetVariablesRequest) GetConfirm() []string {
 	return nil
 }
 
+func (x *SetVariablesRequest) GetAllowReserved() bool {
+	if x != nil {
+		return x.AllowReserved
+	}
+	return false
+}
+
 type SetOfflineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
@@ -716,7 +800,7 @@ type SetOfflineRequest struct {
 
 func (x *SetOfflineRequest) Reset() {
 	*x = SetOfflineRequest{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[11]
+	mi := &file_hizov1_pipeline_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -728,7 +812,7 @@ func (x *SetOfflineRequest) String() string {
 func (*SetOfflineRequest) ProtoMessage() {}
 
 func (x *SetOfflineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[11]
+	mi := &file_hizov1_pipeline_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -741,7 +825,7 @@ func (x *SetOfflineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetOfflineRequest.ProtoReflect.Descriptor instead.
 func (*SetOfflineRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{11}
+	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SetOfflineRequest) GetVault() string {
@@ -775,7 +859,7 @@ type GetPipelineKeyRequest struct {
 
 func (x *GetPipelineKeyRequest) Reset() {
 	*x = GetPipelineKeyRequest{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[12]
+	mi := &file_hizov1_pipeline_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -787,7 +871,7 @@ func (x *GetPipelineKeyRequest) String() string {
 func (*GetPipelineKeyRequest) ProtoMessage() {}
 
 func (x *GetPipelineKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[12]
+	mi := &file_hizov1_pipeline_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -800,7 +884,7 @@ func (x *GetPipelineKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPipelineKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetPipelineKeyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{12}
+	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetPipelineKeyRequest) GetVault() string {
@@ -828,7 +912,7 @@ type RotatePipelineKeyRequest struct {
 
 func (x *RotatePipelineKeyRequest) Reset() {
 	*x = RotatePipelineKeyRequest{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[13]
+	mi := &file_hizov1_pipeline_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -840,7 +924,7 @@ func (x *RotatePipelineKeyRequest) String() string {
 func (*RotatePipelineKeyRequest) ProtoMessage() {}
 
 func (x *RotatePipelineKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[13]
+	mi := &file_hizov1_pipeline_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -853,7 +937,7 @@ func (x *RotatePipelineKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotatePipelineKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotatePipelineKeyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{13}
+	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RotatePipelineKeyRequest) GetVault() string {
@@ -889,7 +973,7 @@ type PipelineKeyResponse struct {
 
 func (x *PipelineKeyResponse) Reset() {
 	*x = PipelineKeyResponse{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[14]
+	mi := &file_hizov1_pipeline_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -901,7 +985,7 @@ func (x *PipelineKeyResponse) String() string {
 func (*PipelineKeyResponse) ProtoMessage() {}
 
 func (x *PipelineKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[14]
+	mi := &file_hizov1_pipeline_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -914,7 +998,7 @@ func (x *PipelineKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PipelineKeyResponse.ProtoReflect.Descriptor instead.
 func (*PipelineKeyResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{14}
+	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PipelineKeyResponse) GetFile() []byte {
@@ -957,7 +1041,7 @@ type RevokeSealRequest struct {
 
 func (x *RevokeSealRequest) Reset() {
 	*x = RevokeSealRequest{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[15]
+	mi := &file_hizov1_pipeline_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +1053,7 @@ func (x *RevokeSealRequest) String() string {
 func (*RevokeSealRequest) ProtoMessage() {}
 
 func (x *RevokeSealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[15]
+	mi := &file_hizov1_pipeline_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +1066,7 @@ func (x *RevokeSealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSealRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{15}
+	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RevokeSealRequest) GetVault() string {
@@ -1023,7 +1107,7 @@ type RevokeSealResponse struct {
 
 func (x *RevokeSealResponse) Reset() {
 	*x = RevokeSealResponse{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[16]
+	mi := &file_hizov1_pipeline_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1035,7 +1119,7 @@ func (x *RevokeSealResponse) String() string {
 func (*RevokeSealResponse) ProtoMessage() {}
 
 func (x *RevokeSealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[16]
+	mi := &file_hizov1_pipeline_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1048,7 +1132,7 @@ func (x *RevokeSealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSealResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{16}
+	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RevokeSealResponse) GetDigest() []byte {
@@ -1076,7 +1160,7 @@ type ResealRequest struct {
 
 func (x *ResealRequest) Reset() {
 	*x = ResealRequest{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[17]
+	mi := &file_hizov1_pipeline_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1088,7 +1172,7 @@ func (x *ResealRequest) String() string {
 func (*ResealRequest) ProtoMessage() {}
 
 func (x *ResealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[17]
+	mi := &file_hizov1_pipeline_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1101,7 +1185,7 @@ func (x *ResealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealRequest.ProtoReflect.Descriptor instead.
 func (*ResealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{17}
+	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ResealRequest) GetVault() string {
@@ -1134,7 +1218,7 @@ type ResealResponse struct {
 
 func (x *ResealResponse) Reset() {
 	*x = ResealResponse{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[18]
+	mi := &file_hizov1_pipeline_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1146,7 +1230,7 @@ func (x *ResealResponse) String() string {
 func (*ResealResponse) ProtoMessage() {}
 
 func (x *ResealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[18]
+	mi := &file_hizov1_pipeline_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1159,7 +1243,7 @@ func (x *ResealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealResponse.ProtoReflect.Descriptor instead.
 func (*ResealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{18}
+	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ResealResponse) GetItems() []*ResealResponse_Item {
@@ -1183,7 +1267,7 @@ type ListPipelinesResponse_Item struct {
 
 func (x *ListPipelinesResponse_Item) Reset() {
 	*x = ListPipelinesResponse_Item{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[19]
+	mi := &file_hizov1_pipeline_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1195,7 +1279,7 @@ func (x *ListPipelinesResponse_Item) String() string {
 func (*ListPipelinesResponse_Item) ProtoMessage() {}
 
 func (x *ListPipelinesResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[19]
+	mi := &file_hizov1_pipeline_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1263,7 +1347,7 @@ type ResealRequest_Item struct {
 
 func (x *ResealRequest_Item) Reset() {
 	*x = ResealRequest_Item{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[20]
+	mi := &file_hizov1_pipeline_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1275,7 +1359,7 @@ func (x *ResealRequest_Item) String() string {
 func (*ResealRequest_Item) ProtoMessage() {}
 
 func (x *ResealRequest_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[20]
+	mi := &file_hizov1_pipeline_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1288,7 +1372,7 @@ func (x *ResealRequest_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealRequest_Item.ProtoReflect.Descriptor instead.
 func (*ResealRequest_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{17, 0}
+	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{18, 0}
 }
 
 func (x *ResealRequest_Item) GetVariable() string {
@@ -1318,7 +1402,7 @@ type ResealResponse_Item struct {
 
 func (x *ResealResponse_Item) Reset() {
 	*x = ResealResponse_Item{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[21]
+	mi := &file_hizov1_pipeline_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1330,7 +1414,7 @@ func (x *ResealResponse_Item) String() string {
 func (*ResealResponse_Item) ProtoMessage() {}
 
 func (x *ResealResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[21]
+	mi := &file_hizov1_pipeline_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1343,7 +1427,7 @@ func (x *ResealResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealResponse_Item.ProtoReflect.Descriptor instead.
 func (*ResealResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{18, 0}
+	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{19, 0}
 }
 
 func (x *ResealResponse_Item) GetSeal() string {
@@ -1385,7 +1469,7 @@ var File_hizov1_pipeline_proto protoreflect.FileDescriptor
 
 const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\n" +
-	"\x15hizov1/pipeline.proto\x12\ahizo.v1\"\xa8\x02\n" +
+	"\x15hizov1/pipeline.proto\x12\ahizo.v1\"\xbe\x02\n" +
 	"\bPipeline\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1e\n" +
@@ -1396,7 +1480,8 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\x04keys\x18\x05 \x03(\v2\x14.hizo.v1.PipelineKeyR\x04keys\x12!\n" +
 	"\fcreated_unix\x18\x06 \x01(\x03R\vcreatedUnix\x12#\n" +
 	"\rrevoked_seals\x18\a \x01(\rR\frevokedSeals\x12'\n" +
-	"\x0foffline_seconds\x18\b \x01(\rR\x0eofflineSeconds\"z\n" +
+	"\x0foffline_seconds\x18\b \x01(\rR\x0eofflineSeconds\x12\x14\n" +
+	"\x05users\x18\t \x03(\tR\x05users\"z\n" +
 	"\x10PipelineVariable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\treference\x18\x02 \x01(\tR\treference\x12\x12\n" +
@@ -1440,13 +1525,19 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03add\x18\x03 \x03(\tR\x03add\x12\x16\n" +
-	"\x06remove\x18\x04 \x03(\tR\x06remove\"\x9c\x01\n" +
+	"\x06remove\x18\x04 \x03(\tR\x06remove\"i\n" +
+	"\x0fSetUsersRequest\x12\x14\n" +
+	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
+	"\x05users\x18\x03 \x03(\tR\x05users\x12\x16\n" +
+	"\x06remove\x18\x04 \x01(\bR\x06remove\"\xc3\x01\n" +
 	"\x13SetVariablesRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12+\n" +
 	"\x03set\x18\x03 \x03(\v2\x19.hizo.v1.PipelineVariableR\x03set\x12\x14\n" +
 	"\x05unset\x18\x04 \x03(\tR\x05unset\x12\x18\n" +
-	"\aconfirm\x18\x05 \x03(\tR\aconfirm\"W\n" +
+	"\aconfirm\x18\x05 \x03(\tR\aconfirm\x12%\n" +
+	"\x0eallow_reserved\x18\x06 \x01(\bR\rallowReserved\"W\n" +
 	"\x11SetOfflineRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1485,13 +1576,14 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\tunchanged\x18\x02 \x01(\bR\tunchanged\x12\x1a\n" +
 	"\bpipeline\x18\x03 \x01(\tR\bpipeline\x12\x15\n" +
 	"\x06key_id\x18\x04 \x01(\tR\x05keyId\x12!\n" +
-	"\fexpires_unix\x18\x05 \x01(\x03R\vexpiresUnix2\xb5\x06\n" +
+	"\fexpires_unix\x18\x05 \x01(\x03R\vexpiresUnix2\xee\x06\n" +
 	"\x0fPipelineService\x12C\n" +
 	"\x0eCreatePipeline\x12\x1e.hizo.v1.CreatePipelineRequest\x1a\x11.hizo.v1.Pipeline\x12S\n" +
 	"\rListPipelines\x12\x1d.hizo.v1.ListPipelinesRequest\x1a\x1e.hizo.v1.ListPipelinesResponse\"\x03\x90\x02\x01\x12B\n" +
 	"\vGetPipeline\x12\x1b.hizo.v1.GetPipelineRequest\x1a\x11.hizo.v1.Pipeline\"\x03\x90\x02\x01\x12Q\n" +
 	"\x0eDeletePipeline\x12\x1e.hizo.v1.DeletePipelineRequest\x1a\x1f.hizo.v1.DeletePipelineResponse\x12A\n" +
-	"\rSetIdentities\x12\x1d.hizo.v1.SetIdentitiesRequest\x1a\x11.hizo.v1.Pipeline\x12?\n" +
+	"\rSetIdentities\x12\x1d.hizo.v1.SetIdentitiesRequest\x1a\x11.hizo.v1.Pipeline\x127\n" +
+	"\bSetUsers\x12\x18.hizo.v1.SetUsersRequest\x1a\x11.hizo.v1.Pipeline\x12?\n" +
 	"\fSetVariables\x12\x1c.hizo.v1.SetVariablesRequest\x1a\x11.hizo.v1.Pipeline\x12;\n" +
 	"\n" +
 	"SetOffline\x12\x1a.hizo.v1.SetOfflineRequest\x1a\x11.hizo.v1.Pipeline\x12S\n" +
@@ -1513,7 +1605,7 @@ func file_hizov1_pipeline_proto_rawDescGZIP() []byte {
 	return file_hizov1_pipeline_proto_rawDescData
 }
 
-var file_hizov1_pipeline_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_hizov1_pipeline_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_hizov1_pipeline_proto_goTypes = []any{
 	(*Pipeline)(nil),                   // 0: hizo.v1.Pipeline
 	(*PipelineVariable)(nil),           // 1: hizo.v1.PipelineVariable
@@ -1525,51 +1617,54 @@ var file_hizov1_pipeline_proto_goTypes = []any{
 	(*DeletePipelineRequest)(nil),      // 7: hizo.v1.DeletePipelineRequest
 	(*DeletePipelineResponse)(nil),     // 8: hizo.v1.DeletePipelineResponse
 	(*SetIdentitiesRequest)(nil),       // 9: hizo.v1.SetIdentitiesRequest
-	(*SetVariablesRequest)(nil),        // 10: hizo.v1.SetVariablesRequest
-	(*SetOfflineRequest)(nil),          // 11: hizo.v1.SetOfflineRequest
-	(*GetPipelineKeyRequest)(nil),      // 12: hizo.v1.GetPipelineKeyRequest
-	(*RotatePipelineKeyRequest)(nil),   // 13: hizo.v1.RotatePipelineKeyRequest
-	(*PipelineKeyResponse)(nil),        // 14: hizo.v1.PipelineKeyResponse
-	(*RevokeSealRequest)(nil),          // 15: hizo.v1.RevokeSealRequest
-	(*RevokeSealResponse)(nil),         // 16: hizo.v1.RevokeSealResponse
-	(*ResealRequest)(nil),              // 17: hizo.v1.ResealRequest
-	(*ResealResponse)(nil),             // 18: hizo.v1.ResealResponse
-	(*ListPipelinesResponse_Item)(nil), // 19: hizo.v1.ListPipelinesResponse.Item
-	(*ResealRequest_Item)(nil),         // 20: hizo.v1.ResealRequest.Item
-	(*ResealResponse_Item)(nil),        // 21: hizo.v1.ResealResponse.Item
+	(*SetUsersRequest)(nil),            // 10: hizo.v1.SetUsersRequest
+	(*SetVariablesRequest)(nil),        // 11: hizo.v1.SetVariablesRequest
+	(*SetOfflineRequest)(nil),          // 12: hizo.v1.SetOfflineRequest
+	(*GetPipelineKeyRequest)(nil),      // 13: hizo.v1.GetPipelineKeyRequest
+	(*RotatePipelineKeyRequest)(nil),   // 14: hizo.v1.RotatePipelineKeyRequest
+	(*PipelineKeyResponse)(nil),        // 15: hizo.v1.PipelineKeyResponse
+	(*RevokeSealRequest)(nil),          // 16: hizo.v1.RevokeSealRequest
+	(*RevokeSealResponse)(nil),         // 17: hizo.v1.RevokeSealResponse
+	(*ResealRequest)(nil),              // 18: hizo.v1.ResealRequest
+	(*ResealResponse)(nil),             // 19: hizo.v1.ResealResponse
+	(*ListPipelinesResponse_Item)(nil), // 20: hizo.v1.ListPipelinesResponse.Item
+	(*ResealRequest_Item)(nil),         // 21: hizo.v1.ResealRequest.Item
+	(*ResealResponse_Item)(nil),        // 22: hizo.v1.ResealResponse.Item
 }
 var file_hizov1_pipeline_proto_depIdxs = []int32{
 	1,  // 0: hizo.v1.Pipeline.variables:type_name -> hizo.v1.PipelineVariable
 	2,  // 1: hizo.v1.Pipeline.keys:type_name -> hizo.v1.PipelineKey
-	19, // 2: hizo.v1.ListPipelinesResponse.items:type_name -> hizo.v1.ListPipelinesResponse.Item
+	20, // 2: hizo.v1.ListPipelinesResponse.items:type_name -> hizo.v1.ListPipelinesResponse.Item
 	1,  // 3: hizo.v1.SetVariablesRequest.set:type_name -> hizo.v1.PipelineVariable
 	2,  // 4: hizo.v1.PipelineKeyResponse.key:type_name -> hizo.v1.PipelineKey
-	20, // 5: hizo.v1.ResealRequest.items:type_name -> hizo.v1.ResealRequest.Item
-	21, // 6: hizo.v1.ResealResponse.items:type_name -> hizo.v1.ResealResponse.Item
+	21, // 5: hizo.v1.ResealRequest.items:type_name -> hizo.v1.ResealRequest.Item
+	22, // 6: hizo.v1.ResealResponse.items:type_name -> hizo.v1.ResealResponse.Item
 	3,  // 7: hizo.v1.PipelineService.CreatePipeline:input_type -> hizo.v1.CreatePipelineRequest
 	4,  // 8: hizo.v1.PipelineService.ListPipelines:input_type -> hizo.v1.ListPipelinesRequest
 	6,  // 9: hizo.v1.PipelineService.GetPipeline:input_type -> hizo.v1.GetPipelineRequest
 	7,  // 10: hizo.v1.PipelineService.DeletePipeline:input_type -> hizo.v1.DeletePipelineRequest
 	9,  // 11: hizo.v1.PipelineService.SetIdentities:input_type -> hizo.v1.SetIdentitiesRequest
-	10, // 12: hizo.v1.PipelineService.SetVariables:input_type -> hizo.v1.SetVariablesRequest
-	11, // 13: hizo.v1.PipelineService.SetOffline:input_type -> hizo.v1.SetOfflineRequest
-	12, // 14: hizo.v1.PipelineService.GetPipelineKey:input_type -> hizo.v1.GetPipelineKeyRequest
-	13, // 15: hizo.v1.PipelineService.RotatePipelineKey:input_type -> hizo.v1.RotatePipelineKeyRequest
-	15, // 16: hizo.v1.PipelineService.RevokeSeal:input_type -> hizo.v1.RevokeSealRequest
-	17, // 17: hizo.v1.PipelineService.Reseal:input_type -> hizo.v1.ResealRequest
-	0,  // 18: hizo.v1.PipelineService.CreatePipeline:output_type -> hizo.v1.Pipeline
-	5,  // 19: hizo.v1.PipelineService.ListPipelines:output_type -> hizo.v1.ListPipelinesResponse
-	0,  // 20: hizo.v1.PipelineService.GetPipeline:output_type -> hizo.v1.Pipeline
-	8,  // 21: hizo.v1.PipelineService.DeletePipeline:output_type -> hizo.v1.DeletePipelineResponse
-	0,  // 22: hizo.v1.PipelineService.SetIdentities:output_type -> hizo.v1.Pipeline
-	0,  // 23: hizo.v1.PipelineService.SetVariables:output_type -> hizo.v1.Pipeline
-	0,  // 24: hizo.v1.PipelineService.SetOffline:output_type -> hizo.v1.Pipeline
-	14, // 25: hizo.v1.PipelineService.GetPipelineKey:output_type -> hizo.v1.PipelineKeyResponse
-	14, // 26: hizo.v1.PipelineService.RotatePipelineKey:output_type -> hizo.v1.PipelineKeyResponse
-	16, // 27: hizo.v1.PipelineService.RevokeSeal:output_type -> hizo.v1.RevokeSealResponse
-	18, // 28: hizo.v1.PipelineService.Reseal:output_type -> hizo.v1.ResealResponse
-	18, // [18:29] is the sub-list for method output_type
-	7,  // [7:18] is the sub-list for method input_type
+	10, // 12: hizo.v1.PipelineService.SetUsers:input_type -> hizo.v1.SetUsersRequest
+	11, // 13: hizo.v1.PipelineService.SetVariables:input_type -> hizo.v1.SetVariablesRequest
+	12, // 14: hizo.v1.PipelineService.SetOffline:input_type -> hizo.v1.SetOfflineRequest
+	13, // 15: hizo.v1.PipelineService.GetPipelineKey:input_type -> hizo.v1.GetPipelineKeyRequest
+	14, // 16: hizo.v1.PipelineService.RotatePipelineKey:input_type -> hizo.v1.RotatePipelineKeyRequest
+	16, // 17: hizo.v1.PipelineService.RevokeSeal:input_type -> hizo.v1.RevokeSealRequest
+	18, // 18: hizo.v1.PipelineService.Reseal:input_type -> hizo.v1.ResealRequest
+	0,  // 19: hizo.v1.PipelineService.CreatePipeline:output_type -> hizo.v1.Pipeline
+	5,  // 20: hizo.v1.PipelineService.ListPipelines:output_type -> hizo.v1.ListPipelinesResponse
+	0,  // 21: hizo.v1.PipelineService.GetPipeline:output_type -> hizo.v1.Pipeline
+	8,  // 22: hizo.v1.PipelineService.DeletePipeline:output_type -> hizo.v1.DeletePipelineResponse
+	0,  // 23: hizo.v1.PipelineService.SetIdentities:output_type -> hizo.v1.Pipeline
+	0,  // 24: hizo.v1.PipelineService.SetUsers:output_type -> hizo.v1.Pipeline
+	0,  // 25: hizo.v1.PipelineService.SetVariables:output_type -> hizo.v1.Pipeline
+	0,  // 26: hizo.v1.PipelineService.SetOffline:output_type -> hizo.v1.Pipeline
+	15, // 27: hizo.v1.PipelineService.GetPipelineKey:output_type -> hizo.v1.PipelineKeyResponse
+	15, // 28: hizo.v1.PipelineService.RotatePipelineKey:output_type -> hizo.v1.PipelineKeyResponse
+	17, // 29: hizo.v1.PipelineService.RevokeSeal:output_type -> hizo.v1.RevokeSealResponse
+	19, // 30: hizo.v1.PipelineService.Reseal:output_type -> hizo.v1.ResealResponse
+	19, // [19:31] is the sub-list for method output_type
+	7,  // [7:19] is the sub-list for method input_type
 	7,  // [7:7] is the sub-list for extension type_name
 	7,  // [7:7] is the sub-list for extension extendee
 	0,  // [0:7] is the sub-list for field type_name
@@ -1586,7 +1681,7 @@ func file_hizov1_pipeline_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_pipeline_proto_rawDesc), len(file_hizov1_pipeline_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

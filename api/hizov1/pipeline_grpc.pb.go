@@ -24,6 +24,7 @@ const (
 	PipelineService_GetPipeline_FullMethodName       = "/hizo.v1.PipelineService/GetPipeline"
 	PipelineService_DeletePipeline_FullMethodName    = "/hizo.v1.PipelineService/DeletePipeline"
 	PipelineService_SetIdentities_FullMethodName     = "/hizo.v1.PipelineService/SetIdentities"
+	PipelineService_SetUsers_FullMethodName          = "/hizo.v1.PipelineService/SetUsers"
 	PipelineService_SetVariables_FullMethodName      = "/hizo.v1.PipelineService/SetVariables"
 	PipelineService_SetOffline_FullMethodName        = "/hizo.v1.PipelineService/SetOffline"
 	PipelineService_GetPipelineKey_FullMethodName    = "/hizo.v1.PipelineService/GetPipelineKey"
@@ -45,6 +46,9 @@ type PipelineServiceClient interface {
 	DeletePipeline(ctx context.Context, in *DeletePipelineRequest, opts ...grpc.CallOption) (*DeletePipelineResponse, error)
 	// SetIdentities sets which workloads run the pipeline. Only the role SecurityEngineer may call it.
 	SetIdentities(ctx context.Context, in *SetIdentitiesRequest, opts ...grpc.CallOption) (*Pipeline, error)
+	// SetUsers lets people run the pipeline under their own login, or takes that back. Only the role SecurityEngineer may call it.
+	// Such a person names the pipeline in the metadata key hizo-pipeline of each call of a run.
+	SetUsers(ctx context.Context, in *SetUsersRequest, opts ...grpc.CallOption) (*Pipeline, error)
 	// SetVariables sets, removes and confirms variables. Only the role SecurityEngineer may add a variable, confirm one, and set or
 	// remove a reference. A PipelineOwner may change and remove sealed values of variables that are confirmed.
 	SetVariables(ctx context.Context, in *SetVariablesRequest, opts ...grpc.CallOption) (*Pipeline, error)
@@ -113,6 +117,16 @@ func (c *pipelineServiceClient) SetIdentities(ctx context.Context, in *SetIdenti
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Pipeline)
 	err := c.cc.Invoke(ctx, PipelineService_SetIdentities_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *pipelineServiceClient) SetUsers(ctx context.Context, in *SetUsersRequest, opts ...grpc.CallOption) (*Pipeline, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Pipeline)
+	err := c.cc.Invoke(ctx, PipelineService_SetUsers_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -192,6 +206,9 @@ type PipelineServiceServer interface {
 	DeletePipeline(context.Context, *DeletePipelineRequest) (*DeletePipelineResponse, error)
 	// SetIdentities sets which workloads run the pipeline. Only the role SecurityEngineer may call it.
 	SetIdentities(context.Context, *SetIdentitiesRequest) (*Pipeline, error)
+	// SetUsers lets people run the pipeline under their own login, or takes that back. Only the role SecurityEngineer may call it.
+	// Such a person names the pipeline in the metadata key hizo-pipeline of each call of a run.
+	SetUsers(context.Context, *SetUsersRequest) (*Pipeline, error)
 	// SetVariables sets, removes and confirms variables. Only the role SecurityEngineer may add a variable, confirm one, and set or
 	// remove a reference. A PipelineOwner may change and remove sealed values of variables that are confirmed.
 	SetVariables(context.Context, *SetVariablesRequest) (*Pipeline, error)
@@ -230,6 +247,9 @@ func (UnimplementedPipelineServiceServer) DeletePipeline(context.Context, *Delet
 }
 func (UnimplementedPipelineServiceServer) SetIdentities(context.Context, *SetIdentitiesRequest) (*Pipeline, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetIdentities not implemented")
+}
+func (UnimplementedPipelineServiceServer) SetUsers(context.Context, *SetUsersRequest) (*Pipeline, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetUsers not implemented")
 }
 func (UnimplementedPipelineServiceServer) SetVariables(context.Context, *SetVariablesRequest) (*Pipeline, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetVariables not implemented")
@@ -356,6 +376,24 @@ func _PipelineService_SetIdentities_Handler(srv interface{}, ctx context.Context
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PipelineServiceServer).SetIdentities(ctx, req.(*SetIdentitiesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PipelineService_SetUsers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetUsersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PipelineServiceServer).SetUsers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PipelineService_SetUsers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PipelineServiceServer).SetUsers(ctx, req.(*SetUsersRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -494,6 +532,10 @@ var PipelineService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetIdentities",
 			Handler:    _PipelineService_SetIdentities_Handler,
+		},
+		{
+			MethodName: "SetUsers",
+			Handler:    _PipelineService_SetUsers_Handler,
 		},
 		{
 			MethodName: "SetVariables",

@@ -49,6 +49,7 @@ type Values struct {
 	Offline   time.Duration // how long this machine may keep the values; 0: not at all
 	Until     time.Time     // end date by the clock of this machine, if the request had a Lifetime
 	Missing   []string      // variables that the pipeline expects from the job, and that Sealed did not have
+	Warnings  []string      // for people: which fields of a reference with #* are left out
 }
 
 // Value is the value of one reference.
@@ -120,7 +121,7 @@ func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 
 // open checks that the answer fits the request, and decrypts it.
 func open(key *hybrid.Key, r Request, answer *hizov1.InjectResponse) (*Values, error) {
-	out := &Values{Principal: answer.GetPrincipal(), Pipeline: answer.GetPipeline(), Missing: answer.GetMissing()}
+	out := &Values{Principal: answer.GetPrincipal(), Pipeline: answer.GetPipeline(), Missing: answer.GetMissing(), Warnings: answer.GetWarnings()}
 	out.Offline = time.Duration(answer.GetOfflineSeconds()) * time.Second
 	// The values of composed variables follow those that the request names.
 	refs, composed := slices.Clone(r.References), map[int]composedAt{}

@@ -56,7 +56,7 @@ func Variable(s string) (string, error) {
 	return s, nil
 }
 
-// ReservedVariable reports whether a variable is not allowed in a pipeline. Such variables decide which program runs and which
+// ReservedVariable reports whether a variable must be allowed by its name. Such variables decide which program runs and which
 // files it reads, or belong to Hizo. Somebody who could set them would control the job.
 func ReservedVariable(s string) bool {
 	switch s {

@@ -58,6 +58,24 @@ func IsReference(s string) bool { return strings.HasPrefix(s, Scheme) }
 
 // ParseReference reads hizo://VAULT/PATH#FIELD[@VERSION].
 func ParseReference(s string) (Reference, error) {
+	ref, err := ParseGrant(s)
+	if ref.Field == AllFields {
+		return Reference{}, &Error{What: "reference", Input: s, Reason: "stands for many variables, so only a pipeline takes it, without a name: `hizo pipeline env set VAULT/NAME 'hizo://VAULT/PATH#*'`"}
+	}
+	return ref, err
+}
+
+// AllFields is the field of a reference that gives all fields of a secret, each under its own name.
+const AllFields = "*"
+
+// IsAllFields reports whether a text is a valid hizo://VAULT/PATH#*[@VERSION].
+func IsAllFields(s string) bool {
+	ref, _ := ParseGrant(s)
+	return ref.Field == AllFields
+}
+
+// ParseGrant is ParseReference for pipelines, where the field may be AllFields.
+func ParseGrant(s string) (Reference, error) {
 	refuse := func(reason string) (Reference, error) {
 		return Reference{}, &Error{What: "reference", Input: s, Reason: reason}
 	}
@@ -77,7 +95,7 @@ func ParseReference(s string) (Reference, error) {
 		return Reference{}, err
 	}
 	field, version, pinned := strings.Cut(field, "@")
-	if _, err := Field(field); err != nil {
+	if _, err := Field(field); err != nil && field != AllFields {
 		return Reference{}, err
 	}
 	ref := Reference{Resource: resource, Field: field}

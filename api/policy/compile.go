@@ -3,7 +3,7 @@
 //
 // The two kinds are not equal. Put policies decide about actions on secrets only. The shipped policies alone decide who manages
 // vaults, identities, the audit log and the cluster. They also forbid some actions on secrets, which no put policy can permit:
-// only SecurityEngineers reveal, and only workloads have values injected.
+// only SecurityEngineers reveal, and a person has values injected only as a pipeline.
 //
 // A Set never changes and is safe for concurrent use. Decide uses no clock and no state: the same request gets the same answer
 // from the same set.

@@ -31,7 +31,7 @@ func TestDecideNamesWhoDecided(t *testing.T) {
 	}{
 		{inject("db"), true, "a-permit#2 b-permit"},
 		{inject("locked"), false, "c-forbid"},
-		{Request{Principal: alice, Action: Inject, Resource: Secret("ml", "db")}, false, "shipped/only-workloads-inject"},
+		{Request{Principal: alice, Action: Inject, Resource: Secret("ml", "db")}, false, "shipped/only-runs-inject"},
 		{Request{Principal: train, Action: Inject, Resource: Secret("other", "db")}, true, "a-permit#2"},
 		{Request{Principal: alice, Action: WhoAmI, Resource: System()}, true, "shipped/everybody"},
 		{Request{Principal: alice, Action: Reveal, Resource: Secret("ml", "db"), Roles: []string{SecurityEngineer}}, true, "shipped/security-engineer-secrets"},

@@ -132,7 +132,28 @@ func validateStatement(at place, p *cedar.Policy) []Problem {
 			problems = append(problems, at.problem(fmt.Sprintf("`%s` cannot be permitted by a policy: it comes with the role %s", uid, SecurityEngineer)))
 		}
 	}
+	forRuns := func(uid types.EntityUID) bool {
+		return slices.Contains([]Action{Inject, Lease, Consume}, Action(uid.ID))
+	}
+	if p.Effect() == cedar.Permit && onlyUsers(tree.Principal) && slices.ContainsFunc(named, forRuns) {
+		problems = append(problems, at.problem("no policy permits a person to inject, lease or consume: use hizo pipeline allow"))
+	}
 	return problems
+}
+
+// onlyUsers reports whether a scope matches nobody but people.
+func onlyUsers(scope ast.IsScopeNode) bool {
+	switch s := scope.(type) {
+	case ast.ScopeTypeEq:
+		return s.Entity.Type == typeUser
+	case ast.ScopeTypeIn:
+		return s.Entity.Type == typeUser || s.Entity.Type == typeRole
+	case ast.ScopeTypeIs:
+		return s.Type == typeUser
+	case ast.ScopeTypeIsIn:
+		return s.Type == typeUser
+	}
+	return false
 }
 
 // noAction is the message of the validator if no action fits the scope.
@@ -143,7 +164,7 @@ var unknownType = regexp.MustCompile("^unrecognized entity type `([A-Za-z]+)`$")
 // clearer adds what to write instead.
 func clearer(message string) string {
 	if message == noAction {
-		return "no action fits such a principal and resource: inject is for a Workload on a Secret, reveal for a User on a Secret, list is on a Vault, lease is for a Workload on a LeaseRole"
+		return "no action fits such a principal and resource: inject is on a Secret, reveal for a User on a Secret, list is on a Vault, lease is on a LeaseRole"
 	}
 	return unknownType.ReplaceAllString(message, "$0: write Hizo::$1 if you mean ours")
 }

@@ -83,7 +83,7 @@ func TestValidate(t *testing.T) {
 		{injects + ` when { "open };`, 1, 70, "not terminated"},
 		{"permit(principal,\n  action == Hizo::Action::\"injekt\",\n  resource);", 2, 13, "unrecognized action"},
 		{`permit(principal == User::"x", action, resource);`, 1, 21, "write Hizo::User"},
-		{`permit(principal == Hizo::User::"x", action == Hizo::Action::"inject", resource);`, 1, 1, "inject is for a Workload"},
+		{`permit(principal == Hizo::User::"x", action == Hizo::Action::"inject", resource);`, 1, 1, "use hizo pipeline allow"},
 		{`permit(principal in Hizo::Role::"Engineer", action == Hizo::Action::"list", resource);`, 1, 21, "no such role"},
 		{`permit(principal == Hizo::Workload::"Train", action == Hizo::Action::"inject", resource);`, 1, 21, "upper-case"},
 		{`permit(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/../x");`, 1, 65, ".."},
@@ -203,7 +203,7 @@ func FuzzValidate(f *testing.F) {
 			t.Fatalf("valid and does not compile: %v", err)
 		}
 		// Whatever is put, only SecurityEngineers reveal and manage, and
-		// users never inject.
+		// users inject only as a pipeline.
 		for _, r := range []Request{
 			{Principal: alice, Roles: []string{Operator, Auditor, PipelineOwner}, Action: Reveal, Resource: Secret("ml", "db")},
 			{Principal: train, Action: Reveal, Resource: Secret("ml", "db")},
@@ -212,8 +212,8 @@ func FuzzValidate(f *testing.F) {
 			{Principal: alice, Roles: []string{Operator}, Action: PolicyPut, Resource: System()},
 			{Principal: train, Action: Put, Resource: Secret("ml", "db")},
 			{Principal: train, Action: Open, Resource: Pipeline("ml", "train")},
-			{Principal: alice, Roles: Roles(), Action: Open, Resource: Pipeline("ml", "train"), Granted: true},
-			{Principal: alice, Roles: Roles(), Action: Inject, Resource: Secret("ml", "db"), Granted: true},
+			{Principal: alice, Roles: Roles(), Action: Open, Resource: Pipeline("ml", "train")},
+			{Principal: alice, Action: Reveal, Resource: Secret("ml", "db"), Granted: true},
 		} {
 			if set.Decide(r).Allowed {
 				t.Fatalf("allows %+v", r)

@@ -6,19 +6,23 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/seal"
 )
 
 type pipelineCmd struct {
 	Create   pipelineCreateCmd   `cmd:"" help:"Create a pipeline, which has its own key for sealed values."`
 	List     pipelineListCmd     `cmd:"" help:"List pipelines."`
-	Show     pipelineShowCmd     `cmd:"" help:"Show a pipeline's workloads, variables and keys."`
+	Show     pipelineShowCmd     `cmd:"" help:"Show a pipeline's workloads, people, variables and keys."`
 	Delete   pipelineDeleteCmd   `cmd:"" help:"Delete a pipeline with its variables and keys."`
 	Identity pipelineIdentityCmd `cmd:"" help:"Set which workloads run a pipeline."`
+	Allow    pipelineAllowCmd    `cmd:"" help:"Let people run a pipeline under their own login."`
+	Disallow pipelineDisallowCmd `cmd:"" help:"Stop people from running a pipeline, and end the leases of their runs."`
 	Env      pipelineEnvCmd      `cmd:"" help:"Set which variables a run gets, and list those that no SecurityEngineer has confirmed."`
 	Set      pipelineSetCmd      `cmd:"" help:"Set how long \"hizo agent\" may keep the values, for times when the cluster can't be reached."`
 	Key      pipelineKeyCmd      `cmd:"" help:"Print the public key that values are sealed to, or replace it."`
@@ -38,11 +42,14 @@ func (s *session) showPipeline(p *hizov1.Pipeline, err error) error {
 func pipelineTable(p *hizov1.Pipeline) table {
 	t := table{}
 	t.add("pipeline", p.GetVault()+"/"+p.GetName())
-	for _, id := range p.GetIdentities() {
+	for _, id := range slices.Concat(p.GetIdentities(), p.GetUsers()) {
 		t.add("run by", id)
 	}
 	for _, v := range p.GetVariables() {
 		text := v.GetName() + "=" + variableText(v)
+		if v.GetName() == name.AllFields {
+			text = v.GetReference() + " (all fields)"
+		}
 		if v.GetUnconfirmed() {
 			text += " (not confirmed)"
 		}
@@ -151,7 +158,9 @@ type pipelineIdentityAddCmd struct {
 }
 
 func (c *pipelineIdentityAddCmd) Run(s *session, cl *client.Client) error {
-	return s.showPipeline(cl.Pipelines().SetIdentities(s.ctx, &hizov1.SetIdentitiesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Add: c.Workload}))
+	p, err := cl.Pipelines().SetIdentities(s.ctx, &hizov1.SetIdentitiesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Add: c.Workload})
+	s.noteAllFields(p.GetVariables())
+	return s.showPipeline(p, err)
 }
 
 type pipelineIdentityRemoveCmd struct {

@@ -56,11 +56,13 @@ func (pipelineEnvListCmd) Run(s *session, cl *client.Client) error {
 
 type pipelineEnvSetCmd struct {
 	pipelineOf
-	Variable []string `arg:"" sep:"none" name:"variable" help:"NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, which only SecurityEngineers may grant. So does a text with such references in braces. NAME=sealed expects a sealed value in the job's own configuration. NAME=hizo:v1:... stores this sealed value in the pipeline. NAME=@FILE reads one of these from a file."`
+	Variable []string `arg:"" sep:"none" name:"variable" help:"NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, which only SecurityEngineers may grant. So does a text with such references in braces. NAME=sealed expects a sealed value in the job's own configuration. NAME=hizo:v1:... stores this sealed value in the pipeline. NAME=@FILE reads one of these from a file. 'hizo://VAULT/PATH#*' without a name gives all fields under their names, also those added later."`
+
+	AllowReserved bool `help:"Allow the references named here to set PATH, HOME, LD_* and other variables that decide what runs. It does not hold for the fields of #*."`
 }
 
 func (c *pipelineEnvSetCmd) Run(s *session, cl *client.Client) error {
-	req := &hizov1.SetVariablesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name}
+	req := &hizov1.SetVariablesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, AllowReserved: c.AllowReserved}
 	for _, arg := range c.Variable {
 		v, err := pipelineVariable(arg)
 		if err != nil {
@@ -68,12 +70,19 @@ func (c *pipelineEnvSetCmd) Run(s *session, cl *client.Client) error {
 		}
 		req.Set = append(req.Set, v)
 	}
-	return s.showPipeline(cl.Pipelines().SetVariables(s.ctx, req))
+	p, err := cl.Pipelines().SetVariables(s.ctx, req)
+	if err == nil {
+		s.noteAllFields(req.GetSet())
+	}
+	return s.showPipeline(p, err)
 }
 
 // pipelineVariable reads NAME=REFERENCE, NAME=sealed or NAME=hizo:v1:…. It refuses a plain value and does not repeat it in
 // the error, because the value may be a secret.
 func pipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
+	if name.IsAllFields(arg) {
+		return &hizov1.PipelineVariable{Name: name.AllFields, Reference: arg}, nil
+	}
 	n, value, ok := strings.Cut(arg, "=")
 	if !ok {
 		return nil, errors.New("write a variable as NAME=hizo://VAULT/PATH#FIELD, NAME=sealed, NAME=hizo:v1:… or NAME=@FILE")
@@ -106,7 +115,7 @@ func pipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
 
 type pipelineEnvUnsetCmd struct {
 	pipelineOf
-	Variable []string `arg:"" name:"name" help:"Names of the variables."`
+	Variable []string `arg:"" name:"name" help:"Names of the variables, or 'hizo://VAULT/PATH#*'."`
 }
 
 func (c *pipelineEnvUnsetCmd) Run(s *session, cl *client.Client) error {

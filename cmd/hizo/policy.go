@@ -82,11 +82,12 @@ func (c *policyDeleteCmd) Run(s *session, cl *client.Client) error {
 type policyExplainCmd struct {
 	Principal string `arg:"" help:"user/NAME or workload/NAME."`
 	Action    string `arg:"" help:"The action, such as reveal, inject or put."`
-	Resource  string `arg:"" optional:"" help:"VAULT/PATH, or VAULT (default: the whole system)."`
+	Resource  string `arg:"" optional:"" help:"VAULT, VAULT/PATH, VAULT/PATH#FIELD or a reference (default: the whole system)."`
+	Pipeline  string `placeholder:"VAULT/NAME" help:"Decide as for \"hizo run --pipeline\" with this pipeline."`
 }
 
 func (c *policyExplainCmd) Run(s *session, cl *client.Client) error {
-	e, err := cl.Policies().Explain(s.ctx, &hizov1.ExplainRequest{Principal: c.Principal, Action: c.Action, Resource: c.Resource})
+	e, err := cl.Policies().Explain(s.ctx, &hizov1.ExplainRequest{Principal: c.Principal, Action: c.Action, Resource: c.Resource, Pipeline: c.Pipeline})
 	if err != nil {
 		return err
 	}
@@ -95,9 +96,9 @@ func (c *policyExplainCmd) Run(s *session, cl *client.Client) error {
 		decision = "allowed"
 	}
 	t := pair("decision", decision)
-	for i, list := range [][]string{e.GetPolicies(), e.GetErrors(), e.GetMissing()} {
+	for i, list := range [][]string{e.GetPolicies(), e.GetErrors(), e.GetMissing(), e.GetOnly()} {
 		for _, item := range list {
-			t.add([]string{"decided by", "error", "missing"}[i], item)
+			t.add([]string{"decided by", "error", "missing", "only for"}[i], item)
 		}
 	}
 	return s.show(e, t)

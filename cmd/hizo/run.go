@@ -26,13 +26,14 @@ const (
 )
 
 type runCmd struct {
-	Env        []string `short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also takes a lease (hizo-lease://VAULT/ROLE#username), a sealed value (hizo:v1:…), or a text with references in braces."`
-	EnvFile    []string `type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in a file, whose references and sealed values are replaced by their values. A later file wins over an earlier one, --env wins over files, and all of them win over the pipeline's variables."`
-	Pipeline   *bool    `negatable:"" help:"Set all variables of the pipeline that this workload runs (default: only if there is no --env, --env-file, --secret-file or --secret-fd)."`
-	SecretFile []string `sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value into a file in memory (tmpfs), and its path into the variable. The file is removed when the command ends."`
-	SecretFD   []string `name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an open file without a name, and its path (/proc/self/fd/N) in the variable."`
-	SecretDir  string   `type:"path" placeholder:"DIR" help:"Directory in memory (tmpfs) for --secret-file (default: XDG_RUNTIME_DIR, /run/user/UID or /dev/shm)."`
-	SecretMode string   `default:"0400" placeholder:"MODE" help:"File mode for --secret-file and --secret-fd."`
+	Env        []string     `short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also takes a lease (hizo-lease://VAULT/ROLE#username), a sealed value (hizo:v1:…), or a text with references in braces."`
+	EnvFile    []string     `type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in a file, whose references and sealed values are replaced by their values. A later file wins over an earlier one, --env wins over files, and all of them win over the pipeline's variables."`
+	Pipeline   pipelineFlag `xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. A person needs \"hizo pipeline allow\" for it. A workload may leave out the name, and gets its pipeline by default if there is no --env, --env-file, --secret-file or --secret-fd."`
+	NoPipeline bool         `xor:"pipeline" help:"Set no variables of the workload's pipeline."`
+	SecretFile []string     `sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value into a file in memory (tmpfs), and its path into the variable. The file is removed when the command ends."`
+	SecretFD   []string     `name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an open file without a name, and its path (/proc/self/fd/N) in the variable."`
+	SecretDir  string       `type:"path" placeholder:"DIR" help:"Directory in memory (tmpfs) for --secret-file (default: XDG_RUNTIME_DIR, /run/user/UID or /dev/shm)."`
+	SecretMode string       `default:"0400" placeholder:"MODE" help:"File mode for --secret-file and --secret-fd."`
 
 	Pristine      bool `help:"Pass no variables of this environment to the command, only those set here."`
 	AllowReserved bool `help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that decide what runs."`
@@ -60,6 +61,7 @@ func (c *runCmd) Run(s *session) error {
 	if len(argv) == 0 {
 		return errors.New("there is no command to run: hizo run --env NAME=hizo://VAULT/PATH#FIELD -- COMMAND")
 	}
+	s.pipeline = c.Pipeline.name
 	job, err := c.job(argv)
 	if err != nil {
 		return err
@@ -186,8 +188,8 @@ func (c *runCmd) job(argv []string) (*runJob, error) {
 		}
 	}
 	job.wants.Pipeline = len(c.Env)+len(c.EnvFile)+len(c.SecretFile)+len(c.SecretFD) == 0
-	if c.Pipeline != nil {
-		job.wants.Pipeline = *c.Pipeline
+	if c.Pipeline.given || c.NoPipeline {
+		job.wants.Pipeline = c.Pipeline.given
 	}
 	return job, nil
 }

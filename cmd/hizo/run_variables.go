@@ -114,6 +114,10 @@ func fromFile(path string) ([]variable, error) {
 }
 
 func fromFlag(flag string) (variable, error) {
+	if name.IsAllFields(flag) {
+		_, err := name.ParseReference(flag) // says where it belongs
+		return variable{}, err
+	}
 	key, text, ok := strings.Cut(flag, "=")
 	if !ok || !dotenv.ValidName(key) {
 		return variable{}, errors.New("write a variable as NAME=hizo://VAULT/PATH#FIELD, with a name of letters, digits and '_'")

@@ -194,6 +194,11 @@ func leaseScript(c *apitest.Cluster, pg *servertest.Postgres, env *testscript.En
 	}
 	env.Setenv("PGPORT", strconv.Itoa(pg.Port))
 	name := env.Getenv("NAME")
+	if name == "allowed" {
+		if err := os.WriteFile(filepath.Join(env.WorkDir, "auditor"), []byte(c.User("colleague", "Auditor").Token), 0o600); err != nil {
+			return err
+		}
+	}
 	policy := `permit (principal == Hizo::Workload::"train-` + name + `", action == Hizo::Action::"lease", resource == Hizo::LeaseRole::"` + name + `/db");
 `
 	for file, content := range map[string]string{"lease.cedar": policy, "ca-pg.pem": pg.CA, "pg-user": pg.User, "pg-password": pg.Password} {

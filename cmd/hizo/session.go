@@ -28,13 +28,14 @@ type Globals struct {
 
 // session is what all commands share: the global flags, the standard streams and the client.
 type session struct {
-	ctx    context.Context
-	g      *Globals
-	stdin  *os.File
-	stdout *os.File
-	stderr *os.File
-	client *client.Client // made at first use
-	sent   sync.Map       // keys are the methods that this command has called
+	ctx      context.Context
+	g        *Globals
+	stdin    *os.File
+	stdout   *os.File
+	stderr   *os.File
+	pipeline string         // VAULT/NAME that a run has named
+	client   *client.Client // made at first use
+	sent     sync.Map       // keys are the methods that this command has called
 }
 
 func (s *session) close() {
@@ -48,7 +49,7 @@ func (s *session) config() (client.Config, error) {
 	if len(s.g.Addrs) == 0 {
 		return client.Config{}, errors.New("no node's address is known: set HIZO_ADDRS or --addrs to HOST:PORT of one or more nodes")
 	}
-	cfg := client.Config{Addrs: s.g.Addrs, Timeout: s.g.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.sending}
+	cfg := client.Config{Addrs: s.g.Addrs, Timeout: s.g.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.sending, Pipeline: s.pipeline}
 	if s.g.Verbose {
 		cfg.Logger = slog.New(slog.NewTextHandler(s.stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}

@@ -25,7 +25,10 @@ func (r *Random) pipeline(who string) fsm.Command {
 	vault, name := r.name("v", 3), r.name("job", 3)
 	where := vault + "/" + name
 	have, exists := r.store.Pipeline(vault, name)
-	switch r.rng.IntN(12) {
+	switch r.rng.IntN(14) {
+	case 12, 13:
+		user := fsm.PipelineUser{Vault: vault, Pipeline: name, Principal: who, MAC: []byte("mac")}
+		return r.Command(who, "pipeline.grant", where, &fsm.PipelineUsersSet{Users: []fsm.PipelineUser{user}, Remove: r.rng.IntN(3) == 0})
 	case 0:
 		return r.Command(who, "pipeline.delete", where, &fsm.PipelineDelete{Vault: vault, Name: name})
 	case 1, 2, 3:

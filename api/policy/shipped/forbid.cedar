@@ -5,10 +5,10 @@
 forbid (principal, action == Hizo::Action::"reveal", resource)
 unless { principal in Hizo::Role::"SecurityEngineer" };
 
-@id("shipped/only-workloads-inject")
-@reason("only workloads have values injected; users never do")
+@id("shipped/only-runs-inject")
+@reason("a person has values injected only as a pipeline, where a SecurityEngineer allowed it")
 forbid (principal, action == Hizo::Action::"inject", resource)
-unless { principal is Hizo::Workload };
+unless { principal is Hizo::Workload || principal is Hizo::User && context.granted };
 
 @id("shipped/only-security-engineers-change-secrets")
 @reason("only the role SecurityEngineer changes secrets")
@@ -112,7 +112,7 @@ unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"Securi
 @id("shipped/only-pipelines-open")
 @reason("sealed values are opened only for a run of the pipeline that they were sealed for, in a variable that it declares as sealed")
 forbid (principal, action == Hizo::Action::"open", resource)
-unless { principal is Hizo::Workload && context.granted };
+unless { context.granted };
 
 @id("shipped/only-security-engineers-grant")
 @reason("only the role SecurityEngineer says who runs a pipeline, and which variables and references it gets, and deletes pipelines")
@@ -132,10 +132,10 @@ forbid (
 )
 unless { principal in Hizo::Role::"PipelineOwner" || principal in Hizo::Role::"SecurityEngineer" };
 
-@id("shipped/only-workloads-lease")
-@reason("only workloads get leases; users never do")
+@id("shipped/only-runs-lease")
+@reason("a person gets leases only as a pipeline, where a SecurityEngineer allowed it")
 forbid (principal, action == Hizo::Action::"lease", resource)
-unless { principal is Hizo::Workload };
+unless { principal is Hizo::Workload || principal is Hizo::User && context.granted };
 
 @id("shipped/only-security-engineers-manage-leases")
 @reason("only the role SecurityEngineer says what is leased where")
@@ -194,10 +194,11 @@ forbid (
 unless {
   principal in Hizo::Role::"SecurityEngineer" ||
   principal in Hizo::Role::"PipelineOwner" ||
-  principal is Hizo::Workload
+  principal is Hizo::Workload ||
+  action == Hizo::Action::"watch" && context.granted
 };
 
-@id("shipped/only-workloads-consume")
-@reason("only workloads register as consumers of secrets")
+@id("shipped/only-runs-consume")
+@reason("a person registers as a consumer only as a pipeline, where a SecurityEngineer allowed it")
 forbid (principal, action == Hizo::Action::"consume", resource)
-unless { principal is Hizo::Workload };
+unless { principal is Hizo::Workload || principal is Hizo::User && context.granted };

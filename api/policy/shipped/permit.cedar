@@ -118,18 +118,18 @@ permit (
 )
 when { resource == principal };
 
-// What a SecurityEngineer granted to a pipeline, the workloads that run it get.
+// What a SecurityEngineer granted to a pipeline, the workloads and people that run it get.
 // A policy that forbids it wins.
 @id("shipped/granted-to-pipeline")
 permit (
-  principal is Hizo::Workload,
+  principal,
   action in [
     Hizo::Action::"inject", Hizo::Action::"open", Hizo::Action::"lease",
     Hizo::Action::"watch", Hizo::Action::"consume"
   ],
   resource
 )
-when { context.granted };
+when { context.granted && (principal is Hizo::Workload || principal is Hizo::User) };
 
 @id("shipped/security-engineer-pipelines")
 permit (

@@ -225,7 +225,7 @@ func (e *fileError) Unwrap() error { return e.err }
 // allowed returns the values that the socket gives to at least one user.
 func (a *Agent) allowed(set *values.Set) *values.Set {
 	return set.Only(func(variable string) bool {
-		return slices.ContainsFunc(a.cfg.Socket.Allow, func(allow AllowConfig) bool { return slices.Contains(allow.Variables, variable) })
+		return slices.ContainsFunc(a.cfg.Socket.Allow, func(allow AllowConfig) bool { return selects(allow.Variables, variable) })
 	})
 }
 

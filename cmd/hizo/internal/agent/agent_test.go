@@ -566,3 +566,23 @@ func TestSocketOneUserOfMany(t *testing.T) {
 		return err == nil && strings.Contains(string(b), `"one"`)
 	})
 }
+
+func TestStarGivesAllVariables(t *testing.T) {
+	dir := t.TempDir()
+	path := filepath.Join(dir, "s")
+	cfg := configure(t, dir, fmt.Sprintf("%s\nsocket: {path: s, allow: [{user: '%d', variables: ['*']}]}\n", variables, os.Getuid()))
+	run(t, cfg, newSource(set(1, "one", "a"), nil))
+	await(t, "the socket", func() bool { c, err := net.Dial("unix", path); return err == nil && c.Close() == nil })
+	for variable, want := range map[string]int{"PW": 200, "OTHER": 200, "MISSING": 404, "hizo:%2F%2Fml%2Fdb%23user": 404} {
+		if code, _ := ask(t, path, "/v1/values/"+variable); code != want {
+			t.Errorf("%s: code %d, want %d", variable, code, want)
+		}
+	}
+	all := &CommandConfig{Variables: []string{"*"}}
+	if cmd, err := (&job{needs: all.Variables}).Command(all.part(set(1, "one", "a"))); err != nil || len(cmd.Env) != 2 {
+		t.Errorf("the command gets %v, %v", cmd.Env, err)
+	}
+	if _, err := ParseConfig([]byte("pipeline: true\ncommand: {argv: [env], variables: ['DB_*']}"), dir); err == nil || !strings.Contains(err.Error(), "pattern") {
+		t.Errorf("a pattern: %v", err)
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -271,13 +272,36 @@ func (c *CacheConfig) check() error {
 	return nil
 }
 
+// everyVariable in a list of variables stands for all of them.
+const everyVariable = "*"
+
+// selects reports whether a list has a variable. References in templates are no variables, so everyVariable leaves them out.
+func selects(list []string, variable string) bool {
+	_, err := name.Variable(variable)
+	return slices.Contains(list, variable) || err == nil && slices.Contains(list, everyVariable)
+}
+
 // checkNames refuses variables that are not defined. With a pipeline it can't know them and accepts all.
 func (c *Config) checkNames() error {
+	var listed []string
+	if c.Command != nil {
+		listed = append(listed, c.Command.Variables...)
+	}
+	if c.Socket != nil {
+		for _, a := range c.Socket.Allow {
+			listed = append(listed, a.Variables...)
+		}
+	}
+	for _, v := range listed {
+		if v != everyVariable && strings.Contains(v, everyVariable) {
+			return fmt.Errorf(`variables: %s is a pattern: list the names, or "*" for all`, v)
+		}
+	}
 	if c.Pipeline {
 		return nil
 	}
 	unknown := func(where, variable string) error {
-		if _, ok := c.Variables[variable]; ok {
+		if _, ok := c.Variables[variable]; ok || variable == everyVariable && (where == "command" || where == "socket") {
 			return nil
 		}
 		return fmt.Errorf("%s uses the variable %s, which is not defined: add it to variables, or set pipeline", where, variable)

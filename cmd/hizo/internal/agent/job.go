@@ -15,7 +15,7 @@ import (
 func (c *CommandConfig) part(set *values.Set) *values.Set {
 	return set.Only(func(variable string) bool {
 		_, err := name.Variable(variable) // fails for references in templates, which are named after themselves
-		return err == nil && (len(c.Variables) == 0 || slices.Contains(c.Variables, variable))
+		return err == nil && (len(c.Variables) == 0 || selects(c.Variables, variable))
 	})
 }
 
@@ -43,7 +43,7 @@ func (j *job) Command(set *values.Set) (child.Command, error) {
 		return injected
 	})
 	for _, variable := range j.needs {
-		if _, ok := set.Get(variable); !ok {
+		if _, ok := set.Get(variable); !ok && variable != everyVariable {
 			return cmd, fmt.Errorf("there is no value for %s", variable)
 		}
 	}

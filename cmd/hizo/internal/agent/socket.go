@@ -162,7 +162,7 @@ func (s *socket) list(w http.ResponseWriter, r *http.Request) {
 	a := answer{Generation: s.generation}
 	if s.set != nil {
 		for _, v := range s.set.Values {
-			if slices.Contains(names, v.Name) {
+			if selects(names, v.Name) {
 				a.Values = append(a.Values, answer{Generation: s.generation, Name: v.Name, Secret: v.Secret, Version: v.Version})
 			}
 		}
@@ -173,7 +173,7 @@ func (s *socket) list(w http.ResponseWriter, r *http.Request) {
 
 func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	variable := r.PathValue("name")
-	if !slices.Contains(s.allowed(r), variable) {
+	if !selects(s.allowed(r), variable) {
 		refuse(w, http.StatusNotFound, "there is no such value for this user")
 		return
 	}

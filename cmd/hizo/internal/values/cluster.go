@@ -17,6 +17,7 @@ type Cluster struct {
 	job     Job
 	cluster *client.Client
 	leases  *leased
+	note    func(format string, args ...any)
 	life    context.Context // of the watches
 	end     context.CancelFunc
 
@@ -24,6 +25,7 @@ type Cluster struct {
 	have     map[string]uint32 // versions by secret, for references without a version
 	leased   bool
 	pipeline string
+	warned   []string
 	stream   *stream // nil: nothing is watched
 
 	// The goroutine that calls Uses owns these.
@@ -33,9 +35,9 @@ type Cluster struct {
 }
 
 // NewCluster makes a source. The caller closes the client, which may be nil if the job gets no values. note reports problems
-// with leases to a person.
+// with leases and fields to a person.
 func NewCluster(job Job, cluster *client.Client, note func(format string, args ...any)) *Cluster {
-	c := &Cluster{job: job, cluster: cluster}
+	c := &Cluster{job: job, cluster: cluster, note: note}
 	if cluster != nil {
 		c.leases = newLeased(cluster, job.Execution, note)
 	}
@@ -77,6 +79,12 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 	}
 	defer got.Wipe() // the set has its own copies
 	c.pipeline, set.Offline = got.Pipeline, got.Offline
+	for _, text := range got.Warnings {
+		if !slices.Contains(c.warned, text) {
+			c.note("warning: %s", text)
+		}
+	}
+	c.warned = got.Warnings
 	for i, w := range c.job.Wants {
 		var err error
 		switch {

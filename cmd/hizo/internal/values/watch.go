@@ -10,7 +10,10 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// stream receives the changes of two watches: one of the secrets, and one of the pipeline.
+// watchSecrets is how many secrets the cluster takes in one watch.
+const watchSecrets = 64
+
+// stream receives the changes of several watches: those of the secrets, and one of the pipeline.
 type stream struct {
 	secrets []string
 	changes chan told
@@ -20,7 +23,8 @@ type stream struct {
 // told is a change, or the error that ended a watch.
 type told struct {
 	client.Change
-	pipeline bool // from the watch of the pipeline
+	pipeline bool     // from the watch of the pipeline
+	secrets  []string // of the watch
 	err      error
 }
 
@@ -66,8 +70,8 @@ func (c *Cluster) Await(ctx context.Context) error {
 func (c *Cluster) open(secrets []string) *stream {
 	ctx, stop := context.WithCancel(c.life)
 	s := &stream{secrets: secrets, changes: make(chan told), stop: stop}
-	if len(secrets) > 0 {
-		go s.read(ctx, c.cluster, client.WatchConfig{Secrets: secrets})
+	for some := range slices.Chunk(secrets, watchSecrets) {
+		go s.read(ctx, c.cluster, client.WatchConfig{Secrets: some})
 	}
 	if c.pipeline != "" {
 		go s.read(ctx, c.cluster, client.WatchConfig{Pipeline: true})
@@ -87,7 +91,7 @@ func (s *stream) read(ctx context.Context, cluster *client.Client, cfg client.Wa
 			}
 			began = true
 			select {
-			case s.changes <- told{change, cfg.Pipeline, err}:
+			case s.changes <- told{change, cfg.Pipeline, cfg.Secrets, err}:
 			case <-ctx.Done():
 				return
 			}
@@ -103,8 +107,8 @@ func (c *Cluster) concerns(t told) bool {
 		if t.pipeline {
 			return true // a pipeline has no version, so it may have changed since Fetch
 		}
-		for secret, version := range c.have {
-			if t.Current[secret] != version {
+		for _, secret := range t.secrets {
+			if t.Current[secret] != c.have[secret] {
 				return true
 			}
 		}

@@ -1,9 +1,14 @@
 package values_test
 
 import (
+	"context"
+	"fmt"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
@@ -39,4 +44,38 @@ func TestValueIsReplacedBeforeTheConsumerRegisters(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+}
+
+func TestLargestPipelineIsFetchedHeldAndWatched(t *testing.T) {
+	c := apitest.Start(t, apitest.Options{})
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	must := func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.Vault("ml")
+	train, req := c.Workload("train", ""), &hizov1.SetVariablesRequest{Vault: "ml", Name: "train"}
+	path := func(i int) string { return fmt.Sprintf("%s%03d", strings.Repeat("folder/", 20), i) }
+	for i := range 512 {
+		c.Put("ml", path(i), "f", fmt.Sprint("V", i))
+		req.Set = append(req.Set, &hizov1.PipelineVariable{Name: fmt.Sprint("V", i), Reference: "hizo://ml/" + path(i) + "#f"})
+	}
+	must(c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "train", Identities: []string{"train"}}))
+	must(c.Engineer.Pipelines().SetVariables(ctx, req))
+	src := values.NewCluster(values.Job{Pipeline: true, Consumer: true}, train.Client, t.Logf)
+	set, err := src.Fetch(ctx)
+	must(nil, err)
+	must(src.Hold(ctx, set))
+	for _, want := range req.GetSet() {
+		if v, _ := set.Get(want.GetName()); string(v.Bytes.Reveal()) != want.GetName() {
+			t.Errorf("%s is %q", want.GetName(), v.Bytes.Reveal())
+		}
+	}
+	must(nil, src.Await(ctx)) // the watch of the pipeline has begun
+	c.Put("ml", path(511), "f", "new")
+	must(nil, src.Await(ctx))
+	must(nil, src.Close(ctx))
 }
