@@ -102,6 +102,7 @@ var shortLists = map[string]string{
 	"at most 200, and three versions":      "TryRotationResponse.findings Rotation.server_may_have",
 	"at most 102 for each of two values":   "Rotation.recipients",
 	"a few for each node":                  "MembersResponse.members StatusResponse.warnings",
+	"one for each action":                  "SearchResponse.known_actions",
 	"abridged, see fillPolicies":           "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing ExplainResponse.only",
 }
 
