@@ -98,6 +98,7 @@ var defaultLimits = Limits{
 // large are the methods whose messages carry values, sealed values, keys or hundreds of paths. Their messages may be as large as Limits.Message.
 var large = map[string]bool{
 	hizov1.SecretService_Put_FullMethodName:             true,
+	hizov1.SecretService_Update_FullMethodName:          true,
 	hizov1.SecretService_Inject_FullMethodName:          true,
 	hizov1.PipelineService_SetVariables_FullMethodName:  true,
 	hizov1.PipelineService_Reseal_FullMethodName:        true,

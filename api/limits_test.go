@@ -98,8 +98,8 @@ func TestSizesAndCounts(t *testing.T) {
 		{"two fields above the limit", put(map[string][]byte{"f": bytes.Repeat([]byte("x"), 256<<10), "g": bytes.Repeat([]byte("x"), 256<<10)}), hizov1.ReasonTooLarge},
 		{"message above the limit", put(map[string][]byte{"f": bytes.Repeat([]byte("x"), 1<<20)}), "ResourceExhausted"},
 		{"no fields", put(nil), hizov1.ReasonInvalid},
-		{"64 fields", put(many(64)), ""},
-		{"65 fields", put(many(65)), hizov1.ReasonInvalid},
+		{"512 fields", put(many(512)), ""},
+		{"513 fields", put(many(513)), hizov1.ReasonInvalid},
 		{"field name", put(map[string][]byte{strings.Repeat("f", 129): nil}), hizov1.ReasonInvalid},
 		{"list page", func() error {
 			_, err := s.Secrets().List(ctx, &hizov1.ListSecretsRequest{Vault: "ml", Limit: 1001})

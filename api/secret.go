@@ -3,6 +3,8 @@ package api
 import (
 	"context"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
@@ -43,9 +45,34 @@ func (s *secretService) Put(ctx context.Context, req *hizov1.PutRequest) (*hizov
 		return nil, err
 	}
 	defer envelope.WipeValue(value)
+	if err := markJSON(value, req.GetJsonFields()); err != nil {
+		return nil, err
+	}
+	return s.store(ctx, t, req, req.Cas, req.GetRefuseDrop(), func(r *gate.Round, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error) {
+		if req.GetRefuseDrop() {
+			if err := refuseDrop(r, req); err != nil {
+				return fsm.EncryptedValue{}, err
+			}
+		}
+		return r.Encrypt(vault, req.GetPath(), version, value)
+	})
+}
+
+// writeRequest is a request that stores a version.
+type writeRequest interface {
+	proto.Message
+	GetVault() string
+	GetPath() string
+	GetJsonFields() []string
+}
+
+// store appends the version that encrypt makes. If encrypt reads the secret, alone has it wait for the writes before it.
+func (s *secretService) store(ctx context.Context, t gate.Subject, req writeRequest, current *uint32, alone bool,
+	encrypt func(r *gate.Round, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error),
+) (*hizov1.PutResponse, error) {
 	cas := int64(-1)
-	if req.Cas != nil {
-		cas = int64(req.GetCas())
+	if current != nil {
+		cas = int64(*current)
 	}
 
 	var place *reservation
@@ -65,7 +92,10 @@ func (s *secretService) Put(ctx context.Context, req *hizov1.PutRequest) (*hizov
 			if err != nil {
 				return nil, err
 			}
-			place, err = s.versions.reserve(ctx, t.Name, r.Last, func() uint32 {
+			if len(req.GetJsonFields()) > 0 && r.Store.Level() < 4 { // an older leader would show the marks as fields
+				return nil, apierror.Newf(hizov1.ReasonLevel, "values other than text need feature level 4: put them in quotes, or upgrade hizod on all nodes")
+			}
+			place, err = s.versions.reserve(ctx, t.Name, alone || r.Last, func() uint32 {
 				if sec, ok := r.Store.Secret(req.GetVault(), req.GetPath()); ok {
 					return sec.Next
 				}
@@ -74,7 +104,7 @@ func (s *secretService) Put(ctx context.Context, req *hizov1.PutRequest) (*hizov
 			if err != nil {
 				return nil, err
 			}
-			data, err := r.Encrypt(vault, req.GetPath(), place.version, value)
+			data, err := encrypt(r, vault, place.version)
 			if err != nil {
 				return nil, err
 			}
@@ -138,7 +168,7 @@ func (s *secretService) Reveal(ctx context.Context, req *hizov1.RevealRequest) (
 	if err != nil {
 		return nil, err
 	}
-	value, err := answer.Decrypt(data[0])
+	value, asJSON, err := answer.DecryptTyped(data[0])
 	if err != nil {
 		return nil, err
 	}
@@ -154,6 +184,7 @@ func (s *secretService) Reveal(ctx context.Context, req *hizov1.RevealRequest) (
 		out.Fields = map[string][]byte{f: b.Reveal()}
 		return out, nil
 	}
+	out.JsonFields = asJSON
 	out.Fields = make(map[string][]byte, len(value))
 	for f, b := range value {
 		out.Fields[f] = b.Reveal()

@@ -22,7 +22,7 @@ type line struct {
 	next    uint32
 	holders int
 	broken  bool
-	alone   bool          // has one holder and accepts no other
+	alone   bool          // accepts no further holder
 	tail    chan struct{} // closed when the command of the newest holder has its place
 	empty   chan struct{} // closed when the last holder is done
 }
@@ -37,7 +37,7 @@ type reservation struct {
 func newReservations() *reservations { return &reservations{lines: make(map[string]*line)} }
 
 // reserve waits for a place in the line of a path. next returns the next version number by the state. A put that was refused too
-// often asks for a line alone.
+// often asks for a line alone, and so does one that reads the version before it.
 func (rs *reservations) reserve(ctx context.Context, path string, alone bool, next func() uint32) (*reservation, error) {
 	for {
 		rs.mu.Lock()
@@ -50,6 +50,7 @@ func (rs *reservations) reserve(ctx context.Context, path string, alone bool, ne
 		if !l.broken && !l.alone && !alone {
 			return rs.enter(path, l), nil
 		}
+		l.alone = true // so that a steady stream of puts does not keep the line open for ever
 		empty := l.empty
 		rs.mu.Unlock()
 		select {

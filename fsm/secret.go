@@ -162,7 +162,7 @@ func (s *Store) Versions(vault, path string) []Version {
 	return out
 }
 
-// VersionData returns the ciphertext of a version without a record in the log. It is for rewrapping data keys and for tests. A
+// VersionData returns the ciphertext of a version without a record in the log. It is for encrypting again and for tests. A
 // value must never be released this way: releases go through ReadVersions.
 func (s *Store) VersionData(vault, path string, number uint32) (VersionData, bool) {
 	s.mu.RLock()

@@ -182,7 +182,14 @@ func (a *Answer) Released(n int) ([]fsm.VersionData, error) {
 
 // Decrypt decrypts a ciphertext of Released.
 func (a *Answer) Decrypt(d fsm.VersionData) (map[string]secret.Bytes, error) {
-	return envelope.OpenValue(a.Keys, a.place(d.Ref.Vault, d.Ref.Path, d.Ref.Version), envelope.Sealed(d.Data))
+	value, _, err := a.DecryptTyped(d)
+	return value, err
+}
+
+// DecryptTyped is Decrypt, and also names the fields whose values are JSON.
+func (a *Answer) DecryptTyped(d fsm.VersionData) (value map[string]secret.Bytes, asJSON []string, err error) {
+	value, err = envelope.OpenValue(a.Keys, a.place(d.Ref.Vault, d.Ref.Path, d.Ref.Version), envelope.Sealed(d.Data))
+	return value, envelope.TakeJSONMarks(value), err
 }
 
 // Encrypt encrypts a value for one version of a secret.

@@ -3,7 +3,7 @@
 //	authenticate → authorise → (encrypt) → record in the log → apply → release
 //
 // A service says what it wants in a Call. It never sees a token, never decides and never writes to the log by itself, and it
-// decrypts only what Apply has released.
+// decrypts only what Apply has released. To make one version from another it gets a Draft, which shows no value.
 //
 // A crash before the command is in the log leaves nothing behind. After that the log has a record, and the client may or may
 // not have had an answer.

@@ -968,7 +968,12 @@ type PutRequest struct {
 	Path   string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Fields map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// cas: absent = unconditional; 0 = must not exist; n = the current version must be n.
-	Cas           *uint32 `protobuf:"varint,4,opt,name=cas,proto3,oneof" json:"cas,omitempty"`
+	Cas *uint32 `protobuf:"varint,4,opt,name=cas,proto3,oneof" json:"cas,omitempty"`
+	// Refuse with CONFLICT and the detail "dropped_fields" if the current version has fields that the request lacks.
+	RefuseDrop bool `protobuf:"varint,5,opt,name=refuse_drop,json=refuseDrop,proto3" json:"refuse_drop,omitempty"`
+	// The fields whose values are JSON other than a string: a number, true, false, a list, an object, or no bytes for null. The
+	// cluster only remembers this for Reveal. It needs feature level 4.
+	JsonFields    []string `protobuf:"bytes,6,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1031,6 +1036,216 @@ func (x *PutRequest) GetCas() uint32 {
 	return 0
 }
 
+func (x *PutRequest) GetRefuseDrop() bool {
+	if x != nil {
+		return x.RefuseDrop
+	}
+	return false
+}
+
+func (x *PutRequest) GetJsonFields() []string {
+	if x != nil {
+		return x.JsonFields
+	}
+	return nil
+}
+
+type UpdateRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Set           map[string][]byte      `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`                                 // each of these fields must exist
+	Cas           *uint32                `protobuf:"varint,5,opt,name=cas,proto3,oneof" json:"cas,omitempty"`                              // as in PutRequest
+	FromVersion   uint32                 `protobuf:"varint,6,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"` // the version to begin with; 0: the current one
+	JsonFields    []string               `protobuf:"bytes,7,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`     // of set; as in PutRequest
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateRequest) Reset() {
+	*x = UpdateRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateRequest) ProtoMessage() {}
+
+func (x *UpdateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateRequest.ProtoReflect.Descriptor instead.
+func (*UpdateRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *UpdateRequest) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+func (x *UpdateRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *UpdateRequest) GetSet() map[string][]byte {
+	if x != nil {
+		return x.Set
+	}
+	return nil
+}
+
+func (x *UpdateRequest) GetUnset() []string {
+	if x != nil {
+		return x.Unset
+	}
+	return nil
+}
+
+func (x *UpdateRequest) GetCas() uint32 {
+	if x != nil && x.Cas != nil {
+		return *x.Cas
+	}
+	return 0
+}
+
+func (x *UpdateRequest) GetFromVersion() uint32 {
+	if x != nil {
+		return x.FromVersion
+	}
+	return 0
+}
+
+func (x *UpdateRequest) GetJsonFields() []string {
+	if x != nil {
+		return x.JsonFields
+	}
+	return nil
+}
+
+type FieldsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Refs          []*FieldsRequest_Ref   `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`        // 1 to 8; each needs the right to list versions
+	Compare       bool                   `protobuf:"varint,2,opt,name=compare,proto3" json:"compare,omitempty"` // each needs the right to reveal instead, because a comparison can confirm a guess
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FieldsRequest) Reset() {
+	*x = FieldsRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FieldsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FieldsRequest) ProtoMessage() {}
+
+func (x *FieldsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FieldsRequest.ProtoReflect.Descriptor instead.
+func (*FieldsRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *FieldsRequest) GetRefs() []*FieldsRequest_Ref {
+	if x != nil {
+		return x.Refs
+	}
+	return nil
+}
+
+func (x *FieldsRequest) GetCompare() bool {
+	if x != nil {
+		return x.Compare
+	}
+	return false
+}
+
+type FieldsResponse struct {
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Versions      []uint32                `protobuf:"varint,1,rep,packed,name=versions,proto3" json:"versions,omitempty"` // one for each ref
+	Fields        []*FieldsResponse_Field `protobuf:"bytes,2,rep,name=fields,proto3" json:"fields,omitempty"`             // sorted by name
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FieldsResponse) Reset() {
+	*x = FieldsResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FieldsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FieldsResponse) ProtoMessage() {}
+
+func (x *FieldsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FieldsResponse.ProtoReflect.Descriptor instead.
+func (*FieldsResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *FieldsResponse) GetVersions() []uint32 {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+func (x *FieldsResponse) GetFields() []*FieldsResponse_Field {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
 type PutResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
@@ -1041,7 +1256,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	mi := &file_hizov1_hizo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1053,7 +1268,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	mi := &file_hizov1_hizo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1066,7 +1281,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{17}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PutResponse) GetVersion() uint32 {
@@ -1096,7 +1311,7 @@ type RevealRequest struct {
 
 func (x *RevealRequest) Reset() {
 	*x = RevealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	mi := &file_hizov1_hizo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1108,7 +1323,7 @@ func (x *RevealRequest) String() string {
 func (*RevealRequest) ProtoMessage() {}
 
 func (x *RevealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	mi := &file_hizov1_hizo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1121,7 +1336,7 @@ func (x *RevealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevealRequest.ProtoReflect.Descriptor instead.
 func (*RevealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{18}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RevealRequest) GetVault() string {
@@ -1165,13 +1380,14 @@ type RevealResponse struct {
 	CreatedUnix   int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
 	Fields        map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	AuditSequence uint64                 `protobuf:"varint,4,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
+	JsonFields    []string               `protobuf:"bytes,5,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"` // as in PutRequest; only if all fields were asked for
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RevealResponse) Reset() {
 	*x = RevealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	mi := &file_hizov1_hizo_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1183,7 +1399,7 @@ func (x *RevealResponse) String() string {
 func (*RevealResponse) ProtoMessage() {}
 
 func (x *RevealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	mi := &file_hizov1_hizo_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1196,7 +1412,7 @@ func (x *RevealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevealResponse.ProtoReflect.Descriptor instead.
 func (*RevealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{19}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RevealResponse) GetVersion() uint32 {
@@ -1227,6 +1443,13 @@ func (x *RevealResponse) GetAuditSequence() uint64 {
 	return 0
 }
 
+func (x *RevealResponse) GetJsonFields() []string {
+	if x != nil {
+		return x.JsonFields
+	}
+	return nil
+}
+
 type InjectRequest struct {
 	state        protoimpl.MessageState  `protogen:"open.v1"`
 	Refs         []*InjectRequest_Ref    `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`                                     // answered in this order
@@ -1244,7 +1467,7 @@ type InjectRequest struct {
 
 func (x *InjectRequest) Reset() {
 	*x = InjectRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[20]
+	mi := &file_hizov1_hizo_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1256,7 +1479,7 @@ func (x *InjectRequest) String() string {
 func (*InjectRequest) ProtoMessage() {}
 
 func (x *InjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[20]
+	mi := &file_hizov1_hizo_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1269,7 +1492,7 @@ func (x *InjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest.ProtoReflect.Descriptor instead.
 func (*InjectRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{20}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *InjectRequest) GetRefs() []*InjectRequest_Ref {
@@ -1338,7 +1561,7 @@ type InjectResponse struct {
 
 func (x *InjectResponse) Reset() {
 	*x = InjectResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[21]
+	mi := &file_hizov1_hizo_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1350,7 +1573,7 @@ func (x *InjectResponse) String() string {
 func (*InjectResponse) ProtoMessage() {}
 
 func (x *InjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[21]
+	mi := &file_hizov1_hizo_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1363,7 +1586,7 @@ func (x *InjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse.ProtoReflect.Descriptor instead.
 func (*InjectResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{21}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *InjectResponse) GetValues() []*InjectResponse_Value {
@@ -1441,7 +1664,7 @@ type ListSecretsRequest struct {
 
 func (x *ListSecretsRequest) Reset() {
 	*x = ListSecretsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[22]
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1453,7 +1676,7 @@ func (x *ListSecretsRequest) String() string {
 func (*ListSecretsRequest) ProtoMessage() {}
 
 func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[22]
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1466,7 +1689,7 @@ func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsRequest.ProtoReflect.Descriptor instead.
 func (*ListSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{22}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListSecretsRequest) GetVault() string {
@@ -1507,7 +1730,7 @@ type ListSecretsResponse struct {
 
 func (x *ListSecretsResponse) Reset() {
 	*x = ListSecretsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[23]
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1519,7 +1742,7 @@ func (x *ListSecretsResponse) String() string {
 func (*ListSecretsResponse) ProtoMessage() {}
 
 func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[23]
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1532,7 +1755,7 @@ func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListSecretsResponse) GetItems() []*ListSecretsResponse_Item {
@@ -1559,7 +1782,7 @@ type VersionsRequest struct {
 
 func (x *VersionsRequest) Reset() {
 	*x = VersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[24]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1571,7 +1794,7 @@ func (x *VersionsRequest) String() string {
 func (*VersionsRequest) ProtoMessage() {}
 
 func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[24]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1584,7 +1807,7 @@ func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsRequest.ProtoReflect.Descriptor instead.
 func (*VersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *VersionsRequest) GetVault() string {
@@ -1610,7 +1833,7 @@ type VersionsResponse struct {
 
 func (x *VersionsResponse) Reset() {
 	*x = VersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1622,7 +1845,7 @@ func (x *VersionsResponse) String() string {
 func (*VersionsResponse) ProtoMessage() {}
 
 func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1635,7 +1858,7 @@ func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse.ProtoReflect.Descriptor instead.
 func (*VersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *VersionsResponse) GetItems() []*VersionsResponse_Item {
@@ -1656,7 +1879,7 @@ type ChangeVersionsRequest struct {
 
 func (x *ChangeVersionsRequest) Reset() {
 	*x = ChangeVersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1668,7 +1891,7 @@ func (x *ChangeVersionsRequest) String() string {
 func (*ChangeVersionsRequest) ProtoMessage() {}
 
 func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1681,7 +1904,7 @@ func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ChangeVersionsRequest) GetVault() string {
@@ -1714,7 +1937,7 @@ type ChangeVersionsResponse struct {
 
 func (x *ChangeVersionsResponse) Reset() {
 	*x = ChangeVersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1726,7 +1949,7 @@ func (x *ChangeVersionsResponse) String() string {
 func (*ChangeVersionsResponse) ProtoMessage() {}
 
 func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1739,7 +1962,7 @@ func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ChangeVersionsResponse) GetVersions() []uint32 {
@@ -1759,7 +1982,7 @@ type ListGrantsRequest struct {
 
 func (x *ListGrantsRequest) Reset() {
 	*x = ListGrantsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1771,7 +1994,7 @@ func (x *ListGrantsRequest) String() string {
 func (*ListGrantsRequest) ProtoMessage() {}
 
 func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1784,7 +2007,7 @@ func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListGrantsRequest) GetUser() string {
@@ -1815,7 +2038,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +2050,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +2063,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Grant) GetName() string {
@@ -1889,7 +2112,7 @@ type ListGrantsResponse struct {
 
 func (x *ListGrantsResponse) Reset() {
 	*x = ListGrantsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1901,7 +2124,7 @@ func (x *ListGrantsResponse) String() string {
 func (*ListGrantsResponse) ProtoMessage() {}
 
 func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1914,7 +2137,7 @@ func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListGrantsResponse) GetGrants() []*Grant {
@@ -1948,7 +2171,7 @@ type EndGrantRequest struct {
 
 func (x *EndGrantRequest) Reset() {
 	*x = EndGrantRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1960,7 +2183,7 @@ func (x *EndGrantRequest) String() string {
 func (*EndGrantRequest) ProtoMessage() {}
 
 func (x *EndGrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1973,7 +2196,7 @@ func (x *EndGrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndGrantRequest.ProtoReflect.Descriptor instead.
 func (*EndGrantRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *EndGrantRequest) GetUser() string {
@@ -1998,7 +2221,7 @@ type EndGrantResponse struct {
 
 func (x *EndGrantResponse) Reset() {
 	*x = EndGrantResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2010,7 +2233,7 @@ func (x *EndGrantResponse) String() string {
 func (*EndGrantResponse) ProtoMessage() {}
 
 func (x *EndGrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2023,7 +2246,7 @@ func (x *EndGrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndGrantResponse.ProtoReflect.Descriptor instead.
 func (*EndGrantResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
 }
 
 type CreateUserRequest struct {
@@ -2036,7 +2259,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2048,7 +2271,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2061,7 +2284,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -2089,7 +2312,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2101,7 +2324,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2114,7 +2337,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SetPasswordRequest) GetName() string {
@@ -2150,7 +2373,7 @@ type Identity struct {
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2162,7 +2385,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2175,7 +2398,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Identity) GetPrincipal() string {
@@ -2215,7 +2438,7 @@ type ListIdentitiesRequest struct {
 
 func (x *ListIdentitiesRequest) Reset() {
 	*x = ListIdentitiesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2227,7 +2450,7 @@ func (x *ListIdentitiesRequest) String() string {
 func (*ListIdentitiesRequest) ProtoMessage() {}
 
 func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2240,7 +2463,7 @@ func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesRequest.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListIdentitiesRequest) GetAfter() string {
@@ -2260,7 +2483,7 @@ type ListIdentitiesResponse struct {
 
 func (x *ListIdentitiesResponse) Reset() {
 	*x = ListIdentitiesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2272,7 +2495,7 @@ func (x *ListIdentitiesResponse) String() string {
 func (*ListIdentitiesResponse) ProtoMessage() {}
 
 func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2285,7 +2508,7 @@ func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesResponse.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListIdentitiesResponse) GetIdentities() []*Identity {
@@ -2312,7 +2535,7 @@ type DisableRequest struct {
 
 func (x *DisableRequest) Reset() {
 	*x = DisableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2324,7 +2547,7 @@ func (x *DisableRequest) String() string {
 func (*DisableRequest) ProtoMessage() {}
 
 func (x *DisableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2337,7 +2560,7 @@ func (x *DisableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableRequest.ProtoReflect.Descriptor instead.
 func (*DisableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DisableRequest) GetName() string {
@@ -2364,7 +2587,7 @@ type RoleRequest struct {
 
 func (x *RoleRequest) Reset() {
 	*x = RoleRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2376,7 +2599,7 @@ func (x *RoleRequest) String() string {
 func (*RoleRequest) ProtoMessage() {}
 
 func (x *RoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2389,7 +2612,7 @@ func (x *RoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleRequest.ProtoReflect.Descriptor instead.
 func (*RoleRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RoleRequest) GetRole() string {
@@ -2415,7 +2638,7 @@ type RoleResponse struct {
 
 func (x *RoleResponse) Reset() {
 	*x = RoleResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2427,7 +2650,7 @@ func (x *RoleResponse) String() string {
 func (*RoleResponse) ProtoMessage() {}
 
 func (x *RoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2440,7 +2663,7 @@ func (x *RoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleResponse.ProtoReflect.Descriptor instead.
 func (*RoleResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RoleResponse) GetRoles() []string {
@@ -2459,7 +2682,7 @@ type ListRolesRequest struct {
 
 func (x *ListRolesRequest) Reset() {
 	*x = ListRolesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2471,7 +2694,7 @@ func (x *ListRolesRequest) String() string {
 func (*ListRolesRequest) ProtoMessage() {}
 
 func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2484,7 +2707,7 @@ func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesRequest.ProtoReflect.Descriptor instead.
 func (*ListRolesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListRolesRequest) GetAfter() string {
@@ -2504,7 +2727,7 @@ type ListRolesResponse struct {
 
 func (x *ListRolesResponse) Reset() {
 	*x = ListRolesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2516,7 +2739,7 @@ func (x *ListRolesResponse) String() string {
 func (*ListRolesResponse) ProtoMessage() {}
 
 func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2529,7 +2752,7 @@ func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListRolesResponse) GetBindings() []*ListRolesResponse_Binding {
@@ -2555,7 +2778,7 @@ type CreateWorkloadRequest struct {
 
 func (x *CreateWorkloadRequest) Reset() {
 	*x = CreateWorkloadRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2567,7 +2790,7 @@ func (x *CreateWorkloadRequest) String() string {
 func (*CreateWorkloadRequest) ProtoMessage() {}
 
 func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2580,7 +2803,7 @@ func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWorkloadRequest.ProtoReflect.Descriptor instead.
 func (*CreateWorkloadRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CreateWorkloadRequest) GetName() string {
@@ -2600,7 +2823,7 @@ type CreateSecretIDRequest struct {
 
 func (x *CreateSecretIDRequest) Reset() {
 	*x = CreateSecretIDRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2612,7 +2835,7 @@ func (x *CreateSecretIDRequest) String() string {
 func (*CreateSecretIDRequest) ProtoMessage() {}
 
 func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2625,7 +2848,7 @@ func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDRequest.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *CreateSecretIDRequest) GetWorkload() string {
@@ -2652,7 +2875,7 @@ type CreateSecretIDResponse struct {
 
 func (x *CreateSecretIDResponse) Reset() {
 	*x = CreateSecretIDResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2664,7 +2887,7 @@ func (x *CreateSecretIDResponse) String() string {
 func (*CreateSecretIDResponse) ProtoMessage() {}
 
 func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2677,7 +2900,7 @@ func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDResponse.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CreateSecretIDResponse) GetSecretId() string {
@@ -2705,7 +2928,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2717,7 +2940,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2730,7 +2953,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *IssueCertificateRequest) GetPrincipal() string {
@@ -2764,7 +2987,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2776,7 +2999,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2789,7 +3012,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *IssueCertificateResponse) GetChainPem() []byte {
@@ -2815,7 +3038,7 @@ type RevokeTokensRequest struct {
 
 func (x *RevokeTokensRequest) Reset() {
 	*x = RevokeTokensRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2827,7 +3050,7 @@ func (x *RevokeTokensRequest) String() string {
 func (*RevokeTokensRequest) ProtoMessage() {}
 
 func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2840,7 +3063,7 @@ func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RevokeTokensRequest) GetPrincipal() string {
@@ -2858,7 +3081,7 @@ type RevokeTokensResponse struct {
 
 func (x *RevokeTokensResponse) Reset() {
 	*x = RevokeTokensResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2870,7 +3093,7 @@ func (x *RevokeTokensResponse) String() string {
 func (*RevokeTokensResponse) ProtoMessage() {}
 
 func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2883,7 +3106,7 @@ func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
 }
 
 type PutPolicyRequest struct {
@@ -2896,7 +3119,7 @@ type PutPolicyRequest struct {
 
 func (x *PutPolicyRequest) Reset() {
 	*x = PutPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2908,7 +3131,7 @@ func (x *PutPolicyRequest) String() string {
 func (*PutPolicyRequest) ProtoMessage() {}
 
 func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2921,7 +3144,7 @@ func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicyRequest.ProtoReflect.Descriptor instead.
 func (*PutPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PutPolicyRequest) GetName() string {
@@ -2951,7 +3174,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2963,7 +3186,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2976,7 +3199,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Policy) GetName() string {
@@ -3023,7 +3246,7 @@ type ListPoliciesRequest struct {
 
 func (x *ListPoliciesRequest) Reset() {
 	*x = ListPoliciesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3035,7 +3258,7 @@ func (x *ListPoliciesRequest) String() string {
 func (*ListPoliciesRequest) ProtoMessage() {}
 
 func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3048,7 +3271,7 @@ func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*ListPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListPoliciesRequest) GetAfter() string {
@@ -3068,7 +3291,7 @@ type ListPoliciesResponse struct {
 
 func (x *ListPoliciesResponse) Reset() {
 	*x = ListPoliciesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3080,7 +3303,7 @@ func (x *ListPoliciesResponse) String() string {
 func (*ListPoliciesResponse) ProtoMessage() {}
 
 func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3093,7 +3316,7 @@ func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*ListPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListPoliciesResponse) GetPolicies() []*Policy {
@@ -3119,7 +3342,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3131,7 +3354,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3144,7 +3367,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GetPolicyRequest) GetName() string {
@@ -3163,7 +3386,7 @@ type DeletePolicyRequest struct {
 
 func (x *DeletePolicyRequest) Reset() {
 	*x = DeletePolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3175,7 +3398,7 @@ func (x *DeletePolicyRequest) String() string {
 func (*DeletePolicyRequest) ProtoMessage() {}
 
 func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3188,7 +3411,7 @@ func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyRequest.ProtoReflect.Descriptor instead.
 func (*DeletePolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DeletePolicyRequest) GetName() string {
@@ -3206,7 +3429,7 @@ type DeletePolicyResponse struct {
 
 func (x *DeletePolicyResponse) Reset() {
 	*x = DeletePolicyResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3218,7 +3441,7 @@ func (x *DeletePolicyResponse) String() string {
 func (*DeletePolicyResponse) ProtoMessage() {}
 
 func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3231,7 +3454,7 @@ func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyResponse.ProtoReflect.Descriptor instead.
 func (*DeletePolicyResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
 }
 
 type ExplainRequest struct {
@@ -3246,7 +3469,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3258,7 +3481,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3271,7 +3494,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ExplainRequest) GetPrincipal() string {
@@ -3315,7 +3538,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3327,7 +3550,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3340,7 +3563,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ExplainResponse) GetAllowed() bool {
@@ -3403,7 +3626,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3415,7 +3638,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3428,7 +3651,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *AuditRecord) GetSequence() uint64 {
@@ -3554,7 +3777,7 @@ type TailRequest struct {
 
 func (x *TailRequest) Reset() {
 	*x = TailRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3566,7 +3789,7 @@ func (x *TailRequest) String() string {
 func (*TailRequest) ProtoMessage() {}
 
 func (x *TailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3579,7 +3802,7 @@ func (x *TailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TailRequest.ProtoReflect.Descriptor instead.
 func (*TailRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *TailRequest) GetFrom() uint64 {
@@ -3622,7 +3845,7 @@ type SearchRequest struct {
 
 func (x *SearchRequest) Reset() {
 	*x = SearchRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3634,7 +3857,7 @@ func (x *SearchRequest) String() string {
 func (*SearchRequest) ProtoMessage() {}
 
 func (x *SearchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3647,7 +3870,7 @@ func (x *SearchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchRequest.ProtoReflect.Descriptor instead.
 func (*SearchRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SearchRequest) GetAsPipeline() string {
@@ -3732,7 +3955,7 @@ type SearchResponse struct {
 
 func (x *SearchResponse) Reset() {
 	*x = SearchResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3744,7 +3967,7 @@ func (x *SearchResponse) String() string {
 func (*SearchResponse) ProtoMessage() {}
 
 func (x *SearchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3757,7 +3980,7 @@ func (x *SearchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchResponse.ProtoReflect.Descriptor instead.
 func (*SearchResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SearchResponse) GetRecords() []*AuditRecord {
@@ -3798,7 +4021,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3810,7 +4033,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3823,7 +4046,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ExportRequest) GetFrom() uint64 {
@@ -3849,7 +4072,7 @@ type ExportChunk struct {
 
 func (x *ExportChunk) Reset() {
 	*x = ExportChunk{}
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3861,7 +4084,7 @@ func (x *ExportChunk) String() string {
 func (*ExportChunk) ProtoMessage() {}
 
 func (x *ExportChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3874,7 +4097,7 @@ func (x *ExportChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunk.ProtoReflect.Descriptor instead.
 func (*ExportChunk) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ExportChunk) GetData() []byte {
@@ -3893,7 +4116,7 @@ type ProveRequest struct {
 
 func (x *ProveRequest) Reset() {
 	*x = ProveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3905,7 +4128,7 @@ func (x *ProveRequest) String() string {
 func (*ProveRequest) ProtoMessage() {}
 
 func (x *ProveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3918,7 +4141,7 @@ func (x *ProveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveRequest.ProtoReflect.Descriptor instead.
 func (*ProveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ProveRequest) GetSequence() uint64 {
@@ -3940,7 +4163,7 @@ type ProveResponse struct {
 
 func (x *ProveResponse) Reset() {
 	*x = ProveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3952,7 +4175,7 @@ func (x *ProveResponse) String() string {
 func (*ProveResponse) ProtoMessage() {}
 
 func (x *ProveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3965,7 +4188,7 @@ func (x *ProveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveResponse.ProtoReflect.Descriptor instead.
 func (*ProveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ProveResponse) GetRecord() *AuditRecord {
@@ -4004,7 +4227,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4016,7 +4239,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4029,7 +4252,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
 }
 
 type CheckpointResponse struct {
@@ -4043,7 +4266,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4055,7 +4278,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4068,7 +4291,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *CheckpointResponse) GetCheckpoint() string {
@@ -4105,7 +4328,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4117,7 +4340,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4130,7 +4353,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *InitRequest) GetBootstrapToken() string {
@@ -4182,7 +4405,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4194,7 +4417,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4207,7 +4430,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *InitResponse) GetClusterId() string {
@@ -4260,7 +4483,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4272,7 +4495,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4285,7 +4508,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
 }
 
 type StatusResponse struct {
@@ -4316,7 +4539,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4551,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4564,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *StatusResponse) GetNodeId() string {
@@ -4492,7 +4715,7 @@ type MembersRequest struct {
 
 func (x *MembersRequest) Reset() {
 	*x = MembersRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4504,7 +4727,7 @@ func (x *MembersRequest) String() string {
 func (*MembersRequest) ProtoMessage() {}
 
 func (x *MembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4517,7 +4740,7 @@ func (x *MembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersRequest.ProtoReflect.Descriptor instead.
 func (*MembersRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
 }
 
 type MembersResponse struct {
@@ -4529,7 +4752,7 @@ type MembersResponse struct {
 
 func (x *MembersResponse) Reset() {
 	*x = MembersResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4541,7 +4764,7 @@ func (x *MembersResponse) String() string {
 func (*MembersResponse) ProtoMessage() {}
 
 func (x *MembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4554,7 +4777,7 @@ func (x *MembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersResponse.ProtoReflect.Descriptor instead.
 func (*MembersResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *MembersResponse) GetMembers() []*Member {
@@ -4587,7 +4810,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4599,7 +4822,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4612,7 +4835,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Member) GetId() string {
@@ -4729,7 +4952,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4741,7 +4964,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4754,7 +4977,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *PromoteRequest) GetNode() string {
@@ -4773,7 +4996,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4785,7 +5008,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4798,7 +5021,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DemoteRequest) GetNode() string {
@@ -4818,7 +5041,7 @@ type AttestRequest struct {
 
 func (x *AttestRequest) Reset() {
 	*x = AttestRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4830,7 +5053,7 @@ func (x *AttestRequest) String() string {
 func (*AttestRequest) ProtoMessage() {}
 
 func (x *AttestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4843,7 +5066,7 @@ func (x *AttestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestRequest.ProtoReflect.Descriptor instead.
 func (*AttestRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *AttestRequest) GetNode() string {
@@ -4876,7 +5099,7 @@ type AttestResponse struct {
 
 func (x *AttestResponse) Reset() {
 	*x = AttestResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4888,7 +5111,7 @@ func (x *AttestResponse) String() string {
 func (*AttestResponse) ProtoMessage() {}
 
 func (x *AttestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4901,7 +5124,7 @@ func (x *AttestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestResponse.ProtoReflect.Descriptor instead.
 func (*AttestResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *AttestResponse) GetKeyFingerprint() string {
@@ -4969,7 +5192,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4981,7 +5204,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4994,7 +5217,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *TransferLeaderRequest) GetNode() string {
@@ -5014,7 +5237,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5026,7 +5249,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5039,7 +5262,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *TransferLeaderResponse) GetLeaderId() string {
@@ -5065,7 +5288,7 @@ type CorrectTimeRequest struct {
 
 func (x *CorrectTimeRequest) Reset() {
 	*x = CorrectTimeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5077,7 +5300,7 @@ func (x *CorrectTimeRequest) String() string {
 func (*CorrectTimeRequest) ProtoMessage() {}
 
 func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5090,7 +5313,7 @@ func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeRequest.ProtoReflect.Descriptor instead.
 func (*CorrectTimeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *CorrectTimeRequest) GetReason() string {
@@ -5110,7 +5333,7 @@ type CorrectTimeResponse struct {
 
 func (x *CorrectTimeResponse) Reset() {
 	*x = CorrectTimeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5345,7 @@ func (x *CorrectTimeResponse) String() string {
 func (*CorrectTimeResponse) ProtoMessage() {}
 
 func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5358,7 @@ func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeResponse.ProtoReflect.Descriptor instead.
 func (*CorrectTimeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *CorrectTimeResponse) GetBeforeUnixMs() int64 {
@@ -5160,7 +5383,7 @@ type GetMembershipRequest struct {
 
 func (x *GetMembershipRequest) Reset() {
 	*x = GetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5172,7 +5395,7 @@ func (x *GetMembershipRequest) String() string {
 func (*GetMembershipRequest) ProtoMessage() {}
 
 func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5185,7 +5408,7 @@ func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
 }
 
 type MembershipSettings struct {
@@ -5199,7 +5422,7 @@ type MembershipSettings struct {
 
 func (x *MembershipSettings) Reset() {
 	*x = MembershipSettings{}
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5211,7 +5434,7 @@ func (x *MembershipSettings) String() string {
 func (*MembershipSettings) ProtoMessage() {}
 
 func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5224,7 +5447,7 @@ func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipSettings.ProtoReflect.Descriptor instead.
 func (*MembershipSettings) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *MembershipSettings) GetStabiliseMs() int64 {
@@ -5258,7 +5481,7 @@ type SetMembershipRequest struct {
 
 func (x *SetMembershipRequest) Reset() {
 	*x = SetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5270,7 +5493,7 @@ func (x *SetMembershipRequest) String() string {
 func (*SetMembershipRequest) ProtoMessage() {}
 
 func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5283,7 +5506,7 @@ func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*SetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SetMembershipRequest) GetStabiliseMs() int64 {
@@ -5309,7 +5532,7 @@ type UnsealRequest struct {
 
 func (x *UnsealRequest) Reset() {
 	*x = UnsealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5321,7 +5544,7 @@ func (x *UnsealRequest) String() string {
 func (*UnsealRequest) ProtoMessage() {}
 
 func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5334,7 +5557,7 @@ func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealRequest.ProtoReflect.Descriptor instead.
 func (*UnsealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *UnsealRequest) GetShare() string {
@@ -5355,7 +5578,7 @@ type UnsealResponse struct {
 
 func (x *UnsealResponse) Reset() {
 	*x = UnsealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5367,7 +5590,7 @@ func (x *UnsealResponse) String() string {
 func (*UnsealResponse) ProtoMessage() {}
 
 func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5380,7 +5603,7 @@ func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealResponse.ProtoReflect.Descriptor instead.
 func (*UnsealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *UnsealResponse) GetSealed() bool {
@@ -5414,7 +5637,7 @@ type ApproveAccessRequest struct {
 
 func (x *ApproveAccessRequest) Reset() {
 	*x = ApproveAccessRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5426,7 +5649,7 @@ func (x *ApproveAccessRequest) String() string {
 func (*ApproveAccessRequest) ProtoMessage() {}
 
 func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5439,7 +5662,7 @@ func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessRequest.ProtoReflect.Descriptor instead.
 func (*ApproveAccessRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ApproveAccessRequest) GetCodeHash() []byte {
@@ -5468,7 +5691,7 @@ type ApproveAccessResponse struct {
 
 func (x *ApproveAccessResponse) Reset() {
 	*x = ApproveAccessResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5480,7 +5703,7 @@ func (x *ApproveAccessResponse) String() string {
 func (*ApproveAccessResponse) ProtoMessage() {}
 
 func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5493,7 +5716,7 @@ func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessResponse.ProtoReflect.Descriptor instead.
 func (*ApproveAccessResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ApproveAccessResponse) GetHave() uint32 {
@@ -5532,7 +5755,7 @@ type SealRequest struct {
 
 func (x *SealRequest) Reset() {
 	*x = SealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5544,7 +5767,7 @@ func (x *SealRequest) String() string {
 func (*SealRequest) ProtoMessage() {}
 
 func (x *SealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5557,7 +5780,7 @@ func (x *SealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealRequest.ProtoReflect.Descriptor instead.
 func (*SealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
 }
 
 type SealResponse struct {
@@ -5568,7 +5791,7 @@ type SealResponse struct {
 
 func (x *SealResponse) Reset() {
 	*x = SealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5580,7 +5803,7 @@ func (x *SealResponse) String() string {
 func (*SealResponse) ProtoMessage() {}
 
 func (x *SealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5593,7 +5816,7 @@ func (x *SealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealResponse.ProtoReflect.Descriptor instead.
 func (*SealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
 }
 
 type JoinTokenRequest struct {
@@ -5608,7 +5831,7 @@ type JoinTokenRequest struct {
 
 func (x *JoinTokenRequest) Reset() {
 	*x = JoinTokenRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5620,7 +5843,7 @@ func (x *JoinTokenRequest) String() string {
 func (*JoinTokenRequest) ProtoMessage() {}
 
 func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5633,7 +5856,7 @@ func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*JoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *JoinTokenRequest) GetNode() string {
@@ -5674,7 +5897,7 @@ type JoinTokenResponse struct {
 
 func (x *JoinTokenResponse) Reset() {
 	*x = JoinTokenResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5686,7 +5909,7 @@ func (x *JoinTokenResponse) String() string {
 func (*JoinTokenResponse) ProtoMessage() {}
 
 func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5699,7 +5922,7 @@ func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*JoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *JoinTokenResponse) GetToken() string {
@@ -5726,7 +5949,7 @@ type ApproveRequest struct {
 
 func (x *ApproveRequest) Reset() {
 	*x = ApproveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5738,7 +5961,7 @@ func (x *ApproveRequest) String() string {
 func (*ApproveRequest) ProtoMessage() {}
 
 func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5751,7 +5974,7 @@ func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveRequest.ProtoReflect.Descriptor instead.
 func (*ApproveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ApproveRequest) GetNode() string {
@@ -5778,7 +6001,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5790,7 +6013,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5803,7 +6026,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *QuarantineRequest) GetNode() string {
@@ -5829,7 +6052,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5841,7 +6064,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5854,7 +6077,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *RemoveRequest) GetNode() string {
@@ -5872,7 +6095,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5884,7 +6107,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5897,7 +6120,120 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
+}
+
+type FieldsRequest_Ref struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0: current
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FieldsRequest_Ref) Reset() {
+	*x = FieldsRequest_Ref{}
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FieldsRequest_Ref) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FieldsRequest_Ref) ProtoMessage() {}
+
+func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FieldsRequest_Ref.ProtoReflect.Descriptor instead.
+func (*FieldsRequest_Ref) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{18, 0}
+}
+
+func (x *FieldsRequest_Ref) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+func (x *FieldsRequest_Ref) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *FieldsRequest_Ref) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+type FieldsResponse_Field struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// One number for each ref. 0: it lacks the field. With compare, equal values have equal numbers, from 1. Without, all have 1.
+	Groups        []uint32 `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FieldsResponse_Field) Reset() {
+	*x = FieldsResponse_Field{}
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FieldsResponse_Field) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FieldsResponse_Field) ProtoMessage() {}
+
+func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FieldsResponse_Field.ProtoReflect.Descriptor instead.
+func (*FieldsResponse_Field) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{19, 0}
+}
+
+func (x *FieldsResponse_Field) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *FieldsResponse_Field) GetGroups() []uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
 }
 
 type InjectRequest_Ref struct {
@@ -5912,7 +6248,7 @@ type InjectRequest_Ref struct {
 
 func (x *InjectRequest_Ref) Reset() {
 	*x = InjectRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5924,7 +6260,7 @@ func (x *InjectRequest_Ref) String() string {
 func (*InjectRequest_Ref) ProtoMessage() {}
 
 func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5937,7 +6273,7 @@ func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_Ref.ProtoReflect.Descriptor instead.
 func (*InjectRequest_Ref) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{20, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23, 0}
 }
 
 func (x *InjectRequest_Ref) GetVault() string {
@@ -5978,7 +6314,7 @@ type InjectRequest_Sealed struct {
 
 func (x *InjectRequest_Sealed) Reset() {
 	*x = InjectRequest_Sealed{}
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5990,7 +6326,7 @@ func (x *InjectRequest_Sealed) String() string {
 func (*InjectRequest_Sealed) ProtoMessage() {}
 
 func (x *InjectRequest_Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6003,7 +6339,7 @@ func (x *InjectRequest_Sealed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_Sealed.ProtoReflect.Descriptor instead.
 func (*InjectRequest_Sealed) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{20, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23, 1}
 }
 
 func (x *InjectRequest_Sealed) GetName() string {
@@ -6031,7 +6367,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6043,7 +6379,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6056,7 +6392,7 @@ func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Value.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Value) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{21, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24, 0}
 }
 
 func (x *InjectResponse_Value) GetVersion() uint32 {
@@ -6095,7 +6431,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6107,7 +6443,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6120,7 +6456,7 @@ func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Variable.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Variable) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{21, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24, 1}
 }
 
 func (x *InjectResponse_Variable) GetName() string {
@@ -6169,7 +6505,7 @@ type ListSecretsResponse_Item struct {
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6181,7 +6517,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6194,7 +6530,7 @@ func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse_Item.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26, 0}
 }
 
 func (x *ListSecretsResponse_Item) GetPath() string {
@@ -6231,7 +6567,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6243,7 +6579,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6256,7 +6592,7 @@ func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse_Item.ProtoReflect.Descriptor instead.
 func (*VersionsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28, 0}
 }
 
 func (x *VersionsResponse_Item) GetVersion() uint32 {
@@ -6306,7 +6642,7 @@ type ListRolesResponse_Binding struct {
 
 func (x *ListRolesResponse_Binding) Reset() {
 	*x = ListRolesResponse_Binding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6318,7 +6654,7 @@ func (x *ListRolesResponse_Binding) String() string {
 func (*ListRolesResponse_Binding) ProtoMessage() {}
 
 func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6331,7 +6667,7 @@ func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse_Binding.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse_Binding) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45, 0}
 }
 
 func (x *ListRolesResponse_Binding) GetRole() string {
@@ -6441,17 +6777,47 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x12ListVaultsResponse\x12&\n" +
 	"\x06vaults\x18\x01 \x03(\v2\x0e.hizo.v1.VaultR\x06vaults\x12\x17\n" +
 	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"\xc9\x01\n" +
+	"\x05_next\"\x8b\x02\n" +
 	"\n" +
 	"PutRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x127\n" +
 	"\x06fields\x18\x03 \x03(\v2\x1f.hizo.v1.PutRequest.FieldsEntryR\x06fields\x12\x15\n" +
-	"\x03cas\x18\x04 \x01(\rH\x00R\x03cas\x88\x01\x01\x1a9\n" +
+	"\x03cas\x18\x04 \x01(\rH\x00R\x03cas\x88\x01\x01\x12\x1f\n" +
+	"\vrefuse_drop\x18\x05 \x01(\bR\n" +
+	"refuseDrop\x12\x1f\n" +
+	"\vjson_fields\x18\x06 \x03(\tR\n" +
+	"jsonFields\x1a9\n" +
 	"\vFieldsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01B\x06\n" +
-	"\x04_cas\"J\n" +
+	"\x04_cas\"\x9d\x02\n" +
+	"\rUpdateRequest\x12\x14\n" +
+	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x121\n" +
+	"\x03set\x18\x03 \x03(\v2\x1f.hizo.v1.UpdateRequest.SetEntryR\x03set\x12\x14\n" +
+	"\x05unset\x18\x04 \x03(\tR\x05unset\x12\x15\n" +
+	"\x03cas\x18\x05 \x01(\rH\x00R\x03cas\x88\x01\x01\x12!\n" +
+	"\ffrom_version\x18\x06 \x01(\rR\vfromVersion\x12\x1f\n" +
+	"\vjson_fields\x18\a \x03(\tR\n" +
+	"jsonFields\x1a6\n" +
+	"\bSetEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01B\x06\n" +
+	"\x04_cas\"\xa4\x01\n" +
+	"\rFieldsRequest\x12.\n" +
+	"\x04refs\x18\x01 \x03(\v2\x1a.hizo.v1.FieldsRequest.RefR\x04refs\x12\x18\n" +
+	"\acompare\x18\x02 \x01(\bR\acompare\x1aI\n" +
+	"\x03Ref\x12\x14\n" +
+	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\"\x98\x01\n" +
+	"\x0eFieldsResponse\x12\x1a\n" +
+	"\bversions\x18\x01 \x03(\rR\bversions\x125\n" +
+	"\x06fields\x18\x02 \x03(\v2\x1d.hizo.v1.FieldsResponse.FieldR\x06fields\x1a3\n" +
+	"\x05Field\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06groups\x18\x02 \x03(\rR\x06groups\"J\n" +
 	"\vPutResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12!\n" +
 	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\"\x81\x01\n" +
@@ -6460,12 +6826,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x12\x14\n" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"\xec\x01\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"\x8d\x02\n" +
 	"\x0eRevealResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12!\n" +
 	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\x12;\n" +
 	"\x06fields\x18\x03 \x03(\v2#.hizo.v1.RevealResponse.FieldsEntryR\x06fields\x12%\n" +
-	"\x0eaudit_sequence\x18\x04 \x01(\x04R\rauditSequence\x1a9\n" +
+	"\x0eaudit_sequence\x18\x04 \x01(\x04R\rauditSequence\x12\x1f\n" +
+	"\vjson_fields\x18\x05 \x03(\tR\n" +
+	"jsonFields\x1a9\n" +
 	"\vFieldsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\xaf\x03\n" +
@@ -6867,9 +7235,11 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fVaultService\x12:\n" +
 	"\vCreateVault\x12\x1b.hizo.v1.CreateVaultRequest\x1a\x0e.hizo.v1.Vault\x12J\n" +
 	"\n" +
-	"ListVaults\x12\x1a.hizo.v1.ListVaultsRequest\x1a\x1b.hizo.v1.ListVaultsResponse\"\x03\x90\x02\x012\xb3\x04\n" +
+	"ListVaults\x12\x1a.hizo.v1.ListVaultsRequest\x1a\x1b.hizo.v1.ListVaultsResponse\"\x03\x90\x02\x012\xab\x05\n" +
 	"\rSecretService\x120\n" +
-	"\x03Put\x12\x13.hizo.v1.PutRequest\x1a\x14.hizo.v1.PutResponse\x12>\n" +
+	"\x03Put\x12\x13.hizo.v1.PutRequest\x1a\x14.hizo.v1.PutResponse\x126\n" +
+	"\x06Update\x12\x16.hizo.v1.UpdateRequest\x1a\x14.hizo.v1.PutResponse\x12>\n" +
+	"\x06Fields\x12\x16.hizo.v1.FieldsRequest\x1a\x17.hizo.v1.FieldsResponse\"\x03\x90\x02\x01\x12>\n" +
 	"\x06Reveal\x12\x16.hizo.v1.RevealRequest\x1a\x17.hizo.v1.RevealResponse\"\x03\x90\x02\x01\x12>\n" +
 	"\x06Inject\x12\x16.hizo.v1.InjectRequest\x1a\x17.hizo.v1.InjectResponse\"\x03\x90\x02\x01\x12F\n" +
 	"\x04List\x12\x1b.hizo.v1.ListSecretsRequest\x1a\x1c.hizo.v1.ListSecretsResponse\"\x03\x90\x02\x01\x12D\n" +
@@ -6940,7 +7310,7 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 116)
 var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginRequest)(nil),              // 0: hizo.v1.LoginRequest
 	(*LoginWorkloadRequest)(nil),      // 1: hizo.v1.LoginWorkloadRequest
@@ -6959,246 +7329,259 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*ListVaultsRequest)(nil),         // 14: hizo.v1.ListVaultsRequest
 	(*ListVaultsResponse)(nil),        // 15: hizo.v1.ListVaultsResponse
 	(*PutRequest)(nil),                // 16: hizo.v1.PutRequest
-	(*PutResponse)(nil),               // 17: hizo.v1.PutResponse
-	(*RevealRequest)(nil),             // 18: hizo.v1.RevealRequest
-	(*RevealResponse)(nil),            // 19: hizo.v1.RevealResponse
-	(*InjectRequest)(nil),             // 20: hizo.v1.InjectRequest
-	(*InjectResponse)(nil),            // 21: hizo.v1.InjectResponse
-	(*ListSecretsRequest)(nil),        // 22: hizo.v1.ListSecretsRequest
-	(*ListSecretsResponse)(nil),       // 23: hizo.v1.ListSecretsResponse
-	(*VersionsRequest)(nil),           // 24: hizo.v1.VersionsRequest
-	(*VersionsResponse)(nil),          // 25: hizo.v1.VersionsResponse
-	(*ChangeVersionsRequest)(nil),     // 26: hizo.v1.ChangeVersionsRequest
-	(*ChangeVersionsResponse)(nil),    // 27: hizo.v1.ChangeVersionsResponse
-	(*ListGrantsRequest)(nil),         // 28: hizo.v1.ListGrantsRequest
-	(*Grant)(nil),                     // 29: hizo.v1.Grant
-	(*ListGrantsResponse)(nil),        // 30: hizo.v1.ListGrantsResponse
-	(*EndGrantRequest)(nil),           // 31: hizo.v1.EndGrantRequest
-	(*EndGrantResponse)(nil),          // 32: hizo.v1.EndGrantResponse
-	(*CreateUserRequest)(nil),         // 33: hizo.v1.CreateUserRequest
-	(*SetPasswordRequest)(nil),        // 34: hizo.v1.SetPasswordRequest
-	(*Identity)(nil),                  // 35: hizo.v1.Identity
-	(*ListIdentitiesRequest)(nil),     // 36: hizo.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil),    // 37: hizo.v1.ListIdentitiesResponse
-	(*DisableRequest)(nil),            // 38: hizo.v1.DisableRequest
-	(*RoleRequest)(nil),               // 39: hizo.v1.RoleRequest
-	(*RoleResponse)(nil),              // 40: hizo.v1.RoleResponse
-	(*ListRolesRequest)(nil),          // 41: hizo.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),         // 42: hizo.v1.ListRolesResponse
-	(*CreateWorkloadRequest)(nil),     // 43: hizo.v1.CreateWorkloadRequest
-	(*CreateSecretIDRequest)(nil),     // 44: hizo.v1.CreateSecretIDRequest
-	(*CreateSecretIDResponse)(nil),    // 45: hizo.v1.CreateSecretIDResponse
-	(*IssueCertificateRequest)(nil),   // 46: hizo.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),  // 47: hizo.v1.IssueCertificateResponse
-	(*RevokeTokensRequest)(nil),       // 48: hizo.v1.RevokeTokensRequest
-	(*RevokeTokensResponse)(nil),      // 49: hizo.v1.RevokeTokensResponse
-	(*PutPolicyRequest)(nil),          // 50: hizo.v1.PutPolicyRequest
-	(*Policy)(nil),                    // 51: hizo.v1.Policy
-	(*ListPoliciesRequest)(nil),       // 52: hizo.v1.ListPoliciesRequest
-	(*ListPoliciesResponse)(nil),      // 53: hizo.v1.ListPoliciesResponse
-	(*GetPolicyRequest)(nil),          // 54: hizo.v1.GetPolicyRequest
-	(*DeletePolicyRequest)(nil),       // 55: hizo.v1.DeletePolicyRequest
-	(*DeletePolicyResponse)(nil),      // 56: hizo.v1.DeletePolicyResponse
-	(*ExplainRequest)(nil),            // 57: hizo.v1.ExplainRequest
-	(*ExplainResponse)(nil),           // 58: hizo.v1.ExplainResponse
-	(*AuditRecord)(nil),               // 59: hizo.v1.AuditRecord
-	(*TailRequest)(nil),               // 60: hizo.v1.TailRequest
-	(*SearchRequest)(nil),             // 61: hizo.v1.SearchRequest
-	(*SearchResponse)(nil),            // 62: hizo.v1.SearchResponse
-	(*ExportRequest)(nil),             // 63: hizo.v1.ExportRequest
-	(*ExportChunk)(nil),               // 64: hizo.v1.ExportChunk
-	(*ProveRequest)(nil),              // 65: hizo.v1.ProveRequest
-	(*ProveResponse)(nil),             // 66: hizo.v1.ProveResponse
-	(*CheckpointRequest)(nil),         // 67: hizo.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),        // 68: hizo.v1.CheckpointResponse
-	(*InitRequest)(nil),               // 69: hizo.v1.InitRequest
-	(*InitResponse)(nil),              // 70: hizo.v1.InitResponse
-	(*StatusRequest)(nil),             // 71: hizo.v1.StatusRequest
-	(*StatusResponse)(nil),            // 72: hizo.v1.StatusResponse
-	(*MembersRequest)(nil),            // 73: hizo.v1.MembersRequest
-	(*MembersResponse)(nil),           // 74: hizo.v1.MembersResponse
-	(*Member)(nil),                    // 75: hizo.v1.Member
-	(*PromoteRequest)(nil),            // 76: hizo.v1.PromoteRequest
-	(*DemoteRequest)(nil),             // 77: hizo.v1.DemoteRequest
-	(*AttestRequest)(nil),             // 78: hizo.v1.AttestRequest
-	(*AttestResponse)(nil),            // 79: hizo.v1.AttestResponse
-	(*TransferLeaderRequest)(nil),     // 80: hizo.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),    // 81: hizo.v1.TransferLeaderResponse
-	(*CorrectTimeRequest)(nil),        // 82: hizo.v1.CorrectTimeRequest
-	(*CorrectTimeResponse)(nil),       // 83: hizo.v1.CorrectTimeResponse
-	(*GetMembershipRequest)(nil),      // 84: hizo.v1.GetMembershipRequest
-	(*MembershipSettings)(nil),        // 85: hizo.v1.MembershipSettings
-	(*SetMembershipRequest)(nil),      // 86: hizo.v1.SetMembershipRequest
-	(*UnsealRequest)(nil),             // 87: hizo.v1.UnsealRequest
-	(*UnsealResponse)(nil),            // 88: hizo.v1.UnsealResponse
-	(*ApproveAccessRequest)(nil),      // 89: hizo.v1.ApproveAccessRequest
-	(*ApproveAccessResponse)(nil),     // 90: hizo.v1.ApproveAccessResponse
-	(*SealRequest)(nil),               // 91: hizo.v1.SealRequest
-	(*SealResponse)(nil),              // 92: hizo.v1.SealResponse
-	(*JoinTokenRequest)(nil),          // 93: hizo.v1.JoinTokenRequest
-	(*JoinTokenResponse)(nil),         // 94: hizo.v1.JoinTokenResponse
-	(*ApproveRequest)(nil),            // 95: hizo.v1.ApproveRequest
-	(*QuarantineRequest)(nil),         // 96: hizo.v1.QuarantineRequest
-	(*RemoveRequest)(nil),             // 97: hizo.v1.RemoveRequest
-	(*RemoveResponse)(nil),            // 98: hizo.v1.RemoveResponse
-	nil,                               // 99: hizo.v1.WhoAmIResponse.ClaimsEntry
-	nil,                               // 100: hizo.v1.PutRequest.FieldsEntry
-	nil,                               // 101: hizo.v1.RevealResponse.FieldsEntry
-	(*InjectRequest_Ref)(nil),         // 102: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_Sealed)(nil),      // 103: hizo.v1.InjectRequest.Sealed
-	(*InjectResponse_Value)(nil),      // 104: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),   // 105: hizo.v1.InjectResponse.Variable
-	(*ListSecretsResponse_Item)(nil),  // 106: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),     // 107: hizo.v1.VersionsResponse.Item
-	(*ListRolesResponse_Binding)(nil), // 108: hizo.v1.ListRolesResponse.Binding
-	nil,                               // 109: hizo.v1.AuditRecord.ClaimsEntry
+	(*UpdateRequest)(nil),             // 17: hizo.v1.UpdateRequest
+	(*FieldsRequest)(nil),             // 18: hizo.v1.FieldsRequest
+	(*FieldsResponse)(nil),            // 19: hizo.v1.FieldsResponse
+	(*PutResponse)(nil),               // 20: hizo.v1.PutResponse
+	(*RevealRequest)(nil),             // 21: hizo.v1.RevealRequest
+	(*RevealResponse)(nil),            // 22: hizo.v1.RevealResponse
+	(*InjectRequest)(nil),             // 23: hizo.v1.InjectRequest
+	(*InjectResponse)(nil),            // 24: hizo.v1.InjectResponse
+	(*ListSecretsRequest)(nil),        // 25: hizo.v1.ListSecretsRequest
+	(*ListSecretsResponse)(nil),       // 26: hizo.v1.ListSecretsResponse
+	(*VersionsRequest)(nil),           // 27: hizo.v1.VersionsRequest
+	(*VersionsResponse)(nil),          // 28: hizo.v1.VersionsResponse
+	(*ChangeVersionsRequest)(nil),     // 29: hizo.v1.ChangeVersionsRequest
+	(*ChangeVersionsResponse)(nil),    // 30: hizo.v1.ChangeVersionsResponse
+	(*ListGrantsRequest)(nil),         // 31: hizo.v1.ListGrantsRequest
+	(*Grant)(nil),                     // 32: hizo.v1.Grant
+	(*ListGrantsResponse)(nil),        // 33: hizo.v1.ListGrantsResponse
+	(*EndGrantRequest)(nil),           // 34: hizo.v1.EndGrantRequest
+	(*EndGrantResponse)(nil),          // 35: hizo.v1.EndGrantResponse
+	(*CreateUserRequest)(nil),         // 36: hizo.v1.CreateUserRequest
+	(*SetPasswordRequest)(nil),        // 37: hizo.v1.SetPasswordRequest
+	(*Identity)(nil),                  // 38: hizo.v1.Identity
+	(*ListIdentitiesRequest)(nil),     // 39: hizo.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),    // 40: hizo.v1.ListIdentitiesResponse
+	(*DisableRequest)(nil),            // 41: hizo.v1.DisableRequest
+	(*RoleRequest)(nil),               // 42: hizo.v1.RoleRequest
+	(*RoleResponse)(nil),              // 43: hizo.v1.RoleResponse
+	(*ListRolesRequest)(nil),          // 44: hizo.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),         // 45: hizo.v1.ListRolesResponse
+	(*CreateWorkloadRequest)(nil),     // 46: hizo.v1.CreateWorkloadRequest
+	(*CreateSecretIDRequest)(nil),     // 47: hizo.v1.CreateSecretIDRequest
+	(*CreateSecretIDResponse)(nil),    // 48: hizo.v1.CreateSecretIDResponse
+	(*IssueCertificateRequest)(nil),   // 49: hizo.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),  // 50: hizo.v1.IssueCertificateResponse
+	(*RevokeTokensRequest)(nil),       // 51: hizo.v1.RevokeTokensRequest
+	(*RevokeTokensResponse)(nil),      // 52: hizo.v1.RevokeTokensResponse
+	(*PutPolicyRequest)(nil),          // 53: hizo.v1.PutPolicyRequest
+	(*Policy)(nil),                    // 54: hizo.v1.Policy
+	(*ListPoliciesRequest)(nil),       // 55: hizo.v1.ListPoliciesRequest
+	(*ListPoliciesResponse)(nil),      // 56: hizo.v1.ListPoliciesResponse
+	(*GetPolicyRequest)(nil),          // 57: hizo.v1.GetPolicyRequest
+	(*DeletePolicyRequest)(nil),       // 58: hizo.v1.DeletePolicyRequest
+	(*DeletePolicyResponse)(nil),      // 59: hizo.v1.DeletePolicyResponse
+	(*ExplainRequest)(nil),            // 60: hizo.v1.ExplainRequest
+	(*ExplainResponse)(nil),           // 61: hizo.v1.ExplainResponse
+	(*AuditRecord)(nil),               // 62: hizo.v1.AuditRecord
+	(*TailRequest)(nil),               // 63: hizo.v1.TailRequest
+	(*SearchRequest)(nil),             // 64: hizo.v1.SearchRequest
+	(*SearchResponse)(nil),            // 65: hizo.v1.SearchResponse
+	(*ExportRequest)(nil),             // 66: hizo.v1.ExportRequest
+	(*ExportChunk)(nil),               // 67: hizo.v1.ExportChunk
+	(*ProveRequest)(nil),              // 68: hizo.v1.ProveRequest
+	(*ProveResponse)(nil),             // 69: hizo.v1.ProveResponse
+	(*CheckpointRequest)(nil),         // 70: hizo.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),        // 71: hizo.v1.CheckpointResponse
+	(*InitRequest)(nil),               // 72: hizo.v1.InitRequest
+	(*InitResponse)(nil),              // 73: hizo.v1.InitResponse
+	(*StatusRequest)(nil),             // 74: hizo.v1.StatusRequest
+	(*StatusResponse)(nil),            // 75: hizo.v1.StatusResponse
+	(*MembersRequest)(nil),            // 76: hizo.v1.MembersRequest
+	(*MembersResponse)(nil),           // 77: hizo.v1.MembersResponse
+	(*Member)(nil),                    // 78: hizo.v1.Member
+	(*PromoteRequest)(nil),            // 79: hizo.v1.PromoteRequest
+	(*DemoteRequest)(nil),             // 80: hizo.v1.DemoteRequest
+	(*AttestRequest)(nil),             // 81: hizo.v1.AttestRequest
+	(*AttestResponse)(nil),            // 82: hizo.v1.AttestResponse
+	(*TransferLeaderRequest)(nil),     // 83: hizo.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),    // 84: hizo.v1.TransferLeaderResponse
+	(*CorrectTimeRequest)(nil),        // 85: hizo.v1.CorrectTimeRequest
+	(*CorrectTimeResponse)(nil),       // 86: hizo.v1.CorrectTimeResponse
+	(*GetMembershipRequest)(nil),      // 87: hizo.v1.GetMembershipRequest
+	(*MembershipSettings)(nil),        // 88: hizo.v1.MembershipSettings
+	(*SetMembershipRequest)(nil),      // 89: hizo.v1.SetMembershipRequest
+	(*UnsealRequest)(nil),             // 90: hizo.v1.UnsealRequest
+	(*UnsealResponse)(nil),            // 91: hizo.v1.UnsealResponse
+	(*ApproveAccessRequest)(nil),      // 92: hizo.v1.ApproveAccessRequest
+	(*ApproveAccessResponse)(nil),     // 93: hizo.v1.ApproveAccessResponse
+	(*SealRequest)(nil),               // 94: hizo.v1.SealRequest
+	(*SealResponse)(nil),              // 95: hizo.v1.SealResponse
+	(*JoinTokenRequest)(nil),          // 96: hizo.v1.JoinTokenRequest
+	(*JoinTokenResponse)(nil),         // 97: hizo.v1.JoinTokenResponse
+	(*ApproveRequest)(nil),            // 98: hizo.v1.ApproveRequest
+	(*QuarantineRequest)(nil),         // 99: hizo.v1.QuarantineRequest
+	(*RemoveRequest)(nil),             // 100: hizo.v1.RemoveRequest
+	(*RemoveResponse)(nil),            // 101: hizo.v1.RemoveResponse
+	nil,                               // 102: hizo.v1.WhoAmIResponse.ClaimsEntry
+	nil,                               // 103: hizo.v1.PutRequest.FieldsEntry
+	nil,                               // 104: hizo.v1.UpdateRequest.SetEntry
+	(*FieldsRequest_Ref)(nil),         // 105: hizo.v1.FieldsRequest.Ref
+	(*FieldsResponse_Field)(nil),      // 106: hizo.v1.FieldsResponse.Field
+	nil,                               // 107: hizo.v1.RevealResponse.FieldsEntry
+	(*InjectRequest_Ref)(nil),         // 108: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_Sealed)(nil),      // 109: hizo.v1.InjectRequest.Sealed
+	(*InjectResponse_Value)(nil),      // 110: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),   // 111: hizo.v1.InjectResponse.Variable
+	(*ListSecretsResponse_Item)(nil),  // 112: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),     // 113: hizo.v1.VersionsResponse.Item
+	(*ListRolesResponse_Binding)(nil), // 114: hizo.v1.ListRolesResponse.Binding
+	nil,                               // 115: hizo.v1.AuditRecord.ClaimsEntry
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
-	99,  // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
+	102, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
 	13,  // 1: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
-	100, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
-	101, // 3: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
-	102, // 4: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	103, // 5: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
-	104, // 6: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	105, // 7: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	106, // 8: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	107, // 9: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
-	29,  // 10: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
-	35,  // 11: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	108, // 12: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
-	51,  // 13: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	109, // 14: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
-	59,  // 15: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
-	59,  // 16: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	75,  // 17: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	0,   // 18: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
-	1,   // 19: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
-	2,   // 20: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
-	3,   // 21: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
-	4,   // 22: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 23: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
-	7,   // 24: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
-	9,   // 25: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
-	10,  // 26: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
-	12,  // 27: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	14,  // 28: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	16,  // 29: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	18,  // 30: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	20,  // 31: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	22,  // 32: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	24,  // 33: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	26,  // 34: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	26,  // 35: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	26,  // 36: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	33,  // 37: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	36,  // 38: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	38,  // 39: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	34,  // 40: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	39,  // 41: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	39,  // 42: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	41,  // 43: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	43,  // 44: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	36,  // 45: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	38,  // 46: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	44,  // 47: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	46,  // 48: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	48,  // 49: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	28,  // 50: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	31,  // 51: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
-	50,  // 52: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	52,  // 53: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	54,  // 54: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	55,  // 55: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	57,  // 56: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	60,  // 57: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	61,  // 58: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	63,  // 59: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	65,  // 60: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	67,  // 61: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	69,  // 62: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	71,  // 63: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	73,  // 64: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	87,  // 65: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	89,  // 66: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	91,  // 67: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	93,  // 68: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	78,  // 69: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	95,  // 70: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	96,  // 71: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	97,  // 72: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	76,  // 73: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	77,  // 74: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	80,  // 75: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	82,  // 76: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	84,  // 77: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	86,  // 78: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 79: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 80: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 81: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 82: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 83: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 84: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
-	8,   // 85: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 86: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 87: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 88: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	15,  // 89: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	17,  // 90: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	19,  // 91: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	21,  // 92: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	23,  // 93: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	25,  // 94: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	27,  // 95: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	27,  // 96: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	27,  // 97: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	35,  // 98: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	37,  // 99: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	35,  // 100: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	35,  // 101: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	40,  // 102: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	40,  // 103: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	42,  // 104: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	35,  // 105: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	37,  // 106: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	35,  // 107: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	45,  // 108: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	47,  // 109: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	49,  // 110: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	30,  // 111: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	32,  // 112: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
-	51,  // 113: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	53,  // 114: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	51,  // 115: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	56,  // 116: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	58,  // 117: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	59,  // 118: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	62,  // 119: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	64,  // 120: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	66,  // 121: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	68,  // 122: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	70,  // 123: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	72,  // 124: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	74,  // 125: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	88,  // 126: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	90,  // 127: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	92,  // 128: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	94,  // 129: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	79,  // 130: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	75,  // 131: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	75,  // 132: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	98,  // 133: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	75,  // 134: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	75,  // 135: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	81,  // 136: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	83,  // 137: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	85,  // 138: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	85,  // 139: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	79,  // [79:140] is the sub-list for method output_type
-	18,  // [18:79] is the sub-list for method input_type
-	18,  // [18:18] is the sub-list for extension type_name
-	18,  // [18:18] is the sub-list for extension extendee
-	0,   // [0:18] is the sub-list for field type_name
+	103, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
+	104, // 3: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
+	105, // 4: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
+	106, // 5: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
+	107, // 6: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
+	108, // 7: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
+	109, // 8: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
+	110, // 9: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	111, // 10: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	112, // 11: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	113, // 12: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	32,  // 13: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
+	38,  // 14: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
+	114, // 15: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
+	54,  // 16: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
+	115, // 17: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	62,  // 18: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
+	62,  // 19: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
+	78,  // 20: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	0,   // 21: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
+	1,   // 22: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
+	2,   // 23: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
+	3,   // 24: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
+	4,   // 25: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
+	5,   // 26: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
+	7,   // 27: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
+	9,   // 28: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
+	10,  // 29: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
+	12,  // 30: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
+	14,  // 31: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	16,  // 32: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	17,  // 33: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	18,  // 34: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	21,  // 35: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	23,  // 36: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	25,  // 37: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	27,  // 38: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	29,  // 39: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	29,  // 40: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	29,  // 41: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	36,  // 42: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	39,  // 43: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	41,  // 44: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	37,  // 45: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	42,  // 46: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	42,  // 47: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	44,  // 48: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	46,  // 49: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	39,  // 50: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	41,  // 51: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	47,  // 52: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	49,  // 53: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	51,  // 54: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	31,  // 55: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	34,  // 56: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
+	53,  // 57: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	55,  // 58: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	57,  // 59: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	58,  // 60: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	60,  // 61: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	63,  // 62: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	64,  // 63: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	66,  // 64: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	68,  // 65: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	70,  // 66: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	72,  // 67: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	74,  // 68: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	76,  // 69: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	90,  // 70: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	92,  // 71: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	94,  // 72: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	96,  // 73: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	81,  // 74: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	98,  // 75: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	99,  // 76: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	100, // 77: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	79,  // 78: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	80,  // 79: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	83,  // 80: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	85,  // 81: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	87,  // 82: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	89,  // 83: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 84: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 85: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 86: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 87: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 88: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 89: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
+	8,   // 90: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 91: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 92: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 93: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	15,  // 94: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	20,  // 95: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	20,  // 96: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	19,  // 97: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	22,  // 98: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	24,  // 99: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	26,  // 100: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	28,  // 101: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	30,  // 102: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	30,  // 103: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	30,  // 104: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	38,  // 105: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	40,  // 106: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	38,  // 107: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	38,  // 108: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	43,  // 109: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	43,  // 110: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	45,  // 111: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	38,  // 112: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	40,  // 113: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	38,  // 114: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	48,  // 115: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	50,  // 116: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	52,  // 117: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	33,  // 118: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	35,  // 119: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
+	54,  // 120: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	56,  // 121: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	54,  // 122: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	59,  // 123: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	61,  // 124: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	62,  // 125: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	65,  // 126: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	67,  // 127: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	69,  // 128: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	71,  // 129: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	73,  // 130: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	75,  // 131: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	77,  // 132: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	91,  // 133: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	93,  // 134: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	95,  // 135: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	97,  // 136: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	82,  // 137: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	78,  // 138: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	78,  // 139: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	101, // 140: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	78,  // 141: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	78,  // 142: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	84,  // 143: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	86,  // 144: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	88,  // 145: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	88,  // 146: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	84,  // [84:147] is the sub-list for method output_type
+	21,  // [21:84] is the sub-list for method input_type
+	21,  // [21:21] is the sub-list for extension type_name
+	21,  // [21:21] is the sub-list for extension extendee
+	0,   // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_hizo_proto_init() }
@@ -7209,23 +7592,24 @@ func file_hizov1_hizo_proto_init() {
 	file_hizov1_hizo_proto_msgTypes[14].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[15].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[16].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[28].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[30].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[36].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[37].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[41].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[42].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[52].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[53].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[62].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[86].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[17].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[31].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[33].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[39].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[40].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[44].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[45].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[55].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[56].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[65].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[89].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   110,
+			NumMessages:   116,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

@@ -594,6 +594,8 @@ var VaultService_ServiceDesc = grpc.ServiceDesc{
 
 const (
 	SecretService_Put_FullMethodName      = "/hizo.v1.SecretService/Put"
+	SecretService_Update_FullMethodName   = "/hizo.v1.SecretService/Update"
+	SecretService_Fields_FullMethodName   = "/hizo.v1.SecretService/Fields"
 	SecretService_Reveal_FullMethodName   = "/hizo.v1.SecretService/Reveal"
 	SecretService_Inject_FullMethodName   = "/hizo.v1.SecretService/Inject"
 	SecretService_List_FullMethodName     = "/hizo.v1.SecretService/List"
@@ -608,6 +610,11 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type SecretServiceClient interface {
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
+	// Update stores a new version that is made from an existing one. The other fields stay, and do not leave the cluster. It needs
+	// the right to put. It stores a version even if no value differs.
+	Update(ctx context.Context, in *UpdateRequest, opts ...grpc.CallOption) (*PutResponse, error)
+	// Fields names the fields of versions, and can say which values are equal. It returns no value.
+	Fields(ctx context.Context, in *FieldsRequest, opts ...grpc.CallOption) (*FieldsResponse, error)
 	// Reveal returns a value in the clear. Only the role SecurityEngineer may call it.
 	Reveal(ctx context.Context, in *RevealRequest, opts ...grpc.CallOption) (*RevealResponse, error)
 	// Inject returns values, encrypted to the public key of one execution. Users must run a pipeline for it. One call gets them all:
@@ -632,6 +639,26 @@ func (c *secretServiceClient) Put(ctx context.Context, in *PutRequest, opts ...g
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PutResponse)
 	err := c.cc.Invoke(ctx, SecretService_Put_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *secretServiceClient) Update(ctx context.Context, in *UpdateRequest, opts ...grpc.CallOption) (*PutResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PutResponse)
+	err := c.cc.Invoke(ctx, SecretService_Update_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *secretServiceClient) Fields(ctx context.Context, in *FieldsRequest, opts ...grpc.CallOption) (*FieldsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FieldsResponse)
+	err := c.cc.Invoke(ctx, SecretService_Fields_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -713,6 +740,11 @@ func (c *secretServiceClient) Destroy(ctx context.Context, in *ChangeVersionsReq
 // for forward compatibility.
 type SecretServiceServer interface {
 	Put(context.Context, *PutRequest) (*PutResponse, error)
+	// Update stores a new version that is made from an existing one. The other fields stay, and do not leave the cluster. It needs
+	// the right to put. It stores a version even if no value differs.
+	Update(context.Context, *UpdateRequest) (*PutResponse, error)
+	// Fields names the fields of versions, and can say which values are equal. It returns no value.
+	Fields(context.Context, *FieldsRequest) (*FieldsResponse, error)
 	// Reveal returns a value in the clear. Only the role SecurityEngineer may call it.
 	Reveal(context.Context, *RevealRequest) (*RevealResponse, error)
 	// Inject returns values, encrypted to the public key of one execution. Users must run a pipeline for it. One call gets them all:
@@ -735,6 +767,12 @@ type UnimplementedSecretServiceServer struct{}
 
 func (UnimplementedSecretServiceServer) Put(context.Context, *PutRequest) (*PutResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Put not implemented")
+}
+func (UnimplementedSecretServiceServer) Update(context.Context, *UpdateRequest) (*PutResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Update not implemented")
+}
+func (UnimplementedSecretServiceServer) Fields(context.Context, *FieldsRequest) (*FieldsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Fields not implemented")
 }
 func (UnimplementedSecretServiceServer) Reveal(context.Context, *RevealRequest) (*RevealResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Reveal not implemented")
@@ -792,6 +830,42 @@ func _SecretService_Put_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(SecretServiceServer).Put(ctx, req.(*PutRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SecretService_Update_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SecretServiceServer).Update(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SecretService_Update_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SecretServiceServer).Update(ctx, req.(*UpdateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SecretService_Fields_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FieldsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SecretServiceServer).Fields(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SecretService_Fields_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SecretServiceServer).Fields(ctx, req.(*FieldsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -932,6 +1006,14 @@ var SecretService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Put",
 			Handler:    _SecretService_Put_Handler,
+		},
+		{
+			MethodName: "Update",
+			Handler:    _SecretService_Update_Handler,
+		},
+		{
+			MethodName: "Fields",
+			Handler:    _SecretService_Fields_Handler,
 		},
 		{
 			MethodName: "Reveal",

@@ -77,6 +77,7 @@ const (
 const (
 	InfoLeaderID       = "leader_id"
 	InfoLeaderAddr     = "leader_addr"
+	InfoDroppedFields  = "dropped_fields" // names that a put would drop, as text for people
 	InfoCurrentVersion = "current_version"
 	InfoField          = "field"
 	InfoRetryAfter     = "retry_after_ms"

@@ -18,6 +18,17 @@ var examples = map[string][]string{
 		"hizo login --workload train --secret-id-file id --token-file train.token",
 	},
 	"token renew": {"hizo token renew --ttl 8h"},
+	"secret import": {
+		"hizo secret import ml/app .env --dry-run",
+		"hizo secret import ml/app .env",
+		"hizo secret import ml/app-prod - < .env",
+	},
+	"secret export": {"hizo secret export ml/app --dotenv", "hizo secret export --out ~/all-secrets.json"},
+	"secret set":    {"hizo secret set ml/app HF_TOKEN      # asks for the value"},
+	"secret diff": {
+		"hizo secret diff ml/app      # what the last version changed",
+		"hizo secret diff ml/app ml/app-prod",
+	},
 	"secret put": {
 		"hizo secret put ml/db password      # asks for the value",
 		"hizo secret put ml/db username=@user.txt password=@password.txt",

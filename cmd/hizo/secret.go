@@ -12,7 +12,15 @@ import (
 )
 
 type secretCmd struct {
-	Put      secretPutCmd      `cmd:"" help:"Store a new version of a secret."`
+	Import   secretImportCmd   `cmd:"" help:"Store the values of a .env, JSON or YAML file or of another tool's export, and give them to a pipeline."`
+	Export   secretExportCmd   `cmd:"" help:"Reveal a secret, a vault or everything, in a form that \"hizo secret import\" reads."`
+	Put      secretPutCmd      `cmd:"" help:"Store a new version of a secret, with all its fields."`
+	Set      secretSetCmd      `cmd:"" help:"Change or add fields. The other fields stay."`
+	Unset    secretUnsetCmd    `cmd:"" help:"Remove fields. The other fields stay."`
+	Edit     secretEditCmd     `cmd:"" help:"Change a secret in your editor. The file stays in memory."`
+	Rollback secretRollbackCmd `cmd:"" help:"Store an earlier version again, as the newest one."`
+	Fields   secretFieldsCmd   `cmd:"" help:"List the names of a secret's fields."`
+	Diff     secretDiffCmd     `cmd:"" help:"Show which fields differ between versions or environments, without their values."`
 	Get      secretGetCmd      `cmd:"" help:"Reveal a secret. Only SecurityEngineers may."`
 	List     secretListCmd     `cmd:"" help:"List the paths of a vault."`
 	Versions secretVersionsCmd `cmd:"" help:"List the versions of a secret."`
@@ -154,4 +162,82 @@ func versionList(versions []uint32) string {
 		return "version " + words[0]
 	}
 	return "versions " + strings.Join(words, ", ")
+}
+
+type secretUnsetCmd struct {
+	Secret secretName `arg:"" name:"vault/path" help:"The secret."`
+	Fields []string   `arg:"" name:"field" help:"Names of the fields. Earlier versions keep them."`
+	Cas    *uint32    `placeholder:"N" help:"Store only if the current version is N."`
+}
+
+func (c *secretUnsetCmd) Run(s *session, cl *client.Client) error {
+	put, err := cl.Secrets().Update(s.ctx, &hizov1.UpdateRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Unset: c.Fields, Cas: c.Cas})
+	return s.showStored(c.Secret, put, err)
+}
+
+type secretRollbackCmd struct {
+	Secret  secretName `arg:"" name:"vault/path" help:"The secret."`
+	Version uint32     `placeholder:"N" help:"The version to go back to (default: the previous one)."`
+}
+
+func (c *secretRollbackCmd) Run(s *session, cl *client.Client) error {
+	req := &hizov1.UpdateRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, FromVersion: c.Version}
+	if c.Version == 0 {
+		previous, current, err := s.lastVersions(cl, c.Secret)
+		if err != nil {
+			return err
+		}
+		req.FromVersion, req.Cas = previous, &current
+	}
+	put, err := cl.Secrets().Update(s.ctx, req)
+	if err == nil {
+		s.note("version %d has the fields and values of version %d", put.GetVersion(), req.GetFromVersion())
+	}
+	return s.showStored(c.Secret, put, err)
+}
+
+// lastVersions returns the numbers of the previous and the current version. It is an error if one of them is missing.
+func (s *session) lastVersions(cl *client.Client, secret secretName) (previous, current uint32, err error) {
+	v, err := cl.Secrets().Versions(s.ctx, &hizov1.VersionsRequest{Vault: secret.Vault, Path: secret.Path})
+	for _, item := range v.GetItems() {
+		switch item.GetStage() {
+		case "previous":
+			previous = item.GetVersion()
+		case "current":
+			current = item.GetVersion()
+		}
+	}
+	if err == nil && (previous == 0 || current == 0) {
+		err = fmt.Errorf("%s does not have both a current and a previous version: name one that `hizo secret versions %s` lists", secret, secret)
+	}
+	return previous, current, err
+}
+
+type secretFieldsCmd struct {
+	Secret  secretName `arg:"" name:"vault/path" help:"The secret."`
+	Version uint32     `placeholder:"N" help:"List the fields of this version instead of the current one."`
+}
+
+func (c *secretFieldsCmd) Run(s *session, cl *client.Client) error {
+	names, version, err := s.fieldNames(cl, c.Secret, c.Version)
+	if err != nil {
+		return err
+	}
+	t := table{head: []string{"FIELD"}}
+	for _, field := range names {
+		t.add(field)
+	}
+	return s.showValue(map[string]any{"version": version, "fields": names}, t)
+}
+
+// fieldNames returns the sorted names of a version's fields, and its number. Version 0 is the current one.
+func (s *session) fieldNames(cl *client.Client, secret secretName, version uint32) (names []string, found uint32, err error) {
+	got, err := cl.Secrets().Fields(s.ctx, &hizov1.FieldsRequest{Refs: []*hizov1.FieldsRequest_Ref{{Vault: secret.Vault, Path: secret.Path, Version: version}}})
+	if err != nil {
+		return nil, 0, err
+	}
+	for _, f := range got.GetFields() {
+		names = append(names, f.GetName())
+	}
+	return names, got.GetVersions()[0], nil
 }

@@ -2,7 +2,9 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 
 	"golang.org/x/term"
@@ -13,9 +15,10 @@ import (
 )
 
 type secretPutCmd struct {
-	Secret secretName `arg:"" name:"vault/path" help:"Where to store the secret."`
-	Fields []string   `arg:"" name:"field" help:"FIELD alone asks for the value without showing it; FIELD=- reads standard input; FIELD=@FILE reads a file; FIELD=VALUE takes the value from the command line, which your shell's history keeps."`
-	Cas    *uint32    `placeholder:"N" help:"Store only if the current version is N; 0: only if the secret does not exist."`
+	Secret  secretName `arg:"" name:"vault/path" help:"Where to store the secret."`
+	Fields  []string   `arg:"" name:"field" help:"FIELD alone asks for the value without showing it; FIELD=- reads standard input; FIELD=@FILE reads a file; FIELD=VALUE takes the value from the command line, which your shell's history keeps."`
+	Cas     *uint32    `placeholder:"N" help:"Store only if the current version is N; 0: only if the secret does not exist."`
+	Replace bool       `help:"Drop the fields of the current version that are not given here."`
 }
 
 func (c *secretPutCmd) Run(s *session, cl *client.Client) error {
@@ -24,8 +27,24 @@ func (c *secretPutCmd) Run(s *session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	put, err := cl.Secrets().Put(s.ctx, &hizov1.PutRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Fields: fields, Cas: c.Cas})
-	return s.showResult(put, err, table{rows: [][]string{{"stored", c.Secret.String()}, {"version", fmt.Sprint(put.GetVersion())}}})
+	req := &hizov1.PutRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Fields: fields, Cas: c.Cas, RefuseDrop: !c.Replace}
+	put, err := cl.Secrets().Put(s.ctx, req)
+	if e, ok := errors.AsType[*client.Error](err); ok && e.Metadata[hizov1.InfoDroppedFields] != "" && s.interactive() {
+		question := fmt.Sprintf("Drop %s from %s? `hizo secret set` would keep them.", e.Metadata[hizov1.InfoDroppedFields], c.Secret)
+		if err := s.confirm(question, false); err != nil {
+			return err
+		}
+		// The answer holds only for the version that the question was about. Without a number, 0 has the put refused.
+		current, _ := strconv.ParseUint(e.Metadata[hizov1.InfoCurrentVersion], 10, 32)
+		req.RefuseDrop, req.Cas = false, new(uint32(current))
+		put, err = cl.Secrets().Put(s.ctx, req)
+	}
+	return s.showStored(c.Secret, put, err)
+}
+
+// showStored shows the version that a call has stored, or returns the call's error.
+func (s *session) showStored(secret secretName, put *hizov1.PutResponse, err error) error {
+	return s.showResult(put, err, table{rows: [][]string{{"stored", secret.String()}, {"version", fmt.Sprint(put.GetVersion())}}})
 }
 
 func wipeFields(fields map[string][]byte) {

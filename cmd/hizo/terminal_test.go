@@ -114,6 +114,20 @@ func testTerminal(t *testing.T, c *apitest.Cluster) {
 			t.Errorf("exit code %d, output %q", code, out)
 		}
 	})
+	t.Run("put asks before it drops fields, and edit can ask", func(t *testing.T) {
+		c.Put("terminal", "drop", "old", "x")
+		for _, step := range []struct{ command, prompt, input, left string }{
+			{"put terminal/drop new=", "Drop old from terminal/drop?", "no\n", "old"},
+			{"put terminal/drop new=", "Drop old from terminal/drop?", "yes\n", "new"},
+			{"edit terminal/drop --prompt", "to remove: ", "-new third=\n", "third"},
+		} {
+			out, _ := onTerminal(t, hizoIn(t, asEngineer, strings.Fields("secret "+step.command)...), step.prompt, step.input)
+			got, err := c.Engineer.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "terminal", Path: "drop"})
+			if _, ok := got.GetFields()[step.left]; !ok || len(got.GetFields()) != 1 {
+				t.Errorf("%v: %v, %v, output %q", step, got, err, out)
+			}
+		}
+	})
 	t.Run("a terminal is no pipe", func(t *testing.T) {
 		out, code := onTerminal(t, hizoIn(t, asEngineer, "secret", "put", "terminal/typed", "password=-"), "", "")
 		if code == 0 || !strings.Contains(out, "asked without echo") {

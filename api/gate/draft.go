@@ -1,0 +1,93 @@
+package gate
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Draft is a stored version on its way to become a new version of the same secret. No record has released its values, so they
+// leave the draft only as ciphertext.
+type Draft struct {
+	From fsm.Ref // with the number of the version
+
+	view   View
+	value  map[string]secret.Bytes
+	asJSON []string
+}
+
+// Draft opens a version, and makes the decision depend on its secret. The error has the reason NOT_FOUND, DELETED or DESTROYED
+// if the version can't be read. Call Wipe in the end.
+func (r *Round) Draft(ref fsm.Ref) (*Draft, error) {
+	r.DependOn(fsm.ObjSecret(ref.Vault, ref.Path))
+	head, ok := r.Store.Secret(ref.Vault, ref.Path)
+	if !ok {
+		return nil, apierror.NotFound("there is no secret %s/%s: check the name, or create it with `hizo secret put`", ref.Vault, ref.Path)
+	}
+	ref.Version = cmp.Or(ref.Version, head.Current)
+	versions := r.Store.Versions(ref.Vault, ref.Path)
+	i := slices.IndexFunc(versions, func(v fsm.Version) bool { return v.Number == ref.Version })
+	data, ok := r.Store.VersionData(ref.Vault, ref.Path, ref.Version)
+	switch {
+	case i < 0 || versions[i].Stage == fsm.StagePending:
+		return nil, apierror.New(hizov1.ReasonNotFound)
+	case !ok:
+		return nil, apierror.New(hizov1.ReasonDestroyed)
+	case versions[i].Deleted != 0:
+		return nil, apierror.New(hizov1.ReasonDeleted)
+	}
+	value, err := envelope.OpenValue(r.Keys, r.place(ref.Vault, ref.Path, ref.Version), envelope.Sealed(data.Data))
+	if err != nil {
+		return nil, err
+	}
+	return &Draft{From: ref, view: r.View, value: value, asJSON: envelope.TakeJSONMarks(value)}, nil
+}
+
+// Fields returns the sorted names of the fields.
+func (d *Draft) Fields() []string { return slices.Sorted(maps.Keys(d.value)) }
+
+// Size returns the bytes of all names and values.
+func (d *Draft) Size() (n int) {
+	for field, b := range d.value {
+		n += len(field) + b.Len()
+	}
+	return n
+}
+
+// Set gives a field a copy of a value.
+func (d *Draft) Set(field string, value []byte, isJSON bool) {
+	d.Unset(field)
+	d.value[field] = secret.Copy(value)
+	if isJSON {
+		d.asJSON = append(d.asJSON, field)
+	}
+}
+
+// Unset removes a field, and reports whether it was there.
+func (d *Draft) Unset(field string) bool {
+	old, ok := d.value[field]
+	if ok {
+		old.Wipe()
+		delete(d.value, field)
+		d.asJSON = slices.DeleteFunc(d.asJSON, func(f string) bool { return f == field })
+	}
+	return ok
+}
+
+// Encrypt encrypts the draft for another version of its secret.
+func (d *Draft) Encrypt(vault fsm.Vault, version uint32) (fsm.EncryptedValue, error) {
+	marked := maps.Clone(d.value)
+	for _, field := range d.asJSON {
+		marked[envelope.JSONMark(field)] = secret.New(nil)
+	}
+	return d.view.Encrypt(vault, d.From.Path, version, marked)
+}
+
+// Wipe overwrites the values.
+func (d *Draft) Wipe() { envelope.WipeValue(d.value) }

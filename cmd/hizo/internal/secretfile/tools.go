@@ -1,0 +1,193 @@
+package secretfile
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// recognise names the tool that has written a JSON document, or returns "" for plain names and values.
+func recognise(doc []byte) string {
+	var list []json.RawMessage
+	var computed map[string]struct{ Computed json.RawMessage }
+	switch {
+	case has(doc, "$secrets"):
+		return "Hizo"
+	case has(doc, "request_id", "lease_duration", "data"):
+		return "Vault"
+	case has(doc, "ARN", "SecretString"), has(doc, "ARN", "SecretBinary"), has(doc, "SecretValues"):
+		return "AWS Secrets Manager"
+	case has(doc, "title", "category", "fields"):
+		return "1Password"
+	case json.Unmarshal(doc, &list) == nil && len(list) > 0 && has(list[0], "key", "value"):
+		return "Infisical"
+	case json.Unmarshal(doc, &computed) == nil && len(computed) > 0:
+		for _, v := range computed {
+			if v.Computed == nil {
+				return ""
+			}
+		}
+		return "Doppler"
+	}
+	return ""
+}
+
+// export reads one document of a tool. If the file has several, secrets that have a name get it as their path.
+func (f *File) export(tool string, doc []byte, several bool) error {
+	switch tool {
+	case "Hizo":
+		return members(doc, func(_ string, secrets json.RawMessage) error {
+			return members(secrets, func(path string, secret json.RawMessage) error { return f.object(path, secret) })
+		})
+	case "Vault":
+		return f.vault(doc)
+	case "AWS Secrets Manager":
+		return f.aws(doc, several)
+	case "1Password":
+		return f.onePassword(doc, several)
+	case "Infisical":
+		return f.infisical(doc)
+	case "Doppler":
+		return f.doppler(doc)
+	}
+	return f.object("", doc)
+}
+
+// vault reads `vault kv get -format=json`. Version 2 of the engine has the fields one level deeper than version 1.
+func (f *File) vault(doc []byte) error {
+	var outer, inner struct{ Data, Metadata json.RawMessage }
+	if err := decode(doc, &outer); err != nil {
+		return err
+	}
+	if decode(outer.Data, &inner) != nil || !has(inner.Metadata, "version", "created_time") {
+		return f.object("", outer.Data)
+	}
+	if !has(inner.Data) {
+		return errors.New("this version is deleted in Vault: export another one")
+	}
+	return f.object("", inner.Data)
+}
+
+// doppler reads `doppler secrets --json`. `doppler secrets download` writes plain names and values.
+func (f *File) doppler(doc []byte) error {
+	return members(doc, func(field string, raw json.RawMessage) error {
+		var v struct{ Computed *string }
+		if err := decode(raw, &v); err != nil {
+			return err
+		}
+		if v.Computed == nil {
+			return fmt.Errorf("the export lacks the value of %s: export it with a token that may read restricted secrets", field)
+		}
+		return f.add("", field, []byte(*v.Computed), false)
+	})
+}
+
+// infisical reads `infisical export --format=json`.
+func (f *File) infisical(doc []byte) error {
+	var list []struct{ Key, Value string }
+	err := decode(doc, &list)
+	for _, v := range list {
+		err = cmp.Or(err, f.add("", v.Key, []byte(v.Value), false))
+	}
+	return err
+}
+
+// aws reads `aws secretsmanager get-secret-value` and `batch-get-secret-value`.
+func (f *File) aws(doc []byte, several bool) error {
+	var v struct {
+		Name, SecretString, NextToken string
+		SecretBinary                  []byte
+		SecretValues, Errors          []json.RawMessage
+	}
+	err := decode(doc, &v)
+	switch {
+	case err != nil:
+		return err
+	case len(v.Errors) > 0:
+		return errors.New("AWS could not export all secrets: see Errors in the file")
+	case v.SecretValues != nil:
+		if v.NextToken != "" {
+			f.Notes = append(f.Notes, "AWS has more secrets than this page: export the others with --next-token")
+		}
+		for _, one := range v.SecretValues {
+			err = cmp.Or(err, f.aws(one, true))
+		}
+		return err
+	}
+	path, err := f.pathOf(v.Name, several)
+	switch {
+	case err != nil:
+		return err
+	case v.SecretBinary != nil:
+		return f.add(path, "value", v.SecretBinary, false)
+	case has([]byte(v.SecretString)):
+		return f.object(path, []byte(v.SecretString))
+	}
+	return f.add(path, "value", []byte(v.SecretString), false)
+}
+
+// onePassword reads `op item get --format json`.
+func (f *File) onePassword(doc []byte, several bool) error {
+	var item struct {
+		Title  string
+		Files  []struct{}
+		Fields []struct {
+			ID, Label string
+			Value     *string // absent in the unused fields of an item's template
+			Section   struct{ Label string }
+		}
+	}
+	if err := decode(doc, &item); err != nil {
+		return err
+	}
+	if len(item.Files) > 0 {
+		f.Notes = append(f.Notes, fmt.Sprintf("the files attached to %q are not in the export", item.Title))
+	}
+	labels := map[string]int{}
+	for _, v := range item.Fields {
+		if v.Value != nil {
+			labels[v.Label]++
+		}
+	}
+	path, err := f.pathOf(item.Title, several)
+	for _, v := range item.Fields {
+		label := cmp.Or(v.Label, v.ID)
+		if v.Value == nil {
+			continue
+		}
+		if labels[v.Label] > 1 && v.Section.Label != "" {
+			label = v.Section.Label + " " + label
+		}
+		err = cmp.Or(err, f.add(path, f.rename(label, notInVariable), []byte(*v.Value), false))
+	}
+	return err
+}
+
+var (
+	notInVariable = regexp.MustCompile(`\W+`)
+	notInPath     = regexp.MustCompile(`[^\pL\pN/_.+=:,-]+`)
+)
+
+// pathOf returns the path of a secret that has a name in another tool.
+func (f *File) pathOf(title string, several bool) (string, error) {
+	if !several {
+		return "", nil
+	}
+	path := f.rename(strings.Trim(title, "/"), notInPath)
+	if _, twice := f.Secrets[path]; twice {
+		return "", fmt.Errorf("two secrets would have the path %s: import them one by one", path)
+	}
+	return path, nil
+}
+
+// rename replaces the characters of a name that Hizo can't use, and says so.
+func (f *File) rename(old string, unusable *regexp.Regexp) string {
+	renamed := unusable.ReplaceAllString(old, "_")
+	if renamed != old {
+		f.Notes = append(f.Notes, fmt.Sprintf("%q gets the name %s", old, renamed))
+	}
+	return renamed
+}
