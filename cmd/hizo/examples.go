@@ -21,7 +21,7 @@ var examples = map[string][]string{
 	"secret import": {
 		"hizo secret import ml/app .env --dry-run",
 		"hizo secret import ml/app .env",
-		"hizo secret import ml/app-prod - < .env",
+		"hizo secret import ml/app-prod .env",
 	},
 	"secret export": {"hizo secret export ml/app --dotenv", "hizo secret export --out ~/all-secrets.json"},
 	"secret set":    {"hizo secret set ml/app HF_TOKEN      # asks for the value"},

@@ -180,7 +180,7 @@ func (r *devReport) ready(c *devCluster, dir *devDir) {
 		fmt.Fprintf(&b, "  %s   clients %s   peers %s   process %-7d log %s\n",
 			n.Name, n.Clients, n.Peers, n.pid(), filepath.Join(dir.shown, "nodes", n.number(), "log"))
 	}
-	fmt.Fprintf(&b, "\nIn another terminal:\n\n  . %s\n  hizo whoami\n  hizo vault create ml && echo -n s3cret | hizo secret put ml/db password=-\n",
+	fmt.Fprintf(&b, "\nIn another terminal:\n\n  . %s\n  hizo whoami\n  hizo secret import ml/app .env\n",
 		shellWord(filepath.Join(dir.shown, "env")))
 	fmt.Fprintf(&b, "\nCtrl-C stops the cluster. The same command starts it again with its data.\n")
 	r.mu.Lock()
