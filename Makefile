@@ -93,6 +93,11 @@ test-dist: dist ## Check that another clone gives the same release, and install 
 	@tools/install-deps.sh --require mandoc python3
 	PGO='$(PGO)' deploy/release/test.sh
 
+.PHONY: test-slurm
+test-slurm: ## Run docs/slurm.md on Debian's Slurm with two nodes (root); about a minute
+	@tools/install-deps.sh --require slurm-wlm munge postgresql
+	$(GO) test -vet=off ./cmd/hizo -run '^TestSlurm$$' -slurm -count=1 -v
+
 .PHONY: test-compose
 test-compose: build ## Test the cluster in containers of deploy/compose (root; installs podman); under two minutes
 	@tools/install-deps.sh --require softhsm2 debootstrap podman runc podman-compose netavark aardvark-dns iptables

@@ -123,7 +123,7 @@ func (s *auditService) Search(ctx context.Context, req *hizov1.SearchRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	for _, text := range []string{req.GetPrincipal(), req.GetResource(), req.GetAction(), req.GetDecision()} {
+	for _, text := range []string{req.GetPrincipal(), req.GetResource(), req.GetAction(), req.GetDecision(), req.GetClaim()} {
 		if len(text) > name.MaxVault+1+name.MaxPath {
 			return nil, apierror.Invalid("filter", "no record has so long a text")
 		}
@@ -183,7 +183,7 @@ func (s *auditService) searchPage(a *gate.Answer, req *hizov1.SearchRequest, lim
 			if err != nil {
 				return nil, err
 			}
-			if matches(req, &rec) {
+			if matches(req, &rec) && hasClaim(a, rec, req.GetClaim()) {
 				shown := s.record(a, rec)
 				if !page.take(proto.Size(shown)) {
 					out.NextBefore = rec.Seq + 1
@@ -198,6 +198,17 @@ func (s *auditService) searchPage(a *gate.Answer, req *hizov1.SearchRequest, lim
 		}
 	}
 	return out, nil
+}
+
+// hasClaim reports whether a record shows a claim, given as NAME=VALUE. Every record has the claim "".
+func hasClaim(a *gate.Answer, rec fsm.AuditRecord, claim string) bool {
+	if claim == "" {
+		return true
+	}
+	key, want, _ := strings.Cut(claim, "=")
+	part, err := a.ReadPrivate(rec)
+	have, ok := part.Claims["claim."+key]
+	return err == nil && ok && have == want
 }
 
 func matches(req *hizov1.SearchRequest, rec *fsm.AuditRecord) bool {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth/federation"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
@@ -171,6 +172,13 @@ func (w *leaseWish) open(ctx context.Context, r *gate.Round, req *hizov1.IssueLe
 	l := fsm.Lease{
 		Vault: m.role.Vault, Role: m.role.Name, Revision: m.role.Revision, Server: m.role.Server, Principal: r.Caller.Name, Pipeline: w.pipeline,
 		Issued: r.Now, Expires: r.Now + ttl, MaxExpires: r.Now + m.role.MaxTTL, AdminVersion: m.admin.Version,
+	}
+	if r.Store.Level() >= fsm.LeaseLoginLevel {
+		token, ok := r.Store.Token(r.Caller.TokenHash[:])
+		if !ok {
+			return m, gate.ErrSuperseded
+		}
+		l.Login, l.Claims = fsm.LoginScope(token), token.Claims
 	}
 	rand.Read(l.ID[:])
 	l.Username, m.password = lease.NewUser(l.ID)
@@ -372,6 +380,6 @@ func leaseOf(l fsm.Lease) *hizov1.Lease {
 		Id: fsm.LeaseText(l.ID), Vault: l.Vault, Role: l.Role, Principal: l.Principal, Pipeline: l.Pipeline,
 		Username: l.Username, State: leaseStates[l.State], IssuedUnix: l.Issued / 1000, ExpiresUnix: l.Expires / 1000,
 		MaxExpiresUnix: l.MaxExpires / 1000, Server: l.Server, AdminVersion: l.AdminVersion, Tries: l.Tries,
-		NextTryUnix: l.NextTry / 1000, LastError: l.LastError,
+		NextTryUnix: l.NextTry / 1000, LastError: l.LastError, Login: l.Login, Claims: federation.Facts(l.Claims),
 	}
 }

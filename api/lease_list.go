@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
@@ -18,16 +19,16 @@ type leaseSelection struct {
 	subject  gate.Subject
 }
 
-// selectLeases reads one of the three selectors. Callers need no role to select their own identity.
-func selectLeases(action policy.Action, role, pipeline, identity string) (leaseSelection, error) {
+// selectLeases reads one of the four selectors. Callers need no role to select their own identity.
+func selectLeases(action policy.Action, role, pipeline, identity, claim string) (leaseSelection, error) {
 	given := 0
-	for _, v := range []string{role, pipeline, identity} {
+	for _, v := range []string{role, pipeline, identity, claim} {
 		if v != "" {
 			given++
 		}
 	}
 	if given > 1 {
-		return leaseSelection{}, apierror.Invalid("role", "name a role, a pipeline or an identity: one of them")
+		return leaseSelection{}, apierror.Invalid("role", "name a role, a pipeline, an identity or a claim: one of them")
 	}
 	sel := leaseSelection{subject: gate.OnSystem(action)}
 	switch {
@@ -41,6 +42,12 @@ func selectLeases(action policy.Action, role, pipeline, identity string) (leaseS
 			return sel, err
 		}
 		sel.of, sel.name, sel.subject.Name, sel.subject.Detail = fsm.LeasesOfPipeline, pipeline, pipeline, "leases of the pipeline"
+	case claim != "":
+		key, value, ok := strings.Cut(claim, "=")
+		if !ok || key == "" {
+			return sel, apierror.Invalid("claim", "a claim is NAME=VALUE, such as slurm.job=42")
+		}
+		sel.of, sel.name, sel.subject.Detail = fsm.LeasesOfClaim, fsm.ClaimScope(fsm.Claim{Name: key, Value: value}), "leases of a claim"
 	case identity != "":
 		p, err := name.ParsePrincipal(identity)
 		if err != nil {
@@ -51,9 +58,9 @@ func selectLeases(action policy.Action, role, pipeline, identity string) (leaseS
 	return sel, nil
 }
 
-// List lists leases by role, pipeline or identity, or all.
+// List lists leases by role, pipeline, identity or claim, or all.
 func (s *leaseService) List(ctx context.Context, req *hizov1.ListLeasesRequest) (*hizov1.ListLeasesResponse, error) {
-	sel, err := selectLeases(policy.LeaseList, req.GetRole(), req.GetPipeline(), req.GetIdentity())
+	sel, err := selectLeases(policy.LeaseList, req.GetRole(), req.GetPipeline(), req.GetIdentity(), req.GetClaim())
 	if err != nil {
 		return nil, err
 	}

@@ -19,24 +19,23 @@ func (s *leaseService) Revoke(ctx context.Context, req *hizov1.RevokeLeasesReque
 		ForLeaseHolders: true,
 		Mutation:        req, Body: func(*gate.Round) (fsm.Body, error) { return body, nil },
 	}
-	if req.GetId() != "" {
-		if req.GetRole() != "" || req.GetPipeline() != "" || req.GetIdentity() != "" {
-			return nil, apierror.Invalid("id", "name one lease, or a role, a pipeline or an identity")
-		}
-		var err error
+	sel, err := selectLeases(policy.LeaseRevoke, req.GetRole(), req.GetPipeline(), req.GetIdentity(), req.GetClaim())
+	if err != nil {
+		return nil, err
+	}
+	switch one, many, own := req.GetId() != "", sel.of != "", req.GetOwnLogin(); {
+	case one && !many && !own:
 		if body.ID, err = leaseID(req.GetId()); err != nil {
 			return nil, err
 		}
 		c.Prepare = func(r *gate.Round) error { return onLease(r, policy.LeaseRevoke, body.ID) }
-	} else {
-		sel, err := selectLeases(policy.LeaseRevoke, req.GetRole(), req.GetPipeline(), req.GetIdentity())
-		if err != nil {
-			return nil, err
-		}
-		if sel.of == "" {
-			return nil, apierror.Invalid("id", "say which leases: one by its id, or those of a role, a pipeline or an identity")
-		}
+	case many && !one && !own:
 		body.Of, body.Name, c.Subjects = sel.of, sel.name, []gate.Subject{sel.subject}
+		c.Reason = shorten(req.GetClaim(), maxShown) // claims belong into the private part of a record
+	case own && !one && !many:
+		c.Self, c.Detail, c.Body = policy.LeaseRevoke, "leases of the login", revokeOwnLeases
+	default:
+		return nil, apierror.Invalid("id", "say which leases: one by its id, or those of a role, a pipeline, an identity, a claim or your login")
 	}
 	if _, err := s.gate.Do(ctx, c); err != nil {
 		if e, ok := errors.AsType[*apierror.Error](err); ok && e.Reason == hizov1.ReasonNotFound && req.GetId() != "" {
@@ -45,4 +44,12 @@ func (s *leaseService) Revoke(ctx context.Context, req *hizov1.RevokeLeasesReque
 		return nil, err
 	}
 	return &hizov1.RevokeLeasesResponse{}, nil
+}
+
+func revokeOwnLeases(r *gate.Round) (fsm.Body, error) {
+	token, ok := r.Store.Token(r.Caller.TokenHash[:])
+	if !ok {
+		return nil, gate.ErrSuperseded
+	}
+	return &fsm.LeaseRevoke{Of: fsm.LeasesOfLogin, Name: fsm.LoginScope(token)}, nil
 }

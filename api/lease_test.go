@@ -194,6 +194,7 @@ func TestLeases(t *testing.T) {
 		test func(*testing.T, *leases)
 	}{
 		{"rights", leaseTakesARight}, {"outlive their admin", leasesOutliveTheirAdmin}, {"a user that stays", leaseUserWithObjects},
+		{"of one job", leasesOfOneJob},
 		{"over before it is released", leaseOverBeforeItsRelease}, {"one run", leaseIsAUserForOneRun}, {"end with their identity", leasesEndWithTheirIdentity},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -64,6 +64,9 @@ type grown interface {
 
 // bodySince is the feature level that the content of a body needs.
 func bodySince(body Body) uint32 {
+	if usesLeaseLogins(body) {
+		return LeaseLoginLevel
+	}
 	if join, ok := body.(*MemberJoin); ok { // every member has to be able to check the signatures of the new one
 		if _, algorithm, err := identity.Parse(join.Member.Key); err == nil {
 			return algorithm.Level

@@ -25,7 +25,7 @@ var firstNames = map[string]string{
 
 // laterFields are fields that the first release does not have. While they are empty, the lines of the first release stay as they
 // are. Forms that have them get a line of their own.
-var laterFields = map[string]bool{"Login.Again": true, "storedToken.LeasesUntil": true, "Pipeline.Confirmed": true, "Rotation.Reset": true}
+var laterFields = map[string]bool{"Login.Again": true, "storedToken.LeasesUntil": true, "Pipeline.Confirmed": true, "Rotation.Reset": true, "Lease.Login": true, "Lease.Claims": true}
 
 // fill sets every field below v to a value that is not zero and differs from that of its neighbours.
 func fill(v reflect.Value, path string, n *int) {
@@ -120,6 +120,11 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 		fill(reflect.ValueOf(o), "", &n)
 		add("object/"+name, encodeObject(o), o, func(b []byte) (any, error) { return decodeObject(name, b) })
 	}
+	leased := filled(&Lease{})
+	leased.Login, leased.Claims = "Login", []Claim{{Name: "Name", Value: "Value"}}
+	add("object/lease/login", encodeObject(leased), leased, func(b []byte) (any, error) { return decodeObject("lease/x", b) })
+	add("mac/lease/login", leased.MACBody(), nil, nil)
+	add("scope/claim", []byte(ClaimScope(leased.Claims[0])), nil, nil)
 	leaf := *filled(&AuditRecord{})
 	add("leaf", leaf.LeafBytes(), leaf, func(b []byte) (any, error) { return ParseLeaf(b) })
 	add("position", Position{1, 2, 3}.encode(), nil, nil)

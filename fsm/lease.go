@@ -22,7 +22,7 @@ import "time"
 //	leasedue/TIME ID             finds creating and active leases by the time at which they end
 //	leasequeue/SERVER 0 TIME ID  finds revoking leases by server and next try, so that a server that is down delays its own only
 //	leasedead/ID                 finds dead leases
-//	leaseof/SCOPE 0 INDEX ID     finds leases by role, principal and pipeline, in the order in which they were made
+//	leaseof/SCOPE 0 INDEX ID     finds leases by role, principal, pipeline, login and claim, in the order in which they were made
 //	leasemark/SCOPE              leaseMark: revokes all leases of a scope, until LeaseSweep has reached each of them
 
 // Limits of leases. They are replicated behaviour, as those in limits.go.
@@ -106,7 +106,24 @@ type Lease struct {
 	NextTry   int64
 	LastError string
 	Changed   uint64
+
+	// From feature level 4 on.
+	Login  string  // names the login that asked for the lease; see LoginScope
+	Claims []Claim // that this login keeps, sorted
 }
+
+// firstForm implements grown.
+func (l *Lease) firstForm() any {
+	if l.namesLogin() {
+		return nil
+	}
+	return []any{
+		l.ID, l.Vault, l.Role, l.Revision, l.Server, l.Principal, l.Pipeline, l.Username, l.Issued, l.Expires, l.MaxExpires, l.AdminVersion, l.MAC,
+		l.State, l.Created, l.Deadline, l.Confirmed, l.Drops, l.Tries, l.NextTry, l.LastError, l.Changed,
+	}
+}
+
+func (l *Lease) namesLogin() bool { return l.Login != "" || len(l.Claims) > 0 }
 
 func (o *Lease) changed() uint64 { return o.Changed }
 
@@ -119,6 +136,14 @@ type LeaseRoleDelete struct{ Vault, Name string }
 // LeaseCreate opens a lease. A retry with the same request id revokes the first lease and opens another. The password of the
 // first may have been lost, and a call that is still under way could change the password of a user that both share.
 type LeaseCreate struct{ Lease Lease }
+
+// firstForm implements grown.
+func (b *LeaseCreate) firstForm() any {
+	if l := b.Lease.firstForm(); l != nil {
+		return []any{l}
+	}
+	return nil
+}
 
 // LeaseActivate lets the password be handed out. It is refused once the lease is being revoked.
 type LeaseActivate struct{ ID [16]byte }
@@ -149,6 +174,12 @@ func (l *Lease) scopes() []string {
 			scopes = append(scopes, leaseScope(leasesOfPipelineUser, l.Pipeline+"/"+l.Principal))
 		}
 	}
+	if l.Login != "" {
+		scopes = append(scopes, leaseScope(LeasesOfLogin, l.Login))
+	}
+	for _, c := range l.Claims {
+		scopes = append(scopes, leaseScope(LeasesOfClaim, ClaimScope(c)))
+	}
 	return scopes
 }
 
@@ -167,7 +198,11 @@ func (Lease) MACDomain() string { return "hizo/mac/lease/1" }
 
 // MACBody covers everything that Apply does not set.
 func (l Lease) MACBody() []byte {
-	return tuple(nil).bytes(l.ID[:]).text(l.Vault).text(l.Role).bytes(l.Revision[:]).text(l.Server).text(l.Principal).
+	body := tuple(nil).bytes(l.ID[:]).text(l.Vault).text(l.Role).bytes(l.Revision[:]).text(l.Server).text(l.Principal).
 		text(l.Pipeline).text(l.Username).number(uint64(l.Issued)).number(uint64(l.Expires)).
 		number(uint64(l.MaxExpires)).number(uint64(l.AdminVersion))
+	if l.namesLogin() {
+		body = body.text(l.Login).claims(l.Claims)
+	}
+	return body
 }

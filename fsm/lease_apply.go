@@ -58,7 +58,7 @@ func (b *LeaseRoleDelete) apply(t *tx) outcome {
 func (b *LeaseCreate) apply(t *tx) outcome {
 	l := b.Lease
 	if l.ID == [16]byte{} || !isSegment(l.Vault) || !isSegment(l.Role) || !isPath(l.Username) || !isIdentity(l.Principal) ||
-		l.Principal != t.cmd.Principal || l.Pipeline != "" && !isPath(l.Pipeline) || l.MaxExpires < l.Expires {
+		l.Principal != t.cmd.Principal || l.Pipeline != "" && !isPath(l.Pipeline) || l.Login != "" && !isPath(l.Login) || l.MaxExpires < l.Expires {
 		return refuse(CodeInvalid)
 	}
 	if l.Expires <= t.time {

@@ -1,7 +1,9 @@
 package fsm
 
 import (
+	"crypto/sha256"
 	"encoding/binary"
+	"encoding/hex"
 	"math"
 	"slices"
 	"strings"
@@ -14,9 +16,42 @@ const (
 	LeasesOfPrincipal = "principal" // workload/NAME or user/NAME
 	LeasesOfPipeline  = "pipeline"  // VAULT/NAME
 	LeasesOfAdmin     = "admin"     // VAULT/PATH of the secret that made the users; for revocation only
+	LeasesOfLogin     = "login"     // see LoginScope
+	LeasesOfClaim     = "claim"     // see ClaimScope
 
 	leasesOfPipelineUser = "pipelineuser" // VAULT/NAME/user/NAME; people have leases from feature level 4 on
 )
+
+// LeaseLoginLevel is the feature level from which on a lease names its login and that login's claims.
+const LeaseLoginLevel = 4
+
+// LoginScope names a login for LeasesOfLogin. A job logs in again and again by its identity provider. So all such logins of one
+// principal with the same issuer and claims have the same name. Every other login has a name of its own.
+func LoginScope(t Token) string {
+	if t.Issuer != "" {
+		return scopeHash(tuple(nil).text(t.Principal).text(t.Issuer).claims(t.Claims))
+	}
+	return scopeHash(tuple(nil).bytes(t.Hash))
+}
+
+// ClaimScope names a claim for LeasesOfClaim. It is a hash, because a claim may be longer than the name of an object.
+func ClaimScope(c Claim) string { return scopeHash(tuple(nil).text(c.Name).text(c.Value)) }
+
+func scopeHash(t tuple) string {
+	sum := sha256.Sum256(t)
+	return hex.EncodeToString(sum[:16])
+}
+
+// usesLeaseLogins reports whether a body needs LeaseLoginLevel.
+func usesLeaseLogins(body Body) bool {
+	switch b := body.(type) {
+	case *LeaseCreate:
+		return b.Lease.namesLogin()
+	case *LeaseRevoke:
+		return b.Of == LeasesOfLogin || b.Of == LeasesOfClaim
+	}
+	return false
+}
 
 func leaseScope(kind, name string) string { return kind + "/" + name }
 
@@ -125,7 +160,7 @@ func (b *LeaseRevoke) apply(t *tx) outcome {
 		return refuse(CodeInvalid)
 	}
 	switch b.Of {
-	case LeasesOfRole, LeasesOfPipeline:
+	case LeasesOfRole, LeasesOfPipeline, LeasesOfLogin, LeasesOfClaim:
 		t.revokeLeases(b.Of, b.Name)
 	case LeasesOfPrincipal:
 		if !isIdentity(b.Name) {

@@ -93,11 +93,12 @@ fi
 if command -v systemctl >/dev/null; then
   for package in "${missing[@]}"; do
     case $package in
-      postgresql | pgbouncer | redis-server | prometheus | slapd | rabbitmq-server | jupyterhub) unit=$package ;;
+      postgresql | pgbouncer | redis-server | prometheus | slapd | rabbitmq-server | jupyterhub | munge) unit=$package ;;
       etcd-server) unit=etcd ;;
+      slurm-wlm) unit='slurmctld slurmd' ;;
       mariadb-server) unit=mariadb ;;
       *) continue ;;
     esac
-    "${as_root[@]}" systemctl --quiet disable "$unit" >/dev/null 2>&1 || true # systemd may not be running
+    "${as_root[@]}" systemctl --quiet disable $unit >/dev/null 2>&1 || true # systemd may not be running
   done
 fi

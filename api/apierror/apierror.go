@@ -125,7 +125,7 @@ var reasons = map[string]reason{
 		codes: []fsm.Code{fsm.CodeExpired},
 	},
 	hizov1.ReasonUsed: {
-		code: codes.FailedPrecondition, next: "the one-time credential was used before: ask for a new one, and find out who used it",
+		code: codes.FailedPrecondition, next: "the one-time credential was used before: ask for a new one, and find out who used it. A job that was requeued, or an array of jobs, can't use one: let it log in by a token (docs/slurm.md)",
 		codes: []fsm.Code{fsm.CodeUsed},
 	},
 	hizov1.ReasonInvalid: {

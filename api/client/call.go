@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -28,7 +29,9 @@ func WithRequestID(ctx context.Context, id string) context.Context {
 
 // invoke gets one answer, in as many attempts as that takes.
 func (c *Client) invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
-	if _, ok := ctx.Deadline(); !ok {
+	caller := ctx
+	_, bounded := ctx.Deadline()
+	if !bounded {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.cfg.Timeout)
 		defer cancel()
@@ -51,6 +54,11 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 			c.setLeader(k.current)
 			c.reserve(k.current)
 			return nil
+		}
+		if wait, ok := k.turn(fromStatus(err, k.current)); ok && !bounded && time.Since(k.started)+wait < c.cfg.LoginQueue {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(caller, wait+c.cfg.Timeout)
+			defer cancel()
 		}
 		if err := k.failed(ctx, sent, err); err != nil {
 			return err
@@ -302,7 +310,8 @@ func (k *call) failed(ctx context.Context, sent bool, err error) error {
 		k.follow(e.Metadata[hizov1.InfoLeaderAddr])
 	case again:
 		wait := e.retryAfter()
-		if deadline, ok := ctx.Deadline(); wait > k.c.cfg.BackoffMax || ok && time.Until(deadline) <= wait {
+		_, queued := k.turn(e)
+		if deadline, ok := ctx.Deadline(); wait > k.c.cfg.BackoffMax && !queued || ok && time.Until(deadline) <= wait {
 			return k.decided(e) // report the long wait instead of waiting silently
 		}
 		k.wait, k.headless = max(k.wait, wait), nil
@@ -323,6 +332,13 @@ func (k *call) failed(ctx context.Context, sent bool, err error) error {
 	k.log(ctx, addr, e.Reason, e.Code.String())
 	return nil
 }
+
+// turn reports whether an answer tells the login of a machine to wait for its turn, and for how long.
+func (k *call) turn(e *Error) (time.Duration, bool) {
+	return e.retryAfter(), e.Reason == hizov1.ReasonRateLimited && isLogin(k.method) && k.method != hizov1.AuthService_Login_FullMethodName
+}
+
+func isLogin(method string) bool { return strings.HasPrefix(method, "/hizo.v1.AuthService/Login") }
 
 // notSent handles an attempt whose request was certainly not sent.
 func (k *call) notSent(ctx context.Context, addr string, err error) error {

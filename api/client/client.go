@@ -53,6 +53,9 @@ type Config struct {
 	Patience time.Duration
 	// BackoffBase and BackoffMax bound the pauses between rounds over all addresses.
 	BackoffBase, BackoffMax time.Duration
+	// LoginQueue is how long a login without a password goes on beyond Timeout while the cluster tells it to wait for its turn.
+	// It does not extend the deadline of a context.
+	LoginQueue time.Duration
 	// Notice gets texts that the cluster has for the owner of the token. The same text comes with every answer.
 	Notice func(text string)
 	// Sending is called with the full name of the method just before a request goes to a node. Streams, which only read, are left out.

@@ -56,6 +56,9 @@ type UnknownOutcomeError struct {
 }
 
 func (e *UnknownOutcomeError) Error() string {
+	if isLogin(e.Method) { // there is nothing to check: nobody has the token
+		return fmt.Sprintf("the login got no answer (%d attempts; last: %v): log in again; a one-time credential may be used up", e.Attempts, e.Err)
+	}
 	return fmt.Sprintf("it is not known whether the request took effect (%s, request %s, %d attempts; last: %v): check the current state before you repeat it",
 		e.Method[strings.LastIndexByte(e.Method, '/')+1:], e.RequestID, e.Attempts, e.Err)
 }

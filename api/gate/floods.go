@@ -165,6 +165,9 @@ func (f *floods) attempt(addr netip.Addr, account name.Principal) (time.Duration
 		who = account.String()
 	}
 	v := f.logins.Allow(addr, who)
+	if who == "" { // machines come in crowds
+		return v.Turn, v.OK
+	}
 	return v.RetryAfter, v.OK
 }
 

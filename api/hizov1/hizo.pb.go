@@ -3839,6 +3839,7 @@ type SearchRequest struct {
 	Before      uint64                 `protobuf:"varint,8,opt,name=before,proto3" json:"before,omitempty"` // continue below this sequence; 0: from the newest
 	// From the page before. With it, the same filters and the same login, this call leaves no further audit record.
 	Continuation  []byte `protobuf:"bytes,9,opt,name=continuation,proto3" json:"continuation,omitempty"`
+	Claim         string `protobuf:"bytes,10,opt,name=claim,proto3" json:"claim,omitempty"` // NAME=VALUE: only records of logins that have kept this claim
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3941,6 +3942,13 @@ func (x *SearchRequest) GetContinuation() []byte {
 		return x.Continuation
 	}
 	return nil
+}
+
+func (x *SearchRequest) GetClaim() string {
+	if x != nil {
+		return x.Claim
+	}
+	return ""
 }
 
 type SearchResponse struct {
@@ -7044,7 +7052,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\vTailRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\rR\x04last\x12\x16\n" +
-	"\x06follow\x18\x03 \x01(\bR\x06follow\"\xb8\x02\n" +
+	"\x06follow\x18\x03 \x01(\bR\x06follow\"\xce\x02\n" +
 	"\rSearchRequest\x12\x1f\n" +
 	"\vas_pipeline\x18\x14 \x01(\tR\n" +
 	"asPipeline\x12\x1c\n" +
@@ -7056,7 +7064,9 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\runtil_unix_ms\x18\x06 \x01(\x03R\vuntilUnixMs\x12\x14\n" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x16\n" +
 	"\x06before\x18\b \x01(\x04R\x06before\x12\"\n" +
-	"\fcontinuation\x18\t \x01(\fR\fcontinuation\"\xc0\x01\n" +
+	"\fcontinuation\x18\t \x01(\fR\fcontinuation\x12\x14\n" +
+	"\x05claim\x18\n" +
+	" \x01(\tR\x05claim\"\xc0\x01\n" +
 	"\x0eSearchResponse\x12.\n" +
 	"\arecords\x18\x01 \x03(\v2\x14.hizo.v1.AuditRecordR\arecords\x12\x1f\n" +
 	"\vnext_before\x18\x02 \x01(\x04R\n" +

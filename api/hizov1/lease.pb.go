@@ -712,6 +712,8 @@ type Lease struct {
 	Tries          uint32                 `protobuf:"varint,13,opt,name=tries,proto3" json:"tries,omitempty"` // failed tries to drop the user
 	NextTryUnix    int64                  `protobuf:"varint,14,opt,name=next_try_unix,json=nextTryUnix,proto3" json:"next_try_unix,omitempty"`
 	LastError      string                 `protobuf:"bytes,15,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
+	Login          string                 `protobuf:"bytes,16,opt,name=login,proto3" json:"login,omitempty"`                                                                             // equal for the leases of one login; see RevokeLeasesRequest.own_login
+	Claims         map[string]string      `protobuf:"bytes,17,rep,name=claims,proto3" json:"claims,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // that this login keeps
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -851,13 +853,30 @@ func (x *Lease) GetLastError() string {
 	return ""
 }
 
+func (x *Lease) GetLogin() string {
+	if x != nil {
+		return x.Login
+	}
+	return ""
+}
+
+func (x *Lease) GetClaims() map[string]string {
+	if x != nil {
+		return x.Claims
+	}
+	return nil
+}
+
 type RevokeLeasesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Exactly one of these.
-	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Role          string `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`         // VAULT/NAME
-	Pipeline      string `protobuf:"bytes,3,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // VAULT/NAME
-	Identity      string `protobuf:"bytes,4,opt,name=identity,proto3" json:"identity,omitempty"` // "workload/NAME"
+	Id       string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Role     string `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`         // VAULT/NAME
+	Pipeline string `protobuf:"bytes,3,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // VAULT/NAME
+	Identity string `protobuf:"bytes,4,opt,name=identity,proto3" json:"identity,omitempty"` // "workload/NAME"
+	Claim    string `protobuf:"bytes,5,opt,name=claim,proto3" json:"claim,omitempty"`       // NAME=VALUE: leases whose login has kept this claim
+	// Leases of the caller's login. Logins of one workload by one identity provider count as one if they keep the same claims.
+	OwnLogin      bool `protobuf:"varint,6,opt,name=own_login,json=ownLogin,proto3" json:"own_login,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -920,6 +939,20 @@ func (x *RevokeLeasesRequest) GetIdentity() string {
 	return ""
 }
 
+func (x *RevokeLeasesRequest) GetClaim() string {
+	if x != nil {
+		return x.Claim
+	}
+	return ""
+}
+
+func (x *RevokeLeasesRequest) GetOwnLogin() bool {
+	if x != nil {
+		return x.OwnLogin
+	}
+	return false
+}
+
 type RevokeLeasesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -964,6 +997,7 @@ type ListLeasesRequest struct {
 	Identity      string `protobuf:"bytes,3,opt,name=identity,proto3" json:"identity,omitempty"`
 	After         string `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"` // ListLeasesResponse.next of the page before
 	Limit         uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
+	Claim         string `protobuf:"bytes,6,opt,name=claim,proto3" json:"claim,omitempty"` // NAME=VALUE, instead of role, pipeline or identity
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1031,6 +1065,13 @@ func (x *ListLeasesRequest) GetLimit() uint32 {
 		return x.Limit
 	}
 	return 0
+}
+
+func (x *ListLeasesRequest) GetClaim() string {
+	if x != nil {
+		return x.Claim
+	}
+	return ""
 }
 
 type ListLeasesResponse struct {
@@ -1308,7 +1349,7 @@ const file_hizov1_lease_proto_rawDesc = "" +
 	"\vttl_seconds\x18\x02 \x01(\x03R\n" +
 	"ttlSeconds\"\"\n" +
 	"\x10ShowLeaseRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\xb1\x03\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\xb6\x04\n" +
 	"\x05Lease\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05vault\x18\x02 \x01(\tR\x05vault\x12\x12\n" +
@@ -1327,19 +1368,27 @@ const file_hizov1_lease_proto_rawDesc = "" +
 	"\x05tries\x18\r \x01(\rR\x05tries\x12\"\n" +
 	"\rnext_try_unix\x18\x0e \x01(\x03R\vnextTryUnix\x12\x1d\n" +
 	"\n" +
-	"last_error\x18\x0f \x01(\tR\tlastError\"q\n" +
+	"last_error\x18\x0f \x01(\tR\tlastError\x12\x14\n" +
+	"\x05login\x18\x10 \x01(\tR\x05login\x122\n" +
+	"\x06claims\x18\x11 \x03(\v2\x1a.hizo.v1.Lease.ClaimsEntryR\x06claims\x1a9\n" +
+	"\vClaimsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa4\x01\n" +
 	"\x13RevokeLeasesRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\x12\x1a\n" +
 	"\bpipeline\x18\x03 \x01(\tR\bpipeline\x12\x1a\n" +
-	"\bidentity\x18\x04 \x01(\tR\bidentity\"\x16\n" +
-	"\x14RevokeLeasesResponse\"\x8b\x01\n" +
+	"\bidentity\x18\x04 \x01(\tR\bidentity\x12\x14\n" +
+	"\x05claim\x18\x05 \x01(\tR\x05claim\x12\x1b\n" +
+	"\town_login\x18\x06 \x01(\bR\bownLogin\"\x16\n" +
+	"\x14RevokeLeasesResponse\"\xa1\x01\n" +
 	"\x11ListLeasesRequest\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x1a\n" +
 	"\bpipeline\x18\x02 \x01(\tR\bpipeline\x12\x1a\n" +
 	"\bidentity\x18\x03 \x01(\tR\bidentity\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\tR\x05after\x12\x14\n" +
-	"\x05limit\x18\x05 \x01(\rR\x05limit\"P\n" +
+	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x14\n" +
+	"\x05claim\x18\x06 \x01(\tR\x05claim\"P\n" +
 	"\x12ListLeasesResponse\x12&\n" +
 	"\x06leases\x18\x01 \x03(\v2\x0e.hizo.v1.LeaseR\x06leases\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\tR\x04next\"C\n" +
@@ -1379,7 +1428,7 @@ func file_hizov1_lease_proto_rawDescGZIP() []byte {
 	return file_hizov1_lease_proto_rawDescData
 }
 
-var file_hizov1_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_hizov1_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_hizov1_lease_proto_goTypes = []any{
 	(*LeaseRole)(nil),               // 0: hizo.v1.LeaseRole
 	(*PutLeaseRoleRequest)(nil),     // 1: hizo.v1.PutLeaseRoleRequest
@@ -1401,42 +1450,44 @@ var file_hizov1_lease_proto_goTypes = []any{
 	(*DeadLeasesResponse)(nil),      // 17: hizo.v1.DeadLeasesResponse
 	nil,                             // 18: hizo.v1.LeaseRole.ConfigEntry
 	nil,                             // 19: hizo.v1.PutLeaseRoleRequest.ConfigEntry
+	nil,                             // 20: hizo.v1.Lease.ClaimsEntry
 }
 var file_hizov1_lease_proto_depIdxs = []int32{
 	18, // 0: hizo.v1.LeaseRole.config:type_name -> hizo.v1.LeaseRole.ConfigEntry
 	19, // 1: hizo.v1.PutLeaseRoleRequest.config:type_name -> hizo.v1.PutLeaseRoleRequest.ConfigEntry
 	0,  // 2: hizo.v1.ListLeaseRolesResponse.roles:type_name -> hizo.v1.LeaseRole
 	10, // 3: hizo.v1.IssueLeaseResponse.lease:type_name -> hizo.v1.Lease
-	10, // 4: hizo.v1.ListLeasesResponse.leases:type_name -> hizo.v1.Lease
-	1,  // 5: hizo.v1.LeaseService.PutRole:input_type -> hizo.v1.PutLeaseRoleRequest
-	3,  // 6: hizo.v1.LeaseService.ListRoles:input_type -> hizo.v1.ListLeaseRolesRequest
-	2,  // 7: hizo.v1.LeaseService.ShowRole:input_type -> hizo.v1.LeaseRoleRequest
-	2,  // 8: hizo.v1.LeaseService.DeleteRole:input_type -> hizo.v1.LeaseRoleRequest
-	6,  // 9: hizo.v1.LeaseService.Issue:input_type -> hizo.v1.IssueLeaseRequest
-	8,  // 10: hizo.v1.LeaseService.Renew:input_type -> hizo.v1.RenewLeaseRequest
-	11, // 11: hizo.v1.LeaseService.Revoke:input_type -> hizo.v1.RevokeLeasesRequest
-	9,  // 12: hizo.v1.LeaseService.Show:input_type -> hizo.v1.ShowLeaseRequest
-	13, // 13: hizo.v1.LeaseService.List:input_type -> hizo.v1.ListLeasesRequest
-	15, // 14: hizo.v1.LeaseService.ListDead:input_type -> hizo.v1.ListDeadLeasesRequest
-	16, // 15: hizo.v1.LeaseService.RetryDead:input_type -> hizo.v1.DeadLeasesRequest
-	16, // 16: hizo.v1.LeaseService.ClearDead:input_type -> hizo.v1.DeadLeasesRequest
-	0,  // 17: hizo.v1.LeaseService.PutRole:output_type -> hizo.v1.LeaseRole
-	4,  // 18: hizo.v1.LeaseService.ListRoles:output_type -> hizo.v1.ListLeaseRolesResponse
-	0,  // 19: hizo.v1.LeaseService.ShowRole:output_type -> hizo.v1.LeaseRole
-	5,  // 20: hizo.v1.LeaseService.DeleteRole:output_type -> hizo.v1.DeleteLeaseRoleResponse
-	7,  // 21: hizo.v1.LeaseService.Issue:output_type -> hizo.v1.IssueLeaseResponse
-	10, // 22: hizo.v1.LeaseService.Renew:output_type -> hizo.v1.Lease
-	12, // 23: hizo.v1.LeaseService.Revoke:output_type -> hizo.v1.RevokeLeasesResponse
-	10, // 24: hizo.v1.LeaseService.Show:output_type -> hizo.v1.Lease
-	14, // 25: hizo.v1.LeaseService.List:output_type -> hizo.v1.ListLeasesResponse
-	14, // 26: hizo.v1.LeaseService.ListDead:output_type -> hizo.v1.ListLeasesResponse
-	17, // 27: hizo.v1.LeaseService.RetryDead:output_type -> hizo.v1.DeadLeasesResponse
-	17, // 28: hizo.v1.LeaseService.ClearDead:output_type -> hizo.v1.DeadLeasesResponse
-	17, // [17:29] is the sub-list for method output_type
-	5,  // [5:17] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	20, // 4: hizo.v1.Lease.claims:type_name -> hizo.v1.Lease.ClaimsEntry
+	10, // 5: hizo.v1.ListLeasesResponse.leases:type_name -> hizo.v1.Lease
+	1,  // 6: hizo.v1.LeaseService.PutRole:input_type -> hizo.v1.PutLeaseRoleRequest
+	3,  // 7: hizo.v1.LeaseService.ListRoles:input_type -> hizo.v1.ListLeaseRolesRequest
+	2,  // 8: hizo.v1.LeaseService.ShowRole:input_type -> hizo.v1.LeaseRoleRequest
+	2,  // 9: hizo.v1.LeaseService.DeleteRole:input_type -> hizo.v1.LeaseRoleRequest
+	6,  // 10: hizo.v1.LeaseService.Issue:input_type -> hizo.v1.IssueLeaseRequest
+	8,  // 11: hizo.v1.LeaseService.Renew:input_type -> hizo.v1.RenewLeaseRequest
+	11, // 12: hizo.v1.LeaseService.Revoke:input_type -> hizo.v1.RevokeLeasesRequest
+	9,  // 13: hizo.v1.LeaseService.Show:input_type -> hizo.v1.ShowLeaseRequest
+	13, // 14: hizo.v1.LeaseService.List:input_type -> hizo.v1.ListLeasesRequest
+	15, // 15: hizo.v1.LeaseService.ListDead:input_type -> hizo.v1.ListDeadLeasesRequest
+	16, // 16: hizo.v1.LeaseService.RetryDead:input_type -> hizo.v1.DeadLeasesRequest
+	16, // 17: hizo.v1.LeaseService.ClearDead:input_type -> hizo.v1.DeadLeasesRequest
+	0,  // 18: hizo.v1.LeaseService.PutRole:output_type -> hizo.v1.LeaseRole
+	4,  // 19: hizo.v1.LeaseService.ListRoles:output_type -> hizo.v1.ListLeaseRolesResponse
+	0,  // 20: hizo.v1.LeaseService.ShowRole:output_type -> hizo.v1.LeaseRole
+	5,  // 21: hizo.v1.LeaseService.DeleteRole:output_type -> hizo.v1.DeleteLeaseRoleResponse
+	7,  // 22: hizo.v1.LeaseService.Issue:output_type -> hizo.v1.IssueLeaseResponse
+	10, // 23: hizo.v1.LeaseService.Renew:output_type -> hizo.v1.Lease
+	12, // 24: hizo.v1.LeaseService.Revoke:output_type -> hizo.v1.RevokeLeasesResponse
+	10, // 25: hizo.v1.LeaseService.Show:output_type -> hizo.v1.Lease
+	14, // 26: hizo.v1.LeaseService.List:output_type -> hizo.v1.ListLeasesResponse
+	14, // 27: hizo.v1.LeaseService.ListDead:output_type -> hizo.v1.ListLeasesResponse
+	17, // 28: hizo.v1.LeaseService.RetryDead:output_type -> hizo.v1.DeadLeasesResponse
+	17, // 29: hizo.v1.LeaseService.ClearDead:output_type -> hizo.v1.DeadLeasesResponse
+	18, // [18:30] is the sub-list for method output_type
+	6,  // [6:18] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_lease_proto_init() }
@@ -1452,7 +1503,7 @@ func file_hizov1_lease_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_lease_proto_rawDesc), len(file_hizov1_lease_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -50,7 +50,7 @@ type LeaseServiceClient interface {
 	Issue(ctx context.Context, in *IssueLeaseRequest, opts ...grpc.CallOption) (*IssueLeaseResponse, error)
 	// Renew extends a lease of the caller, at most to the maximum of the role. The caller must still have the right to lease.
 	Renew(ctx context.Context, in *RenewLeaseRequest, opts ...grpc.CallOption) (*Lease, error)
-	// Revoke ends one lease, or all leases of a role, a pipeline or an identity.
+	// Revoke ends one lease, or all leases of a role, a pipeline, an identity, a claim or a login.
 	Revoke(ctx context.Context, in *RevokeLeasesRequest, opts ...grpc.CallOption) (*RevokeLeasesResponse, error)
 	Show(ctx context.Context, in *ShowLeaseRequest, opts ...grpc.CallOption) (*Lease, error)
 	List(ctx context.Context, in *ListLeasesRequest, opts ...grpc.CallOption) (*ListLeasesResponse, error)
@@ -205,7 +205,7 @@ type LeaseServiceServer interface {
 	Issue(context.Context, *IssueLeaseRequest) (*IssueLeaseResponse, error)
 	// Renew extends a lease of the caller, at most to the maximum of the role. The caller must still have the right to lease.
 	Renew(context.Context, *RenewLeaseRequest) (*Lease, error)
-	// Revoke ends one lease, or all leases of a role, a pipeline or an identity.
+	// Revoke ends one lease, or all leases of a role, a pipeline, an identity, a claim or a login.
 	Revoke(context.Context, *RevokeLeasesRequest) (*RevokeLeasesResponse, error)
 	Show(context.Context, *ShowLeaseRequest) (*Lease, error)
 	List(context.Context, *ListLeasesRequest) (*ListLeasesResponse, error)

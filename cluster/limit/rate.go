@@ -66,6 +66,9 @@ type Verdict struct {
 	OK         bool
 	By         LimitedBy
 	RetryAfter time.Duration
+	// Turn is the wait behind the others that were stopped at the same address, and at least RetryAfter. If all of them wait
+	// that long, they come back at the rate that is allowed. It reserves nothing.
+	Turn time.Duration
 }
 
 // Flood is a count of stopped attempts. It becomes one audit record.
@@ -230,6 +233,7 @@ type entry struct {
 	key     key
 	bucket  *rate.Limiter
 	stopped Flood
+	queued  time.Time // the latest turn that was named
 
 	idleAt time.Time // when the bucket is full again, so that e can be forgotten
 	place  int       // in the heap
@@ -240,8 +244,20 @@ func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
 		return Verdict{OK: true}
 	}
 	e.stopped.add(Flood{Count: 1, First: now, Last: now, Sources: []string{source}})
-	return Verdict{By: by, RetryAfter: e.until(1, now)}
+	wait := e.until(1, now)
+	if by != ByAddress { // strangers could make everybody's wait long
+		return Verdict{By: by, RetryAfter: wait, Turn: wait}
+	}
+	every := time.Duration(float64(time.Second) / float64(e.bucket.Limit()))
+	turn := max(wait, min(e.queued.Add(every).Sub(now), maxTurn))
+	if turn < maxTurn {
+		e.queued = now.Add(turn)
+	}
+	return Verdict{By: by, RetryAfter: wait, Turn: turn}
 }
+
+// maxTurn bounds what others add to a wait, because they may never come back.
+const maxTurn = 10 * time.Second
 
 // until returns how long it takes until the bucket holds n.
 func (e *entry) until(n float64, now time.Time) time.Duration {

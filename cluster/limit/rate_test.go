@@ -3,6 +3,7 @@ package limit
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -327,5 +328,21 @@ func BenchmarkAllow(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		l.Allow(home, user("alice"))
+	}
+}
+
+// 500 clients at one address ask in the same moment, and each comes back when it is told to.
+func TestCrowdTakesTurns(t *testing.T) {
+	l, k := newLimiter(LimiterConfig{Address: Rate{Every: 100 * time.Millisecond, Burst: 60}, Total: roomy})
+	start, tries := k.now, 0
+	for due := slices.Repeat([]time.Time{start}, 500); len(due) > 0; tries++ {
+		k.now, due = due[0], due[1:]
+		if v := l.Allow(home, ""); !v.OK {
+			due = append(due, k.now.Add(v.Turn))
+			slices.SortFunc(due, time.Time.Compare)
+		}
+	}
+	if took := k.now.Sub(start); tries > 4*500 || took > 45*time.Second {
+		t.Errorf("%d attempts in %s; the rate allows all in 44 s", tries, took)
 	}
 }

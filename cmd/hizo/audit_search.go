@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
@@ -15,37 +16,31 @@ type auditSearchCmd struct {
 	Action     string       `placeholder:"A" help:"Only this action, such as reveal, inject or login."`
 	Decision   string       `placeholder:"D" help:"Only this decision: allowed, denied or failed."`
 	AsPipeline pipelineName `placeholder:"VAULT/NAME" help:"Only requests that people made as this pipeline."`
+	Claim      claimFlag    `placeholder:"NAME=VALUE" help:"Only logins that have kept this claim, such as slurm.job=42, and their requests."`
 	Since      moment       `placeholder:"T" help:"Only records from this time on: 2026-01-31, 2026-01-31T15:04:05Z, or how long ago: 90m, 12h, 7d."`
 	Until      moment       `placeholder:"T" help:"Only records up to this time."`
 	Limit      int          `default:"100" help:"Show at most this many records; 0: all."`
 }
 
 func (c *auditSearchCmd) Run(s *session, cl *client.Client) error {
-	found := &hizov1.SearchResponse{}
-	var continuation []byte
-	var pipeline string
-	if c.AsPipeline.Name != "" {
-		pipeline = c.AsPipeline.String()
+	question := &hizov1.SearchRequest{
+		Principal: c.Principal, Resource: c.Resource, Action: c.Action, Decision: c.Decision, SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until),
 	}
-	for {
-		page, err := cl.Audit().Search(s.ctx, &hizov1.SearchRequest{
-			Principal: c.Principal, Resource: c.Resource, Action: c.Action, Decision: c.Decision,
-			SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until), Limit: pageSize(c.Limit, len(found.Records)), Before: found.NextBefore,
-			Continuation: continuation, AsPipeline: pipeline,
-		})
-		if err != nil {
-			return err
-		}
-		found.Records = append(found.Records, page.GetRecords()...)
-		found.NextBefore, continuation = page.GetNextBefore(), page.GetContinuation()
-		if found.NextBefore == 0 && len(found.Records) == 0 {
-			if err := c.unknownWord(page.GetKnownActions()); err != nil {
-				return err
-			}
-		}
-		if found.NextBefore == 0 || c.Limit > 0 && len(found.Records) >= c.Limit {
-			break
-		}
+	if c.AsPipeline.Name != "" {
+		question.AsPipeline = c.AsPipeline.String()
+	}
+	var found *hizov1.SearchResponse
+	var err error
+	if c.Claim != "" {
+		found, err = c.searchByClaim(s, cl, question)
+	} else {
+		found, err = s.searchAudit(cl, question, c.Limit, nil)
+	}
+	if err == nil && len(found.Records) == 0 {
+		err = c.unknownWord(found.GetKnownActions())
+	}
+	if err != nil {
+		return err
 	}
 	t := table{head: recordHead}
 	for _, r := range found.GetRecords() {
@@ -55,6 +50,61 @@ func (c *auditSearchCmd) Run(s *session, cl *client.Client) error {
 		s.note("there may be more: raise --limit")
 	}
 	return s.show(found, t)
+}
+
+// searchAudit gets up to limit records (0: all), page by page. If keep is not nil, it selects among them.
+func (s *session) searchAudit(cl *client.Client, question *hizov1.SearchRequest, limit int, keep func(*hizov1.AuditRecord) bool) (*hizov1.SearchResponse, error) {
+	found := &hizov1.SearchResponse{}
+	for {
+		if keep == nil {
+			question.Limit = pageSize(limit, len(found.Records))
+		}
+		page, err := cl.Audit().Search(s.ctx, question)
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range page.GetRecords() {
+			if keep != nil && !keep(r) {
+				continue
+			}
+			if limit > 0 && len(found.Records) == limit {
+				found.NextBefore = r.GetSequence() + 1
+				return found, nil
+			}
+			found.Records = append(found.Records, r)
+		}
+		found.NextBefore, found.KnownActions = page.GetNextBefore(), page.GetKnownActions()
+		if found.NextBefore == 0 || limit > 0 && len(found.Records) == limit {
+			return found, nil
+		}
+		question.Before, question.Continuation = page.GetNextBefore(), page.GetContinuation()
+	}
+}
+
+// longestLogin is how long before a request its login can have been, as the server has it.
+const longestLogin = 24 * time.Hour
+
+// searchByClaim finds the logins first, and then the records of their tokens. Only the record of a login has its claims, which
+// keeps the log small.
+func (c *auditSearchCmd) searchByClaim(s *session, cl *client.Client, question *hizov1.SearchRequest) (*hizov1.SearchResponse, error) {
+	logins, err := s.searchAudit(cl, &hizov1.SearchRequest{
+		Principal: c.Principal, Action: "login", Decision: "allowed", Claim: string(c.Claim),
+		SinceUnixMs: max(0, int64(c.Since)-longestLogin.Milliseconds()), UntilUnixMs: int64(c.Until),
+	}, 0, c.Claim.isIn) // an older server does not select by claims
+	if len(logins.GetRecords()) == 0 {
+		return logins, err
+	}
+	tokens, principals, first := map[string]bool{}, map[string]bool{}, logins.Records[0].GetTimeUnixMs()
+	for _, r := range logins.Records {
+		tokens[r.GetClaims()["token"]], principals[r.GetPrincipal()], first = true, true, min(first, r.GetTimeUnixMs())
+	}
+	if len(principals) == 1 {
+		question.Principal = logins.Records[0].GetPrincipal()
+	}
+	question.SinceUnixMs = max(question.SinceUnixMs, first)
+	return s.searchAudit(cl, question, c.Limit, func(r *hizov1.AuditRecord) bool {
+		return principals[r.GetPrincipal()] && tokens[r.GetClaims()["token"]]
+	})
 }
 
 // auditSynonyms has the audit log's words for those that other tools use.

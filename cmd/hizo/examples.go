@@ -47,6 +47,7 @@ var examples = map[string][]string{
 		"hizo issuer put github --github",
 		"hizo issuer put k8s --url https://kubernetes.default.svc.cluster.local --keys jwks.json",
 	},
+	"slurm setup":     {"hizo slurm setup --url https://slurm.example --max-age 7d"},
 	"binding put":     {`hizo binding put train-main --issuer github --workload train --match 'repository == "org/model"'`},
 	"policy put":      {"hizo policy put train @train.cedar"},
 	"policy explain":  {"hizo policy explain workload/train inject ml/db"},

@@ -13,15 +13,16 @@ type leaseCmd struct {
 	List   leaseListCmd   `cmd:"" help:"List leases."`
 	Show   leaseShowCmd   `cmd:"" help:"Show one lease."`
 	Renew  leaseRenewCmd  `cmd:"" help:"Renew your own lease."`
-	Revoke leaseRevokeCmd `cmd:"" help:"End one lease, or all leases of a role, pipeline or identity."`
+	Revoke leaseRevokeCmd `cmd:"" help:"End one lease, or all leases of a role, pipeline, identity or job."`
 	Dead   leaseDeadCmd   `cmd:"" help:"Manage users that could not be dropped at their server."`
 }
 
 // leaseScope selects leases by what they belong to.
 type leaseScope struct {
-	Role     string `placeholder:"VAULT/ROLE" help:"Leases of this role."`
-	Pipeline string `placeholder:"VAULT/NAME" help:"Leases of this pipeline."`
-	Identity string `placeholder:"workload/NAME" help:"Leases of this identity."`
+	Role     string    `placeholder:"VAULT/ROLE" help:"Leases of this role."`
+	Pipeline string    `placeholder:"VAULT/NAME" help:"Leases of this pipeline."`
+	Identity string    `placeholder:"workload/NAME" help:"Leases of this identity."`
+	Claim    claimFlag `placeholder:"NAME=VALUE" help:"Leases whose login has kept this claim, such as slurm.job=42."`
 }
 
 type leaseListCmd struct {
@@ -32,7 +33,7 @@ type leaseListCmd struct {
 func (c *leaseListCmd) Run(s *session, cl *client.Client) error {
 	return s.listLeases(c.Limit, func(after string, limit uint32) (*hizov1.ListLeasesResponse, error) {
 		return cl.Leases().List(s.ctx, &hizov1.ListLeasesRequest{
-			Role: c.Role, Pipeline: c.Pipeline, Identity: c.Identity, After: after, Limit: limit,
+			Role: c.Role, Pipeline: c.Pipeline, Identity: c.Identity, Claim: string(c.Claim), After: after, Limit: limit,
 		})
 	})
 }
@@ -50,10 +51,10 @@ func (s *session) listLeases(limit int, page func(after string, limit uint32) (*
 			break
 		}
 	}
-	t := table{head: []string{"LEASE", "ROLE", "IDENTITY", "STATE", "EXPIRES", "TRIES", "LAST ERROR"}}
+	t := table{head: []string{"LEASE", "ROLE", "IDENTITY", "STATE", "EXPIRES", "TRIES", "LAST ERROR", "CLAIMS"}}
 	for _, l := range all.GetLeases() {
 		t.add(l.GetId(), l.GetVault()+"/"+l.GetRole(), l.GetPrincipal(), l.GetState(), clock(l.GetExpiresUnix()),
-			fmt.Sprint(l.GetTries()), orDash(l.GetLastError()))
+			fmt.Sprint(l.GetTries()), orDash(l.GetLastError()), orDash(claimsText(l.GetClaims(), "iss", "sub")))
 	}
 	if s.g.Format == "table" && all.GetNext() != "" {
 		s.note("there are more: raise --limit")
@@ -80,6 +81,12 @@ func (s *session) showLease(l *hizov1.Lease, err error) error {
 	t.add("identity", l.GetPrincipal())
 	if l.GetPipeline() != "" {
 		t.add("pipeline", l.GetPipeline())
+	}
+	if l.GetLogin() != "" {
+		t.add("login", l.GetLogin())
+	}
+	if len(l.GetClaims()) > 0 {
+		t.add("claims", claimsText(l.GetClaims()))
 	}
 	t.add("user", l.GetUsername()+" at "+l.GetServer())
 	t.add("state", l.GetState())
@@ -114,14 +121,15 @@ func (c *leaseRevokeCmd) Run(s *session, cl *client.Client) error {
 	what, given := "", 0
 	for _, w := range []struct{ kind, name string }{
 		{"lease ", c.ID}, {"leases of the role ", c.Role}, {"leases of the pipeline ", c.Pipeline}, {"leases of ", c.Identity},
+		{"leases with the claim ", string(c.Claim)},
 	} {
 		if w.name != "" {
 			what, given = w.kind+w.name, given+1
 		}
 	}
 	if given != 1 {
-		return errors.New("say which leases to revoke: pass one of an id, --role, --pipeline and --identity")
+		return errors.New("say which leases to revoke: pass one of an id, --role, --pipeline, --identity and --claim")
 	}
-	r, err := cl.Leases().Revoke(s.ctx, &hizov1.RevokeLeasesRequest{Id: c.ID, Role: c.Role, Pipeline: c.Pipeline, Identity: c.Identity})
+	r, err := cl.Leases().Revoke(s.ctx, &hizov1.RevokeLeasesRequest{Id: c.ID, Role: c.Role, Pipeline: c.Pipeline, Identity: c.Identity, Claim: string(c.Claim)})
 	return s.showResult(r, err, pair("revoked", what))
 }

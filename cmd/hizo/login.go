@@ -11,6 +11,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
 type loginCmd struct {
@@ -33,6 +34,9 @@ type loginCmd struct {
 }
 
 func (c *loginCmd) Run(s *session) error {
+	if c.User == "" && c.Workload == "" && c.Cert == "" && !c.given() {
+		c.WorkloadToken = values.Identity(values.WorkloadTokenFile)
+	}
 	if err := c.check(); err != nil {
 		return err
 	}

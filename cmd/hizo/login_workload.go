@@ -25,13 +25,14 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/slurm"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
 // workloadLogin has the flags for logging in with an identity that the machine has already, from Kubernetes, a CI system
 // or SPIFFE. That identity and the token that it is exchanged for stay in memory.
 type workloadLogin struct {
-	WorkloadToken string `xor:"who" placeholder:"FILE" help:"Log in as a workload with the signed token (JWT) in this file; - for standard input."`
+	WorkloadToken string `xor:"who" placeholder:"FILE" help:"Log in as a workload with the signed token (JWT) in this file; - for standard input. Without another login: HIZO_WORKLOAD_TOKEN_FILE."`
 	Kubernetes    bool   `xor:"who" help:"Log in as a workload with the pod's projected token in /var/run/secrets/hizo/token (or in the file that HIZO_KUBERNETES_TOKEN_FILE names)."`
 	GitHub        bool   `name:"github" xor:"who" help:"Log in as a workload with the identity of this GitHub Actions job (permissions: id-token: write)."`
 	GitLab        string `name:"gitlab" xor:"who" placeholder:"VARIABLE" help:"Log in as a workload with the GitLab token in this variable, which the job sets under id_tokens."`
@@ -54,6 +55,15 @@ const (
 // given reports whether one of these flags was used.
 func (w *workloadLogin) given() bool {
 	return w.WorkloadToken != "" || w.Kubernetes || w.GitHub || w.GitLab != "" || w.SPIFFE || w.SPIFFEJWT
+}
+
+// fromEnvironment takes the workload token that HIZO_WORKLOAD_TOKEN_FILE names, and reports whether there is one. It is for
+// commands without a flag that says who logs in. A token file that was named wins.
+func (w *workloadLogin) fromEnvironment(s *session) bool {
+	if s.g.TokenFile == "" {
+		w.WorkloadToken = values.Identity(values.WorkloadTokenFile)
+	}
+	return w.WorkloadToken != ""
 }
 
 // login logs in once, over a connection of its own.
@@ -287,6 +297,9 @@ type workloadTokens struct {
 	longest, credentialEnd int64
 }
 
+// loginQueue is how long a job waits for its turn when many jobs log in from one address.
+const loginQueue = 10 * time.Minute
+
 // retryLogin is the pause after a failed login while the old token is still valid.
 const retryLogin = 10 * time.Second
 
@@ -325,19 +338,20 @@ type jobLogin struct {
 
 // inherited is the environment that a command gets from this process.
 func (c *jobLogin) inherited() []string {
-	return values.WithoutCredentials(os.Environ(), c.KeepIdentity, c.GitLab)
+	return slurm.ExportAll(values.WithoutCredentials(os.Environ(), c.KeepIdentity, c.GitLab))
 }
 
 // connect returns a client that is logged in. A token that it gets for that is not written anywhere. The login and later calls
 // share one connection, because a new one costs three round trips.
 func (c *jobLogin) connect(s *session) (*client.Client, error) {
-	if c.LoginWorkload == "" && c.Cert == "" && !c.given() {
+	if c.LoginWorkload == "" && c.Cert == "" && !c.given() && !c.fromEnvironment(s) {
 		return s.connect()
 	}
 	cfg, err := s.config()
 	if err != nil {
 		return nil, err
 	}
+	cfg.LoginQueue = loginQueue
 	c.tokens = &workloadTokens{now: time.Now}
 	switch {
 	case c.given():

@@ -10,11 +10,24 @@ import (
 )
 
 type logoutCmd struct {
-	All   bool `help:"Revoke the tokens of all your logins, not only of this one."`
-	Force bool `help:"Delete the token file even when no node can be reached to revoke the token."`
+	All    bool `help:"Revoke the tokens of all your logins, not only of this one."`
+	Leases bool `help:"End the leases of this login too. In a job with HIZO_WORKLOAD_TOKEN_FILE: those of the job."`
+	Force  bool `help:"Delete the token file even when no node can be reached to revoke the token."`
 }
 
 func (c *logoutCmd) Run(s *session) error {
+	if job := (jobLogin{}); c.Leases && job.fromEnvironment(s) { // the job has no token file
+		cl, err := job.connect(s)
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		revoked, err := c.end(s, cl)
+		if err != nil {
+			return err
+		}
+		return s.showNote(revoked, "the leases of this job are revoked")
+	}
 	path, err := s.tokenPath()
 	if err != nil {
 		return err
@@ -22,6 +35,8 @@ func (c *logoutCmd) Run(s *session) error {
 	revoked, err := c.revoke(s)
 	switch {
 	case err == nil:
+	case c.Leases && !c.Force:
+		return fmt.Errorf("%w; the leases may last until they expire: `hizo lease list` shows them", err)
 	case errors.Is(err, client.ErrNoToken):
 		s.note("you are not logged in: there is nothing to do")
 		return nil
@@ -43,6 +58,16 @@ func (c *logoutCmd) revoke(s *session) (*hizov1.LogoutResponse, error) {
 	cl, err := s.connect()
 	if err != nil {
 		return &hizov1.LogoutResponse{}, err
+	}
+	return c.end(s, cl)
+}
+
+// end revokes the leases first, because that needs the token.
+func (c *logoutCmd) end(s *session, cl *client.Client) (*hizov1.LogoutResponse, error) {
+	if c.Leases {
+		if _, err := cl.Leases().Revoke(s.ctx, &hizov1.RevokeLeasesRequest{OwnLogin: true}); err != nil {
+			return &hizov1.LogoutResponse{}, err
+		}
 	}
 	return cl.Auth().Logout(s.ctx, &hizov1.LogoutRequest{All: c.All})
 }

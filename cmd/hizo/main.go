@@ -47,6 +47,7 @@ type cli struct {
 	Run        runCmd           `cmd:"" help:"Run a command with injected secrets."`
 	Agent      agentCmd         `cmd:"" help:"Keep files, a command or a socket supplied with secrets."`
 	S3         s3CredentialsCmd `cmd:"" name:"s3-credentials" help:"Give an S3 client its key with an end date, as its credential_process."`
+	Slurm      slurmCmd         `cmd:"" help:"Give each job of a Slurm cluster an identity of its own."`
 	Watch      watchCmd         `cmd:"" help:"Follow changes of secrets: names and versions, never values."`
 	Consumers  consumersCmd     `cmd:"" help:"List which processes use which version of a secret."`
 	Backup     backupCmd        `cmd:"" help:"Make, list and verify backups of the cluster."`

@@ -90,6 +90,9 @@ func (r *Random) lease(who, vault string) fsm.Command {
 		}
 		l.Expires -= int64(r.rng.IntN(3_600_000))
 		l.AdminVersion = uint32(1 + r.rng.IntN(3))
+		if r.store.Level() >= fsm.LeaseLoginLevel && l.AdminVersion > 1 {
+			l.Login, l.Claims = l.Principal, []fsm.Claim{{Name: "job", Value: role}}
+		}
 		return r.Lease(l)
 	case 6, 7:
 		return r.Activate(one(fsm.LeaseCreating, fsm.LeaseCreating, fsm.LeaseRevoking))

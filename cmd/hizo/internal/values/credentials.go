@@ -17,11 +17,12 @@ const (
 	GitHubAddress       = "ACTIONS_ID_TOKEN_REQUEST_URL"
 	GitHubBearer        = "ACTIONS_ID_TOKEN_REQUEST_TOKEN"
 	KubernetesTokenFile = "HIZO_KUBERNETES_TOKEN_FILE"
+	WorkloadTokenFile   = "HIZO_WORKLOAD_TOKEN_FILE"
 	SPIFFESocket        = "SPIFFE_ENDPOINT_SOCKET"
 )
 
 var (
-	platform = []string{GitHubAddress, GitHubBearer, KubernetesTokenFile, SPIFFESocket}
+	platform = []string{GitHubAddress, GitHubBearer, KubernetesTokenFile, WorkloadTokenFile, SPIFFESocket}
 	own      = []string{"HIZO_TOKEN", "HIZO_TOKEN_FILE", "HIZO_SECRET_ID", "HIZO_SECRET_ID_FILE"}
 )
 

@@ -1,0 +1,41 @@
+package api_test
+
+import (
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/api"
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/limit"
+)
+
+// The last of these logins has its turn after the client's time limit.
+func TestLoginsWaitForTheirTurn(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Anonymous: limit.LimiterConfig{Address: limit.Rate{Every: 500 * time.Millisecond, Burst: 4}}}})
+	if _, err := c.Engineer.Identities().CreateWorkload(t.Context(), &hizov1.CreateWorkloadRequest{Name: "train"}); err != nil {
+		t.Fatal(err)
+	}
+	cl, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Timeout: 3 * time.Second, LoginQueue: time.Minute})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cl.Close()
+	var jobs sync.WaitGroup
+	defer jobs.Wait()
+	for range 13 {
+		id, err := c.Engineer.Identities().CreateSecretID(t.Context(), &hizov1.CreateSecretIDRequest{Workload: "train"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		jobs.Go(func() {
+			req := &hizov1.LoginWorkloadRequest{Workload: "train", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey()}
+			if _, err := cl.Auth().LoginWorkload(t.Context(), req); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}

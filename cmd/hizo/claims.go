@@ -1,0 +1,40 @@
+package main
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// claimFlag is a claim of a workload identity, as NAME=VALUE.
+type claimFlag string
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (c *claimFlag) UnmarshalText(text []byte) error {
+	if key, _, ok := strings.Cut(string(text), "="); !ok || key == "" {
+		return errors.New("a claim is NAME=VALUE, such as slurm.job=42")
+	}
+	*c = claimFlag(text)
+	return nil
+}
+
+// isIn reports whether the record of a login shows the claim.
+func (c claimFlag) isIn(r *hizov1.AuditRecord) bool {
+	key, want, _ := strings.Cut(string(c), "=")
+	have, ok := r.GetClaims()["claim."+key]
+	return ok && have == want
+}
+
+// claimsText lists claims in the form that --claim takes.
+func claimsText(claims map[string]string, without ...string) string {
+	var out []string
+	for _, key := range slices.Sorted(maps.Keys(claims)) {
+		if !slices.Contains(without, key) {
+			out = append(out, key+"="+claims[key])
+		}
+	}
+	return strings.Join(out, " ")
+}

@@ -1,0 +1,100 @@
+package slurm
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// RunDir holds the running jobs. It is not in /tmp or /dev/shm, which job_container/tmpfs hides from jobs.
+//
+//	JOB@NODE/token     the job's user can read it
+//	JOB@NODE/job.json  the Job as the Prolog saw it
+const RunDir = "/run/hizo-slurm"
+
+const (
+	tokenFile = "token"
+	jobFile   = "job.json"
+)
+
+// Job is a job on one node, and the claim "slurm" of its token. It has no text that a user chooses freely, such as a job's name.
+type Job struct {
+	ID        string `json:"job"`
+	Node      string `json:"node"`
+	UID       uint32 `json:"uid"`
+	User      string `json:"user,omitempty"`
+	Partition string `json:"partition,omitempty"`
+}
+
+// jobName is what may become the name of a directory.
+var jobName = regexp.MustCompile(`^\d{1,20}@[\w.-]{1,200}$`)
+
+func (j Job) name() string { return j.ID + "@" + j.Node }
+
+// JobOf reads the variables that slurmd gives to Prolog and Epilog.
+func JobOf(getenv func(string) string) (Job, error) {
+	uid, err := strconv.ParseUint(getenv("SLURM_JOB_UID"), 10, 32)
+	j := Job{
+		ID: getenv("SLURM_JOB_ID"), Node: getenv("SLURMD_NODENAME"), UID: uint32(uid),
+		User: getenv("SLURM_JOB_USER"), Partition: getenv("SLURM_JOB_PARTITION"),
+	}
+	if err != nil || uid == math.MaxUint32 || !jobName.MatchString(j.name()) { // for system calls that id means "no change"
+		return Job{}, errors.New("SLURM_JOB_ID, SLURM_JOB_UID and SLURMD_NODENAME name no job: this command is for Slurm's Prolog and Epilog")
+	}
+	return j, nil
+}
+
+// Begin writes the token of a job below runDir. It replaces that of an earlier job with the same number.
+func (j Job) Begin(runDir, token string) error {
+	dir := filepath.Join(runDir, j.name())
+	for _, d := range []string{runDir, dir} {
+		if err := makeDir(d); err != nil {
+			return err
+		}
+	}
+	if err := errors.Join(writeJSON(dir, jobFile, 0o600, j), write(dir, tokenFile, 0o400, []byte(token+"\n"))); err != nil {
+		return err
+	}
+	path := filepath.Join(dir, tokenFile)
+	return errors.Join(os.Chtimes(path, time.Unix(0, 0), time.Time{}), letRead(path, j.UID)) // the time is for neverRead
+}
+
+// End removes what Begin has written. It returns the job as Begin saw it, because Slurm may tell the Epilog less. used is false
+// if nobody has read the token: jobs that do not use Hizo must neither wait for it nor fill its log with refused logins.
+func (j Job) End(runDir string) (begun Job, used bool, err error) {
+	dir := filepath.Join(runDir, j.name())
+	if err := onlyRootWrites(dir); errors.Is(err, fs.ErrNotExist) {
+		return j, false, nil
+	} else if err != nil {
+		return j, false, err
+	}
+	if err = readJSON(dir, jobFile, &begun); err != nil {
+		begun = j
+	}
+	used = !neverRead(filepath.Join(dir, tokenFile))
+	if removed := os.RemoveAll(dir); removed != nil {
+		err = errors.Join(err, fmt.Errorf("the token of job %s stays: %w", j.ID, removed))
+	}
+	return begun, used, err
+}
+
+// ExportAll returns an environment in which srun passes all variables on to its tasks. In a job that was submitted with
+// --export=NONE or --export=NAME, srun would drop the injected ones silently. The flag --export of srun still wins.
+func ExportAll(env []string) []string {
+	env = slices.Clone(env)
+	for i, entry := range env {
+		name, value, _ := strings.Cut(entry, "=")
+		if (name == "SLURM_EXPORT_ENV" || name == "SRUN_EXPORT_ENV") && !strings.HasPrefix(value, "ALL,") {
+			env[i] = name + "=ALL"
+		}
+	}
+	return env
+}

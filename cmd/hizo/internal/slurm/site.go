@@ -1,0 +1,215 @@
+// Package slurm gives each job of a Slurm cluster a signed token (JWT, RFC 7519), with which it logs in as a workload.
+//
+// Prolog and Epilog run as root on machines with hostile users. So they touch only directories that nobody but root can write to,
+// and read nothing that a job has written. A process with the rights of the job's user removes that user's files.
+//
+// Failure model: Slurm drains a node whose Prolog or Epilog fails. So the scripts have a time limit, report errors to syslog, and
+// always exit with 0. After a failed Prolog the job has no token. After a failed Epilog its leases last until they expire.
+package slurm
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/go-jose/go-jose/v4"
+	"github.com/go-jose/go-jose/v4/jwt"
+
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
+)
+
+// Files in the directory of a site, beside the scripts prolog, task-prolog and epilog.
+const (
+	PublicKeys = "jwks.json"  // for `hizo issuer put`
+	Settings   = "slurm.conf" // for Slurm
+	keyFile    = "key.json"   // the private key as a JWK; only root can read it
+	siteFile   = "site.json"
+	caFile     = "ca.pem"
+)
+
+// Site is what all nodes of one Slurm cluster share.
+type Site struct {
+	Issuer        string   `json:"issuer"`
+	Audience      string   `json:"audience"`
+	MaxAgeSeconds int64    `json:"max_age_seconds"` // of tokens
+	Addrs         []string `json:"addrs"`           // of Hizo's nodes
+	CA            []byte   `json:"-"`               // PEM
+
+	key jose.JSONWebKey
+}
+
+// rootScript takes the program, its command and the directory.
+const rootScript = `#!/bin/sh
+# Written by "hizo slurm setup". It exits with 0 whatever happens, because Slurm would drain the node.
+export PATH=/usr/bin:/bin
+timeout -s KILL 20 '%[1]s' slurm %[2]s --dir '%[3]s' 2>&1 | timeout -s KILL 21 logger -t "hizo-%[2]s"
+exit 0
+`
+
+// taskScript takes the addresses, the CA file and RunDir.
+const taskScript = `#!/bin/sh
+# Written by "hizo slurm setup". It runs as the job's user, and Slurm changes the task's environment as it says.
+echo 'export HIZO_ADDRS=%s'
+echo 'export HIZO_CACERT=%s'
+echo "export HIZO_WORKLOAD_TOKEN_FILE=%s/$SLURM_JOB_ID@$SLURMD_NODENAME/token"
+# sbatch passes on where the login of the submitting person is.
+echo 'unset HIZO_TOKEN_FILE'
+# After "sbatch --export=NAME" there is no PATH. Then programs get the default of the shell.
+/usr/bin/printenv PATH >/dev/null || echo "export PATH=$PATH"
+exit 0
+`
+
+const settings = `# Written by "hizo slurm setup".
+Prolog=%[1]s/prolog
+TaskProlog=%[1]s/task-prolog
+Epilog=%[1]s/epilog
+# The controller starts the Prolog on all nodes of a job, before the job runs.
+PrologFlags=Alloc
+`
+
+// plain is text that can stand in slurm.conf and between single quotes.
+var plain = regexp.MustCompile(`^[\w/.,:@+\[\]-]+$`)
+
+// Write writes all files of a site into dir. It keeps a key that is there. program is the path of hizo on the nodes. Both paths
+// are absolute, and it is an error if anybody but root can change what they lead to.
+func (s Site) Write(dir, program string) error {
+	addrs := strings.Join(s.Addrs, ",")
+	for _, text := range []string{dir, program, addrs, s.Issuer} {
+		if !plain.MatchString(text) {
+			return fmt.Errorf("%q can't stand in Slurm's scripts: use a name without spaces, quotes and other special characters", text)
+		}
+	}
+	if !strings.HasPrefix(s.Issuer, "https://") {
+		return errors.New("--url begins with https://")
+	}
+	if s.MaxAgeSeconds < 60 || s.MaxAgeSeconds > 366*24*3600 {
+		return errors.New("--max-age is from 1m to 366d")
+	}
+	if err := onlyRootWrites(program); err != nil {
+		return fmt.Errorf("root would run %s for each job: %w", program, err)
+	}
+	if err := makeDir(dir); err != nil {
+		return err
+	}
+	key, err := readKey(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		key, err = makeKey(dir)
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(
+		writeJSON(dir, PublicKeys, 0o644, jose.JSONWebKeySet{Keys: []jose.JSONWebKey{key.Public()}}),
+		writeJSON(dir, siteFile, 0o644, s),
+		write(dir, caFile, 0o644, s.CA),
+		write(dir, "prolog", 0o755, fmt.Appendf(nil, rootScript, program, "prolog", dir)),
+		write(dir, "epilog", 0o755, fmt.Appendf(nil, rootScript, program, "epilog", dir)),
+		write(dir, "task-prolog", 0o755, fmt.Appendf(nil, taskScript, addrs, filepath.Join(dir, caFile), RunDir)),
+		write(dir, Settings, 0o644, fmt.Appendf(nil, settings, dir)),
+	)
+}
+
+// Open reads what Write has written. It is an error if anybody but root can change the files or read the key.
+func Open(dir string) (*Site, error) {
+	s := new(Site)
+	err := readJSON(dir, siteFile, s)
+	if err != nil {
+		return nil, err
+	}
+	if s.CA, err = read(dir, caFile); err != nil {
+		return nil, err
+	}
+	s.key, err = readKey(dir)
+	return s, err
+}
+
+// Sign returns the token of a job on its node (ES256). Every login keeps the subject, so it tells jobs apart whatever the binding carries.
+func (s *Site) Sign(j Job) (string, error) {
+	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: s.key}, nil)
+	if err != nil {
+		return "", err
+	}
+	now := time.Now().Unix()
+	return jwt.Signed(signer).Claims(map[string]any{
+		"iss": s.Issuer, "aud": s.Audience, "sub": j.name(), "iat": now, "exp": now + s.MaxAgeSeconds, "slurm": j,
+	}).Serialize()
+}
+
+func makeKey(dir string) (key jose.JSONWebKey, err error) {
+	if key.Key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
+		return key, err
+	}
+	id, err := key.Thumbprint(crypto.SHA256)
+	if err != nil {
+		return key, err
+	}
+	key.KeyID, key.Algorithm, key.Use = base64.RawURLEncoding.EncodeToString(id), string(jose.ES256), "sig"
+	return key, writeJSON(dir, keyFile, 0o600, key)
+}
+
+func readKey(dir string) (key jose.JSONWebKey, err error) {
+	path := filepath.Join(dir, keyFile)
+	if st, err := os.Stat(path); err == nil && st.Mode().Perm()&0o077 != 0 {
+		return key, fmt.Errorf("others can read %s (mode %04o), and could speak for every job: replace the key (docs/slurm.md)", path, st.Mode().Perm())
+	}
+	err = readJSON(dir, keyFile, &key)
+	return key, err
+}
+
+// makeDir makes a directory that everybody can enter, unless it exists. Only root may be able to change it.
+func makeDir(dir string) error {
+	if err := onlyRootReplaces(dir); err != nil {
+		return err
+	}
+	err := os.Mkdir(dir, 0o755)
+	if err == nil {
+		err = os.Chmod(dir, 0o755) // whatever the umask is
+	}
+	if err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return onlyRootWrites(dir)
+}
+
+func read(dir, name string) ([]byte, error) {
+	path := filepath.Join(dir, name)
+	if err := onlyRootWrites(path); err != nil {
+		return nil, err
+	}
+	return os.ReadFile(path)
+}
+
+func readJSON(dir, name string, v any) error {
+	data, err := read(dir, name)
+	defer clear(data)
+	if err == nil && json.Unmarshal(data, v) != nil { // its error may quote the key
+		return fmt.Errorf("%s is damaged: copy it from another node", filepath.Join(dir, name))
+	}
+	return err
+}
+
+func write(dir, name string, mode os.FileMode, data []byte) error {
+	return atomicfile.Replace(filepath.Join(dir, name), func(f *os.File) error {
+		_, err := f.Write(data)
+		return errors.Join(err, f.Chmod(mode))
+	})
+}
+
+func writeJSON(dir, name string, mode os.FileMode, v any) error {
+	data, err := json.MarshalIndent(v, "", "  ")
+	if err != nil {
+		return err
+	}
+	return write(dir, name, mode, append(data, '\n'))
+}

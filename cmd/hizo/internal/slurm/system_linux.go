@@ -1,0 +1,87 @@
+package slurm
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// onlyRootWrites is an error if anybody but root can change what an absolute path leads to.
+func onlyRootWrites(path string) error {
+	if err := onlyRootReplaces(path); err != nil {
+		return err
+	}
+	return belongsToRoot(path, 0)
+}
+
+// onlyRootReplaces checks the directories above a path, from the top down. In a sticky directory others can't replace root's files.
+func onlyRootReplaces(path string) error {
+	parent := filepath.Dir(path)
+	if parent == path {
+		return nil
+	}
+	if err := onlyRootReplaces(parent); err != nil {
+		return err
+	}
+	return belongsToRoot(parent, fs.ModeSticky)
+}
+
+// belongsToRoot checks one file. Others may be able to write to it only if its mode has the bit excuse.
+func belongsToRoot(path string, excuse fs.FileMode) error {
+	st, err := os.Lstat(path)
+	switch {
+	case err != nil:
+		return err
+	case st.Mode()&fs.ModeSymlink != 0:
+		return fmt.Errorf("%s is a symbolic link: use the path that it leads to", path)
+	case st.Sys().(*syscall.Stat_t).Uid != 0, st.Mode().Perm()&0o022 != 0 && st.Mode()&excuse == 0:
+		return fmt.Errorf("others than root can change %s: use a place that only root can write to", path)
+	}
+	return nil
+}
+
+// letRead lets one user read a file of root, by an access control list (acl(5), in the form of linux/posix_acl_xattr.h). As its
+// owner the user could write to the file and fill /run, so that is only for file systems without such lists.
+func letRead(path string, uid uint32) error {
+	const version, owner, user, group, mask, others, readable = 2, 0x01, 0x02, 0x04, 0x10, 0x20, 4
+	acl, err := binary.Append([]byte{version, 0, 0, 0}, binary.LittleEndian, []struct {
+		Tag, Rights uint16
+		ID          uint32
+	}{{owner, readable, 0}, {user, readable, uid}, {group, 0, 0}, {mask, readable, 0}, {others, 0, 0}})
+	if err != nil {
+		return err
+	}
+	if err = unix.Lsetxattr(path, "system.posix_acl_access", acl, 0); errors.Is(err, unix.EOPNOTSUPP) {
+		return os.Lchown(path, int(uid), -1)
+	}
+	return os.NewSyscallError("setxattr", err)
+}
+
+// neverRead reports whether a file of root still has the access time 0, on a file system that keeps access times.
+func neverRead(path string) bool {
+	var file unix.Stat_t
+	var system unix.Statfs_t
+	return unix.Lstat(path, &file) == nil && file.Uid == 0 && file.Atim.Sec == 0 &&
+		unix.Statfs(path, &system) == nil && system.Flags&unix.ST_NOATIME == 0
+}
+
+// RunAsUser runs this program as the job's user, without groups, variables or open files. It is killed when ctx ends.
+func (j Job) RunAsUser(ctx context.Context, args ...string) error {
+	const nogroup = 65534
+	program, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Env, cmd.Dir = []string{}, "/"
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: &syscall.Credential{Uid: j.UID, Gid: nogroup}}
+	return cmd.Run()
+}

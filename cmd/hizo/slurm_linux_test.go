@@ -1,0 +1,45 @@
+package main
+
+import (
+	"flag"
+	"fmt"
+	"net"
+	"path/filepath"
+	"testing"
+
+	"github.com/rogpeppe/go-internal/testscript"
+
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/cluster/lease"
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/servertest"
+)
+
+var withSlurm = flag.Bool("slurm", false, "run TestSlurm, which needs root and Debian's slurm-wlm")
+
+// The commands of docs/slurm.md, with a real Slurm and a real PostgreSQL.
+func TestSlurm(t *testing.T) {
+	if !*withSlurm {
+		t.Skip("run by `make test-slurm`")
+	}
+	pg := servertest.StartPostgres(t)
+	c := apitest.Start(t, apitest.Options{Leases: func(string) *lease.Engine {
+		return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": target.NewPostgresUsers()}})
+	}})
+	guide, err := filepath.Abs("../../docs/slurm.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	testscript.Run(t, testscript.Params{Dir: "testdata/slurm", Setup: func(env *testscript.Env) error {
+		env.Setenv("GUIDE", guide)
+		for i := range 3 {
+			free, err := net.Listen("tcp", "127.0.0.1:0")
+			if err != nil {
+				return err
+			}
+			defer free.Close()
+			env.Setenv(fmt.Sprint("PORT", i), fmt.Sprint(free.Addr().(*net.TCPAddr).Port))
+		}
+		return leaseScript(c, pg, env)
+	}})
+}
