@@ -58,7 +58,7 @@ func TestLargestPipelineIsFetchedHeldAndWatched(t *testing.T) {
 	}
 	c.Vault("ml")
 	train, req := c.Workload("train", ""), &hizov1.SetVariablesRequest{Vault: "ml", Name: "train"}
-	path := func(i int) string { return fmt.Sprintf("%s%03d", strings.Repeat("folder/", 20), i) }
+	path := func(i int) string { return fmt.Sprintf("%s%03d", strings.Repeat("a-folder-of-secrets/", 7), i) }
 	for i := range 512 {
 		c.Put("ml", path(i), "f", fmt.Sprint("V", i))
 		req.Set = append(req.Set, &hizov1.PipelineVariable{Name: fmt.Sprint("V", i), Reference: "hizo://ml/" + path(i) + "#f"})
