@@ -103,6 +103,7 @@ var shortLists = map[string]string{
 	"at most 102 for each of two values":   "Rotation.recipients",
 	"a few for each node":                  "MembersResponse.members StatusResponse.warnings",
 	"one for each action":                  "SearchResponse.known_actions",
+	"at most 8 versions of 512 fields":     "RevealResponse.json_fields FieldsResponse.versions FieldsResponse.fields FieldsResponse.Field.groups",
 	"abridged, see fillPolicies":           "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing ExplainResponse.only",
 }
 
