@@ -174,3 +174,13 @@ func TestSecretFilesAfterACrash(t *testing.T) {
 		}
 	}
 }
+
+func TestFromAnEnvFileToARun(t *testing.T) {
+	inNewFolder(t)
+	check(os.WriteFile(".env", []byte("\ufeffKEY=one\r\nPORT=1\r\n"), 0o600))
+	expect(t, hizo("secret import ml/app .env"), 0, "")
+	expect(t, hizo("pipeline allow ml/app user/admin"), 0, "")
+	expect(t, hizo("secret set ml/app PORT=2"), 0, "")
+	expect(t, hizo("run --pipeline ml/app --", self, "job", "env", "KEY"), 0, `\[one\]`)
+	expect(t, hizo("secret export ml/app"), 0, "PORT.*2")
+}
