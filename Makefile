@@ -98,6 +98,11 @@ test-slurm: ## Run docs/slurm.md on Debian's Slurm with two nodes (root); about 
 	@tools/install-deps.sh --require slurm-wlm munge postgresql
 	$(GO) test -vet=off ./cmd/hizo -run '^TestSlurm$$' -slurm -count=1 -v
 
+.PHONY: test-guides
+test-guides: ## Run the commands of all guides, also with Jupyter and podman (root); see docs/examples.md
+	@tools/install-deps.sh --require postgresql jupyter-client python3-ipykernel podman runc busybox
+	$(GO) test ./cmd/hizo -run '^TestGuides$$' -all-guides -count=1
+
 .PHONY: test-compose
 test-compose: build ## Test the cluster in containers of deploy/compose (root; installs podman); under two minutes
 	@tools/install-deps.sh --require softhsm2 debootstrap podman runc podman-compose netavark aardvark-dns iptables

@@ -6,16 +6,16 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// examples of commands, shown by --help and in docs/cli.md. TestExamples parses each of them.
+// examples of commands, shown by --help and in docs/cli.md. TestHelpExamplesRun runs each of them.
 var examples = map[string][]string{
 	"cluster init": {
-		"hizo cluster init --bootstrap /var/lib/hizo/bootstrap --operator @anna.pub --operator @ben.pub --threshold 2 --out init",
+		"hizo cluster init --bootstrap /var/lib/hizo/bootstrap --operator @anna.pub --operator @ben.pub --threshold 2 --out ~/init",
 	},
-	"cluster join-token": {"hizo cluster join-token --node n2 --fingerprint $(cat identity-of-n2) --out join-token"},
+	"cluster join-token": {"hizo cluster join-token --node n2 --fingerprint $(cat identity-of-n2) --out ~/join-token"},
 	"cluster unseal":     {"hizo --addrs 10.0.0.1:7300 cluster unseal --identity anna.key --share-file share-1.age"},
 	"login": {
 		"hizo login --user alice",
-		"hizo login --workload train --secret-id-file id --token-file train.token",
+		"hizo login --workload train --secret-id-file ~/train.id --token-file ~/train.token",
 	},
 	"token renew": {"hizo token renew --ttl 8h"},
 	"secret import": {
@@ -37,12 +37,12 @@ var examples = map[string][]string{
 	"secret destroy": {"hizo secret destroy ml/db --version 1,2 --dry-run"},
 	"role grant":     {"hizo role grant Auditor carol"},
 	"user disable": {
-		"hizo user disable alice            # lists what alice made, and asks",
-		"hizo user disable alice --end all",
-		"hizo user disable alice --end certificate/0a1b2c3d4e5f,policy/old-job",
+		"hizo user disable dave            # lists what dave made, and asks",
+		"hizo user disable dave --end policy/old-job",
+		"hizo user disable dave --end all",
 	},
-	"workload secret-id": {"hizo workload secret-id train --out id"},
-	"cert issue":         {"hizo cert issue workload/train --cert train.pem --key train.key"},
+	"workload secret-id": {"hizo workload secret-id train --out ~/train.id"},
+	"cert issue":         {"hizo cert issue workload/train --cert ~/train.pem --key ~/train.key"},
 	"issuer put": {
 		"hizo issuer put github --github",
 		"hizo issuer put k8s --url https://kubernetes.default.svc.cluster.local --keys jwks.json",
@@ -51,16 +51,16 @@ var examples = map[string][]string{
 	"binding put":     {`hizo binding put train-main --issuer github --workload train --match 'repository == "org/model"'`},
 	"policy put":      {"hizo policy put train @train.cedar"},
 	"policy explain":  {"hizo policy explain workload/train inject ml/db"},
-	"lease role put":  {"hizo lease role put ml/trainer --kind postgresql --admin ml/db-admin --option host=db.example --option database=train --option 'creation=GRANT readers TO {{name}}'"},
+	"lease role put":  {"hizo lease role put ml/trainer --kind postgresql --admin ml/db-admin --option host=$PGHOST --option port=$PGPORT --option ca=@db-ca.pem --option database=train --option 'creation=GRANT readers TO {{name}}'"},
 	"pipeline create": {"hizo pipeline create ml/train --identity train"},
 	"pipeline env set": {
 		"hizo pipeline env set ml/train PGPASSWORD=hizo://ml/db#password",
 		"hizo pipeline env set ml/train API_KEY=sealed",
 	},
-	"pipeline key": {"hizo pipeline key ml/train -o train.key"},
-	"seal":         {"hizo seal --pipeline ml/train --name API_KEY --key train.key --from key.txt"},
+	"pipeline key": {"hizo pipeline key ml/train -o train.pub"},
+	"seal":         {"hizo seal --pipeline ml/train --name API_KEY --key train.pub --from key.txt"},
 	"rotation set": {
-		"hizo rotation set ml/db --cron '0 3 * * *' --target postgresql --option host=db.example --option admin=ml/db-admin --option roles=train_a,train_b",
+		"hizo rotation set ml/db --cron '0 3 * * *' --target postgresql --option host=$PGHOST --option port=$PGPORT --option ca=@db-ca.pem --option database=train --option admin=ml/db-admin --option roles=train_a,train_b",
 	},
 	"s3-credentials": {"hizo s3-credentials ml/s3 --kubernetes      # after credential_process = in ~/.aws/config"},
 	"run": {

@@ -1,108 +1,176 @@
 package main
 
 import (
-	"context"
+	"flag"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/rogpeppe/go-internal/testscript"
+	"github.com/alecthomas/kong"
 
-	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/cmd/internal/pagetest"
 )
 
-// testGuide runs what a guide shows and compares what is printed. With -update the guide is written anew, so that its
-// transcripts are real. In the guide
-//
-//	```console        commands behind "$ " as an engineer, with what they print
-//	```console job    the same as a job, without an engineer's token
-//	```console fails  the same, of commands that fail; fails-as-job as a job
-//	<!-- run: … -->   something that the test needs and readers do not
-func testGuide(t *testing.T, c *apitest.Cluster, f *federation, path string) {
-	text, err := os.ReadFile(path)
+// docs/examples.md describes these tests, and lists the examples that they leave out.
+
+const repository = "../.."
+
+var allGuides = flag.Bool("all-guides", false, "also run the guides that need Jupyter or podman")
+
+func TestGuides(t *testing.T) {
+	pages, err := filepath.Glob(repository + "/docs/guides/*.md")
+	if err != nil || len(pages) == 0 {
+		t.Fatalf("no guides: %v", err)
+	}
+	for _, path := range append(pages, repository+"/README.md") {
+		page := strings.TrimSuffix(filepath.Base(path), ".md")
+		t.Run(page, func(t *testing.T) {
+			t.Parallel()
+			text := textOf(t, path)
+			if strings.Contains(text, "<!-- needs: make test-guides -->") && !*allGuides {
+				t.Skip("run by: make test-guides")
+			}
+			r := newReader(t, page)
+			if strings.Contains(text, "<!-- needs: postgresql -->") {
+				r.givePostgres()
+			}
+			switch got := r.follow(text); {
+			case got == text || t.Failed():
+			case *update:
+				r.must(os.WriteFile(path, []byte(got), 0o644))
+			default:
+				t.Errorf("%s shows another transcript than the program's: run this test with -update\n%s", path, got)
+			}
+		})
+	}
+}
+
+// The examples of all commands run against one cluster, in the order of docs/cli.md.
+func TestHelpExamplesRun(t *testing.T) {
+	t.Parallel()
+	r := newReader(t, "help")
+	r.givePostgres()
+	parser, err := newParser(&cli{})
+	r.must(err)
+	r.prepare("before start")
+	var visit func(*kong.Node)
+	visit = func(n *kong.Node) {
+		if lines := examples[n.Path()]; lines != nil {
+			r.prepare("before '" + n.Path() + "'")
+			for _, line := range lines {
+				r.example("", line, "")
+			}
+		}
+		for _, c := range n.Children {
+			visit(c)
+		}
+	}
+	visit(parser.Model.Node)
+}
+
+func TestPagesShowExistingCommands(t *testing.T) {
+	parser, err := newParser(&cli{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	env := &testscript.Env{WorkDir: filepath.Join(t.TempDir(), "script-guide")}
-	if err := os.Mkdir(env.WorkDir, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := connectScript(c, env); err != nil {
-		t.Fatal(err)
-	}
-	g := &guide{t: t, dir: env.WorkDir, env: append(append(os.Environ(), env.Vars...), f.environ(t, env.WorkDir)...)}
-	var out []string
-	lines := strings.Split(string(text), "\n")
-	for i := 0; i < len(lines); i++ {
-		out = append(out, lines[i])
-		if hidden, ok := strings.CutPrefix(lines[i], "<!-- run: "); ok {
-			g.run("", strings.TrimSuffix(hidden, " -->"))
-			continue
+	pagetest.CheckAll(t, repository, parser.Model.Node)
+	for _, wrong := range []string{
+		"Run `hizo secret fetch ml/db`.", "```\n$ x | hizo --addrs a secret put ml/db \\\n  --cass 1\n```",
+		"```yaml\n  - run: hizo run --githb -- ls\n```", "```\nls $(hizo whoami -z)\n```",
+	} {
+		if _, mistakes := pagetest.Check(wrong, parser.Model.Node); len(mistakes) != 1 {
+			t.Errorf("%s: found %q", wrong, mistakes)
 		}
-		kind, ok := strings.CutPrefix(lines[i], "```console")
+	}
+}
+
+func textOf(t *testing.T, path string) string {
+	t.Helper()
+	b, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(b)
+}
+
+var (
+	codeSpan  = regexp.MustCompile("`([^`]+)`")
+	directive = regexp.MustCompile(`^<!-- (run|file): (.*) -->$`)
+)
+
+// follow does what a page says, and returns the page with new transcripts in its console blocks.
+func (r *reader) follow(text string) string {
+	var out []string
+	file, tasks := "", false
+	for lines := strings.Split(text, "\n"); len(lines) > 0; lines = lines[1:] {
+		out = append(out, lines[0])
+		line := strings.TrimSpace(lines[0])
+		tasks = strings.HasSuffix(line, "| command |") || tasks && strings.HasPrefix(line, "|")
+		switch d := directive.FindStringSubmatch(line); {
+		case d != nil && d[1] == "run":
+			r.prepare(d[2])
+		case d != nil:
+			file = d[2]
+		case tasks:
+			for _, code := range codeSpan.FindAllStringSubmatch(line, -1) {
+				if strings.HasPrefix(code[1], "hizo ") || strings.Contains(code[1], "| hizo ") {
+					r.example("", strings.ReplaceAll(code[1], `\|`, "|"), "")
+				}
+			}
+		case strings.HasPrefix(line, "```"):
+			end := 1 + slices.IndexFunc(lines[1:], func(l string) bool { return strings.TrimSpace(l) == "```" })
+			block := lines[1:end]
+			if file != "" {
+				r.must(os.WriteFile(filepath.Join(r.dir, file), []byte(strings.Join(block, "\n")+"\n"), 0o644))
+			} else {
+				block = r.block(line[3:], block)
+			}
+			out, lines, file = append(append(out, block...), lines[end]), lines[end:], ""
+		}
+	}
+	return strings.Join(out, "\n")
+}
+
+// block runs a block of code if it is for a shell. kind is the text after its opening fence.
+func (r *reader) block(kind string, lines []string) []string {
+	language, _, _ := strings.Cut(kind, " ")
+	if !slices.Contains([]string{"", "sh", "bash", "console"}, language) {
+		return lines
+	}
+	if !strings.HasPrefix(lines[0], "$ ") {
+		r.example(kind, strings.Join(lines, "\n"), "")
+		return lines
+	}
+	var transcript []string
+	for i := 0; i < len(lines); i++ {
+		command, ok := strings.CutPrefix(lines[i], "$ ")
 		if !ok {
 			continue
 		}
-		for i++; i < len(lines) && lines[i] != "```"; i++ {
-			command, ok := strings.CutPrefix(lines[i], "$ ")
-			if !ok {
-				continue // was printed at another time
-			}
-			out = append(out, lines[i])
-			for strings.HasSuffix(command, "\\") {
-				i++
-				out = append(out, lines[i])
-				command += "\n" + lines[i]
-			}
-			if printed := g.run(strings.TrimSpace(kind), command); printed != "" {
-				out = append(out, strings.Split(printed, "\n")...)
-			}
+		for strings.HasSuffix(command, "\\") {
+			i++
+			command += "\n" + lines[i]
 		}
-		out = append(out, "```")
-	}
-	switch got := strings.Join(out, "\n"); {
-	case got == string(text) || t.Failed():
-	case *update:
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
+		refusal := ""
+		if language != "console" && i+1 < len(lines) && strings.HasPrefix(lines[i+1], "hizo: ") {
+			refusal, _, _ = strings.Cut(lines[i+1][len("hizo: "):], ":")
 		}
-	default:
-		t.Errorf("%s shows another transcript than the program's: run this test with -update\n%s", path, got)
+		printed := r.example(kind, command, refusal)
+		for _, n := range varying {
+			printed = n.pattern.ReplaceAllString(printed, n.shown)
+		}
+		transcript = append(transcript, "$ "+command)
+		for l := range strings.Lines(printed) {
+			transcript = append(transcript, strings.TrimRight(l, " \n"))
+		}
 	}
-}
-
-type guide struct {
-	t   *testing.T
-	dir string
-	env []string
-}
-
-func (g *guide) run(kind, command string) string {
-	g.t.Helper()
-	ctx, cancel := context.WithTimeout(g.t.Context(), time.Minute)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, "sh", "-c", command)
-	cmd.Dir, cmd.Env = g.dir, g.env
-	if strings.HasSuffix(kind, "job") {
-		cmd.Env = append(cmd.Env[:len(cmd.Env):len(cmd.Env)], "HIZO_TOKEN_FILE="+filepath.Join(g.dir, "job"))
+	if language != "console" {
+		return lines
 	}
-	printed, err := cmd.CombinedOutput()
-	if (err != nil) != strings.HasPrefix(kind, "fails") {
-		g.t.Errorf("%s: %v\n%s", command, err, printed)
-	}
-	text := string(printed)
-	for _, n := range varying {
-		text = n.pattern.ReplaceAllString(text, n.shown)
-	}
-	lines := strings.Split(strings.TrimRight(text, "\n"), "\n")
-	for i, l := range lines {
-		lines[i] = strings.TrimRight(l, " ")
-	}
-	return strings.Join(lines, "\n")
+	return transcript
 }
 
 // varying is what differs from one run to the next. All are of one length, so that columns stay where they are.

@@ -83,7 +83,6 @@ func TestClusterScripts(t *testing.T) {
 				return connectScript(c, env)
 			},
 		})
-		t.Run("guide", func(t *testing.T) { testGuide(t, c, f, "../../docs/guides/github-kubernetes.md") })
 	})
 	t.Run("leases", func(t *testing.T) {
 		pg := servertest.StartPostgres(t)

@@ -1,0 +1,192 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/creack/pty"
+	"github.com/rogpeppe/go-internal/testscript"
+
+	"github.com/hizo/hizo/api"
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/cluster/lease"
+	"github.com/hizo/hizo/cluster/rotate"
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/servertest"
+)
+
+// reader is somebody who types the examples of one page: a SecurityEngineer with a new cluster, an empty home directory and an
+// empty working directory.
+type reader struct {
+	t      *testing.T
+	dir    string
+	env    []string
+	notRun map[string]bool // beginnings of the commands that docs/examples.md lists; true: the page has one
+	known  map[string]bool // files with credentials that were prepared, or have been reported
+}
+
+func newReader(t *testing.T, page string) *reader {
+	if testing.Short() {
+		t.Skip("starts a cluster")
+	}
+	r := &reader{t: t, dir: t.TempDir(), notRun: map[string]bool{}, known: map[string]bool{}}
+	for row := range strings.Lines(textOf(t, repository+"/docs/examples.md")) {
+		if cells := strings.Split(row, " | "); len(cells) == 3 && cells[0] == "| "+page {
+			if cells[1] == "all" {
+				t.Skip("listed in docs/examples.md")
+			}
+			for _, code := range codeSpan.FindAllStringSubmatch(cells[1], -1) {
+				r.notRun[code[1]] = false
+			}
+		}
+	}
+	t.Cleanup(func() {
+		for command, seen := range r.notRun {
+			if !seen && !t.Skipped() {
+				t.Errorf("docs/examples.md lists `%s`, which %s does not show", command, page)
+			}
+		}
+	})
+	nodes, backups := 1, t.TempDir()
+	if page == "README" { // it hands leadership on
+		nodes = 3
+	}
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"postgresql": target.NewPostgres()}})
+	c := apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Nodes: nodes, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.Duty} }},
+		Configure: func(conf *api.Config) {
+			conf.Rotations = rotations
+			keepBackups(t, backups, conf)
+		},
+		Leases: func(string) *lease.Engine {
+			return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": target.NewPostgresUsers()}})
+		},
+	})
+	given := &testscript.Env{WorkDir: t.TempDir()}
+	r.must(connectScript(c, given))
+	hizo, err := exec.LookPath("hizo")
+	r.must(err)
+	root, err := filepath.Abs(repository)
+	r.must(err)
+	folder := filepath.Join(given.WorkDir, "release")
+	r.must(os.Mkdir(folder, 0o700))
+	release := httptest.NewServer(http.FileServer(http.Dir(folder)))
+	t.Cleanup(release.Close)
+	r.env = slices.Concat(given.Vars, newFederation(t, c).environ(t, given.WorkDir), []string{
+		"PATH=" + filepath.Dir(hizo) + ":/usr/bin:/bin:/usr/sbin:" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "XDG_CONFIG_HOME=",
+		"GIVEN=" + given.WorkDir, "BACKUPS=" + backups, "REPOSITORY=" + root, "HIZO_RELEASE=" + release.URL,
+	})
+	return r
+}
+
+func (r *reader) must(err error) {
+	r.t.Helper()
+	if err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// givePostgres starts a server, at which psql logs in as the superuser.
+func (r *reader) givePostgres() {
+	pg := servertest.StartPostgres(r.t)
+	r.must(os.WriteFile(filepath.Join(r.dir, "db-ca.pem"), []byte(pg.CA), 0o644))
+	r.env = append(r.env, "PGHOST="+servertest.Host, fmt.Sprint("PGPORT=", pg.Port), "PGUSER="+pg.User, "PGPASSWORD="+pg.Password, "PAGER=cat")
+}
+
+// prepare runs a command that readers do not see. It may call the functions of testdata/examples.sh.
+func (r *reader) prepare(command string) {
+	if printed, err := r.shell(`. "$REPOSITORY/cmd/hizo/testdata/examples.sh"; `+command, false); err != nil {
+		r.t.Errorf("preparing with %s: %v\n%s", command, err, printed)
+	}
+	r.newCredentials()
+}
+
+// example runs a command of the page and returns what it printed. With a refusal, the command has to fail with that text.
+func (r *reader) example(kind, command, refusal string) string {
+	for listed := range r.notRun {
+		if strings.HasPrefix(strings.TrimSpace(command), listed) {
+			r.notRun[listed] = true
+			return ""
+		}
+	}
+	if strings.HasSuffix(kind, "job") {
+		command = "(HIZO_TOKEN_FILE=$GIVEN/job\n" + command + "\n)"
+	}
+	printed, err := r.shell(command, !strings.HasPrefix(kind, "console"))
+	if (err != nil) != (refusal != "" || strings.Contains(kind, "fails")) || !strings.Contains(printed, refusal) {
+		r.t.Errorf("%s: %v\n%s", command, err, printed)
+	}
+	if left := r.newCredentials(); left != nil {
+		r.t.Errorf("%s: leaves credentials in the working directory: %q", command, left)
+	}
+	return printed
+}
+
+// replies are typed when the screen ends with a question.
+var replies = map[*regexp.Regexp]string{
+	regexp.MustCompile(`Type yes to go on: $`): "yes", regexp.MustCompile(`or names: $`): "none",
+	regexp.MustCompile(`(?i)(password|value)[^\n:?]*: $`): apitest.Password,
+}
+
+// shell runs a command until its first error. Its variables last until the next command, as in one shell.
+func (r *reader) shell(command string, terminal bool) (string, error) {
+	ctx, cancel := context.WithTimeout(r.t.Context(), time.Minute)
+	defer cancel()
+	const session = `set -ae -o pipefail; [ ! -e "$GIVEN/shell" ] || . "$GIVEN/shell"; trap 'export -p >"$GIVEN/shell"' EXIT` + "\n"
+	cmd := exec.CommandContext(ctx, "bash", "-c", session+command)
+	cmd.Dir, cmd.Env, cmd.SysProcAttr = r.dir, r.env, &syscall.SysProcAttr{Setsid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	if !terminal {
+		printed, err := cmd.CombinedOutput()
+		return string(printed), err
+	}
+	screen, err := pty.Start(cmd)
+	r.must(err)
+	defer screen.Close()
+	var printed []byte
+	for chunk := make([]byte, 4096); ; {
+		n, err := screen.Read(chunk)
+		if err != nil { // the command has closed its terminal
+			return string(printed), cmd.Wait()
+		}
+		printed = append(printed, chunk[:n]...)
+		for question, answer := range replies {
+			if question.Match(printed) {
+				fmt.Fprintln(screen, answer)
+			}
+		}
+	}
+}
+
+// credential finds the tokens of Hizo, JWTs, private keys, and the values that examples store.
+var credential = regexp.MustCompile(`hizo[a-z]*_[\w-]{40}|eyJ[\w-]+\.eyJ|PRIVATE KEY|AGE-SECRET-KEY|s3cret|` + regexp.QuoteMeta(apitest.Password))
+
+// newCredentials returns the files in the working directory that have got a credential since the last call.
+func (r *reader) newCredentials() (files []string) {
+	dir := os.DirFS(r.dir)
+	r.must(fs.WalkDir(dir, ".", func(path string, d fs.DirEntry, err error) error {
+		if err != nil || !d.Type().IsRegular() || r.known[path] || d.Name() == "hizo" { // the program has these words in it
+			return err
+		}
+		content, err := fs.ReadFile(dir, path)
+		if credential.Match(content) {
+			r.known[path], files = true, append(files, path)
+		}
+		return err
+	}))
+	return files
+}

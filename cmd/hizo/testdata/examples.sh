@@ -1,0 +1,113 @@
+# What the examples assume that their reader has. See docs/examples.md.
+
+# A .env file, and a program that fails unless it was given a password.
+project() {
+  printf 'DB_PASSWORD=s3cret\nHF_TOKEN=hf-s3cret\n' >.env
+  cat >train.py <<'EOF'
+import os
+password = os.environ.get("DB_PASSWORD") or os.environ.get("PGPASSWORD") or open(os.environ["PW"]).read()
+print("training with a password of", len(password), "characters")
+EOF
+}
+
+all_roles() { for role in SecurityEngineer Operator Auditor; do hizo role grant $role "$1"; done; }
+user() { echo "$PASSWORD" | hizo user create "$1" --password-stdin; }
+login_as() { echo "$PASSWORD" | hizo login --user "$1" --password-stdin; }
+
+# The files and the user of `hizod dev`, for the cluster of the test.
+dev() {
+  project
+  mkdir hizo-dev
+  cp "$GIVEN/trust" hizo-dev/
+  ln -s "$BACKUPS" hizo-dev/backups
+  echo "export HIZO_TOKEN_FILE=$GIVEN/admin HIZO_TRUST=$GIVEN/trust" >hizo-dev/env
+  user admin
+  all_roles admin
+  HIZO_TOKEN_FILE=$GIVEN/admin login_as admin
+  HIZO_TOKEN_FILE=$GIVEN/nobody
+}
+
+# Runs the commands of a crontab as cron does: by sh, in the home directory, with only the table's variables.
+as_cron() {
+  mapfile -t variables < <(grep '^[A-Z_]*=' "$1")
+  grep '^[0-9*]' "$1" | cut -d' ' -f6- | (cd && env -i HOME="$HOME" PATH=/usr/bin:/bin "${variables[@]}" sh -e)
+}
+
+# Fills $HIZO_RELEASE with the real install.sh, and an archive whose hizo starts the program of the test.
+release() (
+  cd "$GIVEN/release"
+  cp "$REPOSITORY/deploy/release/install.sh" .
+  mkdir man completions
+  touch man/hizo.1 completions/hizo.{bash,zsh,fish}
+  printf '#!/bin/sh\nexec %s "$@"\n' "$(command -v hizo)" >hizo
+  for processor in amd64 arm64; do tar -czf hizo_v1_linux_$processor.tar.gz hizo man completions; done
+  sha256sum hizo_* >SHA256SUMS
+)
+
+# ci_job FILE PREFIX: runs the lines of a CI file that begin with PREFIX, on a runner without client and login.
+ci_job() (
+  grep -E 'HIZO_ADDRS: ([a-z0-9.-]+:7300,?)+$' "$1"
+  HOME=$(mktemp -d -p "$GIVEN")
+  HIZO_TOKEN_FILE= GITHUB_PATH=$HOME/path
+  echo /usr/bin:/bin >"$GITHUB_PATH"
+  sed -n "s/^$2//p" "$1" | while read -r step; do PATH=$(paste -sd: "$GITHUB_PATH") sh -ec "$step"; done | grep 'password of 22 characters'
+)
+
+# A podman of its own, with Debian's busybox as the base image, so that no registry is needed.
+containers() {
+  CONTAINERS_STORAGE_CONF=$GIVEN/storage.conf CONTAINERS_CONF=$GIVEN/containers.conf
+  printf '[storage]\ndriver="vfs"\ngraphroot="%s/g"\nrunroot="%s/r"\n' "$GIVEN" "$GIVEN" >"$CONTAINERS_STORAGE_CONF"
+  printf '[containers]\ndefault_ulimits=["nofile=1024:1024","nproc=1024:1024"]\n[engine]\nruntime="runc"\nevents_logger="none"\ncgroup_manager="cgroupfs"\n[network]\nnetwork_config_dir="%s/n"\n' "$GIVEN" >"$CONTAINERS_CONF"
+  mkdir -p "$GIVEN"/{n,root/bin,root/tmp}
+  cp /bin/busybox "$GIVEN/root/bin/sh"
+  # The program of the test is not static, unlike that of a release.
+  cp -L --parents $(ldd /bin/busybox "$(command -v hizo)" | grep -o '/[^ ]* ' | sort -u) "$GIVEN/root"
+  tar -C "$GIVEN/root" -c . | podman import - docker.io/library/busybox:latest
+}
+
+# before COMMAND: prepares the examples in the help of a command.
+before() {
+  HIZO_TOKEN_FILE=$GIVEN/engineer
+  case $1 in
+    start)
+      project
+      cp "$GIVEN/jwks.json" .
+      mkdir init
+      cp "$GIVEN/trust" init/
+      printf train_a >user.txt
+      printf s3cret | tee password.txt >key.txt
+      echo 'permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");' >train.cedar
+      hizo vault create ml
+      hizo workload create train
+      user carol
+      ;;
+    login) hizo workload secret-id train --out ~/train.id ;;
+    'workload secret-id') rm ~/train.id ;;
+    'user disable')
+      user dave
+      hizo role grant SecurityEngineer dave
+      (HIZO_TOKEN_FILE=$GIVEN/dave; login_as dave; hizo policy put old-job @train.cedar; hizo policy put old-test @train.cedar)
+      ;;
+    'lease role put')
+      psql -d postgres -c 'CREATE DATABASE train' -c "CREATE ROLE readers; CREATE ROLE train_a LOGIN PASSWORD 's3cret'; CREATE ROLE train_b LOGIN"
+      hizo secret put ml/db-admin username="$PGUSER" password="$PGPASSWORD"
+      PGPASSWORD=
+      ;;
+    'rotation set') hizo secret put ml/db username=@user.txt password=@password.txt ;;
+    run)
+      hizo seal --pipeline ml/train --name API_KEY --key train.pub --from key.txt >key.seal
+      hizo pipeline env set ml/train API_KEY=@key.seal
+      HIZO_TOKEN_FILE=~/train.token
+      ;;
+    agent)
+      printf 'pipeline: true\ncommand: {argv: [python3, train.py]}\n' >agent.yaml
+      HIZO_TOKEN_FILE=~/train.token
+      ;;
+    s3-credentials)
+      hizo secret put ml/s3 access_key_id=a secret_access_key=s3cret
+      hizo binding put pod --issuer k8s --workload train --match kubernetes.io.namespace=ml
+      ;;
+    'audit verify') hizo audit export >log.jsonl ;;
+    'backup verify') hizo backup create; cp "$BACKUPS"/*.hizobackup hizo.hizobackup ;;
+  esac
+}
