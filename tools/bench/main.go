@@ -4,6 +4,8 @@
 //
 //	bench -hizod bin/hizod -etcd build/tools/etcd -dir build/bench -out docs/bench.md
 //
+// Arguments behind the flags are more builds of hizod to measure.
+//
 // Rounds alternate between the systems, so that other load on the machine affects both. The table shows medians over the rounds.
 package main
 
@@ -86,11 +88,16 @@ func run(ctx context.Context, o options, out io.Writer) (err error) {
 		defer etcd.Close()
 		rep.systems = append(rep.systems, etcd.system)
 	}
-	for _, build := range []struct{ name, program, dir string }{{hizoNow, o.hizod, "hizo"}, {hizoBefore, o.before, "before"}} {
+	type build struct{ name, program string }
+	builds := []build{{hizoNow, o.hizod}, {hizoBefore, o.before}}
+	for i, program := range flag.Args() {
+		builds = append(builds, build{fmt.Sprint("build ", i+1), program})
+	}
+	for i, build := range builds {
 		if build.program == "" {
 			continue
 		}
-		hizo, err := startHizo(ctx, build.name, build.program, filepath.Join(o.dir, build.dir), o)
+		hizo, err := startHizo(ctx, build.name, build.program, filepath.Join(o.dir, fmt.Sprint("hizo", i)), o)
 		if err != nil {
 			return fmt.Errorf("%s: %w", build.program, err)
 		}
