@@ -25,12 +25,6 @@ func (c *pipelineAllowCmd) Run(s *session, cl *client.Client) error {
 	return s.showPipeline(p, err)
 }
 
-type pipelineDisallowCmd pipelineAllowCmd
-
-func (c *pipelineDisallowCmd) Run(s *session, cl *client.Client) error {
-	return s.showPipeline(cl.Pipelines().SetUsers(s.ctx, &hizov1.SetUsersRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Users: c.User, Remove: true}))
-}
-
 // noteAllFields tells the author of a grant which references will give more than they do today.
 func (s *session) noteAllFields(variables []*hizov1.PipelineVariable) {
 	for _, v := range variables {
