@@ -141,6 +141,10 @@ func (w *leaseWish) prepare(r *gate.Round) error {
 		return err
 	}
 	w.pipeline = r.PipelineName()
+	// The leases of a workload end with its pipeline, whichever one the call names. SetSubjects has made the decision depend on it.
+	if p, runs := r.Store.PipelineOf(r.Caller.Name); runs {
+		w.pipeline = p.Vault + "/" + p.Name
+	}
 	return nil
 }
 

@@ -30,6 +30,10 @@ func TestLeaseOutlastsItsLogin(t *testing.T) {
 			l.must(job.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Id: lease}))
 			l.Await("the end of the lease", func() bool { _, err := l.show(lease); return err != nil })
 		}, hizov1.ReasonNotFound},
+		"all": {func(job *apitest.Session, lease string) {
+			l.must(job.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{OwnLogin: true}))
+			l.Await("the end of the lease", func() bool { _, err := l.show(lease); return err != nil })
+		}, hizov1.ReasonNotFound},
 	} {
 		job := l.Workload(name, `permit (principal == Hizo::Workload::"`+name+`", action == Hizo::Action::"lease", resource in Hizo::Vault::"ml");`)
 		held, err := l.issue(ctx, job, "db")

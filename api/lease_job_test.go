@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 
+	"google.golang.org/grpc/metadata"
+
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 	"github.com/hizo/hizo/api/hizov1"
@@ -41,5 +43,19 @@ func leasesOfOneJob(t *testing.T, l *leases) {
 	l.awaitUsers(third.username)
 	l.must(l.train.Leases().Renew(ctx, &hizov1.RenewLeaseRequest{Id: third.GetId()}))
 	l.must(l.train.Leases().Revoke(ctx, own))
+	l.awaitUsers()
+}
+
+// A workload that a policy lets lease can't keep a lease out of its pipeline's revocation by naming another pipeline.
+func TestLeaseBelongsToThePipelineOfItsWorkload(t *testing.T) {
+	t.Parallel()
+	l, ctx := startLeases(t), t.Context()
+	l.must(l.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "train", Identities: []string{"train"}}))
+	got, err := l.issue(metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline, "ml/other"), l.train, "db")
+	l.must(nil, err)
+	if got.GetPipeline() != "ml/train" {
+		t.Fatalf("the lease belongs to the pipeline %q", got.GetPipeline())
+	}
+	l.must(l.Engineer.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Pipeline: "ml/train"}))
 	l.awaitUsers()
 }

@@ -69,6 +69,9 @@ func (t *tx) allowedAfterExpiry(o *storedToken) bool {
 	case *LeaseRenew:
 		return held(b.ID)
 	case *LeaseRevoke:
+		if b.Of == LeasesOfLogin { // a login by an issuer shares its scope with later ones
+			return o.Token.Issuer == "" && b.Name == LoginScope(o.Token)
+		}
 		return b.Of == "" && held(b.ID)
 	case *TokenRevoke:
 		return bytes.Equal(b.Hash, o.Token.Hash)

@@ -47,6 +47,7 @@ func TestExpiredTokenKeepsOnlyItsLeases(t *testing.T) {
 	for _, body := range []fsm.Body{
 		nil, read, &fsm.LeaseCreate{Lease: w.newLease("new")}, &fsm.LeaseRenew{ID: later.ID, Expires: later.Expires}, &fsm.LeaseRevoke{ID: later.ID},
 		&fsm.LeaseRevoke{Of: fsm.LeasesOfRole, Name: "ml/db"}, &fsm.TokenRevoke{Principal: "workload/train"},
+		&fsm.LeaseRevoke{Of: fsm.LeasesOfLogin, Name: fsm.LoginScope(w.Token("workload/train", "other"))},
 	} {
 		// The record before it has the same reads and passes their check.
 		refusal := w.withToken(nil)

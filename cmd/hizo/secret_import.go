@@ -60,16 +60,18 @@ func (c *secretImportCmd) Run(s *session, cl *client.Client) error {
 		if err := secret.UnmarshalText([]byte(strings.Trim(strings.TrimSuffix(c.Where, "/")+"/"+path, "/"))); err != nil {
 			return err
 		}
-		if err := plan.store(secret, content, c.Replace); err != nil {
+		before, err := plan.store(secret, content, c.Replace)
+		if err != nil {
 			return err
 		}
 		if path != "" || c.NoPipeline {
 			continue
 		}
-		if c.Pipeline.Name == "" && c.Pipeline.UnmarshalText([]byte(secret.String())) != nil {
+		named := c.Pipeline.Name != ""
+		if !named && c.Pipeline.UnmarshalText([]byte(secret.String())) != nil {
 			return fmt.Errorf("a pipeline can't have the name %s: name one with --pipeline, or pass --no-pipeline", secret)
 		}
-		if err := plan.declare(c.Pipeline, secret, content); err != nil {
+		if err := plan.declare(c.Pipeline, named, secret, content, before); err != nil {
 			return err
 		}
 	}
@@ -138,14 +140,14 @@ func (p *importPlan) vault(vault string) error {
 	return nil
 }
 
-// store plans one new version of a secret.
-func (p *importPlan) store(secret secretName, content secretfile.Secret, replace bool) error {
+// store plans one new version of a secret, and returns the names of the fields that it has now.
+func (p *importPlan) store(secret secretName, content secretfile.Secret, replace bool) ([]string, error) {
 	if err := p.vault(secret.Vault); err != nil {
-		return err
+		return nil, err
 	}
 	have, version, err := p.s.fieldNames(p.cl, secret, 0)
 	if err != nil && status.Code(err) != codes.NotFound {
-		return err
+		return nil, err
 	}
 	req := &hizov1.UpdateRequest{Vault: secret.Vault, Path: secret.Path, Set: content.Fields, JsonFields: content.JSON}
 	if replace {
@@ -178,12 +180,12 @@ func (p *importPlan) store(secret secretName, content secretfile.Secret, replace
 		})
 		return err
 	}})
-	return nil
+	return have, nil
 }
 
-// declare plans the variables. A pipeline without variables gets all fields. Any other one may have been given only some
-// on purpose, so it gets only the names in the file, and none of its variables changes.
-func (p *importPlan) declare(pipeline pipelineName, secret secretName, content secretfile.Secret) error {
+// declare plans the variables. A pipeline may lack fields on purpose. So if it has variables or somebody runs it, it gets a field that
+// the secret had before only if the field is in the file and the user has named the pipeline. None of its variables changes.
+func (p *importPlan) declare(pipeline pipelineName, named bool, secret secretName, content secretfile.Secret, before []string) error {
 	have, err := p.cl.Pipelines().GetPipeline(p.s.ctx, &hizov1.GetPipelineRequest{Vault: pipeline.Vault, Name: pipeline.Name})
 	if client.IsReason(err, hizov1.ReasonNotFound) {
 		err = p.vault(pipeline.Vault)
@@ -199,10 +201,14 @@ func (p *importPlan) declare(pipeline pipelineName, secret secretName, content s
 	req := &hizov1.SetVariablesRequest{Vault: pipeline.Vault, Name: pipeline.Name}
 	var rows [][]string
 	declared, all := map[string]string{}, false
+	wide := "" // a reference to all fields, over which a new variable would win
 	for _, v := range have.GetVariables() {
 		declared[v.GetName()], all = variableText(v), all || v.GetReference() == prefix+"*"
+		if name.IsAllFields(v.GetReference()) {
+			wide = v.GetReference()
+		}
 	}
-	if len(declared) == 0 {
+	if len(declared) == 0 && (len(before) == 0 || len(have.GetIdentities())+len(have.GetUsers()) == 0) {
 		v, err := pipelineVariable(prefix + "*")
 		if err != nil {
 			return err
@@ -218,9 +224,14 @@ func (p *importPlan) declare(pipeline pipelineName, secret secretName, content s
 			p.s.note("warning: the variable %s of %s stays %s", field, pipeline, old)
 		case invalid != nil:
 			p.s.note("warning: runs do not get %s, which is no name of a variable: `hizo pipeline env set %s NAME=%s` gives it one", field, pipeline, prefix+field)
-		case name.ReservedVariable(field):
+		case name.ReservedVariable(strings.ToUpper(field)): // as for a reference to all fields
 			p.s.note("warning: runs do not get %s, which decides what a program runs: `hizo pipeline env set %s %s=%s --allow-reserved` allows it", field, pipeline, field, prefix+field)
-		case !all:
+		case all:
+		case wide != "":
+			p.s.note("warning: %s is not granted, because it could replace a value of %s: `hizo pipeline env set %s %[1]s=%[4]s` grants it", field, wide, pipeline, prefix+field)
+		case !named && slices.Contains(before, field):
+			p.s.note("warning: %s still has no variable %s: pass --pipeline %[1]s to grant all names of the file", pipeline, field)
+		default:
 			req.Set = append(req.Set, &hizov1.PipelineVariable{Name: field, Reference: prefix + field})
 			rows = append(rows, []string{"grant", prefix + field, "to runs of " + pipeline.String()})
 		}

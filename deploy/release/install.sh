@@ -27,7 +27,9 @@ fetch() {
       if have curl; then
         curl -fsSL --proto-redir =https -o "$temp/$1" "$release/$1"
       elif have wget; then
-        wget -q -O "$temp/$1" "$release/$1"
+        # wget can't be told to follow redirects to https only, so look where it went.
+        wget -q -S -O "$temp/$1" "$release/$1" 2>"$temp/headers" &&
+          ! grep -Ei '^ *location:[[:space:]]*[a-z]+:' "$temp/headers" | grep -Eivq '^ *location:[[:space:]]*https:'
       else
         fail "neither curl nor wget is installed: install one, or name a folder with the release"
       fi

@@ -141,3 +141,17 @@ func TestInstallRefuses(t *testing.T) {
 		}
 	}
 }
+
+// After a redirect to http, others could change both the archive and its sum.
+func TestInstallRefusesRedirectToHTTP(t *testing.T) {
+	_, url := newRelease(t)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		http.Redirect(w, r, url+r.URL.Path, http.StatusFound)
+	}))
+	defer server.Close()
+	for _, m := range []machine{debian, {"busybox sh", "Linux", "x86_64", "wget sha256sum"}} {
+		if _, out, err := m.install(t, server.URL); err == nil || !strings.Contains(out, "could not get SHA256SUMS") {
+			t.Errorf("%s: %v\n%s", m.tools, err, out)
+		}
+	}
+}
