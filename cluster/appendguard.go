@@ -67,6 +67,7 @@ func fitting(entries []*raft.Log) []*raft.Log {
 // updateLastAppended).
 func (g *appendGuard) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	args.Entries = fitting(args.Entries)
+	args = new(*args) // Raft reuses args, and a transport in memory may still read the request after its time-out
 	return g.raftRPC.AppendEntries(id, to, vouchedFor(args), resp)
 }
 
