@@ -105,7 +105,11 @@ func TestRollingUpgrade(t *testing.T) {
 		})
 	}
 	records := func(action string) int {
-		return strings.Count(l.must("", "audit", "search", "--action", action), action)
+		r := l.hizo("", "audit", "search", "--action", action)
+		if r.code != 0 && !strings.Contains(r.err, "no record has the action") { // said of an unknown action without records
+			t.Fatalf("search for %s: %s", action, r.err)
+		}
+		return strings.Count(r.out, action)
 	}
 	levels := func() string { return l.must("", "cluster", "members") }
 

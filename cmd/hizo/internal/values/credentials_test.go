@@ -39,7 +39,7 @@ func TestCredentialsAreNotInherited(t *testing.T) {
 
 // Code that reads another variable to log in would let commands inherit it.
 func TestAllCredentialVariablesAreListed(t *testing.T) {
-	harmless := []string{"HIZO_ADDRS", "HIZO_CACERT", "HIZO_TRUST", "XDG_RUNTIME_DIR"}
+	harmless := []string{"HIZO_ADDRS", "HIZO_CACERT", "HIZO_TRUST", "XDG_RUNTIME_DIR", "VISUAL", "EDITOR"}
 	read := regexp.MustCompile(`(?:os\.Getenv|os\.LookupEnv)\(([^)]*)\)|env:"([^"]*)"`)
 	files, err := filepath.Glob("../../*.go")
 	if err != nil {
