@@ -91,7 +91,7 @@ var fullLists = map[string]struct {
 // shortLists are all other lists in answers, by the reason why they need no pages.
 var shortLists = map[string]string{
 	"there are four roles": "LoginResponse.roles WhoAmIResponse.roles Identity.roles RoleResponse.roles",
-	"the claims of one token of 16 KiB, and the checks of one binding": "WhoAmIResponse.claims TestBindingResponse.claims TestBindingResponse.checks",
+	"the claims of one token of 16 KiB, and the checks of one binding": "Lease.claims WhoAmIResponse.claims TestBindingResponse.claims TestBindingResponse.checks",
 	"part of one record of the log, which has at most 1 MiB": "RevealResponse.fields Issuer.audiences Issuer.algorithms Binding.match " +
 		"Binding.carry LeaseRole.config Rotation.options AuditRecord.policies AuditRecord.claims ChangeVersionsResponse.versions",
 	"as many as the request or the pipeline names": "InjectResponse.values InjectResponse.variables InjectResponse.missing InjectResponse.warnings " +

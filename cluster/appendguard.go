@@ -28,14 +28,15 @@ const maxAppendBytes = 256 << 10
 // where this node sends, and also where it receives, because a leader of an older build does not.
 type appendGuard struct {
 	raftRPC
+	snapshot func() (index, term uint64) // this node's newest; see appendguard_snapshot.go
 	received chan raft.RPC
 	closing  sync.Once
 	closed   chan struct{}
 	relayed  sync.WaitGroup
 }
 
-func newAppendGuard(rpc raftRPC) *appendGuard {
-	g := &appendGuard{raftRPC: rpc, received: make(chan raft.RPC), closed: make(chan struct{})}
+func newAppendGuard(rpc raftRPC, snapshot func() (index, term uint64)) *appendGuard {
+	g := &appendGuard{raftRPC: rpc, snapshot: snapshot, received: make(chan raft.RPC), closed: make(chan struct{})}
 	g.relayed.Go(g.relay)
 	return g
 }
@@ -84,8 +85,11 @@ func (g *appendGuard) relay() {
 	for {
 		select {
 		case rpc := <-g.raftRPC.Consumer():
-			if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
-				rpc.Command = vouchedFor(req)
+			switch req := rpc.Command.(type) {
+			case *raft.AppendEntriesRequest:
+				rpc.Command = g.afterSnapshot(vouchedFor(req))
+			case *raft.InstallSnapshotRequest:
+				rpc = g.unlessOlder(rpc, req)
 			}
 			select {
 			case g.received <- rpc:

@@ -56,7 +56,7 @@ func TestUncommittedTailIsNotApplied(t *testing.T) {
 		}
 	}
 	state := &applied{more: make(chan struct{}, 9)}
-	follower, err := raft.NewRaft(config, state, log, log, snaps, newAppendGuard(trans))
+	follower, err := raft.NewRaft(config, state, log, log, snaps, newAppendGuard(trans, noSnapshot))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +98,7 @@ func TestCommitIndexSent(t *testing.T) {
 	_, trans := raft.NewInmemTransport("leader")
 	to, follower := raft.NewInmemTransport("follower")
 	trans.Connect(to, follower)
-	guard := newAppendGuard(trans)
+	guard := newAppendGuard(trans, noSnapshot)
 	defer guard.Close()
 	var got []uint64
 	answered := make(chan struct{})
@@ -164,7 +164,7 @@ func TestAppendsAreBoundedByBytes(t *testing.T) {
 			}
 		}
 		state, measured := &applied{more: make(chan struct{}, 99)}, &sizes{raftRPC: trans}
-		r, err := raft.NewRaft(config, state, log, log, snaps, newAppendGuard(measured))
+		r, err := raft.NewRaft(config, state, log, log, snaps, newAppendGuard(measured, noSnapshot))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -220,5 +220,55 @@ func TestLargeEntryGoesAlone(t *testing.T) {
 	}
 	if got := fitting([]*raft.Log{{}, large}); len(got) != 1 {
 		t.Errorf("%d entries before a large one", len(got))
+	}
+}
+
+func noSnapshot() (index, term uint64) { return 0, 0 }
+
+// A follower has a snapshot at index 10 and no log. Its leader believes that it is at index 5.
+func TestFollowerWithANewerSnapshot(t *testing.T) {
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	config := raft.DefaultConfig()
+	config.LocalID, config.Logger = "follower", hclog.NewNullLogger()
+	config.HeartbeatTimeout, config.ElectionTimeout = time.Hour, time.Hour
+	address, trans := raft.NewInmemTransport("follower")
+	members := raft.Configuration{Servers: []raft.Server{{ID: "follower", Address: address}, {ID: "leader", Address: "leader"}}}
+	log, snaps := raft.NewInmemStore(), raft.NewInmemSnapshotStore()
+	_, err := snaps.Create(1, 10, 1, members, 1, trans)
+	check(err)
+	state := &applied{more: make(chan struct{}, 9)}
+	follower, err := raft.NewRaft(config, state, log, log, snaps, newAppendGuard(trans, func() (uint64, uint64) { return 10, 1 }))
+	check(err)
+	t.Cleanup(func() { check(follower.Shutdown().Error()) })
+	_, leader := raft.NewInmemTransportWithTimeout("leader", time.Minute)
+	leader.Connect(address, trans)
+	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("leader"), Addr: []byte("leader")}
+	for _, last := range []uint64{7, 10, 11} {
+		for _, term := range []uint64{2, 1} { // the leader, and a deposed one
+			var installed raft.InstallSnapshotResponse
+			check(leader.InstallSnapshot("follower", address, &raft.InstallSnapshotRequest{
+				RPCHeader: header, SnapshotVersion: 1, Term: term, LastLogIndex: 5, LastLogTerm: 1, Configuration: raft.EncodeConfiguration(members),
+			}, &installed, strings.NewReader("")))
+			if installed.Success != (term == 2) || follower.AppliedIndex() < 10 {
+				t.Fatalf("an older snapshot in term %d: %+v, and the follower is at %d", term, installed, follower.AppliedIndex())
+			}
+			req := &raft.AppendEntriesRequest{RPCHeader: header, Term: term, PrevLogEntry: 5, PrevLogTerm: 1, LeaderCommitIndex: 11}
+			for i := uint64(6); i <= last; i++ {
+				req.Entries = append(req.Entries, &raft.Log{Index: i, Term: 1, Data: []byte(strings.Repeat("x", int(i)))})
+			}
+			var appended raft.AppendEntriesResponse
+			if check(leader.AppendEntries("follower", address, req, &appended)); appended.Success != (term == 2) {
+				t.Fatalf("entries 6 to %d in term %d: %+v", last, term, appended)
+			}
+		}
+	}
+	<-state.more
+	if got := state.list(); len(got) != 11 {
+		t.Errorf("applied %q, want entry 11 alone", got)
 	}
 }

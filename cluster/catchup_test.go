@@ -61,6 +61,9 @@ func slowReturn(t *testing.T, bound int64) (c *clustertest.Cluster, away *cluste
 	since = c.Leader().Store().AuditSize()
 	c.Restart(away)
 	c.Await("the installation", func() bool { return seen.count.Load() == 1 })
+	for _, n := range c.Running() { // a node waits up to a second before it dials a member again, and keeps nothing for one that seems down
+		c.Await("the others to reach the node", func() bool { return n == away || n.Reaches(away.ID) })
+	}
 	for range 2 {
 		write()
 		compact()

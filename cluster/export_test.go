@@ -163,7 +163,7 @@ func RaftTransport(stream raft.StreamLayer) interface {
 	raft.Transport
 	raft.WithClose
 } {
-	return raftTransport(stream, slog.New(slog.DiscardHandler))
+	return raftTransport(stream, noSnapshot, slog.New(slog.DiscardHandler))
 }
 
 // Joining is the service that nodes call which want to join.
@@ -174,3 +174,9 @@ func (n *Node) DropKeys() { n.keys.seal() }
 
 // EndRest ends the pause of a preferred leader after a short term. It reports whether there was one.
 func (n *Node) EndRest() bool { return n.preference.rests.Swap(nil) != nil }
+
+// Reaches reports whether another member answers this node.
+func (n *Node) Reaches(id string) bool {
+	_, err := n.catchUp.applied(n.ctx, id)
+	return err == nil
+}

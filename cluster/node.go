@@ -251,7 +251,7 @@ func Open(cfg Config) (_ *Node, err error) {
 	}
 	n.roster.refreshDirectory()
 
-	trans := raftTransport(cfg.Transport.Raft(), cfg.Logger)
+	trans := raftTransport(cfg.Transport.Raft(), n.snaps.Newest, cfg.Logger)
 	undo = append(undo, func() { _ = trans.Close() })
 	n.catchUp.logs = n.logs
 	n.parallel = &parallelLog{twoStepLog: keptLog{Store: n.logs, catchUp: n.catchUp, snapshot: n.snaps.Newest}, halt: n.cfg.halt}

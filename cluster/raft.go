@@ -61,11 +61,11 @@ func raftConfig(cfg Config, notify chan<- bool) (*raft.Config, error) {
 
 // raftTransport sends Raft's RPCs over the streams of package transport. MaxRPCsInFlight 1 turns pipelining off. With
 // pipelining, replication can stall after a follower has refused an append (hashicorp/raft#612).
-func raftTransport(stream raft.StreamLayer, log *slog.Logger) *appendGuard {
+func raftTransport(stream raft.StreamLayer, snapshot func() (index, term uint64), log *slog.Logger) *appendGuard {
 	return newAppendGuard(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: stream, MaxPool: 3, MaxRPCsInFlight: 1, Timeout: 2 * time.Second,
 		Logger: raftLogger(log, "raft-net"),
-	}))
+	}), snapshot)
 }
 
 // raftLogger writes Raft's log lines to slog. Raft may print entries, but these contain only ciphertext.

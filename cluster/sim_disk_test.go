@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"errors"
+	"fmt"
+	"io"
 	"math/rand/v2"
 	"runtime"
 	"sync"
@@ -115,6 +117,21 @@ func (c checkedAnswers) AppendEntries(id raft.ServerID, to raft.ServerAddress, a
 			if n.id == id && err == nil && resp.Success && !n.log.had(e) {
 				c.w.t.Errorf("durability: %s acknowledges entry %d, which is not on its disk", id, e.Index)
 			}
+		}
+	}
+	return err
+}
+
+// InstallSnapshot takes time. Otherwise a leader that sends one snapshot again and again would stop the simulated clock.
+func (c checkedAnswers) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	time.Sleep(10 * time.Millisecond)
+	err := c.raftRPC.InstallSnapshot(id, to, args, resp, data)
+	if err == nil && resp.Success {
+		c.w.hmu.Lock()
+		defer c.w.hmu.Unlock()
+		what := fmt.Sprintf("%s has installed snapshot %d in term %d", id, args.LastLogIndex, args.Term)
+		if c.w.installed[what]++; c.w.installed[what] == 5 {
+			c.w.t.Errorf("liveness: %s five times", what)
 		}
 	}
 	return err

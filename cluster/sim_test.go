@@ -66,6 +66,8 @@ type world struct {
 	events []history.Event
 	ids    uint64
 
+	installed map[string]int // how often; guarded by hmu
+
 	calls, linear, refused int
 
 	duty func(ctx context.Context, n *simNode, term uint64) // of a leader; nil: none
@@ -97,7 +99,7 @@ type simNode struct {
 func (n *simNode) now() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) }
 
 func newWorld(t *testing.T, seed uint64, size int) *world {
-	w := &world{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), log: slog.New(slog.DiscardHandler), cut: map[[2]int]bool{}, begun: time.Now()}
+	w := &world{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), log: slog.New(slog.DiscardHandler), cut: map[[2]int]bool{}, begun: time.Now(), installed: map[string]int{}}
 	for i := range size {
 		w.nodes = append(w.nodes, &simNode{number: i, id: raft.ServerID(fmt.Sprintf("n%d", i+1)), fs: vfs.NewCrashableMem(), log: &simLog{InmemStore: raft.NewInmemStore()}})
 	}
@@ -137,7 +139,7 @@ func (w *world) start(n *simNode, bootstrap bool) {
 		}
 	}
 	n.parallel = &parallelLog{twoStepLog: n.log, halt: func(error) { n.halted.Store(true) }}
-	sender := parallelTransport{newAppendGuard(checkedAnswers{trans, w}), n.parallel}
+	sender := parallelTransport{newAppendGuard(checkedAnswers{trans, w}, snaps.Newest), n.parallel}
 	r, err := raft.NewRaft(rc, checkedState{store, w.t, n}, mortalLog{n.parallel}, n.log, parallelSnapshots{snaps, n.parallel}, sender)
 	if err != nil {
 		w.t.Fatal(err)
