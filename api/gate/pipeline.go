@@ -167,7 +167,7 @@ func (run *Run) hint(t *Subject) string {
 	case person && run.named == "":
 		return fmt.Sprintf("a person gets values only as a pipeline: pass --pipeline VAULT/NAME, which a SecurityEngineer allows with `hizo pipeline allow VAULT/NAME %s`", run.who)
 	case person:
-		return fmt.Sprintf("this user is not allowed to run a pipeline %s: ask a SecurityEngineer for `hizo pipeline allow %[1]s %s`", run.named, run.who)
+		return fmt.Sprintf("this user is not allowed to run the pipeline %s: ask a SecurityEngineer for `hizo pipeline allow %[1]s %s`", run.named, run.who)
 	case run.named != "":
 		return fmt.Sprintf("this workload does not run a pipeline %s: ask a SecurityEngineer for `hizo pipeline identity add %[1]s %s`", run.named, run.who.Name)
 	case t.Action == policy.Open:

@@ -30,7 +30,7 @@ type runCmd struct {
 	EnvFile    []string     `type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in a file, whose references and sealed values are replaced by their values. A later file wins over an earlier one, --env wins over files, and all of them win over the pipeline's variables."`
 	Pipeline   pipelineFlag `xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. A person needs \"hizo pipeline allow\" for it. A workload may leave out the name, and gets its pipeline by default if there is no --env, --env-file, --secret-file or --secret-fd."`
 	NoPipeline bool         `xor:"pipeline" help:"Set no variables of the workload's pipeline."`
-	SecretFile []string     `sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value into a file in memory (tmpfs), and its path into the variable. The file is removed when the command ends."`
+	SecretFile []string     `sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value into a file in memory (tmpfs), and its path into the variable. The file is removed when the command ends. On macOS and Windows it is on the disk."`
 	SecretFD   []string     `name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an open file without a name, and its path (/proc/self/fd/N) in the variable."`
 	SecretDir  string       `type:"path" placeholder:"DIR" help:"Directory in memory (tmpfs) for --secret-file (default: XDG_RUNTIME_DIR, /run/user/UID or /dev/shm)."`
 	SecretMode string       `default:"0400" placeholder:"MODE" help:"File mode for --secret-file and --secret-fd."`

@@ -87,7 +87,7 @@ func (s Site) Write(dir, program string) error {
 	addrs := strings.Join(s.Addrs, ",")
 	for _, text := range []string{dir, program, addrs, s.Issuer} {
 		if !plain.MatchString(text) {
-			return fmt.Errorf("%q can't stand in Slurm's scripts: use a name without spaces, quotes and other special characters", text)
+			return fmt.Errorf("%q can't be used in Slurm's scripts: use a name without spaces, quotes and other special characters", text)
 		}
 	}
 	if !strings.HasPrefix(s.Issuer, "https://") {
