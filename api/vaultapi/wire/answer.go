@@ -1,0 +1,126 @@
+// Package wire reads the requests of Vault's HTTP API and writes its answers. The server and the agent share it.
+//
+// Stock clients decode strictly, so the JSON type of every field matters. docs/vault.md lists the calls.
+package wire
+
+import (
+	"bytes"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"time"
+)
+
+// Object is a JSON object of an answer.
+type Object = map[string]any
+
+// Answer is the envelope of every answer but those of WriteBare.
+type Answer struct {
+	Status        int      `json:"-"`          // 0: 200
+	RequestID     string   `json:"request_id"` // "": a random one
+	LeaseID       string   `json:"lease_id"`
+	Renewable     bool     `json:"renewable"`
+	LeaseDuration int64    `json:"lease_duration"` // seconds; templates read again within this time
+	Data          any      `json:"data"`
+	WrapInfo      any      `json:"wrap_info"`
+	Warnings      []string `json:"warnings"`
+	Auth          any      `json:"auth"`
+}
+
+// Write sends an answer. nil is 204 without a body.
+func Write(w http.ResponseWriter, a *Answer) {
+	if a == nil {
+		setHeaders(w)
+		w.WriteHeader(http.StatusNoContent)
+		return
+	}
+	if a.RequestID == "" {
+		var b [16]byte
+		rand.Read(b[:])
+		a.RequestID = fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
+	}
+	WriteBare(w, max(a.Status, http.StatusOK), a)
+}
+
+// WriteBare sends a JSON value without the envelope.
+func WriteBare(w http.ResponseWriter, status int, value any) {
+	var body bytes.Buffer
+	encoder := json.NewEncoder(&body)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(value); err != nil {
+		WriteError(w, err)
+		return
+	}
+	setHeaders(w)
+	w.Header().Set("Content-Length", strconv.Itoa(body.Len()))
+	w.WriteHeader(status)
+	_, _ = w.Write(body.Bytes()) // the client may be gone
+}
+
+func setHeaders(w http.ResponseWriter) {
+	w.Header().Set("Content-Type", "application/json") // hvac compares the whole header
+	w.Header().Set("Cache-Control", "no-store")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+}
+
+// Error is a refusal with its HTTP status. The message never quotes a value.
+type Error struct {
+	Status     int
+	Message    string        // "": an empty list of errors, which is how Vault says "no such secret"
+	RetryAfter time.Duration // for 429
+}
+
+func (e *Error) Error() string { return e.Message }
+
+// Errorf makes an Error.
+func Errorf(status int, format string, args ...any) *Error {
+	return &Error{Status: status, Message: fmt.Sprintf(format, args...)}
+}
+
+// Invalid is a 400.
+func Invalid(format string, args ...any) *Error {
+	return Errorf(http.StatusBadRequest, format, args...)
+}
+
+// Denied is a 403. It begins with the words that clients look for.
+func Denied(why string) *Error { return Errorf(http.StatusForbidden, "permission denied: %s", why) }
+
+// NotFound is the 404 for a secret, a version or a folder that does not exist.
+func NotFound() *Error { return &Error{Status: http.StatusNotFound} }
+
+// NoRoute is the 404 for a path that is not part of the API.
+func NoRoute() *Error {
+	return Errorf(http.StatusNotFound, "unsupported path: secrets are at /v1/VAULT/data/PATH (KV version 2); docs/vault.md lists all paths")
+}
+
+// WrongVerb is the 405 for a known path.
+func WrongVerb() *Error {
+	return Errorf(http.StatusMethodNotAllowed, "unsupported operation: docs/vault.md lists the methods of each path")
+}
+
+// WriteError sends an *Error. Any other error is a 500 that does not show its text.
+func WriteError(w http.ResponseWriter, err error) {
+	e, ok := errors.AsType[*Error](err)
+	if !ok {
+		e = Errorf(http.StatusInternalServerError, "internal error")
+	}
+	list := []string{}
+	if e.Message != "" {
+		list = append(list, e.Message)
+	}
+	if e.Status == http.StatusTooManyRequests {
+		w.Header().Set("Retry-After", strconv.Itoa(max(1, int((e.RetryAfter+time.Second-1)/time.Second))))
+	}
+	WriteBare(w, e.Status, Object{"errors": list})
+}
+
+// Time writes Unix seconds as RFC 3339 in UTC, and 0 as "".
+func Time(unix int64) string {
+	if unix == 0 {
+		return ""
+	}
+	return time.Unix(unix, 0).UTC().Format(time.RFC3339)
+}

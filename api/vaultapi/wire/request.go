@@ -1,0 +1,132 @@
+package wire
+
+import (
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"github.com/hizo/hizo/api/name"
+)
+
+// MethodList is Vault's own HTTP method.
+const MethodList = "LIST"
+
+// MountsPath, followed by a path, asks which mount holds that path.
+const MountsPath = "sys/internal/ui/mounts/"
+
+// Request is what a client asks for.
+type Request struct {
+	Verb  string // the HTTP method; PUT is POST, and GET with ?list=true is MethodList
+	Path  string // below /v1/, decoded once, without a slash at the end
+	Query url.Values
+}
+
+// Parse reads the method, the URL and the headers. It refuses paths that are not canonical, and headers whose meaning a server
+// must not ignore: namespaces, wrapping and inline logins. All errors of this package are of type *Error.
+func Parse(r *http.Request) (Request, error) {
+	path, ok := strings.CutPrefix(r.URL.Path, "/v1/")
+	if !ok || path == "" {
+		return Request{}, NoRoute()
+	}
+	query, err := url.ParseQuery(r.URL.RawQuery)
+	if err != nil {
+		return Request{}, Invalid("the query of the URL is malformed")
+	}
+	if len(query["version"]) > 1 || len(query["list"]) > 1 {
+		return Request{}, Invalid("the query names version or list twice")
+	}
+	if query.Get("help") != "" {
+		return Request{}, Invalid("there is no help here: read docs/vault.md")
+	}
+	verb := r.Method
+	if verb == http.MethodPut {
+		verb = http.MethodPost
+	}
+	if text := query.Get("list"); text != "" && verb == http.MethodGet {
+		list, err := strconv.ParseBool(text)
+		if err != nil {
+			return Request{}, Invalid("list is true or false")
+		}
+		if list {
+			verb = MethodList
+		}
+	}
+	if verb == MethodList || strings.HasPrefix(path, MountsPath) { // `vault kv list` asks for the mount of a folder
+		path = strings.TrimSuffix(path, "/")
+	}
+	for segment := range strings.SplitSeq(path, "/") {
+		if segment == "" || segment == "." || segment == ".." {
+			return Request{}, Invalid(`the path must not contain "//", "." or "..", and only a list may end with a slash`)
+		}
+	}
+	return Request{Verb: verb, Path: path, Query: query}, checkHeaders(r.Header)
+}
+
+func checkHeaders(header http.Header) error {
+	for key, values := range header {
+		for _, value := range values {
+			switch {
+			case key == "X-Vault-Namespace" && value != "":
+				return Errorf(http.StatusNotFound, "Hizo has no namespaces: unset VAULT_NAMESPACE")
+			case key == "X-Vault-Wrap-Ttl" && value != "":
+				return Invalid("Hizo does not wrap answers: send the request without X-Vault-Wrap-TTL")
+			case strings.HasPrefix(key, "X-Vault-Inline-Auth-"):
+				return Invalid("Hizo has no inline authentication: log in first, and send the token")
+			}
+		}
+	}
+	return nil
+}
+
+// KV splits a path such as ml/data/db/main. kind is data, metadata, delete, undelete, destroy or config. path is empty only for
+// config, and for a list of the whole vault.
+func (r Request) KV() (vault, kind, path string, err error) {
+	vault, rest, _ := strings.Cut(r.Path, "/")
+	kind, path, _ = strings.Cut(rest, "/")
+	switch {
+	case rest == "config", rest == "metadata" && r.Verb == MethodList:
+	case kind == "data", kind == "metadata", kind == "delete", kind == "undelete", kind == "destroy":
+		_, err = name.Path(path)
+	default:
+		return "", "", "", NoRoute()
+	}
+	if err == nil {
+		_, err = name.Vault(vault)
+	}
+	if err != nil {
+		return "", "", "", Invalid("%v", err)
+	}
+	return vault, kind, path, nil
+}
+
+// Mount returns the vault that a request below MountsPath asks about. The name is not checked.
+func (r Request) Mount() (vault string, ok bool) {
+	rest, ok := strings.CutPrefix(r.Path, MountsPath)
+	vault, _, _ = strings.Cut(rest, "/")
+	return vault, ok
+}
+
+// Version returns the version of the query. 0 is the current one.
+func (r Request) Version() (uint32, error) {
+	text := r.Query.Get("version")
+	if text == "" {
+		return 0, nil
+	}
+	n, err := strconv.ParseUint(text, 10, 32)
+	if err != nil {
+		return 0, Invalid("version is a whole number; 0 is the current version")
+	}
+	return uint32(n), nil
+}
+
+// TokenOf returns the token of a request, or "".
+func TokenOf(r *http.Request) string {
+	if token := r.Header.Get("X-Vault-Token"); token != "" {
+		return token
+	}
+	if scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " "); strings.EqualFold(scheme, "Bearer") {
+		return token
+	}
+	return ""
+}

@@ -1,0 +1,88 @@
+package wire
+
+import (
+	"net/http"
+	"strconv"
+	"time"
+)
+
+// The release of Vault whose calls clients should choose. They compare it as SemVer.
+const (
+	apiVersion = "1.15.0+hizo"
+	apiDate    = "2023-09-27T00:00:00Z"
+)
+
+// Status is the state of one node.
+type Status struct {
+	Initialised, Sealed, Standby bool
+	ClusterName, ClusterID       string
+	Leader                       string // URL of the leader's port for clients; "": unknown
+	SharesNeeded, SharesGiven    uint32
+}
+
+// IsStatus reports whether WriteStatus answers the request. These paths need no token.
+func (r Request) IsStatus() bool {
+	return r.Path == "sys/health" || r.Path == "sys/seal-status" || r.Path == "sys/leader" || r.Path == "sys/init"
+}
+
+// WriteStatus answers sys/health, sys/seal-status, sys/leader and sys/init.
+func WriteStatus(w http.ResponseWriter, r Request, s Status) {
+	if r.Verb != http.MethodGet && r.Verb != http.MethodHead {
+		WriteError(w, Errorf(http.StatusMethodNotAllowed, "unsupported operation: `hizo cluster` initialises and changes a cluster"))
+		return
+	}
+	switch r.Path {
+	case "sys/health":
+		code, err := s.healthCode(r)
+		if err != nil {
+			WriteError(w, err)
+			return
+		}
+		WriteBare(w, code, Object{
+			"initialized": s.Initialised, "sealed": s.Sealed, "standby": s.Standby, "performance_standby": false,
+			"replication_performance_mode": "disabled", "replication_dr_mode": "disabled", "server_time_utc": time.Now().Unix(),
+			"version": apiVersion, "cluster_name": s.ClusterName, "cluster_id": s.ClusterID,
+		})
+	case "sys/seal-status":
+		WriteBare(w, http.StatusOK, Object{
+			"type": "shamir", "initialized": s.Initialised, "sealed": s.Sealed, "t": s.SharesNeeded, "n": s.SharesNeeded,
+			"progress": s.SharesGiven, "nonce": "", "version": apiVersion, "build_date": apiDate, "migration": false,
+			"recovery_seal": false, "storage_type": "raft", "cluster_name": s.ClusterName, "cluster_id": s.ClusterID,
+		})
+	case "sys/leader":
+		WriteBare(w, http.StatusOK, Object{
+			"ha_enabled": true, "is_self": !s.Standby, "leader_address": s.Leader, "leader_cluster_address": s.Leader,
+			"performance_standby": false, "performance_standby_last_remote_wal": 0,
+		})
+	default:
+		WriteBare(w, http.StatusOK, Object{"initialized": s.Initialised})
+	}
+}
+
+// healthCode is the HTTP status of sys/health, which the query may choose.
+func (s Status) healthCode(r Request) (int, error) {
+	standbyOK := r.Query.Has("standbyok")
+	if text := r.Query.Get("standbyok"); text != "" {
+		var err error
+		if standbyOK, err = strconv.ParseBool(text); err != nil {
+			return 0, Invalid("standbyok is true or false")
+		}
+	}
+	key, code := "activecode", http.StatusOK
+	switch {
+	case !s.Initialised:
+		key, code = "uninitcode", http.StatusNotImplemented
+	case s.Sealed:
+		key, code = "sealedcode", http.StatusServiceUnavailable
+	case s.Standby && !standbyOK:
+		key, code = "standbycode", http.StatusTooManyRequests
+	}
+	if !r.Query.Has(key) {
+		return code, nil
+	}
+	code, err := strconv.Atoi(r.Query.Get(key))
+	if err != nil || code < 200 || code > 999 {
+		return 0, Invalid("%s is an HTTP status from 200 to 999", key)
+	}
+	return code, nil
+}

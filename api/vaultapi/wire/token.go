@@ -1,0 +1,64 @@
+package wire
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"strings"
+	"time"
+)
+
+// Token describes a login. Times are Unix seconds.
+type Token struct {
+	Text            string
+	Principal       string // user/alice or workload/train
+	Roles           []string
+	Path            string // of the login, such as auth/approle/login
+	Issued, Expires int64
+	MaxExpires      int64 // with all renewals; 0: no such end
+}
+
+// Auth answers a login or a renewal.
+func (t Token) Auth(now time.Time) *Answer {
+	return &Answer{Auth: Object{
+		"client_token": t.Text, "accessor": t.accessor(), "policies": t.policies(), "token_policies": t.policies(),
+		"metadata": t.metadata(), "lease_duration": t.ttl(now), "renewable": true, "entity_id": t.Principal,
+		"token_type": "service", "orphan": true, "num_uses": 0, "mfa_requirement": nil,
+	}}
+}
+
+// Lookup answers auth/token/lookup-self.
+func (t Token) Lookup(now time.Time) *Answer {
+	return &Answer{Data: Object{
+		"id": t.Text, "accessor": t.accessor(), "type": "service", "ttl": t.ttl(now), "creation_ttl": t.Expires - t.Issued,
+		"creation_time": t.Issued, "issue_time": Time(t.Issued), "expire_time": Time(t.Expires),
+		"explicit_max_ttl": max(0, t.MaxExpires-t.Issued), "renewable": true, "policies": t.policies(), "num_uses": 0,
+		"display_name": t.Principal, "path": t.Path, "meta": t.metadata(), "orphan": true, "entity_id": t.Principal,
+	}}
+}
+
+// ttl is never 0, which clients read as "does not expire".
+func (t Token) ttl(now time.Time) int64 { return max(1, t.Expires-now.Unix()) }
+
+// accessor names the token and gives no right.
+func (t Token) accessor() string {
+	sum := sha256.Sum256([]byte("hizo accessor\x00" + t.Text))
+	return hex.EncodeToString(sum[:12])
+}
+
+func (t Token) policies() []string {
+	if len(t.Roles) > 0 {
+		return t.Roles
+	}
+	if strings.HasPrefix(t.Principal, "workload/") {
+		return []string{"workload"}
+	}
+	return []string{"default"}
+}
+
+func (t Token) metadata() map[string]string {
+	kind, who, _ := strings.Cut(t.Principal, "/")
+	if kind == "user" {
+		return map[string]string{"username": who}
+	}
+	return map[string]string{"role": who, "role_name": who}
+}
