@@ -156,7 +156,7 @@ generate: tools ## Regenerate Go code from api/**/*.proto (installs protoc when 
 .PHONY: tools
 tools: ## Build the pinned development tools into build/tools
 	@mkdir -p $(TOOLS)
-	@$(GO) -C tools build -o ../$(TOOLS)/ tool ./importrule ./protoc-gen-repeatable
+	@$(GO) -C tools build -o ../$(TOOLS)/ tool ./importrule ./protoc-gen-repeatable ./protoc-gen-openapi
 
 # The S3 server takes 200 s of processor time to build, so it is a module of its own.
 $(TOOLS)/versitygw: tools/s3/go.mod

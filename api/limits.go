@@ -32,6 +32,7 @@ type Limits struct {
 	Watchers, WatchersEach int           // open watches of secrets: of the node, and of one principal
 	SlowWatch              time.Duration // a client that does not read for so long is let go
 	LoneWatch              time.Duration // a node that sees no leader lets its watches go after so long
+	Heartbeat              time.Duration // between the comments in server-sent events, which keep proxies from ending them
 
 	// Half of each of these is kept for clients that have logged in lately.
 	Connections int // open connections
@@ -74,7 +75,7 @@ var defaultLimits = Limits{
 	Wait:      time.Second,
 
 	Watchers: 4096, WatchersEach: 1024,
-	SlowWatch: 30 * time.Second, LoneWatch: 5 * time.Second,
+	SlowWatch: 30 * time.Second, LoneWatch: 5 * time.Second, Heartbeat: 15 * time.Second,
 
 	Connections: 4096,
 	Strangers:   1024,
@@ -109,6 +110,14 @@ var large = map[string]bool{
 	hizov1.ClusterService_Attest_FullMethodName:         true,
 }
 
+// request is the size of the largest message to a method, in bytes.
+func (l *Limits) request(method string) int {
+	if large[method] {
+		return l.Message
+	}
+	return l.Small
+}
+
 func (l Limits) withDefaults() Limits {
 	d := defaultLimits
 	return Limits{
@@ -120,7 +129,7 @@ func (l Limits) withDefaults() Limits {
 		Handshake: cmp.Or(l.Handshake, d.Handshake), Tails: cmp.Or(l.Tails, d.Tails),
 		Waits: cmp.Or(l.Waits, d.Waits), Wait: cmp.Or(l.Wait, d.Wait),
 		Watchers: cmp.Or(l.Watchers, d.Watchers), WatchersEach: cmp.Or(l.WatchersEach, d.WatchersEach),
-		SlowWatch: cmp.Or(l.SlowWatch, d.SlowWatch), LoneWatch: cmp.Or(l.LoneWatch, d.LoneWatch),
+		SlowWatch: cmp.Or(l.SlowWatch, d.SlowWatch), LoneWatch: cmp.Or(l.LoneWatch, d.LoneWatch), Heartbeat: cmp.Or(l.Heartbeat, d.Heartbeat),
 		Connections: cmp.Or(l.Connections, d.Connections), Strangers: cmp.Or(l.Strangers, d.Strangers),
 		Ceremonies: cmp.Or(l.Ceremonies, d.Ceremonies), Health: cmp.Or(l.Health, d.Health), Stay: cmp.Or(l.Stay, d.Stay),
 		Arrival: cmp.Or(l.Arrival, d.Arrival), Errand: cmp.Or(l.Errand, d.Errand), Incoming: cmp.Or(l.Incoming, d.Incoming),

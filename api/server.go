@@ -8,10 +8,12 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"net/http"
 	"net/netip"
 	"sync"
 	"time"
 
+	"connectrpc.com/connect"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/reflection"
@@ -51,6 +53,11 @@ type Config struct {
 	Logger         *slog.Logger
 	Tracer         gate.Tracer // nil: nobody follows calls
 	Version        string
+
+	// Vault makes the handler of all paths that begin with /v1/; nil: Vault's API is off. The handler gets requests that were
+	// admitted, with their bodies in memory. The connection calls this node's unary methods, and needs the context of such a request.
+	// A call has the outgoing metadata, and the request's token unless the metadata has another one.
+	Vault func(grpc.ClientConnInterface) http.Handler
 }
 
 // Server serves the API of one node.
@@ -68,6 +75,13 @@ type Server struct {
 	regulars   *limit.Regulars
 	crowds     crowds
 	grpc       *grpc.Server
+
+	// for HTTP; they do not change after NewServer
+	http          *httpServer
+	rpcs          map[string]*rpc  // by full method
+	routes        map[string]route // by path
+	vault         http.Handler     // nil: off
+	connectErrors *connect.ErrorWriter
 
 	// bytes of messages that are being received, of clients with a login and of strangers
 	incoming, strangersIncoming *limit.Pool
@@ -109,9 +123,20 @@ func NewServer(c Config) (*Server, error) {
 		Limits: gate.Limits{Principal: c.Limits.Principal, Self: c.Limits.Self, Denials: c.Limits.Denials, Anonymous: c.Limits.Anonymous},
 	})
 	s.ctx, s.stop = context.WithCancel(context.Background())
-	s.grpc = grpc.NewServer(s.options()...)
+	port := newSharedPort(s.tls())
+	s.grpc, s.http = grpc.NewServer(s.options(port)...), newHTTPServer(&s.limits, s.serveHTTP)
+	s.rpcs, s.connectErrors = make(map[string]*rpc), connect.NewErrorWriter()
+	s.routes = map[string]route{
+		"/openapi.json": {serve: s.serveOpenAPI},
+		"/watch/events": {serve: s.serveEvents, method: hizov1.WatchService_Watch_FullMethodName},
+		"/watch/poll":   {serve: s.servePoll, method: hizov1.WatchService_Watch_FullMethodName},
+	}
 	s.register(reading{Server: s.grpc, s: s}, &c, &passwords{hasher: hasher})
 	s.meters.register(s.grpc.GetServiceInfo())
+	if c.Vault != nil {
+		s.vault = c.Vault(localConn{s})
+	}
+	go func() { _ = s.http.Serve(port) }() // until Shutdown
 	s.wg.Go(func() { s.gate.Run(s.ctx) })
 	s.wg.Go(func() { s.watch.run(s.ctx) })
 	return s, nil
@@ -164,7 +189,10 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+		var both sync.WaitGroup
+		both.Go(func() { s.http.stop(ctx) })
 		s.grpc.GracefulStop()
+		both.Wait()
 	}()
 	select {
 	case <-done:

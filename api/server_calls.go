@@ -21,10 +21,20 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
+// Bounds of a connection, for gRPC and for HTTP.
+const (
+	streamWindow = 64 << 10
+	connWindow   = 1 << 20
+	maxHeaders   = 16 << 10
+	idleTimeout  = 15 * time.Minute
+	pingAfter    = 30 * time.Second
+	pingTimeout  = 10 * time.Second
+)
+
 // options of the gRPC server: the interceptors, and bounds on everything that a client can make the server hold.
-func (s *Server) options() []grpc.ServerOption {
+func (s *Server) options(handshake credentials.TransportCredentials) []grpc.ServerOption {
 	return []grpc.ServerOption{
-		grpc.Creds(credentials.NewTLS(s.tls())),
+		grpc.Creds(handshake),
 		grpc.InTapHandle(s.admit),
 		grpc.ForceServerCodecV2(answerCodec{encoding.GetCodecV2(proto.Name)}),
 		// Workers keep their stacks. Without them, a fifth of the processor time of a reveal goes into growing new stacks. When all
@@ -34,12 +44,12 @@ func (s *Server) options() []grpc.ServerOption {
 		grpc.MaxSendMsgSize(s.limits.answer()),
 		grpc.MaxConcurrentStreams(s.limits.Streams),
 		// What may arrive before it is read. The window of a connection is no memory of its own: it is free again at once.
-		grpc.StaticStreamWindowSize(64 << 10),
-		grpc.StaticConnWindowSize(1 << 20),
-		grpc.MaxHeaderListSize(16 << 10),
+		grpc.StaticStreamWindowSize(streamWindow),
+		grpc.StaticConnWindowSize(connWindow),
+		grpc.MaxHeaderListSize(maxHeaders),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{
-			MaxConnectionIdle: 15 * time.Minute, Time: 30 * time.Second, Timeout: 10 * time.Second,
+			MaxConnectionIdle: idleTimeout, Time: pingAfter, Timeout: pingTimeout,
 		}),
 		grpc.ChainUnaryInterceptor(s.unary),
 		grpc.ChainStreamInterceptor(s.stream),
@@ -57,6 +67,9 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		err = s.finish(ctx, info.FullMethod, begin, err)
 		end(status.Code(err))
 	}()
+	if err := textToBytes(req); err != nil {
+		return nil, err
+	}
 	s.atLeader(ctx, info.FullMethod)
 	if out, err = handler(ctx, req); err != nil {
 		return nil, err
@@ -73,7 +86,9 @@ func (s *Server) stream(srv any, stream grpc.ServerStream, info *grpc.StreamServ
 		err = s.finish(stream.Context(), info.FullMethod, begin, err)
 	}()
 	s.atLeader(stream.Context(), info.FullMethod)
-	stream = &readingStream{ServerStream: stream, s: s, single: !info.IsClientStream}
+	if _, overHTTP := stream.(*httpStream); !overHTTP {
+		stream = &readingStream{ServerStream: stream, s: s, single: !info.IsClientStream}
+	}
 	if !strings.HasPrefix(info.FullMethod, "/hizo.") {
 		stream = publicStream{stream, s.crowds.work}
 	}

@@ -44,6 +44,7 @@ type clientConn struct {
 	net.Conn
 	open context.Context // ends with Close
 	end  context.CancelFunc
+	http bool // net/http serves it; set during the handshake
 }
 
 func (c *clientConn) Close() error {

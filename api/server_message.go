@@ -72,21 +72,15 @@ func (s *Server) read(ctx context.Context, m any) error {
 	if header[0] != 0 {
 		return status.Error(codes.Unimplemented, "the message is compressed: send it as it is")
 	}
-	size, most := int(binary.BigEndian.Uint32(header[1:])), s.limits.Small
-	if method, _ := grpc.Method(ctx); large[method] {
-		most = s.limits.Message
-	}
+	method, _ := grpc.Method(ctx)
+	size, most := int(binary.BigEndian.Uint32(header[1:])), s.limits.request(method)
 	if size > most {
 		return status.Errorf(codes.ResourceExhausted, "the message has %d bytes, and this method accepts %d", size, most)
 	}
 	if size > callSize {
-		var place *limit.Place
-		stop := a.stop(gate.TooManyBytes)
-		if place, ok = a.bytes.Take(a.client, size, stop); !ok {
-			stop()
-			return context.Cause(ctx)
+		if err := a.reserve(ctx, size); err != nil {
+			return err
 		}
-		context.AfterFunc(ctx, place.Leave) // the message stays in memory until the call ends
 	}
 	b := make([]byte, 0, min(size, 4<<10)) // grows with what arrives
 	for len(b) < size {
@@ -105,6 +99,18 @@ func (s *Server) read(ctx context.Context, m any) error {
 	return nil
 }
 
+// reserve takes the memory for a large message, which stays until the call ends. If there is none, it ends the call.
+func (a *admission) reserve(ctx context.Context, size int) error {
+	stop := a.stop(gate.TooManyBytes)
+	place, ok := a.bytes.Take(a.client, size, stop)
+	if !ok {
+		stop()
+		return context.Cause(ctx)
+	}
+	context.AfterFunc(ctx, place.Leave)
+	return nil
+}
+
 // reading registers services whose calls read their message by receive.
 type reading struct {
 	*grpc.Server
@@ -113,6 +119,7 @@ type reading struct {
 
 // RegisterService implements grpc.ServiceRegistrar.
 func (r reading) RegisterService(desc *grpc.ServiceDesc, impl any) {
+	r.s.registerHTTP(desc, impl)
 	d := *desc
 	d.Methods = slices.Clone(desc.Methods)
 	for i := range d.Methods {

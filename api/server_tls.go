@@ -17,7 +17,7 @@ func (s *Server) tls() *tls.Config {
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		SessionTicketsDisabled: true,
-		NextProtos:             []string{"h2"},
+		NextProtos:             []string{"h2", "http/1.1"},
 		GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return s.node.Keys().ClientCertificate() },
 		ClientAuth:             tls.RequestClientCert,
 		VerifyConnection:       s.verifyClient,

@@ -209,6 +209,7 @@ func (s *watchService) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreami
 	if err := k.begin(ctx, req.GetCursor()); err != nil {
 		return err
 	}
+	watchBegun(ctx)
 	return k.run(ctx)
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Generates Go code from every .proto file.
+# Generates Go code and api/openapi.json from every .proto file.
 #
 #   tools/generate.sh PLUGINS          writes the generated files next to their .proto files
 #   tools/generate.sh --check PLUGINS  only checks whether the generated files are up to date
@@ -38,13 +38,14 @@ for root in "${roots[@]}"; do
     --plugin=protoc-gen-go="$plugins/protoc-gen-go" --go_out="$out" --go_opt=paths=source_relative \
     --plugin=protoc-gen-go-grpc="$plugins/protoc-gen-go-grpc" --go-grpc_out="$out" --go-grpc_opt=paths=source_relative \
     --plugin=protoc-gen-repeatable="$plugins/protoc-gen-repeatable" --repeatable_out="$out" --repeatable_opt=paths=source_relative \
+    --plugin=protoc-gen-openapi="$plugins/protoc-gen-openapi" --openapi_out="$out" \
     "${protos[@]}"
   [ $check -eq 1 ] || continue
   while IFS= read -r file; do
     difference=$(diff -u -I '^//[[:space:]-]*protoc[[:space:]]' "$root/$file" "$out/$file" 2>&1) && continue
     stale=1
     head -n 40 <<<"$difference" >&2
-  done < <({ (cd "$out" && find . -name '*.pb.go' -type f -printf '%P\n') &&
+  done < <({ (cd "$out" && find . \( -name '*.pb.go' -o -name openapi.json \) -type f -printf '%P\n') &&
     (cd "$root" && find . -name '*.pb.go' -type f -printf '%P\n'); } | LC_ALL=C sort -u)
 done
 if [ $stale -ne 0 ]; then

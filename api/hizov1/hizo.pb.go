@@ -37,7 +37,8 @@ type LoginRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
-	TtlSeconds    int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0: the default (1 h); the server's maximum is 24 h
+	TtlSeconds    int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`       // 0: the default (1 h); the server's maximum is 24 h
+	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // instead of password, for JSON, where bytes are base64
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -91,6 +92,13 @@ func (x *LoginRequest) GetTtlSeconds() int64 {
 		return x.TtlSeconds
 	}
 	return 0
+}
+
+func (x *LoginRequest) GetPasswordText() string {
+	if x != nil {
+		return x.PasswordText
+	}
+	return ""
 }
 
 type LoginWorkloadRequest struct {
@@ -339,6 +347,7 @@ type EnrolRequest struct {
 	User          string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
 	Password      []byte                 `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"`
 	ClientKey     []byte                 `protobuf:"bytes,4,opt,name=client_key,json=clientKey,proto3" json:"client_key,omitempty"`
+	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // instead of password, for JSON, where bytes are base64
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -399,6 +408,13 @@ func (x *EnrolRequest) GetClientKey() []byte {
 		return x.ClientKey
 	}
 	return nil
+}
+
+func (x *EnrolRequest) GetPasswordText() string {
+	if x != nil {
+		return x.PasswordText
+	}
+	return ""
 }
 
 type LoginResponse struct {
@@ -967,6 +983,7 @@ type PutRequest struct {
 	Vault  string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path   string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Fields map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Text   map[string]string      `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // further fields, as text. It is for JSON, where bytes are base64
 	// cas: absent = unconditional; 0 = must not exist; n = the current version must be n.
 	Cas *uint32 `protobuf:"varint,4,opt,name=cas,proto3,oneof" json:"cas,omitempty"`
 	// Refuse with CONFLICT and the detail "dropped_fields" if the current version has fields that the request lacks.
@@ -1029,6 +1046,13 @@ func (x *PutRequest) GetFields() map[string][]byte {
 	return nil
 }
 
+func (x *PutRequest) GetText() map[string]string {
+	if x != nil {
+		return x.Text
+	}
+	return nil
+}
+
 func (x *PutRequest) GetCas() uint32 {
 	if x != nil && x.Cas != nil {
 		return *x.Cas
@@ -1055,10 +1079,11 @@ type UpdateRequest struct {
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Set           map[string][]byte      `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`                                 // each of these fields must exist
-	Cas           *uint32                `protobuf:"varint,5,opt,name=cas,proto3,oneof" json:"cas,omitempty"`                              // as in PutRequest
-	FromVersion   uint32                 `protobuf:"varint,6,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"` // the version to begin with; 0: the current one
-	JsonFields    []string               `protobuf:"bytes,7,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`     // of set; as in PutRequest
+	Text          map[string]string      `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // further fields to set, as text
+	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`                                                                          // each of these fields must exist
+	Cas           *uint32                `protobuf:"varint,5,opt,name=cas,proto3,oneof" json:"cas,omitempty"`                                                                       // as in PutRequest
+	FromVersion   uint32                 `protobuf:"varint,6,opt,name=from_version,json=fromVersion,proto3" json:"from_version,omitempty"`                                          // the version to begin with; 0: the current one
+	JsonFields    []string               `protobuf:"bytes,7,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`                                              // of set; as in PutRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1110,6 +1135,13 @@ func (x *UpdateRequest) GetPath() string {
 func (x *UpdateRequest) GetSet() map[string][]byte {
 	if x != nil {
 		return x.Set
+	}
+	return nil
+}
+
+func (x *UpdateRequest) GetText() map[string]string {
+	if x != nil {
+		return x.Text
 	}
 	return nil
 }
@@ -1379,6 +1411,7 @@ type RevealResponse struct {
 	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	CreatedUnix   int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
 	Fields        map[string][]byte      `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Text          map[string]string      `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // only in JSON: the fields that are UTF-8 once more, as text
 	AuditSequence uint64                 `protobuf:"varint,4,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
 	JsonFields    []string               `protobuf:"bytes,5,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"` // as in PutRequest; only if all fields were asked for
 	unknownFields protoimpl.UnknownFields
@@ -1432,6 +1465,13 @@ func (x *RevealResponse) GetCreatedUnix() int64 {
 func (x *RevealResponse) GetFields() map[string][]byte {
 	if x != nil {
 		return x.Fields
+	}
+	return nil
+}
+
+func (x *RevealResponse) GetText() map[string]string {
+	if x != nil {
+		return x.Text
 	}
 	return nil
 }
@@ -2252,7 +2292,8 @@ func (*EndGrantResponse) Descriptor() ([]byte, []int) {
 type CreateUserRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"` // empty: no password login
+	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`                              // empty: no password login
+	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // instead of password, for JSON, where bytes are base64
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2301,11 +2342,20 @@ func (x *CreateUserRequest) GetPassword() []byte {
 	return nil
 }
 
+func (x *CreateUserRequest) GetPasswordText() string {
+	if x != nil {
+		return x.PasswordText
+	}
+	return ""
+}
+
 type SetPasswordRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"` // empty: no password logins any more
-	Current       []byte                 `protobuf:"bytes,3,opt,name=current,proto3" json:"current,omitempty"`   // the current password, if users change their own
+	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`                              // empty: no password logins any more
+	Current       []byte                 `protobuf:"bytes,3,opt,name=current,proto3" json:"current,omitempty"`                                // the current password, if users change their own
+	PasswordText  string                 `protobuf:"bytes,15,opt,name=password_text,json=passwordText,proto3" json:"password_text,omitempty"` // instead of password, for JSON, where bytes are base64
+	CurrentText   string                 `protobuf:"bytes,16,opt,name=current_text,json=currentText,proto3" json:"current_text,omitempty"`    // the same for current
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2359,6 +2409,20 @@ func (x *SetPasswordRequest) GetCurrent() []byte {
 		return x.Current
 	}
 	return nil
+}
+
+func (x *SetPasswordRequest) GetPasswordText() string {
+	if x != nil {
+		return x.PasswordText
+	}
+	return ""
+}
+
+func (x *SetPasswordRequest) GetCurrentText() string {
+	if x != nil {
+		return x.CurrentText
+	}
+	return ""
 }
 
 type Identity struct {
@@ -6142,7 +6206,7 @@ type FieldsRequest_Ref struct {
 
 func (x *FieldsRequest_Ref) Reset() {
 	*x = FieldsRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6154,7 +6218,7 @@ func (x *FieldsRequest_Ref) String() string {
 func (*FieldsRequest_Ref) ProtoMessage() {}
 
 func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6202,7 +6266,7 @@ type FieldsResponse_Field struct {
 
 func (x *FieldsResponse_Field) Reset() {
 	*x = FieldsResponse_Field{}
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6214,7 +6278,7 @@ func (x *FieldsResponse_Field) String() string {
 func (*FieldsResponse_Field) ProtoMessage() {}
 
 func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6256,7 +6320,7 @@ type InjectRequest_Ref struct {
 
 func (x *InjectRequest_Ref) Reset() {
 	*x = InjectRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6268,7 +6332,7 @@ func (x *InjectRequest_Ref) String() string {
 func (*InjectRequest_Ref) ProtoMessage() {}
 
 func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6322,7 +6386,7 @@ type InjectRequest_Sealed struct {
 
 func (x *InjectRequest_Sealed) Reset() {
 	*x = InjectRequest_Sealed{}
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6334,7 +6398,7 @@ func (x *InjectRequest_Sealed) String() string {
 func (*InjectRequest_Sealed) ProtoMessage() {}
 
 func (x *InjectRequest_Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6375,7 +6439,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6387,7 +6451,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6439,7 +6503,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6451,7 +6515,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6513,7 +6577,7 @@ type ListSecretsResponse_Item struct {
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6525,7 +6589,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6575,7 +6639,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6587,7 +6651,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6650,7 +6714,7 @@ type ListRolesResponse_Binding struct {
 
 func (x *ListRolesResponse_Binding) Reset() {
 	*x = ListRolesResponse_Binding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6662,7 +6726,7 @@ func (x *ListRolesResponse_Binding) String() string {
 func (*ListRolesResponse_Binding) ProtoMessage() {}
 
 func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6710,12 +6774,13 @@ var File_hizov1_hizo_proto protoreflect.FileDescriptor
 
 const file_hizov1_hizo_proto_rawDesc = "" +
 	"\n" +
-	"\x11hizov1/hizo.proto\x12\ahizo.v1\"_\n" +
+	"\x11hizov1/hizo.proto\x12\ahizo.v1\"\x84\x01\n" +
 	"\fLoginRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\fR\bpassword\x12\x1f\n" +
 	"\vttl_seconds\x18\x03 \x01(\x03R\n" +
-	"ttlSeconds\"\xa5\x01\n" +
+	"ttlSeconds\x12#\n" +
+	"\rpassword_text\x18\x0f \x01(\tR\fpasswordText\"\xa5\x01\n" +
 	"\x14LoginWorkloadRequest\x12\x1a\n" +
 	"\bworkload\x18\x01 \x01(\tR\bworkload\x12\x1b\n" +
 	"\tsecret_id\x18\x02 \x01(\tR\bsecretId\x12\x1d\n" +
@@ -6737,13 +6802,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x12LoginSPIFFERequest\x12\x1a\n" +
 	"\bworkload\x18\x01 \x01(\tR\bworkload\x12\x1f\n" +
 	"\vttl_seconds\x18\x02 \x01(\x03R\n" +
-	"ttlSeconds\"q\n" +
+	"ttlSeconds\"\x96\x01\n" +
 	"\fEnrolRequest\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x1a\n" +
 	"\bpassword\x18\x03 \x01(\fR\bpassword\x12\x1d\n" +
 	"\n" +
-	"client_key\x18\x04 \x01(\fR\tclientKey\"\xde\x01\n" +
+	"client_key\x18\x04 \x01(\fR\tclientKey\x12#\n" +
+	"\rpassword_text\x18\x0f \x01(\tR\fpasswordText\"\xde\x01\n" +
 	"\rLoginResponse\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1c\n" +
 	"\tprincipal\x18\x02 \x01(\tR\tprincipal\x12!\n" +
@@ -6785,12 +6851,13 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x12ListVaultsResponse\x12&\n" +
 	"\x06vaults\x18\x01 \x03(\v2\x0e.hizo.v1.VaultR\x06vaults\x12\x17\n" +
 	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"\x8b\x02\n" +
+	"\x05_next\"\xf7\x02\n" +
 	"\n" +
 	"PutRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x127\n" +
-	"\x06fields\x18\x03 \x03(\v2\x1f.hizo.v1.PutRequest.FieldsEntryR\x06fields\x12\x15\n" +
+	"\x06fields\x18\x03 \x03(\v2\x1f.hizo.v1.PutRequest.FieldsEntryR\x06fields\x121\n" +
+	"\x04text\x18\x0f \x03(\v2\x1d.hizo.v1.PutRequest.TextEntryR\x04text\x12\x15\n" +
 	"\x03cas\x18\x04 \x01(\rH\x00R\x03cas\x88\x01\x01\x12\x1f\n" +
 	"\vrefuse_drop\x18\x05 \x01(\bR\n" +
 	"refuseDrop\x12\x1f\n" +
@@ -6798,12 +6865,16 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"jsonFields\x1a9\n" +
 	"\vFieldsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01B\x06\n" +
-	"\x04_cas\"\x9d\x02\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a7\n" +
+	"\tTextEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x06\n" +
+	"\x04_cas\"\x8c\x03\n" +
 	"\rUpdateRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x121\n" +
-	"\x03set\x18\x03 \x03(\v2\x1f.hizo.v1.UpdateRequest.SetEntryR\x03set\x12\x14\n" +
+	"\x03set\x18\x03 \x03(\v2\x1f.hizo.v1.UpdateRequest.SetEntryR\x03set\x124\n" +
+	"\x04text\x18\x0f \x03(\v2 .hizo.v1.UpdateRequest.TextEntryR\x04text\x12\x14\n" +
 	"\x05unset\x18\x04 \x03(\tR\x05unset\x12\x15\n" +
 	"\x03cas\x18\x05 \x01(\rH\x00R\x03cas\x88\x01\x01\x12!\n" +
 	"\ffrom_version\x18\x06 \x01(\rR\vfromVersion\x12\x1f\n" +
@@ -6811,7 +6882,10 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"jsonFields\x1a6\n" +
 	"\bSetEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01B\x06\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a7\n" +
+	"\tTextEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x06\n" +
 	"\x04_cas\"\xa4\x01\n" +
 	"\rFieldsRequest\x12.\n" +
 	"\x04refs\x18\x01 \x03(\v2\x1a.hizo.v1.FieldsRequest.RefR\x04refs\x12\x18\n" +
@@ -6834,17 +6908,21 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x12\x14\n" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"\x8d\x02\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"\xfd\x02\n" +
 	"\x0eRevealResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12!\n" +
 	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\x12;\n" +
-	"\x06fields\x18\x03 \x03(\v2#.hizo.v1.RevealResponse.FieldsEntryR\x06fields\x12%\n" +
+	"\x06fields\x18\x03 \x03(\v2#.hizo.v1.RevealResponse.FieldsEntryR\x06fields\x125\n" +
+	"\x04text\x18\x0f \x03(\v2!.hizo.v1.RevealResponse.TextEntryR\x04text\x12%\n" +
 	"\x0eaudit_sequence\x18\x04 \x01(\x04R\rauditSequence\x12\x1f\n" +
 	"\vjson_fields\x18\x05 \x03(\tR\n" +
 	"jsonFields\x1a9\n" +
 	"\vFieldsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\xaf\x03\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a7\n" +
+	"\tTextEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaf\x03\n" +
 	"\rInjectRequest\x12.\n" +
 	"\x04refs\x18\x01 \x03(\v2\x1a.hizo.v1.InjectRequest.RefR\x04refs\x12#\n" +
 	"\rexecution_key\x18\x02 \x01(\fR\fexecutionKey\x12\x1c\n" +
@@ -6932,14 +7010,17 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x0fEndGrantRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x14\n" +
 	"\x05grant\x18\x02 \x01(\tR\x05grant\"\x12\n" +
-	"\x10EndGrantResponse\"C\n" +
+	"\x10EndGrantResponse\"h\n" +
 	"\x11CreateUserRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\bpassword\x18\x02 \x01(\fR\bpassword\"^\n" +
+	"\bpassword\x18\x02 \x01(\fR\bpassword\x12#\n" +
+	"\rpassword_text\x18\x0f \x01(\tR\fpasswordText\"\xa6\x01\n" +
 	"\x12SetPasswordRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\fR\bpassword\x12\x18\n" +
-	"\acurrent\x18\x03 \x01(\fR\acurrent\"}\n" +
+	"\acurrent\x18\x03 \x01(\fR\acurrent\x12#\n" +
+	"\rpassword_text\x18\x0f \x01(\tR\fpasswordText\x12!\n" +
+	"\fcurrent_text\x18\x10 \x01(\tR\vcurrentText\"}\n" +
 	"\bIdentity\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x1a\n" +
 	"\bdisabled\x18\x02 \x01(\bR\bdisabled\x12!\n" +
@@ -7320,7 +7401,7 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 116)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 119)
 var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginRequest)(nil),              // 0: hizo.v1.LoginRequest
 	(*LoginWorkloadRequest)(nil),      // 1: hizo.v1.LoginWorkloadRequest
@@ -7426,172 +7507,178 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*RemoveResponse)(nil),            // 101: hizo.v1.RemoveResponse
 	nil,                               // 102: hizo.v1.WhoAmIResponse.ClaimsEntry
 	nil,                               // 103: hizo.v1.PutRequest.FieldsEntry
-	nil,                               // 104: hizo.v1.UpdateRequest.SetEntry
-	(*FieldsRequest_Ref)(nil),         // 105: hizo.v1.FieldsRequest.Ref
-	(*FieldsResponse_Field)(nil),      // 106: hizo.v1.FieldsResponse.Field
-	nil,                               // 107: hizo.v1.RevealResponse.FieldsEntry
-	(*InjectRequest_Ref)(nil),         // 108: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_Sealed)(nil),      // 109: hizo.v1.InjectRequest.Sealed
-	(*InjectResponse_Value)(nil),      // 110: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),   // 111: hizo.v1.InjectResponse.Variable
-	(*ListSecretsResponse_Item)(nil),  // 112: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),     // 113: hizo.v1.VersionsResponse.Item
-	(*ListRolesResponse_Binding)(nil), // 114: hizo.v1.ListRolesResponse.Binding
-	nil,                               // 115: hizo.v1.AuditRecord.ClaimsEntry
+	nil,                               // 104: hizo.v1.PutRequest.TextEntry
+	nil,                               // 105: hizo.v1.UpdateRequest.SetEntry
+	nil,                               // 106: hizo.v1.UpdateRequest.TextEntry
+	(*FieldsRequest_Ref)(nil),         // 107: hizo.v1.FieldsRequest.Ref
+	(*FieldsResponse_Field)(nil),      // 108: hizo.v1.FieldsResponse.Field
+	nil,                               // 109: hizo.v1.RevealResponse.FieldsEntry
+	nil,                               // 110: hizo.v1.RevealResponse.TextEntry
+	(*InjectRequest_Ref)(nil),         // 111: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_Sealed)(nil),      // 112: hizo.v1.InjectRequest.Sealed
+	(*InjectResponse_Value)(nil),      // 113: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),   // 114: hizo.v1.InjectResponse.Variable
+	(*ListSecretsResponse_Item)(nil),  // 115: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),     // 116: hizo.v1.VersionsResponse.Item
+	(*ListRolesResponse_Binding)(nil), // 117: hizo.v1.ListRolesResponse.Binding
+	nil,                               // 118: hizo.v1.AuditRecord.ClaimsEntry
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
 	102, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
 	13,  // 1: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
 	103, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
-	104, // 3: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
-	105, // 4: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
-	106, // 5: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
-	107, // 6: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
-	108, // 7: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	109, // 8: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
-	110, // 9: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	111, // 10: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	112, // 11: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	113, // 12: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
-	32,  // 13: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
-	38,  // 14: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	114, // 15: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
-	54,  // 16: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	115, // 17: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
-	62,  // 18: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
-	62,  // 19: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	78,  // 20: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	0,   // 21: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
-	1,   // 22: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
-	2,   // 23: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
-	3,   // 24: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
-	4,   // 25: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 26: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
-	7,   // 27: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
-	9,   // 28: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
-	10,  // 29: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
-	12,  // 30: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	14,  // 31: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	16,  // 32: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	17,  // 33: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
-	18,  // 34: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
-	21,  // 35: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	23,  // 36: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	25,  // 37: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	27,  // 38: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	29,  // 39: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	29,  // 40: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	29,  // 41: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	36,  // 42: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	39,  // 43: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	41,  // 44: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	37,  // 45: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	42,  // 46: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	42,  // 47: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	44,  // 48: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	46,  // 49: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	39,  // 50: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	41,  // 51: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	47,  // 52: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	49,  // 53: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	51,  // 54: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	31,  // 55: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	34,  // 56: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
-	53,  // 57: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	55,  // 58: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	57,  // 59: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	58,  // 60: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	60,  // 61: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	63,  // 62: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	64,  // 63: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	66,  // 64: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	68,  // 65: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	70,  // 66: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	72,  // 67: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	74,  // 68: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	76,  // 69: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	90,  // 70: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	92,  // 71: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	94,  // 72: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	96,  // 73: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	81,  // 74: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	98,  // 75: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	99,  // 76: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	100, // 77: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	79,  // 78: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	80,  // 79: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	83,  // 80: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	85,  // 81: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	87,  // 82: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	89,  // 83: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 84: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 85: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 86: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 87: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 88: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 89: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
-	8,   // 90: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 91: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 92: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 93: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	15,  // 94: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	20,  // 95: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	20,  // 96: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	19,  // 97: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	22,  // 98: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	24,  // 99: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	26,  // 100: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	28,  // 101: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	30,  // 102: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	30,  // 103: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	30,  // 104: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	38,  // 105: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	40,  // 106: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	38,  // 107: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	38,  // 108: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	43,  // 109: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	43,  // 110: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	45,  // 111: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	38,  // 112: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	40,  // 113: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	38,  // 114: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	48,  // 115: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	50,  // 116: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	52,  // 117: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	33,  // 118: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	35,  // 119: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
-	54,  // 120: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	56,  // 121: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	54,  // 122: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	59,  // 123: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	61,  // 124: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	62,  // 125: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	65,  // 126: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	67,  // 127: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	69,  // 128: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	71,  // 129: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	73,  // 130: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	75,  // 131: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	77,  // 132: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	91,  // 133: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	93,  // 134: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	95,  // 135: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	97,  // 136: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	82,  // 137: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	78,  // 138: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	78,  // 139: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	101, // 140: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	78,  // 141: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	78,  // 142: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	84,  // 143: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	86,  // 144: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	88,  // 145: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	88,  // 146: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	84,  // [84:147] is the sub-list for method output_type
-	21,  // [21:84] is the sub-list for method input_type
-	21,  // [21:21] is the sub-list for extension type_name
-	21,  // [21:21] is the sub-list for extension extendee
-	0,   // [0:21] is the sub-list for field type_name
+	104, // 3: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
+	105, // 4: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
+	106, // 5: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
+	107, // 6: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
+	108, // 7: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
+	109, // 8: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
+	110, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
+	111, // 10: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
+	112, // 11: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
+	113, // 12: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	114, // 13: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	115, // 14: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	116, // 15: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	32,  // 16: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
+	38,  // 17: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
+	117, // 18: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
+	54,  // 19: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
+	118, // 20: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	62,  // 21: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
+	62,  // 22: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
+	78,  // 23: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	0,   // 24: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
+	1,   // 25: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
+	2,   // 26: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
+	3,   // 27: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
+	4,   // 28: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
+	5,   // 29: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
+	7,   // 30: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
+	9,   // 31: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
+	10,  // 32: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
+	12,  // 33: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
+	14,  // 34: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	16,  // 35: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	17,  // 36: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	18,  // 37: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	21,  // 38: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	23,  // 39: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	25,  // 40: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	27,  // 41: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	29,  // 42: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	29,  // 43: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	29,  // 44: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	36,  // 45: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	39,  // 46: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	41,  // 47: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	37,  // 48: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	42,  // 49: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	42,  // 50: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	44,  // 51: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	46,  // 52: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	39,  // 53: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	41,  // 54: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	47,  // 55: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	49,  // 56: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	51,  // 57: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	31,  // 58: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	34,  // 59: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
+	53,  // 60: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	55,  // 61: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	57,  // 62: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	58,  // 63: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	60,  // 64: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	63,  // 65: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	64,  // 66: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	66,  // 67: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	68,  // 68: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	70,  // 69: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	72,  // 70: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	74,  // 71: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	76,  // 72: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	90,  // 73: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	92,  // 74: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	94,  // 75: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	96,  // 76: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	81,  // 77: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	98,  // 78: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	99,  // 79: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	100, // 80: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	79,  // 81: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	80,  // 82: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	83,  // 83: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	85,  // 84: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	87,  // 85: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	89,  // 86: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 87: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 88: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 89: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 90: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 91: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 92: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
+	8,   // 93: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 94: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 95: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 96: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	15,  // 97: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	20,  // 98: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	20,  // 99: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	19,  // 100: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	22,  // 101: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	24,  // 102: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	26,  // 103: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	28,  // 104: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	30,  // 105: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	30,  // 106: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	30,  // 107: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	38,  // 108: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	40,  // 109: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	38,  // 110: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	38,  // 111: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	43,  // 112: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	43,  // 113: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	45,  // 114: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	38,  // 115: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	40,  // 116: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	38,  // 117: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	48,  // 118: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	50,  // 119: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	52,  // 120: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	33,  // 121: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	35,  // 122: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
+	54,  // 123: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	56,  // 124: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	54,  // 125: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	59,  // 126: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	61,  // 127: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	62,  // 128: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	65,  // 129: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	67,  // 130: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	69,  // 131: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	71,  // 132: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	73,  // 133: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	75,  // 134: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	77,  // 135: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	91,  // 136: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	93,  // 137: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	95,  // 138: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	97,  // 139: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	82,  // 140: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	78,  // 141: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	78,  // 142: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	101, // 143: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	78,  // 144: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	78,  // 145: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	84,  // 146: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	86,  // 147: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	88,  // 148: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	88,  // 149: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	87,  // [87:150] is the sub-list for method output_type
+	24,  // [24:87] is the sub-list for method input_type
+	24,  // [24:24] is the sub-list for extension type_name
+	24,  // [24:24] is the sub-list for extension extendee
+	0,   // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_hizo_proto_init() }
@@ -7619,7 +7706,7 @@ func file_hizov1_hizo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   116,
+			NumMessages:   119,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

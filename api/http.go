@@ -1,0 +1,265 @@
+package api
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	_ "embed"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/tap"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/limit"
+)
+
+// This file is the way that every HTTP request takes, whatever its path: admission, the body, a handler, the answer. Each step
+// takes its places from the same pools as a gRPC call.
+
+// route says how the requests to a path are served.
+type route struct {
+	method string // the RPC whose places and size limit apply; empty: those of any small call
+	vault  bool   // tokens and errors have the form of Vault's API
+	serve  func(x *exchange, r *http.Request)
+}
+
+// routeOf compares the path as the client has sent it. No path is cleaned or redirected.
+func (s *Server) routeOf(r *http.Request) route {
+	path := r.URL.EscapedPath()
+	if to, ok := s.routes[path]; ok {
+		return to
+	}
+	if strings.HasPrefix(path, "/v1/") {
+		return s.vaultRoute(path)
+	}
+	return route{serve: func(x *exchange, _ *http.Request) {
+		x.reject(http.StatusNotFound, errNoMethod)
+	}}
+}
+
+func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
+	x := &exchange{w: w, s: s, conn: r.Context().Value(connKey{}).(*clientConn)}
+	w.Header()["Cache-Control"] = []string{"no-store"}
+	to := s.routeOf(r)
+	if r.ProtoMajor == 1 && (len(r.TransferEncoding) > 0 || r.ProtoMinor == 0) {
+		// net/http hides whether the request also had another length. A proxy may have believed that one, so nothing may follow
+		// on this connection (RFC 9112, section 6.1).
+		w.Header().Set("Connection", "close")
+	}
+	if err := x.run(r, to); err != nil {
+		x.status, x.pending = 0, nil
+		if to.vault {
+			writeVaultError(x, err)
+		} else {
+			_ = s.connectErrors.Write(x, r, connectError(r.Context(), err))
+		}
+	}
+	unread := !x.arrived && r.ProtoMajor == 1 && r.ContentLength != 0
+	if unread {
+		w.Header().Set("Connection", "close") // or net/http would wait for the body before it answers
+	}
+	if !x.begun && len(x.pending) > 0 {
+		w.Header()["Content-Length"] = []string{strconv.Itoa(len(x.pending))}
+	}
+	x.Flush()
+	if unread { // many clients read no answer before they have sent everything
+		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(s.limits.Arrival / 2))
+		_, _ = io.CopyN(io.Discard, r.Body, maxDiscarded)
+	}
+}
+
+// maxDiscarded is how many bytes of a refused request are read and dropped. Strangers are charged for them like for any others.
+const maxDiscarded = 32 << 20
+
+// exchange is one HTTP request with its answer. As an http.ResponseWriter it collects the answer until Flush. So only Flush waits
+// for the client, and counts what the client does not read.
+type exchange struct {
+	w       http.ResponseWriter
+	s       *Server
+	conn    *clientConn
+	call    *admission // nil: not admitted
+	arrived bool       // the whole body was read
+
+	status  int
+	pending []byte
+	begun   bool  // status and headers are sent
+	err     error // of the last Flush
+}
+
+// run admits the request, reads its body and calls the handler. It returns the status errors that the handler could not answer.
+func (x *exchange) run(r *http.Request, to route) (err error) {
+	s, begin := x.s, time.Now()
+	defer func() {
+		if p := recover(); p != nil {
+			err = s.panicked(to.method, p)
+		}
+		if err != nil && !to.vault {
+			err = s.finish(r.Context(), to.method, begin, err)
+		}
+	}()
+	md := metadataOf(r.Header, to.vault)
+	ctx, err := s.admit(metadata.NewIncomingContext(r.Context(), md), &tap.Info{FullMethodName: to.method, Header: md})
+	if err != nil {
+		return err
+	}
+	x.call = ctx.Value(admissionKey{}).(*admission)
+	r = r.WithContext(ctx)
+	if r.ContentLength != 0 {
+		body, err := x.readBody(r, s.limits.request(to.method)*3/2) // base64 is a third longer
+		defer clear(body)
+		if err != nil {
+			return err
+		}
+		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
+	}
+	x.arrived = true
+	s.arrived(x.call)
+	to.serve(x, r)
+	return nil
+}
+
+// metadataHeaders are the headers that services read. No other header has an effect: X-Forwarded-For, for example, has none.
+var metadataHeaders = [...]struct{ header, key string }{
+	{"Authorization", hizov1.MetaAuthorization}, {"Hizo-Request-Id", hizov1.MetaRequestID}, {"Hizo-Pipeline", hizov1.MetaPipeline},
+	{"Hizo-Leader-Gone", hizov1.MetaLeaderGone}, {"Traceparent", "traceparent"},
+}
+
+func metadataOf(h http.Header, vault bool) metadata.MD {
+	md := metadata.MD{}
+	for _, m := range metadataHeaders {
+		if values, ok := h[m.header]; ok {
+			md[m.key] = values
+		}
+	}
+	if token := strings.Join(h["X-Vault-Token"], ","); vault && token != "" { // two tokens are no valid token
+		md[hizov1.MetaAuthorization] = []string{"Bearer " + token}
+	}
+	return md
+}
+
+func tooLarge(most int) error {
+	return apierror.Newf(hizov1.ReasonTooLarge, "the request has more than the %d bytes that this call accepts: send less", most)
+}
+
+// readBody reads at most most bytes, until the admission ends the call. It returns what it has read also with an error.
+func (x *exchange) readBody(r *http.Request, most int) (body []byte, err error) {
+	if r.ContentLength > int64(most) {
+		return nil, tooLarge(most)
+	}
+	ctx, interrupted := r.Context(), make(chan struct{})
+	stop := context.AfterFunc(ctx, func() {
+		defer close(interrupted)
+		_ = http.NewResponseController(x.w).SetReadDeadline(time.Unix(1, 0))
+	})
+	defer func() {
+		if !stop() {
+			<-interrupted // nobody may use the ResponseWriter after the handler
+			err = context.Cause(ctx)
+		}
+	}()
+	size := most
+	if r.ContentLength > 0 {
+		size = int(r.ContentLength)
+	}
+	var b bytes.Buffer // grows with what arrives
+	b.Grow(min(size, 4<<10) + bytes.MinRead)
+	_, err = b.ReadFrom(io.LimitReader(r.Body, callSize+1))
+	if err == nil && b.Len() > callSize {
+		if err := x.call.reserve(ctx, size); err != nil {
+			return b.Bytes(), err
+		}
+		_, err = b.ReadFrom(io.LimitReader(r.Body, int64(most+1-b.Len())))
+	}
+	if err != nil {
+		err = apierror.Newf(hizov1.ReasonInvalid, "the body is incomplete, or its chunks are malformed: send the request again")
+	} else if b.Len() > most {
+		err = tooLarge(most)
+	}
+	return b.Bytes(), err
+}
+
+// Header implements http.ResponseWriter.
+func (x *exchange) Header() http.Header { return x.w.Header() }
+
+// WriteHeader implements http.ResponseWriter. The first status counts.
+func (x *exchange) WriteHeader(status int) { x.status = cmp.Or(x.status, status) }
+
+// Write implements http.ResponseWriter.
+func (x *exchange) Write(b []byte) (int, error) {
+	if x.err != nil {
+		return 0, x.err
+	}
+	x.pending = append(x.pending, b...)
+	return len(b), nil
+}
+
+// Flush implements http.Flusher. It returns when the connection has taken everything, or has ended.
+func (x *exchange) Flush() {
+	sent, size := make(chan struct{}), callSize+cap(x.pending)
+	defer close(sent)
+	defer time.AfterFunc(unreadAfter, func() {
+		call := x.call
+		if call == nil { // the refusal is counted already, but it takes memory too
+			addr := limit.AddrOf(x.conn.RemoteAddr())
+			call = &admission{client: limit.Network(addr), unread: x.s.strangersUnread, stop: func(string) func() { return func() {} }}
+		}
+		(&outgoing{call: call, conn: x.conn, sent: sent}).hold(size)
+	}).Stop()
+	if !x.begun {
+		x.begun = true
+		x.w.WriteHeader(cmp.Or(x.status, http.StatusOK))
+	}
+	if len(x.pending) > 0 {
+		_, x.err = x.w.Write(x.pending)
+	}
+	if x.err == nil { // after an error, HTTP/2 may still read the buffer
+		x.err = http.NewResponseController(x.w).Flush()
+		clear(x.pending) // may hold a value
+	}
+	x.pending = nil
+}
+
+// reject answers with an error in JSON, whatever the request's content type is. Status 0 takes the status of the error's code.
+func (x *exchange) reject(status int, err error) {
+	x.WriteHeader(status)
+	_ = x.s.connectErrors.Write(x, &http.Request{}, connectError(context.Background(), err))
+}
+
+// allows reports whether the request has this HTTP method, and rejects it otherwise.
+func (x *exchange) allows(r *http.Request, verb string) bool {
+	if r.Method != verb {
+		x.Header().Set("Allow", verb)
+		x.reject(http.StatusMethodNotAllowed, apierror.Newf(hizov1.ReasonInvalid, "this path does not take this HTTP method: use %s", verb))
+	}
+	return r.Method == verb
+}
+
+// openAPI is written by tools/protoc-gen-openapi.
+//
+//go:embed openapi.json
+var openAPI []byte
+
+// serveOpenAPI needs no login. Strangers are charged for each kilobyte, as for gRPC's reflection.
+func (s *Server) serveOpenAPI(x *exchange, r *http.Request) {
+	if !x.allows(r, http.MethodGet) {
+		return
+	}
+	if !s.crowds.work.Charge(gate.ClientAddr(r.Context()), time.Duration(len(openAPI)>>10)*limit.CostCall) {
+		x.call.stop(gate.TooMuchWork)()
+		x.reject(0, context.Cause(r.Context()))
+		return
+	}
+	if err := x.call.reserve(r.Context(), len(openAPI)); err != nil {
+		x.reject(0, err)
+		return
+	}
+	x.Header().Set("Content-Type", "application/json")
+	_, _ = x.Write(openAPI)
+}

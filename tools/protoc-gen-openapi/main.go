@@ -1,0 +1,119 @@
+// Command protoc-gen-openapi is a plugin of protoc. It describes the services of the package hizo.v1 in openapi.json (OpenAPI 3.1),
+// as the Connect protocol serves them. base.json has the parts that are in no .proto file.
+package main
+
+import (
+	_ "embed"
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"google.golang.org/protobuf/compiler/protogen"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/pluginpb"
+)
+
+//go:embed base.json
+var base []byte
+
+type object = map[string]any
+
+type generator struct {
+	*protogen.Plugin
+	schemas object
+}
+
+func main() {
+	protogen.Options{}.Run(func(p *protogen.Plugin) error {
+		p.SupportedFeatures = uint64(pluginpb.CodeGeneratorResponse_FEATURE_PROTO3_OPTIONAL)
+		var doc object
+		if err := json.Unmarshal(base, &doc); err != nil {
+			return err
+		}
+		g := generator{p, doc["components"].(object)["schemas"].(object)}
+		for _, f := range p.Files {
+			if f.Desc.Package() != "hizo.v1" {
+				return nil // the calls between nodes
+			}
+			for _, s := range f.Services {
+				for _, m := range s.Methods {
+					doc["paths"].(object)[fmt.Sprintf("/%s/%s", s.Desc.FullName(), m.Desc.Name())] = object{"post": g.operation(m)}
+				}
+			}
+		}
+		out := json.NewEncoder(p.NewGeneratedFile("openapi.json", ""))
+		out.SetIndent("", " ")
+		return out.Encode(doc)
+	})
+}
+
+func ref(name string) object { return object{"$ref": "#/components/" + name} }
+
+// described adds the comments of the .proto file.
+func described(o object, c protogen.CommentSet) object {
+	if words := strings.Fields(string(c.Leading + " " + c.Trailing)); len(words) > 0 {
+		o["description"] = strings.Join(words, " ")
+	}
+	return o
+}
+
+func (g generator) operation(m *protogen.Method) object {
+	media, answer := "application/json", "The answer."
+	if m.Desc.IsStreamingServer() {
+		media, answer = "application/connect+json", "A stream of the Connect protocol. Five bytes stand before each message, also before the request."
+	}
+	content := func(m *protogen.Message) object { return object{media: object{"schema": g.message(m)}} }
+	op := object{
+		"operationId": m.Parent.GoName + "_" + m.GoName, "summary": m.GoName, "tags": []string{m.Parent.GoName},
+		"requestBody": object{"required": true, "content": content(m.Input)},
+		"responses":   object{"200": object{"description": answer, "content": content(m.Output)}, "default": ref("responses/Error")},
+	}
+	if options, _ := m.Desc.Options().(*descriptorpb.MethodOptions); options.GetIdempotencyLevel() == descriptorpb.MethodOptions_IDEMPOTENCY_UNKNOWN {
+		op["parameters"] = []object{ref("parameters/requestId")}
+	}
+	return described(op, m.Comments)
+}
+
+// message adds the schema of a message, and returns a reference to it.
+func (g generator) message(m *protogen.Message) object {
+	name := string(m.Desc.FullName())
+	if g.schemas[name] == nil {
+		properties := object{}
+		g.schemas[name] = described(object{"type": "object", "properties": properties, "additionalProperties": false}, m.Comments)
+		for _, f := range m.Fields {
+			properties[f.Desc.JSONName()] = described(g.field(f), f.Comments)
+		}
+	}
+	return ref("schemas/" + name)
+}
+
+func (g generator) field(f *protogen.Field) object {
+	switch {
+	case f.Desc.IsMap():
+		return object{"type": "object", "additionalProperties": g.value(f.Message.Fields[1])}
+	case f.Desc.IsList():
+		return object{"type": "array", "items": g.value(f)}
+	}
+	return g.value(f)
+}
+
+// value follows https://protobuf.dev/programming-guides/json/.
+func (g generator) value(f *protogen.Field) object {
+	switch kind := f.Desc.Kind(); kind {
+	case protoreflect.MessageKind:
+		return g.message(f.Message)
+	case protoreflect.BoolKind:
+		return object{"type": "boolean"}
+	case protoreflect.StringKind:
+		return object{"type": "string"}
+	case protoreflect.BytesKind:
+		return object{"type": "string", "contentEncoding": "base64"}
+	case protoreflect.Int32Kind, protoreflect.Uint32Kind:
+		return object{"type": "integer", "format": kind.String()}
+	case protoreflect.Int64Kind, protoreflect.Uint64Kind:
+		return object{"type": []string{"string", "integer"}, "format": kind.String()}
+	}
+	g.Error(fmt.Errorf("%s: add the type %s to tools/protoc-gen-openapi", f.Desc.FullName(), f.Desc.Kind()))
+	return object{}
+}
