@@ -47,7 +47,7 @@ PLAIN_PKG = ./chaos/... ./cmd/... ./cluster ./cluster/rotate/... ./cluster/sched
 
 .PHONY: test
 test: ## Run all tests (installs missing programs if possible); RACE=1: some with the race detector
-	@tools/install-deps.sh busybox curl gcc softhsm2 swtpm swtpm-tools openssl openssh-client python3 python3-boto3 faketime postgresql pgbouncer mariadb-server redis-server slapd prometheus rabbitmq-server etcd-server
+	@tools/install-deps.sh busybox curl jq gcc softhsm2 swtpm swtpm-tools openssl openssh-client python3 python3-boto3 faketime postgresql pgbouncer mariadb-server redis-server slapd prometheus rabbitmq-server etcd-server
 ifdef RACE
 	$(GO) test -vet=off -race -timeout 10m $(RACE_PKG)
 	$(GO) test -vet=off -race -timeout 10m ./cluster -run '$(RACE_CLUSTER)'

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"strings"
 
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/tap"
@@ -41,3 +42,13 @@ func (s *Server) IsRegular(addr string) bool { return s.regulars.Has(netip.MustP
 
 // Unread is how many bytes the unread answers of clients with a login count.
 func (s *Server) Unread() int { return s.unread.Used() }
+
+// Methods are the full names of Hizo's own methods that gRPC serves.
+func (s *Server) Methods() (names []string) {
+	for name := range s.meters.calls {
+		if strings.HasPrefix(name, "/hizo.") {
+			names = append(names, name)
+		}
+	}
+	return names
+}

@@ -17,6 +17,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -49,7 +50,7 @@ func main() {
 	flag.StringVar(&o.before, "before", "", "path of an older hizod to compare with")
 	flag.StringVar(&o.etcd, "etcd", "", "path of etcd to compare with")
 	flag.StringVar(&o.bao, "bao", "", "path of OpenBao or Vault to compare with")
-	flag.StringVar(&ops, "ops", "put,read", "operations, separated by commas")
+	flag.StringVar(&ops, "ops", "put,read,"+strings.Join(httpReads, ","), "operations, separated by commas")
 	flag.Parse()
 	o.ops = strings.Split(ops, ",")
 	for s := range strings.SplitSeq(clients, ",") {
@@ -132,8 +133,13 @@ func (r *report) round(ctx context.Context, out io.Writer) error {
 		for _, name := range r.o.ops {
 			for _, s := range r.systems {
 				op, ok := map[string]operation{"put": s.put, "read": s.read}[name]
+				if slices.Contains(httpReads, name) {
+					if op, ok = s.http[name]; !ok {
+						continue
+					}
+				}
 				if !ok {
-					return fmt.Errorf("-ops: %q is neither put nor read", name)
+					return fmt.Errorf("-ops: %q is none of put, read, %s", name, strings.Join(httpReads, ", "))
 				}
 				syscall.Sync() // so that no system waits for what the one before has left unwritten
 				m, err := s.measure(ctx, n, r.o.duration, op)
@@ -142,7 +148,7 @@ func (r *report) round(ctx context.Context, out io.Writer) error {
 				}
 				c := cell{s.name, name, n}
 				r.cells[c] = append(r.cells[c], m)
-				fmt.Fprintf(out, "  %-12s %-4s %4d clients  %6.0f /s  p50 %6.2f ms  p99 %6.2f ms\n", s.name, name, n, m.rate, p50(m), p99(m))
+				fmt.Fprintf(out, "  %-12s %-5s %4d clients  %6.0f /s  p50 %6.2f ms  p99 %6.2f ms\n", s.name, name, n, m.rate, p50(m), p99(m))
 			}
 		}
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"runtime"
 	"slices"
@@ -22,12 +23,14 @@ func p50(m measurement) float64          { return m.p50.Seconds() * 1e3 }
 func p99(m measurement) float64          { return m.p99.Seconds() * 1e3 }
 func leaderTime(m measurement) float64   { return m.leader.Seconds() * 1e6 }
 func followerTime(m measurement) float64 { return m.follower.Seconds() * 1e6 }
+func serversTime(m measurement) float64  { return leaderTime(m) + 2*followerTime(m) }
 func clientTime(m measurement) float64   { return m.client.Seconds() * 1e6 }
 func nodeMemory(m measurement) float64   { return m.memory }
 
 // aims are the ratios that Hizo should reach. For rates more is better, for all other figures less.
 var aims = []struct {
 	text        string
+	op          string // of Hizo; empty: that of base
 	base        cell
 	of          figure
 	least, most float64
@@ -46,6 +49,11 @@ var aims = []struct {
 	{text: "reveals a second", base: cell{baoName, "read", 256}, of: rate, least: 5},
 	{text: "puts a second", base: cell{baoName, "put", 64}, of: rate, least: 5},
 	{text: "puts a second", base: cell{baoName, "put", 256}, of: rate, least: 8},
+	{text: "servers' processor time for a JSON reveal over HTTP/1.1, to gRPC", op: "json1", base: cell{hizoNow, "read", 64}, of: serversTime, most: 1.5},
+	{text: "servers' processor time for a JSON reveal over HTTP/2, to gRPC", op: "json2", base: cell{hizoNow, "read", 64}, of: serversTime, most: 1.5},
+	{text: "KV reads a second over HTTP/1.1, to reveals by gRPC", op: "kv1", base: cell{hizoNow, "read", 64}, of: rate, least: 0.65},
+	{text: "KV reads a second over HTTP/2, to reveals by gRPC", op: "kv2", base: cell{hizoNow, "read", 64}, of: rate, least: 0.65},
+	{text: "servers' processor time for a reveal by gRPC", base: cell{hizoBefore, "read", 64}, of: serversTime, most: 1},
 }
 
 type report struct {
@@ -65,8 +73,8 @@ func (r *report) figures(c cell, of figure) (xs []float64) {
 }
 
 // ratios compares a system with base in each round, because the speed of a machine changes between rounds.
-func (r *report) ratios(system string, base cell, of figure) []float64 {
-	xs := r.figures(cell{system, base.op, base.clients}, of)
+func (r *report) ratios(system, op string, base cell, of figure) []float64 {
+	xs := r.figures(cell{system, op, base.clients}, of)
 	for i := range xs {
 		xs[i] /= of(r.cells[base][i])
 	}
@@ -81,6 +89,7 @@ func (r *report) markdown() string {
 		r.o.keys, r.o.valueSize, connections)
 	fmt.Fprintf(&b, "- **Figures**: medians of %d rounds of %s each. The systems take turns. Ratios are taken in each round.\n", r.o.rounds, r.o.duration)
 	b.WriteString("- **What a read is**: Hizo first commits an audit record on the disks of a majority. etcd asks the other nodes once and writes nothing. OpenBao and Vault write an audit log to a file of the leader.\n")
+	b.WriteString("- **Hizo over HTTP**: `json` is a reveal as JSON, and `kv` a read by Vault's API. The digit is the version of HTTP. With HTTP/1.1 each client has its own connection. OpenBao and Vault are read over HTTP/2.\n")
 	r.writeAims(&b)
 	r.writeCells(&b)
 	return b.String()
@@ -89,14 +98,15 @@ func (r *report) markdown() string {
 func (r *report) writeAims(b *strings.Builder) {
 	b.WriteString("\n## Aims\n\n| | clients | against | before | now | single rounds | aim | |\n|---|---:|---|---:|---:|---:|---:|---|\n")
 	for _, aim := range aims {
-		if len(r.cells[aim.base]) == 0 {
+		op := cmp.Or(aim.op, aim.base.op)
+		if len(r.cells[aim.base]) == 0 || len(r.cells[cell{hizoNow, op, aim.base.clients}]) == 0 {
 			continue
 		}
 		before := ""
-		if xs := r.ratios(hizoBefore, aim.base, aim.of); len(xs) > 0 {
+		if xs := r.ratios(hizoBefore, op, aim.base, aim.of); len(xs) > 0 {
 			before = fmt.Sprintf("%.2f×", median(xs))
 		}
-		xs := r.ratios(hizoNow, aim.base, aim.of)
+		xs := r.ratios(hizoNow, op, aim.base, aim.of)
 		verdict := "met"
 		if now := median(xs); now < aim.least || aim.most > 0 && now > aim.most {
 			verdict = "**missed**"
@@ -113,6 +123,9 @@ func (r *report) writeCells(b *strings.Builder) {
 	for _, n := range r.o.clients {
 		for _, op := range r.o.ops {
 			for _, s := range r.systems {
+				if len(r.cells[cell{s.name, op, n}]) == 0 {
+					continue
+				}
 				m := func(of figure) float64 { return median(r.figures(cell{s.name, op, n}, of)) }
 				fmt.Fprintf(b, "| %d | %s | %s | %.0f | %.2f | %.2f | %.0f | %.0f | %.0f | %.0f |\n",
 					n, op, s.version, m(rate), m(p50), m(p99), m(leaderTime), m(followerTime), m(clientTime), m(nodeMemory))

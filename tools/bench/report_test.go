@@ -37,3 +37,17 @@ func TestMeasureFailsOnOneFailedRequest(t *testing.T) {
 		t.Errorf("got %v, want the request's error", err)
 	}
 }
+
+func TestReportComparesHTTPWithGRPC(t *testing.T) {
+	r := report{
+		o:       options{clients: []int{64}, ops: []string{"read", "json1"}},
+		systems: []system{{name: hizoNow, version: "Hizo"}, {name: etcdName}},
+		cells: map[cell][]measurement{
+			{hizoNow, "read", 64}:  {{leader: 30, follower: 10}},
+			{hizoNow, "json1", 64}: {{leader: 60, follower: 10}},
+		},
+	}
+	if text := r.markdown(); !strings.Contains(text, "**1.60×** | 1.60 to 1.60 | 1.5× | **missed**") || strings.Contains(text, "| KV") {
+		t.Error(text)
+	}
+}

@@ -23,7 +23,8 @@ const (
 type system struct {
 	name, version string
 	put, read     operation
-	pids          []int // the leader first
+	http          map[string]operation // the httpReads; only the present Hizo has them
+	pids          []int                // the leader first
 }
 
 // leaderFirst moves the process of the leader to the front.

@@ -1,0 +1,168 @@
+package api_test
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/api"
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// raw sends bytes on a new connection.
+func (w web) raw(text string, protos ...string) (*tls.Conn, *bufio.Reader) {
+	w.t.Helper()
+	conn, err := tls.DialWithDialer(w.dialer(), "tcp", w.addr(), w.tls(protos...))
+	w.must(err)
+	w.t.Cleanup(func() { _ = conn.Close() })
+	w.must(conn.SetDeadline(time.Now().Add(20 * time.Second)))
+	_, err = io.WriteString(conn, text)
+	w.must(err)
+	return conn, bufio.NewReader(conn)
+}
+
+// head is the beginning of a request in HTTP/1.1. Each further header ends with its line break.
+func (w web) head(path string, length int, further string) string {
+	return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n%s\r\n", path, w.token, length, further)
+}
+
+func (w web) next(answers *bufio.Reader) webAnswer {
+	w.t.Helper()
+	resp, err := http.ReadResponse(answers, nil)
+	w.must(err)
+	return w.read(resp)
+}
+
+// rest reads until the node closes the connection.
+func (w web) rest(answers io.Reader) string {
+	w.t.Helper()
+	b, err := io.ReadAll(answers)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		w.t.Error("the connection stays open")
+	}
+	return string(b)
+}
+
+func httpLimitsSizes(w web, vault string) {
+	largest := strings.Repeat("eHh4", (512<<10-1)/3)
+	w.post(putPath, aboutDB(vault, `"fields":{"f":"`+largest+`"}`)).is(200)
+	if w.post(revealPath, aboutDB(vault)).at("fields.f") != largest {
+		w.t.Error("the largest value did not come back")
+	}
+	w.post(revealPath, aboutDB(vault, `"reason":"`+strings.Repeat("x", 64<<10)+`"`)).is(400, reasonAt, hizov1.ReasonTooLarge) // only once it is decoded
+	w.post(whoPath, "{}"+strings.Repeat(" ", 96<<10)).is(400, reasonAt, hizov1.ReasonTooLarge)
+	huge := strings.Repeat(" ", 10<<20)
+	w.read(w.open("POST", putPath, io.MultiReader(strings.NewReader(huge)))).is(400, reasonAt, hizov1.ReasonTooLarge) // without a length
+	_, answers := w.raw(w.head("/v1/a/data/b", len(huge), "") + huge)                                                 // sends everything before it reads
+	if a := w.next(answers).is(413); !strings.Contains(a.at("errors.0"), "send less") {
+		w.t.Errorf("not an error of Vault's API: %s", a.text)
+	}
+}
+
+func httpRefusesSmuggling(w web) {
+	second := w.head(whoPath, 2, "Connection: close\r\n") + "{}"
+	for request, status := range map[string]string{
+		w.head(whoPath, 12+len(second), "Transfer-Encoding: chunked\r\n") + "2\r\n{}\r\n0\r\n\r\n": "200",
+		w.head(whoPath, 2, "Content-Length: 3\r\n") + "{}":                                         "400",
+		w.head(whoPath, 2, "X: "+strings.Repeat("x", 24<<10)+"\r\n") + "{}":                        "431",
+		w.head(whoPath, 2, "Connection: close\r\nAuthorization: Bearer "+w.token+"\r\n") + "{}":    "401",
+	} {
+		_, answers := w.raw(request + second)
+		if got := w.rest(answers); !strings.HasPrefix(got, "HTTP/1.1 "+status) || strings.Count(got, "HTTP/1.1 ") != 1 {
+			w.t.Errorf("want one answer with %s: %s", status, got)
+		}
+	}
+}
+
+// deaf sends n requests in HTTP/2, and gives the node no window for their answers.
+func (w web) deaf(n int) *bufio.Reader {
+	out := []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x04\x00\x00\x00\x00")
+	headers := []byte{0x82, 0x87, 0x84}                                                       // GET, https, / (RFC 7541, appendix A)
+	headers = append(append(headers, 0x0f, 0x08, byte(7+len(w.token))), "Bearer "+w.token...) // authorization
+	for i := range n {
+		out = append(append(out, 0, 0, byte(len(headers)), 1, 5, 0, 0, 0, byte(2*i+1)), headers...)
+	}
+	_, frames := w.raw(string(out), "h2", "http/1.1")
+	return frames
+}
+
+func TestHTTPHasTheLimitsOfGRPC(t *testing.T) {
+	t.Parallel()
+	opts := alone(api.Limits{Arrival: 3 * time.Second, Handshake: 3 * time.Second, Incoming: 8 << 20, Strangers: 8})
+	opts.Configure = mountWriter
+	c := apitest.Start(t, opts)
+	c.Vault("ml")
+	server, regular := c.Server(c.Leader().ID), web{t: t, c: c, token: c.Engineer.Token}
+	watches := []func(string) string{regular.events("prefix=ml"), web{t: t, c: c, token: regular.token, h2: true}.events("prefix=ml")}
+	refusal := func(why string) string { return why + ": try again later" }
+
+	t.Run("slow senders", func(t *testing.T) {
+		w := web{t: t, c: c, from: "127.0.1.1"}
+		_, headers := w.raw("POST / HTTP/1.1\r\n")
+		var bodies []*bufio.Reader
+		for range 4 { // all places of strangers
+			_, answers := w.raw(w.head("/v1/auth/x", 100, "Expect: 100-continue\r\n"))
+			_, err := http.ReadResponse(answers, nil) // the node waits for the body
+			w.must(err)
+			bodies = append(bodies, answers)
+		}
+		w.post(whoPath, "{}").is(429, "message", refusal(gate.TooManyCalls))
+		w.get("/v1/sys/health").is(200)
+		w.token, w.h2 = regular.token, true
+		w.post(whoPath, "{}").is(200)
+		never, _ := io.Pipe()
+		w.read(w.open("POST", putPath, never)).is(429, "message", refusal(gate.TooLate))
+		for _, answers := range bodies {
+			w.next(answers).is(429, "errors.0", refusal(gate.TooLate))
+			w.rest(answers)
+		}
+		w.rest(headers)
+	})
+	t.Run("memory for bodies", func(t *testing.T) {
+		w := web{t: t, c: c, from: "127.0.1.2"}
+		conn, answers := w.raw(w.head(putPath, 1<<20, "") + strings.Repeat(" ", 20<<10))
+		w.next(answers).is(429, "message", refusal(gate.TooManyBytes))
+		w.must(conn.Close())
+		conn, _ = regular.raw(regular.head(putPath, 1<<20, "") + strings.Repeat(" ", 20<<10))
+		c.Await("the body to count", func() bool { return server.Incoming() >= 1<<20 })
+		w.must(conn.Close())
+		c.Await("the memory to be free", func() bool { return server.Incoming() == 0 })
+	})
+	t.Run("unread answers", func(t *testing.T) {
+		web{t: t, c: c, token: regular.token}.deaf(10)
+		w := web{t: t, c: c, from: "127.0.1.3"}
+		if frames := w.rest(w.deaf(100)); !bytes.Contains([]byte(frames), []byte{0, 3, 0, 0, 0, 128}) {
+			t.Error("SETTINGS_MAX_CONCURRENT_STREAMS is not 128")
+		}
+		c.Await("the answers of a login to count", func() bool { return server.Unread() >= 10*16<<10 })
+	})
+	t.Run("budget", func(t *testing.T) {
+		w := web{t: t, c: c, from: "127.0.1.4"}
+		_, answers := w.raw(strings.Repeat("GET /openapi.json HTTP/1.1\r\nHost: a\r\n\r\n", 200) + "GET / HTTP/1.0\r\n\r\n")
+		if n := strings.Count(w.rest(answers), "HTTP/1.1 200"); n < 10 || n > 150 {
+			t.Errorf("a stranger got the document %d times", n)
+		}
+	})
+
+	// The watches have outlasted all time limits. They end with the server, and do not delay it.
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	regular.must(server.Shutdown(ctx))
+	for _, next := range watches {
+		next("event: error")
+		if data := next("data: "); !strings.Contains(data, hizov1.ReasonShutdown) {
+			t.Errorf("the end of a watch: %s", data)
+		}
+	}
+}
