@@ -85,11 +85,12 @@ func httpRefusesSmuggling(w web) {
 	}
 }
 
-// deaf sends n requests in HTTP/2, and gives the node no window for their answers.
-func (w web) deaf(n int) *bufio.Reader {
+// deaf sends n requests in HTTP/2, and gives the node no window for their answers. further are headers in HPACK.
+func (w web) deaf(n int, further ...byte) *bufio.Reader {
 	out := []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x04\x00\x00\x00\x00")
 	headers := []byte{0x82, 0x87, 0x84}                                                       // GET, https, / (RFC 7541, appendix A)
 	headers = append(append(headers, 0x0f, 0x08, byte(7+len(w.token))), "Bearer "+w.token...) // authorization
+	headers = append(headers, further...)
 	for i := range n {
 		out = append(append(out, 0, 0, byte(len(headers)), 1, 5, 0, 0, 0, byte(2*i+1)), headers...)
 	}
@@ -105,6 +106,7 @@ func TestHTTPHasTheLimitsOfGRPC(t *testing.T) {
 	c.Vault("ml")
 	server, regular := c.Server(c.Leader().ID), web{t: t, c: c, token: c.Engineer.Token}
 	watches := []func(string) string{regular.events("prefix=ml"), web{t: t, c: c, token: regular.token, h2: true}.events("prefix=ml")}
+	malformed := regular.deaf(1, []byte("\x00\x02te\x04gzip")...)
 	refusal := func(why string) string { return why + ": try again later" }
 
 	t.Run("slow senders", func(t *testing.T) {
@@ -146,6 +148,15 @@ func TestHTTPHasTheLimitsOfGRPC(t *testing.T) {
 			t.Error("SETTINGS_MAX_CONCURRENT_STREAMS is not 128")
 		}
 		c.Await("the answers of a login to count", func() bool { return server.Unread() >= 10*16<<10 })
+	})
+	t.Run("unread answers to malformed requests", func(t *testing.T) {
+		const resetStream = 3
+		for header := make([]byte, 9); header[3] != resetStream; {
+			if _, err := io.ReadFull(malformed, header); err != nil {
+				t.Fatal(err)
+			}
+			_, _ = malformed.Discard(int(header[1])<<8 | int(header[2]))
+		}
 	})
 	t.Run("budget", func(t *testing.T) {
 		w := web{t: t, c: c, from: "127.0.1.4"}

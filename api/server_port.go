@@ -98,12 +98,15 @@ type httpServer struct {
 	ended   bool
 }
 
-// newHTTPServer has the bounds that Server.options gives to gRPC. It has no WriteTimeout, which would end watches.
+// newHTTPServer has the bounds that Server.options gives to gRPC.
 func newHTTPServer(l *Limits, handle http.HandlerFunc) *httpServer {
 	h := &httpServer{Server: http.Server{
 		ReadHeaderTimeout: l.Handshake, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaders,
 		DisableGeneralOptionsHandler: true,                       // it would answer without admission
 		ErrorLog:                     log.New(io.Discard, "", 0), // strangers could fill the log, and the lines quote requests
+		// Only for the answers that net/http gives to malformed requests, which no exchange counts. The handler lifts it, because it
+		// would end watches.
+		WriteTimeout: 2 * unreadAfter,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: int(l.Streams), MaxReadFrameSize: 16 << 10,
 			MaxReceiveBufferPerStream: streamWindow, MaxReceiveBufferPerConnection: connWindow,
@@ -117,6 +120,7 @@ func newHTTPServer(l *Limits, handle http.HandlerFunc) *httpServer {
 		},
 	}}
 	h.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
 		h.running.RLock()
 		defer h.running.RUnlock()
 		if h.ended {
