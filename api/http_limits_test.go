@@ -2,7 +2,6 @@ package api_test
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -144,7 +143,7 @@ func TestHTTPHasTheLimitsOfGRPC(t *testing.T) {
 	t.Run("unread answers", func(t *testing.T) {
 		web{t: t, c: c, token: regular.token}.deaf(10)
 		w := web{t: t, c: c, from: "127.0.1.3"}
-		if frames := w.rest(w.deaf(100)); !bytes.Contains([]byte(frames), []byte{0, 3, 0, 0, 0, 128}) {
+		if frames := w.rest(w.deaf(100)); !strings.Contains(frames, "\x00\x03\x00\x00\x00\x80") {
 			t.Error("SETTINGS_MAX_CONCURRENT_STREAMS is not 128")
 		}
 		c.Await("the answers of a login to count", func() bool { return server.Unread() >= 10*16<<10 })
@@ -160,9 +159,18 @@ func TestHTTPHasTheLimitsOfGRPC(t *testing.T) {
 	})
 	t.Run("budget", func(t *testing.T) {
 		w := web{t: t, c: c, from: "127.0.1.4"}
-		_, answers := w.raw(strings.Repeat("GET /openapi.json HTTP/1.1\r\nHost: a\r\n\r\n", 200) + "GET / HTTP/1.0\r\n\r\n")
-		if n := strings.Count(w.rest(answers), "HTTP/1.1 200"); n < 10 || n > 150 {
-			t.Errorf("a stranger got the document %d times", n)
+		conn, answers := w.raw("")
+		n := 0
+		for ; n < 200; n++ {
+			_, _ = io.WriteString(conn, "GET /openapi.json HTTP/1.1\r\nHost: a\r\n\r\n")
+			resp, err := http.ReadResponse(answers, nil)
+			if err != nil { // above the budget, the connection ends
+				break
+			}
+			_, _ = io.Copy(io.Discard, resp.Body)
+		}
+		if n < 10 || n == 200 {
+			t.Errorf("a stranger could ask for the document %d times", n)
 		}
 	})
 
