@@ -92,7 +92,7 @@ var fullLists = map[string]struct {
 var shortLists = map[string]string{
 	"there are four roles": "LoginResponse.roles WhoAmIResponse.roles Identity.roles RoleResponse.roles",
 	"the claims of one token of 16 KiB, and the checks of one binding": "Lease.claims WhoAmIResponse.claims TestBindingResponse.claims TestBindingResponse.checks",
-	"part of one record of the log, which has at most 1 MiB": "RevealResponse.fields Issuer.audiences Issuer.algorithms Binding.match " +
+	"part of one record of the log, which has at most 1 MiB": "RevealResponse.fields RevealResponse.text Issuer.audiences Issuer.algorithms Binding.match " +
 		"Binding.carry LeaseRole.config Rotation.options AuditRecord.policies AuditRecord.claims ChangeVersionsResponse.versions",
 	"as many as the request or the pipeline names": "InjectResponse.values InjectResponse.variables InjectResponse.missing InjectResponse.warnings " +
 		"ResealResponse.items WatchResponse.Position.secrets",
