@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// LoginWorkload logs a workload in by a secret id, which works once. Only the client that used it can replace its token.
+// LoginWorkload logs a workload in by a secret id. If the id works once, only the client that used it can replace its token.
 func (s *authService) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRequest) (*hizov1.LoginResponse, error) {
 	account, err := workload(req.GetWorkload())
 	if err != nil {
@@ -42,7 +42,9 @@ func (s *authService) LoginWorkload(ctx context.Context, req *hizov1.LoginWorklo
 			if err := r.VerifyMAC(stored, stored.MAC, fsm.ObjSecretID(hash[:])); err != nil {
 				return false, err
 			}
-			if r.Store.Level() >= fsm.LongLoginLevel {
+			if stored.Uses != 0 {
+				l.SecretID, l.Until = hash[:], stored.KeptUntil()
+			} else if r.Store.Level() >= fsm.LongLoginLevel {
 				l.CredentialEnd = stored.Expires
 			}
 			if req.GetAgain() {
@@ -57,7 +59,7 @@ func (s *authService) LoginWorkload(ctx context.Context, req *hizov1.LoginWorklo
 			switch stored, _ := r.Store.SecretID(hash[:]); {
 			case stored.Expires <= r.Store.Time():
 				return fsm.CodeExpired
-			case stored.Used && !req.GetAgain():
+			case stored.Spent() && !req.GetAgain():
 				return fsm.CodeUsed
 			}
 			return fsm.CodeOK

@@ -66,8 +66,10 @@ func (s *authService) WhoAmI(ctx context.Context, _ *hizov1.WhoAmIRequest) (*hiz
 		return nil, err
 	}
 	c := answer.Caller
+	token, _ := answer.Store.Token(c.TokenHash[:])
 	return &hizov1.WhoAmIResponse{
 		Principal: c.Name, Roles: c.Roles, Method: c.Method, ExpiresUnix: c.Expires / 1000, MaxExpiresUnix: c.MaxExpires / 1000,
 		ClusterId: fmt.Sprintf("%x", answer.Cluster.ID), Issuer: c.Issuer, Binding: c.Binding, Claims: c.Claims,
+		IssuedUnix: token.Issued / 1000,
 	}, nil
 }

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -355,10 +356,14 @@ func (s *identityService) CreateSecretID(ctx context.Context, req *hizov1.Create
 	if err != nil {
 		return nil, err
 	}
+	var detail string
+	if req.GetUses() > 1 {
+		detail = fmt.Sprintf("for %d logins", req.GetUses())
+	}
 	var text auth.Token
 	var expires int64
 	answer, err := s.gate.Do(ctx, &gate.Call{
-		Mutation: req,
+		Mutation: req, Detail: detail,
 		Subjects: []gate.Subject{gate.OnIdentity(policy.WorkloadSecretID, p)},
 		Body: func(r *gate.Round) (fsm.Body, error) {
 			seed, err := r.Keys.MAC(r.Cluster.MACGeneration, "hizo/secret-id/v1",
@@ -371,6 +376,9 @@ func (s *identityService) CreateSecretID(ctx context.Context, req *hizov1.Create
 			hash := text.Hash()
 			expires = r.Now + ttl.Milliseconds()
 			id := fsm.SecretID{Hash: hash[:], Workload: p.Name, Expires: expires}
+			if req.GetUses() > 1 {
+				id.Uses = req.GetUses()
+			}
 			id.MAC, err = r.MAC(id)
 			return &fsm.SecretIDPut{SecretID: id}, err
 		},

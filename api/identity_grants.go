@@ -86,6 +86,12 @@ func (l *grants) credentials() {
 			token, _ := l.store.Token(id.UsedToken)
 			until, allows = max(token.Expires, l.store.LeasesUntil(id.UsedToken), id.RetryUntil()), "workload/"+id.Workload+" has logged in"
 		}
+		if id.Uses != 0 {
+			allows = fmt.Sprintf("workload/%s logs in: %d of %d times so far", id.Workload, id.Logins, id.Uses)
+			if id.Logins > 0 {
+				until = id.KeptUntil() // its logins may last so long
+			}
+		}
 		if until > l.now {
 			l.add(l.maker(object, id.Changed, "workload/"+id.Workload, policy.WorkloadSecretID), &hizov1.Grant{
 				Name: grantName(grantSecretID, id.Hash), Allows: allows, ExpiresUnix: until / 1000, UsedUnix: l.used(object),

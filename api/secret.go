@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -40,6 +41,9 @@ func (s *secretService) Put(ctx context.Context, req *hizov1.PutRequest) (*hizov
 	if err != nil {
 		return nil, err
 	}
+	if len(req.GetFields()) == 0 && !req.GetAllowEmpty() {
+		return nil, apierror.Invalid("fields", "a secret needs at least one field")
+	}
 	value, err := s.value(req.GetFields())
 	if err != nil {
 		return nil, err
@@ -64,6 +68,7 @@ type writeRequest interface {
 	GetVault() string
 	GetPath() string
 	GetJsonFields() []string
+	GetRetryKey() string
 }
 
 // store appends the version that encrypt makes. If encrypt reads the secret, alone has it wait for the writes before it.
@@ -109,21 +114,30 @@ func (s *secretService) store(ctx context.Context, t gate.Subject, req writeRequ
 				return nil, err
 			}
 			r.Turn = &place.turn
-			return &fsm.SecretPut{Vault: vault.Name, Path: req.GetPath(), Version: place.version, CAS: cas, Data: data}, nil
+			put := &fsm.SecretPut{Vault: vault.Name, Path: req.GetPath(), Version: place.version, CAS: cas, Data: data}
+			if cas >= 0 && req.GetRetryKey() != "" && r.Store.Level() >= 4 {
+				return (*fsm.SecretPutOnce)(put), nil
+			}
+			return put, nil
 		},
 	})
 	if err != nil {
 		return nil, err
 	}
 	leave(!answer.Duplicate)
-	return &hizov1.PutResponse{Version: answer.Version, CreatedUnix: answer.Time / 1000}, nil
+	out := &hizov1.PutResponse{Version: answer.Version, CreatedUnix: answer.Time / 1000}
+	if answer.Duplicate {
+		for _, v := range answer.Store.Versions(req.GetVault(), req.GetPath()) {
+			if v.Number == answer.Version {
+				out.CreatedUnix = v.Created / 1000
+			}
+		}
+	}
+	return out, nil
 }
 
 // value checks the fields of a new version. The caller wipes them in the end.
 func (s *secretService) value(fields map[string][]byte) (map[string]secret.Bytes, error) {
-	if len(fields) == 0 {
-		return nil, apierror.Invalid("fields", "a secret needs at least one field")
-	}
 	if len(fields) > s.limits.Fields {
 		return nil, apierror.Invalid("fields", "a secret has at most %d fields: use several secrets", s.limits.Fields)
 	}
@@ -206,12 +220,15 @@ func (s *secretService) List(ctx context.Context, req *hizov1.ListSecretsRequest
 	if err != nil {
 		return nil, err
 	}
+	if err := s.limits.text("reason", req.GetReason()); err != nil {
+		return nil, err
+	}
 	// A prefix need not be a valid path.
 	if len(req.GetPrefix()) > name.MaxPath || len(req.GetAfter()) > name.MaxPath {
 		return nil, apierror.Invalid("prefix", "a prefix has at most %d bytes", name.MaxPath)
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{
-		Subjects: []gate.Subject{{Action: policy.List, Resource: policy.Vault(vault), Name: vault}},
+		Subjects: []gate.Subject{{Action: policy.List, Resource: policy.Vault(vault), Name: vault}}, Reason: req.GetReason(),
 	}, func(answer *gate.Answer) (*hizov1.ListSecretsResponse, error) {
 		if _, ok := answer.Store.Vault(vault); !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
@@ -236,11 +253,12 @@ func (s *secretService) Versions(ctx context.Context, req *hizov1.VersionsReques
 		return nil, err
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(answer *gate.Answer) (*hizov1.VersionsResponse, error) {
+		head, _ := answer.Store.Secret(req.GetVault(), req.GetPath())
 		versions := answer.Store.Versions(req.GetVault(), req.GetPath())
 		if len(versions) == 0 {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
-		out := &hizov1.VersionsResponse{}
+		out := &hizov1.VersionsResponse{Current: head.Current}
 		for _, v := range versions {
 			item := &hizov1.VersionsResponse_Item{
 				Version: v.Number, Stage: stageText[v.Stage], CreatedUnix: v.Created / 1000, By: v.By,
@@ -290,18 +308,57 @@ func (s *secretService) change(ctx context.Context, action policy.Action, req *h
 			return nil, apierror.Invalid("versions", "versions are numbered from 1")
 		}
 	}
+	versions := req.GetVersions()
 	answer, err := s.gate.Do(ctx, &gate.Call{
 		Subjects: []gate.Subject{t}, Mutation: req,
-		Body: func(*gate.Round) (fsm.Body, error) {
-			return body(fsm.SecretDelete{Vault: req.GetVault(), Path: req.GetPath(), Versions: req.GetVersions()}), nil
+		Body: func(r *gate.Round) (fsm.Body, error) {
+			if req.GetLenient() && len(req.GetVersions()) > 0 {
+				left := changeable(r, req)
+				if len(left) == 0 {
+					return nil, apierror.New(hizov1.ReasonNotFound)
+				}
+				versions = left
+			}
+			return body(fsm.SecretDelete{Vault: req.GetVault(), Path: req.GetPath(), Versions: versions}), nil
 		},
 	})
 	if err != nil {
 		return nil, err
 	}
-	versions := req.GetVersions()
 	if len(versions) == 0 {
 		versions = []uint32{answer.Version}
 	}
 	return &hizov1.ChangeVersionsResponse{Versions: versions}, nil
+}
+
+// changeable returns the versions of a request that exist and are not destroyed.
+func changeable(r *gate.Round, req *hizov1.ChangeVersionsRequest) (numbers []uint32) {
+	r.DependOn(fsm.ObjSecret(req.GetVault(), req.GetPath()))
+	for _, v := range r.Store.Versions(req.GetVault(), req.GetPath()) {
+		if v.Stage != fsm.StageDestroyed && slices.Contains(req.GetVersions(), v.Number) {
+			numbers = append(numbers, v.Number)
+		}
+	}
+	return numbers
+}
+
+// Purge removes a secret with all its versions for good.
+func (s *secretService) Purge(ctx context.Context, req *hizov1.PurgeRequest) (*hizov1.PurgeResponse, error) {
+	t, err := onSecret(policy.Destroy, req.GetVault(), req.GetPath())
+	if err != nil {
+		return nil, err
+	}
+	_, err = s.gate.Do(ctx, &gate.Call{
+		Subjects: []gate.Subject{t}, Mutation: req, Detail: "the whole secret; version numbers begin at 1 again",
+		Body: func(*gate.Round) (fsm.Body, error) {
+			return &fsm.SecretPurge{Vault: req.GetVault(), Path: req.GetPath()}, nil
+		},
+	})
+	if err != nil {
+		if apierror.From(err).Reason == hizov1.ReasonConflict {
+			err = apierror.Conflict("%s is in use by a rotation, a lease role or a running job: end these first, or destroy its versions with `hizo secret destroy`", t.Name)
+		}
+		return nil, err
+	}
+	return &hizov1.PurgeResponse{}, nil
 }

@@ -30,7 +30,7 @@ func (s *secretService) Update(ctx context.Context, req *hizov1.UpdateRequest) (
 			return nil, err
 		}
 		defer envelope.WipeValue(set)
-	} else if len(req.GetUnset()) == 0 && req.GetFromVersion() == 0 {
+	} else if len(req.GetUnset()) == 0 && req.GetFromVersion() == 0 && !req.GetLenient() {
 		return nil, apierror.Invalid("set", "name a field to set or to remove, or a version to begin with")
 	}
 	if err := markJSON(set, req.GetJsonFields()); err != nil {
@@ -58,7 +58,7 @@ func (s *secretService) Update(ctx context.Context, req *hizov1.UpdateRequest) (
 		}
 		defer draft.Wipe()
 		for _, field := range req.GetUnset() {
-			if !draft.Unset(field) {
+			if !draft.Unset(field) && !req.GetLenient() {
 				return none, noField(t.Name, field)
 			}
 		}
@@ -67,7 +67,7 @@ func (s *secretService) Update(ctx context.Context, req *hizov1.UpdateRequest) (
 			draft.Set(field, value, isJSON)
 		}
 		switch n := len(draft.Fields()); {
-		case n == 0:
+		case n == 0 && !req.GetLenient():
 			return none, apierror.Invalid("unset", "a secret needs at least one field: `hizo secret delete` removes the whole version")
 		case n > s.limits.Fields:
 			return none, apierror.Invalid("set", "a secret has at most %d fields: use several secrets", s.limits.Fields)

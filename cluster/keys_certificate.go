@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"net"
 	"net/url"
 	"slices"
 	"strings"
@@ -193,12 +194,15 @@ func (c *Custody) issueNodeCertificates(m fsm.Member, serving []byte) ([]byte, e
 		return nil, err
 	}
 	cl, _ := c.store.Cluster()
-	return nodeCertificates(ring, cl.CA, m, serving, c.now())
+	return nodeCertificates(ring, cl.CA, m, serving, c.cfg.ClientNames, c.now())
 }
 
 // nodeCertificates signs a member's serving key (PKIX; nil below memoryKeysLevel), and then its identity key. With the second
 // certificate, operators can still unseal a node that has lost the file of its serving keys.
-func nodeCertificates(ring *keyring.Keyring, ca []byte, m fsm.Member, serving []byte, now time.Time) (list []byte, _ error) {
+func nodeCertificates(ring *keyring.Keyring, ca []byte, m fsm.Member, serving []byte, names []string, now time.Time) (list []byte, _ error) {
+	if serving == nil {
+		names = nil // a leader of an older build would replace the certificate
+	}
 	for _, key := range [][]byte{serving, m.Key} {
 		if key == nil {
 			continue
@@ -207,7 +211,7 @@ func nodeCertificates(ring *keyring.Keyring, ca []byte, m fsm.Member, serving []
 		if err != nil {
 			return nil, fmt.Errorf("member %s: %w", m.ID, err)
 		}
-		cert, err := signByCA(ring, ca, nodeTemplate(m, now), public)
+		cert, err := signByCA(ring, ca, nodeTemplate(m, names, now), public)
 		if err != nil {
 			return nil, err
 		}
@@ -216,14 +220,34 @@ func nodeCertificates(ring *keyring.Keyring, ca []byte, m fsm.Member, serving []
 	return list, nil
 }
 
-func nodeTemplate(m fsm.Member, now time.Time) *x509.Certificate {
+func nodeTemplate(m fsm.Member, names []string, now time.Time) *x509.Certificate {
 	template := &x509.Certificate{
 		Subject:   pkix.Name{CommonName: m.ID},
 		NotBefore: now.Add(-backdate), NotAfter: now.Add(nodeLasts),
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	template.DNSNames = nodeNames(m.ID)
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		if ip := net.ParseIP(name); ip != nil {
+			template.IPAddresses = append(template.IPAddresses, ip)
+		} else if !slices.Contains(template.DNSNames, name) {
+			template.DNSNames = append(template.DNSNames, name)
+		}
+	}
 	return template
+}
+
+// IsClientName says whether a text may be one of Config.ClientNames. A DNS name may begin with "*.".
+func IsClientName(s string) bool {
+	host := strings.TrimPrefix(s, "*.")
+	return net.ParseIP(s) != nil || dnsName(host) && !slices.Contains(strings.Split(host, "."), "")
+}
+
+// hasNames says whether a member's certificate has exactly its own names and these.
+func hasNames(m fsm.Member, names []string) bool {
+	cert, err := parseCertificate(m.ClientCert)
+	want := nodeTemplate(m, names, time.Time{})
+	return err == nil && slices.Equal(cert.DNSNames, want.DNSNames) && slices.EqualFunc(cert.IPAddresses, want.IPAddresses, net.IP.Equal)
 }
 
 // nodeNames are the names in a node's certificate: the cluster's, and the node's own, which was approved with its key. They
@@ -241,7 +265,7 @@ func dnsName(s string) bool {
 	})
 }
 
-// needsCertificate says whether a member's certificate is missing, half over, or for other names.
+// needsCertificate says whether a member's certificate is missing or half over.
 func (c *Custody) needsCertificate(m fsm.Member, now time.Time) bool {
 	cert, err := parseCertificate(m.ClientCert)
 	if err != nil {
@@ -250,8 +274,7 @@ func (c *Custody) needsCertificate(m fsm.Member, now time.Time) bool {
 	if k, ok := c.store.KeyRenewal(fsm.RenewCertificates); ok && k.Due != 0 && !issuedSince(m, k.Due) {
 		return true
 	}
-	return now.After(cert.NotBefore.Add(nodeLasts/2)) || now.Before(cert.NotBefore) ||
-		!slices.Equal(nodeNames(m.ID), cert.DNSNames) || len(cert.IPAddresses) > 0
+	return now.After(cert.NotBefore.Add(nodeLasts/2)) || now.Before(cert.NotBefore)
 }
 
 // issuedSince says whether a member's certificate was issued at a time or later. Certificates have whole seconds.

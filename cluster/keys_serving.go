@@ -217,7 +217,7 @@ func chooseCertificate(id string, issued []byte, keys []crypto.Signer) (*tls.Cer
 			}
 		}
 	}
-	template := nodeTemplate(fsm.Member{ID: id}, time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC))
+	template := nodeTemplate(fsm.Member{ID: id}, nil, time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC))
 	template.NotAfter = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
 	der, err := x509.CreateCertificate(rand.Reader, template, template, keys[0].Public(), keys[0])
 	if err != nil {

@@ -72,6 +72,9 @@ type Config struct {
 
 	// Seeds returns peer addresses to try for members that are not at the address in the state. nil: there are none.
 	Seeds func() []string
+	// ClientNames are DNS names and IP addresses by which clients reach the cluster. While this node leads, it puts them into the
+	// certificates of all members, from feature level 4 on.
+	ClientNames []string
 
 	Profile     Profile
 	Development bool

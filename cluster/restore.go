@@ -293,7 +293,7 @@ func (r *restoring) begin(ctx context.Context, cl fsm.Cluster, ring *keyring.Key
 	if err != nil {
 		return err
 	}
-	if m.ClientCert, err = nodeCertificates(ring, cl.CA, m, serving, r.time.Clock); err != nil {
+	if m.ClientCert, err = nodeCertificates(ring, cl.CA, m, serving, nil, r.time.Clock); err != nil {
 		return err
 	}
 	if m.MAC, err = makeMAC(ring, next, m); err != nil {

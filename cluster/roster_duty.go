@@ -41,17 +41,17 @@ func (r *Roster) memberDuty(ctx context.Context, t *Term) {
 const maxOffer = 4 << 10
 
 // certify gives a member new certificates if they are due. From memoryKeysLevel on, they are due when the member offers another
-// key. The key never comes from the state, because no MAC covers certificates there.
+// key, or the names have changed. The key never comes from the state, because no MAC covers certificates there.
 func (r *Roster) certify(ctx context.Context, t *Term, m fsm.Member) (err error) {
 	var serving []byte
-	due := r.keys.needsCertificate(m, r.now())
+	due := r.keys.needsCertificate(m, r.now()) || !hasNames(m, nil)
 	if r.store.Level() >= memoryKeysLevel {
 		if m.ID == r.cfg.ID {
 			serving = r.keys.serving.offer()
 		} else if offer, ok := r.offers.LoadAndDelete(string(m.Key)); ok {
 			serving = offer.([]byte)
 		}
-		due = len(serving) > 0 && len(serving) <= maxOffer && !certifies(m, serving)
+		due = len(serving) > 0 && len(serving) <= maxOffer && (!certifies(m, serving) || !hasNames(m, r.cfg.ClientNames))
 	}
 	if !trusted(m) || !due {
 		return nil // a certificate speaks for the whole cluster

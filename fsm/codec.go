@@ -75,6 +75,9 @@ func bodySince(body Body) uint32 {
 	if login, ok := body.(*Login); ok && login.Again {
 		return LongLoginLevel
 	}
+	if put, ok := body.(*SecretIDPut); ok && put.SecretID.Uses != 0 {
+		return 4
+	}
 	if g, ok := body.(grown); ok && g.firstForm() == nil {
 		return 2
 	}

@@ -2,7 +2,7 @@ package fsm
 
 import "encoding/hex"
 
-// SecretID lets a workload log in once.
+// SecretID lets a workload log in once, or as often as Uses says.
 type SecretID struct {
 	Hash     []byte
 	Workload string
@@ -15,7 +15,25 @@ type SecretID struct {
 	Used        bool
 	Revocations uint64 // set by Apply: the revocation count of the workload's credentials
 	Changed     uint64
+
+	// A secret id with several uses leaves the fields Used* empty. Its tokens have ClaimSecretID instead.
+	Uses   uint32 // how many logins it gives; 0: it works once
+	Logins uint32 // set by Apply: how many it has given
 }
+
+// firstForm implements grown.
+func (o *SecretID) firstForm() any {
+	if o.Uses != 0 {
+		return nil
+	}
+	return []any{o.Hash, o.Workload, o.Expires, o.MAC, o.UsedRequest, o.UsedClient, o.UsedToken, o.Used, o.Revocations, o.Changed}
+}
+
+// Spent reports whether the secret id has given all its logins.
+func (s SecretID) Spent() bool { return s.Used || s.Uses != 0 && s.Logins >= s.Uses }
+
+// KeptUntil is the cluster time at which the secret id is deleted.
+func (s SecretID) KeptUntil() int64 { return s.Expires + millis(OneTimeMemory) }
 
 func (o *SecretID) changed() uint64 { return o.Changed }
 
@@ -52,8 +70,16 @@ type Certificate struct {
 
 func (o *Certificate) changed() uint64 { return o.Changed }
 
-// SecretIDPut stores a one-time secret id of a workload.
+// SecretIDPut stores a secret id of a workload. Several uses need feature level 4.
 type SecretIDPut struct{ SecretID SecretID }
+
+// firstForm implements grown.
+func (b *SecretIDPut) firstForm() any {
+	if id := b.SecretID.firstForm(); id != nil {
+		return []any{id}
+	}
+	return nil
+}
 
 // EnrolmentPut stores a one-time enrolment.
 type EnrolmentPut struct{ Enrolment Enrolment }
@@ -92,7 +118,19 @@ func objOrigin(object string) string { return prefixOrigin + object }
 // does, and BindingMade of the token is the certificate's Origin.Made. The token ends with that certificate.
 const ClaimCertificate = "certificate"
 
-// ObjSecretID names a one-time secret id by its hash.
+// ClaimSecretID is the one claim of a token that came from a secret id with several uses. It holds the hash in hex. The token ends
+// with that secret id.
+const ClaimSecretID = "secret-id"
+
+// secretIDStands says whether the secret id that a token names is still there.
+func secretIDStands(f finder, t *Token) bool {
+	if t.Binding != "" || len(t.Claims) != 1 || t.Claims[0].Name != ClaimSecretID {
+		return true
+	}
+	return f.lookup(ObjSecretID(nil)+t.Claims[0].Value) != nil
+}
+
+// ObjSecretID names a secret id by its hash.
 func ObjSecretID(hash []byte) string { return "secretid/" + hex.EncodeToString(hash) }
 
 // ObjEnrolment names a one-time enrolment by its hash.
@@ -106,7 +144,11 @@ func (SecretID) MACDomain() string { return "hizo/mac/secretid/1" }
 
 // MACBody covers whom the secret id lets in. Apply records the use.
 func (s SecretID) MACBody() []byte {
-	return tuple(nil).bytes(s.Hash).text(s.Workload).number(uint64(s.Expires))
+	body := tuple(nil).bytes(s.Hash).text(s.Workload).number(uint64(s.Expires))
+	if s.Uses != 0 {
+		body = body.number(uint64(s.Uses))
+	}
+	return body
 }
 
 // MACDomain of an enrolment.

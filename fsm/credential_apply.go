@@ -2,7 +2,7 @@ package fsm
 
 func (b *SecretIDPut) apply(t *tx) outcome {
 	id := b.SecretID
-	if !isHash(id.Hash) || !isSegment(id.Workload) || id.Used {
+	if !isHash(id.Hash) || !isSegment(id.Workload) || id.Used || id.Logins != 0 {
 		return refuse(CodeInvalid)
 	}
 	if id.Expires <= t.time {

@@ -25,7 +25,10 @@ var firstNames = map[string]string{
 
 // laterFields are fields that the first release does not have. While they are empty, the lines of the first release stay as they
 // are. Forms that have them get a line of their own.
-var laterFields = map[string]bool{"Login.Again": true, "storedToken.LeasesUntil": true, "Pipeline.Confirmed": true, "Rotation.Reset": true, "Lease.Login": true, "Lease.Claims": true}
+var laterFields = map[string]bool{
+	"SecretID.Uses": true, "SecretID.Logins": true, "storedVersion.Fingerprint": true,
+	"Login.Again": true, "storedToken.LeasesUntil": true, "Pipeline.Confirmed": true, "Rotation.Reset": true, "Lease.Login": true, "Lease.Claims": true,
+}
 
 // fill sets every field below v to a value that is not zero and differs from that of its neighbours.
 func fill(v reflect.Value, path string, n *int) {
@@ -156,6 +159,10 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 	again, holding := filled(&Login{Again: true}), filled(&storedToken{LeasesUntil: 7})
 	add("body/36+4", EncodeBody(again), again, func(b []byte) (any, error) { return kindByNumber[36].decodeBody(b) })
 	add("object/token+4", encodeObject(holding), holding, func(b []byte) (any, error) { return decodeObject(ObjToken(nil), b) })
+	shared, once := filled(&SecretID{Uses: 9, Logins: 3}), filled(&storedVersion{Fingerprint: []byte{1, 2}})
+	add("object/secretid+4", encodeObject(shared), shared, func(b []byte) (any, error) { return decodeObject(ObjSecretID(nil), b) })
+	add("mac/hizo-mac-secretid-1+4", shared.MACBody(), nil, nil)
+	add("object/version+4", encodeObject(once), once, func(b []byte) (any, error) { return decodeObject("version/x", b) })
 	reset := filled(&Rotation{Reset: true})
 	add("object/rotation+3", encodeObject(reset), reset, func(b []byte) (any, error) { return decodeObject(ObjRotation("v", "p"), b) })
 	add("checkpoint/note", filled(&Checkpoint{}).NoteText(), nil, nil)
@@ -222,7 +229,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 	assigned := map[string]string{
 		"Cluster": "Created Sealed MAC Deal PendingDeal RetiredBelow Changed", "Member": "PeerAddr ClientAddr Joined ClientCert MAC Level Changed",
 		"Vault": "Generation Created MAC Changed", "User": "Created MAC Changed", "Workload": "Created MAC Changed",
-		"RoleBinding": "Created MAC Changed", "Token": "MAC Changed", "SecretID": "MAC UsedRequest UsedClient UsedToken Used Revocations Changed",
+		"RoleBinding": "Created MAC Changed", "Token": "MAC Changed", "SecretID": "MAC UsedRequest UsedClient UsedToken Used Revocations Changed Logins",
 		"Enrolment": "MAC Used Changed", "Policy": "Created MAC Changed", "JoinToken": "Used MAC Changed", "Certificate": "MAC Revocations Changed",
 		"Pipeline": "Created MAC Changed", "PipelineUser": "MAC Changed", "SealedValueRevocation": "Created MAC Changed",
 		"Issuer": "Created MAC Made Changed", "ClaimBinding": "Created MAC Made Changed",

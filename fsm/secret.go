@@ -1,5 +1,7 @@
 package fsm
 
+import "time"
+
 // Secret is the head of a path. Each version is stored under a name of its own (Store.Versions), so that writing costs the same
 // however many there are.
 type Secret struct {
@@ -51,6 +53,16 @@ type storedVersion struct {
 	Deleted   int64
 	Destroyed bool
 	Size      uint32
+
+	Fingerprint []byte // of the request, if a SecretPutOnce stored the version
+}
+
+// firstForm implements grown.
+func (v *storedVersion) firstForm() any {
+	if len(v.Fingerprint) > 0 {
+		return nil
+	}
+	return []any{v.Number, v.Created, v.By, v.Deleted, v.Destroyed, v.Size}
 }
 
 func (v *storedVersion) describe(head *Secret) Version {
@@ -94,6 +106,17 @@ type SecretPut struct {
 	CAS         int64
 	Data        EncryptedValue
 }
+
+// SecretPutOnce is a SecretPut with CAS whose retries have new request ids. If version CAS+1 is readable, younger than
+// PutOnceMemory, and from a command with the same principal and fingerprint, the answer is that version, as a duplicate.
+type SecretPutOnce SecretPut
+
+// PutOnceMemory is how long a SecretPutOnce is recognised.
+const PutOnceMemory = 5 * time.Minute
+
+// SecretPurge removes a path with all its versions, so their numbers begin at 1 again. The answer is CodeConflict while a
+// rotation, a lease role or a live consumer relies on these numbers.
+type SecretPurge struct{ Vault, Path string }
 
 // SecretDelete deletes versions, which SecretRestore takes back. Without Versions it deletes the current one.
 type SecretDelete struct {

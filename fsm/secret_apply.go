@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"bytes"
 	"math"
 	"strings"
 )
@@ -117,6 +118,27 @@ func (b *SecretPut) apply(t *tx) outcome {
 	return out
 }
 
+func (b *SecretPutOnce) apply(t *tx) outcome {
+	if b.CAS < 0 || b.CAS > math.MaxUint32 || len(t.cmd.Fingerprint) == 0 {
+		return refuse(CodeInvalid)
+	}
+	own := find[storedVersion](t, objVersion(b.Vault, b.Path, uint32(b.CAS)+1))
+	if own != nil && own.By == t.cmd.Principal && bytes.Equal(own.Fingerprint, t.cmd.Fingerprint) &&
+		own.Deleted == 0 && !own.Destroyed && t.time < own.Created+millis(PutOnceMemory) {
+		out := wrote(own.Number)
+		out.Duplicate = true
+		return out
+	}
+	out := (*SecretPut)(b).apply(t)
+	if out.Code == CodeOK {
+		name := objVersion(b.Vault, b.Path, b.Version)
+		stored := *find[storedVersion](t, name)
+		stored.Fingerprint = bytes.Clone(t.cmd.Fingerprint)
+		t.put(name, &stored)
+	}
+	return out
+}
+
 // appendVersion stores a version under the head's next number. If there are too many versions, it removes the oldest. The caller
 // has checked the number, and stores the head afterwards.
 func (t *tx) appendVersion(head *Secret, number uint32, data *EncryptedValue) outcome {
@@ -167,6 +189,42 @@ func (b *SecretRestore) apply(t *tx) outcome {
 
 func (b *SecretDestroy) apply(t *tx) outcome {
 	return t.changeVersions(SecretDelete(*b), EventDestroyed)
+}
+
+func (b *SecretPurge) apply(t *tx) outcome {
+	name := ObjSecret(b.Vault, b.Path)
+	head := find[Secret](t, name)
+	if head == nil {
+		return refuse(CodeNotFound)
+	}
+	if t.lookup(ObjRotation(b.Vault, b.Path)) != nil || t.makesLeases(b.Vault, b.Path) {
+		return refuse(CodeConflict)
+	}
+	for _, c := range t.consumersOf(b.Vault, b.Path) {
+		if c.expires() > t.time {
+			return refuse(CodeConflict)
+		}
+		t.keepAsRecipient(c) // of its other secrets
+		t.dropConsumer(c)    // if it comes back, it registers again
+	}
+	for number := head.Oldest; number < head.Next; number++ {
+		t.del(objVersion(b.Vault, b.Path, number))
+		t.dropData(b.Vault, b.Path, number)
+		t.emit(Event{Kind: EventDestroyed, Vault: b.Vault, Path: b.Path, Version: number})
+	}
+	t.del(objRecipients(b.Vault, b.Path))
+	t.del(name)
+	return done()
+}
+
+// makesLeases says whether a secret holds the administrator of a lease role, in any revision that is kept.
+func (t *tx) makesLeases(vault, path string) bool {
+	for _, terms := range all[leaseTerms](t, prefixLeaseTerms) {
+		if terms.Role.AdminVault == vault && terms.Role.AdminPath == path {
+			return true
+		}
+	}
+	return false
 }
 
 // changeVersions deletes, restores or destroys versions, as the event says.

@@ -59,6 +59,8 @@ func (b *Login) apply(t *tx) outcome {
 			return refuse(CodeDenied)
 		case have.Expires <= t.time:
 			return refuse(CodeExpired)
+		case have.Uses != 0 && have.Spent() && t.firstAttempt == nil:
+			return refuse(CodeUsed)
 		case have.Used && (have.UsedRequest != t.cmd.Request || t.cmd.Request == [16]byte{} ||
 			!bytes.Equal(have.UsedClient, b.ClientKey)):
 			return refuse(CodeUsed)
@@ -68,7 +70,11 @@ func (b *Login) apply(t *tx) outcome {
 			out.Duplicate, out.replaced = true, true
 		}
 		used := *have
-		used.Used, used.UsedRequest, used.UsedClient, used.UsedToken = true, t.cmd.Request, b.ClientKey, b.Token.Hash
+		if have.Uses == 0 {
+			used.Used, used.UsedRequest, used.UsedClient, used.UsedToken = true, t.cmd.Request, b.ClientKey, b.Token.Hash
+		} else if t.firstAttempt == nil {
+			used.Logins++
+		}
 		used.Changed = t.index
 		t.put(name, &used)
 	}

@@ -41,7 +41,8 @@ type Login struct {
 	TTL     time.Duration
 	// Certificate is the hash of the client certificate's key, for MethodCertificate. The login ends with the certificate.
 	Certificate []byte
-	Until       int64 // the latest end of the token, renewals included, in Unix milliseconds; 0: no such limit
+	SecretID    []byte // the hash of a secret id with several uses. The login ends with it
+	Until       int64  // the latest end of the token, renewals included, in Unix milliseconds; 0: no such limit
 	// CredentialEnd tells the client up to when it can log in again in the same way, in Unix milliseconds; 0: unknown.
 	CredentialEnd int64
 	// Mutation is the request of a login that takes effect once, by its request id, because it uses something up. nil: the login
@@ -220,6 +221,9 @@ func (g *Gate) logIn(ctx context.Context, l *Login, r *Round) (*hizov1.LoginResp
 	if l.Certificate != nil && r.Store.Level() >= 2 {
 		token.Claims = []fsm.Claim{{Name: fsm.ClaimCertificate, Value: hex.EncodeToString(l.Certificate)}}
 		token.BindingMade = r.Store.Origin(fsm.ObjCertificate(l.Certificate)).Made
+	}
+	if l.SecretID != nil {
+		token.Claims = []fsm.Claim{{Name: fsm.ClaimSecretID, Value: hex.EncodeToString(l.SecretID)}}
 	}
 	var err error
 	if token.MAC, err = r.MAC(token); err != nil {

@@ -48,7 +48,7 @@ const (
 type AuthServiceClient interface {
 	// Login logs a user in by password.
 	Login(ctx context.Context, in *LoginRequest, opts ...grpc.CallOption) (*LoginResponse, error)
-	// LoginWorkload logs a workload in by a secret id, which works once. A retry with the same request id and client key revokes
+	// LoginWorkload logs a workload in by one use of a secret id. A retry with the same request id and client key revokes
 	// the first token and returns another one.
 	LoginWorkload(ctx context.Context, in *LoginWorkloadRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	// LoginCertificate logs in by the client certificate of the TLS connection.
@@ -169,7 +169,7 @@ func (c *authServiceClient) WhoAmI(ctx context.Context, in *WhoAmIRequest, opts 
 type AuthServiceServer interface {
 	// Login logs a user in by password.
 	Login(context.Context, *LoginRequest) (*LoginResponse, error)
-	// LoginWorkload logs a workload in by a secret id, which works once. A retry with the same request id and client key revokes
+	// LoginWorkload logs a workload in by one use of a secret id. A retry with the same request id and client key revokes
 	// the first token and returns another one.
 	LoginWorkload(context.Context, *LoginWorkloadRequest) (*LoginResponse, error)
 	// LoginCertificate logs in by the client certificate of the TLS connection.
@@ -603,6 +603,7 @@ const (
 	SecretService_Delete_FullMethodName   = "/hizo.v1.SecretService/Delete"
 	SecretService_Undelete_FullMethodName = "/hizo.v1.SecretService/Undelete"
 	SecretService_Destroy_FullMethodName  = "/hizo.v1.SecretService/Destroy"
+	SecretService_Purge_FullMethodName    = "/hizo.v1.SecretService/Purge"
 )
 
 // SecretServiceClient is the client API for SecretService service.
@@ -625,6 +626,9 @@ type SecretServiceClient interface {
 	Delete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
 	Undelete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
 	Destroy(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
+	// Purge destroys all versions and forgets the path, so the next Put stores version 1. It needs the right to destroy and feature
+	// level 4. It fails with CONFLICT while a rotation, a lease role or a running consumer uses the secret.
+	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error)
 }
 
 type secretServiceClient struct {
@@ -735,6 +739,16 @@ func (c *secretServiceClient) Destroy(ctx context.Context, in *ChangeVersionsReq
 	return out, nil
 }
 
+func (c *secretServiceClient) Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PurgeResponse)
+	err := c.cc.Invoke(ctx, SecretService_Purge_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // SecretServiceServer is the server API for SecretService service.
 // All implementations must embed UnimplementedSecretServiceServer
 // for forward compatibility.
@@ -755,6 +769,9 @@ type SecretServiceServer interface {
 	Delete(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
 	Undelete(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
 	Destroy(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
+	// Purge destroys all versions and forgets the path, so the next Put stores version 1. It needs the right to destroy and feature
+	// level 4. It fails with CONFLICT while a rotation, a lease role or a running consumer uses the secret.
+	Purge(context.Context, *PurgeRequest) (*PurgeResponse, error)
 	mustEmbedUnimplementedSecretServiceServer()
 }
 
@@ -794,6 +811,9 @@ func (UnimplementedSecretServiceServer) Undelete(context.Context, *ChangeVersion
 }
 func (UnimplementedSecretServiceServer) Destroy(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Destroy not implemented")
+}
+func (UnimplementedSecretServiceServer) Purge(context.Context, *PurgeRequest) (*PurgeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Purge not implemented")
 }
 func (UnimplementedSecretServiceServer) mustEmbedUnimplementedSecretServiceServer() {}
 func (UnimplementedSecretServiceServer) testEmbeddedByValue()                       {}
@@ -996,6 +1016,24 @@ func _SecretService_Destroy_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _SecretService_Purge_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PurgeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SecretServiceServer).Purge(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SecretService_Purge_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SecretServiceServer).Purge(ctx, req.(*PurgeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // SecretService_ServiceDesc is the grpc.ServiceDesc for SecretService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1042,6 +1080,10 @@ var SecretService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Destroy",
 			Handler:    _SecretService_Destroy_Handler,
+		},
+		{
+			MethodName: "Purge",
+			Handler:    _SecretService_Purge_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -65,6 +65,7 @@ type Options struct {
 	Enrolment       []byte // hash of the code for the first enrolment
 	EnrolmentRoles  []string
 	ClientAddr      func(id string) string // returns the client address of a node; default: a name that does not exist
+	ClientNames     []string               // further names in the certificates for clients; read at each start of a node
 	Loopback        string                 // address at which nodes listen; default: a new one from Loopback
 	// Levels holds the highest feature level that the build of a node knows. It is read at each start of the node.
 	Levels map[string]uint32
@@ -473,8 +474,8 @@ func (c *Cluster) TryRestart(n *Node) error {
 		seeds = c.addrs
 	}
 	n.Node, err = cluster.Open(cluster.Config{
-		Seeds: seeds,
-		ID:    n.ID, DataDir: filepath.Join(n.Dir, "data"), AdvertisePeer: cmp.Or(n.Advertise, n.addr), AdvertiseClient: client,
+		Seeds: seeds, ClientNames: c.opts.ClientNames,
+		ID: n.ID, DataDir: filepath.Join(n.Dir, "data"), AdvertisePeer: cmp.Or(n.Advertise, n.addr), AdvertiseClient: client,
 		Seal: n.Seal, Directory: directory, Transport: n.Mux, Gossip: c.opts.Gossip,
 		Profile: c.opts.Profile, Development: c.opts.Development, Clock: clock.Now, Logger: log,
 		Stabilise: c.opts.Stabilise, DiskReserve: c.opts.DiskReserve, CheckpointEvery: c.opts.CheckpointEvery,

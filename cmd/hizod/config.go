@@ -36,6 +36,8 @@ type Config struct {
 	Backup   BackupConfig   `yaml:"backup"`
 	Observe  ObserveConfig  `yaml:"observe"` // optional: probes and metrics
 
+	VaultAPI *VaultAPIConfig `yaml:"vault_api"` // absent: off
+
 	// Development marks the node's state as a development cluster for good. Without this flag, `hizod server` refuses to
 	// start with such a state. `hizod dev` sets it.
 	Development bool `yaml:"development"`
@@ -61,6 +63,9 @@ type ClientsConfig struct {
 	// Splice makes a follower forward client connections to the leader, without decrypting them. It is for clients that can
 	// reach one node only.
 	Splice bool `yaml:"splice"`
+	// Names are the DNS names and IP addresses that HTTP clients use for any node. The leader puts its list into the certificates of
+	// all nodes, so it must be the same on all of them.
+	Names []string `yaml:"names"`
 }
 
 // GossipConfig is the port for gossip (memberlist), with TCP and UDP.
@@ -250,6 +255,14 @@ func (c *Config) check() error {
 		} else if ip := net.ParseIP(host); strings.HasSuffix(l.key, ".advertise") && (host == "" || ip != nil && ip.IsUnspecified()) {
 			bad("%s: %q can't be reached from other machines; set the address that they use", l.key, l.addr)
 		}
+	}
+	for _, name := range c.Clients.Names {
+		if !cluster.IsClientName(name) {
+			bad("clients.names: %q is neither a DNS name nor an IP address; write it without a port", name)
+		}
+	}
+	if c.VaultAPI != nil {
+		c.VaultAPI.check(bad)
 	}
 	for _, seed := range c.Peers.Seeds {
 		if host, _, err := net.SplitHostPort(seed); err != nil || host == "" {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -24,6 +25,7 @@ import (
 //	hizo-dev.json          the nodes and their addresses; marks the directory as ours
 //	lock                   locked by the hizod that runs the cluster
 //	env                    environment for shells; exists while the cluster is ready
+//	vault.env              environment for clients of Vault
 //	ca.pem  trust          the cluster's CA, and the trust file for verifying its audit log
 //	admin.password         of the first SecurityEngineer, mode 0600
 //	admin.token            that user's token, renewed while the cluster runs, mode 0600
@@ -64,7 +66,11 @@ type devMember struct {
 	Clients string `json:"clients"`
 	Peers   string `json:"peers"`
 	Gossip  string `json:"gossip"`
+	Vault   string `json:"vault,omitempty"` // missing in directories of older releases
 }
+
+// vaultAddr is where the node answers Vault's API.
+func (m devMember) vaultAddr() string { return cmp.Or(m.Vault, m.Clients) }
 
 // errForeignDir means that `hizod dev` did not make the directory.
 var errForeignDir = errors.New("this directory holds other files: name one that is empty or does not exist, for example --dir ./hizo-dev")
@@ -218,7 +224,7 @@ func (d *devDir) create(cmd *devCmd, out *devReport) error {
 }
 
 func newDevPlan(count int, kind string) (devPlan, error) {
-	ports, err := freePorts(3 * count)
+	ports, err := freePorts(4 * count)
 	if err != nil {
 		return devPlan{}, err
 	}
@@ -227,7 +233,7 @@ func newDevPlan(count int, kind string) (devPlan, error) {
 	for i := range count {
 		plan.Nodes = append(plan.Nodes, devMember{
 			Number: i + 1, Name: fmt.Sprintf("n%d", i+1),
-			Clients: addr(3 * i), Peers: addr(3*i + 1), Gossip: addr(3*i + 2),
+			Clients: addr(3 * i), Peers: addr(3*i + 1), Gossip: addr(3*i + 2), Vault: addr(3*count + i),
 		})
 	}
 	return plan, nil

@@ -18,7 +18,7 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// writeEnv writes DIR/env and DIR/env.ps1, and returns the same variables for a command.
+// writeEnv writes DIR/env, DIR/env.ps1 and DIR/vault.env, and returns the variables of the first for a command.
 func (c *devCluster) writeEnv() ([]string, error) {
 	addrs := make([]string, 0, len(c.nodes))
 	for _, n := range c.nodes {
@@ -36,6 +36,12 @@ func (c *devCluster) writeEnv() ([]string, error) {
 		script = fmt.Appendf(script, "$env:%s = \"$PSScriptRoot/%s\"\n", v[0], filepath.Base(v[1]))
 	}
 	if err := atomicfile.Write(c.dir.path("env.ps1"), script); err != nil {
+		return nil, err
+	}
+	// These have their own file, because somebody who imports from Vault has them set for that server.
+	vault := fmt.Appendf(nil, "export VAULT_ADDR=https://%s\nexport VAULT_CACERT=%s\nexport VAULT_TOKEN=\"$(cat %s)\"\n",
+		c.nodes[0].vaultAddr(), shellQuote(c.dir.path("ca.pem")), shellQuote(c.dir.path("admin.token")))
+	if err := atomicfile.Write(c.dir.path("vault.env"), vault); err != nil {
 		return nil, err
 	}
 	var text strings.Builder

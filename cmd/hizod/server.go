@@ -123,6 +123,9 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 	if backups != nil {
 		serving.Backups = backupsOf{backups, node}
 	}
+	if cfg.VaultAPI != nil {
+		serving.Vault = cfg.vaultOptions().New
+	}
 	serving.Tracer = watch.Tracer()
 	srv, err := api.NewServer(serving)
 	if err != nil {
@@ -138,6 +141,13 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 	listener, err := listenClients(cfg, log, node, mux)
 	if err != nil {
 		return err
+	}
+	if addr := cfg.vaultPort(); addr != "" {
+		l, err := net.Listen("tcp", addr)
+		if err != nil {
+			return errors.Join(fmt.Errorf("vault_api.listen: %w", err), listener.Close())
+		}
+		go func() { cancel(srv.Serve(spliced(l, log, node, mux))) }()
 	}
 	go func() { cancel(srv.Serve(listener)) }()
 	go func() { cancel(srv.Serve(mux.Clients())) }()
@@ -173,9 +183,14 @@ func listenClients(cfg *Config, log *slog.Logger, node *cluster.Node, mux *trans
 		return nil, fmt.Errorf("clients.listen: %w", err)
 	}
 	if cfg.Clients.Splice {
-		return transport.NewSplicer(l, transport.SpliceConfig{Mux: mux, Leader: node.ClientsGoTo, Changed: node.LeaderChanged, Logger: log}), nil
+		return spliced(l, log, node, mux), nil
 	}
 	return l, nil
+}
+
+// spliced passes the connections of a listener on to the leader while this node follows.
+func spliced(l net.Listener, log *slog.Logger, node *cluster.Node, mux *transport.Mux) net.Listener {
+	return transport.NewSplicer(l, transport.SpliceConfig{Mux: mux, Leader: node.ClientsGoTo, Changed: node.LeaderChanged, Logger: log})
 }
 
 // join waits for the file with the join token and tries to join until this node is a member.

@@ -160,7 +160,7 @@ func newLeases(log *slog.Logger) *lease.Engine {
 func openNode(cfg *Config, log *slog.Logger, s seal.Seal, dir *cluster.Directory, mux *transport.Mux, duties ...cluster.Duty) (*cluster.Node, error) {
 	conf := cluster.Config{
 		ID: cfg.Node, DataDir: cfg.DataDir,
-		AdvertisePeer: cfg.Peers.Advertise, AdvertiseClient: cfg.Clients.Advertise,
+		AdvertisePeer: cfg.Peers.Advertise, AdvertiseClient: cfg.Clients.Advertise, ClientNames: cfg.Clients.Names,
 		Seal: s, Directory: dir, Transport: mux,
 		PreferredLeader: cfg.Raft.PreferredLeader,
 		Profile:         cluster.Profile(cfg.Raft.Profile), SnapshotBytes: int64(cfg.Raft.SnapshotMiB) << 20, CatchUpBytes: int64(cfg.Raft.CatchUpMiB) << 20,

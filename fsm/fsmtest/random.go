@@ -178,8 +178,14 @@ func (r *Random) make() fsm.Command {
 		if r.rng.IntN(4) == 0 {
 			body.CAS = int64(head.Current) - int64(r.rng.IntN(2))
 		}
+		if body.CAS >= 0 && r.Index%2 == 0 && r.store.Level() >= 4 {
+			return r.Command(who, "put", vault+"/"+path, (*fsm.SecretPutOnce)(&body))
+		}
 		return r.Command(who, "put", vault+"/"+path, &body)
 	case 7, 8:
+		if r.Index%8 == 0 && r.store.Level() >= 4 {
+			return r.Command(who, "destroy", vault+"/"+path, &fsm.SecretPurge{Vault: vault, Path: path})
+		}
 		b := fsm.SecretDelete{Vault: vault, Path: path, Versions: r.versions(vault, path)}
 		return r.Command(who, "versions", vault+"/"+path, []fsm.Body{&b, (*fsm.SecretRestore)(&b), (*fsm.SecretDestroy)(&b)}[r.rng.IntN(3)])
 	case 9, 10, 11, 12, 13, 14:
@@ -218,8 +224,12 @@ func (r *Random) make() fsm.Command {
 		}
 		return r.Command(who, "revoke", "", &body)
 	case 23:
+		var uses uint32
+		if r.Index%4 == 0 && r.store.Level() >= 4 {
+			uses = 2
+		}
 		return r.Command(who, "secretid", "", &fsm.SecretIDPut{SecretID: fsm.SecretID{
-			Hash: HashOf(r.name("id", 20)), Workload: r.name("w", 3), Expires: r.expires(),
+			Hash: HashOf(r.name("id", 20)), Workload: r.name("w", 3), Expires: r.expires(), Uses: uses,
 		}})
 	case 24, 25, 26:
 		principal := r.principal()

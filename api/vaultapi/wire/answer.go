@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"net/http"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -108,7 +109,9 @@ func WriteError(w http.ResponseWriter, err error) {
 		e = Errorf(http.StatusInternalServerError, "internal error")
 	}
 	list := []string{}
-	if e.Message != "" {
+	if why, ok := strings.CutPrefix(e.Message, "permission denied: "); ok {
+		list = append(list, "permission denied", why) // some clients compare whole entries
+	} else if e.Message != "" {
 		list = append(list, e.Message)
 	}
 	if e.Status == http.StatusTooManyRequests {

@@ -14,7 +14,6 @@ type Version struct {
 	Number           uint32
 	Created, Deleted int64 // Unix seconds; Deleted is 0 while the version is alive
 	Destroyed        bool
-	Custom           map[string]string // of the whole secret; may be nil
 }
 
 type versionJSON struct {
@@ -31,7 +30,7 @@ type secretJSON struct {
 }
 
 func (v Version) json() versionJSON {
-	return versionJSON{v.Number, Time(v.Created), Time(v.Deleted), v.Destroyed, v.Custom}
+	return versionJSON{v.Number, Time(v.Created), Time(v.Deleted), v.Destroyed, nil}
 }
 
 // Secret answers a read. jsonFields hold JSON text, or no bytes for null; the others are strings. It refuses a field that JSON
@@ -82,7 +81,7 @@ func Metadata(versions []Version) *Answer {
 		data["oldest_version"] = 0 // as Vault says until it has dropped a version
 	}
 	data["created_time"], data["updated_time"] = Time(first.Created), Time(last.Created)
-	data["custom_metadata"], data["versions"] = last.Custom, all
+	data["custom_metadata"], data["versions"] = nil, all
 	return &Answer{Data: data}
 }
 

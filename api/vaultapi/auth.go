@@ -1,0 +1,155 @@
+package vaultapi
+
+import (
+	"context"
+	"crypto/rand"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/vaultapi/wire"
+)
+
+// login answers auth/MOUNT/login.
+func (h *handler) login(ctx context.Context, r request) (*wire.Answer, error) {
+	mount, rest, _ := strings.Cut(strings.TrimPrefix(r.Path, "auth/"), "/")
+	action, user, _ := strings.Cut(rest, "/")
+	var login func(context.Context, object) (*hizov1.LoginResponse, error)
+	switch {
+	case action != "login":
+		return nil, unsupported(r)
+	case mount == "userpass":
+		login = func(ctx context.Context, body object) (*hizov1.LoginResponse, error) {
+			return h.byPassword(ctx, user, body)
+		}
+	case mount == "approle" && user == "":
+		login = h.bySecretID
+	case slices.Contains(h.jwtMounts, mount) && user == "":
+		login = h.byJWT
+	default:
+		return nil, wire.Errorf(http.StatusNotFound, "no such login: use auth/jwt, auth/kubernetes, auth/approle or auth/userpass, or add the name to vault_api.jwt_mounts")
+	}
+	if r.Verb != http.MethodPost {
+		return nil, wire.WrongVerb()
+	}
+	body, err := r.body()
+	if err != nil {
+		return nil, err
+	}
+	out, err := login(ctx, body)
+	if err != nil {
+		if code := translate(err).Status; code == http.StatusForbidden || code == http.StatusNotFound {
+			err = wire.Invalid("%s", messageOf(err))
+		}
+		return nil, err
+	}
+	return authOf(out.GetToken(), out), nil
+}
+
+func (h *handler) byPassword(ctx context.Context, user string, body object) (*hizov1.LoginResponse, error) {
+	password, err := body.text("password")
+	if err != nil {
+		return nil, err
+	}
+	return h.auth.Login(ctx, &hizov1.LoginRequest{User: user, Password: []byte(password)})
+}
+
+func (h *handler) bySecretID(ctx context.Context, body object) (_ *hizov1.LoginResponse, err error) {
+	req := &hizov1.LoginWorkloadRequest{ClientKey: clientKey()}
+	if req.Workload, err = body.text("role_id"); err != nil {
+		return nil, err
+	}
+	if req.SecretId, err = body.text("secret_id"); err != nil {
+		return nil, err
+	}
+	out, err := change(ctx, h.auth.LoginWorkload, req)
+	switch reasonOf(err) {
+	case hizov1.ReasonUsed:
+		err = wire.Invalid("the secret id is used up: log in at auth/jwt, or make one for many logins with `hizo workload secret-id --uses`")
+	case hizov1.ReasonUnauthenticated, hizov1.ReasonInvalid: // the latter would quote a secret id that was sent as role_id
+		err = wire.Invalid("invalid role or secret ID: role_id is the name of an enabled workload, and `hizo workload secret-id` makes its secret_id")
+	}
+	return out, err
+}
+
+func (h *handler) byJWT(ctx context.Context, body object) (*hizov1.LoginResponse, error) {
+	jwt, err := body.text("jwt")
+	if err != nil {
+		return nil, err
+	}
+	req := &hizov1.LoginTokenRequest{Token: strings.TrimSpace(jwt), ClientKey: clientKey()}
+	if role := body["role"]; !isNull(role) && unquote(role) != "" {
+		if req.Workload, err = body.text("role"); err != nil {
+			return nil, err
+		}
+	}
+	return change(ctx, h.auth.LoginToken, req)
+}
+
+func clientKey() []byte {
+	key := make([]byte, 32)
+	rand.Read(key)
+	return key
+}
+
+func authOf(token string, out *hizov1.LoginResponse) *wire.Answer {
+	return wire.Token{Text: token, Principal: out.GetPrincipal(), Roles: out.GetRoles(), Expires: out.GetExpiresUnix()}.Auth(time.Now())
+}
+
+// token answers the paths below auth/token/.
+func (h *handler) token(ctx context.Context, r request) (*wire.Answer, error) {
+	switch r.Verb + " " + strings.TrimPrefix(r.Path, "auth/token/") {
+	case "GET lookup-self", "POST lookup-self":
+		return h.lookup(ctx, r)
+	case "POST renew-self":
+		return h.renew(ctx, r)
+	case "POST revoke-self":
+		_, err := change(ctx, h.auth.Logout, &hizov1.LogoutRequest{})
+		return nil, err
+	case "GET renew-self", "GET revoke-self":
+		return nil, wire.WrongVerb()
+	case "POST create":
+		return nil, wire.Errorf(http.StatusMethodNotAllowed, "unsupported operation: Hizo has no child tokens; in Terraform, set skip_child_token = true")
+	}
+	return nil, unsupported(r)
+}
+
+func (h *handler) lookup(ctx context.Context, r request) (*wire.Answer, error) {
+	who, err := h.auth.WhoAmI(ctx, &hizov1.WhoAmIRequest{})
+	if err != nil {
+		return nil, err
+	}
+	path := "auth/jwt/login"
+	switch who.GetMethod() {
+	case gate.MethodPassword, gate.MethodEnrolment:
+		path = "auth/userpass/login/" + strings.TrimPrefix(who.GetPrincipal(), "user/")
+	case gate.MethodSecretID:
+		path = "auth/approle/login"
+	case gate.MethodCertificate:
+		path = "auth/cert/login"
+	}
+	return wire.Token{
+		Text: wire.TokenOf(r.http), Principal: who.GetPrincipal(), Roles: who.GetRoles(), Path: path,
+		Issued: who.GetIssuedUnix(), Expires: who.GetExpiresUnix(), MaxExpires: who.GetMaxExpiresUnix(),
+	}.Lookup(time.Now()), nil
+}
+
+// renew answers with the time that is really left. A shorter time than it asked for tells a client to log in again.
+func (h *handler) renew(ctx context.Context, r request) (*wire.Answer, error) {
+	body, err := r.body()
+	if err != nil {
+		return nil, err
+	}
+	seconds, err := body.seconds("increment")
+	if err != nil {
+		return nil, err
+	}
+	out, err := change(ctx, h.auth.Renew, &hizov1.RenewRequest{TtlSeconds: min(seconds, int64(gate.MaxTokenTTL/time.Second))})
+	if err != nil {
+		return nil, err
+	}
+	return authOf(wire.TokenOf(r.http), out), nil
+}

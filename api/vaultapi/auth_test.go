@@ -1,0 +1,86 @@
+package vaultapi_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/api"
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/auth/issuer/issuertest"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/limit"
+)
+
+const lookup = "GET auth/token/lookup-self"
+
+func TestPasswordLoginAndItsToken(t *testing.T) {
+	t.Parallel()
+	c, alice := start(t, apitest.Options{Limits: api.Limits{Self: limit.Rate{Every: time.Minute, Burst: 20}}})
+	nobody := alice.as("")
+	nobody.want(`PUT auth/userpass/login/alice {"password":"wrong"}`, 400, "login failed")
+	login := nobody.want(`POST auth/userpass/login/alice {"password":"`+apitest.Password+`"}`, 200, `"data":null`, `"SecurityEngineer"`).Auth
+	if login.Accessor == "" || strings.Contains(login.Token, login.Accessor) || !recorded(t, c, "login", "allowed", "") {
+		t.Errorf("the login has the accessor %q, or is not on record", login.Accessor)
+	}
+	session := alice.as(login.Token)
+	session.want(lookup, 200, `"id":"`+login.Token, `"accessor":"`+login.Accessor, `"type":"service"`, `"creation_ttl":3600`, `"ttl":3`, `"expire_time":"2`)
+	for body, want := range map[string]int{"": 3600, "null": 3600, `{"increment":600}`: 600, `{"increment":"2h"}`: 7200, `{"increment":"32d"}`: 86400} {
+		if got := session.want("PUT auth/token/renew-self "+body, 200, login.Token).Auth.Seconds; got > want || got < want-60 {
+			t.Errorf("renewal with %q lasts %d s, want %d", body, got, want)
+		}
+	}
+	session.want("POST auth/token/revoke-self {}", 204)
+	session.want(lookup, 403, "permission denied")
+
+	for range 20 {
+		alice.try(lookup)
+	}
+	if alice.want(lookup, 429).header.Get("Retry-After") == "" {
+		t.Error("429 without Retry-After")
+	}
+}
+
+func TestWorkloadLogins(t *testing.T) {
+	t.Parallel()
+	c, alice := start(t, apitest.Options{})
+	ctx, nobody, identities := t.Context(), alice.as(""), c.Engineer.Identities()
+	must(identities.CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "train"}))
+
+	var tokens []string
+	for _, uses := range []uint32{1, 3} {
+		id := must(identities.CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: "train", Uses: uses})).GetSecretId()
+		nobody.want(`PUT auth/approle/login {"role_id":"other","secret_id":"`+id+`"}`, 400, "invalid role or secret ID")
+		login := `PUT auth/approle/login {"role_id":"train","secret_id":"` + id + `"}`
+		for range uses {
+			tokens = append(tokens, nobody.want(login, 200, `"policies":["workload"]`).Auth.Token)
+		}
+		nobody.want(login, 400, "--uses")
+	}
+	for _, token := range tokens {
+		nobody.as(token).want(lookup, 200, "auth/approle/login")
+	}
+	for _, grant := range must(identities.ListGrants(ctx, &hizov1.ListGrantsRequest{User: "alice"})).GetGrants() {
+		if strings.Contains(grant.GetAllows(), "3 of 3") {
+			must(identities.EndGrant(ctx, &hizov1.EndGrantRequest{User: "alice", Grant: grant.GetName()}))
+		}
+	}
+	nobody.as(tokens[0]).want(lookup, 200)
+	for _, token := range tokens[1:] { // they end with their secret id
+		nobody.as(token).want(lookup, 403)
+	}
+
+	ci, audience := issuertest.New(t), fmt.Sprintf("%s%x", hizov1.AudiencePrefix, c.ID)
+	must(c.Engineer.Issuers().PutIssuer(ctx, &hizov1.PutIssuerRequest{Issuer: &hizov1.Issuer{Name: "ci", Url: ci.URL, Keys: ci.JWKS()}}))
+	must(c.Engineer.Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
+		Name: "main", Issuer: "ci", Workload: "train",
+		Match: []*hizov1.Claim{{Name: "repository", Value: "org/model"}, {Name: "ref", Value: "refs/heads/main"}},
+	}}))
+	for mount, role := range map[string]string{"jwt": `"train"`, "kubernetes": `""`, "gitlab": "null"} {
+		const login = `PUT auth/%s/login {"role":%s,"jwt":%q}`
+		nobody.want(fmt.Sprintf(login, mount, role, ci.GitHub(audience, nil)), 200, `"role":"train"`)
+		nobody.want(fmt.Sprintf(login, mount, role, ci.GitHub("another audience", nil)), 400)
+		nobody.want(fmt.Sprintf(login, mount, `"other"`, ci.GitHub(audience, nil)), 400)
+	}
+}

@@ -1,0 +1,153 @@
+package vaultapi
+
+import (
+	"bytes"
+	"encoding/json"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf16"
+	"unicode/utf8"
+
+	"github.com/hizo/hizo/api/vaultapi/wire"
+)
+
+// maxDepth bounds the nesting of a body.
+const maxDepth = 64
+
+// object is a JSON object. It is no struct, because encoding/json would then take "DATA" for "data".
+//
+// The errors of encoding/json quote their input, so none of them is passed on.
+type object map[string]json.RawMessage
+
+// body reads the body as JSON, whatever its content type. No body and null are an empty object.
+func (r request) body() (object, error) {
+	text, err := io.ReadAll(r.http.Body)
+	defer clear(text)
+	if err != nil {
+		return nil, wire.Invalid("the body did not arrive completely, or not in time")
+	}
+	return parseObject(text)
+}
+
+func parseObject(text []byte) (o object, _ error) {
+	if len(bytes.TrimSpace(text)) == 0 {
+		return nil, nil
+	}
+	if !utf8.Valid(text) || json.Unmarshal(text, &o) != nil {
+		return nil, wire.Invalid("failed to parse JSON input: the body must be one JSON object in UTF-8")
+	}
+	return o, checkLossless(text)
+}
+
+// checkLossless refuses valid JSON that encoding/json would change without an error (RFC 7493, sections 2.1 and 2.3).
+func checkLossless(text []byte) error {
+	var open []map[string]bool // the names so far, for each open object or list
+	var last []byte            // the last string, with its quotes
+	for i := 0; i < len(text); i++ {
+		switch text[i] {
+		case '{', '[':
+			if open = append(open, nil); len(open) > maxDepth {
+				return wire.Invalid("the body is nested more than %d levels deep", maxDepth)
+			}
+		case '}', ']':
+			open = open[:len(open)-1]
+		case '"':
+			if last = leadingString(text[i:]); last == nil {
+				return wire.Invalid("a string has half of a surrogate pair, which is not text: store such a value as base64")
+			}
+			i += len(last) - 1
+		case ':':
+			name, top := unquote(last), len(open)-1
+			if open[top][name] {
+				return wire.Invalid("an object has a duplicate name, before byte %d of the body", i)
+			}
+			if open[top] == nil {
+				open[top] = map[string]bool{}
+			}
+			open[top][name] = true
+		}
+	}
+	return nil
+}
+
+// leadingString returns the valid JSON string with which text begins, or nil if the string has a lone surrogate.
+func leadingString(text []byte) []byte {
+	escaped := func(at int) rune {
+		if text[at] != '\\' || text[at+1] != 'u' {
+			return 0
+		}
+		n, _ := strconv.ParseUint(string(text[at+2:at+6]), 16, 16)
+		return rune(n)
+	}
+	i := 1
+	for ; text[i] != '"'; i++ {
+		if text[i] != '\\' {
+			continue
+		}
+		if r := escaped(i); utf16.IsSurrogate(r) {
+			if i += 6; utf16.DecodeRune(r, escaped(i)) == utf8.RuneError {
+				return nil
+			}
+		}
+		i++
+	}
+	return text[:i+1]
+}
+
+// unquote returns the text of a JSON string, and any other JSON value as it is written.
+func unquote(value []byte) (text string) {
+	if isNull(value) || json.Unmarshal(value, &text) != nil {
+		return string(value)
+	}
+	return text
+}
+
+// isNull reports whether a value is missing or null.
+func isNull(value []byte) bool { return len(value) == 0 || string(value) == "null" }
+
+// object returns a member that is an object, or nil if there is none.
+func (o object) object(key string) (member object, _ error) {
+	if !isNull(o[key]) && json.Unmarshal(o[key], &member) != nil {
+		return nil, wire.Invalid("%s must be a JSON object", key)
+	}
+	return member, nil
+}
+
+// text returns a member that must be a string and not empty.
+func (o object) text(key string) (text string, _ error) {
+	if json.Unmarshal(o[key], &text) != nil || text == "" {
+		return "", wire.Invalid("missing %s: send it as a string", key)
+	}
+	return text, nil
+}
+
+// seconds returns a member such as 3600, "3600", "1h" or "2d", or 0 if there is none.
+func (o object) seconds(key string) (int64, error) {
+	text := unquote(o[key])
+	if isNull(o[key]) || text == "" {
+		return 0, nil
+	}
+	digits, days := strings.CutSuffix(text, "d")
+	if n, err := strconv.ParseUint(digits, 10, 40); err == nil {
+		if days {
+			n *= 24 * 60 * 60
+		}
+		return int64(n), nil
+	}
+	d, err := time.ParseDuration(text)
+	if err != nil || d < 0 {
+		return 0, wire.Invalid(`%s must be a number of seconds, or a duration such as "1h"`, key)
+	}
+	return int64(d / time.Second), nil
+}
+
+// number reads a whole number, which may be in quotes.
+func number(what string, value []byte) (uint32, error) {
+	n, err := strconv.ParseUint(unquote(value), 10, 32)
+	if err != nil {
+		return 0, wire.Invalid("%s must be a whole number, 0 or more", what)
+	}
+	return uint32(n), nil
+}

@@ -1,0 +1,27 @@
+package vaultapi
+
+import (
+	"bytes"
+	"encoding/json"
+	"testing"
+	"unicode/utf8"
+)
+
+// No body that is accepted has a string that changes on its way into a field, and each of them can be a patch.
+func FuzzBody(f *testing.F) {
+	for _, seed := range []string{`{"a":"\ud83d\ude00"}`, `{"a":"\ud83d"}`, `{"a":"\ud83d\n"}`, `{"a":"\\","b":[{"c":null}],"d":{"e":{}}}`, "{\"a\":\"\xff\"}"} {
+		f.Add([]byte(seed))
+	}
+	f.Fuzz(func(t *testing.T, text []byte) {
+		body, err := parseObject(text)
+		if err != nil || bytes.Contains(bytes.ToLower(text), []byte("fffd")) || bytes.Contains(text, []byte("\uFFFD")) {
+			return
+		}
+		fields, _ := fieldsOf(body)
+		for name, value := range fields {
+			if bytes.ContainsRune(value, utf8.RuneError) || !json.Valid(merge(text, body[name])) {
+				t.Errorf("%q has become %q", body[name], value)
+			}
+		}
+	})
+}

@@ -1,0 +1,105 @@
+package vaultapi
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/google/uuid"
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/vaultapi/wire"
+)
+
+// infoOf returns the reason and the metadata of a service's error, or nil.
+func infoOf(err error) *errdetails.ErrorInfo {
+	for _, detail := range status.Convert(err).Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok {
+			return info
+		}
+	}
+	return nil
+}
+
+func reasonOf(err error) string { return infoOf(err).GetReason() }
+
+func messageOf(err error) string { return status.Convert(err).Message() }
+
+// wrongCAS reports whether a write has failed because another version is current.
+func wrongCAS(err error) bool { return infoOf(err).GetMetadata()[hizov1.InfoCurrentVersion] != "" }
+
+// translate gives an error the status that Vault's clients act on.
+func translate(err error) *wire.Error {
+	if e, ok := errors.AsType[*wire.Error](err); ok {
+		return e
+	}
+	info, e := infoOf(err), &wire.Error{Status: http.StatusBadRequest, Message: messageOf(err)}
+	switch reason, code := info.GetReason(), status.Code(err); {
+	case wrongCAS(err):
+		e.Message = "check-and-set parameter did not match the current version: " + e.Message
+	case code == codes.Unauthenticated:
+		return wire.Denied("invalid token: " + e.Message)
+	case code == codes.PermissionDenied:
+		return wire.Denied(e.Message)
+	case code == codes.NotFound:
+		e.Status = http.StatusNotFound
+	case reason == hizov1.ReasonRateLimited, reason == hizov1.ReasonOverloaded:
+		ms, _ := strconv.Atoi(info.GetMetadata()[hizov1.InfoRetryAfter])
+		e.Status, e.RetryAfter = http.StatusTooManyRequests, time.Duration(ms)*time.Millisecond
+	case reason == hizov1.ReasonTooLarge, code == codes.ResourceExhausted && reason == "":
+		e.Status = http.StatusRequestEntityTooLarge
+	case reason == hizov1.ReasonNotLeader:
+		e.Status, e.Message = http.StatusServiceUnavailable, "the cluster has no leader at the moment: try again"
+		if leader := info.GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" {
+			e.Message = "this node does not lead the cluster: try again, or use the leader at https://" + leader
+		}
+	case reason == hizov1.ReasonUnknownOutcome: // of a read or a login that may be repeated
+		e.Status, e.Message = http.StatusServiceUnavailable, "the leader has changed: try again"
+	case code == codes.Unavailable, code == codes.Canceled, code == codes.DeadlineExceeded, reason == hizov1.ReasonNotInitialised:
+		e.Status = http.StatusServiceUnavailable
+	case code == codes.Internal, code == codes.Unknown:
+		e.Status = http.StatusInternalServerError
+	}
+	return e
+}
+
+// A change with an unknown outcome is repeated so often, with this pause. Each try waits for a leader by itself.
+const (
+	repeats     = 3
+	repeatPause = 100 * time.Millisecond
+)
+
+// change makes a call that changes something, under a new request id. If the outcome is unknown, it repeats the call under that id.
+// If no repeat succeeds, the error is a 409, because the refusal of a repeat says nothing about the first try.
+func change[In, Out any](ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In) (Out, error) {
+	ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaRequestID, uuid.Must(uuid.NewV7()).String())
+	out, err := call(ctx, in)
+	if err == nil || !inDoubt(err) {
+		return out, err
+	}
+	for n := 0; n < repeats && ctx.Err() == nil; n++ {
+		time.Sleep(repeatPause)
+		if out, err = call(ctx, in); err == nil || wrongCAS(err) { // Apply has decided both
+			return out, err
+		}
+	}
+	return out, wire.Errorf(http.StatusConflict, "outcome unknown: the request may or may not have taken effect; read the present state before you repeat it")
+}
+
+// inDoubt reports whether a call may have taken effect in spite of its error.
+func inDoubt(err error) bool {
+	switch reasonOf(err) {
+	case hizov1.ReasonUnknownOutcome, hizov1.ReasonInternal:
+		return true
+	case "":
+		return translate(err).Status >= http.StatusInternalServerError
+	}
+	return false
+}

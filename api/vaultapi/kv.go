@@ -1,0 +1,213 @@
+package vaultapi
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strings"
+	"unicode/utf8"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/vaultapi/wire"
+	"github.com/hizo/hizo/fsm"
+)
+
+// maxKeys bounds the names of one folder, because Vault's lists have no pages.
+const maxKeys = 100_000
+
+// forJobs is what a caller reads who may not reveal.
+const forJobs = "a job gets its values from `hizo agent`, which answers this API too, or from `hizo run`"
+
+// kv answers the paths of KV version 2.
+func (h *handler) kv(ctx context.Context, r request) (*wire.Answer, error) {
+	vault, kind, path, err := r.KV()
+	if err != nil {
+		return nil, err
+	}
+	switch r.Verb + " " + kind {
+	case "GET data":
+		return h.read(ctx, r, vault, path)
+	case "POST data":
+		return h.put(ctx, r, vault, path)
+	case "PATCH data":
+		return h.patch(ctx, r, vault, path)
+	case "DELETE data":
+		_, err := change(ctx, h.secrets.Delete, &hizov1.ChangeVersionsRequest{Vault: vault, Path: path})
+		return nil, h.unlessAbsent(ctx, vault, err)
+	case "POST delete":
+		return nil, h.changeVersions(ctx, r, vault, path, h.secrets.Delete)
+	case "POST undelete":
+		return nil, h.changeVersions(ctx, r, vault, path, h.secrets.Undelete)
+	case "POST destroy":
+		return nil, h.changeVersions(ctx, r, vault, path, h.secrets.Destroy)
+	case "GET metadata":
+		versions, err := h.versions(ctx, vault, path)
+		if err != nil {
+			return nil, err
+		}
+		return wire.Metadata(versions), nil
+	case "LIST metadata":
+		return h.list(ctx, vault, path)
+	case "DELETE metadata":
+		_, err := change(ctx, h.secrets.Purge, &hizov1.PurgeRequest{Vault: vault, Path: path})
+		return nil, h.unlessAbsent(ctx, vault, err)
+	case "POST metadata", "PATCH metadata":
+		return nil, wire.Errorf(http.StatusMethodNotAllowed, "unsupported operation: a secret has no settings and no custom_metadata in Hizo")
+	case "GET config":
+		return &wire.Answer{Data: wire.Config()}, h.findVault(ctx, vault, "read the configuration")
+	case "POST config":
+		return nil, h.configure(ctx, r, vault)
+	}
+	return nil, wire.WrongVerb()
+}
+
+// bare404 turns "not found" into the answer without a text, by which clients know that there is no such secret.
+func bare404(err error) error {
+	if status.Code(err) == codes.NotFound {
+		return wire.NotFound()
+	}
+	return err
+}
+
+func (h *handler) read(ctx context.Context, r request, vault, path string) (*wire.Answer, error) {
+	number, err := r.Version()
+	if err != nil {
+		return nil, err
+	}
+	for range repeats {
+		out, err := h.secrets.Reveal(ctx, &hizov1.RevealRequest{Vault: vault, Path: path, Version: number})
+		switch reason := reasonOf(err); {
+		case err == nil:
+			return wire.Secret(wire.Version{Number: out.GetVersion(), Created: out.GetCreatedUnix()}, out.GetFields(), out.GetJsonFields())
+		case reason == hizov1.ReasonPermissionDenied:
+			return nil, wire.Denied(messageOf(err) + "; " + forJobs)
+		case reason != hizov1.ReasonDeleted && reason != hizov1.ReasonDestroyed:
+			return nil, bare404(err)
+		}
+		versions, err := h.versions(ctx, vault, path)
+		if err != nil {
+			return nil, err
+		}
+		for _, v := range versions {
+			if v.Number == cmp.Or(number, versions[len(versions)-1].Number) && (v.Deleted != 0 || v.Destroyed) {
+				return wire.Gone(v), nil
+			}
+		}
+		// The secret has changed between the two calls.
+	}
+	return nil, wire.NotFound()
+}
+
+// versions returns the versions up to the current one, at least one. Later ones belong to a rotation.
+func (h *handler) versions(ctx context.Context, vault, path string) (list []wire.Version, _ error) {
+	out, err := h.secrets.Versions(ctx, &hizov1.VersionsRequest{Vault: vault, Path: path})
+	if err != nil {
+		return nil, bare404(err)
+	}
+	for _, v := range out.GetItems() {
+		if v.GetVersion() <= out.GetCurrent() {
+			list = append(list, wire.Version{
+				Number: v.GetVersion(), Created: v.GetCreatedUnix(), Deleted: v.GetDeletedUnix(), Destroyed: v.GetStage() == "destroyed",
+			})
+		}
+	}
+	if len(list) == 0 {
+		return nil, wire.NotFound()
+	}
+	return list, nil
+}
+
+func (h *handler) list(ctx context.Context, vault, folder string) (*wire.Answer, error) {
+	prefix, after := strings.TrimPrefix(folder+"/", "/"), ""
+	var paths []string // of secrets, and of folders with a slash at the end
+	for len(paths) <= maxKeys {
+		page, err := h.secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Prefix: prefix, After: after})
+		if err != nil {
+			return nil, bare404(err)
+		}
+		for _, item := range page.GetItems() {
+			after = item.GetPath()
+			path := prefix + strings.SplitAfterN(after[len(prefix):], "/", 2)[0]
+			if len(paths) == 0 || paths[len(paths)-1] != path {
+				paths = append(paths, path)
+			}
+		}
+		if !page.GetMore() {
+			return wire.Keys(folder, paths)
+		}
+		if last := paths[len(paths)-1]; last != after && len(last)+utf8.UTFMax <= name.MaxPath {
+			after = last + string(utf8.MaxRune) // skip the rest of that folder
+		}
+	}
+	return nil, wire.Invalid("the folder has more than %d names: `hizo secret list` shows them", maxKeys)
+}
+
+type versionsCall = func(context.Context, *hizov1.ChangeVersionsRequest, ...grpc.CallOption) (*hizov1.ChangeVersionsResponse, error)
+
+func (h *handler) changeVersions(ctx context.Context, r request, vault, path string, call versionsCall) error {
+	body, err := r.body()
+	if err != nil {
+		return err
+	}
+	var list []json.RawMessage
+	if json.Unmarshal(body["versions"], &list) != nil || len(list) == 0 {
+		return wire.Invalid(`no version number provided: send a list such as {"versions":[1,2]}`)
+	}
+	req := &hizov1.ChangeVersionsRequest{Vault: vault, Path: path, Lenient: true, Versions: make([]uint32, len(list))}
+	for i, value := range list {
+		if req.Versions[i], err = number("a version", value); err != nil {
+			return err
+		}
+	}
+	_, err = change(ctx, call, req)
+	return h.unlessAbsent(ctx, vault, err)
+}
+
+// unlessAbsent drops the error that there was nothing to change. A mistyped vault stays an error.
+func (h *handler) unlessAbsent(ctx context.Context, vault string, err error) error {
+	if status.Code(err) != codes.NotFound {
+		return err
+	}
+	if err := h.findVault(ctx, vault, "look for the vault"); status.Code(err) != codes.PermissionDenied {
+		return err
+	}
+	return nil
+}
+
+// findVault is an error unless the vault exists and the caller may list it. The audit record has the reason.
+func (h *handler) findVault(ctx context.Context, vault, reason string) error {
+	_, err := h.secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Limit: 1, Reason: reason})
+	return err
+}
+
+// configure changes nothing. It records a wish for fewer versions, and refuses settings whose absence would lose or expose data.
+func (h *handler) configure(ctx context.Context, r request, vault string) error {
+	body, err := r.body()
+	if err != nil {
+		return err
+	}
+	var most uint32
+	if value := body["max_versions"]; !isNull(value) {
+		if most, err = number("max_versions", value); err != nil {
+			return err
+		}
+	}
+	switch after, err := body.seconds("delete_version_after"); {
+	case err != nil:
+		return err
+	case after != 0:
+		return wire.Invalid("delete_version_after must be 0: Hizo does not delete versions by their age")
+	case !isNull(body["cas_required"]) && unquote(body["cas_required"]) != "false":
+		return wire.Invalid("cas_required must be false: Hizo checks cas only where a write has it")
+	case most > fsm.MaxVersions:
+		return wire.Invalid("max_versions is at most %d: Hizo keeps so many versions of each secret", fsm.MaxVersions)
+	}
+	return h.findVault(ctx, vault, fmt.Sprintf("config: asked for max_versions %d; %d versions are kept as before", most, fsm.MaxVersions))
+}

@@ -1,0 +1,154 @@
+package vaultapi
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"mime"
+	"net/http"
+	"slices"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/vaultapi/wire"
+)
+
+// write is the body of a put or a patch.
+type write struct {
+	data     object
+	cas      *uint32
+	retryKey string // with cas: the same for all requests with one token
+}
+
+func readWrite(r request) (w write, _ error) {
+	body, err := r.body()
+	if err != nil {
+		return w, err
+	}
+	if w.data, err = body.object("data"); err != nil {
+		return w, err
+	}
+	if w.data == nil {
+		return w, wire.Invalid(`no data provided: send {"data":{"NAME":"VALUE"}}`)
+	}
+	options, err := body.object("options")
+	if err != nil || isNull(options["cas"]) {
+		return w, err
+	}
+	cas, err := number("the check-and-set parameter", options["cas"])
+	w.cas, w.retryKey = &cas, fmt.Sprintf("%x", sha256.Sum256([]byte("hizo retry key\x00"+wire.TokenOf(r.http))))
+	return w, err
+}
+
+// fieldsOf stores a string as its text, null as no bytes, and anything else as its JSON text. The names are sorted, so that a
+// repeated write is an equal request.
+func fieldsOf(data object) (fields map[string][]byte, jsonFields []string) {
+	fields = make(map[string][]byte, len(data))
+	for field, value := range data {
+		if value[0] == '"' {
+			fields[field] = []byte(unquote(value))
+			continue
+		}
+		var text bytes.Buffer
+		if !isNull(value) {
+			_ = json.Compact(&text, value) // it was parsed before
+		}
+		fields[field], jsonFields = text.Bytes(), append(jsonFields, field)
+	}
+	slices.Sort(jsonFields)
+	return fields, jsonFields
+}
+
+func written(out *hizov1.PutResponse, err error) (*wire.Answer, error) {
+	return wire.Written(wire.Version{Number: out.GetVersion(), Created: out.GetCreatedUnix()}), err
+}
+
+func (h *handler) put(ctx context.Context, r request, vault, path string) (*wire.Answer, error) {
+	w, err := readWrite(r)
+	if err != nil {
+		return nil, err
+	}
+	req := &hizov1.PutRequest{Vault: vault, Path: path, Cas: w.cas, RetryKey: w.retryKey, AllowEmpty: true}
+	req.Fields, req.JsonFields = fieldsOf(w.data)
+	return written(change(ctx, h.secrets.Put, req))
+}
+
+// patchTries is how often a patch begins again if the secret has changed since the patch read it.
+const patchTries = 10
+
+// patch applies a JSON merge patch (RFC 7396).
+func (h *handler) patch(ctx context.Context, r request, vault, path string) (*wire.Answer, error) {
+	if kind, _, _ := mime.ParseMediaType(r.http.Header.Get("Content-Type")); kind != "application/merge-patch+json" {
+		return nil, wire.Errorf(http.StatusUnsupportedMediaType, "PATCH needs the header Content-Type: application/merge-patch+json")
+	}
+	w, err := readWrite(r)
+	if err != nil {
+		return nil, err
+	}
+	for range patchTries {
+		req, err := h.updateFor(ctx, w, vault, path)
+		if err != nil {
+			return nil, bare404(err)
+		}
+		if out, err := change(ctx, h.secrets.Update, req); w.cas != nil || !wrongCAS(err) {
+			return written(out, bare404(err))
+		}
+	}
+	return nil, wire.Errorf(http.StatusTooManyRequests, "the secret kept changing, and the patch was not applied: try again")
+}
+
+// updateFor turns a patch into a request. Only an object has to be merged with the old value, which is then revealed on record.
+func (h *handler) updateFor(ctx context.Context, w write, vault, path string) (_ *hizov1.UpdateRequest, err error) {
+	req := &hizov1.UpdateRequest{Vault: vault, Path: path, Cas: w.cas, RetryKey: w.retryKey, Lenient: true}
+	set := object{}
+	var old *hizov1.RevealResponse
+	for _, field := range slices.Sorted(maps.Keys(w.data)) {
+		value := w.data[field]
+		if isNull(value) {
+			req.Unset = append(req.Unset, field)
+			continue
+		}
+		if value[0] == '{' && old == nil {
+			if old, err = h.secrets.Reveal(ctx, &hizov1.RevealRequest{Vault: vault, Path: path}); err != nil {
+				return nil, err
+			}
+			if w.cas == nil {
+				req.Cas = new(old.GetVersion())
+			} else if *w.cas > old.GetVersion() { // it could become current before the write
+				return nil, wire.Invalid("check-and-set parameter did not match the current version")
+			}
+		}
+		var target []byte
+		if slices.Contains(old.GetJsonFields(), field) {
+			target = old.GetFields()[field]
+		}
+		set[field] = merge(target, value)
+	}
+	req.Set, req.JsonFields = fieldsOf(set)
+	return req, nil
+}
+
+// merge is MergePatch of RFC 7396, section 2. patch is valid JSON.
+func merge(target, patch []byte) []byte {
+	var changes, merged object
+	if patch[0] != '{' || json.Unmarshal(patch, &changes) != nil {
+		return patch
+	}
+	if json.Unmarshal(target, &merged) != nil || merged == nil {
+		merged = object{}
+	}
+	for key, value := range changes {
+		if isNull(value) {
+			delete(merged, key)
+		} else {
+			merged[key] = merge(merged[key], value)
+		}
+	}
+	var text bytes.Buffer
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(merged) // its members are valid JSON
+	return text.Bytes()
+}

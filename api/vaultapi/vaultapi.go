@@ -1,0 +1,102 @@
+// Package vaultapi answers Vault's HTTP API by calling Hizo's services. It decides nothing and keeps nothing, so each request has
+// the decision, the audit record and the limits of the calls that it becomes. docs/vault.md lists the paths.
+//
+// Stock clients repeat a write after any 5xx, without a request id. So a write that may have taken effect is never answered with
+// 5xx: see change.
+package vaultapi
+
+import (
+	"context"
+	"net/http"
+	"strings"
+
+	"google.golang.org/grpc"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/vaultapi/wire"
+)
+
+// Options of the API.
+type Options struct {
+	// JWTMounts are further names for auth/jwt, such as "gitlab" for auth/gitlab/login.
+	JWTMounts []string
+	// Redirect has a follower answer 307 with the leader's address instead of 503. It is for nodes that pass no connections on.
+	Redirect bool
+}
+
+// New is Options.New without options.
+func New(conn grpc.ClientConnInterface) http.Handler { return Options{}.New(conn) }
+
+// New returns the handler for the paths below /v1/. conn must call as the client of the request whose context it is given. The
+// caller bounds the size of bodies, and the time in which they arrive.
+func (o Options) New(conn grpc.ClientConnInterface) http.Handler {
+	return &handler{
+		jwtMounts: append([]string{"jwt", "kubernetes"}, o.JWTMounts...), redirect: o.Redirect,
+		auth: hizov1.NewAuthServiceClient(conn), secrets: hizov1.NewSecretServiceClient(conn),
+		vaults: hizov1.NewVaultServiceClient(conn), cluster: hizov1.NewClusterServiceClient(conn),
+	}
+}
+
+type handler struct {
+	jwtMounts []string
+	redirect  bool
+	auth      hizov1.AuthServiceClient
+	secrets   hizov1.SecretServiceClient
+	vaults    hizov1.VaultServiceClient
+	cluster   hizov1.ClusterServiceClient
+}
+
+// request is a request with its parsed URL.
+type request struct {
+	wire.Request
+	http *http.Request
+}
+
+func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	parsed, err := wire.Parse(r)
+	if err == nil {
+		err = h.serve(r.Context(), w, request{parsed, r})
+	}
+	if err == nil {
+		return
+	}
+	refusal := translate(err)
+	if refusal.Status == http.StatusServiceUnavailable || refusal.Status == http.StatusConflict {
+		w.Header().Set("Connection", "close") // only a new connection is passed on to the next leader
+	}
+	if leader := infoOf(err).GetMetadata()[hizov1.InfoLeaderAddr]; h.redirect && leader != "" {
+		w.Header().Set("Location", "https://"+leader+r.URL.RequestURI())
+		refusal.Status = http.StatusTemporaryRedirect
+	}
+	wire.WriteError(w, refusal)
+}
+
+// serve writes the answer, or returns an error.
+func (h *handler) serve(ctx context.Context, w http.ResponseWriter, r request) error {
+	part := h.kv
+	switch {
+	case r.IsStatus():
+		return h.status(ctx, w, r)
+	case r.Path == "sys/mounts" && r.Verb == http.MethodGet:
+		return h.mounts(ctx, w)
+	case strings.HasPrefix(r.Path, "sys/"):
+		part = h.sys
+	case strings.HasPrefix(r.Path, "auth/token/"):
+		part = h.token
+	case strings.HasPrefix(r.Path, "auth/"):
+		part = h.login
+	}
+	answer, err := part(ctx, r)
+	if err == nil {
+		wire.Write(w, answer)
+	}
+	return err
+}
+
+// unsupported answers the paths below sys/ and auth/ that Hizo does not have.
+func unsupported(r request) error {
+	if r.Verb == http.MethodGet || r.Verb == wire.MethodList {
+		return wire.NoRoute()
+	}
+	return wire.Errorf(http.StatusMethodNotAllowed, "unsupported operation: the command hizo manages vaults, identities, policies and the cluster")
+}

@@ -1,0 +1,206 @@
+package vaultapi_test
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/hizo/hizo/api"
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/vaultapi"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/fsm"
+)
+
+// caller is a plain HTTP client that verifies the certificate by the address that it dials.
+type caller struct {
+	t           *testing.T
+	client      *http.Client
+	addr, token string
+	header      [2]string
+}
+
+// start makes a cluster with the vault ml, and a SecurityEngineer who calls its leader. The default is one node.
+func start(t *testing.T, o apitest.Options) (*apitest.Cluster, caller) {
+	o.Nodes, o.Loopback = cmp.Or(o.Nodes, 1), clustertest.Loopback()
+	o.ClientNames = []string{o.Loopback}
+	o.Configure = func(c *api.Config) { c.Vault = vaultapi.Options{JWTMounts: []string{"gitlab"}, Redirect: !o.Splice}.New }
+	c := apitest.Start(t, o)
+	c.Vault("ml")
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(c.CA)
+	client := &http.Client{
+		Transport:     &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: o.Splice},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+	t.Cleanup(client.CloseIdleConnections)
+	return c, caller{t: t, client: client, addr: c.Addr(c.Leader().ID), token: c.Engineer.Token}
+}
+
+func (c caller) as(token string) caller       { c.token = token; return c }
+func (c caller) at(addr string) caller        { c.addr = addr; return c }
+func (c caller) with(key, value string) caller { c.header = [2]string{key, value}; return c }
+
+type reply struct {
+	status int // 0: no answer
+	header http.Header
+	text   string
+	Auth   struct {
+		Token    string `json:"client_token"`
+		Accessor string
+		Seconds  int `json:"lease_duration"`
+	}
+}
+
+// try sends "VERB PATH BODY", and checks the rules for every answer.
+func (c caller) try(line string) reply {
+	c.t.Helper()
+	verb, rest, _ := strings.Cut(line, " ")
+	path, body, _ := strings.Cut(rest, " ")
+	req := must(http.NewRequestWithContext(c.t.Context(), verb, "https://"+c.addr+"/v1/"+path, strings.NewReader(body)))
+	req.Header.Set("X-Vault-Token", c.token)
+	if c.header[0] != "" {
+		req.Header.Set(c.header[0], c.header[1])
+	}
+	res, err := c.client.Do(req)
+	if err != nil {
+		return reply{text: err.Error()}
+	}
+	defer res.Body.Close()
+	text, err := io.ReadAll(res.Body)
+	if err != nil {
+		return reply{text: err.Error()}
+	}
+	r := reply{status: res.StatusCode, header: res.Header, text: string(text)}
+	if res.Header.Get("Content-Type") != "application/json" || res.Header.Get("Cache-Control") != "no-store" {
+		c.t.Errorf("%.80s: headers %v", line, res.Header)
+	}
+	if err := json.Unmarshal(text, &r); err != nil && r.status != 204 && verb != "HEAD" {
+		c.t.Errorf("%.80s: %v in %q", line, err, text)
+	}
+	return r
+}
+
+// want demands a status, and texts in the answer.
+func (c caller) want(line string, status int, texts ...string) reply {
+	c.t.Helper()
+	r := c.try(line)
+	for _, text := range append(texts, "") {
+		if r.status != status || !strings.Contains(r.text, text) {
+			c.t.Errorf("%.100s\n got %d %s want %d %s", line, r.status, r.text, status, text)
+			break
+		}
+	}
+	return r
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func follower(c *apitest.Cluster) *clustertest.Node {
+	if c.Nodes[0] == c.Leader() {
+		return c.Nodes[1]
+	}
+	return c.Nodes[0]
+}
+
+// lossy stores a write, and then loses the result as a leader does that is deposed.
+type lossy struct {
+	api.Node
+	lose, refuse *atomic.Bool // the next result; all proposals after it
+}
+
+func (n lossy) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func()) (fsm.Result, error) {
+	lose := n.lose.Swap(false)
+	if !lose && n.refuse.Load() {
+		return fsm.Result{}, &cluster.NotLeaderError{}
+	}
+	result, err := n.Node.ProposeAfter(ctx, cmd, enqueued)
+	if lose {
+		return fsm.Result{}, &cluster.UnknownOutcomeError{Err: errors.New("leadership lost")}
+	}
+	return result, err
+}
+
+func TestWriteThatMayHaveTakenEffectIsNo5xx(t *testing.T) {
+	t.Parallel()
+	var lose, refuse atomic.Bool
+	_, alice := start(t, apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return lossy{n, &lose, &refuse} }})
+	lose.Store(true)
+	alice.want(`PUT ml/data/a {"data":{"k":"1"}}`, 200, `"version":1`)
+
+	const second = `PUT ml/data/a {"data":{"k":"2"},"options":{"cas":1}}`
+	lose.Store(true)
+	refuse.Store(true)
+	alice.want(second, 409, "outcome unknown")
+	alice.want(`PUT ml/data/a {"data":{"k":"never proposed"}}`, 503)
+	refuse.Store(false)
+	alice.want(second, 200, `"version":2`)
+	alice.want("GET ml/data/a", 200, `{"k":"2"}`, `"version":2`)
+}
+
+func TestFollowerPassesOnAcrossFailOver(t *testing.T) {
+	t.Parallel()
+	c, alice := start(t, apitest.Options{Options: clustertest.Options{Nodes: 3}, Splice: true})
+	first, other := c.Leader(), follower(c)
+	write := func(at *clustertest.Node, cas int) {
+		t.Helper()
+		var r reply
+		c.Await("a write", func() bool {
+			r = alice.at(c.Addr(at.ID)).try(fmt.Sprintf(`PUT ml/data/a {"data":{"n":%d},"options":{"cas":%[1]d}}`, cas))
+			return r.status != 0 && r.status != 503 && r.status != 409
+		})
+		if !strings.Contains(r.text, fmt.Sprintf(`"version":%d`, cas+1)) {
+			t.Fatalf("cas %d at %s: %d %s", cas, at.ID, r.status, r.text)
+		}
+	}
+	write(other, 0)
+	write(first, 1)
+	c.Transfer(first, other)
+	write(first, 2) // on a connection that ends at the former leader
+	c.Kill(other)
+	write(first, 2) // the next leader recognises it
+	write(first, 3)
+}
+
+func TestEachNodeDescribesItself(t *testing.T) {
+	t.Parallel()
+	c, alice := start(t, apitest.Options{Options: clustertest.Options{Nodes: 3}})
+	ended := alice.as(c.Login("alice").Token)
+	ended.want("PUT auth/token/revoke-self", 204)
+	ended.want("GET sys/health", 200, `"initialized":true`, `"sealed":false`, `"standby":false`)
+	ended.want("HEAD sys/health?activecode=299", 299)
+	ended.want("GET sys/health?activecode=7", 400)
+	ended.want("GET sys/seal-status", 200, `"version":"1.`, `"build_date":"2`)
+	ended.want("GET sys/init", 200, `{"initialized":true}`)
+	ended.want("PUT sys/init {}", 405)
+
+	standby := alice.at(c.Addr(follower(c).ID))
+	standby.want("GET sys/health", 429, `"standby":true`)
+	standby.want("GET sys/health?standbyok=true", 200)
+	standby.want("GET sys/health?standbycode=299&sealedcode=298", 299)
+	standby.want("GET sys/leader", 200, `"is_self":false`, `"leader_address":"https://`+alice.addr+`"`)
+	const path = "ml/data/a%2Fb?version=1"
+	if got := standby.want("GET "+path, 307).header.Get("Location"); got != "https://"+alice.addr+"/v1/"+path {
+		t.Errorf("a follower that passes nothing on sends the client to %q", got)
+	}
+
+	must(c.Engineer.Cluster().Seal(t.Context(), &hizov1.SealRequest{}))
+	alice.want("GET sys/health", 503, `"sealed":true`)
+	alice.want("GET ml/data/a", 503, "sealed")
+}
