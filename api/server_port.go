@@ -13,6 +13,8 @@ import (
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
+
+	"github.com/hizo/hizo/api/gate"
 )
 
 // sharedPort divides the connections of the clients' port between gRPC and net/http. For gRPC it is the TLS handshake, and for
@@ -116,7 +118,7 @@ func newHTTPServer(l *Limits, handle http.HandlerFunc) *httpServer {
 			conn := accepted.(*tls.Conn)
 			c := conn.NetConn().(*clientConn)
 			// Without a LocalAddr, outgoingOf leaves answers as they are. An exchange counts them instead.
-			return peer.NewContext(context.WithValue(c.open, connKey{}, c), &peer.Peer{Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn)})
+			return peer.NewContext(context.WithValue(gate.OverHTTP(c.open), connKey{}, c), &peer.Peer{Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn)})
 		},
 	}}
 	h.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

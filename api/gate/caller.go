@@ -2,6 +2,7 @@ package gate
 
 import (
 	"context"
+	"maps"
 	"net/netip"
 	"strings"
 	"sync"
@@ -28,6 +29,18 @@ type origin struct {
 	token [32]byte // hash
 	bears bool     // the call has a token that is well-formed
 	known bool     // the cluster had this token when the call arrived
+	http  bool     // see OverHTTP
+}
+
+type httpKey struct{}
+
+// OverHTTP marks the context of a connection. The records of its calls have the claim protocol=http.
+func OverHTTP(ctx context.Context) context.Context { return context.WithValue(ctx, httpKey{}, true) }
+
+// withProtocol adds that claim.
+func withProtocol(claims map[string]string) map[string]string {
+	claims["protocol"] = "http"
+	return claims
 }
 
 // originKey is where ReadToken leaves the origin of a call.
@@ -43,7 +56,7 @@ func originOf(ctx context.Context) origin {
 // readOrigin takes the token out of the authorization headers. Two tokens count as none, because it is not clear which of
 // them was meant.
 func readOrigin(ctx context.Context, headers []string) origin {
-	o := origin{addr: ClientAddr(ctx)}
+	o := origin{addr: ClientAddr(ctx), http: ctx.Value(httpKey{}) != nil}
 	if len(headers) != 1 {
 		return o
 	}
@@ -125,9 +138,10 @@ type Caller struct {
 	Binding    string
 	Claims     map[string]string // of the issuer of a workload identity
 
-	private []byte // encoded claims for the private part of audit records
-	reads   []fsm.Read
-	budget  *budget // shared by all tokens of the principal
+	private     []byte // encoded claims for the private part of audit records
+	privateHTTP []byte // the same for calls over HTTP
+	reads       []fsm.Read
+	budget      *budget // shared by all tokens of the principal
 }
 
 // budget limits how often a principal may ask.
@@ -283,7 +297,8 @@ func (g *Gate) identify(ctx context.Context, r *Round) (*Caller, error) {
 		Principal: principal, Name: token.Principal, Roles: roles, Method: token.Method,
 		TokenHash: hash, Expires: token.Expires, MaxExpires: token.MaxExpires, reads: reads,
 		private: envelope.EncodeClaims(private), Claims: claims, Issuer: token.Issuer, Binding: token.Binding,
-		budget: g.callers.budget(token.Principal, g.limits),
+		privateHTTP: envelope.EncodeClaims(withProtocol(maps.Clone(private))),
+		budget:      g.callers.budget(token.Principal, g.limits),
 	}, nil
 }
 

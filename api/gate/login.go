@@ -269,6 +269,9 @@ func (g *Gate) logIn(ctx context.Context, l *Login, r *Round) (*hizov1.LoginResp
 func (r *Round) auditLogin(l *Login, principal, resource string, private map[string]string) (fsm.Audit, error) {
 	private["method"] = l.Method
 	maps.Copy(private, l.Claims)
+	if r.origin.http {
+		private = withProtocol(private)
+	}
 	sealed, err := r.sealPrivate(envelope.AuditBind(principal, actionLogin, resource), r.origin.addr, "", r.RequestID, envelope.EncodeClaims(private))
 	return fsm.Audit{Action: actionLogin, Resource: resource, Generation: r.Cluster.AuditGeneration, Private: sealed}, err
 }

@@ -56,6 +56,10 @@ func (a *Answer) ReadPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error) 
 
 // audits makes the records of an allowed call, one for each subject.
 func (g *Gate) audits(c *Call, r *Round, verdicts []*verdict) ([]fsm.Audit, error) {
+	claims := r.Caller.private
+	if r.origin.http {
+		claims = r.Caller.privateHTTP
+	}
 	audits := make([]fsm.Audit, len(verdicts))
 	for i, v := range verdicts {
 		audits[i] = v.audit
@@ -65,7 +69,7 @@ func (g *Gate) audits(c *Call, r *Round, verdicts []*verdict) ([]fsm.Audit, erro
 		audits[i].Detail = r.withPipeline(audits[i].Detail)
 		audits[i].Generation = r.Cluster.AuditGeneration
 		var err error
-		if audits[i].Private, err = r.sealPrivate(v.bind, r.origin.addr, c.Reason, r.RequestID, r.Caller.private); err != nil {
+		if audits[i].Private, err = r.sealPrivate(v.bind, r.origin.addr, c.Reason, r.RequestID, claims); err != nil {
 			return nil, err
 		}
 	}

@@ -123,7 +123,7 @@ func testList(_ *testing.T, c *apitest.Cluster, alice caller) {
 	alice.want("LIST tree/metadata/a0", 404, none)
 }
 
-// recorded reports whether one of the newest records of an action was made over HTTP, and has this reason.
+// recorded reports whether the newest record of an action was made over HTTP, and has this reason.
 func recorded(t *testing.T, c *apitest.Cluster, action, decision, reason string) bool {
 	found := must(c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{Action: action, Decision: decision, Limit: 1}))
 	return slices.ContainsFunc(found.GetRecords(), func(r *hizov1.AuditRecord) bool {

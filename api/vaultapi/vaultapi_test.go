@@ -35,7 +35,9 @@ type caller struct {
 func start(t *testing.T, o apitest.Options) (*apitest.Cluster, caller) {
 	o.Nodes, o.Loopback = cmp.Or(o.Nodes, 1), clustertest.Loopback()
 	o.ClientNames = []string{o.Loopback}
-	o.Configure = func(c *api.Config) { c.Vault = vaultapi.Options{JWTMounts: []string{"gitlab"}, Redirect: !o.Splice}.New }
+	o.Configure = func(c *api.Config) {
+		c.Vault = vaultapi.Options{JWTMounts: []string{"gitlab"}, Redirect: !o.Splice}.New
+	}
 	c := apitest.Start(t, o)
 	c.Vault("ml")
 	roots := x509.NewCertPool()
@@ -48,8 +50,8 @@ func start(t *testing.T, o apitest.Options) (*apitest.Cluster, caller) {
 	return c, caller{t: t, client: client, addr: c.Addr(c.Leader().ID), token: c.Engineer.Token}
 }
 
-func (c caller) as(token string) caller       { c.token = token; return c }
-func (c caller) at(addr string) caller        { c.addr = addr; return c }
+func (c caller) as(token string) caller        { c.token = token; return c }
+func (c caller) at(addr string) caller         { c.addr = addr; return c }
 func (c caller) with(key, value string) caller { c.header = [2]string{key, value}; return c }
 
 type reply struct {
@@ -180,7 +182,7 @@ func TestFollowerPassesOnAcrossFailOver(t *testing.T) {
 
 func TestEachNodeDescribesItself(t *testing.T) {
 	t.Parallel()
-	c, alice := start(t, apitest.Options{Options: clustertest.Options{Nodes: 3}})
+	c, alice := start(t, apitest.Options{Options: clustertest.Options{Nodes: 3, Profile: "wan"}}) // the leader stays, also on a busy machine
 	ended := alice.as(c.Login("alice").Token)
 	ended.want("PUT auth/token/revoke-self", 204)
 	ended.want("GET sys/health", 200, `"initialized":true`, `"sealed":false`, `"standby":false`)

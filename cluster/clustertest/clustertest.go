@@ -22,6 +22,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -474,7 +475,7 @@ func (c *Cluster) TryRestart(n *Node) error {
 		seeds = c.addrs
 	}
 	n.Node, err = cluster.Open(cluster.Config{
-		Seeds: seeds, ClientNames: c.opts.ClientNames,
+		Seeds: seeds, ClientNames: slices.Clone(c.opts.ClientNames),
 		ID: n.ID, DataDir: filepath.Join(n.Dir, "data"), AdvertisePeer: cmp.Or(n.Advertise, n.addr), AdvertiseClient: client,
 		Seal: n.Seal, Directory: directory, Transport: n.Mux, Gossip: c.opts.Gossip,
 		Profile: c.opts.Profile, Development: c.opts.Development, Clock: clock.Now, Logger: log,

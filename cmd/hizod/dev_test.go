@@ -283,6 +283,7 @@ func TestDevRunsACluster(t *testing.T) {
 				t.Fatal(err)
 			}
 			put(t, c, "one")
+			askAsVault(t, dir)
 			status, err := c.Cluster().Status(t.Context(), &hizov1.StatusRequest{})
 			if err != nil {
 				t.Fatal(err)
