@@ -103,6 +103,10 @@ test-guides: ## Run the commands of all guides, also with Jupyter and podman (ro
 	@tools/install-deps.sh --require postgresql jupyter-client python3-ipykernel podman runc busybox
 	$(GO) test ./cmd/hizo -run '^TestGuides$$' -all-guides -count=1
 
+.PHONY: test-clients
+test-clients: build ## Run stock clients of Vault against three nodes and kill the leader (tools/clients/README.md); CLIENTS=hvac
+	GO='$(GO)' tools/clients/run.sh $(CLIENTS)
+
 .PHONY: test-compose
 test-compose: build ## Test the cluster in containers of deploy/compose (root; installs podman); under two minutes
 	@tools/install-deps.sh --require softhsm2 debootstrap podman runc podman-compose netavark aardvark-dns iptables

@@ -95,7 +95,7 @@ var shortLists = map[string]string{
 	"part of one record of the log, which has at most 1 MiB": "RevealResponse.fields RevealResponse.text Issuer.audiences Issuer.algorithms Binding.match " +
 		"Binding.carry LeaseRole.config Rotation.options AuditRecord.policies AuditRecord.claims ChangeVersionsResponse.versions",
 	"as many as the request or the pipeline names": "InjectResponse.values InjectResponse.variables InjectResponse.missing InjectResponse.warnings " +
-		"ResealResponse.items WatchResponse.Position.secrets",
+		"ResealResponse.items WatchResponse.Position.secrets InjectResponse.Whole.paths",
 	"a stream sends 256 at a time":         "WatchResponse.events",
 	"one hash for each level of the tree":  "ProveResponse.path",
 	"one for each of at most 32 operators": "InitResponse.operator_shares OperatorSharesResponse.shares",
@@ -104,6 +104,7 @@ var shortLists = map[string]string{
 	"a few for each node":                  "MembersResponse.members StatusResponse.warnings",
 	"one for each action":                  "SearchResponse.known_actions",
 	"at most 8 versions of 512 fields":     "RevealResponse.json_fields FieldsResponse.versions FieldsResponse.fields FieldsResponse.Field.groups",
+	"one version of 512 fields":            "InjectResponse.Whole.sealed InjectResponse.Whole.json_fields",
 	"abridged, see fillPolicies":           "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing ExplainResponse.only",
 }
 

@@ -253,23 +253,27 @@ func (s *secretService) Versions(ctx context.Context, req *hizov1.VersionsReques
 		return nil, err
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(answer *gate.Answer) (*hizov1.VersionsResponse, error) {
-		head, _ := answer.Store.Secret(req.GetVault(), req.GetPath())
-		versions := answer.Store.Versions(req.GetVault(), req.GetPath())
-		if len(versions) == 0 {
-			return nil, apierror.New(hizov1.ReasonNotFound)
-		}
-		out := &hizov1.VersionsResponse{Current: head.Current}
-		for _, v := range versions {
-			item := &hizov1.VersionsResponse_Item{
-				Version: v.Number, Stage: stageText[v.Stage], CreatedUnix: v.Created / 1000, By: v.By,
-			}
-			if v.Deleted != 0 {
-				item.DeletedUnix = max(1, v.Deleted/1000)
-			}
-			out.Items = append(out.Items, item)
-		}
-		return out, nil
+		return versionsOf(answer.Store, req.GetVault(), req.GetPath())
 	})
+}
+
+func versionsOf(store *fsm.Store, vault, path string) (*hizov1.VersionsResponse, error) {
+	head, _ := store.Secret(vault, path)
+	versions := store.Versions(vault, path)
+	if len(versions) == 0 {
+		return nil, apierror.New(hizov1.ReasonNotFound)
+	}
+	out := &hizov1.VersionsResponse{Current: head.Current}
+	for _, v := range versions {
+		item := &hizov1.VersionsResponse_Item{
+			Version: v.Number, Stage: stageText[v.Stage], CreatedUnix: v.Created / 1000, By: v.By,
+		}
+		if v.Deleted != 0 {
+			item.DeletedUnix = max(1, v.Deleted/1000)
+		}
+		out.Items = append(out.Items, item)
+	}
+	return out, nil
 }
 
 var stageText = map[fsm.Stage]string{

@@ -25,6 +25,9 @@ import (
 // Inject releases values, encrypted to the key of one execution, after their records have committed. It releases all values of a
 // request or none.
 func (s *secretService) Inject(ctx context.Context, req *hizov1.InjectRequest) (*hizov1.InjectResponse, error) {
+	if req.GetWhole() != nil {
+		return s.injectWhole(ctx, req)
+	}
 	in, err := s.injection(req)
 	if err != nil {
 		return nil, err

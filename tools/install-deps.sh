@@ -21,9 +21,10 @@ present() {
         { compgen -G '/usr/lib/softhsm/libsofthsm2.so' || compgen -G '/usr/lib/*/softhsm/libsofthsm2.so'; } >/dev/null ;;
     protobuf-compiler) command -v protoc >/dev/null ;;
     etcd-server) command -v etcd >/dev/null ;;
-    swtpm | openssl) command -v "$1" >/dev/null ;;
+    swtpm | openssl | npm) command -v "$1" >/dev/null ;;
     swtpm-tools) command -v swtpm_setup >/dev/null ;;
     python3) command -v python3 >/dev/null ;;
+    python3-pip) python3 -c 'import pip' 2>/dev/null ;;
     gcc) command -v "${CC:-gcc}" >/dev/null ;;
     postgresql) compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null ;;
     mariadb-server) { command -v mariadbd || compgen -G '/usr/sbin/mariadbd'; } >/dev/null && command -v mariadb-install-db >/dev/null ;;

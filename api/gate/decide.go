@@ -119,6 +119,12 @@ func (g *Gate) authorise(r *Round) ([]*verdict, error) {
 	return verdicts, nil
 }
 
+// Allows lets Prepare choose between subjects. It grants nothing: the gate still decides those that Prepare sets.
+func (g *Gate) Allows(r *Round, t Subject) bool {
+	v, err := g.decide(r, &t)
+	return err == nil && v.decision.Allowed
+}
+
 func (g *Gate) decide(r *Round, t *Subject) (*verdict, error) {
 	key := verdictKey{token: r.Caller.TokenHash, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail, granted: t.Granted}
 	// Decisions also depend on the caller's roles, so the remembered one must be for the roles of now.

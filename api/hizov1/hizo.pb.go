@@ -1541,8 +1541,9 @@ type InjectRequest struct {
 	Pipeline     bool                    `protobuf:"varint,5,opt,name=pipeline,proto3" json:"pipeline,omitempty"`                            // all variables of the caller's pipeline
 	// The caller uses the values for this long at most, up to 3600, and no rotation retires them before. No reference may name a
 	// version then. 0: the end is unknown.
-	LifetimeSeconds uint32 `protobuf:"varint,10,opt,name=lifetime_seconds,json=lifetimeSeconds,proto3" json:"lifetime_seconds,omitempty"`
-	Consumer        bool   `protobuf:"varint,11,opt,name=consumer,proto3" json:"consumer,omitempty"` // the caller registers as a consumer, so rotations do not list it as a recipient
+	LifetimeSeconds uint32               `protobuf:"varint,10,opt,name=lifetime_seconds,json=lifetimeSeconds,proto3" json:"lifetime_seconds,omitempty"`
+	Consumer        bool                 `protobuf:"varint,11,opt,name=consumer,proto3" json:"consumer,omitempty"` // the caller registers as a consumer, so rotations do not list it as a recipient
+	Whole           *InjectRequest_Whole `protobuf:"bytes,12,opt,name=whole,proto3" json:"whole,omitempty"`        // instead of refs, sealed and pipeline: all fields of one secret that the caller may have injected
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1626,6 +1627,13 @@ func (x *InjectRequest) GetConsumer() bool {
 	return false
 }
 
+func (x *InjectRequest) GetWhole() *InjectRequest_Whole {
+	if x != nil {
+		return x.Whole
+	}
+	return nil
+}
+
 type InjectResponse struct {
 	state          protoimpl.MessageState     `protogen:"open.v1"`
 	Values         []*InjectResponse_Value    `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
@@ -1637,6 +1645,7 @@ type InjectResponse struct {
 	Missing        []string                   `protobuf:"bytes,6,rep,name=missing,proto3" json:"missing,omitempty"`                                      // variables that the pipeline expects from the job, and that the request did not have
 	OfflineSeconds uint32                     `protobuf:"varint,7,opt,name=offline_seconds,json=offlineSeconds,proto3" json:"offline_seconds,omitempty"` // how long the caller's machine may keep the values; 0: not at all
 	Warnings       []string                   `protobuf:"bytes,20,rep,name=warnings,proto3" json:"warnings,omitempty"`                                   // for people: which fields of a reference with #* are left out
+	Whole          *InjectResponse_Whole      `protobuf:"bytes,21,opt,name=whole,proto3" json:"whole,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1730,6 +1739,13 @@ func (x *InjectResponse) GetOfflineSeconds() uint32 {
 func (x *InjectResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *InjectResponse) GetWhole() *InjectResponse_Whole {
+	if x != nil {
+		return x.Whole
 	}
 	return nil
 }
@@ -6590,6 +6606,75 @@ func (x *InjectRequest_Sealed) GetText() string {
 	return ""
 }
 
+type InjectRequest_Whole struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Vault   string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path    string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Version uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0: current
+	// No values, but the secret's versions. With an empty path: the paths in the vault to which the caller's pipeline refers.
+	Describe      bool `protobuf:"varint,4,opt,name=describe,proto3" json:"describe,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InjectRequest_Whole) Reset() {
+	*x = InjectRequest_Whole{}
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InjectRequest_Whole) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InjectRequest_Whole) ProtoMessage() {}
+
+func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InjectRequest_Whole.ProtoReflect.Descriptor instead.
+func (*InjectRequest_Whole) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23, 2}
+}
+
+func (x *InjectRequest_Whole) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+func (x *InjectRequest_Whole) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *InjectRequest_Whole) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *InjectRequest_Whole) GetDescribe() bool {
+	if x != nil {
+		return x.Describe
+	}
+	return false
+}
+
 type InjectResponse_Value struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
@@ -6601,7 +6686,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6613,7 +6698,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6665,7 +6750,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6677,7 +6762,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6728,6 +6813,90 @@ func (x *InjectResponse_Variable) GetAuditSequence() uint64 {
 	return 0
 }
 
+type InjectResponse_Whole struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	CreatedUnix   int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	Sealed        map[string][]byte      `protobuf:"bytes,3,rep,name=sealed,proto3" json:"sealed,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by field; as in Value
+	JsonFields    []string               `protobuf:"bytes,4,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`                                                 // as in PutRequest
+	Versions      *VersionsResponse      `protobuf:"bytes,5,opt,name=versions,proto3" json:"versions,omitempty"`                                                                       // for describe; without their authors
+	Paths         []string               `protobuf:"bytes,6,rep,name=paths,proto3" json:"paths,omitempty"`                                                                             // for describe with an empty path; sorted
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InjectResponse_Whole) Reset() {
+	*x = InjectResponse_Whole{}
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InjectResponse_Whole) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InjectResponse_Whole) ProtoMessage() {}
+
+func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InjectResponse_Whole.ProtoReflect.Descriptor instead.
+func (*InjectResponse_Whole) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24, 2}
+}
+
+func (x *InjectResponse_Whole) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *InjectResponse_Whole) GetCreatedUnix() int64 {
+	if x != nil {
+		return x.CreatedUnix
+	}
+	return 0
+}
+
+func (x *InjectResponse_Whole) GetSealed() map[string][]byte {
+	if x != nil {
+		return x.Sealed
+	}
+	return nil
+}
+
+func (x *InjectResponse_Whole) GetJsonFields() []string {
+	if x != nil {
+		return x.JsonFields
+	}
+	return nil
+}
+
+func (x *InjectResponse_Whole) GetVersions() *VersionsResponse {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+func (x *InjectResponse_Whole) GetPaths() []string {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
 type ListSecretsResponse_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
@@ -6739,7 +6908,7 @@ type ListSecretsResponse_Item struct {
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6751,7 +6920,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6801,7 +6970,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6813,7 +6982,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6876,7 +7045,7 @@ type ListRolesResponse_Binding struct {
 
 func (x *ListRolesResponse_Binding) Reset() {
 	*x = ListRolesResponse_Binding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6888,7 +7057,7 @@ func (x *ListRolesResponse_Binding) String() string {
 func (*ListRolesResponse_Binding) ProtoMessage() {}
 
 func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7092,7 +7261,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a7\n" +
 	"\tTextEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaf\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcc\x04\n" +
 	"\rInjectRequest\x12.\n" +
 	"\x04refs\x18\x01 \x03(\v2\x1a.hizo.v1.InjectRequest.RefR\x04refs\x12#\n" +
 	"\rexecution_key\x18\x02 \x01(\fR\fexecutionKey\x12\x1c\n" +
@@ -7101,7 +7270,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\bpipeline\x18\x05 \x01(\bR\bpipeline\x12)\n" +
 	"\x10lifetime_seconds\x18\n" +
 	" \x01(\rR\x0flifetimeSeconds\x12\x1a\n" +
-	"\bconsumer\x18\v \x01(\bR\bconsumer\x1a_\n" +
+	"\bconsumer\x18\v \x01(\bR\bconsumer\x122\n" +
+	"\x05whole\x18\f \x01(\v2\x1c.hizo.v1.InjectRequest.WholeR\x05whole\x1a_\n" +
 	"\x03Ref\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -7109,7 +7279,12 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\aversion\x18\x04 \x01(\rR\aversion\x1a0\n" +
 	"\x06Sealed\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"\xd2\x04\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x1ag\n" +
+	"\x05Whole\x12\x14\n" +
+	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\x12\x1a\n" +
+	"\bdescribe\x18\x04 \x01(\bR\bdescribe\"\xba\a\n" +
 	"\x0eInjectResponse\x125\n" +
 	"\x06values\x18\x01 \x03(\v2\x1d.hizo.v1.InjectResponse.ValueR\x06values\x12\x1d\n" +
 	"\n" +
@@ -7122,7 +7297,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\bpipeline\x18\x05 \x01(\tR\bpipeline\x12\x18\n" +
 	"\amissing\x18\x06 \x03(\tR\amissing\x12'\n" +
 	"\x0foffline_seconds\x18\a \x01(\rR\x0eofflineSeconds\x12\x1a\n" +
-	"\bwarnings\x18\x14 \x03(\tR\bwarnings\x1a`\n" +
+	"\bwarnings\x18\x14 \x03(\tR\bwarnings\x123\n" +
+	"\x05whole\x18\x15 \x01(\v2\x1d.hizo.v1.InjectResponse.WholeR\x05whole\x1a`\n" +
 	"\x05Value\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x16\n" +
 	"\x06sealed\x18\x02 \x01(\fR\x06sealed\x12%\n" +
@@ -7132,7 +7308,18 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x12\x16\n" +
 	"\x06sealed\x18\x04 \x01(\fR\x06sealed\x12%\n" +
-	"\x0eaudit_sequence\x18\x05 \x01(\x04R\rauditSequence\"\x86\x01\n" +
+	"\x0eaudit_sequence\x18\x05 \x01(\x04R\rauditSequence\x1a\xb0\x02\n" +
+	"\x05Whole\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\rR\aversion\x12!\n" +
+	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\x12A\n" +
+	"\x06sealed\x18\x03 \x03(\v2).hizo.v1.InjectResponse.Whole.SealedEntryR\x06sealed\x12\x1f\n" +
+	"\vjson_fields\x18\x04 \x03(\tR\n" +
+	"jsonFields\x125\n" +
+	"\bversions\x18\x05 \x01(\v2\x19.hizo.v1.VersionsResponseR\bversions\x12\x14\n" +
+	"\x05paths\x18\x06 \x03(\tR\x05paths\x1a9\n" +
+	"\vSealedEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\x86\x01\n" +
 	"\x12ListSecretsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
@@ -7580,7 +7767,7 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 121)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 124)
 var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginRequest)(nil),              // 0: hizo.v1.LoginRequest
 	(*LoginWorkloadRequest)(nil),      // 1: hizo.v1.LoginWorkloadRequest
@@ -7697,12 +7884,15 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	nil,                               // 112: hizo.v1.RevealResponse.TextEntry
 	(*InjectRequest_Ref)(nil),         // 113: hizo.v1.InjectRequest.Ref
 	(*InjectRequest_Sealed)(nil),      // 114: hizo.v1.InjectRequest.Sealed
-	(*InjectResponse_Value)(nil),      // 115: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),   // 116: hizo.v1.InjectResponse.Variable
-	(*ListSecretsResponse_Item)(nil),  // 117: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),     // 118: hizo.v1.VersionsResponse.Item
-	(*ListRolesResponse_Binding)(nil), // 119: hizo.v1.ListRolesResponse.Binding
-	nil,                               // 120: hizo.v1.AuditRecord.ClaimsEntry
+	(*InjectRequest_Whole)(nil),       // 115: hizo.v1.InjectRequest.Whole
+	(*InjectResponse_Value)(nil),      // 116: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),   // 117: hizo.v1.InjectResponse.Variable
+	(*InjectResponse_Whole)(nil),      // 118: hizo.v1.InjectResponse.Whole
+	nil,                               // 119: hizo.v1.InjectResponse.Whole.SealedEntry
+	(*ListSecretsResponse_Item)(nil),  // 120: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),     // 121: hizo.v1.VersionsResponse.Item
+	(*ListRolesResponse_Binding)(nil), // 122: hizo.v1.ListRolesResponse.Binding
+	nil,                               // 123: hizo.v1.AuditRecord.ClaimsEntry
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
 	104, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
@@ -7717,151 +7907,155 @@ var file_hizov1_hizo_proto_depIdxs = []int32{
 	112, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
 	113, // 10: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
 	114, // 11: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
-	115, // 12: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	116, // 13: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	117, // 14: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	118, // 15: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
-	34,  // 16: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
-	40,  // 17: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	119, // 18: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
-	56,  // 19: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	120, // 20: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
-	64,  // 21: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
-	64,  // 22: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	80,  // 23: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	0,   // 24: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
-	1,   // 25: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
-	2,   // 26: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
-	3,   // 27: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
-	4,   // 28: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 29: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
-	7,   // 30: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
-	9,   // 31: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
-	10,  // 32: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
-	12,  // 33: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	14,  // 34: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	16,  // 35: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	17,  // 36: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
-	18,  // 37: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
-	21,  // 38: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	23,  // 39: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	25,  // 40: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	27,  // 41: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	29,  // 42: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	29,  // 43: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	29,  // 44: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	30,  // 45: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
-	38,  // 46: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	41,  // 47: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	43,  // 48: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	39,  // 49: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	44,  // 50: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	44,  // 51: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	46,  // 52: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	48,  // 53: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	41,  // 54: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	43,  // 55: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	49,  // 56: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	51,  // 57: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	53,  // 58: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	33,  // 59: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	36,  // 60: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
-	55,  // 61: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	57,  // 62: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	59,  // 63: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	60,  // 64: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	62,  // 65: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	65,  // 66: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	66,  // 67: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	68,  // 68: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	70,  // 69: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	72,  // 70: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	74,  // 71: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	76,  // 72: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	78,  // 73: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	92,  // 74: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	94,  // 75: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	96,  // 76: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	98,  // 77: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	83,  // 78: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	100, // 79: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	101, // 80: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	102, // 81: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	81,  // 82: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	82,  // 83: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	85,  // 84: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	87,  // 85: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	89,  // 86: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	91,  // 87: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 88: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 89: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 90: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 91: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 92: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 93: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
-	8,   // 94: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 95: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 96: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 97: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	15,  // 98: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	20,  // 99: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	20,  // 100: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	19,  // 101: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	22,  // 102: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	24,  // 103: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	26,  // 104: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	28,  // 105: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	32,  // 106: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	32,  // 107: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	32,  // 108: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	31,  // 109: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
-	40,  // 110: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	42,  // 111: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	40,  // 112: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	40,  // 113: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	45,  // 114: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	45,  // 115: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	47,  // 116: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	40,  // 117: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	42,  // 118: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	40,  // 119: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	50,  // 120: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	52,  // 121: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	54,  // 122: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	35,  // 123: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	37,  // 124: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
-	56,  // 125: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	58,  // 126: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	56,  // 127: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	61,  // 128: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	63,  // 129: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	64,  // 130: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	67,  // 131: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	69,  // 132: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	71,  // 133: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	73,  // 134: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	75,  // 135: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	77,  // 136: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	79,  // 137: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	93,  // 138: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	95,  // 139: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	97,  // 140: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	99,  // 141: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	84,  // 142: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	80,  // 143: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	80,  // 144: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	103, // 145: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	80,  // 146: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	80,  // 147: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	86,  // 148: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	88,  // 149: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	90,  // 150: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	90,  // 151: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	88,  // [88:152] is the sub-list for method output_type
-	24,  // [24:88] is the sub-list for method input_type
-	24,  // [24:24] is the sub-list for extension type_name
-	24,  // [24:24] is the sub-list for extension extendee
-	0,   // [0:24] is the sub-list for field type_name
+	115, // 12: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
+	116, // 13: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	117, // 14: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	118, // 15: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
+	120, // 16: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	121, // 17: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	34,  // 18: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
+	40,  // 19: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
+	122, // 20: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
+	56,  // 21: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
+	123, // 22: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	64,  // 23: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
+	64,  // 24: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
+	80,  // 25: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	119, // 26: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
+	28,  // 27: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
+	0,   // 28: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
+	1,   // 29: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
+	2,   // 30: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
+	3,   // 31: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
+	4,   // 32: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
+	5,   // 33: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
+	7,   // 34: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
+	9,   // 35: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
+	10,  // 36: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
+	12,  // 37: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
+	14,  // 38: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	16,  // 39: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	17,  // 40: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	18,  // 41: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	21,  // 42: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	23,  // 43: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	25,  // 44: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	27,  // 45: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	29,  // 46: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	29,  // 47: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	29,  // 48: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	30,  // 49: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
+	38,  // 50: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	41,  // 51: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	43,  // 52: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	39,  // 53: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	44,  // 54: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	44,  // 55: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	46,  // 56: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	48,  // 57: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	41,  // 58: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	43,  // 59: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	49,  // 60: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	51,  // 61: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	53,  // 62: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	33,  // 63: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	36,  // 64: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
+	55,  // 65: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	57,  // 66: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	59,  // 67: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	60,  // 68: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	62,  // 69: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	65,  // 70: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	66,  // 71: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	68,  // 72: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	70,  // 73: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	72,  // 74: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	74,  // 75: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	76,  // 76: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	78,  // 77: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	92,  // 78: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	94,  // 79: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	96,  // 80: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	98,  // 81: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	83,  // 82: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	100, // 83: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	101, // 84: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	102, // 85: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	81,  // 86: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	82,  // 87: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	85,  // 88: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	87,  // 89: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	89,  // 90: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	91,  // 91: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 92: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 93: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 94: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 95: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 96: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 97: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
+	8,   // 98: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 99: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 100: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 101: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	15,  // 102: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	20,  // 103: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	20,  // 104: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	19,  // 105: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	22,  // 106: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	24,  // 107: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	26,  // 108: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	28,  // 109: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	32,  // 110: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	32,  // 111: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	32,  // 112: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	31,  // 113: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
+	40,  // 114: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	42,  // 115: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	40,  // 116: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	40,  // 117: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	45,  // 118: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	45,  // 119: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	47,  // 120: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	40,  // 121: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	42,  // 122: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	40,  // 123: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	50,  // 124: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	52,  // 125: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	54,  // 126: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	35,  // 127: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	37,  // 128: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
+	56,  // 129: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	58,  // 130: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	56,  // 131: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	61,  // 132: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	63,  // 133: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	64,  // 134: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	67,  // 135: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	69,  // 136: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	71,  // 137: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	73,  // 138: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	75,  // 139: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	77,  // 140: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	79,  // 141: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	93,  // 142: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	95,  // 143: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	97,  // 144: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	99,  // 145: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	84,  // 146: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	80,  // 147: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	80,  // 148: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	103, // 149: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	80,  // 150: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	80,  // 151: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	86,  // 152: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	88,  // 153: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	90,  // 154: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	90,  // 155: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	92,  // [92:156] is the sub-list for method output_type
+	28,  // [28:92] is the sub-list for method input_type
+	28,  // [28:28] is the sub-list for extension type_name
+	28,  // [28:28] is the sub-list for extension extendee
+	0,   // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_hizo_proto_init() }
@@ -7889,7 +8083,7 @@ func file_hizov1_hizo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   121,
+			NumMessages:   124,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

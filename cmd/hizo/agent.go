@@ -38,7 +38,7 @@ func (c *agentCmd) Run(s *session) error {
 		return fmt.Errorf("configuration %s: %w", c.Config, err)
 	}
 	if c.Check {
-		return c.show(s, job)
+		return c.show(s, job, cfg.VaultAPI != nil)
 	}
 	harden()
 	s.sweep()
@@ -60,7 +60,7 @@ func (c *agentCmd) Run(s *session) error {
 	job.Consumer = true
 	source := values.NewCluster(job, cl, s.note)
 	defer s.closeSource(source)
-	a, err := agent.New(agent.Options{Config: cfg, Source: source, Away: away, CA: conf.CA, Log: log, Environ: c.inherited()})
+	a, err := agent.New(agent.Options{Config: cfg, Source: source, Secrets: cl.Secrets(), Away: away, CA: conf.CA, Log: log, Environ: c.inherited()})
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (c *agentCmd) Run(s *session) error {
 }
 
 // show lists the values that the configuration asks the cluster for.
-func (c *agentCmd) show(s *session, job values.Job) error {
+func (c *agentCmd) show(s *session, job values.Job, vaultAPI bool) error {
 	t := table{head: []string{"VARIABLE", "SOURCE"}}
 	for _, w := range job.Wants {
 		switch {
@@ -92,6 +92,9 @@ func (c *agentCmd) show(s *session, job values.Job) error {
 	}
 	if job.Pipeline {
 		t.add("*", "the pipeline's variables")
+	}
+	if vaultAPI {
+		t.add("(vault_api)", "whatever this identity may have injected")
 	}
 	return s.showTable(t)
 }

@@ -20,12 +20,12 @@ import (
 const maxImport = 64 << 20
 
 type secretImportCmd struct {
-	Where      string       `arg:"" name:"vault[/path]" help:"The secret. A file with several secrets is stored below this vault or path, and an export of all vaults below /. A missing vault is created."`
-	File       string       `arg:"" help:"A .env, JSON or YAML file, or an export of Hizo, Vault, Doppler, Infisical, AWS Secrets Manager or 1Password; - reads standard input."`
-	From       string       `enum:"auto,env,json,yaml" default:"auto" help:"Read plain names and values as env, json or yaml, instead of recognising the format."`
+	Where      string       `arg:"" optional:"" name:"vault[/path]" help:"The secret. A file with several secrets is stored below this vault or path, and an export of all vaults below /. A missing vault is created."`
+	File       string       `arg:"" optional:"" help:"A .env, JSON or YAML file, or an export of Hizo, Vault, Doppler, Infisical, AWS Secrets Manager or 1Password; - reads standard input. With --from vault: MOUNT[/PATH] there (default: the same name as here; without both names, everything)."`
+	From       string       `enum:"auto,env,json,yaml,vault" default:"auto" help:"Read plain names and values as env, json or yaml, instead of recognising the format. vault reads from the running Vault or OpenBao at VAULT_ADDR."`
 	Pipeline   pipelineName `xor:"pipeline" placeholder:"VAULT/NAME" help:"The pipeline that gets the fields as variables (default: the secret's name). A missing one is created."`
 	NoPipeline bool         `xor:"pipeline" help:"Only store the values."`
-	Replace    bool         `help:"Drop the fields that the file lacks."`
+	Replace    bool         `help:"Drop the fields that the file lacks. With --from vault: also overwrite newer values."`
 	DryRun     bool         `help:"Only show what would happen."`
 }
 
@@ -44,6 +44,12 @@ type importPlan struct {
 }
 
 func (c *secretImportCmd) Run(s *session, cl *client.Client) error {
+	if c.From == "vault" {
+		return c.fromVault(s, cl)
+	}
+	if c.File == "" {
+		return errors.New("name a secret and a file, as in `hizo secret import ml/app .env`, or pass --from vault")
+	}
 	file, err := c.read(s)
 	if err != nil {
 		return err

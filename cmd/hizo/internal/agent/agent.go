@@ -19,6 +19,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/supervise"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
@@ -29,6 +30,7 @@ type Agent struct {
 	environ []string // what commands inherit
 	cfg     *Config
 	source  values.Source
+	secrets hizov1.SecretServiceClient
 	away    func(error) bool // reports whether an error means that the cluster can't answer now
 	log     *slog.Logger
 	cache   *cache // nil: nothing is kept on disk
@@ -43,11 +45,12 @@ type Agent struct {
 
 // Options of an agent.
 type Options struct {
-	Config *Config
-	Source values.Source
-	Away   func(error) bool
-	CA     []byte // of the cluster; the cache belongs to it
-	Log    *slog.Logger
+	Config  *Config
+	Source  values.Source
+	Secrets hizov1.SecretServiceClient // for Config.VaultAPI
+	Away    func(error) bool
+	CA      []byte // of the cluster; the cache belongs to it
+	Log     *slog.Logger
 	// Environ is what commands inherit. nil: the environment of this process without credentials.
 	Environ []string
 }
@@ -58,8 +61,8 @@ func New(opts Options) (*Agent, error) {
 		opts.Environ = values.WithoutCredentials(os.Environ(), false)
 	}
 	a := &Agent{
-		environ: opts.Environ,
-		cfg:     opts.Config, source: opts.Source, away: opts.Away, log: opts.Log,
+		environ: opts.Environ, secrets: opts.Secrets,
+		cfg: opts.Config, source: opts.Source, away: opts.Away, log: opts.Log,
 		used: make(chan map[string]uint32, 1), inUse: map[string]map[string]uint32{},
 	}
 	for _, f := range opts.Config.Files {
@@ -91,6 +94,13 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 			return 0, err
 		}
 		defer a.socket.close()
+	}
+	if a.cfg.VaultAPI != nil {
+		server, err := (&vaultAPI{a.cfg.VaultAPI, a.secrets, a.cfg.Execution}).listen(a.log)
+		if err != nil {
+			return 0, err
+		}
+		defer server.Close()
 	}
 	// Register as a consumer before anything gets the values. If the cluster can't be reached, this is tried again later.
 	said := set.Versions()

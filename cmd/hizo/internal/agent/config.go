@@ -31,6 +31,7 @@ type Config struct {
 	Files     []FileConfig      `yaml:"files"`
 	Command   *CommandConfig    `yaml:"command"`
 	Socket    *SocketConfig     `yaml:"socket"`
+	VaultAPI  *VaultConfig      `yaml:"vault_api"`
 	Cache     *CacheConfig      `yaml:"cache"`
 }
 
@@ -125,8 +126,8 @@ func ParseConfig(data []byte, dir string) (*Config, error) {
 	if err := yaml.NewDecoder(bytes.NewReader(data), yaml.Strict()).Decode(c); err != nil && !errors.Is(err, io.EOF) {
 		return nil, errors.New(yaml.FormatError(err, false, false))
 	}
-	if len(c.Files) == 0 && c.Command == nil && c.Socket == nil {
-		return nil, errors.New("the configuration has nothing to do: add files, a command or a socket")
+	if len(c.Files) == 0 && c.Command == nil && c.Socket == nil && c.VaultAPI == nil {
+		return nil, errors.New("the configuration has nothing to do: add files, a command, a socket or vault_api")
 	}
 	for key, text := range c.Variables {
 		if _, err := values.ParseWant(key, text); err != nil {
@@ -161,6 +162,12 @@ func ParseConfig(data []byte, dir string) (*Config, error) {
 		abs(&c.Socket.Path)
 		if err := c.Socket.check(); err != nil {
 			return nil, fmt.Errorf("socket: %w", err)
+		}
+	}
+	if c.VaultAPI != nil {
+		abs(&c.VaultAPI.Socket)
+		if err := c.VaultAPI.check(); err != nil {
+			return nil, fmt.Errorf("vault_api: %w", err)
 		}
 	}
 	if c.Cache != nil {

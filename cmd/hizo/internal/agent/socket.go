@@ -56,36 +56,56 @@ type socket struct {
 // peerKey is the context key of a connection's user.
 type peerKey struct{}
 
-// listen opens the socket. It replaces the socket of an agent that has ended, but not one where a process still listens.
+// listen starts to answer at the socket.
 func listen(cfg SocketConfig, log *slog.Logger) (*socket, error) {
-	if conn, err := net.Dial("unix", cfg.Path); err == nil {
-		conn.Close()
-		return nil, fmt.Errorf("socket %s: another process listens there", cfg.Path)
-	}
-	if st, err := os.Lstat(cfg.Path); err == nil && st.Mode()&fs.ModeSocket != 0 {
-		if err := os.Remove(cfg.Path); err != nil {
-			return nil, err
-		}
-	}
-	l, err := listenUnix(cfg.Path)
+	l, err := openSocket(cfg.Path, slices.ContainsFunc(cfg.Allow, func(a AllowConfig) bool { return int(a.uid) != os.Getuid() }))
 	if err != nil {
-		return nil, fmt.Errorf("socket: %w", err)
-	}
-	// If other users are allowed values, they must be able to connect. Their user id decides what they get, not the mode.
-	mode := os.FileMode(0o600)
-	if slices.ContainsFunc(cfg.Allow, func(a AllowConfig) bool { return int(a.uid) != os.Getuid() }) {
-		mode = 0o666
-	}
-	if err := os.Chmod(cfg.Path, mode); err != nil {
-		l.Close()
 		return nil, err
 	}
 	s := &socket{SocketConfig: cfg, listener: l, changed: make(chan struct{})}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /v1/values", s.list)
 	mux.HandleFunc("GET /v1/values/{name}", s.get)
-	s.server = &http.Server{
-		Handler: mux, ReadHeaderTimeout: headerTimeout, WriteTimeout: maxWait + writeTimeout, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
+	s.server = newServer(mux, log)
+	go serve(s.server, newBounded(l, maxConnections, maxOfUser, func(conn net.Conn) uint32 {
+		if uid, err := peerUID(conn); err == nil {
+			return uid
+		}
+		return nobody
+	}), log)
+	return s, nil
+}
+
+// openSocket replaces the socket of an agent that has ended, but not one where a process still listens.
+func openSocket(path string, otherUsers bool) (net.Listener, error) {
+	if conn, err := net.Dial("unix", path); err == nil {
+		conn.Close()
+		return nil, fmt.Errorf("socket %s: another process listens there", path)
+	}
+	if st, err := os.Lstat(path); err == nil && st.Mode()&fs.ModeSocket != 0 {
+		if err := os.Remove(path); err != nil {
+			return nil, err
+		}
+	}
+	l, err := listenUnix(path)
+	if err != nil {
+		return nil, fmt.Errorf("socket: %w", err)
+	}
+	// If other users are allowed values, they must be able to connect. Their user id decides what they get, not the mode.
+	mode := os.FileMode(0o600)
+	if otherUsers {
+		mode = 0o666
+	}
+	if err := os.Chmod(path, mode); err != nil {
+		l.Close()
+		return nil, err
+	}
+	return l, nil
+}
+
+func newServer(handler http.Handler, log *slog.Logger) *http.Server {
+	return &http.Server{
+		Handler: handler, ReadHeaderTimeout: headerTimeout, WriteTimeout: maxWait + writeTimeout, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
 		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
 			if c, ok := conn.(*counted); ok && c.uid != nobody {
@@ -94,12 +114,12 @@ func listen(cfg SocketConfig, log *slog.Logger) (*socket, error) {
 			return ctx // an unknown user gets nothing
 		},
 	}
-	go func() {
-		if err := s.server.Serve(&bounded{Listener: l, free: make(chan struct{}, maxConnections), of: make(map[uint32]int)}); !errors.Is(err, http.ErrServerClosed) {
-			log.Error("the socket is closed", slog.Any("error", err))
-		}
-	}()
-	return s, nil
+}
+
+func serve(server *http.Server, l *bounded, log *slog.Logger) {
+	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+		log.Error("the socket is closed", slog.Any("error", err))
+	}
 }
 
 // close ends the socket and removes it.
@@ -232,9 +252,15 @@ func (s *socket) await(ctx context.Context, after uint64, most time.Duration) {
 type bounded struct {
 	net.Listener
 	free chan struct{}
+	each int
+	user func(net.Conn) uint32
 
 	mu sync.Mutex
 	of map[uint32]int // open connections by user
+}
+
+func newBounded(l net.Listener, all, each int, user func(net.Conn) uint32) *bounded {
+	return &bounded{Listener: l, free: make(chan struct{}, all), each: each, user: user, of: map[uint32]int{}}
 }
 
 func (b *bounded) Accept() (net.Conn, error) {
@@ -245,10 +271,7 @@ func (b *bounded) Accept() (net.Conn, error) {
 			<-b.free
 			return nil, err
 		}
-		uid, err := peerUID(conn)
-		if err != nil {
-			uid = nobody
-		}
+		uid := b.user(conn)
 		if b.take(uid) {
 			return &counted{Conn: conn, uid: uid, done: sync.OnceFunc(func() { b.release(uid) })}, nil
 		}
@@ -260,7 +283,7 @@ func (b *bounded) Accept() (net.Conn, error) {
 func (b *bounded) take(uid uint32) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.of[uid] >= maxOfUser {
+	if b.of[uid] >= b.each {
 		return false
 	}
 	b.of[uid]++

@@ -1,14 +1,21 @@
 package agent
 
 import (
+	"encoding/binary"
 	"errors"
+	"math"
 	"net"
+	"net/netip"
+	"os"
 
 	"golang.org/x/sys/unix"
 )
 
 // peerUID is the user of the process that connected (SO_PEERCRED, unix(7)).
 func peerUID(conn net.Conn) (uint32, error) {
+	if c, ok := conn.(*net.TCPConn); ok {
+		return loopbackUID(c)
+	}
 	c, ok := conn.(*net.UnixConn)
 	if !ok {
 		return 0, errors.New("no Unix socket")
@@ -28,4 +35,63 @@ func peerUID(conn net.Conn) (uint32, error) {
 		return 0, failed
 	}
 	return cred.Uid, nil
+}
+
+// socketID, diagRequest and diagAnswer are inet_diag_sockid, inet_diag_req_v2 and inet_diag_msg of sock_diag(7).
+type socketID struct {
+	Ports     [2][2]byte // the socket's own, then its peer's; big-endian
+	Addresses [2][16]byte
+	Interface uint32
+	Cookie    uint64
+}
+
+type diagRequest struct {
+	unix.NlMsghdr
+	Family, Protocol, _, _ uint8
+	States                 uint32
+	ID                     socketID
+}
+
+type diagAnswer struct {
+	unix.NlMsghdr
+	_, State, _, _      uint8
+	ID                  socketID
+	_, _, _, UID, Inode uint32
+}
+
+// loopbackUID asks the kernel who owns the other end of a TCP connection within this machine.
+func loopbackUID(conn *net.TCPConn) (uint32, error) {
+	req := diagRequest{Family: unix.AF_INET6, Protocol: unix.IPPROTO_TCP, ID: socketID{Cookie: math.MaxUint64}} // no cookie
+	req.NlMsghdr = unix.NlMsghdr{Len: uint32(binary.Size(req)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST}
+	for i, addr := range []net.Addr{conn.RemoteAddr(), conn.LocalAddr()} {
+		end, err := netip.ParseAddrPort(addr.String())
+		if err != nil {
+			return 0, err
+		}
+		if end.Addr().Is4() {
+			req.Family = unix.AF_INET
+		}
+		binary.BigEndian.PutUint16(req.ID.Ports[i][:], end.Port())
+		copy(req.ID.Addresses[i][:], end.Addr().AsSlice())
+	}
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
+	if err != nil {
+		return 0, err
+	}
+	kernel := os.NewFile(uintptr(fd), "sock_diag")
+	defer kernel.Close()
+	if err := binary.Write(kernel, binary.NativeEndian, req); err != nil {
+		return 0, err
+	}
+	var got diagAnswer
+	buffer := make([]byte, 1024)
+	n, err := kernel.Read(buffer)
+	if err == nil {
+		_, err = binary.Decode(buffer[:n], binary.NativeEndian, &got)
+	}
+	// The kernel names user 0 for a socket that is closed, and a listener on the same port for one that is gone.
+	if err == nil && (got.Type != unix.SOCK_DIAG_BY_FAMILY || got.Inode == 0 || got.ID.Ports != req.ID.Ports) {
+		err = errors.New("no process of this machine has the other end of the connection")
+	}
+	return got.UID, err
 }

@@ -147,12 +147,23 @@ func (f *File) object(path string, doc []byte) error {
 				raw = inner
 			}
 		}
-		var text string
-		if json.Unmarshal(raw, &text) == nil { // a string, or null
-			return f.add(path, field, []byte(text), string(raw) == "null")
-		}
-		return f.add(path, field, marshal(raw), true)
+		return f.addJSON(path, field, raw)
 	})
+}
+
+func (f *File) addJSON(path, field string, raw json.RawMessage) error {
+	var text string
+	if json.Unmarshal(raw, &text) == nil { // a string, or null
+		return f.add(path, field, []byte(text), string(raw) == "null")
+	}
+	return f.add(path, field, marshal(raw), true)
+}
+
+// Literal reads a JSON object in which "$base64" and "$json" have no special meaning.
+func Literal(doc []byte) (Secret, error) {
+	f := &File{Secrets: map[string]Secret{}}
+	err := members(doc, func(field string, raw json.RawMessage) error { return f.addJSON("", field, raw) })
+	return f.Secrets[""], err
 }
 
 // members calls visit for each member of an object, in order. A map would hide that a name occurs twice.

@@ -1,0 +1,184 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/vaultapi/wire"
+)
+
+// vaultAPI answers the reads of Vault's HTTP API. It keeps no value: each read is an injection, so it is on record, and a
+// revocation holds from the next read on. It reads no body, so the credentials of a client's login go nowhere.
+type vaultAPI struct {
+	*VaultConfig
+	secrets   hizov1.SecretServiceClient
+	execution string
+}
+
+// localToken is the answer to every login. It gives no right: admit has decided already.
+const localToken = "hizo-agent"
+
+func (v *vaultAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if err := v.admit(r); err != nil {
+		w.Header().Set("Connection", "close")
+		wire.WriteError(w, err)
+		return
+	}
+	req, err := wire.Parse(r)
+	switch {
+	case err != nil:
+		wire.WriteError(w, err)
+	case req.IsStatus():
+		wire.WriteStatus(w, req, wire.Status{Initialised: true, ClusterName: "hizo-agent", ClusterID: "hizo-agent"})
+	default:
+		if a, err := v.answer(r, req); err != nil {
+			wire.WriteError(w, vaultError(err))
+		} else {
+			wire.Write(w, a)
+		}
+	}
+}
+
+func (v *vaultAPI) answer(r *http.Request, req wire.Request) (*wire.Answer, error) {
+	now, post := time.Now(), req.Verb == http.MethodPost
+	token := wire.Token{Text: localToken, Principal: "workload/agent", Path: "auth/token/create", Issued: now.Unix(), Expires: now.Add(time.Hour).Unix()}
+	segments := strings.Split(req.Path, "/")
+	// A vault may have the name auth, and a write to it must not pass for a login.
+	vault, kind, path, notKV := req.KV()
+	if post && notKV != nil && segments[0] == "auth" && (slices.Contains(segments, "login") || req.Path == token.Path) {
+		return token.Auth(now), nil
+	}
+	if given := wire.TokenOf(r); given != "" {
+		token.Text = given
+	}
+	mount, asksMount := req.Mount()
+	switch {
+	case req.Path == "auth/token/lookup-self":
+		return token.Lookup(now), nil
+	case post && req.Path == "auth/token/renew-self":
+		return token.Auth(now), nil
+	case post && req.Path == "auth/token/revoke-self":
+		return nil, nil
+	case req.Verb != http.MethodGet && req.Verb != wire.MethodList:
+		return nil, wire.Denied("hizo agent only reads: send changes to the cluster")
+	case asksMount:
+		if _, err := name.Vault(mount); err != nil {
+			return nil, wire.Denied(err.Error())
+		}
+		return &wire.Answer{Data: wire.Mount(mount)}, nil // the read that follows is decided
+	case notKV != nil:
+		return nil, notKV
+	}
+	secret := name.Resource{Vault: vault, Path: path}
+	switch req.Verb + " " + kind {
+	case "GET config":
+		return &wire.Answer{Data: wire.Config()}, nil
+	case "GET data":
+		return v.read(r.Context(), req, secret)
+	case "GET metadata":
+		versions, err := v.versions(r.Context(), secret)
+		if err != nil {
+			return nil, err
+		}
+		return wire.Metadata(versions), nil
+	case "LIST metadata":
+		return v.list(r.Context(), vault, path)
+	}
+	return nil, wire.WrongVerb()
+}
+
+func (v *vaultAPI) read(ctx context.Context, req wire.Request, secret name.Resource) (*wire.Answer, error) {
+	number, err := req.Version()
+	if err != nil {
+		return nil, err
+	}
+	got, err := inject.FetchWhole(ctx, v.secrets, v.execution, secret, number)
+	if client.IsReason(err, hizov1.ReasonDeleted) || client.IsReason(err, hizov1.ReasonDestroyed) {
+		versions, _ := v.versions(ctx, secret) // without them, the answer is a plain 404
+		for _, version := range slices.Backward(versions) {
+			if (number == 0 || version.Number == number) && (version.Deleted != 0 || version.Destroyed) {
+				return wire.Gone(version), nil
+			}
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	a, err := wire.Secret(wire.Version{Number: got.GetVersion(), Created: got.GetCreatedUnix()}, got.GetFields(), got.GetJsonFields())
+	if err == nil {
+		a.LeaseDuration = int64(v.Refresh.or(time.Minute) / time.Second)
+	}
+	return a, err
+}
+
+func (v *vaultAPI) describe(ctx context.Context, vault, path string) (*hizov1.InjectResponse_Whole, error) {
+	got, err := v.secrets.Inject(ctx, &hizov1.InjectRequest{Whole: &hizov1.InjectRequest_Whole{Vault: vault, Path: path, Describe: true}})
+	return got.GetWhole(), err
+}
+
+// versions returns the versions up to the current one. Later ones belong to a rotation that is not done.
+func (v *vaultAPI) versions(ctx context.Context, secret name.Resource) (list []wire.Version, err error) {
+	got, err := v.describe(ctx, secret.Vault, secret.Path)
+	for _, item := range got.GetVersions().GetItems() {
+		if item.GetVersion() <= got.GetVersions().GetCurrent() {
+			list = append(list, wire.Version{
+				Number: item.GetVersion(), Created: item.GetCreatedUnix(), Deleted: item.GetDeletedUnix(), Destroyed: item.GetStage() == "destroyed",
+			})
+		}
+	}
+	if err == nil && list == nil {
+		err = wire.NotFound()
+	}
+	return list, err
+}
+
+// list names the pipeline's secrets in a vault. If it has none there, the identity needs the right to list.
+func (v *vaultAPI) list(ctx context.Context, vault, folder string) (*wire.Answer, error) {
+	granted, err := v.describe(ctx, vault, "")
+	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {
+		return nil, err
+	}
+	paths := granted.GetPaths()
+	for after, more := "", len(paths) == 0; more; {
+		page, err := v.secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Prefix: folder, After: after})
+		if err != nil {
+			return nil, err
+		}
+		for _, item := range page.GetItems() {
+			paths, after = append(paths, item.GetPath()), item.GetPath()
+		}
+		more = page.GetMore()
+	}
+	return wire.Keys(folder, paths)
+}
+
+// vaultError gives an error of the cluster its HTTP status. Only reads get here, so clients may repeat them.
+func vaultError(err error) error {
+	e, ok := errors.AsType[*client.Error](err)
+	if !ok {
+		return err
+	}
+	switch e.Code {
+	case codes.NotFound:
+		return wire.NotFound()
+	case codes.PermissionDenied:
+		return wire.Denied(e.Message)
+	case codes.Unauthenticated:
+		return wire.Denied("the login of hizo agent has ended: " + e.Message)
+	case codes.InvalidArgument:
+		return wire.Invalid("%s", e.Message)
+	case codes.ResourceExhausted:
+		return wire.Errorf(http.StatusTooManyRequests, "%s", e.Message)
+	}
+	return wire.Errorf(http.StatusServiceUnavailable, "%s", e.Message)
+}

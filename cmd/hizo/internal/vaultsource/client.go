@@ -1,0 +1,116 @@
+// Package vaultsource reads the secrets of a running Vault or OpenBao, and names what can't be copied. It changes nothing
+// there. Errors never repeat an answer's body, which may hold a value.
+package vaultsource
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+// maxAnswer bounds one answer, in bytes. Vault accepts requests of half this size.
+const maxAnswer = 64 << 20
+
+// Answers that concern one path. Any other error ends the import.
+var (
+	errDenied  = errors.New("the token may not read it")
+	errMissing = errors.New("it does not exist, or its current version is deleted")
+)
+
+// Client asks one server. The official client would add a dozen modules to hizo, for GET alone.
+type Client struct {
+	http             http.Client
+	address          url.URL
+	token, namespace string
+}
+
+// FromEnvironment takes ADDR, TOKEN, NAMESPACE, CACERT, CLIENT_CERT, CLIENT_KEY and TLS_SERVER_NAME from the variables
+// that begin with BAO_ or else with VAULT_. Without a token there, it reads ~/.vault-token.
+func FromEnvironment() (*Client, error) {
+	env := func(key string) string { return cmp.Or(os.Getenv("BAO_"+key), os.Getenv("VAULT_"+key)) }
+	address, err := url.Parse(strings.TrimSuffix(env("ADDR"), "/"))
+	if err != nil || address.Host == "" {
+		return nil, errors.New("set VAULT_ADDR or BAO_ADDR to the address of the server, such as https://vault.example:8200")
+	}
+	c := &Client{address: *address, token: env("TOKEN"), namespace: env("NAMESPACE")}
+	if home, err := os.UserHomeDir(); err == nil && c.token == "" {
+		text, _ := os.ReadFile(filepath.Join(home, ".vault-token")) // reported below
+		c.token = strings.TrimSpace(string(text))
+	}
+	if c.token == "" {
+		return nil, errors.New("there is no token for Vault: run `vault login`, or set VAULT_TOKEN or BAO_TOKEN")
+	}
+	conf := &tls.Config{ServerName: env("TLS_SERVER_NAME")}
+	if path := env("CACERT"); path != "" {
+		pem, err := os.ReadFile(path)
+		if conf.RootCAs = x509.NewCertPool(); err != nil || !conf.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("the CA of Vault, %s: %w", path, cmp.Or(err, errors.New("it has no certificate in PEM")))
+		}
+	}
+	if path := env("CLIENT_CERT"); path != "" {
+		pair, err := tls.LoadX509KeyPair(path, env("CLIENT_KEY"))
+		if err != nil {
+			return nil, fmt.Errorf("the client certificate for Vault: %w", err)
+		}
+		conf.Certificates = []tls.Certificate{pair}
+	}
+	c.http = http.Client{
+		Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: conf, Proxy: http.ProxyFromEnvironment},
+		CheckRedirect: func(*http.Request, []*http.Request) error {
+			return errors.New("the token is not sent after a redirect: set VAULT_ADDR to the active node")
+		},
+	}
+	return c, nil
+}
+
+// get decodes the member "data" of an answer.
+func (c *Client) get(ctx context.Context, path, query string, data any) error {
+	u := c.address
+	u.Path, u.RawQuery = u.Path+"/v1/"+path, query
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
+	if err != nil {
+		return err
+	}
+	req.Header = http.Header{"X-Vault-Token": {c.token}, "X-Vault-Namespace": {c.namespace}, "X-Vault-Request": {"true"}}
+	resp, err := c.http.Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	defer clear(body)
+	switch {
+	case err != nil:
+		return fmt.Errorf("%q: %w", path, err)
+	case resp.StatusCode == http.StatusForbidden:
+		return errDenied
+	case resp.StatusCode == http.StatusNotFound:
+		return errMissing
+	case resp.StatusCode != http.StatusOK:
+		return fmt.Errorf("%q: Vault answers with status %d: check `vault status`, and repeat the import", path, resp.StatusCode)
+	case json.Unmarshal(body, &struct{ Data any }{data}) != nil:
+		return fmt.Errorf("%q: the answer has an unexpected form: check VAULT_ADDR", path)
+	}
+	return nil
+}
+
+// list returns the names in a folder. Those of folders end in a slash.
+func (c *Client) list(ctx context.Context, path string) ([]string, error) {
+	var data struct{ Keys []string }
+	err := c.get(ctx, path, "list=true", &data)
+	if errors.Is(err, errMissing) {
+		err = nil
+	}
+	return data.Keys, err
+}

@@ -1,0 +1,220 @@
+package vaultsource
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
+)
+
+// Secret is the current version of a secret.
+type Secret struct {
+	secretfile.Secret
+	Path    string    // MOUNT/PATH
+	Created time.Time // zero in version 1 of the KV engine
+}
+
+// Omission is something that is not copied, with the reason or the next step.
+type Omission struct{ What, Why string }
+
+// Content is what Read has found.
+type Content struct {
+	Secrets []Secret
+	Omitted []Omission
+}
+
+type mount struct {
+	Type    string
+	Options struct{ Version string }
+	path    string // with a slash at its end
+}
+
+// at returns the API's path for a secret. Version 2 has "data" or "metadata" in between.
+func (m mount) at(kind, path string) string {
+	if m.Options.Version == "2" {
+		return m.path + kind + "/" + path
+	}
+	return m.path + path
+}
+
+type reading struct {
+	*Client
+	Content
+}
+
+// Read returns the secrets at and below MOUNT[/PATH]. With "" it reads all mounts that the token sees, and also names the
+// other engines, the policies and the ways to log in.
+func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
+	r := &reading{Client: c}
+	mounts, err := c.mounts(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, path := range slices.Sorted(maps.Keys(mounts.Secret)) {
+		m := mounts.Secret[path]
+		m.path = path
+		folder, inside := strings.CutPrefix(below+"/", path)
+		if !inside {
+			folder = ""
+		}
+		switch {
+		case !inside && below != "" && !strings.HasPrefix(path, below+"/"):
+		case m.Type == "kv" || m.Type == "generic":
+			err = r.tree(ctx, m, folder)
+		case m.Type == "database":
+			r.omit("engine "+path, "set its roles up as leases or rotations")
+		case !slices.Contains([]string{"system", "identity", "cubbyhole", "agent_registry"}, strings.TrimPrefix(m.Type, "ns_")):
+			r.omit("engine "+path, "Hizo has no counterpart of "+m.Type)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	if below == "" {
+		if err := r.access(ctx, mounts.Auth); err != nil {
+			return nil, err
+		}
+	}
+	if len(r.Secrets)+len(r.Omitted) == 0 {
+		return nil, fmt.Errorf("the token sees nothing in Vault at %q: name MOUNT or MOUNT/PATH as for `vault kv get`", below)
+	}
+	// Vault answers an expired token as it answers a missing right. That must not pass for a finished import.
+	_, err = c.mounts(ctx)
+	return &r.Content, err
+}
+
+// mounts needs no right, only a valid token.
+func (c *Client) mounts(ctx context.Context) (all struct{ Secret, Auth map[string]mount }, err error) {
+	if err = c.get(ctx, "sys/internal/ui/mounts", "", &all); errors.Is(err, errDenied) || errors.Is(err, errMissing) {
+		err = errors.New("the server does not accept the token: check VAULT_ADDR and VAULT_NAMESPACE, and run `vault login`")
+	}
+	return all, err
+}
+
+func (r *reading) omit(what, why string) { r.Omitted = append(r.Omitted, Omission{what, why}) }
+
+// tolerate turns an error about one path into an omission.
+func (r *reading) tolerate(what string, err error) error {
+	if errors.Is(err, errDenied) || errors.Is(err, errMissing) {
+		r.omit(what, err.Error())
+		return nil
+	}
+	return err
+}
+
+// tree reads a folder, and the secret of the same name if there is one.
+func (r *reading) tree(ctx context.Context, m mount, folder string) error {
+	if path := strings.TrimSuffix(folder, "/"); path != "" {
+		if err := r.secret(ctx, m, path); !errors.Is(err, errMissing) && r.tolerate(m.path+path, err) != nil {
+			return err
+		}
+	}
+	return r.folder(ctx, m, folder)
+}
+
+func (r *reading) folder(ctx context.Context, m mount, folder string) error {
+	if strings.Count(folder, "/") > 2*name.MaxSegments {
+		r.omit(m.path+folder, "its path has too many segments")
+		return nil
+	}
+	keys, err := r.list(ctx, m.at("metadata", folder))
+	if err != nil {
+		return r.tolerate(m.path+folder, err)
+	}
+	for _, key := range keys {
+		read := r.secret
+		if strings.HasSuffix(key, "/") {
+			read = r.folder
+		}
+		if err := r.tolerate(m.path+folder+key, read(ctx, m, folder+key)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *reading) secret(ctx context.Context, m mount, path string) error {
+	var v struct {
+		Data     json.RawMessage
+		Metadata struct {
+			Created  time.Time         `json:"created_time"`
+			Deletion string            `json:"deletion_time"`
+			Custom   map[string]string `json:"custom_metadata"`
+		}
+	}
+	var into any = &v.Data
+	if m.Options.Version == "2" {
+		into = &v
+	}
+	if err := r.get(ctx, m.at("data", path), "", into); err != nil {
+		return err
+	}
+	defer clear(v.Data)
+	path = m.path + path
+	content, err := secretfile.Literal(v.Data)
+	if err != nil {
+		r.omit(path, err.Error())
+		return nil
+	}
+	r.Secrets = append(r.Secrets, Secret{content, path, v.Metadata.Created})
+	if len(v.Metadata.Custom) > 0 {
+		r.omit("custom metadata of "+path, "only the fields are copied")
+	}
+	if v.Metadata.Deletion != "" {
+		r.omit("deletion time of "+path, "Hizo deletes no version by itself")
+	}
+	return nil
+}
+
+// logins has the folder of each method's members, and what replaces one of them.
+var logins = map[string]struct{ folder, next string }{
+	"approle": {"role", "hizo workload create"}, "userpass": {"users", "hizo user create"}, "cert": {"certs", "hizo cert issue"},
+	"jwt": {"role", "hizo binding put"}, "kubernetes": {"role", "hizo binding put"},
+}
+
+// access names policies, roles and users. None is copied: Vault's "read" may mean reveal or inject, and a person has to choose.
+func (r *reading) access(ctx context.Context, methods map[string]mount) error {
+	policies, err := r.list(ctx, "sys/policies/acl")
+	if err := r.tolerate("list of policies", err); err != nil {
+		return err
+	}
+	for _, policy := range policies {
+		if !slices.Contains([]string{"root", "default", "default-ceiling"}, policy) {
+			r.omit("policy "+policy, "use `hizo pipeline env set` for jobs, `hizo role grant` for people")
+		}
+	}
+	for _, path := range slices.Sorted(maps.Keys(methods)) {
+		kind := strings.TrimPrefix(methods[path].Type, "ns_")
+		login, known := logins[kind]
+		if !known {
+			if kind != "token" {
+				r.omit("auth/"+path, "Hizo has no counterpart of "+kind)
+			}
+			continue
+		}
+		folder := "auth/" + path + login.folder + "/"
+		members, err := r.list(ctx, folder)
+		if err := r.tolerate(folder, err); err != nil {
+			return err
+		}
+		for _, member := range members {
+			var role struct {
+				Policies []string `json:"token_policies"`
+			}
+			if err = r.get(ctx, folder+member, "", &role); err == nil {
+				r.omit(folder+member, fmt.Sprintf("use `%s`; its policies: %s", login.next, cmp.Or(strings.Join(role.Policies, ", "), "none")))
+			} else if r.tolerate(folder+member, err) != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# Installs pinned clients into build/clients, and runs their tests. See README.md.
+#
+#   tools/clients/run.sh [hvac] [go] [node] [consul_template] [vault] [migration]
+set -euo pipefail
+cd "$(dirname "$0")"
+[ $# -gt 0 ] || set -- hvac go node consul_template vault migration
+root=$(cd ../.. && pwd)
+out=$root/build/clients
+mkdir -p "$out/bin"
+export PATH=$root/bin:$out/bin:$out/vault/bin:$PATH PYTHONPATH=$out/python NODE_PATH=$out/node_modules
+
+../install-deps.sh --require python3 python3-pip openssl
+if ! cmp -s requirements.txt "$out/python/requirements.txt"; then
+  rm -rf "$out/python"
+  python3 -m pip install --quiet --disable-pip-version-check --no-deps --no-compile --target "$out/python" -r requirements.txt
+  cp requirements.txt "$out/python/"
+fi
+tests=()
+for client in "$@"; do
+  case $client in
+    hvac) ;;
+    go) for of in vault openbao; do "${GO:-go}" -C go build -o "$out/bin/$of-client" main.go "$of.go"; done ;;
+    node)
+      ../install-deps.sh --require npm
+      cp package.json package-lock.json "$out/"
+      (cd "$out" && npm ci --silent --ignore-scripts --no-audit) ;;
+    consul_template) GOBIN=$out/bin "${GO:-go}" install github.com/hashicorp/consul-template@v0.41.1 ;;
+    vault | migration)
+      [[ $(vault version 2>/dev/null) == "Vault v2.0.1"* ]] || micromamba create --quiet -y -p "$out/vault" -c conda-forge vault=2.0.1 ;;
+    *) echo "there is no test of $client: see tools/clients/README.md" >&2 && exit 2 ;;
+  esac
+  tests+=("test_$client")
+done
+exec python3 -m unittest -v "${tests[@]}"

@@ -1,0 +1,197 @@
+import base64
+import json
+import os
+import socket
+import sys
+import time
+import unittest
+
+import hvac
+import requests
+from hvac.exceptions import Forbidden, InvalidPath, InvalidRequest, VaultError
+
+from cluster import AGENT, CA, DIR, HERE, NODES, PASSWORD, TOKEN, agent, fail_over, follower, hizo, leader, run, store
+
+VALUE = {"text": "ü<\n", "digits": "5", "large.number": 2**62 + 1, "none": None, "empty": "", "PATH": {"a": [True, 1.5]}}
+
+
+def read(kv, path, version=None, vault="secret"):
+    return kv.read_secret_version(path, version, vault, raise_on_deleted_version=False)["data"]
+
+
+def setUpModule():
+    hizo("vault create secret")  # hvac's default mount
+
+
+class AtServer(unittest.TestCase):
+    def setUp(self):
+        self.client = hvac.Client(follower(), verify=CA)
+        self.engineer = hvac.Client(self.client.url, token=TOKEN, verify=CA)
+        self.kv = self.engineer.secrets.kv.v2
+
+    def test_sys(self):
+        system = self.client.sys
+        self.assertTrue(system.is_initialized())
+        self.assertFalse(system.is_sealed())
+        self.assertRegex(system.read_seal_status()["version"], r"^\d+\.\d+\.\d+")
+        self.assertIn(system.read_leader_status()["leader_address"], NODES)
+        self.assertFalse(system.read_health_status(method="GET", standby_ok=True)["sealed"])
+        self.assertEqual(hvac.Client(NODES[leader()], verify=CA).sys.read_health_status().status_code, 200)
+        self.assertEqual(self.engineer.sys.list_mounted_secrets_engines()["data"]["ml/"]["options"], {"version": "2"})
+
+    def test_userpass_and_token(self):
+        auth = self.client.auth
+        self.assertRaises(InvalidRequest, auth.userpass.login, "nobody", "wrong")
+        self.assertIn("SecurityEngineer", auth.userpass.login("alice", PASSWORD)["auth"]["policies"])
+        self.assertTrue(self.client.is_authenticated())
+        self.assertGreater(auth.token.lookup_self()["data"]["ttl"], 0)
+        self.assertEqual(auth.token.renew_self("1h")["auth"]["client_token"], self.client.token)
+        auth.token.revoke_self()
+        self.assertFalse(self.client.is_authenticated())
+
+    def test_approle_gets_no_value(self):
+        secret_id = hizo("workload secret-id train --uses 2")
+        for _ in range(2):
+            self.assertEqual(self.client.auth.approle.login("train", secret_id)["auth"]["policies"], ["workload"])
+        self.assertRaises(InvalidRequest, self.client.auth.approle.login, "train", secret_id)
+        self.assertRaisesRegex(Forbidden, "hizo agent", read, self.client.secrets.kv.v2, "db/main", vault="ml")
+
+    def test_jwt_and_kubernetes(self):
+        def encode(data):
+            return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+        run("openssl", "genrsa", "-out", "issuer.key", "2048")
+        modulus = bytes.fromhex(run("openssl", "rsa", "-in", "issuer.key", "-noout", "-modulus").split("=")[1])
+        (DIR / "jwks").write_text(json.dumps({"keys": [{"kty": "RSA", "kid": "k", "e": "AQAB", "n": encode(modulus)}]}))
+        hizo("issuer put ci --url https://ci.example --keys jwks --audience hizo")
+        hizo("binding put ci --issuer ci --workload train --match sub=job")
+        claims = {"iss": "https://ci.example", "aud": "hizo", "sub": "job", "iat": int(time.time()), "exp": int(time.time()) + 600}
+        text = ".".join(encode(json.dumps(part).encode()) for part in [{"alg": "RS256", "kid": "k"}, claims])
+        signature = bytes.fromhex(run("openssl", "dgst", "-sha256", "-sign", "issuer.key", "-hex", stdin=text).split()[-1])
+        for login in self.client.auth.jwt.jwt_login, self.client.auth.kubernetes.login:
+            self.assertRaises(InvalidRequest, login, "train", f"{text}.{encode(signature[::-1])}")
+            self.assertEqual(login("train", f"{text}.{encode(signature)}")["auth"]["policies"], ["workload"])
+
+    def test_write_read_patch(self):
+        for _ in range(2):  # the repeated write finds its own version
+            self.assertEqual(self.kv.create_or_update_secret("a", VALUE, cas=0)["data"]["version"], 1)
+        self.assertRaisesRegex(InvalidRequest, "check-and-set", self.kv.create_or_update_secret, "a", {"x": "y"}, cas=0)
+        self.kv.patch("a", {"text": "new"})
+        self.assertEqual(self.kv.read_secret("a")["data"]["data"], VALUE | {"text": "new"})
+        self.assertEqual(read(self.kv, "a", 1)["data"], VALUE)
+        self.assertRaises(InvalidPath, read, self.kv, "a", 3)
+        self.kv.create_or_update_secret("a", {})
+        self.assertEqual(read(self.kv, "a")["data"], {})
+
+    def test_delete_undelete_destroy(self):
+        for n in 1, 2, 3:
+            self.kv.create_or_update_secret("b", {"n": n})
+        self.kv.delete_latest_version_of_secret("b")
+        self.assertTrue(read(self.kv, "b")["metadata"]["deletion_time"])
+        self.kv.delete_secret_versions("b", [1])
+        self.kv.destroy_secret_versions("b", [2])
+        self.kv.undelete_secret_versions("b", [2, 3])
+        versions = self.kv.read_secret_metadata("b")["data"]["versions"]
+        self.assertTrue(versions["1"]["deletion_time"] and versions["2"]["destroyed"])
+        self.assertEqual(read(self.kv, "b")["data"], {"n": 3})
+        self.kv.delete_metadata_and_all_versions("b")
+        self.assertRaises(InvalidPath, self.kv.read_secret_metadata, "b")
+        self.assertEqual(self.kv.create_or_update_secret("b", {"n": 4}, cas=0)["data"]["version"], 1)
+
+    def test_list(self):
+        for path in "c/x", "c/x/y":
+            self.kv.create_or_update_secret(path, {"n": 1})
+        self.assertEqual(self.kv.list_secrets("c")["data"]["keys"], ["x", "x/"])
+        self.assertIn("c/", self.kv.list_secrets("")["data"]["keys"])
+        self.assertRaises(InvalidPath, self.kv.list_secrets, "nothing")
+
+    def test_configuration(self):
+        self.assertEqual(self.kv.configure(max_versions=1).status_code, 204)
+        self.assertFalse(self.kv.read_configuration()["data"]["cas_required"])
+
+    def test_clients_port_of_a_follower(self):
+        kv = hvac.Client(NODES[leader() - 1], token=TOKEN, verify=CA).secrets.kv.v2
+        kv.create_or_update_secret("d", VALUE)
+        self.assertEqual(read(kv, "d")["data"], VALUE)
+
+    def test_what_is_not_supported_is_refused(self):
+        self.assertRaisesRegex(VaultError, "unsupported", self.kv.update_metadata, "d", custom_metadata={"owner": "ml"})
+        self.assertRaises(InvalidRequest, self.engineer.read, "ml/data/db/main", wrap_ttl="1m")
+        self.assertRaises(InvalidRequest, self.engineer.sys.wrap, {"a": "b"})
+
+
+class AtAgent(unittest.TestCase):
+    URL = AGENT + "/v1/ml/data/db/main"
+    HEADER = {"X-Vault-Request": "true"}
+
+    def setUp(self):
+        self.client = hvac.Client(AGENT)
+        self.kv = self.client.secrets.kv.v2
+
+    def test_login_is_local(self):
+        self.client.auth.approle.login("any", "any")
+        self.assertTrue(self.client.is_authenticated())
+        self.assertGreater(self.client.auth.token.renew_self()["auth"]["lease_duration"], 0)
+        self.assertFalse(hvac.Client(follower(), token=self.client.token, verify=CA).is_authenticated())
+        self.client.auth.token.revoke_self()
+        self.assertEqual(read(self.kv, "db/main", vault="ml")["data"]["port"], 5432)
+
+    def test_only_what_is_granted(self):
+        self.client.token = TOKEN  # a token adds no right here
+        store("ml/db/other", {"a": "b"})
+        self.assertEqual(read(self.kv, "db/main", vault="ml")["data"], {"password": "s3cret", "port": 5432})
+        self.assertEqual(self.kv.list_secrets("db", "ml")["data"]["keys"], ["main"])
+        for path in "db/other", "missing":
+            self.assertRaises(Forbidden, read, self.kv, path, vault="ml")
+            self.assertRaises(Forbidden, self.kv.read_secret_metadata, path, "ml")
+        self.assertRaisesRegex(Forbidden, "only reads", self.kv.create_or_update_secret, "login", {"a": "b"}, mount_point="auth")
+
+    def test_versions_record_and_revocation(self):
+        store("secret/job", {"text": "old"})
+        store("secret/job", VALUE)
+        hizo("pipeline env set ml/train hizo://secret/job#*")
+        self.assertEqual(read(self.kv, "job")["data"], VALUE)
+        self.assertEqual(read(self.kv, "job", 2)["data"], VALUE)
+        self.assertRaises(Forbidden, read, self.kv, "job", 1)
+        self.assertEqual(self.kv.read_secret_metadata("job")["data"]["current_version"], 2)
+        self.assertEqual(hizo("audit search --resource secret/job --action inject --decision allowed").count("workload/train"), 2)
+        hizo("secret delete secret/job")
+        self.assertTrue(read(self.kv, "job")["metadata"]["deletion_time"])
+        hizo("pipeline env unset ml/train hizo://secret/job#*")
+        self.assertRaises(Forbidden, read, self.kv, "job")
+
+    def test_policies_count(self):
+        store("open/a", VALUE)
+        hizo("pipeline env set ml/train TEXT=hizo://open/a#text")
+        rule = '(principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"open");'
+        (DIR / "policy").write_text("permit " + rule)
+        hizo("policy put open @policy")
+        self.assertEqual(read(self.kv, "a", vault="open")["data"], VALUE)
+        self.assertRaises(InvalidPath, read, self.kv, "missing", vault="open")
+        (DIR / "policy").write_text("forbid " + rule)
+        hizo("policy put open @policy")
+        self.assertRaises(Forbidden, read, self.kv, "a", vault="open")
+
+    def test_browsers_are_refused(self):
+        self.assertEqual(requests.get(self.URL, headers=self.HEADER).status_code, 200)
+        for header in {"X-Vault-Request": None}, {"Host": "localhost.example"}, {"Origin": "null"}, {"Sec-Fetch-Site": "none"}, {"X-Forwarded-For": "192.0.2.1"}:
+            self.assertEqual(requests.get(self.URL, headers=self.HEADER | header).status_code, 403, header)
+
+    @unittest.skipUnless(os.getuid() == 0, "needs root")
+    def test_other_users_are_refused(self):
+        def ask(uid, url):
+            os.seteuid(uid)
+            with socket.socket() as s:
+                os.seteuid(0)
+                s.connect(("127.0.0.1", int(url.rsplit(":")[-1])))
+                s.sendall(b"GET /v1/ml/data/db/main HTTP/1.0\r\nHost: localhost\r\nX-Vault-Request: true\r\n\r\n")
+                return int(s.recv(4096).split()[1])
+
+        other = agent(users=["65534"])
+        self.assertEqual([ask(0, AGENT), ask(65534, AGENT), ask(0, other), ask(65534, other)], [200, 403, 403, 200])
+
+
+class FailOver(unittest.TestCase):
+    def test_leader_is_killed(self):
+        worker = [sys.executable, HERE / "worker.py"]
+        fail_over("hvac", worker, [*worker, "job", "hvac"])

@@ -1,0 +1,34 @@
+import json
+import sys
+import unittest
+
+from cluster import CA, DIR, HERE, TOKEN, fail_over, follower, run
+
+
+class Vault(unittest.TestCase):
+    def test_commands(self):
+        server = follower()
+        for command, shows in [
+            ("status", "Sealed"), ("token lookup", "SecurityEngineer"), ("token renew", "token_accessor"), ("secrets list", "ml/"),
+            ("kv put ml/commands/a x=first", "created_time"), ("kv patch ml/commands/a x=second", "created_time"),
+            ("kv get ml/commands/a", "second"), ("kv list ml/", "commands/"), ("kv delete -versions=1 ml/commands/a", "Success"),
+            ("kv undelete -versions=1 ml/commands/a", "Success"), ("kv rollback -version=1 ml/commands/a", "created_time"),
+            ("kv get -mount=ml commands/a", "first"), ("kv destroy -versions=2 ml/commands/a", "Success"),
+            ("kv metadata get ml/commands/a", "true"), ("kv metadata delete ml/commands/a", "Success"),
+        ]:
+            with self.subTest(command):
+                self.assertIn(shows, run("vault", *command.split(), VAULT_ADDR=server, VAULT_CACERT=CA, VAULT_TOKEN=TOKEN))
+
+    def test_command_line(self):
+        worker = ["bash", HERE / "worker.sh"]
+        fail_over("cli", worker, [*worker, "job", "cli"])
+
+    def test_agent_with_a_template(self):
+        (DIR / "any").write_text("any")
+        login = {"role_id_file_path": "any", "secret_id_file_path": "any", "remove_secret_id_file_after_reading": False}
+        template = '{{with secret "ml/data/agent"}}{{.Data.data.n}}{{end}}\n'
+        (DIR / "agent.json").write_text(json.dumps({
+            "auto_auth": {"method": [{"type": "approle", "config": login}]},
+            "template": [{"contents": template, "destination": "agent.txt", "command": "cat agent.txt"}],
+        }))
+        fail_over("agent", [sys.executable, HERE / "worker.py"], ["vault", "agent", "-config=agent.json"])
