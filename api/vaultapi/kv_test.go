@@ -176,8 +176,8 @@ func testRights(t *testing.T, c *apitest.Cluster, alice caller) {
 }
 
 func testBadInput(t *testing.T, c *apitest.Cluster, alice caller) {
-	c.Vault("bad")
-	const put = "PUT bad/data/a "
+	c.Vault("wrong")
+	const put = "PUT wrong/data/a "
 	for status, lines := range map[int][]string{
 		400: {
 			put, put + "null", put + "hunter2", put + `["hunter2"]`, put + `{"data":"hunter2"}`, put + `{"DATA":{"k":"hunter2"}}`,
@@ -186,15 +186,15 @@ func testBadInput(t *testing.T, c *apitest.Cluster, alice caller) {
 			put + "{\"data\":{\"k\":\"hunter2\xff\"}}", put + `{"data":{"a b":"hunter2"}}`, put + `{"data":{},"options":"hunter2"}`,
 			put + `{"data":{},"options":{"cas":"hunter2"}}`, put + `{"data":{},"options":{"cas":4294967296}}`,
 			put + `{"data":{"k":` + strings.Repeat("[", 100) + strings.Repeat("]", 100) + `}}`,
-			`PUT bad/data/x/../a {"data":{}}`, `PUT bad/data/%2e%2e/a {"data":{}}`, `PUT bad/data/a%252Fb {"data":{}}`,
-			`PUT bad/data//a {"data":{}}`, `PUT bad/data/a/ {"data":{}}`, `PUT bad/data/a%00 {"data":{}}`, `PUT BAD/data/a {"data":{}}`,
-			"GET bad/data/a?version=-1", "GET bad/data/a?version=1&version=2", "LIST bad/metadata//",
-			`PUT bad/delete/a {"versions":[]}`, `PUT bad/destroy/a {"versions":["hunter2"]}`,
+			`PUT wrong/data/x/../a {"data":{}}`, `PUT wrong/data/%2e%2e/a {"data":{}}`, `PUT wrong/data/a%252Fb {"data":{}}`,
+			`PUT wrong/data//a {"data":{}}`, `PUT wrong/data/a/ {"data":{}}`, `PUT wrong/data/a%00 {"data":{}}`, `PUT WRONG/data/a {"data":{}}`,
+			"GET wrong/data/a?version=-1", "GET wrong/data/a?version=1&version=2", "LIST wrong/metadata//",
+			`PUT wrong/delete/a {"versions":[]}`, `PUT wrong/destroy/a {"versions":["hunter2"]}`,
 			`PUT auth/userpass/login/alice {"password":["hunter2"]}`, `PUT auth/userpass/login/%ff {"password":"hunter2"}`,
 			`PUT auth/jwt/login {"jwt":"hunter2"}`, `PUT auth/token/renew-self {"increment":"hunter2"}`,
 		},
-		404: {"GET bad/a", "GET sys/raw/a", "PUT auth/aws/login {}"},
-		405: {"TRACE bad/data/a", "GET bad/destroy/a", "PUT sys/mounts/x {}", "PUT sys/policies/acl/x {}", "PUT auth/token/create {}"},
+		404: {"GET wrong/a", "GET sys/raw/a", "PUT auth/aws/login {}"},
+		405: {"TRACE wrong/data/a", "GET wrong/destroy/a", "PUT sys/mounts/x {}", "PUT sys/policies/acl/x {}", "PUT auth/token/create {}"},
 		413: {put + `{"data":{"k":"` + strings.Repeat("x", 513<<10) + `"}}`, put + strings.Repeat(" ", 10<<20)},
 	} {
 		for _, line := range lines {
@@ -203,5 +203,5 @@ func testBadInput(t *testing.T, c *apitest.Cluster, alice caller) {
 			}
 		}
 	}
-	alice.want("LIST bad/metadata", 404, none)
+	alice.want("LIST wrong/metadata", 404, none)
 }
