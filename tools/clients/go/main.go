@@ -60,7 +60,7 @@ func person(c *client, path string) {
 	equal(must(kv.GetVersion(ctx, other, 3)).Data, value)
 	must(0, kv.Destroy(ctx, other, []int{1}))
 	equal(must(kv.GetVersionsAsList(ctx, other))[0].Destroyed, true)
-	equal(must(c.Logical().List("ml/metadata/"+path)).Data["keys"], []string{"other"})
+	equal(must(c.Logical().List("ml/metadata/" + path)).Data["keys"], []string{"other"})
 	must(0, kv.DeleteMetadata(ctx, other))
 	_, err := kv.Get(ctx, other)
 	equal(errors.Is(err, errNotFound), true)
