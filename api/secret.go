@@ -115,7 +115,7 @@ func (s *secretService) store(ctx context.Context, t gate.Subject, req writeRequ
 			}
 			r.Turn = &place.turn
 			put := &fsm.SecretPut{Vault: vault.Name, Path: req.GetPath(), Version: place.version, CAS: cas, Data: data}
-			if cas >= 0 && req.GetRetryKey() != "" && r.Store.Level() >= 4 {
+			if cas >= 0 && req.GetRetryKey() != "" && r.Store.Level() >= 5 {
 				return (*fsm.SecretPutOnce)(put), nil
 			}
 			return put, nil

@@ -76,7 +76,7 @@ func bodySince(body Body) uint32 {
 		return LongLoginLevel
 	}
 	if put, ok := body.(*SecretIDPut); ok && put.SecretID.Uses != 0 {
-		return 4
+		return 5
 	}
 	if g, ok := body.(grown); ok && g.firstForm() == nil {
 		return 2

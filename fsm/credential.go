@@ -70,7 +70,7 @@ type Certificate struct {
 
 func (o *Certificate) changed() uint64 { return o.Changed }
 
-// SecretIDPut stores a secret id of a workload. Several uses need feature level 4.
+// SecretIDPut stores a secret id of a workload. Several uses need feature level 5.
 type SecretIDPut struct{ SecretID SecretID }
 
 // firstForm implements grown.

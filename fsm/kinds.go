@@ -40,8 +40,8 @@ var kinds = []Kind{
 	{Number: 12, Body: &SecretDelete{}},
 	{Number: 13, Body: &SecretRestore{}},
 	{Number: 14, Body: &SecretDestroy{}},
-	{Number: 15, Body: &SecretPurge{}, Since: 4},
-	{Number: 16, Body: &SecretPutOnce{}, Routine: true, Since: 4},
+	{Number: 15, Body: &SecretPurge{}, Since: 5},
+	{Number: 16, Body: &SecretPutOnce{}, Routine: true, Since: 5},
 	{Number: 20, Body: &VaultCreate{}},
 	{Number: 21, Body: &KeyAdd{}},
 

@@ -50,7 +50,7 @@ func TestPutOnceIsRecognisedForAWhile(t *testing.T) {
 func TestRetriedLoginTakesOneUse(t *testing.T) {
 	w := longWorld(t, 4)
 	id := w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: fsmtest.HashOf("two"), Workload: "train", Expires: w.Now() + hour, Uses: 2}})
-	if id.Since() != 4 {
+	if id.Since() != 5 {
 		t.Errorf("several uses need level %d", id.Since())
 	}
 	w.ok(id)

@@ -1000,7 +1000,7 @@ type PutRequest struct {
 	// cluster only remembers this for Reveal. It needs feature level 4.
 	JsonFields []string `protobuf:"bytes,6,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`
 	AllowEmpty bool     `protobuf:"varint,7,opt,name=allow_empty,json=allowEmpty,proto3" json:"allow_empty,omitempty"` // the version may have no fields
-	// For writers that can't keep a request id over their retries; only with cas, and from feature level 4. If this caller stored
+	// For writers that can't keep a request id over their retries; only with cas, and from feature level 5. If this caller stored
 	// version cas + 1 in the last five minutes by an equal request, retry_key included, that version is the answer.
 	RetryKey      string `protobuf:"bytes,8,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3051,7 +3051,7 @@ type CreateSecretIDRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
 	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0: 1 h
-	Uses          uint32                 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`                               // how many logins it gives; 0: one. More than one needs feature level 4
+	Uses          uint32                 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`                               // how many logins it gives; 0: one. More than one needs feature level 5
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

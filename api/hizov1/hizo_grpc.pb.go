@@ -627,7 +627,7 @@ type SecretServiceClient interface {
 	Undelete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
 	Destroy(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
 	// Purge destroys all versions and forgets the path, so the next Put stores version 1. It needs the right to destroy and feature
-	// level 4. It fails with CONFLICT while a rotation, a lease role or a running consumer uses the secret.
+	// level 5. It fails with CONFLICT while a rotation, a lease role or a running consumer uses the secret.
 	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error)
 }
 
@@ -770,7 +770,7 @@ type SecretServiceServer interface {
 	Undelete(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
 	Destroy(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
 	// Purge destroys all versions and forgets the path, so the next Put stores version 1. It needs the right to destroy and feature
-	// level 4. It fails with CONFLICT while a rotation, a lease role or a running consumer uses the secret.
+	// level 5. It fails with CONFLICT while a rotation, a lease role or a running consumer uses the secret.
 	Purge(context.Context, *PurgeRequest) (*PurgeResponse, error)
 	mustEmbedUnimplementedSecretServiceServer()
 }

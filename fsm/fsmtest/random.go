@@ -178,12 +178,12 @@ func (r *Random) make() fsm.Command {
 		if r.rng.IntN(4) == 0 {
 			body.CAS = int64(head.Current) - int64(r.rng.IntN(2))
 		}
-		if body.CAS >= 0 && r.Index%2 == 0 && r.store.Level() >= 4 {
+		if body.CAS >= 0 && r.Index%2 == 0 && r.store.Level() >= 5 {
 			return r.Command(who, "put", vault+"/"+path, (*fsm.SecretPutOnce)(&body))
 		}
 		return r.Command(who, "put", vault+"/"+path, &body)
 	case 7, 8:
-		if r.Index%8 == 0 && r.store.Level() >= 4 {
+		if r.Index%8 == 0 && r.store.Level() >= 5 {
 			return r.Command(who, "destroy", vault+"/"+path, &fsm.SecretPurge{Vault: vault, Path: path})
 		}
 		b := fsm.SecretDelete{Vault: vault, Path: path, Versions: r.versions(vault, path)}
@@ -225,7 +225,7 @@ func (r *Random) make() fsm.Command {
 		return r.Command(who, "revoke", "", &body)
 	case 23:
 		var uses uint32
-		if r.Index%4 == 0 && r.store.Level() >= 4 {
+		if r.Index%4 == 0 && r.store.Level() >= 5 {
 			uses = 2
 		}
 		return r.Command(who, "secretid", "", &fsm.SecretIDPut{SecretID: fsm.SecretID{
