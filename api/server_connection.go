@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"io"
 	"net"
 	"time"
 
@@ -29,7 +30,7 @@ func (l clientListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &clientConn{Conn: conn}
+	c := &clientConn{Conn: conn, out: conn}
 	c.open, c.end = context.WithCancel(context.Background())
 	timer := time.AfterFunc(l.s.limits.Stay, func() {
 		if !l.s.regulars.Has(limit.AddrOf(c.RemoteAddr())) {
@@ -42,10 +43,14 @@ func (l clientListener) Accept() (net.Conn, error) {
 
 type clientConn struct {
 	net.Conn
-	open context.Context // ends with Close
-	end  context.CancelFunc
-	http bool // net/http serves it; set during the handshake
+	open  context.Context // ends with Close
+	end   context.CancelFunc
+	http  bool      // net/http serves it; set during the handshake
+	http2 bool      // and speaks HTTP/2 on it
+	out   io.Writer // Conn, or a batchWriter in front of it
 }
+
+func (c *clientConn) Write(b []byte) (int, error) { return c.out.Write(b) }
 
 func (c *clientConn) Close() error {
 	c.end()
