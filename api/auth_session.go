@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
@@ -61,7 +62,12 @@ func (s *authService) Renew(ctx context.Context, req *hizov1.RenewRequest) (*hiz
 
 // WhoAmI tells the caller who it is for the cluster.
 func (s *authService) WhoAmI(ctx context.Context, _ *hizov1.WhoAmIRequest) (*hizov1.WhoAmIResponse, error) {
-	answer, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.WhoAmI)}})
+	answer, err := s.gate.Do(ctx, &gate.Call{Prepare: func(r *gate.Round) error {
+		r.Subjects = []gate.Subject{gate.OnSystem(policy.WhoAmI)}
+		// Clients of Vault ask before each read, and whoever may reveal can add records at that rate anyway.
+		r.Entitled = slices.Contains(r.Caller.Roles, policy.SecurityEngineer)
+		return nil
+	}})
 	if err != nil {
 		return nil, err
 	}

@@ -104,6 +104,8 @@ var shortLists = map[string]string{
 	"a few for each node":                  "MembersResponse.members StatusResponse.warnings",
 	"one for each action":                  "SearchResponse.known_actions",
 	"at most 8 versions of 512 fields":     "RevealResponse.json_fields FieldsResponse.versions FieldsResponse.fields FieldsResponse.Field.groups",
+	"at most 64 keys":                      "SecretMetadata.custom",
+	"seven actions for 16 resources":       "RightsResponse.items RightsResponse.Item.actions",
 	"one version of 512 fields":            "InjectResponse.Whole.sealed InjectResponse.Whole.json_fields",
 	"abridged, see fillPolicies":           "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing ExplainResponse.only",
 }

@@ -189,6 +189,9 @@ func (s *secretService) Reveal(ctx context.Context, req *hizov1.RevealRequest) (
 	out := &hizov1.RevealResponse{
 		Version: data[0].Ref.Version, CreatedUnix: data[0].Created / 1000, AuditSequence: answer.Audit,
 	}
+	if req.GetWithMetadata() {
+		out.Metadata = customOf(answer.Store, ref.Vault, ref.Path)
+	}
 	if f := req.GetField(); f != "" {
 		b, ok := value[f]
 		if !ok {
@@ -253,17 +256,20 @@ func (s *secretService) Versions(ctx context.Context, req *hizov1.VersionsReques
 		return nil, err
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(answer *gate.Answer) (*hizov1.VersionsResponse, error) {
-		return versionsOf(answer.Store, req.GetVault(), req.GetPath())
+		return versionsOf(answer.Store, req.GetVault(), req.GetPath(), req.GetWithMetadata())
 	})
 }
 
-func versionsOf(store *fsm.Store, vault, path string) (*hizov1.VersionsResponse, error) {
+func versionsOf(store *fsm.Store, vault, path string, withMetadata bool) (*hizov1.VersionsResponse, error) {
 	head, _ := store.Secret(vault, path)
 	versions := store.Versions(vault, path)
-	if len(versions) == 0 {
+	out := &hizov1.VersionsResponse{Current: head.Current}
+	if withMetadata {
+		out.Metadata = customOf(store, vault, path)
+	}
+	if len(versions) == 0 && out.Metadata == nil {
 		return nil, apierror.New(hizov1.ReasonNotFound)
 	}
-	out := &hizov1.VersionsResponse{Current: head.Current}
 	for _, v := range versions {
 		item := &hizov1.VersionsResponse_Item{
 			Version: v.Number, Stage: stageText[v.Stage], CreatedUnix: v.Created / 1000, By: v.By,

@@ -123,6 +123,7 @@ func sealWhole(a *gate.Answer, req *hizov1.InjectRequest, refs []name.Reference)
 	}
 	defer envelope.WipeValue(value)
 	whole := &hizov1.InjectResponse_Whole{Version: d.Ref.Version, CreatedUnix: d.Created / 1000, Sealed: map[string][]byte{}}
+	whole.Metadata = customOf(a.Store, d.Ref.Vault, d.Ref.Path)
 	out := &hizov1.InjectResponse{ClusterId: inject.ClusterText(a.Cluster.ID), Principal: a.Caller.Name, Whole: whole}
 	for _, field := range slices.Sorted(maps.Keys(value)) {
 		if !slices.ContainsFunc(refs, func(r name.Reference) bool { return r.Field == field || r.Field == name.AllFields }) {
@@ -141,12 +142,12 @@ func sealWhole(a *gate.Answer, req *hizov1.InjectRequest, refs []name.Reference)
 	return out, nil
 }
 
-// grantedVersions tells what a watch of the secret would have told, and needs the same right.
+// grantedVersions tells what a watch of the secret would have told, and its metadata. It needs the same right.
 func (s *secretService) grantedVersions(ctx context.Context, t gate.Subject, w *hizov1.InjectRequest_Whole) (*hizov1.InjectResponse, error) {
 	t.Action, t.Fallback, t.Detail = policy.Watch, policy.Inject, "list of versions"
 	call := &gate.Call{Prepare: func(r *gate.Round) error { return r.SetSubjects([]gate.Subject{t}) }}
 	return gate.Read(ctx, s.gate, call, func(a *gate.Answer) (*hizov1.InjectResponse, error) {
-		versions, err := versionsOf(a.Store, w.GetVault(), w.GetPath())
+		versions, err := versionsOf(a.Store, w.GetVault(), w.GetPath(), true)
 		if err != nil {
 			return nil, err
 		}

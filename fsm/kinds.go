@@ -42,6 +42,7 @@ var kinds = []Kind{
 	{Number: 14, Body: &SecretDestroy{}},
 	{Number: 15, Body: &SecretPurge{}, Since: 5},
 	{Number: 16, Body: &SecretPutOnce{}, Routine: true, Since: 5},
+	{Number: 17, Body: &MetadataPut{}, Since: 5},
 	{Number: 20, Body: &VaultCreate{}},
 	{Number: 21, Body: &KeyAdd{}},
 

@@ -68,6 +68,7 @@ var stored = map[string]storedKind{
 	"keyrotation": {object: &KeyRenewal{}, readable: true},  // NAME
 	"operators":   {object: &OperatorSet{}, readable: true}, // next, current
 	"secret":      {object: &Secret{}, readable: true},      // VAULT / PATH
+	"metadata":    {object: &Metadata{}, cold: true},        // VAULT / PATH
 	"version":     {object: &storedVersion{}, cold: true},   // VAULT / PATH NUL VERSION
 	"data":        {object: &EncryptedValue{}, cold: true},  // VAULT / PATH NUL VERSION
 

@@ -114,7 +114,7 @@ type SecretPutOnce SecretPut
 // PutOnceMemory is how long a SecretPutOnce is recognised.
 const PutOnceMemory = 5 * time.Minute
 
-// SecretPurge removes a path with all its versions, so their numbers begin at 1 again. The answer is CodeConflict while a
+// SecretPurge removes a path with its metadata and versions, so their numbers begin at 1 again. The answer is CodeConflict while a
 // rotation, a lease role or a live consumer relies on these numbers.
 type SecretPurge struct{ Vault, Path string }
 

@@ -194,8 +194,13 @@ func (b *SecretDestroy) apply(t *tx) outcome {
 func (b *SecretPurge) apply(t *tx) outcome {
 	name := ObjSecret(b.Vault, b.Path)
 	head := find[Secret](t, name)
+	metadata := objMetadata(b.Vault, b.Path)
 	if head == nil {
-		return refuse(CodeNotFound)
+		if t.lookup(metadata) == nil {
+			return refuse(CodeNotFound)
+		}
+		t.del(metadata)
+		return done()
 	}
 	if t.lookup(ObjRotation(b.Vault, b.Path)) != nil || t.makesLeases(b.Vault, b.Path) {
 		return refuse(CodeConflict)
@@ -213,6 +218,7 @@ func (b *SecretPurge) apply(t *tx) outcome {
 		t.emit(Event{Kind: EventDestroyed, Vault: b.Vault, Path: b.Path, Version: number})
 	}
 	t.del(objRecipients(b.Vault, b.Path))
+	t.del(metadata)
 	t.del(name)
 	return done()
 }

@@ -72,6 +72,15 @@ type passedConn struct {
 }
 
 func (c *passedConn) RemoteAddr() net.Addr { return c.client }
+func (c *passedConn) LocalAddr() net.Addr  { return passedAddr{} }
+
+// PassedOn is the network of the local address of a connection from Mux.Clients.
+const PassedOn = "passed on"
+
+type passedAddr struct{}
+
+func (passedAddr) Network() string { return PassedOn }
+func (passedAddr) String() string  { return PassedOn }
 
 // clientAddrSize is the size of an address on the wire: 16 bytes of an IPv6 address, in which an IPv4 address is mapped (RFC
 // 4291, section 2.5.5.2), and 2 bytes of the port.

@@ -1379,6 +1379,7 @@ type RevealRequest struct {
 	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0: current
 	Field         string                 `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"`      // empty: all fields
 	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`    // encrypted in the audit record
+	WithMetadata  bool                   `protobuf:"varint,6,opt,name=with_metadata,json=withMetadata,proto3" json:"with_metadata,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1448,6 +1449,13 @@ func (x *RevealRequest) GetReason() string {
 	return ""
 }
 
+func (x *RevealRequest) GetWithMetadata() bool {
+	if x != nil {
+		return x.WithMetadata
+	}
+	return false
+}
+
 type RevealResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
@@ -1456,6 +1464,7 @@ type RevealResponse struct {
 	Text          map[string]string      `protobuf:"bytes,15,rep,name=text,proto3" json:"text,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // only in JSON: the fields that are UTF-8 once more, as text
 	AuditSequence uint64                 `protobuf:"varint,4,opt,name=audit_sequence,json=auditSequence,proto3" json:"audit_sequence,omitempty"`
 	JsonFields    []string               `protobuf:"bytes,5,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"` // as in PutRequest; only if all fields were asked for
+	Metadata      *SecretMetadata        `protobuf:"bytes,6,opt,name=metadata,proto3" json:"metadata,omitempty"`                       // if it was asked for, and there is any
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1528,6 +1537,13 @@ func (x *RevealResponse) GetAuditSequence() uint64 {
 func (x *RevealResponse) GetJsonFields() []string {
 	if x != nil {
 		return x.JsonFields
+	}
+	return nil
+}
+
+func (x *RevealResponse) GetMetadata() *SecretMetadata {
+	if x != nil {
+		return x.Metadata
 	}
 	return nil
 }
@@ -1882,6 +1898,7 @@ type VersionsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	WithMetadata  bool                   `protobuf:"varint,3,opt,name=with_metadata,json=withMetadata,proto3" json:"with_metadata,omitempty"` // a path that has only metadata is then found too
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1930,10 +1947,18 @@ func (x *VersionsRequest) GetPath() string {
 	return ""
 }
 
+func (x *VersionsRequest) GetWithMetadata() bool {
+	if x != nil {
+		return x.WithMetadata
+	}
+	return false
+}
+
 type VersionsResponse struct {
 	state         protoimpl.MessageState   `protogen:"open.v1"`
 	Items         []*VersionsResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
 	Current       uint32                   `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"` // also if that version is destroyed; 0: none
+	Metadata      *SecretMetadata          `protobuf:"bytes,3,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1980,6 +2005,13 @@ func (x *VersionsResponse) GetCurrent() uint32 {
 		return x.Current
 	}
 	return 0
+}
+
+func (x *VersionsResponse) GetMetadata() *SecretMetadata {
+	if x != nil {
+		return x.Metadata
+	}
+	return nil
 }
 
 type ChangeVersionsRequest struct {
@@ -2138,6 +2170,195 @@ func (*PurgeResponse) Descriptor() ([]byte, []int) {
 	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
 }
 
+// SecretMetadata is stored in the clear, like the name of its secret.
+type SecretMetadata struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Custom        map[string]string      `protobuf:"bytes,1,rep,name=custom,proto3" json:"custom,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // at most 64 keys of 128 bytes, with values of 512 bytes
+	CreatedUnix   int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	UpdatedUnix   int64                  `protobuf:"varint,3,opt,name=updated_unix,json=updatedUnix,proto3" json:"updated_unix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SecretMetadata) Reset() {
+	*x = SecretMetadata{}
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SecretMetadata) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SecretMetadata) ProtoMessage() {}
+
+func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SecretMetadata.ProtoReflect.Descriptor instead.
+func (*SecretMetadata) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *SecretMetadata) GetCustom() map[string]string {
+	if x != nil {
+		return x.Custom
+	}
+	return nil
+}
+
+func (x *SecretMetadata) GetCreatedUnix() int64 {
+	if x != nil {
+		return x.CreatedUnix
+	}
+	return 0
+}
+
+func (x *SecretMetadata) GetUpdatedUnix() int64 {
+	if x != nil {
+		return x.UpdatedUnix
+	}
+	return 0
+}
+
+type PutMetadataRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Custom        map[string]string      `protobuf:"bytes,3,rep,name=custom,proto3" json:"custom,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // entries to set; not for secret values
+	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`
+	Replace       bool                   `protobuf:"varint,5,opt,name=replace,proto3" json:"replace,omitempty"`                      // drop all other entries
+	MustExist     bool                   `protobuf:"varint,6,opt,name=must_exist,json=mustExist,proto3" json:"must_exist,omitempty"` // NOT_FOUND if the path has neither versions nor metadata
+	Reason        string                 `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`                         // encrypted in the audit record
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutMetadataRequest) Reset() {
+	*x = PutMetadataRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutMetadataRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutMetadataRequest) ProtoMessage() {}
+
+func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutMetadataRequest.ProtoReflect.Descriptor instead.
+func (*PutMetadataRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *PutMetadataRequest) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+func (x *PutMetadataRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *PutMetadataRequest) GetCustom() map[string]string {
+	if x != nil {
+		return x.Custom
+	}
+	return nil
+}
+
+func (x *PutMetadataRequest) GetUnset() []string {
+	if x != nil {
+		return x.Unset
+	}
+	return nil
+}
+
+func (x *PutMetadataRequest) GetReplace() bool {
+	if x != nil {
+		return x.Replace
+	}
+	return false
+}
+
+func (x *PutMetadataRequest) GetMustExist() bool {
+	if x != nil {
+		return x.MustExist
+	}
+	return false
+}
+
+func (x *PutMetadataRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type PutMetadataResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutMetadataResponse) Reset() {
+	*x = PutMetadataResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutMetadataResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutMetadataResponse) ProtoMessage() {}
+
+func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutMetadataResponse.ProtoReflect.Descriptor instead.
+func (*PutMetadataResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
+}
+
 type ChangeVersionsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Versions      []uint32               `protobuf:"varint,1,rep,packed,name=versions,proto3" json:"versions,omitempty"`
@@ -2147,7 +2368,7 @@ type ChangeVersionsResponse struct {
 
 func (x *ChangeVersionsResponse) Reset() {
 	*x = ChangeVersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2159,7 +2380,7 @@ func (x *ChangeVersionsResponse) String() string {
 func (*ChangeVersionsResponse) ProtoMessage() {}
 
 func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2172,7 +2393,7 @@ func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ChangeVersionsResponse) GetVersions() []uint32 {
@@ -2192,7 +2413,7 @@ type ListGrantsRequest struct {
 
 func (x *ListGrantsRequest) Reset() {
 	*x = ListGrantsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2204,7 +2425,7 @@ func (x *ListGrantsRequest) String() string {
 func (*ListGrantsRequest) ProtoMessage() {}
 
 func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2217,7 +2438,7 @@ func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListGrantsRequest) GetUser() string {
@@ -2248,7 +2469,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2260,7 +2481,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2273,7 +2494,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Grant) GetName() string {
@@ -2322,7 +2543,7 @@ type ListGrantsResponse struct {
 
 func (x *ListGrantsResponse) Reset() {
 	*x = ListGrantsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2334,7 +2555,7 @@ func (x *ListGrantsResponse) String() string {
 func (*ListGrantsResponse) ProtoMessage() {}
 
 func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2347,7 +2568,7 @@ func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListGrantsResponse) GetGrants() []*Grant {
@@ -2381,7 +2602,7 @@ type EndGrantRequest struct {
 
 func (x *EndGrantRequest) Reset() {
 	*x = EndGrantRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2393,7 +2614,7 @@ func (x *EndGrantRequest) String() string {
 func (*EndGrantRequest) ProtoMessage() {}
 
 func (x *EndGrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2406,7 +2627,7 @@ func (x *EndGrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndGrantRequest.ProtoReflect.Descriptor instead.
 func (*EndGrantRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *EndGrantRequest) GetUser() string {
@@ -2431,7 +2652,7 @@ type EndGrantResponse struct {
 
 func (x *EndGrantResponse) Reset() {
 	*x = EndGrantResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2443,7 +2664,7 @@ func (x *EndGrantResponse) String() string {
 func (*EndGrantResponse) ProtoMessage() {}
 
 func (x *EndGrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2456,7 +2677,7 @@ func (x *EndGrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndGrantResponse.ProtoReflect.Descriptor instead.
 func (*EndGrantResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
 }
 
 type CreateUserRequest struct {
@@ -2470,7 +2691,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2482,7 +2703,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2495,7 +2716,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -2532,7 +2753,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2544,7 +2765,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2557,7 +2778,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SetPasswordRequest) GetName() string {
@@ -2607,7 +2828,7 @@ type Identity struct {
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2840,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2853,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Identity) GetPrincipal() string {
@@ -2672,7 +2893,7 @@ type ListIdentitiesRequest struct {
 
 func (x *ListIdentitiesRequest) Reset() {
 	*x = ListIdentitiesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2684,7 +2905,7 @@ func (x *ListIdentitiesRequest) String() string {
 func (*ListIdentitiesRequest) ProtoMessage() {}
 
 func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2697,7 +2918,7 @@ func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesRequest.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListIdentitiesRequest) GetAfter() string {
@@ -2717,7 +2938,7 @@ type ListIdentitiesResponse struct {
 
 func (x *ListIdentitiesResponse) Reset() {
 	*x = ListIdentitiesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2729,7 +2950,7 @@ func (x *ListIdentitiesResponse) String() string {
 func (*ListIdentitiesResponse) ProtoMessage() {}
 
 func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2742,7 +2963,7 @@ func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesResponse.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListIdentitiesResponse) GetIdentities() []*Identity {
@@ -2769,7 +2990,7 @@ type DisableRequest struct {
 
 func (x *DisableRequest) Reset() {
 	*x = DisableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2781,7 +3002,7 @@ func (x *DisableRequest) String() string {
 func (*DisableRequest) ProtoMessage() {}
 
 func (x *DisableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2794,7 +3015,7 @@ func (x *DisableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableRequest.ProtoReflect.Descriptor instead.
 func (*DisableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DisableRequest) GetName() string {
@@ -2821,7 +3042,7 @@ type RoleRequest struct {
 
 func (x *RoleRequest) Reset() {
 	*x = RoleRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2833,7 +3054,7 @@ func (x *RoleRequest) String() string {
 func (*RoleRequest) ProtoMessage() {}
 
 func (x *RoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2846,7 +3067,7 @@ func (x *RoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleRequest.ProtoReflect.Descriptor instead.
 func (*RoleRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RoleRequest) GetRole() string {
@@ -2872,7 +3093,7 @@ type RoleResponse struct {
 
 func (x *RoleResponse) Reset() {
 	*x = RoleResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2884,7 +3105,7 @@ func (x *RoleResponse) String() string {
 func (*RoleResponse) ProtoMessage() {}
 
 func (x *RoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2897,7 +3118,7 @@ func (x *RoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleResponse.ProtoReflect.Descriptor instead.
 func (*RoleResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RoleResponse) GetRoles() []string {
@@ -2916,7 +3137,7 @@ type ListRolesRequest struct {
 
 func (x *ListRolesRequest) Reset() {
 	*x = ListRolesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2928,7 +3149,7 @@ func (x *ListRolesRequest) String() string {
 func (*ListRolesRequest) ProtoMessage() {}
 
 func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2941,7 +3162,7 @@ func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesRequest.ProtoReflect.Descriptor instead.
 func (*ListRolesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListRolesRequest) GetAfter() string {
@@ -2961,7 +3182,7 @@ type ListRolesResponse struct {
 
 func (x *ListRolesResponse) Reset() {
 	*x = ListRolesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2973,7 +3194,7 @@ func (x *ListRolesResponse) String() string {
 func (*ListRolesResponse) ProtoMessage() {}
 
 func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2986,7 +3207,7 @@ func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListRolesResponse) GetBindings() []*ListRolesResponse_Binding {
@@ -3012,7 +3233,7 @@ type CreateWorkloadRequest struct {
 
 func (x *CreateWorkloadRequest) Reset() {
 	*x = CreateWorkloadRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3024,7 +3245,7 @@ func (x *CreateWorkloadRequest) String() string {
 func (*CreateWorkloadRequest) ProtoMessage() {}
 
 func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3037,7 +3258,7 @@ func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWorkloadRequest.ProtoReflect.Descriptor instead.
 func (*CreateWorkloadRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CreateWorkloadRequest) GetName() string {
@@ -3058,7 +3279,7 @@ type CreateSecretIDRequest struct {
 
 func (x *CreateSecretIDRequest) Reset() {
 	*x = CreateSecretIDRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3070,7 +3291,7 @@ func (x *CreateSecretIDRequest) String() string {
 func (*CreateSecretIDRequest) ProtoMessage() {}
 
 func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3083,7 +3304,7 @@ func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDRequest.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CreateSecretIDRequest) GetWorkload() string {
@@ -3117,7 +3338,7 @@ type CreateSecretIDResponse struct {
 
 func (x *CreateSecretIDResponse) Reset() {
 	*x = CreateSecretIDResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3129,7 +3350,7 @@ func (x *CreateSecretIDResponse) String() string {
 func (*CreateSecretIDResponse) ProtoMessage() {}
 
 func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3142,7 +3363,7 @@ func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDResponse.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CreateSecretIDResponse) GetSecretId() string {
@@ -3170,7 +3391,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3182,7 +3403,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3195,7 +3416,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *IssueCertificateRequest) GetPrincipal() string {
@@ -3229,7 +3450,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3241,7 +3462,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3254,7 +3475,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *IssueCertificateResponse) GetChainPem() []byte {
@@ -3280,7 +3501,7 @@ type RevokeTokensRequest struct {
 
 func (x *RevokeTokensRequest) Reset() {
 	*x = RevokeTokensRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3292,7 +3513,7 @@ func (x *RevokeTokensRequest) String() string {
 func (*RevokeTokensRequest) ProtoMessage() {}
 
 func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3305,7 +3526,7 @@ func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RevokeTokensRequest) GetPrincipal() string {
@@ -3323,7 +3544,7 @@ type RevokeTokensResponse struct {
 
 func (x *RevokeTokensResponse) Reset() {
 	*x = RevokeTokensResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3335,7 +3556,7 @@ func (x *RevokeTokensResponse) String() string {
 func (*RevokeTokensResponse) ProtoMessage() {}
 
 func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3348,7 +3569,7 @@ func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
 }
 
 type PutPolicyRequest struct {
@@ -3361,7 +3582,7 @@ type PutPolicyRequest struct {
 
 func (x *PutPolicyRequest) Reset() {
 	*x = PutPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3373,7 +3594,7 @@ func (x *PutPolicyRequest) String() string {
 func (*PutPolicyRequest) ProtoMessage() {}
 
 func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3386,7 +3607,7 @@ func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicyRequest.ProtoReflect.Descriptor instead.
 func (*PutPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PutPolicyRequest) GetName() string {
@@ -3416,7 +3637,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3428,7 +3649,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3441,7 +3662,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Policy) GetName() string {
@@ -3488,7 +3709,7 @@ type ListPoliciesRequest struct {
 
 func (x *ListPoliciesRequest) Reset() {
 	*x = ListPoliciesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3500,7 +3721,7 @@ func (x *ListPoliciesRequest) String() string {
 func (*ListPoliciesRequest) ProtoMessage() {}
 
 func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3513,7 +3734,7 @@ func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*ListPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListPoliciesRequest) GetAfter() string {
@@ -3533,7 +3754,7 @@ type ListPoliciesResponse struct {
 
 func (x *ListPoliciesResponse) Reset() {
 	*x = ListPoliciesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3545,7 +3766,7 @@ func (x *ListPoliciesResponse) String() string {
 func (*ListPoliciesResponse) ProtoMessage() {}
 
 func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3558,7 +3779,7 @@ func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*ListPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListPoliciesResponse) GetPolicies() []*Policy {
@@ -3584,7 +3805,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3596,7 +3817,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3609,7 +3830,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetPolicyRequest) GetName() string {
@@ -3628,7 +3849,7 @@ type DeletePolicyRequest struct {
 
 func (x *DeletePolicyRequest) Reset() {
 	*x = DeletePolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3640,7 +3861,7 @@ func (x *DeletePolicyRequest) String() string {
 func (*DeletePolicyRequest) ProtoMessage() {}
 
 func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3653,7 +3874,7 @@ func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyRequest.ProtoReflect.Descriptor instead.
 func (*DeletePolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DeletePolicyRequest) GetName() string {
@@ -3671,7 +3892,7 @@ type DeletePolicyResponse struct {
 
 func (x *DeletePolicyResponse) Reset() {
 	*x = DeletePolicyResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3683,7 +3904,7 @@ func (x *DeletePolicyResponse) String() string {
 func (*DeletePolicyResponse) ProtoMessage() {}
 
 func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3696,7 +3917,7 @@ func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyResponse.ProtoReflect.Descriptor instead.
 func (*DeletePolicyResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
 }
 
 type ExplainRequest struct {
@@ -3711,7 +3932,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3723,7 +3944,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3736,7 +3957,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ExplainRequest) GetPrincipal() string {
@@ -3767,6 +3988,94 @@ func (x *ExplainRequest) GetPipeline() string {
 	return ""
 }
 
+type RightsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Resources     []string               `protobuf:"bytes,1,rep,name=resources,proto3" json:"resources,omitempty"` // at most 16 of VAULT or VAULT/PATH
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RightsRequest) Reset() {
+	*x = RightsRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RightsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RightsRequest) ProtoMessage() {}
+
+func (x *RightsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RightsRequest.ProtoReflect.Descriptor instead.
+func (*RightsRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *RightsRequest) GetResources() []string {
+	if x != nil {
+		return x.Resources
+	}
+	return nil
+}
+
+type RightsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Items         []*RightsResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"` // in the order of the request
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RightsResponse) Reset() {
+	*x = RightsResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RightsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RightsResponse) ProtoMessage() {}
+
+func (x *RightsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RightsResponse.ProtoReflect.Descriptor instead.
+func (*RightsResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *RightsResponse) GetItems() []*RightsResponse_Item {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
 type ExplainResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Allowed       bool                   `protobuf:"varint,1,opt,name=allowed,proto3" json:"allowed,omitempty"`
@@ -3780,7 +4089,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3792,7 +4101,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3805,7 +4114,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ExplainResponse) GetAllowed() bool {
@@ -3868,7 +4177,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3880,7 +4189,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3893,7 +4202,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *AuditRecord) GetSequence() uint64 {
@@ -4019,7 +4328,7 @@ type TailRequest struct {
 
 func (x *TailRequest) Reset() {
 	*x = TailRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4031,7 +4340,7 @@ func (x *TailRequest) String() string {
 func (*TailRequest) ProtoMessage() {}
 
 func (x *TailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4044,7 +4353,7 @@ func (x *TailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TailRequest.ProtoReflect.Descriptor instead.
 func (*TailRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *TailRequest) GetFrom() uint64 {
@@ -4088,7 +4397,7 @@ type SearchRequest struct {
 
 func (x *SearchRequest) Reset() {
 	*x = SearchRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4100,7 +4409,7 @@ func (x *SearchRequest) String() string {
 func (*SearchRequest) ProtoMessage() {}
 
 func (x *SearchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4113,7 +4422,7 @@ func (x *SearchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchRequest.ProtoReflect.Descriptor instead.
 func (*SearchRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SearchRequest) GetAsPipeline() string {
@@ -4205,7 +4514,7 @@ type SearchResponse struct {
 
 func (x *SearchResponse) Reset() {
 	*x = SearchResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4217,7 +4526,7 @@ func (x *SearchResponse) String() string {
 func (*SearchResponse) ProtoMessage() {}
 
 func (x *SearchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4230,7 +4539,7 @@ func (x *SearchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchResponse.ProtoReflect.Descriptor instead.
 func (*SearchResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SearchResponse) GetRecords() []*AuditRecord {
@@ -4271,7 +4580,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4283,7 +4592,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4296,7 +4605,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ExportRequest) GetFrom() uint64 {
@@ -4322,7 +4631,7 @@ type ExportChunk struct {
 
 func (x *ExportChunk) Reset() {
 	*x = ExportChunk{}
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4334,7 +4643,7 @@ func (x *ExportChunk) String() string {
 func (*ExportChunk) ProtoMessage() {}
 
 func (x *ExportChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4347,7 +4656,7 @@ func (x *ExportChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunk.ProtoReflect.Descriptor instead.
 func (*ExportChunk) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ExportChunk) GetData() []byte {
@@ -4366,7 +4675,7 @@ type ProveRequest struct {
 
 func (x *ProveRequest) Reset() {
 	*x = ProveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4378,7 +4687,7 @@ func (x *ProveRequest) String() string {
 func (*ProveRequest) ProtoMessage() {}
 
 func (x *ProveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4391,7 +4700,7 @@ func (x *ProveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveRequest.ProtoReflect.Descriptor instead.
 func (*ProveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ProveRequest) GetSequence() uint64 {
@@ -4413,7 +4722,7 @@ type ProveResponse struct {
 
 func (x *ProveResponse) Reset() {
 	*x = ProveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4425,7 +4734,7 @@ func (x *ProveResponse) String() string {
 func (*ProveResponse) ProtoMessage() {}
 
 func (x *ProveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4438,7 +4747,7 @@ func (x *ProveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveResponse.ProtoReflect.Descriptor instead.
 func (*ProveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ProveResponse) GetRecord() *AuditRecord {
@@ -4477,7 +4786,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4489,7 +4798,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4502,7 +4811,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
 }
 
 type CheckpointResponse struct {
@@ -4516,7 +4825,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4528,7 +4837,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4541,7 +4850,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *CheckpointResponse) GetCheckpoint() string {
@@ -4578,7 +4887,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4590,7 +4899,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4603,7 +4912,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *InitRequest) GetBootstrapToken() string {
@@ -4655,7 +4964,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4667,7 +4976,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4680,7 +4989,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *InitResponse) GetClusterId() string {
@@ -4733,7 +5042,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4745,7 +5054,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4758,7 +5067,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
 }
 
 type StatusResponse struct {
@@ -4789,7 +5098,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4801,7 +5110,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4814,7 +5123,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *StatusResponse) GetNodeId() string {
@@ -4965,7 +5274,7 @@ type MembersRequest struct {
 
 func (x *MembersRequest) Reset() {
 	*x = MembersRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4977,7 +5286,7 @@ func (x *MembersRequest) String() string {
 func (*MembersRequest) ProtoMessage() {}
 
 func (x *MembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4990,7 +5299,7 @@ func (x *MembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersRequest.ProtoReflect.Descriptor instead.
 func (*MembersRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
 }
 
 type MembersResponse struct {
@@ -5002,7 +5311,7 @@ type MembersResponse struct {
 
 func (x *MembersResponse) Reset() {
 	*x = MembersResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5014,7 +5323,7 @@ func (x *MembersResponse) String() string {
 func (*MembersResponse) ProtoMessage() {}
 
 func (x *MembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5027,7 +5336,7 @@ func (x *MembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersResponse.ProtoReflect.Descriptor instead.
 func (*MembersResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *MembersResponse) GetMembers() []*Member {
@@ -5060,7 +5369,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5072,7 +5381,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5085,7 +5394,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Member) GetId() string {
@@ -5202,7 +5511,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5214,7 +5523,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5227,7 +5536,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *PromoteRequest) GetNode() string {
@@ -5246,7 +5555,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5258,7 +5567,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5271,7 +5580,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DemoteRequest) GetNode() string {
@@ -5291,7 +5600,7 @@ type AttestRequest struct {
 
 func (x *AttestRequest) Reset() {
 	*x = AttestRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5303,7 +5612,7 @@ func (x *AttestRequest) String() string {
 func (*AttestRequest) ProtoMessage() {}
 
 func (x *AttestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5316,7 +5625,7 @@ func (x *AttestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestRequest.ProtoReflect.Descriptor instead.
 func (*AttestRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *AttestRequest) GetNode() string {
@@ -5349,7 +5658,7 @@ type AttestResponse struct {
 
 func (x *AttestResponse) Reset() {
 	*x = AttestResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5361,7 +5670,7 @@ func (x *AttestResponse) String() string {
 func (*AttestResponse) ProtoMessage() {}
 
 func (x *AttestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5374,7 +5683,7 @@ func (x *AttestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestResponse.ProtoReflect.Descriptor instead.
 func (*AttestResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *AttestResponse) GetKeyFingerprint() string {
@@ -5442,7 +5751,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5454,7 +5763,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5467,7 +5776,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *TransferLeaderRequest) GetNode() string {
@@ -5487,7 +5796,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5499,7 +5808,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5512,7 +5821,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *TransferLeaderResponse) GetLeaderId() string {
@@ -5538,7 +5847,7 @@ type CorrectTimeRequest struct {
 
 func (x *CorrectTimeRequest) Reset() {
 	*x = CorrectTimeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5550,7 +5859,7 @@ func (x *CorrectTimeRequest) String() string {
 func (*CorrectTimeRequest) ProtoMessage() {}
 
 func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5563,7 +5872,7 @@ func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeRequest.ProtoReflect.Descriptor instead.
 func (*CorrectTimeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CorrectTimeRequest) GetReason() string {
@@ -5583,7 +5892,7 @@ type CorrectTimeResponse struct {
 
 func (x *CorrectTimeResponse) Reset() {
 	*x = CorrectTimeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5595,7 +5904,7 @@ func (x *CorrectTimeResponse) String() string {
 func (*CorrectTimeResponse) ProtoMessage() {}
 
 func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5608,7 +5917,7 @@ func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeResponse.ProtoReflect.Descriptor instead.
 func (*CorrectTimeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *CorrectTimeResponse) GetBeforeUnixMs() int64 {
@@ -5633,7 +5942,7 @@ type GetMembershipRequest struct {
 
 func (x *GetMembershipRequest) Reset() {
 	*x = GetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5645,7 +5954,7 @@ func (x *GetMembershipRequest) String() string {
 func (*GetMembershipRequest) ProtoMessage() {}
 
 func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5658,7 +5967,7 @@ func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
 }
 
 type MembershipSettings struct {
@@ -5672,7 +5981,7 @@ type MembershipSettings struct {
 
 func (x *MembershipSettings) Reset() {
 	*x = MembershipSettings{}
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5684,7 +5993,7 @@ func (x *MembershipSettings) String() string {
 func (*MembershipSettings) ProtoMessage() {}
 
 func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5697,7 +6006,7 @@ func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipSettings.ProtoReflect.Descriptor instead.
 func (*MembershipSettings) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *MembershipSettings) GetStabiliseMs() int64 {
@@ -5731,7 +6040,7 @@ type SetMembershipRequest struct {
 
 func (x *SetMembershipRequest) Reset() {
 	*x = SetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5743,7 +6052,7 @@ func (x *SetMembershipRequest) String() string {
 func (*SetMembershipRequest) ProtoMessage() {}
 
 func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5756,7 +6065,7 @@ func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*SetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SetMembershipRequest) GetStabiliseMs() int64 {
@@ -5782,7 +6091,7 @@ type UnsealRequest struct {
 
 func (x *UnsealRequest) Reset() {
 	*x = UnsealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5794,7 +6103,7 @@ func (x *UnsealRequest) String() string {
 func (*UnsealRequest) ProtoMessage() {}
 
 func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5807,7 +6116,7 @@ func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealRequest.ProtoReflect.Descriptor instead.
 func (*UnsealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *UnsealRequest) GetShare() string {
@@ -5828,7 +6137,7 @@ type UnsealResponse struct {
 
 func (x *UnsealResponse) Reset() {
 	*x = UnsealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5840,7 +6149,7 @@ func (x *UnsealResponse) String() string {
 func (*UnsealResponse) ProtoMessage() {}
 
 func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5853,7 +6162,7 @@ func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealResponse.ProtoReflect.Descriptor instead.
 func (*UnsealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *UnsealResponse) GetSealed() bool {
@@ -5887,7 +6196,7 @@ type ApproveAccessRequest struct {
 
 func (x *ApproveAccessRequest) Reset() {
 	*x = ApproveAccessRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5899,7 +6208,7 @@ func (x *ApproveAccessRequest) String() string {
 func (*ApproveAccessRequest) ProtoMessage() {}
 
 func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5912,7 +6221,7 @@ func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessRequest.ProtoReflect.Descriptor instead.
 func (*ApproveAccessRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ApproveAccessRequest) GetCodeHash() []byte {
@@ -5941,7 +6250,7 @@ type ApproveAccessResponse struct {
 
 func (x *ApproveAccessResponse) Reset() {
 	*x = ApproveAccessResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5953,7 +6262,7 @@ func (x *ApproveAccessResponse) String() string {
 func (*ApproveAccessResponse) ProtoMessage() {}
 
 func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5966,7 +6275,7 @@ func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessResponse.ProtoReflect.Descriptor instead.
 func (*ApproveAccessResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ApproveAccessResponse) GetHave() uint32 {
@@ -6005,7 +6314,7 @@ type SealRequest struct {
 
 func (x *SealRequest) Reset() {
 	*x = SealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6017,7 +6326,7 @@ func (x *SealRequest) String() string {
 func (*SealRequest) ProtoMessage() {}
 
 func (x *SealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6030,7 +6339,7 @@ func (x *SealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealRequest.ProtoReflect.Descriptor instead.
 func (*SealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
 }
 
 type SealResponse struct {
@@ -6041,7 +6350,7 @@ type SealResponse struct {
 
 func (x *SealResponse) Reset() {
 	*x = SealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6053,7 +6362,7 @@ func (x *SealResponse) String() string {
 func (*SealResponse) ProtoMessage() {}
 
 func (x *SealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6066,7 +6375,7 @@ func (x *SealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealResponse.ProtoReflect.Descriptor instead.
 func (*SealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
 }
 
 type JoinTokenRequest struct {
@@ -6081,7 +6390,7 @@ type JoinTokenRequest struct {
 
 func (x *JoinTokenRequest) Reset() {
 	*x = JoinTokenRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6093,7 +6402,7 @@ func (x *JoinTokenRequest) String() string {
 func (*JoinTokenRequest) ProtoMessage() {}
 
 func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6106,7 +6415,7 @@ func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*JoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *JoinTokenRequest) GetNode() string {
@@ -6147,7 +6456,7 @@ type JoinTokenResponse struct {
 
 func (x *JoinTokenResponse) Reset() {
 	*x = JoinTokenResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6159,7 +6468,7 @@ func (x *JoinTokenResponse) String() string {
 func (*JoinTokenResponse) ProtoMessage() {}
 
 func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6172,7 +6481,7 @@ func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*JoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *JoinTokenResponse) GetToken() string {
@@ -6199,7 +6508,7 @@ type ApproveRequest struct {
 
 func (x *ApproveRequest) Reset() {
 	*x = ApproveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6211,7 +6520,7 @@ func (x *ApproveRequest) String() string {
 func (*ApproveRequest) ProtoMessage() {}
 
 func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6224,7 +6533,7 @@ func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveRequest.ProtoReflect.Descriptor instead.
 func (*ApproveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ApproveRequest) GetNode() string {
@@ -6251,7 +6560,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6263,7 +6572,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6276,7 +6585,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *QuarantineRequest) GetNode() string {
@@ -6302,7 +6611,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6314,7 +6623,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6327,7 +6636,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *RemoveRequest) GetNode() string {
@@ -6345,7 +6654,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6357,7 +6666,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6370,7 +6679,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
 }
 
 type FieldsRequest_Ref struct {
@@ -6384,7 +6693,7 @@ type FieldsRequest_Ref struct {
 
 func (x *FieldsRequest_Ref) Reset() {
 	*x = FieldsRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6396,7 +6705,7 @@ func (x *FieldsRequest_Ref) String() string {
 func (*FieldsRequest_Ref) ProtoMessage() {}
 
 func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6444,7 +6753,7 @@ type FieldsResponse_Field struct {
 
 func (x *FieldsResponse_Field) Reset() {
 	*x = FieldsResponse_Field{}
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6456,7 +6765,7 @@ func (x *FieldsResponse_Field) String() string {
 func (*FieldsResponse_Field) ProtoMessage() {}
 
 func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6498,7 +6807,7 @@ type InjectRequest_Ref struct {
 
 func (x *InjectRequest_Ref) Reset() {
 	*x = InjectRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6510,7 +6819,7 @@ func (x *InjectRequest_Ref) String() string {
 func (*InjectRequest_Ref) ProtoMessage() {}
 
 func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6564,7 +6873,7 @@ type InjectRequest_Sealed struct {
 
 func (x *InjectRequest_Sealed) Reset() {
 	*x = InjectRequest_Sealed{}
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6576,7 +6885,7 @@ func (x *InjectRequest_Sealed) String() string {
 func (*InjectRequest_Sealed) ProtoMessage() {}
 
 func (x *InjectRequest_Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6619,7 +6928,7 @@ type InjectRequest_Whole struct {
 
 func (x *InjectRequest_Whole) Reset() {
 	*x = InjectRequest_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6631,7 +6940,7 @@ func (x *InjectRequest_Whole) String() string {
 func (*InjectRequest_Whole) ProtoMessage() {}
 
 func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6686,7 +6995,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6698,7 +7007,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6750,7 +7059,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6762,7 +7071,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6821,13 +7130,14 @@ type InjectResponse_Whole struct {
 	JsonFields    []string               `protobuf:"bytes,4,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`                                                 // as in PutRequest
 	Versions      *VersionsResponse      `protobuf:"bytes,5,opt,name=versions,proto3" json:"versions,omitempty"`                                                                       // for describe; without their authors
 	Paths         []string               `protobuf:"bytes,6,rep,name=paths,proto3" json:"paths,omitempty"`                                                                             // for describe with an empty path; sorted
+	Metadata      *SecretMetadata        `protobuf:"bytes,7,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InjectResponse_Whole) Reset() {
 	*x = InjectResponse_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6839,7 +7149,7 @@ func (x *InjectResponse_Whole) String() string {
 func (*InjectResponse_Whole) ProtoMessage() {}
 
 func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6897,6 +7207,13 @@ func (x *InjectResponse_Whole) GetPaths() []string {
 	return nil
 }
 
+func (x *InjectResponse_Whole) GetMetadata() *SecretMetadata {
+	if x != nil {
+		return x.Metadata
+	}
+	return nil
+}
+
 type ListSecretsResponse_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
@@ -6908,7 +7225,7 @@ type ListSecretsResponse_Item struct {
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6920,7 +7237,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6970,7 +7287,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6982,7 +7299,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7045,7 +7362,7 @@ type ListRolesResponse_Binding struct {
 
 func (x *ListRolesResponse_Binding) Reset() {
 	*x = ListRolesResponse_Binding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7057,7 +7374,7 @@ func (x *ListRolesResponse_Binding) String() string {
 func (*ListRolesResponse_Binding) ProtoMessage() {}
 
 func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7070,7 +7387,7 @@ func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse_Binding.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse_Binding) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50, 0}
 }
 
 func (x *ListRolesResponse_Binding) GetRole() string {
@@ -7099,6 +7416,51 @@ func (x *ListRolesResponse_Binding) GetCreatedUnix() int64 {
 		return x.CreatedUnix
 	}
 	return 0
+}
+
+type RightsResponse_Item struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For a secret: inject, reveal, versions, put, delete, undelete, destroy. For a vault: list, and inject by the caller's pipeline.
+	Actions       []string `protobuf:"bytes,1,rep,name=actions,proto3" json:"actions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RightsResponse_Item) Reset() {
+	*x = RightsResponse_Item{}
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RightsResponse_Item) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RightsResponse_Item) ProtoMessage() {}
+
+func (x *RightsResponse_Item) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RightsResponse_Item.ProtoReflect.Descriptor instead.
+func (*RightsResponse_Item) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67, 0}
+}
+
+func (x *RightsResponse_Item) GetActions() []string {
+	if x != nil {
+		return x.Actions
+	}
+	return nil
 }
 
 var File_hizov1_hizo_proto protoreflect.FileDescriptor
@@ -7241,13 +7603,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06groups\x18\x02 \x03(\rR\x06groups\"J\n" +
 	"\vPutResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12!\n" +
-	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\"\x81\x01\n" +
+	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\"\xa6\x01\n" +
 	"\rRevealRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x12\x14\n" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"\xfd\x02\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\x12#\n" +
+	"\rwith_metadata\x18\x06 \x01(\bR\fwithMetadata\"\xb2\x03\n" +
 	"\x0eRevealResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12!\n" +
 	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\x12;\n" +
@@ -7255,7 +7618,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04text\x18\x0f \x03(\v2!.hizo.v1.RevealResponse.TextEntryR\x04text\x12%\n" +
 	"\x0eaudit_sequence\x18\x04 \x01(\x04R\rauditSequence\x12\x1f\n" +
 	"\vjson_fields\x18\x05 \x03(\tR\n" +
-	"jsonFields\x1a9\n" +
+	"jsonFields\x123\n" +
+	"\bmetadata\x18\x06 \x01(\v2\x17.hizo.v1.SecretMetadataR\bmetadata\x1a9\n" +
 	"\vFieldsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a7\n" +
@@ -7284,7 +7648,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x12\x1a\n" +
-	"\bdescribe\x18\x04 \x01(\bR\bdescribe\"\xba\a\n" +
+	"\bdescribe\x18\x04 \x01(\bR\bdescribe\"\xef\a\n" +
 	"\x0eInjectResponse\x125\n" +
 	"\x06values\x18\x01 \x03(\v2\x1d.hizo.v1.InjectResponse.ValueR\x06values\x12\x1d\n" +
 	"\n" +
@@ -7308,7 +7672,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x12\x16\n" +
 	"\x06sealed\x18\x04 \x01(\fR\x06sealed\x12%\n" +
-	"\x0eaudit_sequence\x18\x05 \x01(\x04R\rauditSequence\x1a\xb0\x02\n" +
+	"\x0eaudit_sequence\x18\x05 \x01(\x04R\rauditSequence\x1a\xe5\x02\n" +
 	"\x05Whole\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12!\n" +
 	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\x12A\n" +
@@ -7316,7 +7680,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\vjson_fields\x18\x04 \x03(\tR\n" +
 	"jsonFields\x125\n" +
 	"\bversions\x18\x05 \x01(\v2\x19.hizo.v1.VersionsResponseR\bversions\x12\x14\n" +
-	"\x05paths\x18\x06 \x03(\tR\x05paths\x1a9\n" +
+	"\x05paths\x18\x06 \x03(\tR\x05paths\x123\n" +
+	"\bmetadata\x18\a \x01(\v2\x17.hizo.v1.SecretMetadataR\bmetadata\x1a9\n" +
 	"\vSealedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\x86\x01\n" +
@@ -7332,13 +7697,15 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04Item\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\acurrent\x18\x02 \x01(\rR\acurrent\x12!\n" +
-	"\fupdated_unix\x18\x03 \x01(\x03R\vupdatedUnix\";\n" +
+	"\fupdated_unix\x18\x03 \x01(\x03R\vupdatedUnix\"`\n" +
 	"\x0fVersionsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\tR\x04path\"\xf1\x01\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12#\n" +
+	"\rwith_metadata\x18\x03 \x01(\bR\fwithMetadata\"\xa6\x02\n" +
 	"\x10VersionsResponse\x124\n" +
 	"\x05items\x18\x01 \x03(\v2\x1e.hizo.v1.VersionsResponse.ItemR\x05items\x12\x18\n" +
-	"\acurrent\x18\x02 \x01(\rR\acurrent\x1a\x8c\x01\n" +
+	"\acurrent\x18\x02 \x01(\rR\acurrent\x123\n" +
+	"\bmetadata\x18\x03 \x01(\v2\x17.hizo.v1.SecretMetadataR\bmetadata\x1a\x8c\x01\n" +
 	"\x04Item\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
 	"\x05stage\x18\x02 \x01(\tR\x05stage\x12!\n" +
@@ -7353,7 +7720,27 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fPurgeRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\"\x0f\n" +
-	"\rPurgeResponse\"4\n" +
+	"\rPurgeResponse\"\xce\x01\n" +
+	"\x0eSecretMetadata\x12;\n" +
+	"\x06custom\x18\x01 \x03(\v2#.hizo.v1.SecretMetadata.CustomEntryR\x06custom\x12!\n" +
+	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\x12!\n" +
+	"\fupdated_unix\x18\x03 \x01(\x03R\vupdatedUnix\x1a9\n" +
+	"\vCustomEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa1\x02\n" +
+	"\x12PutMetadataRequest\x12\x14\n" +
+	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12?\n" +
+	"\x06custom\x18\x03 \x03(\v2'.hizo.v1.PutMetadataRequest.CustomEntryR\x06custom\x12\x14\n" +
+	"\x05unset\x18\x04 \x03(\tR\x05unset\x12\x18\n" +
+	"\areplace\x18\x05 \x01(\bR\areplace\x12\x1d\n" +
+	"\n" +
+	"must_exist\x18\x06 \x01(\bR\tmustExist\x12\x16\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\x1a9\n" +
+	"\vCustomEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x15\n" +
+	"\x13PutMetadataResponse\"4\n" +
 	"\x16ChangeVersionsResponse\x12\x1a\n" +
 	"\bversions\x18\x01 \x03(\rR\bversions\"L\n" +
 	"\x11ListGrantsRequest\x12\x12\n" +
@@ -7465,7 +7852,13 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x1a\n" +
 	"\bresource\x18\x03 \x01(\tR\bresource\x12\x1a\n" +
-	"\bpipeline\x18\x04 \x01(\tR\bpipeline\"\x8d\x01\n" +
+	"\bpipeline\x18\x04 \x01(\tR\bpipeline\"-\n" +
+	"\rRightsRequest\x12\x1c\n" +
+	"\tresources\x18\x01 \x03(\tR\tresources\"f\n" +
+	"\x0eRightsResponse\x122\n" +
+	"\x05items\x18\x01 \x03(\v2\x1c.hizo.v1.RightsResponse.ItemR\x05items\x1a \n" +
+	"\x04Item\x12\x18\n" +
+	"\aactions\x18\x01 \x03(\tR\aactions\"\x8d\x01\n" +
 	"\x0fExplainResponse\x12\x18\n" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12\x1a\n" +
 	"\bpolicies\x18\x02 \x03(\tR\bpolicies\x12\x16\n" +
@@ -7691,7 +8084,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fVaultService\x12:\n" +
 	"\vCreateVault\x12\x1b.hizo.v1.CreateVaultRequest\x1a\x0e.hizo.v1.Vault\x12J\n" +
 	"\n" +
-	"ListVaults\x12\x1a.hizo.v1.ListVaultsRequest\x1a\x1b.hizo.v1.ListVaultsResponse\"\x03\x90\x02\x012\xe3\x05\n" +
+	"ListVaults\x12\x1a.hizo.v1.ListVaultsRequest\x1a\x1b.hizo.v1.ListVaultsResponse\"\x03\x90\x02\x012\xad\x06\n" +
 	"\rSecretService\x120\n" +
 	"\x03Put\x12\x13.hizo.v1.PutRequest\x1a\x14.hizo.v1.PutResponse\x126\n" +
 	"\x06Update\x12\x16.hizo.v1.UpdateRequest\x1a\x14.hizo.v1.PutResponse\x12>\n" +
@@ -7703,7 +8096,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06Delete\x12\x1e.hizo.v1.ChangeVersionsRequest\x1a\x1f.hizo.v1.ChangeVersionsResponse\x12K\n" +
 	"\bUndelete\x12\x1e.hizo.v1.ChangeVersionsRequest\x1a\x1f.hizo.v1.ChangeVersionsResponse\x12J\n" +
 	"\aDestroy\x12\x1e.hizo.v1.ChangeVersionsRequest\x1a\x1f.hizo.v1.ChangeVersionsResponse\x126\n" +
-	"\x05Purge\x12\x15.hizo.v1.PurgeRequest\x1a\x16.hizo.v1.PurgeResponse2\xba\b\n" +
+	"\x05Purge\x12\x15.hizo.v1.PurgeRequest\x1a\x16.hizo.v1.PurgeResponse\x12H\n" +
+	"\vPutMetadata\x12\x1b.hizo.v1.PutMetadataRequest\x1a\x1c.hizo.v1.PutMetadataResponse2\xba\b\n" +
 	"\x0fIdentityService\x12;\n" +
 	"\n" +
 	"CreateUser\x12\x1a.hizo.v1.CreateUserRequest\x1a\x11.hizo.v1.Identity\x12Q\n" +
@@ -7722,13 +8116,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fRevokeTokens\x12\x1c.hizo.v1.RevokeTokensRequest\x1a\x1d.hizo.v1.RevokeTokensResponse\x12J\n" +
 	"\n" +
 	"ListGrants\x12\x1a.hizo.v1.ListGrantsRequest\x1a\x1b.hizo.v1.ListGrantsResponse\"\x03\x90\x02\x01\x12?\n" +
-	"\bEndGrant\x12\x18.hizo.v1.EndGrantRequest\x1a\x19.hizo.v1.EndGrantResponse2\xe8\x02\n" +
+	"\bEndGrant\x12\x18.hizo.v1.EndGrantRequest\x1a\x19.hizo.v1.EndGrantResponse2\xa8\x03\n" +
 	"\rPolicyService\x127\n" +
 	"\tPutPolicy\x12\x19.hizo.v1.PutPolicyRequest\x1a\x0f.hizo.v1.Policy\x12P\n" +
 	"\fListPolicies\x12\x1c.hizo.v1.ListPoliciesRequest\x1a\x1d.hizo.v1.ListPoliciesResponse\"\x03\x90\x02\x01\x12<\n" +
 	"\tGetPolicy\x12\x19.hizo.v1.GetPolicyRequest\x1a\x0f.hizo.v1.Policy\"\x03\x90\x02\x01\x12K\n" +
 	"\fDeletePolicy\x12\x1c.hizo.v1.DeletePolicyRequest\x1a\x1d.hizo.v1.DeletePolicyResponse\x12A\n" +
-	"\aExplain\x12\x17.hizo.v1.ExplainRequest\x1a\x18.hizo.v1.ExplainResponse\"\x03\x90\x02\x012\xd7\x02\n" +
+	"\aExplain\x12\x17.hizo.v1.ExplainRequest\x1a\x18.hizo.v1.ExplainResponse\"\x03\x90\x02\x01\x12>\n" +
+	"\x06Rights\x12\x16.hizo.v1.RightsRequest\x1a\x17.hizo.v1.RightsResponse\"\x03\x90\x02\x012\xd7\x02\n" +
 	"\fAuditService\x129\n" +
 	"\x04Tail\x12\x14.hizo.v1.TailRequest\x1a\x14.hizo.v1.AuditRecord\"\x03\x90\x02\x010\x01\x12>\n" +
 	"\x06Search\x12\x16.hizo.v1.SearchRequest\x1a\x17.hizo.v1.SearchResponse\"\x03\x90\x02\x01\x12=\n" +
@@ -7767,7 +8162,7 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 124)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 132)
 var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginRequest)(nil),              // 0: hizo.v1.LoginRequest
 	(*LoginWorkloadRequest)(nil),      // 1: hizo.v1.LoginWorkloadRequest
@@ -7801,261 +8196,279 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*ChangeVersionsRequest)(nil),     // 29: hizo.v1.ChangeVersionsRequest
 	(*PurgeRequest)(nil),              // 30: hizo.v1.PurgeRequest
 	(*PurgeResponse)(nil),             // 31: hizo.v1.PurgeResponse
-	(*ChangeVersionsResponse)(nil),    // 32: hizo.v1.ChangeVersionsResponse
-	(*ListGrantsRequest)(nil),         // 33: hizo.v1.ListGrantsRequest
-	(*Grant)(nil),                     // 34: hizo.v1.Grant
-	(*ListGrantsResponse)(nil),        // 35: hizo.v1.ListGrantsResponse
-	(*EndGrantRequest)(nil),           // 36: hizo.v1.EndGrantRequest
-	(*EndGrantResponse)(nil),          // 37: hizo.v1.EndGrantResponse
-	(*CreateUserRequest)(nil),         // 38: hizo.v1.CreateUserRequest
-	(*SetPasswordRequest)(nil),        // 39: hizo.v1.SetPasswordRequest
-	(*Identity)(nil),                  // 40: hizo.v1.Identity
-	(*ListIdentitiesRequest)(nil),     // 41: hizo.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil),    // 42: hizo.v1.ListIdentitiesResponse
-	(*DisableRequest)(nil),            // 43: hizo.v1.DisableRequest
-	(*RoleRequest)(nil),               // 44: hizo.v1.RoleRequest
-	(*RoleResponse)(nil),              // 45: hizo.v1.RoleResponse
-	(*ListRolesRequest)(nil),          // 46: hizo.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),         // 47: hizo.v1.ListRolesResponse
-	(*CreateWorkloadRequest)(nil),     // 48: hizo.v1.CreateWorkloadRequest
-	(*CreateSecretIDRequest)(nil),     // 49: hizo.v1.CreateSecretIDRequest
-	(*CreateSecretIDResponse)(nil),    // 50: hizo.v1.CreateSecretIDResponse
-	(*IssueCertificateRequest)(nil),   // 51: hizo.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),  // 52: hizo.v1.IssueCertificateResponse
-	(*RevokeTokensRequest)(nil),       // 53: hizo.v1.RevokeTokensRequest
-	(*RevokeTokensResponse)(nil),      // 54: hizo.v1.RevokeTokensResponse
-	(*PutPolicyRequest)(nil),          // 55: hizo.v1.PutPolicyRequest
-	(*Policy)(nil),                    // 56: hizo.v1.Policy
-	(*ListPoliciesRequest)(nil),       // 57: hizo.v1.ListPoliciesRequest
-	(*ListPoliciesResponse)(nil),      // 58: hizo.v1.ListPoliciesResponse
-	(*GetPolicyRequest)(nil),          // 59: hizo.v1.GetPolicyRequest
-	(*DeletePolicyRequest)(nil),       // 60: hizo.v1.DeletePolicyRequest
-	(*DeletePolicyResponse)(nil),      // 61: hizo.v1.DeletePolicyResponse
-	(*ExplainRequest)(nil),            // 62: hizo.v1.ExplainRequest
-	(*ExplainResponse)(nil),           // 63: hizo.v1.ExplainResponse
-	(*AuditRecord)(nil),               // 64: hizo.v1.AuditRecord
-	(*TailRequest)(nil),               // 65: hizo.v1.TailRequest
-	(*SearchRequest)(nil),             // 66: hizo.v1.SearchRequest
-	(*SearchResponse)(nil),            // 67: hizo.v1.SearchResponse
-	(*ExportRequest)(nil),             // 68: hizo.v1.ExportRequest
-	(*ExportChunk)(nil),               // 69: hizo.v1.ExportChunk
-	(*ProveRequest)(nil),              // 70: hizo.v1.ProveRequest
-	(*ProveResponse)(nil),             // 71: hizo.v1.ProveResponse
-	(*CheckpointRequest)(nil),         // 72: hizo.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),        // 73: hizo.v1.CheckpointResponse
-	(*InitRequest)(nil),               // 74: hizo.v1.InitRequest
-	(*InitResponse)(nil),              // 75: hizo.v1.InitResponse
-	(*StatusRequest)(nil),             // 76: hizo.v1.StatusRequest
-	(*StatusResponse)(nil),            // 77: hizo.v1.StatusResponse
-	(*MembersRequest)(nil),            // 78: hizo.v1.MembersRequest
-	(*MembersResponse)(nil),           // 79: hizo.v1.MembersResponse
-	(*Member)(nil),                    // 80: hizo.v1.Member
-	(*PromoteRequest)(nil),            // 81: hizo.v1.PromoteRequest
-	(*DemoteRequest)(nil),             // 82: hizo.v1.DemoteRequest
-	(*AttestRequest)(nil),             // 83: hizo.v1.AttestRequest
-	(*AttestResponse)(nil),            // 84: hizo.v1.AttestResponse
-	(*TransferLeaderRequest)(nil),     // 85: hizo.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),    // 86: hizo.v1.TransferLeaderResponse
-	(*CorrectTimeRequest)(nil),        // 87: hizo.v1.CorrectTimeRequest
-	(*CorrectTimeResponse)(nil),       // 88: hizo.v1.CorrectTimeResponse
-	(*GetMembershipRequest)(nil),      // 89: hizo.v1.GetMembershipRequest
-	(*MembershipSettings)(nil),        // 90: hizo.v1.MembershipSettings
-	(*SetMembershipRequest)(nil),      // 91: hizo.v1.SetMembershipRequest
-	(*UnsealRequest)(nil),             // 92: hizo.v1.UnsealRequest
-	(*UnsealResponse)(nil),            // 93: hizo.v1.UnsealResponse
-	(*ApproveAccessRequest)(nil),      // 94: hizo.v1.ApproveAccessRequest
-	(*ApproveAccessResponse)(nil),     // 95: hizo.v1.ApproveAccessResponse
-	(*SealRequest)(nil),               // 96: hizo.v1.SealRequest
-	(*SealResponse)(nil),              // 97: hizo.v1.SealResponse
-	(*JoinTokenRequest)(nil),          // 98: hizo.v1.JoinTokenRequest
-	(*JoinTokenResponse)(nil),         // 99: hizo.v1.JoinTokenResponse
-	(*ApproveRequest)(nil),            // 100: hizo.v1.ApproveRequest
-	(*QuarantineRequest)(nil),         // 101: hizo.v1.QuarantineRequest
-	(*RemoveRequest)(nil),             // 102: hizo.v1.RemoveRequest
-	(*RemoveResponse)(nil),            // 103: hizo.v1.RemoveResponse
-	nil,                               // 104: hizo.v1.WhoAmIResponse.ClaimsEntry
-	nil,                               // 105: hizo.v1.PutRequest.FieldsEntry
-	nil,                               // 106: hizo.v1.PutRequest.TextEntry
-	nil,                               // 107: hizo.v1.UpdateRequest.SetEntry
-	nil,                               // 108: hizo.v1.UpdateRequest.TextEntry
-	(*FieldsRequest_Ref)(nil),         // 109: hizo.v1.FieldsRequest.Ref
-	(*FieldsResponse_Field)(nil),      // 110: hizo.v1.FieldsResponse.Field
-	nil,                               // 111: hizo.v1.RevealResponse.FieldsEntry
-	nil,                               // 112: hizo.v1.RevealResponse.TextEntry
-	(*InjectRequest_Ref)(nil),         // 113: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_Sealed)(nil),      // 114: hizo.v1.InjectRequest.Sealed
-	(*InjectRequest_Whole)(nil),       // 115: hizo.v1.InjectRequest.Whole
-	(*InjectResponse_Value)(nil),      // 116: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),   // 117: hizo.v1.InjectResponse.Variable
-	(*InjectResponse_Whole)(nil),      // 118: hizo.v1.InjectResponse.Whole
-	nil,                               // 119: hizo.v1.InjectResponse.Whole.SealedEntry
-	(*ListSecretsResponse_Item)(nil),  // 120: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),     // 121: hizo.v1.VersionsResponse.Item
-	(*ListRolesResponse_Binding)(nil), // 122: hizo.v1.ListRolesResponse.Binding
-	nil,                               // 123: hizo.v1.AuditRecord.ClaimsEntry
+	(*SecretMetadata)(nil),            // 32: hizo.v1.SecretMetadata
+	(*PutMetadataRequest)(nil),        // 33: hizo.v1.PutMetadataRequest
+	(*PutMetadataResponse)(nil),       // 34: hizo.v1.PutMetadataResponse
+	(*ChangeVersionsResponse)(nil),    // 35: hizo.v1.ChangeVersionsResponse
+	(*ListGrantsRequest)(nil),         // 36: hizo.v1.ListGrantsRequest
+	(*Grant)(nil),                     // 37: hizo.v1.Grant
+	(*ListGrantsResponse)(nil),        // 38: hizo.v1.ListGrantsResponse
+	(*EndGrantRequest)(nil),           // 39: hizo.v1.EndGrantRequest
+	(*EndGrantResponse)(nil),          // 40: hizo.v1.EndGrantResponse
+	(*CreateUserRequest)(nil),         // 41: hizo.v1.CreateUserRequest
+	(*SetPasswordRequest)(nil),        // 42: hizo.v1.SetPasswordRequest
+	(*Identity)(nil),                  // 43: hizo.v1.Identity
+	(*ListIdentitiesRequest)(nil),     // 44: hizo.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),    // 45: hizo.v1.ListIdentitiesResponse
+	(*DisableRequest)(nil),            // 46: hizo.v1.DisableRequest
+	(*RoleRequest)(nil),               // 47: hizo.v1.RoleRequest
+	(*RoleResponse)(nil),              // 48: hizo.v1.RoleResponse
+	(*ListRolesRequest)(nil),          // 49: hizo.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),         // 50: hizo.v1.ListRolesResponse
+	(*CreateWorkloadRequest)(nil),     // 51: hizo.v1.CreateWorkloadRequest
+	(*CreateSecretIDRequest)(nil),     // 52: hizo.v1.CreateSecretIDRequest
+	(*CreateSecretIDResponse)(nil),    // 53: hizo.v1.CreateSecretIDResponse
+	(*IssueCertificateRequest)(nil),   // 54: hizo.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),  // 55: hizo.v1.IssueCertificateResponse
+	(*RevokeTokensRequest)(nil),       // 56: hizo.v1.RevokeTokensRequest
+	(*RevokeTokensResponse)(nil),      // 57: hizo.v1.RevokeTokensResponse
+	(*PutPolicyRequest)(nil),          // 58: hizo.v1.PutPolicyRequest
+	(*Policy)(nil),                    // 59: hizo.v1.Policy
+	(*ListPoliciesRequest)(nil),       // 60: hizo.v1.ListPoliciesRequest
+	(*ListPoliciesResponse)(nil),      // 61: hizo.v1.ListPoliciesResponse
+	(*GetPolicyRequest)(nil),          // 62: hizo.v1.GetPolicyRequest
+	(*DeletePolicyRequest)(nil),       // 63: hizo.v1.DeletePolicyRequest
+	(*DeletePolicyResponse)(nil),      // 64: hizo.v1.DeletePolicyResponse
+	(*ExplainRequest)(nil),            // 65: hizo.v1.ExplainRequest
+	(*RightsRequest)(nil),             // 66: hizo.v1.RightsRequest
+	(*RightsResponse)(nil),            // 67: hizo.v1.RightsResponse
+	(*ExplainResponse)(nil),           // 68: hizo.v1.ExplainResponse
+	(*AuditRecord)(nil),               // 69: hizo.v1.AuditRecord
+	(*TailRequest)(nil),               // 70: hizo.v1.TailRequest
+	(*SearchRequest)(nil),             // 71: hizo.v1.SearchRequest
+	(*SearchResponse)(nil),            // 72: hizo.v1.SearchResponse
+	(*ExportRequest)(nil),             // 73: hizo.v1.ExportRequest
+	(*ExportChunk)(nil),               // 74: hizo.v1.ExportChunk
+	(*ProveRequest)(nil),              // 75: hizo.v1.ProveRequest
+	(*ProveResponse)(nil),             // 76: hizo.v1.ProveResponse
+	(*CheckpointRequest)(nil),         // 77: hizo.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),        // 78: hizo.v1.CheckpointResponse
+	(*InitRequest)(nil),               // 79: hizo.v1.InitRequest
+	(*InitResponse)(nil),              // 80: hizo.v1.InitResponse
+	(*StatusRequest)(nil),             // 81: hizo.v1.StatusRequest
+	(*StatusResponse)(nil),            // 82: hizo.v1.StatusResponse
+	(*MembersRequest)(nil),            // 83: hizo.v1.MembersRequest
+	(*MembersResponse)(nil),           // 84: hizo.v1.MembersResponse
+	(*Member)(nil),                    // 85: hizo.v1.Member
+	(*PromoteRequest)(nil),            // 86: hizo.v1.PromoteRequest
+	(*DemoteRequest)(nil),             // 87: hizo.v1.DemoteRequest
+	(*AttestRequest)(nil),             // 88: hizo.v1.AttestRequest
+	(*AttestResponse)(nil),            // 89: hizo.v1.AttestResponse
+	(*TransferLeaderRequest)(nil),     // 90: hizo.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),    // 91: hizo.v1.TransferLeaderResponse
+	(*CorrectTimeRequest)(nil),        // 92: hizo.v1.CorrectTimeRequest
+	(*CorrectTimeResponse)(nil),       // 93: hizo.v1.CorrectTimeResponse
+	(*GetMembershipRequest)(nil),      // 94: hizo.v1.GetMembershipRequest
+	(*MembershipSettings)(nil),        // 95: hizo.v1.MembershipSettings
+	(*SetMembershipRequest)(nil),      // 96: hizo.v1.SetMembershipRequest
+	(*UnsealRequest)(nil),             // 97: hizo.v1.UnsealRequest
+	(*UnsealResponse)(nil),            // 98: hizo.v1.UnsealResponse
+	(*ApproveAccessRequest)(nil),      // 99: hizo.v1.ApproveAccessRequest
+	(*ApproveAccessResponse)(nil),     // 100: hizo.v1.ApproveAccessResponse
+	(*SealRequest)(nil),               // 101: hizo.v1.SealRequest
+	(*SealResponse)(nil),              // 102: hizo.v1.SealResponse
+	(*JoinTokenRequest)(nil),          // 103: hizo.v1.JoinTokenRequest
+	(*JoinTokenResponse)(nil),         // 104: hizo.v1.JoinTokenResponse
+	(*ApproveRequest)(nil),            // 105: hizo.v1.ApproveRequest
+	(*QuarantineRequest)(nil),         // 106: hizo.v1.QuarantineRequest
+	(*RemoveRequest)(nil),             // 107: hizo.v1.RemoveRequest
+	(*RemoveResponse)(nil),            // 108: hizo.v1.RemoveResponse
+	nil,                               // 109: hizo.v1.WhoAmIResponse.ClaimsEntry
+	nil,                               // 110: hizo.v1.PutRequest.FieldsEntry
+	nil,                               // 111: hizo.v1.PutRequest.TextEntry
+	nil,                               // 112: hizo.v1.UpdateRequest.SetEntry
+	nil,                               // 113: hizo.v1.UpdateRequest.TextEntry
+	(*FieldsRequest_Ref)(nil),         // 114: hizo.v1.FieldsRequest.Ref
+	(*FieldsResponse_Field)(nil),      // 115: hizo.v1.FieldsResponse.Field
+	nil,                               // 116: hizo.v1.RevealResponse.FieldsEntry
+	nil,                               // 117: hizo.v1.RevealResponse.TextEntry
+	(*InjectRequest_Ref)(nil),         // 118: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_Sealed)(nil),      // 119: hizo.v1.InjectRequest.Sealed
+	(*InjectRequest_Whole)(nil),       // 120: hizo.v1.InjectRequest.Whole
+	(*InjectResponse_Value)(nil),      // 121: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),   // 122: hizo.v1.InjectResponse.Variable
+	(*InjectResponse_Whole)(nil),      // 123: hizo.v1.InjectResponse.Whole
+	nil,                               // 124: hizo.v1.InjectResponse.Whole.SealedEntry
+	(*ListSecretsResponse_Item)(nil),  // 125: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),     // 126: hizo.v1.VersionsResponse.Item
+	nil,                               // 127: hizo.v1.SecretMetadata.CustomEntry
+	nil,                               // 128: hizo.v1.PutMetadataRequest.CustomEntry
+	(*ListRolesResponse_Binding)(nil), // 129: hizo.v1.ListRolesResponse.Binding
+	(*RightsResponse_Item)(nil),       // 130: hizo.v1.RightsResponse.Item
+	nil,                               // 131: hizo.v1.AuditRecord.ClaimsEntry
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
-	104, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
+	109, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
 	13,  // 1: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
-	105, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
-	106, // 3: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
-	107, // 4: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
-	108, // 5: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
-	109, // 6: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
-	110, // 7: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
-	111, // 8: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
-	112, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
-	113, // 10: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	114, // 11: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
-	115, // 12: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
-	116, // 13: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	117, // 14: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	118, // 15: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
-	120, // 16: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	121, // 17: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
-	34,  // 18: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
-	40,  // 19: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	122, // 20: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
-	56,  // 21: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	123, // 22: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
-	64,  // 23: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
-	64,  // 24: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	80,  // 25: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	119, // 26: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
-	28,  // 27: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
-	0,   // 28: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
-	1,   // 29: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
-	2,   // 30: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
-	3,   // 31: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
-	4,   // 32: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 33: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
-	7,   // 34: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
-	9,   // 35: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
-	10,  // 36: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
-	12,  // 37: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	14,  // 38: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	16,  // 39: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	17,  // 40: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
-	18,  // 41: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
-	21,  // 42: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	23,  // 43: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	25,  // 44: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	27,  // 45: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	29,  // 46: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	29,  // 47: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	29,  // 48: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	30,  // 49: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
-	38,  // 50: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	41,  // 51: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	43,  // 52: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	39,  // 53: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	44,  // 54: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	44,  // 55: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	46,  // 56: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	48,  // 57: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	41,  // 58: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	43,  // 59: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	49,  // 60: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	51,  // 61: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	53,  // 62: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	33,  // 63: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	36,  // 64: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
-	55,  // 65: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	57,  // 66: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	59,  // 67: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	60,  // 68: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	62,  // 69: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	65,  // 70: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	66,  // 71: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	68,  // 72: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	70,  // 73: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	72,  // 74: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	74,  // 75: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	76,  // 76: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	78,  // 77: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	92,  // 78: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	94,  // 79: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	96,  // 80: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	98,  // 81: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	83,  // 82: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	100, // 83: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	101, // 84: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	102, // 85: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	81,  // 86: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	82,  // 87: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	85,  // 88: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	87,  // 89: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	89,  // 90: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	91,  // 91: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 92: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 93: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 94: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 95: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 96: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 97: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
-	8,   // 98: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 99: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 100: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 101: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	15,  // 102: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	20,  // 103: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	20,  // 104: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	19,  // 105: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	22,  // 106: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	24,  // 107: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	26,  // 108: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	28,  // 109: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	32,  // 110: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	32,  // 111: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	32,  // 112: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	31,  // 113: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
-	40,  // 114: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	42,  // 115: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	40,  // 116: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	40,  // 117: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	45,  // 118: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	45,  // 119: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	47,  // 120: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	40,  // 121: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	42,  // 122: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	40,  // 123: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	50,  // 124: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	52,  // 125: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	54,  // 126: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	35,  // 127: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	37,  // 128: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
-	56,  // 129: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	58,  // 130: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	56,  // 131: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	61,  // 132: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	63,  // 133: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	64,  // 134: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	67,  // 135: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	69,  // 136: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	71,  // 137: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	73,  // 138: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	75,  // 139: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	77,  // 140: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	79,  // 141: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	93,  // 142: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	95,  // 143: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	97,  // 144: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	99,  // 145: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	84,  // 146: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	80,  // 147: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	80,  // 148: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	103, // 149: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	80,  // 150: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	80,  // 151: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	86,  // 152: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	88,  // 153: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	90,  // 154: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	90,  // 155: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	92,  // [92:156] is the sub-list for method output_type
-	28,  // [28:92] is the sub-list for method input_type
-	28,  // [28:28] is the sub-list for extension type_name
-	28,  // [28:28] is the sub-list for extension extendee
-	0,   // [0:28] is the sub-list for field type_name
+	110, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
+	111, // 3: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
+	112, // 4: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
+	113, // 5: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
+	114, // 6: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
+	115, // 7: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
+	116, // 8: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
+	117, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
+	32,  // 10: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	118, // 11: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
+	119, // 12: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
+	120, // 13: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
+	121, // 14: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	122, // 15: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	123, // 16: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
+	125, // 17: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	126, // 18: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	32,  // 19: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	127, // 20: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
+	128, // 21: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
+	37,  // 22: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
+	43,  // 23: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
+	129, // 24: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
+	59,  // 25: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
+	130, // 26: hizo.v1.RightsResponse.items:type_name -> hizo.v1.RightsResponse.Item
+	131, // 27: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	69,  // 28: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
+	69,  // 29: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
+	85,  // 30: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	124, // 31: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
+	28,  // 32: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
+	32,  // 33: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
+	0,   // 34: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
+	1,   // 35: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
+	2,   // 36: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
+	3,   // 37: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
+	4,   // 38: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
+	5,   // 39: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
+	7,   // 40: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
+	9,   // 41: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
+	10,  // 42: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
+	12,  // 43: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
+	14,  // 44: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	16,  // 45: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	17,  // 46: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	18,  // 47: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	21,  // 48: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	23,  // 49: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	25,  // 50: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	27,  // 51: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	29,  // 52: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	29,  // 53: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	29,  // 54: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	30,  // 55: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
+	33,  // 56: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
+	41,  // 57: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	44,  // 58: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	46,  // 59: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	42,  // 60: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	47,  // 61: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	47,  // 62: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	49,  // 63: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	51,  // 64: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	44,  // 65: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	46,  // 66: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	52,  // 67: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	54,  // 68: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	56,  // 69: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	36,  // 70: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	39,  // 71: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
+	58,  // 72: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	60,  // 73: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	62,  // 74: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	63,  // 75: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	65,  // 76: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	66,  // 77: hizo.v1.PolicyService.Rights:input_type -> hizo.v1.RightsRequest
+	70,  // 78: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	71,  // 79: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	73,  // 80: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	75,  // 81: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	77,  // 82: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	79,  // 83: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	81,  // 84: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	83,  // 85: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	97,  // 86: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	99,  // 87: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	101, // 88: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	103, // 89: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	88,  // 90: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	105, // 91: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	106, // 92: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	107, // 93: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	86,  // 94: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	87,  // 95: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	90,  // 96: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	92,  // 97: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	94,  // 98: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	96,  // 99: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 100: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 101: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 102: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 103: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 104: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 105: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
+	8,   // 106: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 107: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 108: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 109: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	15,  // 110: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	20,  // 111: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	20,  // 112: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	19,  // 113: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	22,  // 114: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	24,  // 115: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	26,  // 116: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	28,  // 117: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	35,  // 118: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	35,  // 119: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	35,  // 120: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	31,  // 121: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
+	34,  // 122: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
+	43,  // 123: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	45,  // 124: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	43,  // 125: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	43,  // 126: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	48,  // 127: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	48,  // 128: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	50,  // 129: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	43,  // 130: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	45,  // 131: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	43,  // 132: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	53,  // 133: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	55,  // 134: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	57,  // 135: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	38,  // 136: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	40,  // 137: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
+	59,  // 138: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	61,  // 139: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	59,  // 140: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	64,  // 141: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	68,  // 142: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	67,  // 143: hizo.v1.PolicyService.Rights:output_type -> hizo.v1.RightsResponse
+	69,  // 144: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	72,  // 145: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	74,  // 146: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	76,  // 147: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	78,  // 148: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	80,  // 149: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	82,  // 150: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	84,  // 151: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	98,  // 152: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	100, // 153: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	102, // 154: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	104, // 155: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	89,  // 156: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	85,  // 157: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	85,  // 158: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	108, // 159: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	85,  // 160: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	85,  // 161: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	91,  // 162: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	93,  // 163: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	95,  // 164: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	95,  // 165: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	100, // [100:166] is the sub-list for method output_type
+	34,  // [34:100] is the sub-list for method input_type
+	34,  // [34:34] is the sub-list for extension type_name
+	34,  // [34:34] is the sub-list for extension extendee
+	0,   // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_hizo_proto_init() }
@@ -8067,23 +8480,23 @@ func file_hizov1_hizo_proto_init() {
 	file_hizov1_hizo_proto_msgTypes[15].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[16].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[17].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[33].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[35].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[41].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[42].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[46].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[47].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[57].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[58].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[67].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[91].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[36].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[38].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[44].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[45].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[49].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[50].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[60].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[61].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[72].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[96].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   124,
+			NumMessages:   132,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

@@ -593,17 +593,18 @@ var VaultService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	SecretService_Put_FullMethodName      = "/hizo.v1.SecretService/Put"
-	SecretService_Update_FullMethodName   = "/hizo.v1.SecretService/Update"
-	SecretService_Fields_FullMethodName   = "/hizo.v1.SecretService/Fields"
-	SecretService_Reveal_FullMethodName   = "/hizo.v1.SecretService/Reveal"
-	SecretService_Inject_FullMethodName   = "/hizo.v1.SecretService/Inject"
-	SecretService_List_FullMethodName     = "/hizo.v1.SecretService/List"
-	SecretService_Versions_FullMethodName = "/hizo.v1.SecretService/Versions"
-	SecretService_Delete_FullMethodName   = "/hizo.v1.SecretService/Delete"
-	SecretService_Undelete_FullMethodName = "/hizo.v1.SecretService/Undelete"
-	SecretService_Destroy_FullMethodName  = "/hizo.v1.SecretService/Destroy"
-	SecretService_Purge_FullMethodName    = "/hizo.v1.SecretService/Purge"
+	SecretService_Put_FullMethodName         = "/hizo.v1.SecretService/Put"
+	SecretService_Update_FullMethodName      = "/hizo.v1.SecretService/Update"
+	SecretService_Fields_FullMethodName      = "/hizo.v1.SecretService/Fields"
+	SecretService_Reveal_FullMethodName      = "/hizo.v1.SecretService/Reveal"
+	SecretService_Inject_FullMethodName      = "/hizo.v1.SecretService/Inject"
+	SecretService_List_FullMethodName        = "/hizo.v1.SecretService/List"
+	SecretService_Versions_FullMethodName    = "/hizo.v1.SecretService/Versions"
+	SecretService_Delete_FullMethodName      = "/hizo.v1.SecretService/Delete"
+	SecretService_Undelete_FullMethodName    = "/hizo.v1.SecretService/Undelete"
+	SecretService_Destroy_FullMethodName     = "/hizo.v1.SecretService/Destroy"
+	SecretService_Purge_FullMethodName       = "/hizo.v1.SecretService/Purge"
+	SecretService_PutMetadata_FullMethodName = "/hizo.v1.SecretService/PutMetadata"
 )
 
 // SecretServiceClient is the client API for SecretService service.
@@ -629,6 +630,9 @@ type SecretServiceClient interface {
 	// Purge destroys all versions and forgets the path, so the next Put stores version 1. It needs the right to destroy and feature
 	// level 5. It fails with CONFLICT while a rotation, a lease role or a running consumer uses the secret.
 	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error)
+	// PutMetadata changes the custom metadata of a path, which need not have a version yet. It needs the right to put and feature
+	// level 5.
+	PutMetadata(ctx context.Context, in *PutMetadataRequest, opts ...grpc.CallOption) (*PutMetadataResponse, error)
 }
 
 type secretServiceClient struct {
@@ -749,6 +753,16 @@ func (c *secretServiceClient) Purge(ctx context.Context, in *PurgeRequest, opts 
 	return out, nil
 }
 
+func (c *secretServiceClient) PutMetadata(ctx context.Context, in *PutMetadataRequest, opts ...grpc.CallOption) (*PutMetadataResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PutMetadataResponse)
+	err := c.cc.Invoke(ctx, SecretService_PutMetadata_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // SecretServiceServer is the server API for SecretService service.
 // All implementations must embed UnimplementedSecretServiceServer
 // for forward compatibility.
@@ -772,6 +786,9 @@ type SecretServiceServer interface {
 	// Purge destroys all versions and forgets the path, so the next Put stores version 1. It needs the right to destroy and feature
 	// level 5. It fails with CONFLICT while a rotation, a lease role or a running consumer uses the secret.
 	Purge(context.Context, *PurgeRequest) (*PurgeResponse, error)
+	// PutMetadata changes the custom metadata of a path, which need not have a version yet. It needs the right to put and feature
+	// level 5.
+	PutMetadata(context.Context, *PutMetadataRequest) (*PutMetadataResponse, error)
 	mustEmbedUnimplementedSecretServiceServer()
 }
 
@@ -814,6 +831,9 @@ func (UnimplementedSecretServiceServer) Destroy(context.Context, *ChangeVersions
 }
 func (UnimplementedSecretServiceServer) Purge(context.Context, *PurgeRequest) (*PurgeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Purge not implemented")
+}
+func (UnimplementedSecretServiceServer) PutMetadata(context.Context, *PutMetadataRequest) (*PutMetadataResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PutMetadata not implemented")
 }
 func (UnimplementedSecretServiceServer) mustEmbedUnimplementedSecretServiceServer() {}
 func (UnimplementedSecretServiceServer) testEmbeddedByValue()                       {}
@@ -1034,6 +1054,24 @@ func _SecretService_Purge_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _SecretService_PutMetadata_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PutMetadataRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SecretServiceServer).PutMetadata(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SecretService_PutMetadata_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SecretServiceServer).PutMetadata(ctx, req.(*PutMetadataRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // SecretService_ServiceDesc is the grpc.ServiceDesc for SecretService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1084,6 +1122,10 @@ var SecretService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Purge",
 			Handler:    _SecretService_Purge_Handler,
+		},
+		{
+			MethodName: "PutMetadata",
+			Handler:    _SecretService_PutMetadata_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
@@ -1738,6 +1780,7 @@ const (
 	PolicyService_GetPolicy_FullMethodName    = "/hizo.v1.PolicyService/GetPolicy"
 	PolicyService_DeletePolicy_FullMethodName = "/hizo.v1.PolicyService/DeletePolicy"
 	PolicyService_Explain_FullMethodName      = "/hizo.v1.PolicyService/Explain"
+	PolicyService_Rights_FullMethodName       = "/hizo.v1.PolicyService/Rights"
 )
 
 // PolicyServiceClient is the client API for PolicyService service.
@@ -1750,6 +1793,8 @@ type PolicyServiceClient interface {
 	DeletePolicy(ctx context.Context, in *DeletePolicyRequest, opts ...grpc.CallOption) (*DeletePolicyResponse, error)
 	// Explain says which policies decide a request and what is missing.
 	Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*ExplainResponse, error)
+	// Rights names what the caller may do with vaults and secrets, whether they exist or not.
+	Rights(ctx context.Context, in *RightsRequest, opts ...grpc.CallOption) (*RightsResponse, error)
 }
 
 type policyServiceClient struct {
@@ -1810,6 +1855,16 @@ func (c *policyServiceClient) Explain(ctx context.Context, in *ExplainRequest, o
 	return out, nil
 }
 
+func (c *policyServiceClient) Rights(ctx context.Context, in *RightsRequest, opts ...grpc.CallOption) (*RightsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RightsResponse)
+	err := c.cc.Invoke(ctx, PolicyService_Rights_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PolicyServiceServer is the server API for PolicyService service.
 // All implementations must embed UnimplementedPolicyServiceServer
 // for forward compatibility.
@@ -1820,6 +1875,8 @@ type PolicyServiceServer interface {
 	DeletePolicy(context.Context, *DeletePolicyRequest) (*DeletePolicyResponse, error)
 	// Explain says which policies decide a request and what is missing.
 	Explain(context.Context, *ExplainRequest) (*ExplainResponse, error)
+	// Rights names what the caller may do with vaults and secrets, whether they exist or not.
+	Rights(context.Context, *RightsRequest) (*RightsResponse, error)
 	mustEmbedUnimplementedPolicyServiceServer()
 }
 
@@ -1844,6 +1901,9 @@ func (UnimplementedPolicyServiceServer) DeletePolicy(context.Context, *DeletePol
 }
 func (UnimplementedPolicyServiceServer) Explain(context.Context, *ExplainRequest) (*ExplainResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Explain not implemented")
+}
+func (UnimplementedPolicyServiceServer) Rights(context.Context, *RightsRequest) (*RightsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Rights not implemented")
 }
 func (UnimplementedPolicyServiceServer) mustEmbedUnimplementedPolicyServiceServer() {}
 func (UnimplementedPolicyServiceServer) testEmbeddedByValue()                       {}
@@ -1956,6 +2016,24 @@ func _PolicyService_Explain_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PolicyService_Rights_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RightsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PolicyServiceServer).Rights(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PolicyService_Rights_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PolicyServiceServer).Rights(ctx, req.(*RightsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // PolicyService_ServiceDesc is the grpc.ServiceDesc for PolicyService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1982,6 +2060,10 @@ var PolicyService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Explain",
 			Handler:    _PolicyService_Explain_Handler,
+		},
+		{
+			MethodName: "Rights",
+			Handler:    _PolicyService_Rights_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

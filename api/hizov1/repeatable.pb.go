@@ -21,6 +21,7 @@ var repeatable = map[string]bool{
 	PolicyService_ListPolicies_FullMethodName:     true,
 	PolicyService_GetPolicy_FullMethodName:        true,
 	PolicyService_Explain_FullMethodName:          true,
+	PolicyService_Rights_FullMethodName:           true,
 	AuditService_Tail_FullMethodName:              true,
 	AuditService_Search_FullMethodName:            true,
 	AuditService_Export_FullMethodName:            true,

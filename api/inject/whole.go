@@ -28,6 +28,7 @@ func FetchWhole(ctx context.Context, cluster Injector, execution string, secret 
 		return nil, fmt.Errorf("the cluster answered version %d for %s: this must not happen, do not trust the server", w.GetVersion(), secret)
 	}
 	out := &hizov1.RevealResponse{Version: w.GetVersion(), CreatedUnix: w.GetCreatedUnix(), JsonFields: w.GetJsonFields(), Fields: map[string][]byte{}}
+	out.Metadata = w.GetMetadata()
 	for field, sealed := range w.GetSealed() {
 		value, err := OpenValue(key, Target{
 			Cluster: answer.GetClusterId(), Principal: answer.GetPrincipal(),

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc/metadata"
+
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/vaultapi/wire"
@@ -29,8 +31,12 @@ func (h *handler) login(ctx context.Context, r request) (*wire.Answer, error) {
 		login = h.bySecretID
 	case slices.Contains(h.jwtMounts, mount) && user == "":
 		login = h.byJWT
+	case mount == "cert" && user == "":
+		login = func(ctx context.Context, _ object) (*hizov1.LoginResponse, error) {
+			return h.auth.LoginCertificate(ctx, &hizov1.LoginCertificateRequest{})
+		}
 	default:
-		return nil, wire.Errorf(http.StatusNotFound, "no such login: use auth/jwt, auth/kubernetes, auth/approle or auth/userpass, or add the name to vault_api.jwt_mounts")
+		return nil, wire.Errorf(http.StatusNotFound, "no such login: use auth/jwt, auth/kubernetes, auth/approle, auth/cert or auth/userpass, or add the name to vault_api.jwt_mounts")
 	}
 	if r.Verb != http.MethodPost {
 		return nil, wire.WrongVerb()
@@ -101,23 +107,42 @@ func authOf(token string, out *hizov1.LoginResponse) *wire.Answer {
 
 // token answers the paths below auth/token/.
 func (h *handler) token(ctx context.Context, r request) (*wire.Answer, error) {
-	switch r.Verb + " " + strings.TrimPrefix(r.Path, "auth/token/") {
-	case "GET lookup-self", "POST lookup-self":
-		return h.lookup(ctx, r)
-	case "POST renew-self":
-		return h.renew(ctx, r)
-	case "POST revoke-self":
-		_, err := change(ctx, h.auth.Logout, &hizov1.LogoutRequest{})
-		return nil, err
-	case "GET renew-self", "GET revoke-self":
-		return nil, wire.WrongVerb()
-	case "POST create":
+	action, self := strings.CutSuffix(strings.TrimPrefix(r.Path, "auth/token/"), "-self")
+	switch {
+	case action == "create":
 		return nil, wire.Errorf(http.StatusMethodNotAllowed, "unsupported operation: Hizo has no child tokens; in Terraform, set skip_child_token = true")
+	case action != "lookup" && action != "renew" && action != "revoke":
+		return nil, unsupported(r)
+	case action == "lookup" && r.Verb == http.MethodGet:
+		return h.lookup(ctx, wire.TokenOf(r.http))
+	case r.Verb != http.MethodPost:
+		return nil, wire.WrongVerb()
 	}
-	return nil, unsupported(r)
+	body, err := r.body()
+	if err != nil {
+		return nil, err
+	}
+	token := wire.TokenOf(r.http)
+	if !self { // whoever knows a token could also send it in the header
+		if _, err := h.auth.WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
+			return nil, err
+		}
+		if token, err = body.text("token"); err != nil {
+			return nil, err
+		}
+		ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, "Bearer "+token)
+	}
+	switch action {
+	case "lookup":
+		return h.lookup(ctx, token)
+	case "renew":
+		return h.renew(ctx, token, body)
+	}
+	_, err = change(ctx, h.auth.Logout, &hizov1.LogoutRequest{})
+	return nil, err
 }
 
-func (h *handler) lookup(ctx context.Context, r request) (*wire.Answer, error) {
+func (h *handler) lookup(ctx context.Context, token string) (*wire.Answer, error) {
 	who, err := h.auth.WhoAmI(ctx, &hizov1.WhoAmIRequest{})
 	if err != nil {
 		return nil, err
@@ -132,17 +157,13 @@ func (h *handler) lookup(ctx context.Context, r request) (*wire.Answer, error) {
 		path = "auth/cert/login"
 	}
 	return wire.Token{
-		Text: wire.TokenOf(r.http), Principal: who.GetPrincipal(), Roles: who.GetRoles(), Path: path,
+		Text: token, Principal: who.GetPrincipal(), Roles: who.GetRoles(), Path: path,
 		Issued: who.GetIssuedUnix(), Expires: who.GetExpiresUnix(), MaxExpires: who.GetMaxExpiresUnix(),
 	}.Lookup(time.Now()), nil
 }
 
 // renew answers with the time that is really left. A shorter time than it asked for tells a client to log in again.
-func (h *handler) renew(ctx context.Context, r request) (*wire.Answer, error) {
-	body, err := r.body()
-	if err != nil {
-		return nil, err
-	}
+func (h *handler) renew(ctx context.Context, token string, body object) (*wire.Answer, error) {
 	seconds, err := body.seconds("increment")
 	if err != nil {
 		return nil, err
@@ -151,5 +172,5 @@ func (h *handler) renew(ctx context.Context, r request) (*wire.Answer, error) {
 	if err != nil {
 		return nil, err
 	}
-	return authOf(wire.TokenOf(r.http), out), nil
+	return authOf(token, out), nil
 }

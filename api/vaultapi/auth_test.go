@@ -1,7 +1,14 @@
 package vaultapi_test
 
 import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -34,10 +41,12 @@ func TestPasswordLoginAndItsToken(t *testing.T) {
 	session.want("POST auth/token/revoke-self {}", 204)
 	session.want(lookup, 403, "permission denied")
 
-	for range 20 {
-		alice.try(lookup)
+	bob := alice.as(c.User("bob").Token)
+	for range 21 {
+		alice.want(lookup, 200) // Airflow asks before each read
+		bob.try(lookup)
 	}
-	if alice.want(lookup, 429).header.Get("Retry-After") == "" {
+	if bob.want(lookup, 429).header.Get("Retry-After") == "" {
 		t.Error("429 without Retry-After")
 	}
 }
@@ -83,4 +92,32 @@ func TestWorkloadLogins(t *testing.T) {
 		nobody.want(fmt.Sprintf(login, mount, role, ci.GitHub("another audience", nil)), 400)
 		nobody.want(fmt.Sprintf(login, mount, `"other"`, ci.GitHub(audience, nil)), 400)
 	}
+}
+
+func TestCertificateLoginAndATokenInTheBody(t *testing.T) {
+	t.Parallel()
+	c, alice := start(t, apitest.Options{})
+	c.User("bob")
+	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	leaf, _ := pem.Decode(must(c.Engineer.Identities().IssueCertificate(t.Context(), &hizov1.IssueCertificateRequest{
+		Principal: "user/bob", Csr: must(x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)),
+	})).GetChainPem())
+	bob := alice.as("")
+	bob.want("PUT auth/cert/login", 400)
+	mutual := alice.client.Transport.(*http.Transport).Clone()
+	defer mutual.CloseIdleConnections()
+	mutual.TLSClientConfig.Certificates = []tls.Certificate{{Certificate: [][]byte{leaf.Bytes}, PrivateKey: key}}
+	bob.client = &http.Client{Transport: mutual}
+	token := bob.want(`PUT auth/cert/login {"name":"any"}`, 200, `"username":"bob"`).Auth.Token
+
+	bob.as(token).want(lookup, 200, "auth/cert/login")
+	other := c.Login("bob").Token
+	body := `{"token":"` + other + `"}`
+	alice.as("").want("PUT auth/token/lookup "+body, 403)
+	alice.want("PUT auth/token/lookup "+body, 200, `"id":"`+other, `"username":"bob"`)
+	alice.want("PUT auth/token/renew "+body, 200, other, `"username":"bob"`)
+	alice.want("PUT auth/token/revoke {}", 400)
+	alice.want("PUT auth/token/revoke "+body, 204)
+	alice.want("PUT auth/token/lookup "+body, 403)
+	alice.want(lookup, 200)
 }

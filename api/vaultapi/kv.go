@@ -1,11 +1,8 @@
 package vaultapi
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
-	"fmt"
-	"net/http"
 	"strings"
 	"unicode/utf8"
 
@@ -16,7 +13,6 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/vaultapi/wire"
-	"github.com/hizo/hizo/fsm"
 )
 
 // maxKeys bounds the names of one folder, because Vault's lists have no pages.
@@ -52,14 +48,14 @@ func (h *handler) kv(ctx context.Context, r request) (*wire.Answer, error) {
 		if err != nil {
 			return nil, err
 		}
-		return wire.Metadata(versions), nil
+		return wire.Metadata(versions)
 	case "LIST metadata":
 		return h.list(ctx, vault, path)
 	case "DELETE metadata":
 		_, err := change(ctx, h.secrets.Purge, &hizov1.PurgeRequest{Vault: vault, Path: path})
 		return nil, h.unlessAbsent(ctx, vault, err)
 	case "POST metadata", "PATCH metadata":
-		return nil, wire.Errorf(http.StatusMethodNotAllowed, "unsupported operation: a secret has no settings and no custom_metadata in Hizo")
+		return nil, h.putMetadata(ctx, r, vault, path)
 	case "GET config":
 		return &wire.Answer{Data: wire.Config()}, h.findVault(ctx, vault, "read the configuration")
 	case "POST config":
@@ -82,10 +78,11 @@ func (h *handler) read(ctx context.Context, r request, vault, path string) (*wir
 		return nil, err
 	}
 	for range repeats {
-		out, err := h.secrets.Reveal(ctx, &hizov1.RevealRequest{Vault: vault, Path: path, Version: number})
+		out, err := h.secrets.Reveal(ctx, &hizov1.RevealRequest{Vault: vault, Path: path, Version: number, WithMetadata: true})
 		switch reason := reasonOf(err); {
 		case err == nil:
-			return wire.Secret(wire.Version{Number: out.GetVersion(), Created: out.GetCreatedUnix()}, out.GetFields(), out.GetJsonFields())
+			version := wire.Version{Number: out.GetVersion(), Created: out.GetCreatedUnix(), Custom: out.GetMetadata().GetCustom()}
+			return wire.Secret(version, out.GetFields(), out.GetJsonFields())
 		case reason == hizov1.ReasonPermissionDenied:
 			return nil, wire.Denied(messageOf(err) + "; " + forJobs)
 		case reason != hizov1.ReasonDeleted && reason != hizov1.ReasonDestroyed:
@@ -95,33 +92,17 @@ func (h *handler) read(ctx context.Context, r request, vault, path string) (*wir
 		if err != nil {
 			return nil, err
 		}
-		for _, v := range versions {
-			if v.Number == cmp.Or(number, versions[len(versions)-1].Number) && (v.Deleted != 0 || v.Destroyed) {
-				return wire.Gone(v), nil
-			}
+		if gone := wire.Gone(versions, number); gone != nil {
+			return gone, nil
 		}
 		// The secret has changed between the two calls.
 	}
 	return nil, wire.NotFound()
 }
 
-// versions returns the versions up to the current one, at least one. Later ones belong to a rotation.
-func (h *handler) versions(ctx context.Context, vault, path string) (list []wire.Version, _ error) {
-	out, err := h.secrets.Versions(ctx, &hizov1.VersionsRequest{Vault: vault, Path: path})
-	if err != nil {
-		return nil, bare404(err)
-	}
-	for _, v := range out.GetItems() {
-		if v.GetVersion() <= out.GetCurrent() {
-			list = append(list, wire.Version{
-				Number: v.GetVersion(), Created: v.GetCreatedUnix(), Deleted: v.GetDeletedUnix(), Destroyed: v.GetStage() == "destroyed",
-			})
-		}
-	}
-	if len(list) == 0 {
-		return nil, wire.NotFound()
-	}
-	return list, nil
+func (h *handler) versions(ctx context.Context, vault, path string) (*hizov1.VersionsResponse, error) {
+	out, err := h.secrets.Versions(ctx, &hizov1.VersionsRequest{Vault: vault, Path: path, WithMetadata: true})
+	return out, bare404(err)
 }
 
 func (h *handler) list(ctx context.Context, vault, folder string) (*wire.Answer, error) {
@@ -185,29 +166,4 @@ func (h *handler) unlessAbsent(ctx context.Context, vault string, err error) err
 func (h *handler) findVault(ctx context.Context, vault, reason string) error {
 	_, err := h.secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Limit: 1, Reason: reason})
 	return err
-}
-
-// configure changes nothing. It records a wish for fewer versions, and refuses settings whose absence would lose or expose data.
-func (h *handler) configure(ctx context.Context, r request, vault string) error {
-	body, err := r.body()
-	if err != nil {
-		return err
-	}
-	var most uint32
-	if value := body["max_versions"]; !isNull(value) {
-		if most, err = number("max_versions", value); err != nil {
-			return err
-		}
-	}
-	switch after, err := body.seconds("delete_version_after"); {
-	case err != nil:
-		return err
-	case after != 0:
-		return wire.Invalid("delete_version_after must be 0: Hizo does not delete versions by their age")
-	case !isNull(body["cas_required"]) && unquote(body["cas_required"]) != "false":
-		return wire.Invalid("cas_required must be false: Hizo checks cas only where a write has it")
-	case most > fsm.MaxVersions:
-		return wire.Invalid("max_versions is at most %d: Hizo keeps so many versions of each secret", fsm.MaxVersions)
-	}
-	return h.findVault(ctx, vault, fmt.Sprintf("config: asked for max_versions %d; %d versions are kept as before", most, fsm.MaxVersions))
 }

@@ -18,7 +18,7 @@ func TestKV(t *testing.T) {
 	c, alice := start(t, apitest.Options{Limits: api.Limits{ListPage: 2}})
 	for name, test := range map[string]func(*testing.T, *apitest.Cluster, caller){
 		"values": testValues, "cas": testCAS, "patch": testPatch, "versions": testVersions, "purge": testPurge, "list": testList,
-		"mounts": testMounts, "rights": testRights, "bad input": testBadInput,
+		"mounts": testMounts, "rights": testRights, "bad input": testBadInput, "metadata": testMetadata, "capabilities": testCapabilities,
 	} {
 		t.Run(name, func(t *testing.T) {
 			alice.t = t
@@ -157,6 +157,7 @@ func testRights(t *testing.T, c *apitest.Cluster, alice caller) {
 		for _, line := range []string{
 			"GET ml/data/db", "GET ml/data/absent", `PUT ml/data/db {"data":{}}`, `PATCH ml/data/db {"data":{"password":{}}}`, "DELETE ml/data/db",
 			"DELETE ml/metadata/db", `PUT ml/destroy/db {"versions":[1]}`, "LIST ml/metadata", "PUT ml/config", "GET sys/mounts",
+			"PUT ml/metadata/db {}",
 		} {
 			who.with("Content-Type", "application/merge-patch+json").want(line, 403, "permission denied")
 		}

@@ -75,13 +75,20 @@ func (h *handler) put(ctx context.Context, r request, vault, path string) (*wire
 	return written(change(ctx, h.secrets.Put, req))
 }
 
+func (r request) checkMergePatch() error {
+	if kind, _, _ := mime.ParseMediaType(r.http.Header.Get("Content-Type")); kind != "application/merge-patch+json" {
+		return wire.Errorf(http.StatusUnsupportedMediaType, "PATCH needs the header Content-Type: application/merge-patch+json")
+	}
+	return nil
+}
+
 // patchTries is how often a patch begins again if the secret has changed since the patch read it.
 const patchTries = 10
 
 // patch applies a JSON merge patch (RFC 7396).
 func (h *handler) patch(ctx context.Context, r request, vault, path string) (*wire.Answer, error) {
-	if kind, _, _ := mime.ParseMediaType(r.http.Header.Get("Content-Type")); kind != "application/merge-patch+json" {
-		return nil, wire.Errorf(http.StatusUnsupportedMediaType, "PATCH needs the header Content-Type: application/merge-patch+json")
+	if err := r.checkMergePatch(); err != nil {
+		return nil, err
 	}
 	w, err := readWrite(r)
 	if err != nil {

@@ -3,18 +3,21 @@ package vaultapi
 import (
 	"context"
 	"maps"
+	"net"
 	"net/http"
 	"strings"
 
+	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/vaultapi/wire"
+	"github.com/hizo/hizo/transport"
 )
 
-// status describes this node. Clients send their token here too, and a token that has ended must not hide the answer.
+// status describes the node that was asked. Clients send their token here too, and a token that has ended must not hide the answer.
 func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) error {
 	node, err := h.cluster.Status(metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, ""), &hizov1.StatusRequest{})
 	if err != nil {
@@ -24,6 +27,9 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 		Initialised: node.GetInitialised(), Sealed: node.GetSealed() || node.GetSealFlag(), Standby: node.GetRole() != "leader",
 		ClusterName: node.GetClusterName(), ClusterID: node.GetClusterId(),
 		SharesNeeded: node.GetUnsealNeed(), SharesGiven: node.GetUnsealHave(),
+	}
+	if at, ok := ctx.Value(http.LocalAddrContextKey).(net.Addr); ok && at.Network() == transport.PassedOn {
+		s.Standby = true // only followers pass connections on
 	}
 	if addr := node.GetLeaderAddr(); addr != "" {
 		s.Leader = "https://" + addr
@@ -39,17 +45,19 @@ func (h *handler) sys(ctx context.Context, r request) (*wire.Answer, error) {
 		return nil, unsupported(r)
 	}
 	err := h.findVault(ctx, vault, "look for the vault")
-	if path, ok := strings.CutPrefix(r.Path, wire.MountsPath+vault+"/"); ok && status.Code(err) == codes.PermissionDenied {
-		_, err = h.secrets.Versions(ctx, &hizov1.VersionsRequest{Vault: vault, Path: path}) // a right to one secret is enough
+	if status.Code(err) == codes.PermissionDenied {
+		if may, failed := h.mayUse(ctx, strings.TrimPrefix(r.Path, wire.MountsPath)); may || failed != nil {
+			err = failed
+		}
 	}
 	switch status.Code(err) {
 	case codes.NotFound, codes.PermissionDenied, codes.InvalidArgument:
-		return nil, wire.Denied("there is no such vault, or you may not list it; " + forJobs)
+		return nil, wire.Denied("there is no such vault, or you have no right in it; " + forJobs)
 	}
 	return &wire.Answer{Data: wire.Mount(vault)}, err
 }
 
-// mounts lists the vaults, in data and also beside it, where older clients look.
+// mounts lists the vaults.
 func (h *handler) mounts(ctx context.Context, w http.ResponseWriter) error {
 	mounts := wire.Object{}
 	for after := ""; ; {
@@ -64,10 +72,15 @@ func (h *handler) mounts(ctx context.Context, w http.ResponseWriter) error {
 			break
 		}
 	}
-	answer := wire.Object{
-		"request_id": "", "lease_id": "", "renewable": false, "lease_duration": 0, "data": mounts, "wrap_info": nil, "warnings": nil, "auth": nil,
-	}
-	maps.Copy(answer, mounts)
-	wire.WriteBare(w, http.StatusOK, answer)
+	writeTwice(w, mounts)
 	return nil
+}
+
+// writeTwice sends data in the envelope and also beside it, where older clients look.
+func writeTwice(w http.ResponseWriter, data wire.Object) {
+	answer := maps.Clone(data)
+	maps.Copy(answer, wire.Object{
+		"request_id": uuid.NewString(), "lease_id": "", "renewable": false, "lease_duration": 0, "data": data, "wrap_info": nil, "warnings": nil, "auth": nil,
+	})
+	wire.WriteBare(w, http.StatusOK, answer)
 }

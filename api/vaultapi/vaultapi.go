@@ -33,7 +33,7 @@ func (o Options) New(conn grpc.ClientConnInterface) http.Handler {
 	return &handler{
 		jwtMounts: append([]string{"jwt", "kubernetes"}, o.JWTMounts...), redirect: o.Redirect,
 		auth: hizov1.NewAuthServiceClient(conn), secrets: hizov1.NewSecretServiceClient(conn),
-		vaults: hizov1.NewVaultServiceClient(conn), cluster: hizov1.NewClusterServiceClient(conn),
+		vaults: hizov1.NewVaultServiceClient(conn), cluster: hizov1.NewClusterServiceClient(conn), policies: hizov1.NewPolicyServiceClient(conn),
 	}
 }
 
@@ -44,6 +44,7 @@ type handler struct {
 	secrets   hizov1.SecretServiceClient
 	vaults    hizov1.VaultServiceClient
 	cluster   hizov1.ClusterServiceClient
+	policies  hizov1.PolicyServiceClient
 }
 
 // request is a request with its parsed URL.
@@ -79,6 +80,10 @@ func (h *handler) serve(ctx context.Context, w http.ResponseWriter, r request) e
 		return h.status(ctx, w, r)
 	case r.Path == "sys/mounts" && r.Verb == http.MethodGet:
 		return h.mounts(ctx, w)
+	case r.Path == "sys/capabilities-self" && r.Verb == http.MethodPost:
+		return h.capabilities(ctx, w, r)
+	case strings.HasPrefix(r.Path, "sys/wrapping/"):
+		return wire.Invalid("wrapping token is not valid or does not exist: Hizo does not wrap answers")
 	case strings.HasPrefix(r.Path, "sys/"):
 		part = h.sys
 	case strings.HasPrefix(r.Path, "auth/token/"):

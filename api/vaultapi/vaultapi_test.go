@@ -173,6 +173,11 @@ func TestFollowerPassesOnAcrossFailOver(t *testing.T) {
 	}
 	write(other, 0)
 	write(first, 1)
+	c.Await("each node to tell its own role", func() bool {
+		standby := alice.at(c.Addr(follower(c).ID))
+		return alice.at(c.Addr(c.Leader().ID)).try("GET sys/health").status == 200 && standby.try("GET sys/health").status == 429 &&
+			strings.Contains(standby.try("GET sys/leader").text, `"is_self":false`)
+	})
 	c.Transfer(first, other)
 	write(first, 2) // on a connection that ends at the former leader
 	c.Kill(other)

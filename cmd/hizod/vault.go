@@ -21,7 +21,7 @@ func (v *VaultAPIConfig) check(bad func(format string, args ...any)) {
 		bad("vault_api.listen: %q is not HOST:PORT", v.Listen)
 	}
 	for _, mount := range v.JWTMounts {
-		if _, err := name.Issuer(mount); err != nil || slices.Contains([]string{"approle", "userpass", "token"}, mount) {
+		if _, err := name.Issuer(mount); err != nil || slices.Contains([]string{"approle", "cert", "userpass", "token"}, mount) {
 			bad("vault_api.jwt_mounts: %q is not a free name in lower case; for auth/gitlab/login write gitlab", mount)
 		}
 	}

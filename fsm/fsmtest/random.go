@@ -186,6 +186,11 @@ func (r *Random) make() fsm.Command {
 		if r.Index%8 == 0 && r.store.Level() >= 5 {
 			return r.Command(who, "destroy", vault+"/"+path, &fsm.SecretPurge{Vault: vault, Path: path})
 		}
+		if r.Index%8 == 1 && r.store.Level() >= 5 {
+			return r.Command(who, "put", vault+"/"+path, &fsm.MetadataPut{
+				Vault: vault, Path: path, Replace: r.Index%3 == 0, Set: []fsm.MetadataPair{{Key: r.name("k", 4), Value: who}}, Unset: []string{"k1"},
+			})
+		}
 		b := fsm.SecretDelete{Vault: vault, Path: path, Versions: r.versions(vault, path)}
 		return r.Command(who, "versions", vault+"/"+path, []fsm.Body{&b, (*fsm.SecretRestore)(&b), (*fsm.SecretDestroy)(&b)}[r.rng.IntN(3)])
 	case 9, 10, 11, 12, 13, 14:

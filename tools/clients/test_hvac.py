@@ -160,6 +160,19 @@ class AtAgent(unittest.TestCase):
         hizo("pipeline env unset ml/train hizo://secret/job#*")
         self.assertRaises(Forbidden, read, self.kv, "job")
 
+    def test_denied_as_missing(self):
+        kv = hvac.Client(agent(denied_as_missing=True)).secrets.kv.v2
+        self.assertEqual(read(kv, "db/main", vault="ml")["data"]["port"], 5432)
+        self.assertRaises(InvalidPath, read, kv, "missing", vault="ml")
+        self.assertRaises(Forbidden, kv.create_or_update_secret, "db/main", {"a": "b"}, mount_point="ml")
+
+    def test_custom_metadata(self):
+        person, custom = hvac.Client(follower(), token=TOKEN, verify=CA), {"owner": "ml"}
+        self.assertIn("update", person.sys.get_capabilities(["ml/metadata/db/main"])["capabilities"])
+        person.secrets.kv.v2.update_metadata("db/main", custom_metadata=custom, mount_point="ml")
+        self.assertEqual(read(self.kv, "db/main", vault="ml")["metadata"]["custom_metadata"], custom)
+        self.assertEqual(self.kv.read_secret_metadata("db/main", "ml")["data"]["custom_metadata"], custom)
+
     def test_policies_count(self):
         store("open/a", VALUE)
         hizo("pipeline env set ml/train TEXT=hizo://open/a#text")

@@ -1,12 +1,15 @@
 package wire
 
 import (
+	"cmp"
 	"encoding/json"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/hizo/hizo/api/hizov1"
 )
 
 // Version describes one version of a secret.
@@ -14,6 +17,7 @@ type Version struct {
 	Number           uint32
 	Created, Deleted int64 // Unix seconds; Deleted is 0 while the version is alive
 	Destroyed        bool
+	Custom           map[string]string // of the whole secret
 }
 
 type versionJSON struct {
@@ -30,7 +34,7 @@ type secretJSON struct {
 }
 
 func (v Version) json() versionJSON {
-	return versionJSON{v.Number, Time(v.Created), Time(v.Deleted), v.Destroyed, nil}
+	return versionJSON{v.Number, Time(v.Created), Time(v.Deleted), v.Destroyed, v.Custom}
 }
 
 // Secret answers a read. jsonFields hold JSON text, or no bytes for null; the others are strings. It refuses a field that JSON
@@ -53,9 +57,27 @@ func Secret(v Version, fields map[string][]byte, jsonFields []string) (*Answer, 
 	return &Answer{Data: secretJSON{data, v.json()}}, nil
 }
 
-// Gone answers a read of a deleted or destroyed version: 404, with the version's metadata.
-func Gone(v Version) *Answer {
-	return &Answer{Status: http.StatusNotFound, Data: secretJSON{Metadata: v.json()}}
+// versionsIn returns the versions up to the current one, oldest first. Later ones belong to a rotation that is not done.
+func versionsIn(secret *hizov1.VersionsResponse) (list []Version) {
+	for _, v := range secret.GetItems() {
+		if v.GetVersion() <= secret.GetCurrent() {
+			list = append(list, Version{
+				Number: v.GetVersion(), Created: v.GetCreatedUnix(), Deleted: v.GetDeletedUnix(), Destroyed: v.GetStage() == "destroyed",
+				Custom: secret.GetMetadata().GetCustom(),
+			})
+		}
+	}
+	return list
+}
+
+// Gone answers a read of a deleted or destroyed version (0: the current one) with 404 and its metadata. For any other it is nil.
+func Gone(secret *hizov1.VersionsResponse, number uint32) *Answer {
+	for _, v := range versionsIn(secret) {
+		if v.Number == cmp.Or(number, secret.GetCurrent()) && (v.Deleted != 0 || v.Destroyed) {
+			return &Answer{Status: http.StatusNotFound, Data: secretJSON{Metadata: v.json()}}
+		}
+	}
+	return nil
 }
 
 // Written answers a write.
@@ -66,9 +88,15 @@ func Config() Object {
 	return Object{"max_versions": 0, "cas_required": false, "delete_version_after": "0s"}
 }
 
-// Metadata describes a secret. It needs one version at least, the oldest first and the current one last.
-func Metadata(versions []Version) *Answer {
-	first, last := versions[0], versions[len(versions)-1]
+// Metadata describes a secret. One that has neither a version nor metadata is NotFound.
+func Metadata(secret *hizov1.VersionsResponse) (*Answer, error) {
+	versions, noted := versionsIn(secret), secret.GetMetadata()
+	first, last := Version{Created: noted.GetCreatedUnix()}, Version{}
+	if len(versions) > 0 {
+		first, last = versions[0], versions[len(versions)-1]
+	} else if noted == nil {
+		return nil, NotFound()
+	}
 	all := make(Object, len(versions))
 	for _, v := range versions {
 		all[strconv.FormatUint(uint64(v.Number), 10)] = Object{
@@ -80,9 +108,10 @@ func Metadata(versions []Version) *Answer {
 	if first.Number == 1 {
 		data["oldest_version"] = 0 // as Vault says until it has dropped a version
 	}
-	data["created_time"], data["updated_time"] = Time(first.Created), Time(last.Created)
-	data["custom_metadata"], data["versions"] = nil, all
-	return &Answer{Data: data}
+	data["created_time"] = Time(min(first.Created, cmp.Or(noted.GetCreatedUnix(), first.Created)))
+	data["updated_time"] = Time(max(last.Created, noted.GetUpdatedUnix()))
+	data["custom_metadata"], data["versions"] = noted.GetCustom(), all
+	return &Answer{Data: data}, nil
 }
 
 // Keys lists what is directly in a folder ("" is the whole vault), from the full paths of secrets. An empty folder is NotFound.

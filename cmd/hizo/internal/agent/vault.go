@@ -41,7 +41,9 @@ func (v *vaultAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case req.IsStatus():
 		wire.WriteStatus(w, req, wire.Status{Initialised: true, ClusterName: "hizo-agent", ClusterID: "hizo-agent"})
 	default:
-		if a, err := v.answer(r, req); err != nil {
+		if a, err := v.answer(r, req); v.DeniedAsMissing && client.IsReason(err, hizov1.ReasonPermissionDenied) {
+			wire.WriteError(w, wire.NotFound())
+		} else if err != nil {
 			wire.WriteError(w, vaultError(err))
 		} else {
 			wire.Write(w, a)
@@ -86,11 +88,11 @@ func (v *vaultAPI) answer(r *http.Request, req wire.Request) (*wire.Answer, erro
 	case "GET data":
 		return v.read(r.Context(), req, secret)
 	case "GET metadata":
-		versions, err := v.versions(r.Context(), secret)
+		known, err := v.describe(r.Context(), vault, path)
 		if err != nil {
 			return nil, err
 		}
-		return wire.Metadata(versions), nil
+		return wire.Metadata(known.GetVersions())
 	case "LIST metadata":
 		return v.list(r.Context(), vault, path)
 	}
@@ -104,17 +106,16 @@ func (v *vaultAPI) read(ctx context.Context, req wire.Request, secret name.Resou
 	}
 	got, err := inject.FetchWhole(ctx, v.secrets, v.execution, secret, number)
 	if client.IsReason(err, hizov1.ReasonDeleted) || client.IsReason(err, hizov1.ReasonDestroyed) {
-		versions, _ := v.versions(ctx, secret) // without them, the answer is a plain 404
-		for _, version := range slices.Backward(versions) {
-			if (number == 0 || version.Number == number) && (version.Deleted != 0 || version.Destroyed) {
-				return wire.Gone(version), nil
-			}
+		known, _ := v.describe(ctx, secret.Vault, secret.Path) // without it, the answer is a plain 404
+		if gone := wire.Gone(known.GetVersions(), number); gone != nil {
+			return gone, nil
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
-	a, err := wire.Secret(wire.Version{Number: got.GetVersion(), Created: got.GetCreatedUnix()}, got.GetFields(), got.GetJsonFields())
+	version := wire.Version{Number: got.GetVersion(), Created: got.GetCreatedUnix(), Custom: got.GetMetadata().GetCustom()}
+	a, err := wire.Secret(version, got.GetFields(), got.GetJsonFields())
 	if err == nil {
 		a.LeaseDuration = int64(v.Refresh.or(time.Minute) / time.Second)
 	}
@@ -124,22 +125,6 @@ func (v *vaultAPI) read(ctx context.Context, req wire.Request, secret name.Resou
 func (v *vaultAPI) describe(ctx context.Context, vault, path string) (*hizov1.InjectResponse_Whole, error) {
 	got, err := v.secrets.Inject(ctx, &hizov1.InjectRequest{Whole: &hizov1.InjectRequest_Whole{Vault: vault, Path: path, Describe: true}})
 	return got.GetWhole(), err
-}
-
-// versions returns the versions up to the current one. Later ones belong to a rotation that is not done.
-func (v *vaultAPI) versions(ctx context.Context, secret name.Resource) (list []wire.Version, err error) {
-	got, err := v.describe(ctx, secret.Vault, secret.Path)
-	for _, item := range got.GetVersions().GetItems() {
-		if item.GetVersion() <= got.GetVersions().GetCurrent() {
-			list = append(list, wire.Version{
-				Number: item.GetVersion(), Created: item.GetCreatedUnix(), Deleted: item.GetDeletedUnix(), Destroyed: item.GetStage() == "destroyed",
-			})
-		}
-	}
-	if err == nil && list == nil {
-		err = wire.NotFound()
-	}
-	return list, err
 }
 
 // list names the pipeline's secrets in a vault. If it has none there, the identity needs the right to list.

@@ -25,6 +25,8 @@ type VaultConfig struct {
 	Refresh Duration `yaml:"refresh"` // how often clients are told to read again; default 1m
 	// RequireHeader demands X-Vault-Request at Listen; default true. A program that is tricked into fetching a URL does not send it.
 	RequireHeader *bool `yaml:"require_request_header"`
+	// DeniedAsMissing answers 404 instead of 403 for what the identity may not have, for clients that try one path after another.
+	DeniedAsMissing bool `yaml:"denied_as_missing"`
 
 	uids      []uint32
 	everybody bool

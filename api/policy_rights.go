@@ -1,0 +1,76 @@
+package api
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// maxRights bounds the resources of one call of Rights. Each costs up to seven decisions.
+const maxRights = 16
+
+// Rights says what the caller may do with vaults and secrets. It does not tell whether they exist.
+func (s *policyService) Rights(ctx context.Context, req *hizov1.RightsRequest) (*hizov1.RightsResponse, error) {
+	if len(req.GetResources()) > maxRights {
+		return nil, apierror.Invalid("resources", "ask about at most %d at a time", maxRights)
+	}
+	out := &hizov1.RightsResponse{}
+	_, err := s.gate.Do(ctx, &gate.Call{Self: policy.PolicyExplain, Detail: "own rights", Body: func(r *gate.Round) (fsm.Body, error) {
+		run, err := r.CallerRun()
+		if err != nil {
+			return nil, err
+		}
+		out.Items = nil
+		for _, resource := range req.GetResources() {
+			subjects, err := subjectsOn(run, resource)
+			if err != nil {
+				return nil, err
+			}
+			item := &hizov1.RightsResponse_Item{}
+			for _, t := range subjects {
+				if run.Mark(&t); s.gate.Allows(r, t) {
+					item.Actions = append(item.Actions, string(t.Action))
+				}
+			}
+			out.Items = append(out.Items, item)
+		}
+		return nil, nil
+	}})
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// subjectsOn returns what can be done with VAULT or VAULT/PATH. For an injection from a vault, the run's first grant in it counts.
+func subjectsOn(run *gate.Run, resource string) (subjects []gate.Subject, _ error) {
+	actions := []policy.Action{policy.Inject, policy.Reveal, policy.Versions, policy.Put, policy.Delete, policy.Undelete, policy.Destroy}
+	vault, path, isSecret := strings.Cut(resource, "/")
+	if !isSecret {
+		if _, err := name.Vault(vault); err != nil {
+			return nil, err
+		}
+		subjects = append(subjects, gate.Subject{Action: policy.List, Resource: policy.Vault(vault), Name: vault})
+		grants := grantsOf(run)
+		first := slices.IndexFunc(grants, func(ref name.Reference) bool { return ref.Vault == vault })
+		if first < 0 {
+			return subjects, nil
+		}
+		path, actions = grants[first].Path, []policy.Action{policy.Inject}
+	}
+	for _, action := range actions {
+		t, err := onSecret(action, vault, path)
+		if err != nil {
+			return nil, err
+		}
+		subjects = append(subjects, t)
+	}
+	return subjects, nil
+}

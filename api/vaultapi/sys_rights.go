@@ -1,0 +1,107 @@
+package vaultapi
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/api/vaultapi/wire"
+)
+
+// capabilitiesOf gives Vault's words for Hizo's actions, by the kind of path.
+var capabilitiesOf = map[string]map[policy.Action][]string{
+	"data":     {policy.Reveal: {"read"}, policy.Put: {"create", "patch", "update"}, policy.Delete: {"delete"}},
+	"metadata": {policy.Versions: {"read"}, policy.Put: {"create", "patch", "update"}, policy.Destroy: {"delete"}, policy.List: {"list"}},
+	"delete":   {policy.Delete: {"update"}},
+	"undelete": {policy.Undelete: {"update"}},
+	"destroy":  {policy.Destroy: {"update"}},
+	"config":   {policy.List: {"read", "update"}},
+}
+
+// rights returns the caller's actions by resource.
+func (h *handler) rights(ctx context.Context, resources []string) (map[string][]string, error) {
+	resources = slices.Compact(slices.Sorted(slices.Values(resources)))
+	out, err := h.policies.Rights(ctx, &hizov1.RightsRequest{Resources: resources})
+	actions := map[string][]string{}
+	for i, item := range out.GetItems() {
+		if len(item.GetActions()) > 0 {
+			actions[resources[i]] = item.GetActions()
+		}
+	}
+	return actions, err
+}
+
+// resourcesOf returns the vault and the secret that a path of KV names, and nothing for any other path.
+func resourcesOf(apiPath string) (kind string, resources []string) {
+	vault, kind, path, err := wire.Request{Verb: wire.MethodList, Path: strings.Trim(apiPath, "/")}.KV()
+	switch {
+	case err != nil:
+		return "", nil
+	case path == "" || strings.HasSuffix(apiPath, "/"):
+		return kind, []string{vault}
+	}
+	return kind, []string{vault, vault + "/" + path}
+}
+
+// capabilities answers sys/capabilities-self.
+func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r request) error {
+	body, err := r.body()
+	if err != nil {
+		return err
+	}
+	var paths, asked []string
+	given := body["paths"]
+	if isNull(given) {
+		given = body["path"] // from Go's clients
+	}
+	if !isNull(given) && given[0] == '"' {
+		paths = strings.Split(unquote(given), ",")
+	} else if json.Unmarshal(given, &paths) != nil || len(paths) == 0 {
+		return wire.Invalid(`missing paths: send a list such as {"paths":["ml/data/db"]}`)
+	}
+	for _, path := range paths {
+		_, resources := resourcesOf(path)
+		asked = append(asked, resources...)
+	}
+	actions, err := h.rights(ctx, asked)
+	if err != nil {
+		return err
+	}
+	data := wire.Object{}
+	for _, path := range paths {
+		var words []string
+		kind, resources := resourcesOf(path)
+		for _, resource := range resources {
+			for _, action := range actions[resource] {
+				words = append(words, capabilitiesOf[kind][policy.Action(action)]...)
+			}
+		}
+		if slices.Sort(words); words == nil {
+			words = []string{"deny"}
+		}
+		if data[path] = words; len(paths) == 1 {
+			data["capabilities"] = words
+		}
+	}
+	writeTwice(w, data)
+	return nil
+}
+
+// anySecret is a path that only a policy for the whole vault is likely to cover.
+const anySecret = "any-secret"
+
+// mayUse reports whether the caller has a right to the vault, to all its secrets, or to what VAULT/PATH or VAULT/data/PATH names.
+func (h *handler) mayUse(ctx context.Context, apiPath string) (bool, error) {
+	vault, path, _ := strings.Cut(apiPath, "/")
+	_, resources := resourcesOf(apiPath)
+	if _, err := name.Path(path); err == nil {
+		resources = append(resources, apiPath)
+	}
+	actions, err := h.rights(ctx, append(resources, vault, vault+"/"+anySecret))
+	return len(actions) > 0, err
+}

@@ -1,0 +1,23 @@
+package vaultapi_test
+
+import (
+	"testing"
+
+	"github.com/hizo/hizo/api/apitest"
+)
+
+func testCapabilities(_ *testing.T, c *apitest.Cluster, alice caller) {
+	const ask = "POST sys/capabilities-self "
+	alice.want(ask+`{"path":"ml/data/a"}`, 200, `"capabilities":["create","delete","patch","read","update"]`)
+	alice.want(ask+`{"paths":["ml/metadata/","sys/raw"]}`, 200, `"data":{"ml/metadata/":["list"],"sys/raw":["deny"]}`)
+	alice.want(ask+`{}`, 400)
+	alice.as("").want(ask+`{"path":"sys/raw"}`, 403)
+
+	writer := alice.as(c.Workload("writer", `permit(principal == Hizo::Workload::"writer", action == Hizo::Action::"put", resource in Hizo::Vault::"ml");`).Token)
+	writer.want(ask+`{"paths":["ml/data/a","ml/destroy/a"]}`, 200, `"data":{"ml/data/a":["create","patch","update"],"ml/destroy/a":["deny"]}`)
+	for _, path := range []string{"ml", "ml/new", "ml/data/new"} {
+		writer.want("GET sys/internal/ui/mounts/"+path, 200, `"path":"ml/"`)
+	}
+	c.Vault("theirs")
+	writer.want("GET sys/internal/ui/mounts/theirs/new", 403)
+}

@@ -1,0 +1,34 @@
+package fsm
+
+// Limits of the custom metadata of one path. They are those of Vault.
+const (
+	MaxMetadataKeys  = 64
+	MaxMetadataKey   = 128 // bytes
+	MaxMetadataValue = 512 // bytes
+)
+
+// Metadata is what people and tools have noted about a path. It is not encrypted and gives no right. It is no part of the head,
+// because it may exist before the first version, and because each write stores the head again.
+type Metadata struct {
+	Custom           []MetadataPair // sorted by key
+	Created, Updated int64
+}
+
+// MetadataPair is one entry of Metadata.
+type MetadataPair struct{ Key, Value string }
+
+// MetadataPut changes the metadata of a path, which need not have a version. The answer is CodeLimit if the result would be above
+// a limit.
+type MetadataPut struct {
+	Vault, Path string
+	Replace     bool // drop all entries first
+	Set         []MetadataPair
+	Unset       []string
+}
+
+func objMetadata(vault, path string) string { return "metadata/" + vault + "/" + path }
+
+// Metadata returns the metadata of a path.
+func (s *Store) Metadata(vault, path string) (Metadata, bool) {
+	return read[Metadata](s, objMetadata(vault, path))
+}
