@@ -36,7 +36,7 @@ func (s *Server) routeOf(r *http.Request) route {
 	if to, ok := s.routes[path]; ok {
 		return to
 	}
-	if strings.HasPrefix(path, "/v1/") {
+	if strings.HasPrefix(path, "/v1/") || strings.HasPrefix(path, "//v1/") { // the latter is refused, in the form that its client reads
 		return s.vaultRoute(path)
 	}
 	return route{serve: func(x *exchange, _ *http.Request) {

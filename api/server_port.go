@@ -3,10 +3,12 @@ package api
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"io"
 	"log"
 	"net"
 	"net/http"
+	"regexp"
 	"slices"
 	"sync"
 	"time"
@@ -37,10 +39,18 @@ func newSharedPort(config *tls.Config) *sharedPort {
 	return &sharedPort{TransportCredentials: credentials.NewTLS(config), config: config, conns: make(chan net.Conn), closed: make(chan struct{})}
 }
 
+// plainHTTP matches the first five bytes of a request without TLS.
+var plainHTTP = regexp.MustCompile(`^(GET /|PUT /|POST |HEAD |LIST |PATCH|DELET)`)
+
+const useTLS = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\r\nThis port speaks TLS: use https:// instead of http://.\n"
+
 // ServerHandshake implements credentials.TransportCredentials. gRPC closes the connection after an error.
 func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn := tls.Server(raw, p.config)
 	if err := conn.Handshake(); err != nil {
+		if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil && plainHTTP.Match(plain.RecordHeader[:]) {
+			_, _ = io.WriteString(raw, useTLS) // within the deadline of the handshake
+		}
 		return nil, nil, err
 	}
 	c, ok := raw.(*clientConn)

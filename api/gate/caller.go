@@ -60,8 +60,8 @@ func readOrigin(ctx context.Context, headers []string) origin {
 	if len(headers) != 1 {
 		return o
 	}
-	text, ok := strings.CutPrefix(headers[0], "Bearer ")
-	if !ok {
+	scheme, text, _ := strings.Cut(headers[0], " ")
+	if !strings.EqualFold(scheme, "Bearer") { // RFC 9110, section 11.1
 		return o
 	}
 	if t, err := auth.ParseToken(auth.AccessToken, text); err == nil {

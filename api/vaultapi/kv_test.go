@@ -39,6 +39,7 @@ func testValues(t *testing.T, c *apitest.Cluster, alice caller) {
 	}
 	alice.with("Content-Type", "application/x-www-form-urlencoded").want(`POST ml/data/x%2Fy {"data":{"k":"\ud83d\ude00"}}`, 200)
 	alice.as("").with("Authorization", "Bearer "+alice.token).want("GET ml/data/x/y?version=0", 200, `{"k":"😀"}`)
+	alice.as("").with("Authorization", "bearer "+alice.token).want("GET ml/data/x/y", 200)
 	alice.want(`PUT ml/data/empty {"data":{},"options":null}`, 200)
 	alice.want("GET ml/data/empty", 200, `"data":{"data":{},`)
 	c.Put("ml", "binary", "keystore", "\xff")
@@ -205,4 +206,10 @@ func testBadInput(t *testing.T, c *apitest.Cluster, alice caller) {
 		}
 	}
 	alice.want("LIST wrong/metadata", 404, none)
+	alice.at(alice.addr+"/").want("GET sys/health", 400, "VAULT_ADDR")
+	plain := must(alice.client.Get("http://" + alice.addr + "/v1/sys/health"))
+	defer plain.Body.Close()
+	if plain.StatusCode != 400 {
+		t.Errorf("a request without TLS: %s", plain.Status)
+	}
 }

@@ -13,11 +13,11 @@ func testCapabilities(_ *testing.T, c *apitest.Cluster, alice caller) {
 	alice.want(ask+`{}`, 400)
 	alice.as("").want(ask+`{"path":"sys/raw"}`, 403)
 
-	writer := alice.as(c.Workload("writer", `permit(principal == Hizo::Workload::"writer", action == Hizo::Action::"put", resource in Hizo::Vault::"ml");`).Token)
-	writer.want(ask+`{"paths":["ml/data/a","ml/destroy/a"]}`, 200, `"data":{"ml/data/a":["create","patch","update"],"ml/destroy/a":["deny"]}`)
+	reader := alice.as(c.Workload("reader", `permit(principal == Hizo::Workload::"reader", action == Hizo::Action::"versions", resource in Hizo::Vault::"ml");`).Token)
+	reader.want(ask+`{"paths":["ml/data/a","ml/metadata/a"]}`, 200, `"data":{"ml/data/a":["deny"],"ml/metadata/a":["read"]}`)
 	for _, path := range []string{"ml", "ml/new", "ml/data/new"} {
-		writer.want("GET sys/internal/ui/mounts/"+path, 200, `"path":"ml/"`)
+		reader.want("GET sys/internal/ui/mounts/"+path, 200, `"path":"ml/"`)
 	}
 	c.Vault("theirs")
-	writer.want("GET sys/internal/ui/mounts/theirs/new", 403)
+	reader.want("GET sys/internal/ui/mounts/theirs/new", 403)
 }

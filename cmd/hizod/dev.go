@@ -182,6 +182,7 @@ func (r *devReport) ready(c *devCluster, dir *devDir) {
 	}
 	fmt.Fprintf(&b, "\nIn another terminal:\n\n  . %s\n  hizo whoami\n  hizo secret import ml/app .env\n",
 		shellWord(filepath.Join(dir.shown, "env")))
+	fmt.Fprintf(&b, "\nClients of Vault find their variables in %s.\n", filepath.Join(dir.shown, "vault.env"))
 	fmt.Fprintf(&b, "\nCtrl-C stops the cluster. The same command starts it again with its data.\n")
 	r.mu.Lock()
 	defer r.mu.Unlock()

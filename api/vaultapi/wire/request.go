@@ -25,6 +25,9 @@ type Request struct {
 // Parse reads the method, the URL and the headers. It refuses paths that are not canonical, and headers whose meaning a server
 // must not ignore: namespaces, wrapping and inline logins. All errors of this package are of type *Error.
 func Parse(r *http.Request) (Request, error) {
+	if strings.HasPrefix(r.URL.Path, "//") {
+		return Request{}, Invalid(`the path begins with "//": remove the slash at the end of VAULT_ADDR`)
+	}
 	path, ok := strings.CutPrefix(r.URL.Path, "/v1/")
 	if !ok || path == "" {
 		return Request{}, NoRoute()
