@@ -8,7 +8,7 @@ import unittest
 
 import hvac
 import requests
-from hvac.exceptions import Forbidden, InvalidPath, InvalidRequest, VaultError
+from hvac.exceptions import Forbidden, InvalidPath, InvalidRequest
 
 from cluster import AGENT, CA, DIR, HERE, NODES, PASSWORD, TOKEN, agent, fail_over, follower, hizo, leader, run, store
 
@@ -115,7 +115,7 @@ class AtServer(unittest.TestCase):
         self.assertEqual(read(kv, "d")["data"], VALUE)
 
     def test_what_is_not_supported_is_refused(self):
-        self.assertRaisesRegex(VaultError, "unsupported", self.kv.update_metadata, "d", custom_metadata={"owner": "ml"})
+        self.assertRaisesRegex(InvalidRequest, "cas_required", self.kv.update_metadata, "d", cas_required=True)
         self.assertRaises(InvalidRequest, self.engineer.read, "ml/data/db/main", wrap_ttl="1m")
         self.assertRaises(InvalidRequest, self.engineer.sys.wrap, {"a": "b"})
 
