@@ -271,7 +271,7 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 		case EventUndeleted:
 			next.Deleted = 0
 		case EventDestroyed:
-			next.Destroyed = true
+			next.Destroyed, next.Fingerprint = true, nil // with the cluster's keys, it would confirm a guess of the value
 		}
 		changed = append(changed, &next)
 	}

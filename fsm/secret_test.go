@@ -68,3 +68,15 @@ func TestRetriedLoginTakesOneUse(t *testing.T) {
 	}
 	w.want(fsm.CodeUsed, w.do(login("third")))
 }
+
+func TestDestroyLeavesNoFingerprintOfTheValue(t *testing.T) {
+	w := longWorld(t, 5)
+	put := w.do(&fsm.SecretPutOnce{Vault: "ml", Path: "a", Version: 1, Data: fsmtest.Sealed("ml", "a", 1)})
+	put.Fingerprint = []byte("of the value")
+	w.ok(put)
+	before := w.s.VersionFingerprint("ml", "a", 1)
+	w.ok(w.do(&fsm.SecretDestroy{Vault: "ml", Path: "a", Versions: []uint32{1}}))
+	if after := w.s.VersionFingerprint("ml", "a", 1); len(before) == 0 || len(after) > 0 {
+		t.Errorf("the fingerprint was %q, and is %q", before, after)
+	}
+}
