@@ -181,7 +181,7 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 		Key: public, SealKind: string(cfg.Seal.Kind()), Approved: true, Level: level,
 	}
 	// Clients trust the CA from now on, so this node needs a certificate from it at once.
-	genesis.Member.ClientCert, err = nodeCertificates(ring, ca, genesis.Member, serving, cfg.ClientNames, cfg.Clock())
+	genesis.Member.ClientCert, err = nodeCertificates(ring, ca, genesis.Member, serving, cfg.clientNamesAt(level), cfg.Clock())
 	if err != nil {
 		return fail(err)
 	}

@@ -73,7 +73,7 @@ type Config struct {
 	// Seeds returns peer addresses to try for members that are not at the address in the state. nil: there are none.
 	Seeds func() []string
 	// ClientNames are DNS names and IP addresses by which clients reach the cluster. While this node leads, it puts them into the
-	// certificates of all members, from feature level 4 on.
+	// certificates of all members, from feature level 5 on.
 	ClientNames []string
 
 	Profile     Profile

@@ -51,7 +51,7 @@ func (r *Roster) certify(ctx context.Context, t *Term, m fsm.Member) (err error)
 		} else if offer, ok := r.offers.LoadAndDelete(string(m.Key)); ok {
 			serving = offer.([]byte)
 		}
-		due = len(serving) > 0 && len(serving) <= maxOffer && (!certifies(m, serving) || !hasNames(m, r.cfg.ClientNames))
+		due = len(serving) > 0 && len(serving) <= maxOffer && (!certifies(m, serving) || !hasNames(m, r.cfg.clientNamesAt(r.store.Level())))
 	}
 	if !trusted(m) || !due {
 		return nil // a certificate speaks for the whole cluster
