@@ -118,12 +118,29 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 			return err
 		}
 		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
+	} else {
+		r.Body = http.NoBody // in HTTP/2, reading would wait for the client to end its stream, without a time limit
 	}
 	x.arrived = true
 	s.arrived(x.call)
+	if !x.call.known && large[to.method] && r.ContentLength > callSize {
+		// Decoding JSON takes many times the memory that was reserved, and all large methods need a login. The gate has to be asked,
+		// because this node may be a follower, or may have learnt of the token just now.
+		if _, err := hizov1.NewAuthServiceClient(localConn{s}).WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
+			if !to.vault {
+				return err
+			}
+			r.Body = io.NopCloser(refusedBody{err})
+		}
+	}
 	to.serve(x, r)
 	return nil
 }
+
+// refusedBody hands a status error to Config.Vault, which knows how to answer it.
+type refusedBody struct{ err error }
+
+func (b refusedBody) Read([]byte) (int, error) { return 0, b.err }
 
 // metadataHeaders are the headers that services read. No other header has an effect: X-Forwarded-For, for example, has none.
 var metadataHeaders = [...]struct{ header, key string }{

@@ -185,3 +185,27 @@ func TestHTTPHasTheLimitsOfGRPC(t *testing.T) {
 		}
 	}
 }
+
+// In HTTP/2 a request can announce an empty body and stay open. Its call has given up its place and its time limit by then.
+func httpAwaitsNoEmptyBody(w web) {
+	headers := []byte{0x83, 0x87} // POST, https
+	for _, h := range [][2]string{{":path", hizov1.ClusterService_Status_FullMethodName}, {"content-type", "application/json"}, {"content-length", "0"}} {
+		headers = fmt.Appendf(headers, "\x00%c%s%c%s", len(h[0]), h[0], len(h[1]), h[1])
+	}
+	const headersFrame, endHeaders = 1, 4
+	out := append([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00"), 0, 0, byte(len(headers)), headersFrame, endHeaders, 0, 0, 0, 1)
+	_, frames := w.raw(string(append(out, headers...)), "h2", "http/1.1")
+	for header := make([]byte, 9); header[3] != headersFrame; {
+		_, err := io.ReadFull(frames, header)
+		w.must(err)
+		_, _ = frames.Discard(int(header[1])<<8 | int(header[2]))
+	}
+}
+
+// The mistake in the body shows whether it was decoded.
+func httpDecodesLargeBodiesAfterLogin(w web) {
+	body := strings.Repeat(" ", 20<<10) + "{"
+	w.post(putPath, body).is(400)
+	w.token = ""
+	w.post(putPath, body).is(401, reasonAt, hizov1.ReasonUnauthenticated)
+}

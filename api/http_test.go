@@ -178,7 +178,10 @@ func TestHTTP(t *testing.T) {
 			t.Run(name+version, func(t *testing.T) { test(web{t: t, c: c, token: c.Engineer.Token, h2: version == "2"}, name+version) })
 		}
 	}
-	for name, test := range map[string]func(web){"openapi": httpFitsOpenAPI, "curl": httpExamples, "grpc": httpTakesGRPC, "smuggling": httpRefusesSmuggling} {
+	for name, test := range map[string]func(web){
+		"openapi": httpFitsOpenAPI, "curl": httpExamples, "grpc": httpTakesGRPC, "smuggling": httpRefusesSmuggling,
+		"empty": httpAwaitsNoEmptyBody, "large": httpDecodesLargeBodiesAfterLogin,
+	} {
 		t.Run(name, func(t *testing.T) { test(web{t: t, c: c, token: c.Engineer.Token}) })
 	}
 }
@@ -270,7 +273,7 @@ func httpMounts(w web, vault string) {
 	w.token = ""
 	w.post(path+"?vault="+vault, "x").is(200, "reason", hizov1.ReasonUnauthenticated)
 	w.post(path+"?vault="+vault, "x", "X-Vault-Token", token).is(200, "version", "2")
-	w.post(path, strings.Repeat("x", 1<<20)).is(200, "reason", hizov1.ReasonTooLarge)
+	w.post(path, strings.Repeat("x", 1<<20), "X-Vault-Token", token).is(200, "reason", hizov1.ReasonTooLarge)
 }
 
 // A gRPC client that also offers HTTP/1.1, as proxies do, ends up at net/http. A JSON client that does not ends up at gRPC.

@@ -62,6 +62,7 @@ func TestPipelines(t *testing.T) {
 		{"NewNamesAreGrants", testNewNamesAreGrants},
 		{"WhatCommittedInBetweenCounts", testWhatCommittedInBetweenCounts},
 		{"ForgedPipelinesGrantNothing", testForgedPipelinesGrantNothing},
+		{"WholeSecretsHaveGrantedFieldsOnly", testWholeSecretsHaveGrantedFieldsOnly},
 		{"PeopleRunWhatIsAllowed", testPeopleRunWhatIsAllowed},
 		{"GrantsOfPeopleEnd", testGrantsOfPeopleEnd},
 		{"AllFields", testAllFields},

@@ -57,6 +57,7 @@ type Config struct {
 	// Vault makes the handler of all paths that begin with /v1/; nil: Vault's API is off. The handler gets requests that were
 	// admitted, with their bodies in memory. The connection calls this node's unary methods, and needs the context of such a request.
 	// A call has the outgoing metadata, and the request's token unless the metadata has another one.
+	// Reading the large body of a stranger fails with the status error to answer.
 	Vault func(grpc.ClientConnInterface) http.Handler
 }
 

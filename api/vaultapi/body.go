@@ -26,7 +26,7 @@ func (r request) body() (object, error) {
 	text, err := io.ReadAll(r.http.Body)
 	defer clear(text)
 	if err != nil {
-		return nil, wire.Invalid("the body did not arrive completely, or not in time")
+		return nil, err // the server has refused to have it decoded
 	}
 	return parseObject(text)
 }

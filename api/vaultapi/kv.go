@@ -15,8 +15,11 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// maxKeys bounds the names of one folder, because Vault's lists have no pages.
-const maxKeys = 100_000
+// Bounds on the names of one folder, because Vault's lists have no pages.
+const (
+	maxKeys     = 100_000
+	maxKeyBytes = 2 << 20 // of their whole paths; the size of the largest answer in gRPC
+)
 
 // forJobs is what a caller reads who may not reveal.
 const forJobs = "a job gets its values from `hizo agent`, which answers this API too, or from `hizo run`"
@@ -108,7 +111,7 @@ func (h *handler) versions(ctx context.Context, vault, path string) (*hizov1.Ver
 func (h *handler) list(ctx context.Context, vault, folder string) (*wire.Answer, error) {
 	prefix, after := strings.TrimPrefix(folder+"/", "/"), ""
 	var paths []string // of secrets, and of folders with a slash at the end
-	for len(paths) <= maxKeys {
+	for size := 0; len(paths) <= maxKeys && size <= maxKeyBytes; {
 		page, err := h.secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Prefix: prefix, After: after})
 		if err != nil {
 			return nil, bare404(err)
@@ -117,7 +120,7 @@ func (h *handler) list(ctx context.Context, vault, folder string) (*wire.Answer,
 			after = item.GetPath()
 			path := prefix + strings.SplitAfterN(after[len(prefix):], "/", 2)[0]
 			if len(paths) == 0 || paths[len(paths)-1] != path {
-				paths = append(paths, path)
+				paths, size = append(paths, path), size+len(path)
 			}
 		}
 		if !page.GetMore() {
@@ -127,7 +130,7 @@ func (h *handler) list(ctx context.Context, vault, folder string) (*wire.Answer,
 			after = last + string(utf8.MaxRune) // skip the rest of that folder
 		}
 	}
-	return nil, wire.Invalid("the folder has more than %d names: `hizo secret list` shows them", maxKeys)
+	return nil, wire.Invalid("the folder has more than %d names, or %d bytes of paths: `hizo secret list` shows them", maxKeys, maxKeyBytes)
 }
 
 type versionsCall = func(context.Context, *hizov1.ChangeVersionsRequest, ...grpc.CallOption) (*hizov1.ChangeVersionsResponse, error)
