@@ -43,11 +43,10 @@ func (l clientListener) Accept() (net.Conn, error) {
 
 type clientConn struct {
 	net.Conn
-	open  context.Context // ends with Close
-	end   context.CancelFunc
-	http  bool      // net/http serves it; set during the handshake
-	http2 bool      // and speaks HTTP/2 on it
-	out   io.Writer // Conn, or a batchWriter in front of it
+	open context.Context // ends with Close
+	end  context.CancelFunc
+	http bool      // net/http serves it; set during the handshake
+	out  io.Writer // Conn, or a batchWriter in front of it
 }
 
 func (c *clientConn) Write(b []byte) (int, error) { return c.out.Write(b) }

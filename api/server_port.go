@@ -60,7 +60,7 @@ func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	if err := c.Conn.SetDeadline(time.Time{}); err != nil {
 		return nil, nil, err
 	}
-	if c.http2 = conn.ConnectionState().NegotiatedProtocol == "h2"; c.http2 {
+	if conn.ConnectionState().NegotiatedProtocol == "h2" {
 		c.out = &batchWriter{to: c.Conn}
 	}
 	select {
@@ -119,17 +119,13 @@ func newHTTPServer(l *Limits, handle http.HandlerFunc) *httpServer {
 		ReadHeaderTimeout: l.Handshake, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaders,
 		DisableGeneralOptionsHandler: true,                       // it would answer without admission
 		ErrorLog:                     log.New(io.Discard, "", 0), // strangers could fill the log, and the lines quote requests
-		// A deadline for the answers that net/http gives to malformed requests, which no exchange counts. The handler lifts it, because it
-		// would end watches. WriteTimeout would also start a timer for each stream of HTTP/2.
-		ConnState: func(conn net.Conn, state http.ConnState) {
-			if c := conn.(*tls.Conn).NetConn().(*clientConn); state == http.StateActive && !c.http2 {
-				_ = c.SetWriteDeadline(time.Now().Add(2 * unreadAfter))
-			}
-		},
+		// Only for the answers that net/http gives to malformed requests, which no exchange counts. HTTP/2 needs it too: there, each
+		// such answer holds a goroutine for as long as the client gives it no window. The handler lifts it, because it would end watches.
+		WriteTimeout: 2 * unreadAfter,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: int(l.Streams), MaxReadFrameSize: 16 << 10,
 			MaxReceiveBufferPerStream: streamWindow, MaxReceiveBufferPerConnection: connWindow,
-			SendPingTimeout: pingAfter, PingTimeout: pingTimeout,
+			SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: pingAfter + pingTimeout,
 		},
 		ConnContext: func(_ context.Context, accepted net.Conn) context.Context {
 			conn := accepted.(*tls.Conn)
@@ -141,9 +137,8 @@ func newHTTPServer(l *Limits, handle http.HandlerFunc) *httpServer {
 	h.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 2 {
 			growStack(0)
-		} else {
-			_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
 		}
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
 		h.running.RLock()
 		defer h.running.RUnlock()
 		if h.ended {
