@@ -2,8 +2,10 @@ package api
 
 import (
 	"io"
+	"net"
 	"runtime"
 	"sync"
+	"time"
 )
 
 // batchSize is how many bytes a batchWriter collects before Write waits for the client.
@@ -47,6 +49,14 @@ func (w *batchWriter) flush() {
 	if w.pending = w.pending[:0]; cap(w.pending) > batchSize/2 {
 		w.pending = nil // idle connections stay small
 	}
+}
+
+// timedConn ends a connection whose client reads nothing. HTTP2Config.WriteByteTimeout would set two deadlines for each frame.
+type timedConn struct{ net.Conn }
+
+func (c timedConn) Write(b []byte) (int, error) {
+	_ = c.SetWriteDeadline(time.Now().Add(pingAfter + pingTimeout))
+	return c.Conn.Write(b)
 }
 
 // growStack gives a new goroutine the stack that a call needs, in one step. Otherwise Go copies the stack three times in the middle

@@ -61,7 +61,7 @@ func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		return nil, nil, err
 	}
 	if conn.ConnectionState().NegotiatedProtocol == "h2" {
-		c.out = &batchWriter{to: c.Conn}
+		c.out = &batchWriter{to: timedConn{c.Conn}}
 	}
 	select {
 	case p.conns <- conn:
@@ -125,7 +125,7 @@ func newHTTPServer(l *Limits, handle http.HandlerFunc) *httpServer {
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: int(l.Streams), MaxReadFrameSize: 16 << 10,
 			MaxReceiveBufferPerStream: streamWindow, MaxReceiveBufferPerConnection: connWindow,
-			SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: pingAfter + pingTimeout,
+			SendPingTimeout: pingAfter, PingTimeout: pingTimeout,
 		},
 		ConnContext: func(_ context.Context, accepted net.Conn) context.Context {
 			conn := accepted.(*tls.Conn)
