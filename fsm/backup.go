@@ -111,10 +111,10 @@ type Anew struct {
 	Private           []byte // private part of the audit record
 }
 
-// droppedAtRestore lists what a restore deletes: credentials and members. Some of them may have been used, revoked or removed after
-// the backup was made, and the backup can't know that.
+// droppedAtRestore lists what a restore deletes: credentials, members and proposed changes of sinks. Some of them may have been
+// used, revoked or removed after the backup was made, and the backup can't know that.
 var droppedAtRestore = []string{
-	"token/", "secretid/", "enrolment/", "jointoken/", prefixCertificate, "member/", prefixDeal,
+	"token/", "secretid/", "enrolment/", "jointoken/", prefixCertificate, "member/", prefixDeal, prefixSinkChange,
 	ObjAccess, prefixOrigin + "secretid/", prefixOrigin + "jointoken/", prefixOrigin + prefixCertificate,
 }
 

@@ -39,6 +39,7 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 	if a := find[Access](t, ObjAccess); a != nil && len(a.Approvals) > 0 {
 		t.del(ObjAccess) // operators approve again
 	}
+	t.unconfirmSinkChanges()
 	t.put(ObjClock, &clockMark{Latest: max(t.time, t.correction().Latest), Corrected: now, Changed: t.index})
 	t.time = now
 	return done()

@@ -235,6 +235,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		"Issuer": "Created MAC Made Changed", "ClaimBinding": "Created MAC Made Changed",
 		"LeaseRole": "MAC Created Changed", "Lease": "MAC State Created Deadline Confirmed Drops Tries NextTry LastError Changed",
 		"OperatorSet": "Confirmed Proposed MAC Changed", "Access": "MAC Enrolled Operators Changed",
+		"Sink": "MAC Changed", "Retention": "MAC Changed", "SinkChange": "MAC Confirmation Changed", "SinkConfirm": "MAC",
 		"Rotation": "MAC Paused Requested NextRun Number Attempt Tries RetryAt Failure FailedAt Created Changed Reset",
 	}
 	domains := map[string]bool{}
@@ -245,6 +246,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		LeaseRole{}, Lease{},
 		Rotation{},
 		OperatorSet{}, Access{},
+		Sink{}, Retention{}, SinkChange{}, SinkConfirm{},
 	} {
 		if domains[r.MACDomain()] {
 			t.Errorf("%T shares its domain", r)

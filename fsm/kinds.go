@@ -131,6 +131,15 @@ var kinds = []Kind{
 	{Number: 171, Body: &Recovered{}, WhileSealed: true, Action: ActionRecover},
 	{Number: 180, Body: &Backup{}, Action: ActionBackup},
 	{Number: 181, Body: &BackupKept{}, Unaudited: true},
+
+	{Number: 195, Body: &SinkPropose{}, Since: 5},
+	{Number: 196, Body: &SinkConfirm{}, Since: 5},
+	{Number: 197, Body: &SinkCancel{}, Since: 5},
+	{Number: 198, Body: &SinkEnact{}, Since: 5},
+	{Number: 199, Body: &SinkAtOnce{}, Since: 5},
+	{Number: 200, Body: &SinkAdvance{}, Since: 5, Unaudited: true, Unremembered: true, Routine: true},
+	{Number: 201, Body: &SinkResend{}, Since: 5},
+	{Number: 202, Body: &Retention{}, Since: 5},
 }
 
 var kindByNumber, kindByBody = func() (map[uint16]*Kind, map[reflect.Type]*Kind) {

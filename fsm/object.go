@@ -98,6 +98,12 @@ var stored = map[string]storedKind{
 
 	"recipients": {object: &Recipients{}}, // VAULT / PATH
 
+	"sink":       {object: &Sink{}, readable: true}, // NAME
+	"sinks":      {object: &changeMark{}, readable: true},
+	"sinkcursor": {object: &SinkCursor{}}, // NAME
+	"sinkchange": {object: &SinkChange{}}, // ID
+	"retention":  {object: &Retention{}, readable: true},
+
 	"request": {object: &request{}, uncached: true}, // REQUEST ID, PRINCIPAL
 	"expiry":  {object: &marker{}, uncached: true},  // TIME, name of the object that expires
 }

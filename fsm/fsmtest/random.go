@@ -40,6 +40,7 @@ func (r *Random) Entry() fsm.Entry {
 	} else if !ok {
 		genesis := r.Genesis()
 		genesis.Body.(*fsm.Genesis).Level = uint32(r.rng.IntN(fsm.HighestLevel + 1))
+		genesis.Body.(*fsm.Genesis).Cluster.Development = true // for SinkAtOnce
 		return r.entry(genesis, r.Enrol("u0", "first"))
 	}
 	if r.Time > r.store.Time()+300_000 {
@@ -164,6 +165,9 @@ func (r *Random) make() fsm.Command {
 	}
 	if r.rng.IntN(8) == 0 {
 		return r.keys(who, vault)
+	}
+	if r.store.Level() >= 5 && r.rng.IntN(20) == 0 {
+		return r.sink(who)
 	}
 	switch r.rng.IntN(44) {
 	case 0:

@@ -1,0 +1,6 @@
+package sink
+
+// Kinds returns the kinds of sinks by the name that people type.
+func Kinds() map[string]Kind {
+	return map[string]Kind{}
+}

@@ -1,0 +1,30 @@
+package fsmtest
+
+import "github.com/hizo/hizo/fsm"
+
+// sink makes a command about sinks or the retention.
+func (r *Random) sink(who string) fsm.Command {
+	name := r.name("s", 3)
+	change := fsm.SinkChange{ID: r.name("c", 3), By: who, Keep: int64(r.rng.IntN(3))}
+	if r.rng.IntN(4) > 0 {
+		change.Sink, change.Delete = fsm.Sink{Name: name, Kind: "file", Archive: r.rng.IntN(2) == 0}, r.rng.IntN(5) == 0
+	}
+	for _, c := range r.store.SinkChanges() {
+		if c.Confirmed() && c.Confirmation.Due <= r.Time {
+			return r.Command(who, "sink", name, &fsm.SinkEnact{ID: c.ID})
+		}
+	}
+	if r.rng.IntN(8) == 0 {
+		return fsm.Command{Principal: "node/n1", Body: &fsm.SinkAdvance{Name: name, Old: r.store.SinkCursor(name), New: fsm.SinkCursor{Next: r.store.AuditSize()}}}
+	}
+	bodies := []fsm.Body{
+		&fsm.SinkPropose{Change: change},
+		&fsm.SinkConfirm{ID: change.ID, By: who, Due: r.Time + fsm.SinkDelay.Milliseconds()},
+		&fsm.SinkCancel{ID: "c0"},
+		&fsm.SinkEnact{ID: change.ID},
+		&fsm.SinkAtOnce{Change: change},
+		&fsm.SinkResend{Name: name, From: r.rng.Uint64N(10), To: r.rng.Uint64N(50)},
+		&fsm.Retention{Keep: change.Keep},
+	}
+	return r.Command(who, "sink", name, bodies[r.rng.IntN(len(bodies))])
+}

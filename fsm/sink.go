@@ -1,0 +1,183 @@
+package fsm
+
+import "time"
+
+// A sink receives the audit log, and the retention says how long the nodes keep it. A change of either can destroy evidence. So
+// it takes two people and a day:
+//
+//	SinkPropose ──▶ SinkConfirm, by another person ──▶ SinkDelay ──▶ SinkEnact, by the leader
+//
+// Until then SinkCancel drops the change.
+
+const (
+	SinkDelay = 24 * time.Hour // of cluster time, from the confirmation of a change to its effect
+	MaxSinks  = 16             // those in effect and those proposed
+)
+
+// Sink says where the audit log goes.
+type Sink struct {
+	Name       string
+	ID         [8]byte // random; a change keeps it if Kind, Options and Archive stay the same
+	Kind       string
+	Options    TargetOptions
+	Credential []byte // ciphertext under the audit key, bound to Name and ID; empty: none
+	Private    bool   // the receiver also gets addresses, reasons and claims
+	Archive    bool   // the nodes may drop what was read back from it
+	LockFor    int64  // how long objects of an archive are locked, in ms
+	From       uint64 // number of the first record that a new sink gets
+	MAC        []byte // only a sink in effect has one
+	Changed    uint64
+}
+
+// Retention says how long the nodes keep audit records. It is also the command that makes that time longer, which needs no
+// second person.
+type Retention struct {
+	Keep    int64 // ms; 0: for ever
+	MAC     []byte
+	Changed uint64
+}
+
+// SinkChange is a change that is not in effect yet. Each sink has one at most, and so has the retention.
+type SinkChange struct {
+	ID     string // random; a confirmation names it, so that nobody can swap the change after it was looked at
+	Sink   Sink   // without a name: the change is about the retention
+	Delete bool   // the sink of that name goes
+	Keep   int64  // the new Retention.Keep
+	By     string
+	MAC    []byte
+
+	Confirmation SinkConfirm // zero until then
+	Changed      uint64
+}
+
+// SinkCursor says how far a sink has come. It has no MAC: it grants nothing, and the numbers of the records show a gap.
+type SinkCursor struct {
+	Next       uint64 // the receiver has taken the records below this number
+	ResendFrom uint64 // the records from here to below ResendTo are still to be sent again
+	ResendTo   uint64
+	Skipped    uint64 // how many records the receiver has refused, or the nodes dropped before it got them
+}
+
+// SinkPropose stores a change. The answer is CodeExists if the sink or the retention has one already.
+type SinkPropose struct{ Change SinkChange }
+
+// SinkConfirm starts the delay of a change. The answer is CodeDenied for the person who proposed it.
+type SinkConfirm struct {
+	ID  string
+	By  string
+	Due int64 // cluster time from which on the change may take effect, Unix milliseconds
+	MAC []byte
+}
+
+// SinkCancel drops a change.
+type SinkCancel struct{ ID string }
+
+// SinkEnact puts a confirmed change in effect. The answer is CodeDenied before it is due.
+type SinkEnact struct {
+	ID  string
+	MAC []byte // of SinkChange.Result
+}
+
+// SinkAtOnce puts a change in effect without a second person or a delay. The answer is CodeDenied except in a development cluster.
+type SinkAtOnce struct {
+	Change SinkChange
+	MAC    []byte // of SinkChange.Result
+}
+
+// SinkAdvance moves a cursor. The answer is CodeConflict if the sink or its cursor has changed since the leader read them. It
+// has no audit record, because sending that record would move the cursor again.
+type SinkAdvance struct {
+	Name     string
+	ID       [8]byte
+	Old, New SinkCursor
+}
+
+// SinkResend has the records from From to below To sent again. If another range is still under way, one range covers both.
+type SinkResend struct {
+	Name     string
+	From, To uint64
+}
+
+const (
+	ObjSinks     = "sinks" // changes with every sink, change and retention, but not with cursors
+	ObjRetention = "retention"
+
+	prefixSinkChange = "sinkchange/"
+)
+
+// ObjSink names a sink.
+func ObjSink(name string) string { return "sink/" + name }
+
+func objSinkCursor(name string) string { return "sinkcursor/" + name }
+
+func (o *Sink) changed() uint64      { return o.Changed }
+func (o *Retention) changed() uint64 { return o.Changed }
+
+// MACDomain of a sink in effect.
+func (Sink) MACDomain() string { return "hizo/mac/sink/1" }
+
+// MACBody covers all settings.
+func (o Sink) MACBody() []byte {
+	return tuple(nil).text(o.Name).bytes(o.ID[:]).text(o.Kind).options(o.Options).bytes(o.Credential).flag(o.Private).
+		flag(o.Archive).number(uint64(o.LockFor)).number(o.From)
+}
+
+// MACDomain of the retention.
+func (Retention) MACDomain() string { return "hizo/mac/retention/1" }
+
+// MACBody covers the time.
+func (o Retention) MACBody() []byte { return tuple(nil).number(uint64(o.Keep)) }
+
+// MACDomain of a proposed change.
+func (SinkChange) MACDomain() string { return "hizo/mac/sinkchange/1" }
+
+// MACBody covers the proposal. The confirmation has a MAC of its own.
+func (o SinkChange) MACBody() []byte {
+	return tuple(nil).text(o.ID).bytes(o.Sink.MACBody()).flag(o.Delete).number(uint64(o.Keep)).text(o.By)
+}
+
+// MACDomain of a confirmation.
+func (SinkConfirm) MACDomain() string { return "hizo/mac/sinkconfirm/1" }
+
+// MACBody covers the whole confirmation.
+func (b SinkConfirm) MACBody() []byte { return tuple(nil).text(b.ID).text(b.By).number(uint64(b.Due)) }
+
+// OfRetention reports whether the change is about the retention, and not about a sink.
+func (o SinkChange) OfRetention() bool { return o.Sink.Name == "" }
+
+// Confirmed reports whether a second person has confirmed the change.
+func (o SinkChange) Confirmed() bool { return o.Confirmation.ID == o.ID }
+
+// Result is the object that the change puts in effect.
+func (o SinkChange) Result() MACed {
+	if o.OfRetention() {
+		return Retention{Keep: o.Keep}
+	}
+	return o.Sink
+}
+
+// Shortens reports whether the nodes would drop records earlier with keep (ms; 0: for ever).
+func (o Retention) Shortens(keep int64) bool { return keep != 0 && (o.Keep == 0 || keep < o.Keep) }
+
+// Sink returns a sink that is in effect.
+func (s *Store) Sink(name string) (Sink, bool) { return read[Sink](s, ObjSink(name)) }
+
+// Sinks lists the sinks in effect by name.
+func (s *Store) Sinks() []Sink { return list[Sink](s, ObjSink("")) }
+
+// SinkCursor returns how far a sink has come.
+func (s *Store) SinkCursor(name string) SinkCursor {
+	c, _ := read[SinkCursor](s, objSinkCursor(name))
+	return c
+}
+
+// SinkChanges lists the changes that are not in effect yet, by id.
+func (s *Store) SinkChanges() []SinkChange { return list[SinkChange](s, prefixSinkChange) }
+
+// SinkChange returns a change that is not in effect yet.
+func (s *Store) SinkChange(id string) (SinkChange, bool) {
+	return read[SinkChange](s, prefixSinkChange+id)
+}
+
+// Retention returns the retention in effect. It is false if none was ever set.
+func (s *Store) Retention() (Retention, bool) { return read[Retention](s, ObjRetention) }
