@@ -36,6 +36,7 @@ func (s *Store) Apply(log *raft.Log) any {
 		results[i] = t.apply()
 	}
 	t.sweep(sweepLimit(len(records)))
+	t.tidyAudit()
 	t.writeEvents()
 	t.commit()
 	return results

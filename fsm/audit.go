@@ -36,7 +36,7 @@ const (
 // leafFormat leads every leaf.
 const leafFormat = 1
 
-// LeafBytes is the only form of an audit record. The audit tree hashes these bytes (RFC 6962 section 2.1), the store keeps them, and
+// LeafBytes is the only form of an audit record. The audit tree hashes these bytes (RFC 6962 section 2.1), the store returns them, and
 // exports have them. The form is
 //
 //	format ‖ private ‖ seq ‖ index ‖ time ‖ principal ‖ action ‖ resource ‖ version ‖ decision ‖ policies ‖
@@ -72,9 +72,23 @@ func ParseLeaf(data []byte) (AuditRecord, error) {
 		return r, err
 	}
 	d := leafReader{rest: data[1:]}
-	r.Private = d.bytes()
+	r.Private = slices.Clone(d.view())
 	r.Seq, r.Index, r.Time = d.number(), d.number(), int64(d.number())
 	r.Principal, r.Action, r.Resource = d.text(), d.text(), d.text()
+	d.fromVersion(&r)
+	if d.failed || len(d.rest) != 0 {
+		return AuditRecord{}, fmt.Errorf("audit leaf: %w", ErrMalformed)
+	}
+	return r, nil
+}
+
+type leafReader struct {
+	rest   []byte
+	failed bool
+}
+
+// fromVersion reads the end of a leaf.
+func (d *leafReader) fromVersion(r *AuditRecord) {
 	r.Version = d.small()
 	r.Decision = Decision(d.one())
 	if n := d.number(); n > uint64(len(d.rest)) {
@@ -88,15 +102,6 @@ func ParseLeaf(data []byte) (AuditRecord, error) {
 	r.Outcome = Code(d.one())
 	r.Detail = d.text()
 	r.Count, r.Generation = d.small(), d.small()
-	if d.failed || len(d.rest) != 0 {
-		return AuditRecord{}, fmt.Errorf("audit leaf: %w", ErrMalformed)
-	}
-	return r, nil
-}
-
-type leafReader struct {
-	rest   []byte
-	failed bool
 }
 
 func (d *leafReader) number() uint64 {
@@ -128,7 +133,8 @@ func (d *leafReader) one() byte {
 	return b
 }
 
-func (d *leafReader) bytes() []byte {
+// view reads bytes without copying them.
+func (d *leafReader) view() []byte {
 	n := d.number()
 	if n > uint64(len(d.rest)) {
 		d.failed, d.rest = true, nil
@@ -137,18 +143,9 @@ func (d *leafReader) bytes() []byte {
 	if n == 0 {
 		return nil
 	}
-	b := slices.Clone(d.rest[:n])
+	b := d.rest[:n]
 	d.rest = d.rest[n:]
 	return b
 }
 
-func (d *leafReader) text() string {
-	n := d.number()
-	if n > uint64(len(d.rest)) {
-		d.failed, d.rest = true, nil
-		return ""
-	}
-	s := string(d.rest[:n])
-	d.rest = d.rest[n:]
-	return s
-}
+func (d *leafReader) text() string { return string(d.view()) }

@@ -55,10 +55,14 @@ func (t *tx) appendLeaf(r *AuditRecord) {
 }
 
 // writeHashes writes the hashes that each leaf of this entry has completed: its own, and one for each subtree that ends with it.
+// From level 5 on it does so only for the last leaf of a pack.
 func (t *tx) writeHashes() {
+	all := t.level() < levelPacks
 	for n, rest := t.s.size, t.hashes; n < t.size; n++ {
 		size := (1 + bits.TrailingZeros64(n+1)) * tlog.HashSize
-		t.set(prefixHash, n, rest[:size])
+		if all || (n+1)%packSize == 0 {
+			t.set(prefixHash, n, rest[:size])
+		}
 		rest = rest[size:]
 	}
 }

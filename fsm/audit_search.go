@@ -13,14 +13,16 @@ func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(i
 
 // AuditSpans returns where the records are whose time t has since <= t < until (Unix milliseconds; 0: no bound), newest span first.
 // Cluster time only goes back at a correction, so there is one binary search between each two corrections. Feature level 2 did not
-// keep the earlier corrections. So all records before a correction of that level are one span, whatever their times.
+// keep the earlier corrections. So all records before a correction of that level are one span, whatever their times. No span
+// begins before AuditFirst.
 func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
 	var spans []AuditSpan
+	first := s.AuditFirst()
 	end := s.AuditSize() // before the mark, so that no correction below it is missed
 	mark, _ := read[clockMark](s, ObjClock)
-	for known := true; end > 0; mark, known = read[clockMark](s, objClockBefore(mark.Changed)) {
+	for known := true; end > first; mark, known = read[clockMark](s, objClockBefore(mark.Changed)) {
 		if !known {
-			return append(spans, AuditSpan{0, end}), nil
+			return append(spans, AuditSpan{first, end}), nil
 		}
 		begin, err := s.AuditBefore(mark.Changed)
 		begin = min(begin, end)
@@ -42,22 +44,40 @@ func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
 	return spans, nil
 }
 
-// AuditBefore counts the audit records of the entries before a Raft index, by binary search.
+// AuditBefore counts the audit records of the entries before a Raft index, by binary search. The answer is at least AuditFirst.
 func (s *Store) AuditBefore(index uint64) (uint64, error) {
 	if index == 0 {
-		return 0, nil
+		return s.AuditFirst(), nil
 	}
 	return s.firstRecord(AuditSpan{0, s.AuditSize()}, func(r AuditRecord) bool { return r.Index >= index })
 }
 
-// firstRecord finds the record from which on reached is true, or in.To.
-func (s *Store) firstRecord(in AuditSpan, reached func(AuditRecord) bool) (seq uint64, failed error) {
-	n := sort.Search(int(in.To-in.From), func(i int) bool {
-		for r, err := range s.AuditRecords(in.From+uint64(i), in.From+uint64(i)+1) {
+// firstRecord finds the record from which on reached is true, or in.To. It skips pruned records. reached may use Index and Time.
+func (s *Store) firstRecord(in AuditSpan, reached func(AuditRecord) bool) (seq uint64, err error) {
+	err = readLog(s, func(l *logReader) (failed error) {
+		from := min(max(in.From, l.First), in.To)
+		seq = from + uint64(sort.Search(int(in.To-from), func(i int) bool {
+			r, err := l.when(from + uint64(i))
 			failed = cmp.Or(failed, err)
 			return reached(r)
-		}
-		return true
+		}))
+		return failed
 	})
-	return in.From + uint64(n), failed
+	return seq, err
+}
+
+// when reads at least Index and Time of a record.
+func (l *logReader) when(seq uint64) (r AuditRecord, err error) {
+	if seq >= l.Packed {
+		err = l.get(prefixLeaf, seq, func(leaf []byte) error {
+			r, err = ParseLeaf(leaf)
+			return err
+		})
+		return r, err
+	}
+	p, err := l.pack(packStart(seq))
+	if err != nil {
+		return r, err
+	}
+	return AuditRecord{Index: p.index[seq-p.first], Time: int64(p.time[seq-p.first])}, nil
 }

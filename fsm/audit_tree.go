@@ -1,10 +1,9 @@
 package fsm
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"iter"
+	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
 	"golang.org/x/mod/sumdb/tlog"
@@ -29,13 +28,17 @@ func (e *edge) hashes(dst []byte, n uint64, h tlog.Hash) []byte {
 
 func loadEdge(r pebble.Reader, size uint64) (edge, error) {
 	var e edge
+	l, err := newLogReader(r)
+	if err != nil {
+		return e, err
+	}
 	for level := range 63 {
 		if size>>level&1 == 0 {
 			continue
 		}
 		// The subtree of this bit is the last complete one of its level.
 		n := int64(size>>level) - 1
-		h, err := hashReader{r}.at(level, n)
+		h, err := l.hash(level, n)
 		if err != nil {
 			return e, err
 		}
@@ -44,30 +47,98 @@ func loadEdge(r pebble.Reader, size uint64) (edge, error) {
 	return e, nil
 }
 
-// hashReader reads stored hashes.
-type hashReader struct{ pebble.Reader }
-
-func (r hashReader) at(level int, n int64) (tlog.Hash, error) {
-	var h tlog.Hash
-	leaf := uint64(n+1)<<level - 1 // the leaf that completed this subtree
-	data, closer, err := r.Get(hashKey(leaf))
+// hash returns the root of subtree n of a level. Below packLevel it is computed, unless it is stored.
+func (l *logReader) hash(level int, n int64) (h tlog.Hash, err error) {
+	from, to := uint64(n)<<level, uint64(n+1)<<level
+	err = l.get(prefixHash, to-1, func(data []byte) error {
+		if len(data) < (level+1)*tlog.HashSize {
+			return ErrMalformed
+		}
+		h = tlog.Hash(data[level*tlog.HashSize:])
+		return nil
+	})
+	if level >= packLevel || !errors.Is(err, pebble.ErrNotFound) {
+		return h, err
+	}
+	first := packStart(from)
+	leaves, err := l.leafHashes(first)
 	if err != nil {
-		return h, fmt.Errorf("audit tree: hash %d of level %d: %w", n, level, err)
+		return h, err
 	}
-	defer closer.Close()
-	if len(data) < (level+1)*tlog.HashSize {
-		return h, fmt.Errorf("audit tree: hash %d of level %d: %w", n, level, ErrMalformed)
+	if to-first > uint64(len(leaves)) {
+		return h, fmt.Errorf("leaf %d: %w", to-1, ErrBeyond)
 	}
-	copy(h[:], data[level*tlog.HashSize:])
-	return h, nil
+	return subtreeRoot(leaves[from-first : to-first]), nil
+}
+
+// subtreeRoot is the root over leaf hashes whose number is a power of two.
+func subtreeRoot(leaves []tlog.Hash) tlog.Hash {
+	if half := len(leaves) / 2; half > 0 {
+		return tlog.NodeHash(subtreeRoot(leaves[:half]), subtreeRoot(leaves[half:]))
+	}
+	return leaves[0]
+}
+
+// leafHashes returns the hashes of the leaves of a pack, as far as the log has come.
+func (l *logReader) leafHashes(first uint64) (hashes []tlog.Hash, err error) {
+	if hashes, ok := l.hashed[first]; ok {
+		return hashes, nil
+	}
+	if first < l.Dropped {
+		hashes, err = l.droppedHashes(first)
+	} else {
+		err = l.stored(first, first+packSize, func(_ uint64, leaf []byte) error {
+			hashes = append(hashes, tlog.RecordHash(leaf))
+			return nil
+		})
+	}
+	if err != nil {
+		return nil, err
+	}
+	if l.hashed == nil {
+		l.hashed = map[uint64][]tlog.Hash{}
+	}
+	l.hashed[first] = hashes
+	return hashes, nil
+}
+
+// droppedHashes returns the leaf hashes of a dropped pack: those that were kept, or else those of the archive's leaves.
+func (l *logReader) droppedHashes(first uint64) (hashes []tlog.Hash, err error) {
+	err = l.get(prefixHashes, first, func(data []byte) error {
+		if len(data) != packSize*tlog.HashSize {
+			return ErrMalformed
+		}
+		for h := range slices.Chunk(data, tlog.HashSize) {
+			hashes = append(hashes, tlog.Hash(h))
+		}
+		return nil
+	})
+	if !errors.Is(err, pebble.ErrNotFound) {
+		return hashes, err
+	}
+	if l.archived == nil {
+		return nil, fmt.Errorf("records %d to %d: %w", first, first+packSize-1, ErrPruned)
+	}
+	leaves, err := l.archived(first, first+packSize)
+	if err != nil {
+		return nil, err
+	}
+	for _, leaf := range leaves {
+		hashes = append(hashes, tlog.RecordHash(leaf))
+	}
+	root, err := l.hash(packLevel, int64(first/packSize))
+	if err == nil && (len(hashes) != packSize || subtreeRoot(hashes) != root) {
+		err = fmt.Errorf("the archive's records %d to %d are not those of this audit log", first, first+packSize-1)
+	}
+	return hashes, err
 }
 
 // ReadHashes implements tlog.HashReader.
-func (r hashReader) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
+func (l *logReader) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
 	hashes := make([]tlog.Hash, len(indexes))
 	for i, index := range indexes {
 		level, n := tlog.SplitStoredHashIndex(index)
-		h, err := r.at(level, n)
+		h, err := l.hash(level, n)
 		if err != nil {
 			return nil, err
 		}
@@ -76,112 +147,18 @@ func (r hashReader) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
 	return hashes, nil
 }
 
-// Keys of the tree. What follows the slash is the number of a leaf, big-endian.
-const (
-	prefixLeaf = "leaf/" // the leaf
-	prefixHash = "hash/" // the hashes that it completed
-)
-
-func hashKey(seq uint64) []byte {
-	return binary.BigEndian.AppendUint64(append(make([]byte, 0, len(prefixHash)+8), prefixHash...), seq)
-}
-
-func leafKey(seq uint64) []byte {
-	return binary.BigEndian.AppendUint64(append(make([]byte, 0, len(prefixLeaf)+8), prefixLeaf...), seq)
-}
-
-// ErrBeyond says that the audit log is not that long yet, or that there is no proof for such a range.
-var ErrBeyond = errors.New("beyond the audit log")
-
-// errClosed is the error of all reads that come after Close and can return one.
-var errClosed = errors.New("state store is closed")
-
-// AuditSize is the number of audit records.
-func (s *Store) AuditSize() uint64 {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.size
-}
-
-// AuditLeaf returns the audit record number seq, in the form of LeafBytes.
-func (s *Store) AuditLeaf(seq uint64) ([]byte, error) {
-	db := s.acquire()
-	if db == nil {
-		return nil, errClosed
-	}
-	defer db.release()
-	data, closer, err := pebbleOf(db).Get(leafKey(seq))
-	if errors.Is(err, pebble.ErrNotFound) {
-		return nil, fmt.Errorf("leaf %d: %w", seq, ErrBeyond)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("leaf %d: %w", seq, err)
-	}
-	defer closer.Close()
-	return append([]byte(nil), data...), nil
-}
-
-// AuditRecords yields the records [from, to), oldest first. An error ends the sequence.
-func (s *Store) AuditRecords(from, to uint64) iter.Seq2[AuditRecord, error] {
-	return func(yield func(AuditRecord, error) bool) {
-		for data, err := range s.leaves(from, to) {
-			var r AuditRecord
-			if err == nil {
-				r, err = ParseLeaf(data)
-			}
-			if !yield(r, err) || err != nil {
-				return
-			}
-		}
-	}
-}
-
-// AuditRecordsBackward yields the records [from, to), newest first. An error ends the sequence.
-func (s *Store) AuditRecordsBackward(from, to uint64) iter.Seq2[AuditRecord, error] {
-	return func(yield func(AuditRecord, error) bool) {
-		s.scanLeaves(from, to, true, func(data []byte, err error) bool {
-			var r AuditRecord
-			if err == nil {
-				r, err = ParseLeaf(data)
-			}
-			return yield(r, err) && err == nil
+// AuditHashes reads the hashes of the audit tree, for the proofs of package tlog. The store has all that are needed for the records
+// and sizes from AuditFirst on, for the kept records, and for its checkpoints. For other hashes it asks archived for the 256 leaves
+// [from, to), and checks them against the tree. If archived is nil, the error is ErrPruned.
+func (s *Store) AuditHashes(archived func(from, to uint64) ([][]byte, error)) tlog.HashReader {
+	return tlog.HashReaderFunc(func(indexes []int64) (hashes []tlog.Hash, err error) {
+		err = readLog(s, func(l *logReader) error {
+			l.archived = archived
+			hashes, err = l.ReadHashes(indexes)
+			return err
 		})
-	}
-}
-
-// leaves yields the records [from, to) in the form of LeafBytes. The bytes are valid until the next record.
-func (s *Store) leaves(from, to uint64) iter.Seq2[[]byte, error] {
-	return func(yield func([]byte, error) bool) { s.scanLeaves(from, to, false, yield) }
-}
-
-func (s *Store) scanLeaves(from, to uint64, backward bool, yield func([]byte, error) bool) {
-	if from >= to {
-		return
-	}
-	db := s.acquire()
-	if db == nil {
-		yield(nil, errClosed)
-		return
-	}
-	defer db.release()
-	it, err := pebbleOf(db).NewIter(&pebble.IterOptions{LowerBound: leafKey(from), UpperBound: leafKey(to)})
-	if err != nil {
-		yield(nil, err)
-		return
-	}
-	defer it.Close()
-	first, next := it.First, it.Next
-	if backward {
-		first, next = it.Last, it.Prev
-	}
-	for ok := first(); ok; ok = next() {
-		if !yield(it.Value(), nil) {
-			return
-		}
-	}
-	if err := it.Error(); err != nil {
-		yield(nil, err)
-	}
+		return hashes, err
+	})
 }
 
 // TreeRoot is the root hash of the first size records (RFC 6962 section 2.1).
@@ -217,10 +194,5 @@ func proof[T any](s *Store, size uint64, make func(tlog.HashReader) (T, error)) 
 	if have := s.AuditSize(); size > have {
 		return none, fmt.Errorf("%d leaves of %d: %w", size, have, ErrBeyond)
 	}
-	db := s.acquire()
-	if db == nil {
-		return none, errClosed
-	}
-	defer db.release()
-	return make(hashReader{pebbleOf(db)})
+	return make(s.AuditHashes(nil))
 }

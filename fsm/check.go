@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
-	"golang.org/x/mod/sumdb/tlog"
 )
 
 // Replicated visits every replicated key with its value, in the order of keys. Two stores at the same index hold the same, byte for
@@ -48,7 +47,7 @@ func (s *Store) Verify() error {
 	}
 	defer db.release()
 	v := verifier{
-		s: s, objects: map[string]object{}, expiry: map[string]int64{}, leaves: map[uint64]tlog.Hash{},
+		s: s, objects: map[string]object{}, expiry: map[string]int64{}, auditKeys: map[string]uint64{},
 		hashes: map[uint64][]byte{}, now: s.Time(),
 	}
 	if clock, ok := read[clockMark](s, ObjClock); ok {
@@ -75,13 +74,13 @@ func (s *Store) Verify() error {
 }
 
 type verifier struct {
-	s        *Store
-	now      int64
-	objects  map[string]object
-	expiry   map[string]int64
-	leaves   map[uint64]tlog.Hash
-	hashes   map[uint64][]byte
-	problems []error
+	s         *Store
+	now       int64
+	objects   map[string]object
+	expiry    map[string]int64
+	auditKeys map[string]uint64 // how many, by prefix
+	hashes    map[uint64][]byte
+	problems  []error
 }
 
 func (v *verifier) problem(format string, args ...any) {
@@ -93,21 +92,7 @@ func (v *verifier) lookup(name string) object { return v.objects[name] }
 // load reads one key and checks what can be checked without the others.
 func (v *verifier) load(key, value []byte) error {
 	name := string(key)
-	rest, isLeaf := strings.CutPrefix(name, prefixLeaf)
-	if isLeaf {
-		seq := binary.BigEndian.Uint64([]byte(rest))
-		r, err := ParseLeaf(value)
-		if err != nil {
-			return fmt.Errorf("leaf %d: %w", seq, err)
-		}
-		if r.Seq != seq || !bytes.Equal(r.LeafBytes(), value) {
-			v.problem("leaf %d has the number %d, or is not in its canonical form", seq, r.Seq)
-		}
-		v.leaves[seq] = tlog.RecordHash(value)
-		return nil
-	}
-	if rest, ok := strings.CutPrefix(name, prefixHash); ok {
-		v.hashes[binary.BigEndian.Uint64([]byte(rest))] = bytes.Clone(value)
+	if v.auditKey(key, value) {
 		return nil
 	}
 	if rest, ok := strings.CutPrefix(name, prefixExpiry); ok {

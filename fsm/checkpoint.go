@@ -61,7 +61,7 @@ func (s *Store) Checkpoint(size uint64) (Checkpoint, bool) {
 	return read[Checkpoint](s, objCheckpoint(size))
 }
 
-// Checkpoints yields the checkpoints of at least this size, smallest first. After a year there are millions. It therefore
+// Checkpoints yields the checkpoints of at least this size, smallest first. There can be millions. It therefore
 // reads a page at a time and keeps no iterator open in between.
 func (s *Store) Checkpoints(size uint64) iter.Seq[Checkpoint] {
 	return func(yield func(Checkpoint) bool) {

@@ -13,10 +13,10 @@ import (
 // tree as it was before this entry, because no signer can have seen more.
 func (b *Checkpoint) apply(t *tx) outcome {
 	if b.Size == 0 || b.Size > t.s.size || len(b.Root) != tlog.HashSize || len(b.Signatures) == 0 ||
-		len(b.Signatures) > 255 {
+		len(b.Signatures) > 255 || b.Size < marksOf(t).First {
 		return refuse(CodeInvalid)
 	}
-	root, err := tlog.TreeHash(int64(b.Size), hashReader{pebbleOf(t.s.db)})
+	root, err := tlog.TreeHash(int64(b.Size), committedLog(t))
 	if err != nil {
 		t.must(err)
 	}
@@ -35,7 +35,50 @@ func (b *Checkpoint) apply(t *tx) outcome {
 	slices.SortStableFunc(c.Signatures, func(a, b Signature) int { return strings.Compare(a.Node, b.Node) })
 	c.Signatures = slices.CompactFunc(c.Signatures, func(a, b Signature) bool { return a.Node == b.Node })
 	t.put(objCheckpoint(b.Size), &c)
+	if t.level() >= levelPacks {
+		t.thinCheckpoints()
+	}
 	return done()
+}
+
+// A later checkpoint proves all that an earlier one proves, except how early the records were there. So of the checkpoints that are
+// older than thinAfter, only the last of each thinPeriod and of each thinRecords stays.
+const (
+	thinAfter   = 24 * thinPeriod
+	thinPeriod  = 3_600_000 // ms
+	thinRecords = 1 << 14
+	thinAtOnce  = 256 // checkpoints that one command looks at
+)
+
+// thinCheckpoints deletes old checkpoints. Those on both sides of a change of signers stay, because verifiers follow them.
+func (t *tx) thinCheckpoints() {
+	marks, changes := marksOf(t), t.s.trustChanges()
+	var c *Checkpoint
+	looked := 0
+	for _, o := range t.s.scan(prefixCheckpoint, objCheckpoint(marks.Thinned+1)) {
+		next := o.(*Checkpoint)
+		if c != nil {
+			if looked == thinAtOnce || max(t.time-c.Time, c.Time-t.time) < thinAfter { // the clock may have been set back
+				break
+			}
+			beside := slices.ContainsFunc(changes, func(seq uint64) bool { return marks.Thinned <= seq && seq < next.Size })
+			if !beside && c.Time/thinPeriod == next.Time/thinPeriod && c.Size/thinRecords == next.Size/thinRecords {
+				t.del(objCheckpoint(c.Size))
+			}
+			marks.Thinned = c.Size
+			looked++
+		}
+		c = next
+	}
+	if looked > 0 {
+		t.put(objAuditMarks, &marks)
+	}
+}
+
+// trustChanges lists the audit records of changes of signers and of recoveries, in no order.
+func (s *Store) trustChanges() []uint64 {
+	recovery, _ := s.Recovery()
+	return append(s.SignerChanges(0), recovery.Records...)
 }
 
 // putSigners stores that from the audit record of this command on, the approved members may sign checkpoints.

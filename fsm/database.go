@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -18,6 +19,9 @@ type database struct {
 	handle any    // a *pebble.DB; see pebbleOf
 	name   string // of its directory in the store's
 	drop   func() // called when a retired database has no reader left
+
+	inUse  context.Context // ends when the database is retired or about to be closed
+	endUse context.CancelFunc
 
 	mu      sync.Mutex
 	users   int
@@ -51,6 +55,7 @@ func (d *database) release() {
 
 // drain waits until all readers have ended, because Pebble panics if a reader goes on after Close. It gives up after drainFor.
 func (d *database) drain() {
+	d.endUse()
 	d.mu.Lock()
 	if d.users == 0 {
 		d.mu.Unlock()
@@ -69,6 +74,7 @@ func (d *database) drain() {
 
 // retire says that nobody begins to read any more.
 func (d *database) retire() {
+	d.endUse()
 	d.mu.Lock()
 	d.retired = true
 	last := d.users == 0
@@ -76,6 +82,29 @@ func (d *database) retire() {
 	if last {
 		d.drop()
 	}
+}
+
+// keyRange is the keys [from, to).
+type keyRange struct{ from, to []byte }
+
+// compact gives the space of deleted keys back, in the background. By itself Pebble may wait for many more writes.
+func (s *Store) compact(ranges []keyRange) {
+	db := s.acquire()
+	if db == nil {
+		return
+	}
+	go func() {
+		defer db.release()
+		for _, r := range ranges {
+			err := pebbleOf(db).Compact(db.inUse, r.from, r.to, false)
+			if db.inUse.Err() != nil {
+				return
+			}
+			if err != nil {
+				s.log.Error("state store: can't free the space of deleted audit records", "error", err)
+			}
+		}
+	}()
 }
 
 // openPebble opens a database without a write-ahead log, because the Raft log is one. A crash leaves the batches up to some entry, each
@@ -127,7 +156,7 @@ func openPebble(fs vfs.FS, dir string, log *slog.Logger, halt func(error), still
 // tableEnd says where a table that begins with key ends at the latest. It gives the ranges that only grow at their end tables of their
 // own. Otherwise each new table would overlap all older ones, and compactions would write the audit tree again and again.
 func tableEnd(key []byte) (_ pebble.SpanPolicy, end []byte, _ error) {
-	for _, prefix := range []string{prefixHash, prefixLeaf, prefixRequest} { // sorted
+	for _, prefix := range []string{prefixHash, prefixLeaf, prefixIndex, prefixPack, prefixPrivate, prefixRequest} { // sorted
 		for _, end := range []string{prefix, prefix + "\xff"} {
 			if string(key) < end {
 				return pebble.SpanPolicy{}, []byte(end), nil

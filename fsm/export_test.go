@@ -1,5 +1,7 @@
 package fsm
 
+import "github.com/cockroachdb/pebble/v2"
+
 // Kinds is the table of commands, for tests outside this package.
 func Kinds() []Kind { return kinds }
 
@@ -7,4 +9,26 @@ func Kinds() []Kind { return kinds }
 func (s *Store) VersionFingerprint(vault, path string, number uint32) []byte {
 	v, _ := read[storedVersion](s, objVersion(vault, path, number))
 	return v.Fingerprint
+}
+
+// Prune applies an entry that only prunes the audit log.
+func (s *Store) Prune(index, below uint64) Code {
+	s.applying.Lock()
+	defer s.applying.Unlock()
+	t := newTx(s, index, s.position.Term)
+	code := t.pruneAudit(below)
+	t.accept()
+	t.tidyAudit()
+	t.commit()
+	return code
+}
+
+// Overwrite damages the state: it changes the value of a numbered key.
+func (s *Store) Overwrite(prefix string, n uint64, change func([]byte)) error {
+	l := logReader{db: pebbleOf(s.db)}
+	return l.get(prefix, n, func(value []byte) error {
+		value = append([]byte(nil), value...)
+		change(value)
+		return pebbleOf(s.db).Set(numberedKey(prefix, n), value, pebble.NoSync)
+	})
 }

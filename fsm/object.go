@@ -24,7 +24,7 @@ type storedKind struct {
 // The word before the first slash decides the type. The comment says what follows behind the slash. Numbers in names are big-endian,
 // so that the order of names is the order of numbers. Hashes are hex.
 //
-// To store something new, write a type and add a line here. The state also has the audit tree (leaf/N, hash/N), the position and some
+// To store something new, write a type and add a line here. The state also has the audit log (audit_read.go), the position and some
 // numbers (store.go).
 var stored = map[string]storedKind{
 	"cluster":    {object: &Cluster{}, readable: true},
@@ -35,11 +35,12 @@ var stored = map[string]storedKind{
 	"backup":     {object: &Backup{}},
 	"member":     {object: &Member{}, readable: true}, // ID
 	"membership": {object: &Membership{}, readable: true},
-	"jointoken":  {object: &JoinToken{}, readable: true}, // HASH
-	"givenup":    {object: &GivenUp{}},                   // HASH of the node's key
-	"deal":       {object: &Deal{}},                      // NUMBER
-	"checkpoint": {object: &Checkpoint{}},                // SIZE
-	"signers":    {object: &signerSet{}},                 // SIZE of the tree from which on they sign
+	"jointoken":  {object: &JoinToken{}, readable: true},  // HASH
+	"givenup":    {object: &GivenUp{}},                    // HASH of the node's key
+	"deal":       {object: &Deal{}},                       // NUMBER
+	"checkpoint": {object: &Checkpoint{}, uncached: true}, // SIZE
+	"auditmarks": {object: &auditMarks{}},
+	"signers":    {object: &signerSet{}}, // SIZE of the tree from which on they sign
 
 	"user":        {object: &User{}, readable: true},        // NAME
 	"workload":    {object: &Workload{}, readable: true},    // NAME

@@ -16,7 +16,7 @@ func TestTypesHidePebble(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	inside := map[string]bool{"hashReader": true} // no other package can reach these types
+	inside := map[string]bool{"logReader": true} // no other package can reach these types
 	for _, name := range files {
 		if strings.HasSuffix(name, "_test.go") {
 			continue

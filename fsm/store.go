@@ -13,6 +13,7 @@
 package fsm
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -81,8 +82,9 @@ type Store struct {
 	// position.
 	applying sync.Mutex
 	// Only the holder of applying uses these.
-	edge   edge
-	sweeps sweeps
+	edge    edge
+	sweeps  sweeps
+	packing []byte // buffer of tx.pack
 }
 
 // Keys of replicated numbers. Each value has 8 bytes, big-endian.
@@ -160,6 +162,7 @@ func (s *Store) openDatabase(name string) (*database, error) {
 		return nil, err
 	}
 	d := &database{handle: db, name: name}
+	d.inUse, d.endUse = context.WithCancel(context.Background())
 	d.drop = func() {
 		if err := db.Close(); err != nil {
 			s.log.Error("state store: can't close the database of before the restore", "error", err)

@@ -34,9 +34,10 @@ type tx struct {
 	batch  any    // a *pebble.Batch; see batchOf
 	size   uint64 // of the audit tree
 	edge   edge
-	leaf   []byte // buffer
-	hashes []byte // that the leaves of this entry have completed
-	due    sweeps // the earliest that this entry has added
+	leaf   []byte     // buffer
+	hashes []byte     // that the leaves of this entry have completed
+	due    sweeps     // the earliest that this entry has added
+	freed  []keyRange // to compact after this entry
 }
 
 type staged struct {
@@ -154,6 +155,9 @@ func (t *tx) commit() {
 	t.must(batchOf(t).Close())
 	if t.changesMembers() {
 		t.must(pebbleOf(s.db).Flush())
+	}
+	if len(t.freed) > 0 {
+		s.compact(t.freed)
 	}
 	s.waiters.signal(t.order...)
 	s.changed.fire()

@@ -1,0 +1,193 @@
+package fsm
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+)
+
+// AuditQuery selects audit records. A record has to match one name of each list that is not empty. A name that ends with a slash
+// matches all names that begin with it.
+type AuditQuery struct {
+	Principals, Resources, Actions []string
+	// Where, if it is set, has to accept the record too. It sees only Version, Decision, Policies, Outcome, Detail, Count and
+	// Generation, because one answer serves all neighbouring records that agree in these.
+	Where func(AuditRecord) bool
+}
+
+func (q *AuditQuery) names() [columnRest][]string {
+	return [...][]string{columnPrincipal: q.Principals, columnAction: q.Actions, columnResource: q.Resources}
+}
+
+func matchesName[T string | []byte](names []string, text T) bool {
+	for _, name := range names {
+		if (len(text) == len(name) || len(text) > len(name) && strings.HasSuffix(name, "/")) && string(text[:len(name)]) == name {
+			return true
+		}
+	}
+	return len(names) == 0
+}
+
+func (q *AuditQuery) matches(r AuditRecord) bool {
+	named := matchesName(q.Principals, r.Principal) && matchesName(q.Actions, r.Action) && matchesName(q.Resources, r.Resource)
+	r.Seq, r.Index, r.Time, r.Principal, r.Action, r.Resource, r.Private = 0, 0, 0, "", "", "", nil // as in a pack
+	return named && (q.Where == nil || q.Where(r))
+}
+
+// rows lists the records of a pack that match, oldest first.
+func (q *AuditQuery) rows(p *pack) (rows []int) {
+	var named [columnRest][packSize]bool
+	for c, names := range q.names() {
+		for i, text := range p.columns[c].texts {
+			named[c][i] = matchesName(names, text)
+		}
+	}
+	var asked, refused [packSize]bool
+next:
+	for row := range packSize {
+		for c := range named {
+			if !named[c][p.columns[c].of[row]] {
+				continue next
+			}
+		}
+		rest := p.columns[columnRest].of[row]
+		if q.Where != nil && !asked[rest] {
+			var r AuditRecord
+			d := leafReader{rest: p.columns[columnRest].texts[rest]}
+			d.fromVersion(&r)
+			asked[rest], refused[rest] = true, !d.failed && !q.Where(r) // ParseLeaf reports a malformed record
+		}
+		if !refused[rest] {
+			rows = append(rows, row)
+		}
+	}
+	return rows
+}
+
+// The index is a Bloom filter for each pack. Its terms are the principals, actions and resources, and their prefixes up to each
+// slash. About 1 filter in 100 claims a term that its pack lacks. All of this is part of packFormat.
+const (
+	filterBitsPerTerm = 10
+	filterProbes      = 6
+)
+
+// term is the 64-bit FNV-1a hash of a column's number and a name.
+type term uint64
+
+func newTerm(column int) term { return term(14695981039346656037).add(byte(column)) }
+
+func (t term) add(b byte) term { return (t ^ term(b)) * 1099511628211 }
+
+// bits are the term's places in a filter of size bytes. They depend on the pack's first record, because otherwise a false claim
+// would be repeated by all packs with the same names. The mixing is that of SplitMix64.
+func (t term) bits(first uint64, size int) (places [filterProbes]uint64) {
+	for i := range places {
+		h := uint64(t) + (first+uint64(i))*0x9e3779b97f4a7c15
+		h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
+		h = (h ^ h>>27) * 0x94d049bb133111eb
+		places[i] = h >> 32 * uint64(size*8) >> 32
+	}
+	return places
+}
+
+func (t term) in(first uint64, filter []byte) bool {
+	for _, bit := range t.bits(first, len(filter)) {
+		if filter[bit/8]&(1<<(bit%8)) == 0 {
+			return false
+		}
+	}
+	return true
+}
+
+func (p *pack) filter() []byte {
+	terms := make([]term, 0, 4*packSize)
+	for c := range columnRest {
+		var before []byte
+		for _, text := range p.columns[c].texts {
+			t, known := newTerm(c), sharedStart(before, text)
+			for i, b := range text {
+				if t = t.add(b); b == '/' && i >= known {
+					terms = append(terms, t)
+				}
+			}
+			terms, before = append(terms, t), text
+		}
+	}
+	filter := make([]byte, 8+len(terms)*filterBitsPerTerm/8)
+	for _, t := range terms {
+		for _, bit := range t.bits(p.first, len(filter)) {
+			filter[bit/8] |= 1 << (bit % 8)
+		}
+	}
+	return filter
+}
+
+// byFilter returns a function that says whether a pack can have records that match.
+func (q *AuditQuery) byFilter() func(first uint64, filter []byte) bool {
+	var terms [columnRest][]term
+	for c, names := range q.names() {
+		for _, name := range names {
+			t := newTerm(c)
+			for _, b := range []byte(name) {
+				t = t.add(b)
+			}
+			terms[c] = append(terms[c], t)
+		}
+	}
+	return func(first uint64, filter []byte) bool {
+		for _, oneOf := range terms {
+			if len(oneOf) > 0 && !slices.ContainsFunc(oneOf, func(t term) bool { return t.in(first, filter) }) {
+				return false
+			}
+		}
+		return true
+	}
+}
+
+// AuditFind yields the records of a span that match, newest first, back to AuditFirst. It reads only those packs that the index
+// names, and every record that is not packed yet. An error ends the sequence, and so does the end of ctx, with its error.
+func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.Seq2[AuditRecord, error] {
+	return records(s, in, func(l *logReader, visit func(AuditRecord) error) error {
+		from := max(in.From, l.First)
+		err := l.each(prefixLeaf, max(from, l.Packed), in.To, true, func(_ uint64, leaf []byte) error {
+			r, err := ParseLeaf(leaf)
+			if err == nil && q.matches(r) {
+				err = visit(r)
+			}
+			return cmp.Or(err, ctx.Err())
+		})
+		if err != nil {
+			return err
+		}
+		possible := q.byFilter()
+		var leaf []byte
+		return l.each(prefixIndex, packStart(from), min(in.To, l.Packed), true, func(first uint64, filter []byte) error {
+			if len(filter) == 0 {
+				return fmt.Errorf("index of the audit records from %d on: %w", first, ErrMalformed)
+			}
+			if !possible(first, filter) {
+				return ctx.Err()
+			}
+			p, err := l.pack(first)
+			if err != nil {
+				return err
+			}
+			for _, row := range slices.Backward(q.rows(p)) {
+				if seq := first + uint64(row); seq < from || seq >= in.To {
+					continue
+				}
+				if err := l.readPrivate(p); err != nil {
+					return err
+				}
+				leaf = p.appendLeaf(leaf[:0], row)
+				if err := visitParsed(leaf, visit); err != nil {
+					return err
+				}
+			}
+			return ctx.Err()
+		})
+	})
+}

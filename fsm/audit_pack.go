@@ -1,0 +1,180 @@
+package fsm
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"slices"
+)
+
+// A pack is the stored form of one complete subtree of the audit tree. Since feature level 5.
+const (
+	packLevel  = 8
+	packSize   = 1 << packLevel // records; so one byte can name a text of a column
+	packFormat = 1
+)
+
+// Columns of a pack, in the order in which a leaf has them.
+const (
+	columnPrincipal = iota
+	columnAction
+	columnResource
+	columnRest // the leaf from its version on
+	columns
+)
+
+// pack holds packSize records. It is stored as two values, so that a search reads no ciphertext:
+//
+//	public:  format ‖ 4 × { count ‖ count × text ‖ 256 × number of a text (1 byte) } ‖ 256 × { index ‖ time }
+//	private: 256 × text
+//
+// Numbers are unsigned varints. Index and time are the difference to the record before, modulo 2^64. A text is the number of bytes
+// that it shares with the start of the text before, then the length of the rest, then the rest. Each column's texts are sorted.
+type pack struct {
+	first       uint64 // number of its first record
+	columns     [columns]column
+	index, time [packSize]uint64
+	private     [][]byte // nil until it is read
+}
+
+// column has each value of a field once.
+type column struct {
+	texts [][]byte
+	of    [packSize]byte // for each record, its place in texts
+}
+
+func (c *column) text(row int) []byte { return c.texts[c.of[row]] }
+
+// newPack makes the pack of packSize leaves. It shares their memory.
+func newPack(first uint64, leaves [][]byte) (*pack, error) {
+	p := &pack{first: first, private: make([][]byte, packSize)}
+	var values [columns][packSize][]byte
+	for i, leaf := range leaves {
+		d := leafReader{rest: leaf}
+		format := d.one()
+		p.private[i] = d.view()
+		seq := d.number()
+		p.index[i], p.time[i] = d.number(), d.number()
+		for c := range columnRest {
+			values[c][i] = d.view()
+		}
+		values[columnRest][i] = d.rest
+		if d.failed || format != leafFormat || seq != first+uint64(i) {
+			return nil, fmt.Errorf("audit record %d: %w", first+uint64(i), ErrMalformed)
+		}
+	}
+	for c := range p.columns {
+		p.columns[c].fill(&values[c])
+	}
+	return p, nil
+}
+
+func (c *column) fill(values *[packSize][]byte) {
+	var rows [packSize]byte
+	for i := range rows {
+		rows[i] = byte(i)
+	}
+	slices.SortFunc(rows[:], func(a, b byte) int { return bytes.Compare(values[a], values[b]) })
+	for i, row := range rows {
+		if i == 0 || !bytes.Equal(values[row], values[rows[i-1]]) {
+			c.texts = append(c.texts, values[row])
+		}
+		c.of[row] = byte(len(c.texts) - 1)
+	}
+}
+
+// appendPublic appends everything but the private parts.
+func (p *pack) appendPublic(b []byte) []byte {
+	b = append(b, packFormat)
+	for i := range p.columns {
+		c := &p.columns[i]
+		b = appendTexts(binary.AppendUvarint(b, uint64(len(c.texts))), c.texts)
+		b = append(b, c.of[:]...)
+	}
+	var index, time uint64
+	for i := range packSize {
+		b = binary.AppendUvarint(binary.AppendUvarint(b, p.index[i]-index), p.time[i]-time)
+		index, time = p.index[i], p.time[i]
+	}
+	return b
+}
+
+// decodePack is the inverse of appendPublic. The pack shares no memory with data.
+func decodePack(first uint64, data []byte) (*pack, error) {
+	if err := formatOf("audit pack", data, packFormat); err != nil {
+		return nil, err
+	}
+	p, d := &pack{first: first}, leafReader{rest: data[1:]}
+	for i := range p.columns {
+		c := &p.columns[i]
+		c.texts = d.texts(d.number())
+		d.rest = d.rest[copy(c.of[:], d.rest):]
+		d.failed = d.failed || int(slices.Max(c.of[:])) >= len(c.texts)
+	}
+	var index, time uint64
+	for i := range packSize {
+		index, time = index+d.number(), time+d.number()
+		p.index[i], p.time[i] = index, time
+	}
+	if d.failed || len(d.rest) != 0 {
+		return nil, ErrMalformed
+	}
+	return p, nil
+}
+
+// appendLeaf appends a record in the form of LeafBytes. The private parts must have been read.
+func (p *pack) appendLeaf(b []byte, row int) []byte {
+	t := tuple(append(b, leafFormat)).bytes(p.private[row])
+	t = binary.AppendUvarint(t, p.first+uint64(row))
+	t = binary.AppendUvarint(t, p.index[row])
+	t = binary.AppendUvarint(t, p.time[row])
+	for c := range columnRest {
+		t = t.bytes(p.columns[c].text(row))
+	}
+	return append(t, p.columns[columnRest].text(row)...)
+}
+
+// sharedStart is the length of the longest common prefix.
+func sharedStart(a, b []byte) (n int) {
+	for n < len(a) && n < len(b) && a[n] == b[n] {
+		n++
+	}
+	return n
+}
+
+func appendTexts(b []byte, texts [][]byte) []byte {
+	var before []byte
+	for _, text := range texts {
+		shared := sharedStart(before, text)
+		b = tuple(binary.AppendUvarint(b, uint64(shared))).bytes(text[shared:])
+		before = text
+	}
+	return b
+}
+
+// texts is the inverse of appendTexts, for at most packSize texts.
+func (d *leafReader) texts(count uint64) [][]byte {
+	if count > packSize {
+		d.failed = true
+		return nil
+	}
+	var total, length uint64
+	ahead := *d
+	for range count {
+		shared := ahead.number()
+		if shared > length {
+			d.failed = true
+			return nil
+		}
+		length = shared + uint64(len(ahead.view()))
+		total += length
+	}
+	texts, free := make([][]byte, count), make([]byte, total)
+	var before []byte
+	for i := range texts {
+		n := copy(free, before[:d.number()])
+		n += copy(free[n:], d.view())
+		texts[i], before, free = free[:n:n], free[:n], free[n:]
+	}
+	return texts
+}

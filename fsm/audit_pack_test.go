@@ -1,0 +1,423 @@
+package fsm_test
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"golang.org/x/mod/sumdb/tlog"
+
+	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/fsm/fsmtest"
+)
+
+// logWorld keeps a copy of each audit record from before it is packed, and a tree of its own.
+type logWorld struct {
+	*world
+	disk   vfs.FS
+	random *rand.ChaCha8
+	all    []fsm.AuditRecord
+	hashes []tlog.Hash
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func newLogWorld(t *testing.T, level uint32) *logWorld {
+	w := &logWorld{world: &world{Builder: &fsmtest.Builder{}, t: t}, disk: vfs.NewMem(), random: rand.NewChaCha8([32]byte{})}
+	w.s = must(fsm.Open(fsm.Options{Dir: "state", FS: w.disk}))
+	t.Cleanup(func() {
+		fsmtest.Check(t, w.s)
+		must(0, w.s.Close())
+	})
+	genesis := w.Genesis()
+	genesis.Body.(*fsm.Genesis).Level = level
+	w.ok(genesis, w.Enrol("alice", "t"))
+	return w
+}
+
+func (w *logWorld) ReadHashes(indexes []int64) (out []tlog.Hash, _ error) {
+	for _, i := range indexes {
+		out = append(out, w.hashes[i])
+	}
+	return out, nil
+}
+
+func (w *logWorld) ok(commands ...fsm.Command) {
+	w.t.Helper()
+	w.world.ok(commands...)
+	for r, err := range w.s.AuditRecords(uint64(len(w.all)), w.s.AuditSize()) {
+		w.all = append(w.all, must(r, err))
+		w.hashes = append(w.hashes, must(tlog.StoredHashes(int64(r.Seq), r.LeafBytes(), w))...)
+	}
+}
+
+// fill applies entries of 50 records.
+func (w *logWorld) fill(entries int) {
+	rng := rand.New(w.random)
+	for range entries {
+		commands := make([]fsm.Command, 50)
+		for i := range commands {
+			a := fsm.Audit{
+				Action: []string{"reveal", "inject", "put"}[rng.IntN(3)], Resource: fmt.Sprintf("v%d/dir%d/s%d", rng.IntN(3), rng.IntN(90), rng.IntN(12)),
+				Decision: fsm.Allowed, Policies: []string{"shipped"}, Private: make([]byte, 90),
+			}
+			must(w.random.Read(a.Private))
+			if rng.IntN(40) == 0 {
+				a = fsm.Audit{Action: fsm.ActionJoin, Decision: fsm.Denied, Detail: fmt.Sprint("try ", i)}
+			}
+			commands[i] = fsm.Command{Principal: fmt.Sprint("workload/w", rng.IntN(200)), Audits: []fsm.Audit{a}}
+		}
+		w.Time = w.Now() + 7
+		w.ok(commands...)
+	}
+}
+
+func (w *logWorld) checkpointOf(size uint64) fsm.Command {
+	root := must(tlog.TreeHash(int64(size), w))
+	return w.do(&fsm.Checkpoint{Size: size, Root: root[:], Time: w.Now(), Signatures: []fsm.Signature{{Node: "n1"}}})
+}
+
+func (w *logWorld) sign() uint64 {
+	w.ok(w.checkpointOf(w.s.AuditSize()))
+	return w.s.AuditSize()
+}
+
+func (w *logWorld) signed() (sizes []uint64) {
+	for c := range w.s.Checkpoints(0) {
+		sizes = append(sizes, c.Size)
+	}
+	return sizes
+}
+
+func (w *logWorld) admit(id string) {
+	w.ok(w.joinToken(id), w.join(id, func(b *fsm.MemberJoin) { b.Member.Level = 5 }), w.approve(id))
+}
+
+func (w *logWorld) upgrade() { w.ok(announce(w.Builder, "n1", 5), raise(w.Builder, 5)) }
+
+func (w *logWorld) prune(want fsm.Code, below uint64) {
+	w.t.Helper()
+	w.Index++
+	if got := w.s.Prune(w.Index, below); got != want {
+		w.t.Fatalf("prune below %d: %v, want %v", below, got, want)
+	}
+}
+
+func (w *logWorld) reopen() {
+	must(0, w.s.Close())
+	w.s = must(fsm.Open(fsm.Options{Dir: "state", FS: w.disk}))
+}
+
+func (w *logWorld) provable(seq uint64) {
+	w.t.Helper()
+	size := w.s.AuditSize()
+	if !bytes.Equal(must(w.s.AuditLeaf(seq)), w.all[seq].LeafBytes()) ||
+		!slices.Equal(must(w.s.ProveRecord(seq, size)), must(tlog.ProveRecord(int64(size), int64(seq), w))) {
+		w.t.Fatalf("record %d or its proof has changed", seq)
+	}
+}
+
+// compare checks all ways to read the log against the copy.
+func (w *logWorld) compare() {
+	w.t.Helper()
+	fsmtest.Check(w.t, w.s)
+	first, size := w.s.AuditFirst(), w.s.AuditSize()
+	next := first
+	for r, err := range w.s.AuditRecords(first, size+9) {
+		if !bytes.Equal(must(r, err).LeafBytes(), w.all[next].LeafBytes()) {
+			w.t.Fatalf("record %d is %+v", next, r)
+		}
+		next++
+	}
+	if next != size {
+		w.t.Fatalf("read up to %d of %d", next, size)
+	}
+	sizes := w.signed()
+	for seq := first; seq < size; seq += 85 {
+		w.provable(seq)
+		sizes = append(sizes, max(seq, 1))
+		since := w.all[seq].Time
+		from := max(first, uint64(slices.IndexFunc(w.all, func(r fsm.AuditRecord) bool { return r.Time >= since })))
+		if got := must(w.s.AuditSpans(since, 0)); !slices.Equal(got, []fsm.AuditSpan{{From: from, To: size}}) {
+			w.t.Fatalf("since record %d: %v", from, got)
+		}
+	}
+	for _, old := range sizes {
+		if !slices.Equal(must(w.s.ProveTree(old, size)), must(tlog.ProveTree(int64(size), int64(old), w))) {
+			w.t.Fatalf("the proof from size %d has changed", old)
+		}
+	}
+	queries := []fsm.AuditQuery{
+		{},
+		{Resources: []string{"absent", "v1", "v1/dir1"}},
+		{Resources: []string{""}},
+		{Principals: []string{"user/", "workload/w1"}},
+		{Resources: []string{"v1/"}, Actions: []string{"reveal", "inject"}},
+		{Where: func(r fsm.AuditRecord) bool { return r.Decision == fsm.Denied }},
+	}
+	for _, r := range w.all[300:310] {
+		queries = append(queries, fsm.AuditQuery{Resources: []string{r.Resource}, Principals: []string{r.Principal}},
+			fsm.AuditQuery{Resources: []string{r.Resource[:strings.LastIndex(r.Resource, "/")+1]}})
+	}
+	among := func(names []string, have string) bool {
+		return names == nil || slices.ContainsFunc(names, func(n string) bool { return n == have || strings.HasSuffix(n, "/") && strings.HasPrefix(have, n) })
+	}
+	for _, q := range queries {
+		for _, in := range []fsm.AuditSpan{{To: size}, {From: 257, To: size - 300}} {
+			var got, want []uint64
+			for r, err := range w.s.AuditFind(w.t.Context(), in, q) {
+				got = append(got, must(r, err).Seq)
+			}
+			for _, r := range slices.Backward(w.all[in.From:in.To]) {
+				if r.Seq >= first && among(q.Principals, r.Principal) && among(q.Resources, r.Resource) && among(q.Actions, r.Action) && (q.Where == nil || q.Where(r)) {
+					want = append(want, r.Seq)
+				}
+			}
+			if !slices.Equal(got, want) {
+				w.t.Fatalf("%+v in %v: %v, want %v", q, in, got, want)
+			}
+		}
+	}
+}
+
+// keys counts the keys with a prefix, and hashes them with their values.
+func (w *logWorld) keys(prefix string) (n int, sum string) {
+	h := sha256.New()
+	must(0, w.s.Replicated(func(key, value []byte) error {
+		if bytes.HasPrefix(key, []byte(prefix)) {
+			n++
+			h.Write(slices.Concat(key, value))
+		}
+		return nil
+	}))
+	return n, fmt.Sprintf("%x", h.Sum(nil)[:12])
+}
+
+func TestAnOldLogIsPackedBitByBit(t *testing.T) {
+	w := newLogWorld(t, 4)
+	w.fill(30)
+	w.prune(fsm.CodeLevel, w.sign())
+	for prefix, want := range map[string]int{"leaf": 1502, "leaf/": 1502, "hash/": 1502, "auditmarks": 0} {
+		if n, _ := w.keys(prefix); n != want {
+			t.Errorf("level 4 has %d keys %s, want %d", n, prefix, want)
+		}
+	}
+	w.compare()
+	w.upgrade()
+	for range 7 {
+		w.compare()
+		w.reopen()
+		w.fill(1)
+	}
+	if n, _ := w.keys("hash/"); n != 7 {
+		t.Errorf("%d keys of hashes for 7 packs", n)
+	}
+}
+
+// Nodes of different builds have to make the same packs and filters.
+func TestPacksKeepTheirForm(t *testing.T) {
+	w := newLogWorld(t, 5)
+	w.fill(12)
+	if _, sum := w.keys("leaf"); sum != "8c135ebc800083d6526b0da1" {
+		t.Errorf("the stored form has the hash %s", sum)
+	}
+}
+
+func TestPrunedLog(t *testing.T) {
+	for _, level := range []uint32{4, 5} { // with 4, pruning overtakes packing
+		w := newLogWorld(t, level)
+		var sizes []uint64
+		for i := range 9 {
+			w.fill(7)
+			if i == 3 {
+				w.admit("n2")
+				w.fill(7)
+			}
+			sizes = append(sizes, w.sign())
+		}
+		if level == 4 {
+			w.upgrade()
+		}
+		w.fill(1)
+		w.prune(fsm.CodeInvalid, sizes[8]+1)
+		for _, below := range []uint64{2048, sizes[7] - 3} {
+			w.prune(fsm.CodeOK, below)
+			w.prune(fsm.CodeInvalid, below)
+			for range 2 {
+				w.compare()
+				kept := must(w.s.AuditKept())
+				if !slices.Equal(kept, []uint64{0, 1403, 1404}) {
+					t.Fatalf("kept: %v", kept)
+				}
+				for _, seq := range kept {
+					w.provable(seq)
+				}
+				for _, seq := range []uint64{1, 1402, below - 1} {
+					if _, err := w.s.AuditLeaf(seq); !errors.Is(err, fsm.ErrPruned) {
+						t.Fatalf("record %d: %v", seq, err)
+					}
+				}
+				var errs []error
+				for _, err := range w.s.AuditRecords(0, w.s.AuditSize()) {
+					errs = append(errs, err)
+				}
+				if len(errs) != 2 || errs[0] != nil || !errors.Is(errs[1], fsm.ErrPruned) {
+					t.Fatalf("reading over the gap: %v", errs)
+				}
+				w.reopen()
+				w.fill(4)
+			}
+		}
+		if got, want := w.signed(), []uint64{sizes[0], sizes[2], sizes[3], sizes[7], sizes[8]}; !slices.Equal(got, want) {
+			t.Errorf("checkpoints %v, want %v", got, want)
+		}
+		w.want(fsm.CodeInvalid, w.checkpointOf(sizes[1]))
+		fsmtest.Check(t, w.s, restored(t, w.s))
+
+		if _, err := w.s.ProveRecord(600, 3000); !errors.Is(err, fsm.ErrPruned) {
+			t.Errorf("a proof in the gap: %v", err)
+		}
+		archive := w.s.AuditHashes(func(from, to uint64) (leaves [][]byte, _ error) {
+			for _, r := range w.all[from:to] {
+				leaves = append(leaves, r.LeafBytes())
+			}
+			return leaves, nil
+		})
+		if !slices.Equal(must(tlog.ProveRecord(3000, 600, archive)), must(tlog.ProveRecord(3000, 600, w))) {
+			t.Error("the proof with the archive is wrong")
+		}
+		w.all[610].Principal = "user/other"
+		if _, err := tlog.ProveRecord(3000, 600, archive); err == nil {
+			t.Error("a changed archive was accepted")
+		}
+	}
+}
+
+func TestPackingAndPruningFreeTheDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLogWorld(t, 4)
+		used := func() (total int64) {
+			synctest.Wait()
+			for _, name := range must(w.disk.List("state/db-000001")) {
+				total += must(w.disk.Stat("state/db-000001/" + name)).Size()
+			}
+			return total
+		}
+		w.fill(400)
+		w.reopen()
+		old := used()
+		w.upgrade()
+		for range 80 {
+			w.ok(w.tick())
+		}
+		packed := used()
+		w.prune(fsm.CodeOK, w.sign())
+		w.ok(w.tick())
+		if pruned := used(); packed > old/2 || pruned > packed/20 {
+			t.Errorf("%d bytes at level 4, %d packed, %d pruned", old, packed, pruned)
+		}
+	})
+}
+
+func TestOldCheckpointsAreThinned(t *testing.T) {
+	for _, level := range []uint32{4, 5} {
+		w := newLogWorld(t, level)
+		w.later(hour - w.Now()%hour)
+		var all []uint64
+		sign := func(n int) {
+			for range n {
+				w.ok(w.do(nil))
+				all = append(all, w.sign())
+			}
+		}
+		sign(4)
+		w.admit("n2")
+		sign(4)
+		w.later(hour)
+		sign(3)
+		w.fill(330)
+		sign(2)
+		w.later(hour)
+		sign(3)
+		w.later(23 * hour)
+		sign(1)
+		want := all
+		if level == 5 {
+			want = append([]uint64{all[0], all[3], all[4], all[7], all[10]}, all[12:]...)
+		}
+		if got := w.signed(); !slices.Equal(got, want) {
+			t.Errorf("level %d: %v, want %v", level, got, want)
+		}
+	}
+}
+
+func TestReadersMissNothingWhileRecordsArePacked(t *testing.T) {
+	w := newLogWorld(t, 5)
+	w.fill(9)
+	size, next := w.s.AuditSize(), uint64(0)
+	for r, err := range w.s.AuditRecords(0, size) {
+		if must(r, err).Seq == 0 {
+			w.fill(9)
+		}
+		next++
+	}
+	if next != size {
+		t.Errorf("read %d of %d", next, size)
+	}
+}
+
+// A search for an absent name does not notice that a pack is damaged, so it has not read the pack.
+func TestSearchesUseTheIndex(t *testing.T) {
+	w := newLogWorld(t, 5)
+	w.fill(12)
+	search := func(ctx context.Context, resource string) (last error) {
+		for _, last = range w.s.AuditFind(ctx, fsm.AuditSpan{To: 600}, fsm.AuditQuery{Resources: []string{resource}}) {
+		}
+		return last
+	}
+	flip := func(b []byte) { b[0] ^= 2 }
+	must(0, w.s.Overwrite("leafpack/", 256, flip))
+	if absent, present := search(t.Context(), "v1/absent"), search(t.Context(), "v1/"); absent != nil || present == nil {
+		t.Errorf("absent: %v, present: %v", absent, present)
+	}
+	must(0, w.s.Overwrite("leafpack/", 256, flip))
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := search(ctx, "v1/absent"); !errors.Is(err, context.Canceled) {
+		t.Errorf("a cancelled search: %v", err)
+	}
+}
+
+func TestVerifyFindsDamagedPacks(t *testing.T) {
+	w := newLogWorld(t, 5)
+	w.fill(18)
+	w.sign()
+	w.prune(fsm.CodeOK, 520)
+	w.fill(1)
+	for prefix, n := range map[string]uint64{"leafpack/": 512, "leafprivate/": 512, "leafindex/": 512, "leafkept/": 0, "leafhashes/": 0, "hash/": 255} {
+		flip := func(b []byte) {
+			if prefix == "leafhashes/" {
+				b = b[:64]
+			}
+			b[len(b)-1] ^= 1
+		}
+		must(0, w.s.Overwrite(prefix, n, flip))
+		if w.s.Verify() == nil {
+			t.Errorf("a change of %s%d was not found", prefix, n)
+		}
+		must(0, w.s.Overwrite(prefix, n, flip))
+	}
+}

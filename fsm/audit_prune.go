@@ -1,0 +1,183 @@
+package fsm
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// levelPacks is the feature level from which on Apply packs records, prunes them, and thins checkpoints.
+const levelPacks = 5
+
+// keptRecords selects the records that are never pruned. Verifiers learn the signers of checkpoints from them.
+var keptRecords = AuditQuery{
+	Actions: []string{ActionGenesis, ActionJoin, ActionApprove, ActionRemove, ActionRestore, ActionRecover},
+	Where:   func(r AuditRecord) bool { return r.Decision == Allowed && r.Outcome == CodeOK },
+}
+
+func isKept(leaf []byte) bool {
+	r, err := ParseLeaf(leaf)
+	return err == nil && keptRecords.matches(r)
+}
+
+// AuditFirst is the number from which on the store has all audit records. It is 0 until records are pruned.
+func (s *Store) AuditFirst() uint64 {
+	marks, _ := read[auditMarks](s, objAuditMarks)
+	return marks.First
+}
+
+// AuditKept lists the records below AuditFirst that are not pruned, oldest first: those about members, recoveries and restores.
+func (s *Store) AuditKept() (kept []uint64, err error) {
+	err = readLog(s, func(l *logReader) error {
+		return l.stored(0, l.First, func(seq uint64, leaf []byte) error {
+			if isKept(leaf) {
+				kept = append(kept, seq)
+			}
+			return nil
+		})
+	})
+	return kept, err
+}
+
+func marksOf(f finder) auditMarks {
+	if m := find[auditMarks](f, objAuditMarks); m != nil {
+		return *m
+	}
+	return auditMarks{}
+}
+
+// committedLog reads the audit log as it was before this entry.
+func committedLog(t *tx) *logReader {
+	return &logReader{db: pebbleOf(t.s.db), auditMarks: marksOf(t.s)}
+}
+
+// pruneAudit stages that the records below a number are pruned. A checkpoint of an earlier entry has to cover them. Readers miss
+// them at once, and the next entry deletes their packs.
+func (t *tx) pruneAudit(below uint64) Code {
+	if t.level() < levelPacks {
+		return CodeLevel
+	}
+	marks := marksOf(t)
+	if newest, _ := t.s.LatestCheckpoint(); below <= marks.First || below > newest.Size {
+		return CodeInvalid
+	}
+	marks.First = below
+	t.put(objAuditMarks, &marks)
+	return CodeOK
+}
+
+// tidyAudit ends each entry. It drops what earlier entries have pruned, and packs what they have completed. It may make one pack more
+// than this entry fills, so that a log from before level 5 is packed bit by bit.
+func (t *tx) tidyAudit() {
+	before := marksOf(t.s)
+	dropTo := min(packStart(before.First), before.Packed)
+	packTo := min(packStart(t.s.size), before.Packed+packStart(t.size-t.s.size)+packSize)
+	if dropTo == before.Dropped && packTo == before.Packed || t.level() < levelPacks {
+		return
+	}
+	if dropTo > before.Dropped {
+		t.dropPacks(before.Dropped, dropTo)
+		if dropTo == packStart(before.First) {
+			t.reclaim(dropTo, prefixCheckpoint, prefixIndex, prefixPack, prefixPrivate)
+		}
+	}
+	for first := before.Packed; first < packTo; first += packSize {
+		t.pack(first)
+	}
+	marks := marksOf(t)
+	marks.Dropped, marks.Packed = dropTo, packTo
+	t.put(objAuditMarks, &marks)
+	t.accept()
+}
+
+// reclaimEvery is after how many records of a log from before level 5 the space of their old form is given back.
+const reclaimEvery = 1 << 20
+
+// pack replaces the leaves from first on by their pack.
+func (t *tx) pack(first uint64) {
+	end, leaves, buffer := first+packSize, make([][]byte, 0, packSize), t.s.packing[:0]
+	t.must(committedLog(t).each(prefixLeaf, first, end, false, func(_ uint64, leaf []byte) error {
+		buffer = append(buffer, leaf...)
+		leaves = append(leaves, buffer[len(buffer)-len(leaf):])
+		return nil
+	}))
+	if len(leaves) != packSize {
+		t.must(fmt.Errorf("%d of the audit records %d to %d are missing", packSize-len(leaves), first, end-1))
+	}
+	p, err := newPack(first, leaves)
+	t.must(err)
+	t.set(prefixIndex, first, p.filter())
+	for _, row := range keptRecords.rows(p) {
+		t.set(prefixKept, first+uint64(row), leaves[row])
+	}
+	used := len(buffer)
+	buffer = p.appendPublic(buffer)
+	t.set(prefixPack, first, buffer[used:])
+	buffer = appendTexts(buffer[:used], p.private)
+	t.set(prefixPrivate, first, buffer[used:])
+	t.s.packing = buffer
+	t.deleteRange(prefixLeaf, first, end)
+	if t.hasHashes(first) { // it was written before level 5
+		t.deleteRange(prefixHash, first, end-1)
+		if end%reclaimEvery == 0 || !t.hasHashes(end) || end == packStart(t.s.size) {
+			t.reclaim(end, prefixHash, prefixLeaf)
+		}
+	}
+}
+
+func (t *tx) hasHashes(leaf uint64) bool {
+	err := committedLog(t).get(prefixHash, leaf, func([]byte) error { return nil })
+	if !errors.Is(err, pebble.ErrNotFound) {
+		t.must(err)
+	}
+	return err == nil
+}
+
+// dropPacks deletes the packs and checkpoints of the records [from, to). The checkpoints on both sides of each change of signers
+// stay. So do the leaf hashes of their packs, and of the packs of kept records.
+func (t *tx) dropPacks(from, to uint64) {
+	l := committedLog(t)
+	var needed []uint64
+	for _, seq := range t.s.trustChanges() {
+		before, _ := t.s.checkpointUpTo(seq)
+		over, _ := t.s.CheckpointFrom(seq + 1)
+		for _, c := range []Checkpoint{before, over} {
+			if max(from, 1) <= c.Size && c.Size < to {
+				t.put(objCheckpoint(c.Size), &c) // objects are written after the deletion below
+				needed = append(needed, packStart(c.Size))
+			}
+		}
+	}
+	t.must(l.each(prefixKept, from, to, false, func(seq uint64, _ []byte) error {
+		needed = append(needed, packStart(seq))
+		return nil
+	}))
+	slices.Sort(needed)
+	for _, first := range slices.Compact(needed) {
+		hashes, err := l.leafHashes(first)
+		t.must(err)
+		var joined []byte
+		for _, h := range hashes {
+			joined = append(joined, h[:]...)
+		}
+		t.set(prefixHashes, first, joined)
+	}
+	for _, prefix := range []string{prefixCheckpoint, prefixIndex, prefixPack, prefixPrivate} {
+		t.deleteRange(prefix, from, to)
+	}
+}
+
+// deleteRange deletes the numbered keys [from, to) straight in the batch.
+func (t *tx) deleteRange(prefix string, from, to uint64) {
+	t.must(batchOf(t).DeleteRange(numberedKey(prefix, from), numberedKey(prefix, to), nil))
+}
+
+// reclaim has the numbered keys below a number compacted after this entry. It begins at 0, which makes up for a compaction that a
+// restart cut off.
+func (t *tx) reclaim(below uint64, prefixes ...string) {
+	for _, prefix := range prefixes {
+		t.freed = append(t.freed, keyRange{numberedKey(prefix, 0), numberedKey(prefix, below)})
+	}
+}
