@@ -42,12 +42,12 @@ RACE_PKG     = ./cluster/lease ./cluster/limit ./cluster/meter ./cluster/logstor
 RACE_CLUSTER = TestSim$$|TestConcurrentRecords|TestGroupCommit|TestProposalOutcomes|TestHolding|TestShutdownAnswers|TestKillLeader|TestTransferUnderLoad|TestForwardedRecords|TestColdRestart$$
 RACE_FSM     = TestReadersDuringSwap|TestUnderRaft
 # The slowest packages come first, so that they don't run alone at the end.
-PLAIN_PKG = ./chaos/... ./cmd/... ./cluster ./cluster/rotate/... ./cluster/schedule ./cluster/target/... ./api ./api/apierror ./api/apitest ./api/audit ./api/auth/... ./api/bootstrap ./api/gate ./api/hizov1 ./api/inject \
+PLAIN_PKG = ./chaos/... ./cmd/... ./cluster ./cluster/rotate/... ./cluster/schedule ./cluster/sink/... ./cluster/target/... ./api ./api/apierror ./api/apitest ./api/audit ./api/auth/... ./api/bootstrap ./api/gate ./api/hizov1 ./api/inject \
 	./api/name ./api/observe ./api/policy ./api/seal ./api/vaultapi/... ./cluster/backup/... ./fsm/... ./deploy/...
 
 .PHONY: test
 test: ## Run all tests (installs missing programs if possible); RACE=1: some with the race detector
-	@tools/install-deps.sh busybox curl jq gcc softhsm2 swtpm swtpm-tools openssl openssh-client python3 python3-boto3 faketime postgresql pgbouncer mariadb-server redis-server slapd prometheus rabbitmq-server etcd-server
+	@tools/install-deps.sh busybox curl jq gcc softhsm2 swtpm swtpm-tools openssl openssh-client python3 python3-boto3 faketime postgresql pgbouncer mariadb-server redis-server slapd prometheus rabbitmq-server etcd-server rsyslog rsyslog-relp rsyslog-openssl
 ifdef RACE
 	$(GO) test -vet=off -race -timeout 10m $(RACE_PKG)
 	$(GO) test -vet=off -race -timeout 10m ./cluster -run '$(RACE_CLUSTER)'
@@ -92,6 +92,12 @@ test-windows: hizod ## Test the client for Windows under Wine, against a real cl
 test-dist: dist ## Check that another clone gives the same release, and install the release
 	@tools/install-deps.sh --require mandoc python3
 	PGO='$(PGO)' deploy/release/test.sh
+
+.PHONY: test-sinks
+test-sinks: ## Send the audit log to rsyslog and to the OpenTelemetry collector's receivers, which this builds
+	@tools/install-deps.sh --require rsyslog rsyslog-relp rsyslog-openssl
+	$(GO) -C tools/collector build -o $(abspath $(TOOLS))/collector .
+	CI=true $(GO) test -vet=off ./cluster/sink -run '^Test(Conformance|ReceiversCatchUp)$$' -count=1 -v -collector $(abspath $(TOOLS))/collector
 
 .PHONY: test-slurm
 test-slurm: ## Run docs/slurm.md on Debian's Slurm with two nodes (root); about a minute

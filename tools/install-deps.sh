@@ -94,7 +94,7 @@ fi
 if command -v systemctl >/dev/null; then
   for package in "${missing[@]}"; do
     case $package in
-      postgresql | pgbouncer | redis-server | prometheus | slapd | rabbitmq-server | jupyterhub | munge) unit=$package ;;
+      postgresql | pgbouncer | redis-server | prometheus | slapd | rabbitmq-server | jupyterhub | munge | rsyslog) unit=$package ;;
       etcd-server) unit=etcd ;;
       slurm-wlm) unit='slurmctld slurmd' ;;
       mariadb-server) unit=mariadb ;;

@@ -1,0 +1,50 @@
+package sink
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+)
+
+// NewElastic makes a sender for the bulk API of Elasticsearch. Its options are url (https://HOST:9200/INDEX/_bulk), ca, cert and
+// user.
+func NewElastic(s Settings) (Sender, error) {
+	return newHTTPSSender(s, httpsShape{
+		path: "/logs-hizo.audit-default/_bulk", contentType: "application/x-ndjson", scheme: "ApiKey",
+		encode: encodeBulk, check: checkBulk,
+	})
+}
+
+// encodeBulk uses the action create and adds @timestamp, because data streams need both. The key then needs no right to overwrite.
+func encodeBulk(_ Batch, lines []Line) (body []byte, _ error) {
+	for _, l := range lines {
+		body = fmt.Appendf(body, `{"create":{"_id":%q}}`+"\n"+`{"@timestamp":%q,%s`+"\n", l.ID, l.Time.Format(lineTime), l.Text[1:])
+	}
+	return body, nil
+}
+
+// checkBulk reads the status of each document, because that of the request is 200 even if all have failed.
+func checkBulk(_ context.Context, a httpsAnswer, lines []Line) error {
+	if err := statusError(a.status); err != nil {
+		return err
+	}
+	var answer struct {
+		Items []struct{ Create struct{ Status int } }
+	}
+	if json.Unmarshal(a.body, &answer) != nil || len(answer.Items) != len(lines) {
+		return foreignAnswer("the bulk API")
+	}
+	var refused error
+	for _, item := range answer.Items {
+		switch err := statusError(item.Create.Status); {
+		case err == nil, item.Create.Status == http.StatusConflict: // 409: an earlier attempt has stored the document
+		case errors.Is(err, ErrRefused):
+			refused = err
+		default:
+			return fmt.Errorf("a document has %w", err)
+		}
+	}
+	return refused
+}

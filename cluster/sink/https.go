@@ -1,0 +1,150 @@
+package sink
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+)
+
+// maxBodyBytes limits requests and answers. Loki answers a much larger request with 429 at every attempt.
+const maxBodyBytes = 1 << 20
+
+// httpsShape is what differs between the receivers that take batches by POST.
+type httpsShape struct {
+	path        string   // used if the url has none
+	contentType string   // of requests
+	scheme      string   // stands before the token in the header Authorization
+	options     []string // beside url, ca, cert and user
+
+	encode func(b Batch, lines []Line) ([]byte, error)
+	// check returns nil if the answer says that the receiver has taken all lines. Its errors don't quote the answer, which may
+	// repeat the token or the private part of a record.
+	check func(ctx context.Context, a httpsAnswer, lines []Line) error
+}
+
+type httpsSender struct {
+	*endpoint
+	shape     httpsShape
+	header    http.Header
+	transport *http.Transport // without a client around it, so that no redirection is followed
+}
+
+// NewHTTPS makes a sender that posts JSON lines. Its options are url, ca, cert and user.
+func NewHTTPS(s Settings) (Sender, error) {
+	return newHTTPSSender(s, httpsShape{
+		path: "/", contentType: "application/x-ndjson", scheme: "Bearer",
+		encode: func(_ Batch, lines []Line) (body []byte, _ error) {
+			for _, l := range lines {
+				body = append(append(body, l.Text...), '\n')
+			}
+			return body, nil
+		},
+		check: func(_ context.Context, a httpsAnswer, _ []Line) error { return statusError(a.status) },
+	})
+}
+
+func newHTTPSSender(s Settings, shape httpsShape) (Sender, error) {
+	h := new(httpsSender)
+	if err := h.configure(s, shape); err != nil {
+		return nil, err
+	}
+	return h, nil
+}
+
+func (h *httpsSender) configure(s Settings, shape httpsShape) (err error) {
+	if h.endpoint, err = newEndpoint(s, "https", append(shape.options, "user")...); err != nil {
+		return err
+	}
+	if h.options["user"] != "" && h.token.Len() == 0 {
+		return errors.New("option user needs a password; give it with --credential-file")
+	}
+	if strings.Trim(h.url.Path, "/") == "" {
+		h.url.Path = shape.path
+	}
+	h.shape, h.header = shape, http.Header{"Content-Type": {shape.contentType}, "User-Agent": {"hizo"}}
+	h.transport = &http.Transport{
+		DialContext: h.dial, TLSClientConfig: h.tls, MaxResponseHeaderBytes: 16 << 10,
+		TLSHandshakeTimeout: networkTimeout, IdleConnTimeout: networkTimeout,
+	}
+	return nil
+}
+
+func (h *httpsSender) Close() error {
+	h.transport.CloseIdleConnections()
+	return nil
+}
+
+func (h *httpsSender) Send(ctx context.Context, b Batch) error { return h.deliver(ctx, b, b.Lines()) }
+
+func (h *httpsSender) deliver(ctx context.Context, b Batch, lines []Line) error {
+	body, err := h.shape.encode(b, lines)
+	if err != nil {
+		return err
+	}
+	if half := len(lines) / 2; len(body) > maxBodyBytes && half > 0 {
+		if err := h.deliver(ctx, b, lines[:half]); err != nil {
+			return err
+		}
+		return h.deliver(ctx, b, lines[half:])
+	}
+	answer, err := h.post(ctx, h.url, body)
+	if err == nil {
+		err = h.shape.check(ctx, answer, lines)
+	}
+	if err != nil {
+		return fmt.Errorf("send to %s: %w", h.url.Host, err)
+	}
+	return nil
+}
+
+type httpsAnswer struct {
+	status int
+	body   []byte
+}
+
+func (h *httpsSender) post(ctx context.Context, to *url.URL, body []byte) (httpsAnswer, error) {
+	ctx, cancel := context.WithTimeout(ctx, networkTimeout)
+	defer cancel()
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, to.String(), bytes.NewReader(body))
+	if err != nil {
+		return httpsAnswer{}, err
+	}
+	request.Header = h.header.Clone()
+	if user := h.options["user"]; user != "" {
+		request.SetBasicAuth(user, string(h.token.Reveal()))
+	} else if h.token.Len() > 0 {
+		request.Header.Set("Authorization", h.shape.scheme+" "+string(h.token.Reveal()))
+	}
+	response, err := h.transport.RoundTrip(request)
+	if err != nil {
+		return httpsAnswer{}, err
+	}
+	defer response.Body.Close()
+	body, err = io.ReadAll(io.LimitReader(response.Body, maxBodyBytes))
+	return httpsAnswer{response.StatusCode, body}, err
+}
+
+// statusError returns nil for 2xx, and wraps ErrRefused if the status blames the content of the request.
+func statusError(status int) error {
+	switch {
+	case status/100 == 2:
+		return nil
+	case status == http.StatusBadRequest, status == http.StatusRequestEntityTooLarge, status == http.StatusUnprocessableEntity:
+		return fmt.Errorf("%w with status %d", ErrRefused, status)
+	case status == http.StatusUnauthorized, status == http.StatusForbidden:
+		return fmt.Errorf("status %d; check the credential and its rights", status)
+	case status/100 == 3, status == http.StatusNotFound, status == http.StatusMethodNotAllowed:
+		return fmt.Errorf("status %d; check option url", status)
+	}
+	return fmt.Errorf("status %d", status)
+}
+
+// foreignAnswer is the error for a success that the receiver would not word so, for example the login page of a proxy.
+func foreignAnswer(receiver string) error {
+	return fmt.Errorf("the answer is not that of %s; check option url", receiver)
+}

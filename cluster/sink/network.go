@@ -1,0 +1,78 @@
+package sink
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// networkTimeout limits each handshake, write, answer and request. Slow receivers block for a minute and more.
+const networkTimeout = 10 * time.Second
+
+// endpoint is what all senders over the network know of their receiver.
+type endpoint struct {
+	url     *url.URL
+	tls     *tls.Config
+	token   secret.Bytes // shares its memory with Settings.Credential
+	options map[string]string
+	dial    func(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+// newEndpoint checks the options url, ca and cert, and refuses all others except more. The credential is the PEM key of cert, a
+// token, or the key and then the token.
+func newEndpoint(s Settings, scheme string, more ...string) (*endpoint, error) {
+	e := &endpoint{options: s.Sink.Options.Map(), dial: s.Dial}
+	known := append([]string{"url", "ca", "cert"}, more...)
+	for _, name := range slices.Sorted(maps.Keys(e.options)) {
+		if !slices.Contains(known, name) {
+			return nil, fmt.Errorf("a sink of kind %s has no option %q; it has %s", s.Sink.Kind, name, strings.Join(known, ", "))
+		}
+	}
+	var err error
+	if e.url, err = url.Parse(e.options["url"]); err != nil || e.url.Scheme != scheme || e.url.Hostname() == "" {
+		return nil, fmt.Errorf("option url must begin with %s://HOST", scheme)
+	}
+	if e.url.User != nil {
+		return nil, errors.New("option url is not kept secret, so it can't hold a login; use --credential-file")
+	}
+	if strings.Contains(e.options["ca"]+e.options["cert"], "PRIVATE KEY") {
+		return nil, errors.New("options are not kept secret, so they can't hold a private key; use --credential-file")
+	}
+	e.tls = &tls.Config{MinVersion: tls.VersionTLS12, ServerName: e.url.Hostname()}
+	if ca, ok := e.options["ca"]; ok {
+		e.tls.RootCAs = x509.NewCertPool()
+		if !e.tls.RootCAs.AppendCertsFromPEM([]byte(ca)) {
+			return nil, errors.New("option ca holds no PEM certificate; give a file as ca=@FILE")
+		}
+	}
+	token := s.Credential.Reveal()
+	if cert, ok := e.options["cert"]; ok {
+		pair, err := tls.X509KeyPair([]byte(cert), token)
+		if err != nil {
+			return nil, errors.New("option cert must be a PEM certificate, and the credential file must begin with its key")
+		}
+		e.tls.Certificates = []tls.Certificate{pair}
+		for block, rest := pem.Decode(token); block != nil; block, rest = pem.Decode(rest) {
+			clear(block.Bytes)
+			token = rest
+		}
+	}
+	token = bytes.TrimSpace(token)
+	if bytes.ContainsFunc(token, func(r rune) bool { return r < ' ' }) {
+		return nil, errors.New("the credential must be a token on one line, or the key that belongs to option cert")
+	}
+	e.token = secret.New(token)
+	return e, nil
+}

@@ -1,0 +1,55 @@
+package sink
+
+import (
+	"context"
+	"fmt"
+
+	collector "go.opentelemetry.io/proto/otlp/collector/logs/v1"
+	common "go.opentelemetry.io/proto/otlp/common/v1"
+	logs "go.opentelemetry.io/proto/otlp/logs/v1"
+	resource "go.opentelemetry.io/proto/otlp/resource/v1"
+	"google.golang.org/protobuf/proto"
+)
+
+// NewOTLP makes a sender of OpenTelemetry logs over HTTPS. Its options are url, ca, cert and user. It sends protobuf, because
+// the collector answers JSON that it does not understand with 200.
+func NewOTLP(s Settings) (Sender, error) {
+	return newHTTPSSender(s, httpsShape{
+		path: "/v1/logs", contentType: "application/x-protobuf", scheme: "Bearer", encode: encodeOTLP, check: checkOTLP,
+	})
+}
+
+func encodeOTLP(b Batch, lines []Line) ([]byte, error) {
+	text := func(s string) *common.AnyValue {
+		return &common.AnyValue{Value: &common.AnyValue_StringValue{StringValue: s}}
+	}
+	scope := &logs.ScopeLogs{Scope: &common.InstrumentationScope{Name: "hizo.audit"}}
+	for _, l := range lines {
+		at := uint64(l.Time.UnixNano())
+		scope.LogRecords = append(scope.LogRecords, &logs.LogRecord{
+			TimeUnixNano: at, ObservedTimeUnixNano: at, SeverityNumber: logs.SeverityNumber_SEVERITY_NUMBER_INFO,
+			Body: text(string(l.Text)), Attributes: []*common.KeyValue{{Key: "log.record.uid", Value: text(l.ID)}},
+		})
+	}
+	return proto.Marshal(&collector.ExportLogsServiceRequest{ResourceLogs: []*logs.ResourceLogs{{
+		Resource: &resource.Resource{Attributes: []*common.KeyValue{
+			{Key: "service.name", Value: text(appName(b))}, {Key: "service.instance.id", Value: text(b.Cluster)},
+		}},
+		ScopeLogs: []*logs.ScopeLogs{scope},
+	}}})
+}
+
+// checkOTLP takes a partial success for a refusal. The answer does not name the rejected records, and splitting finds them.
+func checkOTLP(_ context.Context, a httpsAnswer, lines []Line) error {
+	if err := statusError(a.status); err != nil {
+		return err
+	}
+	var answer collector.ExportLogsServiceResponse
+	if proto.Unmarshal(a.body, &answer) != nil {
+		return foreignAnswer("an OTLP receiver")
+	}
+	if rejected := answer.GetPartialSuccess().GetRejectedLogRecords(); rejected > 0 {
+		return fmt.Errorf("%w: %d of %d", ErrRefused, rejected, len(lines))
+	}
+	return nil
+}

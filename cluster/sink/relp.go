@@ -1,0 +1,122 @@
+package sink
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+)
+
+const (
+	relpWindow    = 100  // commands that wait for their answers at once
+	relpMaxAnswer = 4096 // bytes
+	relpOffer     = "relp_version=0\nrelp_software=hizo\ncommands=syslog"
+)
+
+var errNotRELP = errors.New("the answer is not RELP; check the port")
+
+type relpSender struct{ *endpoint }
+
+// NewRELP makes a sender for rsyslog's Reliable Event Logging Protocol over TLS, in which each message gets an answer. Its options
+// are url (tls://HOST:2514), ca and cert.
+func NewRELP(s Settings) (Sender, error) {
+	e, err := newStreamEndpoint(s, "2514")
+	if err != nil {
+		return nil, err
+	}
+	return relpSender{e}, nil
+}
+
+func (relpSender) Close() error { return nil }
+
+func (s relpSender) Send(ctx context.Context, b Batch) error {
+	return s.connected(ctx, func(conn *tls.Conn) error {
+		session := relpSession{conn: conn, in: bufio.NewReader(conn)}
+		if err := session.call("open", []byte(relpOffer)); err != nil {
+			return fmt.Errorf("open a RELP session: %s", err.Error()) // never ErrRefused: no record is at fault
+		}
+		for window := range slices.Chunk(b.Lines(), relpWindow) {
+			var messages [][]byte
+			for _, line := range window {
+				messages = append(messages, syslogMessage(b.Cluster, line))
+			}
+			if err := session.call("syslog", messages...); err != nil {
+				return err
+			}
+		}
+		// All records are acknowledged. Closing in good order only keeps errors out of the receiver's log.
+		_ = session.call("close", nil)
+		_ = conn.CloseWrite()
+		return nil
+	})
+}
+
+// relpSession exchanges frames of this form (doc/relp.html in librelp):
+//
+//	NUMBER SP COMMAND SP LENGTH [SP DATA] LF
+type relpSession struct {
+	conn *tls.Conn
+	in   *bufio.Reader
+	last int // number of the last command
+}
+
+// call sends the command once for each data, and waits for all answers, which may come in any order.
+func (s *relpSession) call(command string, data ...[]byte) error {
+	var out []byte
+	waiting := map[int]bool{}
+	for _, d := range data {
+		s.last++
+		waiting[s.last] = true
+		if out = fmt.Appendf(out, "%d %s %d", s.last, command, len(d)); len(d) > 0 {
+			out = append(append(out, ' '), d...)
+		}
+		out = append(out, '\n')
+	}
+	if _, err := (timedWriter{s.conn}).Write(out); err != nil {
+		return err
+	}
+	for len(waiting) > 0 {
+		number, answer, err := s.answer()
+		switch {
+		case err != nil:
+			return err
+		case !waiting[number]:
+			return errNotRELP
+		case !bytes.HasPrefix(answer, []byte("200")):
+			return ErrRefused
+		}
+		delete(waiting, number)
+	}
+	return nil
+}
+
+func (s *relpSession) answer() (number int, data []byte, err error) {
+	if err := s.conn.SetReadDeadline(time.Now().Add(networkTimeout)); err != nil {
+		return 0, nil, err
+	}
+	if _, err := s.in.Peek(1); err != nil {
+		return 0, nil, fmt.Errorf("no answer: %w", err)
+	}
+	var command string
+	var length int
+	_, err = fmt.Fscanf(s.in, "%9d %32s %9d", &number, &command, &length)
+	switch {
+	case command == "serverclose":
+		return 0, nil, errors.New("the receiver has closed the session")
+	case err != nil || command != "rsp" || length < 0 || length > relpMaxAnswer:
+		return 0, nil, errNotRELP
+	}
+	data = make([]byte, min(length, 1)+length+1)
+	if _, err := io.ReadFull(s.in, data); err != nil {
+		return 0, nil, err
+	}
+	if data[len(data)-1] != '\n' {
+		return 0, nil, errNotRELP
+	}
+	return number, data[1:], nil
+}

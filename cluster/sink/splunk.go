@@ -1,0 +1,116 @@
+package sink
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+)
+
+const (
+	hecAckWithin    = 2 * time.Minute // a batch without an acknowledgement is then sent again
+	hecRefusedAfter = 5 * time.Minute // of status 500, which means either a full queue or a refusal by the next hop
+	hecPath         = "/services/collector"
+)
+
+type splunkSender struct {
+	httpsSender
+	// failing has the time of the first status 500 by Line.ID. The halves of a split batch so need not wait again.
+	failing map[string]time.Time
+}
+
+// NewSplunk makes a sender for Splunk's HTTP Event Collector. Its options are url, ca, cert, user and index.
+func NewSplunk(s Settings) (Sender, error) {
+	h := &splunkSender{failing: map[string]time.Time{}}
+	err := h.configure(s, httpsShape{
+		path: hecPath + "/event", contentType: "application/json", scheme: "Splunk", options: []string{"index"},
+		encode: h.encode, check: h.check,
+	})
+	if err != nil {
+		return nil, err
+	}
+	h.header.Set("X-Splunk-Request-Channel", uuid.NewString())
+	return h, nil
+}
+
+func (h *splunkSender) encode(b Batch, lines []Line) (body []byte, _ error) {
+	fields := fmt.Sprintf(`"host":"hizo-%.8s","source":"hizo","sourcetype":"hizo:audit"`, b.Cluster)
+	if index := h.options["index"]; index != "" {
+		fields += `,"index":` + string(oneLine(index))
+	}
+	for _, l := range lines {
+		body = fmt.Appendf(body, `{"time":%d.%03d,%s,"event":%s}`+"\n", l.Time.Unix(), l.Time.Nanosecond()/1e6, fields, l.Text)
+	}
+	return body, nil
+}
+
+func (h *splunkSender) check(ctx context.Context, a httpsAnswer, lines []Line) error {
+	if a.status == http.StatusInternalServerError && h.failsForLong(lines) {
+		return fmt.Errorf("%w with status 500 for five minutes", ErrRefused)
+	}
+	var answer struct {
+		Code  *int
+		AckID *uint64
+	}
+	known := json.Unmarshal(a.body, &answer) == nil && answer.Code != nil
+	switch err := statusError(a.status); {
+	case err != nil && known:
+		return fmt.Errorf("%w (HEC code %d)", err, *answer.Code)
+	case err != nil:
+		return err
+	case !known:
+		return foreignAnswer("an HTTP Event Collector")
+	}
+	for _, l := range lines {
+		delete(h.failing, l.ID)
+	}
+	if answer.AckID == nil {
+		return nil
+	}
+	return h.awaitAck(ctx, *answer.AckID)
+}
+
+// failsForLong notes a status 500, and reports whether the first line has been getting it for hecRefusedAfter.
+func (h *splunkSender) failsForLong(lines []Line) bool {
+	if len(h.failing) > 10_000 { // skipped records and heartbeats never come back to be deleted
+		clear(h.failing)
+	}
+	for _, l := range lines {
+		if _, ok := h.failing[l.ID]; !ok {
+			h.failing[l.ID] = time.Now()
+		}
+	}
+	return len(lines) > 0 && time.Since(h.failing[lines[0].ID]) >= hecRefusedAfter
+}
+
+// awaitAck asks until the receiver has indexed a batch. The receiver says so only once.
+func (h *splunkSender) awaitAck(ctx context.Context, id uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, hecAckWithin)
+	defer cancel()
+	to := *h.url
+	prefix, _, _ := strings.Cut(to.Path, hecPath)
+	to.Path = prefix + hecPath + "/ack"
+	for pause := 50 * time.Millisecond; ; pause = min(2*pause, 5*time.Second) {
+		a, err := h.post(ctx, &to, fmt.Appendf(nil, `{"acks":[%d]}`, id))
+		if err != nil {
+			return err
+		}
+		var answer struct{ Acks map[uint64]bool }
+		if a.status != http.StatusOK || json.Unmarshal(a.body, &answer) != nil {
+			return fmt.Errorf("%s gives no acknowledgements (status %d)", to.Path, a.status)
+		}
+		if answer.Acks[id] {
+			return nil
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return errors.New("the receiver has taken the batch, but has not acknowledged it in time")
+		}
+	}
+}

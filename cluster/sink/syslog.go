@@ -1,0 +1,123 @@
+package sink
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"time"
+)
+
+// syslogSender uses one connection for each batch, because the end of a connection is the only answer that syslog has.
+type syslogSender struct {
+	*endpoint
+	failing bool // ErrLost was returned for this outage
+}
+
+// NewSyslog makes a sender of RFC 5424 messages over TLS (RFC 5425). Its options are url (tls://HOST:6514), ca and cert.
+func NewSyslog(s Settings) (Sender, error) {
+	e, err := newStreamEndpoint(s, "6514")
+	if err != nil {
+		return nil, err
+	}
+	return &syslogSender{endpoint: e}, nil
+}
+
+func (*syslogSender) Close() error { return nil }
+
+func (s *syslogSender) Send(ctx context.Context, b Batch) error {
+	err := s.connected(ctx, func(conn *tls.Conn) error { return writeSyslog(conn, b) })
+	first := !s.failing
+	if s.failing = err != nil; s.failing && first && !b.Test {
+		// A receiver that is being stopped ends connections in good order, although it has not stored what they brought.
+		return fmt.Errorf("%w; %w", err, ErrLost)
+	}
+	return err
+}
+
+func writeSyslog(conn *tls.Conn, b Batch) error {
+	// Read all the time. If session tickets lie unread, closing resets the connection, and the receiver drops the last records.
+	ended := make(chan error, 1)
+	go func() {
+		_, err := io.Copy(io.Discard, conn)
+		ended <- err
+	}()
+	w := bufio.NewWriterSize(timedWriter{conn}, 16<<10)
+	for _, line := range b.Lines() {
+		message := syslogMessage(b.Cluster, line)
+		fmt.Fprintf(w, "%d %s", len(message), message) // octet counting, RFC 5425 section 4.3; Flush returns the error
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	select {
+	case err := <-ended:
+		return cmp.Or(err, errors.New("the receiver has closed the connection before the end of the batch"))
+	default:
+	}
+	if err := errors.Join(conn.CloseWrite(), conn.SetReadDeadline(time.Now().Add(networkTimeout))); err != nil {
+		return err
+	}
+	return <-ended
+}
+
+// syslogMessage follows RFC 5424 section 6, with the facility "log audit" and the severity "informational". The host name stands
+// for the cluster, so that each node sends the same bytes. There is no structured data, because default formats leave it out.
+func syslogMessage(cluster string, l Line) []byte {
+	return fmt.Appendf(nil, "<110>1 %s hizo-%.8s hizo - audit - %s", l.Time.Format(lineTime), cluster, l.Text)
+}
+
+// newStreamEndpoint checks the settings of syslog and RELP. port is the default.
+func newStreamEndpoint(s Settings, port string) (*endpoint, error) {
+	e, err := newEndpoint(s, "tls")
+	switch {
+	case err != nil:
+		return nil, err
+	case e.url.RequestURI() != "/":
+		return nil, errors.New("option url must be tls://HOST:PORT, without a path")
+	case e.token.Len() > 0:
+		return nil, fmt.Errorf("%s has no tokens; to log in, give option cert, and its key as the credential", s.Sink.Kind)
+	}
+	e.url.Host = net.JoinHostPort(e.url.Hostname(), cmp.Or(e.url.Port(), port))
+	return e, nil
+}
+
+// connected calls use with a new connection, and closes that when use returns or ctx ends.
+func (e *endpoint) connected(ctx context.Context, use func(*tls.Conn) error) error {
+	opening, cancel := context.WithTimeout(ctx, networkTimeout)
+	defer cancel()
+	raw, err := e.dial(opening, "tcp", e.url.Host)
+	if err != nil {
+		return err
+	}
+	defer raw.Close()
+	defer context.AfterFunc(ctx, func() { raw.Close() })()
+	if tcp, ok := raw.(*net.TCPConn); ok {
+		// With the default, megabytes count as written that the receiver has never seen.
+		if err := tcp.SetWriteBuffer(64 << 10); err != nil {
+			return err
+		}
+	}
+	conn := tls.Client(raw, e.tls)
+	if err := conn.HandshakeContext(opening); err != nil {
+		return fmt.Errorf("TLS handshake with %s: %w", e.url.Host, err)
+	}
+	if err := use(conn); err != nil {
+		return fmt.Errorf("send to %s: %w", e.url.Host, cmp.Or(ctx.Err(), err))
+	}
+	return nil
+}
+
+// timedWriter gives each write a deadline.
+type timedWriter struct{ conn net.Conn }
+
+func (w timedWriter) Write(b []byte) (int, error) {
+	if err := w.conn.SetWriteDeadline(time.Now().Add(networkTimeout)); err != nil {
+		return 0, err
+	}
+	return w.conn.Write(b)
+}

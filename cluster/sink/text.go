@@ -1,0 +1,132 @@
+package sink
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/hizo/hizo/api/audit"
+)
+
+// maxLineBytes leaves room for a syslog header within 8,000 bytes. By default, rsyslog tears messages above 8,096 bytes apart.
+const maxLineBytes = 7800
+
+// lineTime has milliseconds, as records do. RFC 5424 allows six digits at most.
+const lineTime = "2006-01-02T15:04:05.000Z"
+
+// Line is the text form of a record or a heartbeat (docs/audit-receivers.md). A record gives the same bytes on every node and at
+// every attempt, so that receivers can drop duplicates.
+type Line struct {
+	Text []byte    // one JSON object of at most 7,800 bytes, without any line break
+	Time time.Time // UTC
+	ID   string    // unique also after a restore, which uses numbers again
+}
+
+// lineHead begins every line.
+type lineHead struct {
+	Type    string `json:"type"`
+	Cluster string `json:"cluster"`
+	Time    string `json:"time"`
+}
+
+type recordLine struct {
+	lineHead
+	Seq       uint64   `json:"seq"`
+	Principal string   `json:"principal"`
+	Action    string   `json:"action"`
+	Resource  string   `json:"resource"`
+	Version   uint32   `json:"version,omitempty"`
+	Decision  string   `json:"decision"`
+	Policies  []string `json:"policies,omitempty"`
+	Outcome   string   `json:"outcome"`
+	Detail    string   `json:"detail,omitempty"`
+	Count     uint32   `json:"count"`
+	Address   string   `json:"client_address,omitempty"`
+	Reason    string   `json:"reason,omitempty"`
+	Request   string   `json:"request_id,omitempty"`
+	Claims    []string `json:"claims,omitempty"` // NAME=VALUE; in an object, clients would choose the fields of an index
+	Hash      string   `json:"hash"`
+	Cut       []string `json:"cut,omitempty"` // names of the fields that were shortened
+}
+
+// Lines returns a line for each record, or one for the heartbeat.
+func (b Batch) Lines() []Line {
+	lines := make([]Line, 0, len(b.Records)+1)
+	for _, r := range b.Records {
+		lines = append(lines, r.line(b.Cluster))
+	}
+	if c := b.Checkpoint; c != nil {
+		at := time.UnixMilli(b.Time).UTC()
+		lines = append(lines, Line{Time: at, ID: fmt.Sprintf("%s-checkpoint-%d", b.Cluster, b.Time), Text: oneLine(struct {
+			lineHead
+			Origin string `json:"origin"`
+			Size   uint64 `json:"size"`
+			Root   string `json:"root"`
+			Signed string `json:"signed"`
+		}{
+			lineHead{"checkpoint", b.Cluster, at.Format(lineTime)},
+			c.Origin, c.Size, base64.StdEncoding.EncodeToString(c.Root), time.UnixMilli(c.Time).UTC().Format(lineTime),
+		})})
+	}
+	return lines
+}
+
+func (r Record) line(cluster string) Line {
+	at, hash := time.UnixMilli(r.Time).UTC(), audit.LeafHash(r.LeafBytes())
+	l := recordLine{
+		lineHead: lineHead{"record", cluster, at.Format(lineTime)},
+		Seq:      r.Seq, Principal: r.Principal, Action: r.Action, Resource: r.Resource, Version: r.Version,
+		Decision: audit.DecisionText(uint8(r.Decision)), Policies: r.Policies, Outcome: audit.OutcomeText(uint8(r.Outcome)),
+		Detail: r.Detail, Count: max(1, r.Count), Reason: r.Part.Reason, Hash: hex.EncodeToString(hash[:]),
+	}
+	if r.Part.Addr.IsValid() {
+		l.Address = r.Part.Addr.WithZone("").String()
+	}
+	if r.Part.Request != [16]byte{} {
+		l.Request = uuid.UUID(r.Part.Request).String()
+	}
+	for name, value := range r.Part.Claims {
+		l.Claims = append(l.Claims, name+"="+value)
+	}
+	slices.Sort(l.Claims)
+	text := oneLine(l)
+	for len(text) > maxLineBytes {
+		l.halveLongest()
+		text = oneLine(l)
+	}
+	return Line{Text: text, Time: at, ID: fmt.Sprintf("%s-%d-%x", cluster, r.Seq, hash[:8])}
+}
+
+// halveLongest shortens only the longest field, so that a client can't push its name out of the line with a long reason.
+func (l *recordLine) halveLongest() {
+	type field struct {
+		name  string
+		value any
+	}
+	longest := slices.MaxFunc([]field{
+		{"reason", &l.Reason}, {"claims", &l.Claims}, {"detail", &l.Detail}, {"policies", &l.Policies},
+		{"resource", &l.Resource}, {"principal", &l.Principal}, {"action", &l.Action},
+	}, func(a, b field) int { return len(oneLine(a.value)) - len(oneLine(b.value)) })
+	switch v := longest.value.(type) {
+	case *string:
+		*v = strings.ToValidUTF8((*v)[:len(*v)/2], "")
+	case *[]string:
+		*v = (*v)[:len(*v)/2]
+	}
+	if !slices.Contains(l.Cut, longest.name) {
+		l.Cut = append(l.Cut, longest.name)
+	}
+}
+
+// oneLine encodes texts, numbers, and structures of them as JSON, which can't fail.
+func oneLine(v any) []byte {
+	text, _ := json.Marshal(v)
+	return bytes.ReplaceAll(text, []byte("\u0085"), []byte(`\u0085`)) // the only line break that json leaves as it is
+}

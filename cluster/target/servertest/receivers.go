@@ -1,0 +1,80 @@
+package servertest
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// Receiver is a server that takes log messages over TLS, from clients with a certificate, and appends them to a file.
+type Receiver struct {
+	API
+	Cert, Key string // PEM, for a client
+}
+
+// StartRsyslog starts rsyslog. config returns its configuration, for a directory with ca.crt, server.crt and server.key. The
+// messages belong into audit.log there.
+func StartRsyslog(t testing.TB, config func(dir string, port int) string) *Receiver {
+	t.Helper()
+	for pkg, module := range map[string]string{"rsyslog-relp": "imrelp.so", "rsyslog-openssl": "lmnsd_ossl.so"} {
+		_, err := program(pkg, module, "/usr/lib/*/rsyslog")
+		need(t, err)
+	}
+	tpl := apiTemplate(t, "rsyslog", "rsyslogd", "/usr/sbin")
+	return startReceiver(t, tpl, func(dir string, port int) []string {
+		need(t, tpl.write(in(dir, "rsyslog.conf"), []byte(config(dir, port))))
+		return []string{tpl.bin, "-n", "-iNONE", "-f", in(dir, "rsyslog.conf")}
+	})
+}
+
+// StartCollector starts a receiver of the OpenTelemetry collector: otlp, splunk or loki. bin is the build of tools/collector.
+func StartCollector(t testing.TB, bin, kind string) *Receiver {
+	t.Helper()
+	tpl, err := newTemplate("collector", account{os.Getuid(), os.Getgid()}, func(*template) error { return nil })
+	need(t, err)
+	t.Cleanup(func() { need(t, tpl.keeper.close()) })
+	return startReceiver(t, tpl, func(dir string, port int) []string {
+		settings := fmt.Sprintf(`{"endpoint":"%s:%d","tls":{"cert_file":%q,"key_file":%q,"client_ca_file":%q}}`,
+			Host, port, in(dir, "server.crt"), in(dir, "server.key"), in(dir, "ca.crt"))
+		switch kind {
+		case "loki":
+			settings = `{"use_incoming_timestamp":true,"protocols":{"http":` + settings + `}}`
+		case "otlp":
+			settings = `{"protocols":{"http":` + settings + `}}`
+		}
+		return []string{bin, kind, settings, in(dir, "audit.log")}
+	})
+}
+
+func startReceiver(t testing.TB, tpl *template, command func(dir string, port int) []string) *Receiver {
+	t.Helper()
+	need(t, tpl.write(in(tpl.dir, "ca.crt"), []byte(tpl.ca)))
+	need(t, tpl.write(in(tpl.dir, "audit.log"), nil))
+	s := new(Receiver)
+	s.launch(t, tpl, "receiver", func(dir string) []string { return command(dir, s.Port) }, func() error {
+		conn, err := net.Dial("tcp", net.JoinHostPort(Host, strconv.Itoa(s.Port)))
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	})
+	s.Cert, s.Key = s.file(t, "server.crt"), s.file(t, "server.key")
+	return s
+}
+
+// Lines returns the complete lines that the receiver has stored.
+func (s *Receiver) Lines(t testing.TB) []string {
+	t.Helper()
+	lines := strings.Split(s.file(t, "audit.log"), "\n")
+	return lines[:len(lines)-1]
+}
+
+func (s *Receiver) file(t testing.TB, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(in(s.process.dir, name))
+	need(t, err)
+	return string(text)
+}

@@ -1,0 +1,83 @@
+// Command collector runs one receiver of the OpenTelemetry collector for `make test-sinks`.
+//
+//	collector KIND SETTINGS FILE
+//
+// SETTINGS is the receiver's section of a collector's configuration, as JSON. The command appends the body of each log
+// record to FILE as a line, before the receiver answers. The collector's service and exporters are left out, because
+// they take minutes to compile and a sender never talks to them.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"log"
+	"os"
+
+	"github.com/open-telemetry/opentelemetry-collector-contrib/receiver/lokireceiver"
+	"github.com/open-telemetry/opentelemetry-collector-contrib/receiver/splunkhecreceiver"
+	"go.opentelemetry.io/collector/component"
+	"go.opentelemetry.io/collector/confmap"
+	"go.opentelemetry.io/collector/consumer"
+	"go.opentelemetry.io/collector/pdata/plog"
+	"go.opentelemetry.io/collector/receiver"
+	"go.opentelemetry.io/collector/receiver/otlpreceiver"
+	nometrics "go.opentelemetry.io/otel/metric/noop"
+	notraces "go.opentelemetry.io/otel/trace/noop"
+	"go.uber.org/zap"
+)
+
+type host struct{}
+
+func (host) GetExtensions() map[component.ID]component.Component { return nil }
+
+func main() {
+	factories := map[string]receiver.Factory{
+		"loki":   lokireceiver.NewFactory(),
+		"otlp":   otlpreceiver.NewFactory(),
+		"splunk": splunkhecreceiver.NewFactory(),
+	}
+	if len(os.Args) != 4 || factories[os.Args[1]] == nil {
+		log.Fatal("usage: collector KIND SETTINGS FILE")
+	}
+	factory := factories[os.Args[1]]
+	var settings map[string]any
+	check(json.Unmarshal([]byte(os.Args[2]), &settings))
+	config := factory.CreateDefaultConfig()
+	check(confmap.NewFromStringMap(settings).Unmarshal(config))
+
+	file, err := os.OpenFile(os.Args[3], os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	check(err)
+	next, err := consumer.NewLogs(func(_ context.Context, logs plog.Logs) error {
+		_, err := file.Write(lines(logs))
+		return err
+	})
+	check(err)
+	r, err := factory.CreateLogs(context.Background(), receiver.Settings{
+		ID: component.NewID(factory.Type()),
+		TelemetrySettings: component.TelemetrySettings{
+			Logger: zap.NewExample(), TracerProvider: notraces.NewTracerProvider(), MeterProvider: nometrics.NewMeterProvider(),
+		},
+	}, config, next)
+	check(err)
+	check(r.Start(context.Background(), host{}))
+	select {}
+}
+
+// lines returns "TIME BODY" for each record, with the time as the receiver has understood it.
+func lines(logs plog.Logs) (out []byte) {
+	for _, resource := range logs.ResourceLogs().All() {
+		for _, scope := range resource.ScopeLogs().All() {
+			for _, record := range scope.LogRecords().All() {
+				out = record.Timestamp().AsTime().AppendFormat(out, "2006-01-02T15:04:05.999999999Z ")
+				out = append(out, record.Body().AsString()+"\n"...)
+			}
+		}
+	}
+	return out
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
