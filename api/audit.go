@@ -4,19 +4,15 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/google/uuid"
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/fsm"
 )
@@ -114,112 +110,6 @@ func (s *auditService) Tail(req *hizov1.TailRequest, stream grpc.ServerStreaming
 			return apierror.New(hizov1.ReasonShutdown)
 		}
 	}
-}
-
-// Search returns the records that match, newest first. One call looks at a limited number of records. The answer says where the
-// next call goes on. All pages of a question share the audit record of the first.
-func (s *auditService) Search(ctx context.Context, req *hizov1.SearchRequest) (*hizov1.SearchResponse, error) {
-	limit, err := s.limits.page(req.GetLimit())
-	if err != nil {
-		return nil, err
-	}
-	for _, text := range []string{req.GetPrincipal(), req.GetResource(), req.GetAction(), req.GetDecision(), req.GetClaim()} {
-		if len(text) > name.MaxVault+1+name.MaxPath {
-			return nil, apierror.Invalid("filter", "no record has so long a text")
-		}
-	}
-	search := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.AuditRead)}, Detail: "search"}
-	question := proto.CloneOf(req)
-	question.Limit, question.Continuation = 0, nil
-	a, err := s.gate.Continue(ctx, *search, question, req.GetContinuation())
-	if err != nil {
-		return nil, err
-	}
-	out, err := s.searchPage(a, question, limit)
-	if err != nil {
-		return nil, err
-	}
-	if question.Before = out.GetNextBefore(); question.GetBefore() != 0 {
-		if out.Continuation, err = a.Continuation(question); err != nil {
-			return nil, err
-		}
-	}
-	if req.GetAction() != "" && out.GetNextBefore() == 0 {
-		if known := recordedActions(); !slices.Contains(known, req.GetAction()) {
-			out.KnownActions = known
-		}
-	}
-	if _, err := s.gate.Recheck(ctx, a, search); err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-// recordedActions are the actions of policies, and those that no policy decides. The list only serves to point out mistyped
-// words: a search finds the records of an action that is missing here too.
-func recordedActions() []string {
-	all := strings.Fields(`access.approve access.enrol approve authenticate authorise backup backup.drop clock.jump cluster.clean-up
-		cluster.unseal genesis join keys.retire lease.admin lease.drop level.raise login operators.commit recover remove restore
-		root.rotate rotation.apply rotation.fail rotation.give-up rotation.grace rotation.promote rotation.retire rotation.stage
-		rotation.verify share.release unseal`)
-	for _, a := range policy.Actions() {
-		all = append(all, string(a))
-	}
-	return all
-}
-
-// searchPage reads records of the time in question, until the page is full or searchBudget is used up.
-func (s *auditService) searchPage(a *gate.Answer, req *hizov1.SearchRequest, limit int) (*hizov1.SearchResponse, error) {
-	spans, err := a.Store.AuditSpans(req.GetSinceUnixMs(), req.GetUntilUnixMs())
-	if err != nil {
-		return nil, err
-	}
-	out, budget, page := &hizov1.SearchResponse{}, searchBudget, s.limits.room(limit)
-	for _, span := range spans {
-		if before := req.GetBefore(); before > 0 {
-			span.To = min(span.To, before)
-		}
-		for rec, err := range a.Store.AuditRecordsBackward(span.From, span.To) {
-			if err != nil {
-				return nil, err
-			}
-			if matches(req, &rec) && hasClaim(a, rec, req.GetClaim()) {
-				shown := s.record(a, rec)
-				if !page.take(proto.Size(shown)) {
-					out.NextBefore = rec.Seq + 1
-					return out, nil
-				}
-				out.Records = append(out.Records, shown)
-			}
-			if budget--; budget == 0 || len(out.Records) == limit {
-				out.NextBefore = rec.Seq
-				return out, nil
-			}
-		}
-	}
-	return out, nil
-}
-
-// hasClaim reports whether a record shows a claim, given as NAME=VALUE. Every record has the claim "".
-func hasClaim(a *gate.Answer, rec fsm.AuditRecord, claim string) bool {
-	if claim == "" {
-		return true
-	}
-	key, want, _ := strings.Cut(claim, "=")
-	part, err := a.ReadPrivate(rec)
-	have, ok := part.Claims["claim."+key]
-	return err == nil && ok && have == want
-}
-
-func matches(req *hizov1.SearchRequest, rec *fsm.AuditRecord) bool {
-	is := func(want, have string) bool { return want == "" || want == have }
-	resource := is(req.GetResource(), rec.Resource)
-	if strings.HasSuffix(req.GetResource(), "/") {
-		resource = strings.HasPrefix(rec.Resource, req.GetResource())
-	}
-	until := req.GetUntilUnixMs()
-	return resource && is(req.GetAsPipeline(), gate.ActedAs(rec.Detail)) && is(req.GetPrincipal(), rec.Principal) && is(req.GetAction(), rec.Action) &&
-		is(req.GetDecision(), audit.DecisionText(uint8(rec.Decision))) && rec.Time >= req.GetSinceUnixMs() && (until == 0 || rec.Time < until)
 }
 
 // Prove proves that a record is in the log that the newest checkpoint signs.

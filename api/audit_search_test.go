@@ -51,8 +51,8 @@ func TestQuestionsReadOnlyTheirRecords(t *testing.T) {
 func TestSearchPagesEndByBytesAndByRecordsRead(t *testing.T) {
 	t.Parallel()
 	c := oneSigningNode(t)
-	pages := func(action string) (calls, records int) {
-		for req := (&hizov1.SearchRequest{Action: action}); calls == 0 || req.GetBefore() != 0; calls++ {
+	pages := func(action, claim string) (calls, records int) {
+		for req := (&hizov1.SearchRequest{Action: action, Claim: claim}); calls == 0 || req.GetBefore() != 0; calls++ {
 			page, err := c.Engineer.Audit().Search(t.Context(), req)
 			if err != nil {
 				t.Fatal(err)
@@ -62,11 +62,14 @@ func TestSearchPagesEndByBytesAndByRecordsRead(t *testing.T) {
 		return calls, records
 	}
 	c.FillLog(t, 1000, strings.Repeat("x", 2200))
-	if calls, records := pages("fill"); calls != 3 || records != 1000 {
+	if calls, records := pages("fill", ""); calls != 3 || records != 1000 {
 		t.Errorf("%d long records in %d pages", records, calls)
 	}
 	c.FillLog(t, 49_000, "")
-	if calls, records := pages("genesis"); calls != 2 || records != 1 {
+	if calls, records := pages("", "no=index"); calls != 2 || records != 0 {
+		t.Errorf("%d records with a claim in %d pages", records, calls)
+	}
+	if calls, records := pages("genesis", ""); calls != 1 || records != 1 {
 		t.Errorf("%d first records in %d pages", records, calls)
 	}
 }

@@ -292,6 +292,7 @@ func TestSearchFiltersAndPages(t *testing.T) {
 	if n := len(search(&hizov1.SearchRequest{Resource: "ml/db/main"})); n != 5 {
 		t.Errorf("exact: %d, want 5", n)
 	}
+	c.User("bob")
 	if n := len(search(&hizov1.SearchRequest{Action: "put", Principal: "user/bob"})); n != 0 {
 		t.Errorf("another principal: %d", n)
 	}

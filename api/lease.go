@@ -90,7 +90,7 @@ func (s *leaseService) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest)
 	m := &making{}
 	defer func() { m.wipe() }()
 	if _, err := s.gate.Do(ctx, &gate.Call{
-		Afresh: true, Prepare: wish.prepare, Mutation: req, Reason: req.GetExecution(),
+		Afresh: true, Prepare: wish.prepare, Mutation: req, Reason: req.GetExecution(), Detail: detailMaking,
 		Body: func(r *gate.Round) (fsm.Body, error) {
 			if err := hybrid.CheckPublic(req.GetExecutionKey()); err != nil {
 				return nil, err
@@ -285,7 +285,7 @@ func (s *leaseService) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest)
 			if err != nil {
 				return err
 			}
-			t.Detail = "renew"
+			t.Detail = detailRenew
 			return r.SetSubjects([]gate.Subject{t})
 		},
 		Body: func(r *gate.Round) (fsm.Body, error) {

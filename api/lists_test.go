@@ -102,7 +102,7 @@ var shortLists = map[string]string{
 	"at most 200, and three versions":      "TryRotationResponse.findings Rotation.server_may_have",
 	"at most 102 for each of two values":   "Rotation.recipients",
 	"a few for each node":                  "MembersResponse.members StatusResponse.warnings",
-	"one for each action":                  "SearchResponse.known_actions",
+	"pages like Search; the first 1000":    "WhoResponse.releases WhatResponse.values FollowRotationResponse.consumers",
 	"at most 8 versions of 512 fields":     "RevealResponse.json_fields FieldsResponse.versions FieldsResponse.fields FieldsResponse.Field.groups",
 	"at most 64 keys":                      "SecretMetadata.custom",
 	"seven actions for 16 resources":       "RightsResponse.items RightsResponse.Item.actions",

@@ -38,11 +38,12 @@ type Rotations interface {
 // rotationService manages rotations and their schedules. The leader carries them out (cluster/rotate).
 type rotationService struct {
 	hizov1.UnimplementedRotationServiceServer
-	gate   *gate.Gate
-	node   cluster.Leader // for the engine, which releases values on record
-	limits *Limits
-	engine Rotations       // nil: this node has no targets
-	ctx    context.Context // ends with the server
+	gate    *gate.Gate
+	node    cluster.Leader // for the engine, which releases values on record
+	limits  *Limits
+	engine  Rotations       // nil: this node has no targets
+	ctx     context.Context // ends with the server
+	follows places
 }
 
 // Defaults and bounds of rotations.
@@ -466,15 +467,19 @@ func (s *rotationService) History(ctx context.Context, req *hizov1.RotationReque
 		if _, ok := a.Store.Rotation(req.GetVault(), req.GetPath()); !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
-		out := &hizov1.RotationHistoryResponse{}
-		for _, h := range slices.Backward(a.Store.RotationHistory(req.GetVault(), req.GetPath())) {
-			out.Attempts = append(out.Attempts, &hizov1.Attempt{
-				Number: h.Number, Version: h.Version, OldVersion: h.Old, StartedUnix: h.Started / 1000, PromotedUnix: h.Promoted / 1000,
-				EndedUnix: h.Ended / 1000, Outcome: stateText[h.State], Detail: h.Detail, Failures: h.Failures, Requested: h.Requested,
-			})
-		}
-		return out, nil
+		return rotationHistory(a.Store, req), nil
 	})
+}
+
+func rotationHistory(store *fsm.Store, req *hizov1.RotationRequest) *hizov1.RotationHistoryResponse {
+	out := &hizov1.RotationHistoryResponse{}
+	for _, h := range slices.Backward(store.RotationHistory(req.GetVault(), req.GetPath())) {
+		out.Attempts = append(out.Attempts, &hizov1.Attempt{
+			Number: h.Number, Version: h.Version, OldVersion: h.Old, StartedUnix: h.Started / 1000, PromotedUnix: h.Promoted / 1000,
+			EndedUnix: h.Ended / 1000, Outcome: stateText[h.State], Detail: h.Detail, Failures: h.Failures, Requested: h.Requested,
+		})
+	}
+	return out
 }
 
 // Delete removes a rotation; the secret stays.

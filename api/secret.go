@@ -168,6 +168,9 @@ func (s *secretService) Reveal(ctx context.Context, req *hizov1.RevealRequest) (
 	if err := s.limits.text("reason", req.GetReason()); err != nil {
 		return nil, err
 	}
+	if f := req.GetField(); f != "" {
+		t.Detail = "field " + f
+	}
 	ref := fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: req.GetVersion()}
 	answer, err := s.gate.Do(ctx, &gate.Call{
 		Subjects: []gate.Subject{t}, Reason: req.GetReason(),

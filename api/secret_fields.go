@@ -25,7 +25,7 @@ func (s *secretService) Fields(ctx context.Context, req *hizov1.FieldsRequest) (
 	}
 	action, detail := policy.Versions, "names of the fields"
 	if req.GetCompare() {
-		action, detail = policy.Reveal, "compared only: no value is shown"
+		action, detail = policy.Reveal, detailCompared
 	}
 	var refs []fsm.Ref
 	call := &gate.Call{Detail: detail, Body: func(r *gate.Round) (fsm.Body, error) {

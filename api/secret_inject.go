@@ -153,7 +153,7 @@ func (in *injection) prepare(r *gate.Round) error {
 		r.Subjects = append(r.Subjects, in.opening(r, v))
 	}
 	if len(r.Subjects) == 0 || in.req.GetPipeline() && in.Name == "" {
-		r.Subjects = append(r.Subjects, in.onOwn(r, "no values"))
+		r.Subjects = append(r.Subjects, in.onOwn(r, detailNoValues))
 	}
 	return nil
 }

@@ -157,7 +157,7 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 	hizov1.RegisterKeyServiceServer(r, &keyService{gate: g, limits: limits, keys: node.Keys()})
 	hizov1.RegisterPipelineServiceServer(r, &pipelineService{gate: g, limits: limits, ca: node.Keys()})
 	hizov1.RegisterAuditServiceServer(r, s.audit)
-	hizov1.RegisterRotationServiceServer(r, &rotationService{gate: g, node: node, limits: limits, engine: c.Rotations, ctx: s.ctx})
+	hizov1.RegisterRotationServiceServer(r, &rotationService{gate: g, node: node, limits: limits, engine: c.Rotations, ctx: s.ctx, follows: make(places, maxFollows)})
 	hizov1.RegisterClusterServiceServer(r, &clusterService{
 		gate: g, node: node, limits: limits, log: s.log, lines: limit.LogLines(),
 		bootstrapToken: c.BootstrapToken, development: c.Development, version: c.Version,

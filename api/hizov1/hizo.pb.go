@@ -4382,7 +4382,7 @@ type SearchRequest struct {
 	AsPipeline  string                 `protobuf:"bytes,20,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"` // VAULT/NAME: requests that people made as this pipeline
 	Principal   string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
 	Resource    string                 `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"` // exact, or a prefix that ends in "/"
-	Action      string                 `protobuf:"bytes,3,opt,name=action,proto3" json:"action,omitempty"`
+	Action      string                 `protobuf:"bytes,3,opt,name=action,proto3" json:"action,omitempty"`     // or several, with commas between them
 	Decision    string                 `protobuf:"bytes,4,opt,name=decision,proto3" json:"decision,omitempty"`
 	SinceUnixMs int64                  `protobuf:"varint,5,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
 	UntilUnixMs int64                  `protobuf:"varint,6,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
@@ -4504,10 +4504,10 @@ func (x *SearchRequest) GetClaim() string {
 
 type SearchResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Records       []*AuditRecord         `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`                               // newest first
-	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"`      // 0: no more
-	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`               // for the request that continues at next_before
-	KnownActions  []string               `protobuf:"bytes,4,rep,name=known_actions,json=knownActions,proto3" json:"known_actions,omitempty"` // on the last page, if the action of the request is none of these
+	Records       []*AuditRecord         `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`                          // newest first
+	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // 0: no more
+	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`          // for the request that continues at next_before
+	Gap           *AuditGap              `protobuf:"bytes,5,opt,name=gap,proto3" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4563,11 +4563,621 @@ func (x *SearchResponse) GetContinuation() []byte {
 	return nil
 }
 
-func (x *SearchResponse) GetKnownActions() []string {
+func (x *SearchResponse) GetGap() *AuditGap {
 	if x != nil {
-		return x.KnownActions
+		return x.Gap
 	}
 	return nil
+}
+
+// AuditGap is in an answer whose question reaches back into records that only the archive has. The answer may then be incomplete.
+type AuditGap struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	FirstSequence uint64                 `protobuf:"varint,1,opt,name=first_sequence,json=firstSequence,proto3" json:"first_sequence,omitempty"` // the nodes have all records from this one on
+	FirstUnixMs   int64                  `protobuf:"varint,2,opt,name=first_unix_ms,json=firstUnixMs,proto3" json:"first_unix_ms,omitempty"`     // its time
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditGap) Reset() {
+	*x = AuditGap{}
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditGap) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditGap) ProtoMessage() {}
+
+func (x *AuditGap) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditGap.ProtoReflect.Descriptor instead.
+func (*AuditGap) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
+}
+
+func (x *AuditGap) GetFirstSequence() uint64 {
+	if x != nil {
+		return x.FirstSequence
+	}
+	return 0
+}
+
+func (x *AuditGap) GetFirstUnixMs() int64 {
+	if x != nil {
+		return x.FirstUnixMs
+	}
+	return 0
+}
+
+type WhoRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Resource      string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"` // a secret, a lease role or a pipeline: VAULT/NAME
+	Field         string                 `protobuf:"bytes,2,opt,name=field,proto3" json:"field,omitempty"`       // or the variable of a sealed value; releases of all fields match too
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`  // 0: all
+	Principal     string                 `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
+	How           []string               `protobuf:"bytes,5,rep,name=how,proto3" json:"how,omitempty"` // as in Release; none: all
+	SinceUnixMs   int64                  `protobuf:"varint,6,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
+	UntilUnixMs   int64                  `protobuf:"varint,7,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
+	Limit         uint32                 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"` // this and the next two are as in SearchRequest
+	Before        uint64                 `protobuf:"varint,9,opt,name=before,proto3" json:"before,omitempty"`
+	Continuation  []byte                 `protobuf:"bytes,10,opt,name=continuation,proto3" json:"continuation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WhoRequest) Reset() {
+	*x = WhoRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WhoRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WhoRequest) ProtoMessage() {}
+
+func (x *WhoRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
+func (*WhoRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
+}
+
+func (x *WhoRequest) GetResource() string {
+	if x != nil {
+		return x.Resource
+	}
+	return ""
+}
+
+func (x *WhoRequest) GetField() string {
+	if x != nil {
+		return x.Field
+	}
+	return ""
+}
+
+func (x *WhoRequest) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *WhoRequest) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *WhoRequest) GetHow() []string {
+	if x != nil {
+		return x.How
+	}
+	return nil
+}
+
+func (x *WhoRequest) GetSinceUnixMs() int64 {
+	if x != nil {
+		return x.SinceUnixMs
+	}
+	return 0
+}
+
+func (x *WhoRequest) GetUntilUnixMs() int64 {
+	if x != nil {
+		return x.UntilUnixMs
+	}
+	return 0
+}
+
+func (x *WhoRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *WhoRequest) GetBefore() uint64 {
+	if x != nil {
+		return x.Before
+	}
+	return 0
+}
+
+func (x *WhoRequest) GetContinuation() []byte {
+	if x != nil {
+		return x.Continuation
+	}
+	return nil
+}
+
+type WhoResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Releases      []*Release             `protobuf:"bytes,1,rep,name=releases,proto3" json:"releases,omitempty"`
+	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // 0: no more. A page can be empty without being the last
+	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`
+	Gap           *AuditGap              `protobuf:"bytes,4,opt,name=gap,proto3" json:"gap,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WhoResponse) Reset() {
+	*x = WhoResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WhoResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WhoResponse) ProtoMessage() {}
+
+func (x *WhoResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WhoResponse.ProtoReflect.Descriptor instead.
+func (*WhoResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
+}
+
+func (x *WhoResponse) GetReleases() []*Release {
+	if x != nil {
+		return x.Releases
+	}
+	return nil
+}
+
+func (x *WhoResponse) GetNextBefore() uint64 {
+	if x != nil {
+		return x.NextBefore
+	}
+	return 0
+}
+
+func (x *WhoResponse) GetContinuation() []byte {
+	if x != nil {
+		return x.Continuation
+	}
+	return nil
+}
+
+func (x *WhoResponse) GetGap() *AuditGap {
+	if x != nil {
+		return x.Gap
+	}
+	return nil
+}
+
+// Release is an audit record by which a value left the cluster.
+type Release struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Sequence   uint64                 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	TimeUnixMs int64                  `protobuf:"varint,2,opt,name=time_unix_ms,json=timeUnixMs,proto3" json:"time_unix_ms,omitempty"`
+	Principal  string                 `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"`
+	How        string                 `protobuf:"bytes,4,opt,name=how,proto3" json:"how,omitempty"` // "reveal", "compare", "inject", "open", "lease", "lease.admin", "rotation", "backup"
+	Resource   string                 `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
+	Field      string                 `protobuf:"bytes,6,opt,name=field,proto3" json:"field,omitempty"`                             // or variable; empty: all fields
+	Version    uint32                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`                        // of a secret; 0 for a backup, which has all versions
+	Id         string                 `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`                                   // of the lease, or the digest of the sealed value
+	AsPipeline string                 `protobuf:"bytes,9,opt,name=as_pipeline,json=asPipeline,proto3" json:"as_pipeline,omitempty"` // as which a person acted
+	Detail     string                 `protobuf:"bytes,10,opt,name=detail,proto3" json:"detail,omitempty"`
+	// Only for Auditors.
+	ClientAddress string `protobuf:"bytes,11,opt,name=client_address,json=clientAddress,proto3" json:"client_address,omitempty"`
+	Reason        string `protobuf:"bytes,12,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Release) Reset() {
+	*x = Release{}
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Release) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Release) ProtoMessage() {}
+
+func (x *Release) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Release.ProtoReflect.Descriptor instead.
+func (*Release) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
+}
+
+func (x *Release) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
+}
+
+func (x *Release) GetTimeUnixMs() int64 {
+	if x != nil {
+		return x.TimeUnixMs
+	}
+	return 0
+}
+
+func (x *Release) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *Release) GetHow() string {
+	if x != nil {
+		return x.How
+	}
+	return ""
+}
+
+func (x *Release) GetResource() string {
+	if x != nil {
+		return x.Resource
+	}
+	return ""
+}
+
+func (x *Release) GetField() string {
+	if x != nil {
+		return x.Field
+	}
+	return ""
+}
+
+func (x *Release) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *Release) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Release) GetAsPipeline() string {
+	if x != nil {
+		return x.AsPipeline
+	}
+	return ""
+}
+
+func (x *Release) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *Release) GetClientAddress() string {
+	if x != nil {
+		return x.ClientAddress
+	}
+	return ""
+}
+
+func (x *Release) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type WhatRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	Claim         string                 `protobuf:"bytes,2,opt,name=claim,proto3" json:"claim,omitempty"` // NAME=VALUE: only what logins with this claim got, such as those of one job. Only for Auditors
+	SinceUnixMs   int64                  `protobuf:"varint,3,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
+	UntilUnixMs   int64                  `protobuf:"varint,4,opt,name=until_unix_ms,json=untilUnixMs,proto3" json:"until_unix_ms,omitempty"`
+	Limit         uint32                 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"` // this and the next two are as in SearchRequest
+	Before        uint64                 `protobuf:"varint,6,opt,name=before,proto3" json:"before,omitempty"`
+	Continuation  []byte                 `protobuf:"bytes,7,opt,name=continuation,proto3" json:"continuation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WhatRequest) Reset() {
+	*x = WhatRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WhatRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WhatRequest) ProtoMessage() {}
+
+func (x *WhatRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WhatRequest.ProtoReflect.Descriptor instead.
+func (*WhatRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
+}
+
+func (x *WhatRequest) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *WhatRequest) GetClaim() string {
+	if x != nil {
+		return x.Claim
+	}
+	return ""
+}
+
+func (x *WhatRequest) GetSinceUnixMs() int64 {
+	if x != nil {
+		return x.SinceUnixMs
+	}
+	return 0
+}
+
+func (x *WhatRequest) GetUntilUnixMs() int64 {
+	if x != nil {
+		return x.UntilUnixMs
+	}
+	return 0
+}
+
+func (x *WhatRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *WhatRequest) GetBefore() uint64 {
+	if x != nil {
+		return x.Before
+	}
+	return 0
+}
+
+func (x *WhatRequest) GetContinuation() []byte {
+	if x != nil {
+		return x.Continuation
+	}
+	return nil
+}
+
+type WhatResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Values        []*ReceivedValue       `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`                            // by their last release, newest first
+	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // as in WhoResponse
+	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`
+	Gap           *AuditGap              `protobuf:"bytes,4,opt,name=gap,proto3" json:"gap,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WhatResponse) Reset() {
+	*x = WhatResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WhatResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WhatResponse) ProtoMessage() {}
+
+func (x *WhatResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WhatResponse.ProtoReflect.Descriptor instead.
+func (*WhatResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+}
+
+func (x *WhatResponse) GetValues() []*ReceivedValue {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+func (x *WhatResponse) GetNextBefore() uint64 {
+	if x != nil {
+		return x.NextBefore
+	}
+	return 0
+}
+
+func (x *WhatResponse) GetContinuation() []byte {
+	if x != nil {
+		return x.Continuation
+	}
+	return nil
+}
+
+func (x *WhatResponse) GetGap() *AuditGap {
+	if x != nil {
+		return x.Gap
+	}
+	return nil
+}
+
+type ReceivedValue struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // names the value. If a later page has the key again, keep the first
+	Last  *Release               `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
+	// "valid"; "unknown": it may still work outside the cluster; "rotated": the fields that a rotation changes have ended; "ended"
+	State string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
+	Why   string `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"` // for people
+	// "rotate": RotationService/Run for last.resource; "revoke": LeaseService/Revoke for last.id; "replace": somebody has to change
+	// the value where it is checked; "wait": the cluster is ending it. Empty: there is nothing to do
+	Remedy        string `protobuf:"bytes,5,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReceivedValue) Reset() {
+	*x = ReceivedValue{}
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReceivedValue) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReceivedValue) ProtoMessage() {}
+
+func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReceivedValue.ProtoReflect.Descriptor instead.
+func (*ReceivedValue) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+}
+
+func (x *ReceivedValue) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ReceivedValue) GetLast() *Release {
+	if x != nil {
+		return x.Last
+	}
+	return nil
+}
+
+func (x *ReceivedValue) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *ReceivedValue) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+func (x *ReceivedValue) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
 }
 
 type ExportRequest struct {
@@ -4580,7 +5190,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4592,7 +5202,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4605,7 +5215,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ExportRequest) GetFrom() uint64 {
@@ -4631,7 +5241,7 @@ type ExportChunk struct {
 
 func (x *ExportChunk) Reset() {
 	*x = ExportChunk{}
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4643,7 +5253,7 @@ func (x *ExportChunk) String() string {
 func (*ExportChunk) ProtoMessage() {}
 
 func (x *ExportChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4656,7 +5266,7 @@ func (x *ExportChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunk.ProtoReflect.Descriptor instead.
 func (*ExportChunk) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ExportChunk) GetData() []byte {
@@ -4675,7 +5285,7 @@ type ProveRequest struct {
 
 func (x *ProveRequest) Reset() {
 	*x = ProveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4687,7 +5297,7 @@ func (x *ProveRequest) String() string {
 func (*ProveRequest) ProtoMessage() {}
 
 func (x *ProveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4700,7 +5310,7 @@ func (x *ProveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveRequest.ProtoReflect.Descriptor instead.
 func (*ProveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ProveRequest) GetSequence() uint64 {
@@ -4722,7 +5332,7 @@ type ProveResponse struct {
 
 func (x *ProveResponse) Reset() {
 	*x = ProveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4734,7 +5344,7 @@ func (x *ProveResponse) String() string {
 func (*ProveResponse) ProtoMessage() {}
 
 func (x *ProveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4747,7 +5357,7 @@ func (x *ProveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveResponse.ProtoReflect.Descriptor instead.
 func (*ProveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ProveResponse) GetRecord() *AuditRecord {
@@ -4786,7 +5396,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4798,7 +5408,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4811,7 +5421,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
 }
 
 type CheckpointResponse struct {
@@ -4825,7 +5435,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4837,7 +5447,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4850,7 +5460,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *CheckpointResponse) GetCheckpoint() string {
@@ -4887,7 +5497,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4899,7 +5509,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4912,7 +5522,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *InitRequest) GetBootstrapToken() string {
@@ -4964,7 +5574,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4976,7 +5586,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4989,7 +5599,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *InitResponse) GetClusterId() string {
@@ -5042,7 +5652,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5054,7 +5664,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5067,7 +5677,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
 }
 
 type StatusResponse struct {
@@ -5098,7 +5708,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5110,7 +5720,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5123,7 +5733,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *StatusResponse) GetNodeId() string {
@@ -5274,7 +5884,7 @@ type MembersRequest struct {
 
 func (x *MembersRequest) Reset() {
 	*x = MembersRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5286,7 +5896,7 @@ func (x *MembersRequest) String() string {
 func (*MembersRequest) ProtoMessage() {}
 
 func (x *MembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5299,7 +5909,7 @@ func (x *MembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersRequest.ProtoReflect.Descriptor instead.
 func (*MembersRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
 }
 
 type MembersResponse struct {
@@ -5311,7 +5921,7 @@ type MembersResponse struct {
 
 func (x *MembersResponse) Reset() {
 	*x = MembersResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5323,7 +5933,7 @@ func (x *MembersResponse) String() string {
 func (*MembersResponse) ProtoMessage() {}
 
 func (x *MembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5336,7 +5946,7 @@ func (x *MembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersResponse.ProtoReflect.Descriptor instead.
 func (*MembersResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *MembersResponse) GetMembers() []*Member {
@@ -5369,7 +5979,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5381,7 +5991,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5394,7 +6004,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Member) GetId() string {
@@ -5511,7 +6121,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5523,7 +6133,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5536,7 +6146,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *PromoteRequest) GetNode() string {
@@ -5555,7 +6165,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5567,7 +6177,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5580,7 +6190,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DemoteRequest) GetNode() string {
@@ -5600,7 +6210,7 @@ type AttestRequest struct {
 
 func (x *AttestRequest) Reset() {
 	*x = AttestRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5612,7 +6222,7 @@ func (x *AttestRequest) String() string {
 func (*AttestRequest) ProtoMessage() {}
 
 func (x *AttestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5625,7 +6235,7 @@ func (x *AttestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestRequest.ProtoReflect.Descriptor instead.
 func (*AttestRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *AttestRequest) GetNode() string {
@@ -5658,7 +6268,7 @@ type AttestResponse struct {
 
 func (x *AttestResponse) Reset() {
 	*x = AttestResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5670,7 +6280,7 @@ func (x *AttestResponse) String() string {
 func (*AttestResponse) ProtoMessage() {}
 
 func (x *AttestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5683,7 +6293,7 @@ func (x *AttestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestResponse.ProtoReflect.Descriptor instead.
 func (*AttestResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *AttestResponse) GetKeyFingerprint() string {
@@ -5751,7 +6361,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5763,7 +6373,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5776,7 +6386,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *TransferLeaderRequest) GetNode() string {
@@ -5796,7 +6406,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5808,7 +6418,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5821,7 +6431,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *TransferLeaderResponse) GetLeaderId() string {
@@ -5847,7 +6457,7 @@ type CorrectTimeRequest struct {
 
 func (x *CorrectTimeRequest) Reset() {
 	*x = CorrectTimeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5859,7 +6469,7 @@ func (x *CorrectTimeRequest) String() string {
 func (*CorrectTimeRequest) ProtoMessage() {}
 
 func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5872,7 +6482,7 @@ func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeRequest.ProtoReflect.Descriptor instead.
 func (*CorrectTimeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *CorrectTimeRequest) GetReason() string {
@@ -5892,7 +6502,7 @@ type CorrectTimeResponse struct {
 
 func (x *CorrectTimeResponse) Reset() {
 	*x = CorrectTimeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5904,7 +6514,7 @@ func (x *CorrectTimeResponse) String() string {
 func (*CorrectTimeResponse) ProtoMessage() {}
 
 func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5917,7 +6527,7 @@ func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeResponse.ProtoReflect.Descriptor instead.
 func (*CorrectTimeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *CorrectTimeResponse) GetBeforeUnixMs() int64 {
@@ -5942,7 +6552,7 @@ type GetMembershipRequest struct {
 
 func (x *GetMembershipRequest) Reset() {
 	*x = GetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5954,7 +6564,7 @@ func (x *GetMembershipRequest) String() string {
 func (*GetMembershipRequest) ProtoMessage() {}
 
 func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5967,7 +6577,7 @@ func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
 }
 
 type MembershipSettings struct {
@@ -5981,7 +6591,7 @@ type MembershipSettings struct {
 
 func (x *MembershipSettings) Reset() {
 	*x = MembershipSettings{}
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5993,7 +6603,7 @@ func (x *MembershipSettings) String() string {
 func (*MembershipSettings) ProtoMessage() {}
 
 func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6006,7 +6616,7 @@ func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipSettings.ProtoReflect.Descriptor instead.
 func (*MembershipSettings) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *MembershipSettings) GetStabiliseMs() int64 {
@@ -6040,7 +6650,7 @@ type SetMembershipRequest struct {
 
 func (x *SetMembershipRequest) Reset() {
 	*x = SetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6052,7 +6662,7 @@ func (x *SetMembershipRequest) String() string {
 func (*SetMembershipRequest) ProtoMessage() {}
 
 func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6065,7 +6675,7 @@ func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*SetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *SetMembershipRequest) GetStabiliseMs() int64 {
@@ -6091,7 +6701,7 @@ type UnsealRequest struct {
 
 func (x *UnsealRequest) Reset() {
 	*x = UnsealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6103,7 +6713,7 @@ func (x *UnsealRequest) String() string {
 func (*UnsealRequest) ProtoMessage() {}
 
 func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6116,7 +6726,7 @@ func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealRequest.ProtoReflect.Descriptor instead.
 func (*UnsealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *UnsealRequest) GetShare() string {
@@ -6137,7 +6747,7 @@ type UnsealResponse struct {
 
 func (x *UnsealResponse) Reset() {
 	*x = UnsealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6149,7 +6759,7 @@ func (x *UnsealResponse) String() string {
 func (*UnsealResponse) ProtoMessage() {}
 
 func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6162,7 +6772,7 @@ func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealResponse.ProtoReflect.Descriptor instead.
 func (*UnsealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *UnsealResponse) GetSealed() bool {
@@ -6196,7 +6806,7 @@ type ApproveAccessRequest struct {
 
 func (x *ApproveAccessRequest) Reset() {
 	*x = ApproveAccessRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6208,7 +6818,7 @@ func (x *ApproveAccessRequest) String() string {
 func (*ApproveAccessRequest) ProtoMessage() {}
 
 func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6221,7 +6831,7 @@ func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessRequest.ProtoReflect.Descriptor instead.
 func (*ApproveAccessRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ApproveAccessRequest) GetCodeHash() []byte {
@@ -6250,7 +6860,7 @@ type ApproveAccessResponse struct {
 
 func (x *ApproveAccessResponse) Reset() {
 	*x = ApproveAccessResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6262,7 +6872,7 @@ func (x *ApproveAccessResponse) String() string {
 func (*ApproveAccessResponse) ProtoMessage() {}
 
 func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6275,7 +6885,7 @@ func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessResponse.ProtoReflect.Descriptor instead.
 func (*ApproveAccessResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ApproveAccessResponse) GetHave() uint32 {
@@ -6314,7 +6924,7 @@ type SealRequest struct {
 
 func (x *SealRequest) Reset() {
 	*x = SealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6326,7 +6936,7 @@ func (x *SealRequest) String() string {
 func (*SealRequest) ProtoMessage() {}
 
 func (x *SealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6339,7 +6949,7 @@ func (x *SealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealRequest.ProtoReflect.Descriptor instead.
 func (*SealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
 }
 
 type SealResponse struct {
@@ -6350,7 +6960,7 @@ type SealResponse struct {
 
 func (x *SealResponse) Reset() {
 	*x = SealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6362,7 +6972,7 @@ func (x *SealResponse) String() string {
 func (*SealResponse) ProtoMessage() {}
 
 func (x *SealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6375,7 +6985,7 @@ func (x *SealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealResponse.ProtoReflect.Descriptor instead.
 func (*SealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
 }
 
 type JoinTokenRequest struct {
@@ -6390,7 +7000,7 @@ type JoinTokenRequest struct {
 
 func (x *JoinTokenRequest) Reset() {
 	*x = JoinTokenRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6402,7 +7012,7 @@ func (x *JoinTokenRequest) String() string {
 func (*JoinTokenRequest) ProtoMessage() {}
 
 func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6415,7 +7025,7 @@ func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*JoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *JoinTokenRequest) GetNode() string {
@@ -6456,7 +7066,7 @@ type JoinTokenResponse struct {
 
 func (x *JoinTokenResponse) Reset() {
 	*x = JoinTokenResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6468,7 +7078,7 @@ func (x *JoinTokenResponse) String() string {
 func (*JoinTokenResponse) ProtoMessage() {}
 
 func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6481,7 +7091,7 @@ func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*JoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *JoinTokenResponse) GetToken() string {
@@ -6508,7 +7118,7 @@ type ApproveRequest struct {
 
 func (x *ApproveRequest) Reset() {
 	*x = ApproveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6520,7 +7130,7 @@ func (x *ApproveRequest) String() string {
 func (*ApproveRequest) ProtoMessage() {}
 
 func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6533,7 +7143,7 @@ func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveRequest.ProtoReflect.Descriptor instead.
 func (*ApproveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ApproveRequest) GetNode() string {
@@ -6560,7 +7170,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6572,7 +7182,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6585,7 +7195,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *QuarantineRequest) GetNode() string {
@@ -6611,7 +7221,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6623,7 +7233,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6636,7 +7246,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *RemoveRequest) GetNode() string {
@@ -6654,7 +7264,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6666,7 +7276,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6679,7 +7289,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
 }
 
 type FieldsRequest_Ref struct {
@@ -6693,7 +7303,7 @@ type FieldsRequest_Ref struct {
 
 func (x *FieldsRequest_Ref) Reset() {
 	*x = FieldsRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6705,7 +7315,7 @@ func (x *FieldsRequest_Ref) String() string {
 func (*FieldsRequest_Ref) ProtoMessage() {}
 
 func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6753,7 +7363,7 @@ type FieldsResponse_Field struct {
 
 func (x *FieldsResponse_Field) Reset() {
 	*x = FieldsResponse_Field{}
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6765,7 +7375,7 @@ func (x *FieldsResponse_Field) String() string {
 func (*FieldsResponse_Field) ProtoMessage() {}
 
 func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6807,7 +7417,7 @@ type InjectRequest_Ref struct {
 
 func (x *InjectRequest_Ref) Reset() {
 	*x = InjectRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6819,7 +7429,7 @@ func (x *InjectRequest_Ref) String() string {
 func (*InjectRequest_Ref) ProtoMessage() {}
 
 func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6873,7 +7483,7 @@ type InjectRequest_Sealed struct {
 
 func (x *InjectRequest_Sealed) Reset() {
 	*x = InjectRequest_Sealed{}
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6885,7 +7495,7 @@ func (x *InjectRequest_Sealed) String() string {
 func (*InjectRequest_Sealed) ProtoMessage() {}
 
 func (x *InjectRequest_Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6928,7 +7538,7 @@ type InjectRequest_Whole struct {
 
 func (x *InjectRequest_Whole) Reset() {
 	*x = InjectRequest_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6940,7 +7550,7 @@ func (x *InjectRequest_Whole) String() string {
 func (*InjectRequest_Whole) ProtoMessage() {}
 
 func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6995,7 +7605,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7007,7 +7617,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7059,7 +7669,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7071,7 +7681,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7137,7 +7747,7 @@ type InjectResponse_Whole struct {
 
 func (x *InjectResponse_Whole) Reset() {
 	*x = InjectResponse_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[123]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7149,7 +7759,7 @@ func (x *InjectResponse_Whole) String() string {
 func (*InjectResponse_Whole) ProtoMessage() {}
 
 func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[123]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7225,7 +7835,7 @@ type ListSecretsResponse_Item struct {
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[125]
+	mi := &file_hizov1_hizo_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7237,7 +7847,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[125]
+	mi := &file_hizov1_hizo_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7287,7 +7897,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[126]
+	mi := &file_hizov1_hizo_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7299,7 +7909,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[126]
+	mi := &file_hizov1_hizo_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7362,7 +7972,7 @@ type ListRolesResponse_Binding struct {
 
 func (x *ListRolesResponse_Binding) Reset() {
 	*x = ListRolesResponse_Binding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7374,7 +7984,7 @@ func (x *ListRolesResponse_Binding) String() string {
 func (*ListRolesResponse_Binding) ProtoMessage() {}
 
 func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7428,7 +8038,7 @@ type RightsResponse_Item struct {
 
 func (x *RightsResponse_Item) Reset() {
 	*x = RightsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7440,7 +8050,7 @@ func (x *RightsResponse_Item) String() string {
 func (*RightsResponse_Item) ProtoMessage() {}
 
 func (x *RightsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7905,14 +8515,74 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06before\x18\b \x01(\x04R\x06before\x12\"\n" +
 	"\fcontinuation\x18\t \x01(\fR\fcontinuation\x12\x14\n" +
 	"\x05claim\x18\n" +
-	" \x01(\tR\x05claim\"\xc0\x01\n" +
+	" \x01(\tR\x05claim\"\xc6\x01\n" +
 	"\x0eSearchResponse\x12.\n" +
 	"\arecords\x18\x01 \x03(\v2\x14.hizo.v1.AuditRecordR\arecords\x12\x1f\n" +
 	"\vnext_before\x18\x02 \x01(\x04R\n" +
 	"nextBefore\x12'\n" +
 	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x12#\n" +
-	"\rknown_actions\x18\x04 \x03(\tR\fknownActionsB\x0f\n" +
-	"\r_continuation\"3\n" +
+	"\x03gap\x18\x05 \x01(\v2\x11.hizo.v1.AuditGapR\x03gapB\x0f\n" +
+	"\r_continuationJ\x04\b\x04\x10\x05\"U\n" +
+	"\bAuditGap\x12%\n" +
+	"\x0efirst_sequence\x18\x01 \x01(\x04R\rfirstSequence\x12\"\n" +
+	"\rfirst_unix_ms\x18\x02 \x01(\x03R\vfirstUnixMs\"\xa2\x02\n" +
+	"\n" +
+	"WhoRequest\x12\x1a\n" +
+	"\bresource\x18\x01 \x01(\tR\bresource\x12\x14\n" +
+	"\x05field\x18\x02 \x01(\tR\x05field\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\x12\x1c\n" +
+	"\tprincipal\x18\x04 \x01(\tR\tprincipal\x12\x10\n" +
+	"\x03how\x18\x05 \x03(\tR\x03how\x12\"\n" +
+	"\rsince_unix_ms\x18\x06 \x01(\x03R\vsinceUnixMs\x12\"\n" +
+	"\runtil_unix_ms\x18\a \x01(\x03R\vuntilUnixMs\x12\x14\n" +
+	"\x05limit\x18\b \x01(\rR\x05limit\x12\x16\n" +
+	"\x06before\x18\t \x01(\x04R\x06before\x12\"\n" +
+	"\fcontinuation\x18\n" +
+	" \x01(\fR\fcontinuation\"\xbb\x01\n" +
+	"\vWhoResponse\x12,\n" +
+	"\breleases\x18\x01 \x03(\v2\x10.hizo.v1.ReleaseR\breleases\x12\x1f\n" +
+	"\vnext_before\x18\x02 \x01(\x04R\n" +
+	"nextBefore\x12'\n" +
+	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x12#\n" +
+	"\x03gap\x18\x04 \x01(\v2\x11.hizo.v1.AuditGapR\x03gapB\x0f\n" +
+	"\r_continuation\"\xcb\x02\n" +
+	"\aRelease\x12\x1a\n" +
+	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12 \n" +
+	"\ftime_unix_ms\x18\x02 \x01(\x03R\n" +
+	"timeUnixMs\x12\x1c\n" +
+	"\tprincipal\x18\x03 \x01(\tR\tprincipal\x12\x10\n" +
+	"\x03how\x18\x04 \x01(\tR\x03how\x12\x1a\n" +
+	"\bresource\x18\x05 \x01(\tR\bresource\x12\x14\n" +
+	"\x05field\x18\x06 \x01(\tR\x05field\x12\x18\n" +
+	"\aversion\x18\a \x01(\rR\aversion\x12\x0e\n" +
+	"\x02id\x18\b \x01(\tR\x02id\x12\x1f\n" +
+	"\vas_pipeline\x18\t \x01(\tR\n" +
+	"asPipeline\x12\x16\n" +
+	"\x06detail\x18\n" +
+	" \x01(\tR\x06detail\x12%\n" +
+	"\x0eclient_address\x18\v \x01(\tR\rclientAddress\x12\x16\n" +
+	"\x06reason\x18\f \x01(\tR\x06reason\"\xdb\x01\n" +
+	"\vWhatRequest\x12\x1c\n" +
+	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x14\n" +
+	"\x05claim\x18\x02 \x01(\tR\x05claim\x12\"\n" +
+	"\rsince_unix_ms\x18\x03 \x01(\x03R\vsinceUnixMs\x12\"\n" +
+	"\runtil_unix_ms\x18\x04 \x01(\x03R\vuntilUnixMs\x12\x14\n" +
+	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x16\n" +
+	"\x06before\x18\x06 \x01(\x04R\x06before\x12\"\n" +
+	"\fcontinuation\x18\a \x01(\fR\fcontinuation\"\xbe\x01\n" +
+	"\fWhatResponse\x12.\n" +
+	"\x06values\x18\x01 \x03(\v2\x16.hizo.v1.ReceivedValueR\x06values\x12\x1f\n" +
+	"\vnext_before\x18\x02 \x01(\x04R\n" +
+	"nextBefore\x12'\n" +
+	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x12#\n" +
+	"\x03gap\x18\x04 \x01(\v2\x11.hizo.v1.AuditGapR\x03gapB\x0f\n" +
+	"\r_continuation\"\x87\x01\n" +
+	"\rReceivedValue\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12$\n" +
+	"\x04last\x18\x02 \x01(\v2\x10.hizo.v1.ReleaseR\x04last\x12\x14\n" +
+	"\x05state\x18\x03 \x01(\tR\x05state\x12\x10\n" +
+	"\x03why\x18\x04 \x01(\tR\x03why\x12\x16\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"3\n" +
 	"\rExportRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\"!\n" +
@@ -8123,10 +8793,12 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\tGetPolicy\x12\x19.hizo.v1.GetPolicyRequest\x1a\x0f.hizo.v1.Policy\"\x03\x90\x02\x01\x12K\n" +
 	"\fDeletePolicy\x12\x1c.hizo.v1.DeletePolicyRequest\x1a\x1d.hizo.v1.DeletePolicyResponse\x12A\n" +
 	"\aExplain\x12\x17.hizo.v1.ExplainRequest\x1a\x18.hizo.v1.ExplainResponse\"\x03\x90\x02\x01\x12>\n" +
-	"\x06Rights\x12\x16.hizo.v1.RightsRequest\x1a\x17.hizo.v1.RightsResponse\"\x03\x90\x02\x012\xd7\x02\n" +
+	"\x06Rights\x12\x16.hizo.v1.RightsRequest\x1a\x17.hizo.v1.RightsResponse\"\x03\x90\x02\x012\xc8\x03\n" +
 	"\fAuditService\x129\n" +
 	"\x04Tail\x12\x14.hizo.v1.TailRequest\x1a\x14.hizo.v1.AuditRecord\"\x03\x90\x02\x010\x01\x12>\n" +
-	"\x06Search\x12\x16.hizo.v1.SearchRequest\x1a\x17.hizo.v1.SearchResponse\"\x03\x90\x02\x01\x12=\n" +
+	"\x06Search\x12\x16.hizo.v1.SearchRequest\x1a\x17.hizo.v1.SearchResponse\"\x03\x90\x02\x01\x125\n" +
+	"\x03Who\x12\x13.hizo.v1.WhoRequest\x1a\x14.hizo.v1.WhoResponse\"\x03\x90\x02\x01\x128\n" +
+	"\x04What\x12\x14.hizo.v1.WhatRequest\x1a\x15.hizo.v1.WhatResponse\"\x03\x90\x02\x01\x12=\n" +
 	"\x06Export\x12\x16.hizo.v1.ExportRequest\x1a\x14.hizo.v1.ExportChunk\"\x03\x90\x02\x010\x01\x12;\n" +
 	"\x05Prove\x12\x15.hizo.v1.ProveRequest\x1a\x16.hizo.v1.ProveResponse\"\x03\x90\x02\x01\x12P\n" +
 	"\x10LatestCheckpoint\x12\x1a.hizo.v1.CheckpointRequest\x1a\x1b.hizo.v1.CheckpointResponse\"\x03\x90\x02\x012\xeb\b\n" +
@@ -8162,7 +8834,7 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 132)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 139)
 var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginRequest)(nil),              // 0: hizo.v1.LoginRequest
 	(*LoginWorkloadRequest)(nil),      // 1: hizo.v1.LoginWorkloadRequest
@@ -8237,238 +8909,255 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*TailRequest)(nil),               // 70: hizo.v1.TailRequest
 	(*SearchRequest)(nil),             // 71: hizo.v1.SearchRequest
 	(*SearchResponse)(nil),            // 72: hizo.v1.SearchResponse
-	(*ExportRequest)(nil),             // 73: hizo.v1.ExportRequest
-	(*ExportChunk)(nil),               // 74: hizo.v1.ExportChunk
-	(*ProveRequest)(nil),              // 75: hizo.v1.ProveRequest
-	(*ProveResponse)(nil),             // 76: hizo.v1.ProveResponse
-	(*CheckpointRequest)(nil),         // 77: hizo.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),        // 78: hizo.v1.CheckpointResponse
-	(*InitRequest)(nil),               // 79: hizo.v1.InitRequest
-	(*InitResponse)(nil),              // 80: hizo.v1.InitResponse
-	(*StatusRequest)(nil),             // 81: hizo.v1.StatusRequest
-	(*StatusResponse)(nil),            // 82: hizo.v1.StatusResponse
-	(*MembersRequest)(nil),            // 83: hizo.v1.MembersRequest
-	(*MembersResponse)(nil),           // 84: hizo.v1.MembersResponse
-	(*Member)(nil),                    // 85: hizo.v1.Member
-	(*PromoteRequest)(nil),            // 86: hizo.v1.PromoteRequest
-	(*DemoteRequest)(nil),             // 87: hizo.v1.DemoteRequest
-	(*AttestRequest)(nil),             // 88: hizo.v1.AttestRequest
-	(*AttestResponse)(nil),            // 89: hizo.v1.AttestResponse
-	(*TransferLeaderRequest)(nil),     // 90: hizo.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),    // 91: hizo.v1.TransferLeaderResponse
-	(*CorrectTimeRequest)(nil),        // 92: hizo.v1.CorrectTimeRequest
-	(*CorrectTimeResponse)(nil),       // 93: hizo.v1.CorrectTimeResponse
-	(*GetMembershipRequest)(nil),      // 94: hizo.v1.GetMembershipRequest
-	(*MembershipSettings)(nil),        // 95: hizo.v1.MembershipSettings
-	(*SetMembershipRequest)(nil),      // 96: hizo.v1.SetMembershipRequest
-	(*UnsealRequest)(nil),             // 97: hizo.v1.UnsealRequest
-	(*UnsealResponse)(nil),            // 98: hizo.v1.UnsealResponse
-	(*ApproveAccessRequest)(nil),      // 99: hizo.v1.ApproveAccessRequest
-	(*ApproveAccessResponse)(nil),     // 100: hizo.v1.ApproveAccessResponse
-	(*SealRequest)(nil),               // 101: hizo.v1.SealRequest
-	(*SealResponse)(nil),              // 102: hizo.v1.SealResponse
-	(*JoinTokenRequest)(nil),          // 103: hizo.v1.JoinTokenRequest
-	(*JoinTokenResponse)(nil),         // 104: hizo.v1.JoinTokenResponse
-	(*ApproveRequest)(nil),            // 105: hizo.v1.ApproveRequest
-	(*QuarantineRequest)(nil),         // 106: hizo.v1.QuarantineRequest
-	(*RemoveRequest)(nil),             // 107: hizo.v1.RemoveRequest
-	(*RemoveResponse)(nil),            // 108: hizo.v1.RemoveResponse
-	nil,                               // 109: hizo.v1.WhoAmIResponse.ClaimsEntry
-	nil,                               // 110: hizo.v1.PutRequest.FieldsEntry
-	nil,                               // 111: hizo.v1.PutRequest.TextEntry
-	nil,                               // 112: hizo.v1.UpdateRequest.SetEntry
-	nil,                               // 113: hizo.v1.UpdateRequest.TextEntry
-	(*FieldsRequest_Ref)(nil),         // 114: hizo.v1.FieldsRequest.Ref
-	(*FieldsResponse_Field)(nil),      // 115: hizo.v1.FieldsResponse.Field
-	nil,                               // 116: hizo.v1.RevealResponse.FieldsEntry
-	nil,                               // 117: hizo.v1.RevealResponse.TextEntry
-	(*InjectRequest_Ref)(nil),         // 118: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_Sealed)(nil),      // 119: hizo.v1.InjectRequest.Sealed
-	(*InjectRequest_Whole)(nil),       // 120: hizo.v1.InjectRequest.Whole
-	(*InjectResponse_Value)(nil),      // 121: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),   // 122: hizo.v1.InjectResponse.Variable
-	(*InjectResponse_Whole)(nil),      // 123: hizo.v1.InjectResponse.Whole
-	nil,                               // 124: hizo.v1.InjectResponse.Whole.SealedEntry
-	(*ListSecretsResponse_Item)(nil),  // 125: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),     // 126: hizo.v1.VersionsResponse.Item
-	nil,                               // 127: hizo.v1.SecretMetadata.CustomEntry
-	nil,                               // 128: hizo.v1.PutMetadataRequest.CustomEntry
-	(*ListRolesResponse_Binding)(nil), // 129: hizo.v1.ListRolesResponse.Binding
-	(*RightsResponse_Item)(nil),       // 130: hizo.v1.RightsResponse.Item
-	nil,                               // 131: hizo.v1.AuditRecord.ClaimsEntry
+	(*AuditGap)(nil),                  // 73: hizo.v1.AuditGap
+	(*WhoRequest)(nil),                // 74: hizo.v1.WhoRequest
+	(*WhoResponse)(nil),               // 75: hizo.v1.WhoResponse
+	(*Release)(nil),                   // 76: hizo.v1.Release
+	(*WhatRequest)(nil),               // 77: hizo.v1.WhatRequest
+	(*WhatResponse)(nil),              // 78: hizo.v1.WhatResponse
+	(*ReceivedValue)(nil),             // 79: hizo.v1.ReceivedValue
+	(*ExportRequest)(nil),             // 80: hizo.v1.ExportRequest
+	(*ExportChunk)(nil),               // 81: hizo.v1.ExportChunk
+	(*ProveRequest)(nil),              // 82: hizo.v1.ProveRequest
+	(*ProveResponse)(nil),             // 83: hizo.v1.ProveResponse
+	(*CheckpointRequest)(nil),         // 84: hizo.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),        // 85: hizo.v1.CheckpointResponse
+	(*InitRequest)(nil),               // 86: hizo.v1.InitRequest
+	(*InitResponse)(nil),              // 87: hizo.v1.InitResponse
+	(*StatusRequest)(nil),             // 88: hizo.v1.StatusRequest
+	(*StatusResponse)(nil),            // 89: hizo.v1.StatusResponse
+	(*MembersRequest)(nil),            // 90: hizo.v1.MembersRequest
+	(*MembersResponse)(nil),           // 91: hizo.v1.MembersResponse
+	(*Member)(nil),                    // 92: hizo.v1.Member
+	(*PromoteRequest)(nil),            // 93: hizo.v1.PromoteRequest
+	(*DemoteRequest)(nil),             // 94: hizo.v1.DemoteRequest
+	(*AttestRequest)(nil),             // 95: hizo.v1.AttestRequest
+	(*AttestResponse)(nil),            // 96: hizo.v1.AttestResponse
+	(*TransferLeaderRequest)(nil),     // 97: hizo.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),    // 98: hizo.v1.TransferLeaderResponse
+	(*CorrectTimeRequest)(nil),        // 99: hizo.v1.CorrectTimeRequest
+	(*CorrectTimeResponse)(nil),       // 100: hizo.v1.CorrectTimeResponse
+	(*GetMembershipRequest)(nil),      // 101: hizo.v1.GetMembershipRequest
+	(*MembershipSettings)(nil),        // 102: hizo.v1.MembershipSettings
+	(*SetMembershipRequest)(nil),      // 103: hizo.v1.SetMembershipRequest
+	(*UnsealRequest)(nil),             // 104: hizo.v1.UnsealRequest
+	(*UnsealResponse)(nil),            // 105: hizo.v1.UnsealResponse
+	(*ApproveAccessRequest)(nil),      // 106: hizo.v1.ApproveAccessRequest
+	(*ApproveAccessResponse)(nil),     // 107: hizo.v1.ApproveAccessResponse
+	(*SealRequest)(nil),               // 108: hizo.v1.SealRequest
+	(*SealResponse)(nil),              // 109: hizo.v1.SealResponse
+	(*JoinTokenRequest)(nil),          // 110: hizo.v1.JoinTokenRequest
+	(*JoinTokenResponse)(nil),         // 111: hizo.v1.JoinTokenResponse
+	(*ApproveRequest)(nil),            // 112: hizo.v1.ApproveRequest
+	(*QuarantineRequest)(nil),         // 113: hizo.v1.QuarantineRequest
+	(*RemoveRequest)(nil),             // 114: hizo.v1.RemoveRequest
+	(*RemoveResponse)(nil),            // 115: hizo.v1.RemoveResponse
+	nil,                               // 116: hizo.v1.WhoAmIResponse.ClaimsEntry
+	nil,                               // 117: hizo.v1.PutRequest.FieldsEntry
+	nil,                               // 118: hizo.v1.PutRequest.TextEntry
+	nil,                               // 119: hizo.v1.UpdateRequest.SetEntry
+	nil,                               // 120: hizo.v1.UpdateRequest.TextEntry
+	(*FieldsRequest_Ref)(nil),         // 121: hizo.v1.FieldsRequest.Ref
+	(*FieldsResponse_Field)(nil),      // 122: hizo.v1.FieldsResponse.Field
+	nil,                               // 123: hizo.v1.RevealResponse.FieldsEntry
+	nil,                               // 124: hizo.v1.RevealResponse.TextEntry
+	(*InjectRequest_Ref)(nil),         // 125: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_Sealed)(nil),      // 126: hizo.v1.InjectRequest.Sealed
+	(*InjectRequest_Whole)(nil),       // 127: hizo.v1.InjectRequest.Whole
+	(*InjectResponse_Value)(nil),      // 128: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),   // 129: hizo.v1.InjectResponse.Variable
+	(*InjectResponse_Whole)(nil),      // 130: hizo.v1.InjectResponse.Whole
+	nil,                               // 131: hizo.v1.InjectResponse.Whole.SealedEntry
+	(*ListSecretsResponse_Item)(nil),  // 132: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),     // 133: hizo.v1.VersionsResponse.Item
+	nil,                               // 134: hizo.v1.SecretMetadata.CustomEntry
+	nil,                               // 135: hizo.v1.PutMetadataRequest.CustomEntry
+	(*ListRolesResponse_Binding)(nil), // 136: hizo.v1.ListRolesResponse.Binding
+	(*RightsResponse_Item)(nil),       // 137: hizo.v1.RightsResponse.Item
+	nil,                               // 138: hizo.v1.AuditRecord.ClaimsEntry
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
-	109, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
+	116, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
 	13,  // 1: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
-	110, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
-	111, // 3: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
-	112, // 4: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
-	113, // 5: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
-	114, // 6: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
-	115, // 7: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
-	116, // 8: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
-	117, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
+	117, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
+	118, // 3: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
+	119, // 4: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
+	120, // 5: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
+	121, // 6: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
+	122, // 7: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
+	123, // 8: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
+	124, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
 	32,  // 10: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	118, // 11: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	119, // 12: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
-	120, // 13: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
-	121, // 14: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	122, // 15: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	123, // 16: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
-	125, // 17: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	126, // 18: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	125, // 11: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
+	126, // 12: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
+	127, // 13: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
+	128, // 14: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	129, // 15: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	130, // 16: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
+	132, // 17: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	133, // 18: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
 	32,  // 19: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	127, // 20: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
-	128, // 21: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
+	134, // 20: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
+	135, // 21: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
 	37,  // 22: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
 	43,  // 23: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	129, // 24: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
+	136, // 24: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
 	59,  // 25: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	130, // 26: hizo.v1.RightsResponse.items:type_name -> hizo.v1.RightsResponse.Item
-	131, // 27: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	137, // 26: hizo.v1.RightsResponse.items:type_name -> hizo.v1.RightsResponse.Item
+	138, // 27: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
 	69,  // 28: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
-	69,  // 29: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	85,  // 30: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	124, // 31: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
-	28,  // 32: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
-	32,  // 33: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
-	0,   // 34: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
-	1,   // 35: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
-	2,   // 36: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
-	3,   // 37: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
-	4,   // 38: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 39: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
-	7,   // 40: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
-	9,   // 41: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
-	10,  // 42: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
-	12,  // 43: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	14,  // 44: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	16,  // 45: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	17,  // 46: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
-	18,  // 47: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
-	21,  // 48: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	23,  // 49: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	25,  // 50: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	27,  // 51: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	29,  // 52: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	29,  // 53: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	29,  // 54: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	30,  // 55: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
-	33,  // 56: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
-	41,  // 57: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	44,  // 58: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	46,  // 59: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	42,  // 60: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	47,  // 61: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	47,  // 62: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	49,  // 63: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	51,  // 64: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	44,  // 65: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	46,  // 66: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	52,  // 67: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	54,  // 68: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	56,  // 69: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	36,  // 70: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	39,  // 71: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
-	58,  // 72: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	60,  // 73: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	62,  // 74: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	63,  // 75: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	65,  // 76: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	66,  // 77: hizo.v1.PolicyService.Rights:input_type -> hizo.v1.RightsRequest
-	70,  // 78: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	71,  // 79: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	73,  // 80: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	75,  // 81: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	77,  // 82: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	79,  // 83: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	81,  // 84: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	83,  // 85: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	97,  // 86: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	99,  // 87: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	101, // 88: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	103, // 89: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	88,  // 90: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	105, // 91: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	106, // 92: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	107, // 93: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	86,  // 94: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	87,  // 95: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	90,  // 96: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	92,  // 97: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	94,  // 98: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	96,  // 99: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 100: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 101: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 102: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 103: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 104: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 105: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
-	8,   // 106: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 107: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 108: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 109: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	15,  // 110: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	20,  // 111: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	20,  // 112: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	19,  // 113: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	22,  // 114: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	24,  // 115: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	26,  // 116: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	28,  // 117: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	35,  // 118: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	35,  // 119: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	35,  // 120: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	31,  // 121: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
-	34,  // 122: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
-	43,  // 123: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	45,  // 124: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	43,  // 125: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	43,  // 126: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	48,  // 127: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	48,  // 128: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	50,  // 129: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	43,  // 130: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	45,  // 131: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	43,  // 132: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	53,  // 133: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	55,  // 134: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	57,  // 135: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	38,  // 136: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	40,  // 137: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
-	59,  // 138: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	61,  // 139: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	59,  // 140: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	64,  // 141: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	68,  // 142: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	67,  // 143: hizo.v1.PolicyService.Rights:output_type -> hizo.v1.RightsResponse
-	69,  // 144: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	72,  // 145: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	74,  // 146: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	76,  // 147: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	78,  // 148: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	80,  // 149: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	82,  // 150: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	84,  // 151: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	98,  // 152: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	100, // 153: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	102, // 154: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	104, // 155: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	89,  // 156: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	85,  // 157: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	85,  // 158: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	108, // 159: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	85,  // 160: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	85,  // 161: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	91,  // 162: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	93,  // 163: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	95,  // 164: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	95,  // 165: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	100, // [100:166] is the sub-list for method output_type
-	34,  // [34:100] is the sub-list for method input_type
-	34,  // [34:34] is the sub-list for extension type_name
-	34,  // [34:34] is the sub-list for extension extendee
-	0,   // [0:34] is the sub-list for field type_name
+	73,  // 29: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
+	76,  // 30: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
+	73,  // 31: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
+	79,  // 32: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
+	73,  // 33: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
+	76,  // 34: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
+	69,  // 35: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
+	92,  // 36: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	131, // 37: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
+	28,  // 38: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
+	32,  // 39: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
+	0,   // 40: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
+	1,   // 41: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
+	2,   // 42: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
+	3,   // 43: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
+	4,   // 44: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
+	5,   // 45: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
+	7,   // 46: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
+	9,   // 47: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
+	10,  // 48: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
+	12,  // 49: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
+	14,  // 50: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	16,  // 51: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	17,  // 52: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	18,  // 53: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	21,  // 54: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	23,  // 55: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	25,  // 56: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	27,  // 57: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	29,  // 58: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	29,  // 59: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	29,  // 60: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	30,  // 61: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
+	33,  // 62: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
+	41,  // 63: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	44,  // 64: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	46,  // 65: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	42,  // 66: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	47,  // 67: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	47,  // 68: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	49,  // 69: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	51,  // 70: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	44,  // 71: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	46,  // 72: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	52,  // 73: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	54,  // 74: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	56,  // 75: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	36,  // 76: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	39,  // 77: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
+	58,  // 78: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	60,  // 79: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	62,  // 80: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	63,  // 81: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	65,  // 82: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	66,  // 83: hizo.v1.PolicyService.Rights:input_type -> hizo.v1.RightsRequest
+	70,  // 84: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	71,  // 85: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	74,  // 86: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
+	77,  // 87: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
+	80,  // 88: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	82,  // 89: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	84,  // 90: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	86,  // 91: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	88,  // 92: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	90,  // 93: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	104, // 94: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	106, // 95: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	108, // 96: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	110, // 97: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	95,  // 98: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	112, // 99: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	113, // 100: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	114, // 101: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	93,  // 102: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	94,  // 103: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	97,  // 104: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	99,  // 105: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	101, // 106: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	103, // 107: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 108: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 109: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 110: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 111: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 112: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 113: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
+	8,   // 114: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 115: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 116: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 117: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	15,  // 118: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	20,  // 119: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	20,  // 120: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	19,  // 121: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	22,  // 122: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	24,  // 123: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	26,  // 124: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	28,  // 125: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	35,  // 126: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	35,  // 127: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	35,  // 128: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	31,  // 129: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
+	34,  // 130: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
+	43,  // 131: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	45,  // 132: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	43,  // 133: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	43,  // 134: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	48,  // 135: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	48,  // 136: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	50,  // 137: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	43,  // 138: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	45,  // 139: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	43,  // 140: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	53,  // 141: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	55,  // 142: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	57,  // 143: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	38,  // 144: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	40,  // 145: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
+	59,  // 146: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	61,  // 147: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	59,  // 148: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	64,  // 149: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	68,  // 150: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	67,  // 151: hizo.v1.PolicyService.Rights:output_type -> hizo.v1.RightsResponse
+	69,  // 152: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	72,  // 153: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	75,  // 154: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
+	78,  // 155: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
+	81,  // 156: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	83,  // 157: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	85,  // 158: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	87,  // 159: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	89,  // 160: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	91,  // 161: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	105, // 162: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	107, // 163: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	109, // 164: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	111, // 165: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	96,  // 166: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	92,  // 167: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	92,  // 168: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	115, // 169: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	92,  // 170: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	92,  // 171: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	98,  // 172: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	100, // 173: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	102, // 174: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	102, // 175: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	108, // [108:176] is the sub-list for method output_type
+	40,  // [40:108] is the sub-list for method input_type
+	40,  // [40:40] is the sub-list for extension type_name
+	40,  // [40:40] is the sub-list for extension extendee
+	0,   // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_hizo_proto_init() }
@@ -8489,14 +9178,16 @@ func file_hizov1_hizo_proto_init() {
 	file_hizov1_hizo_proto_msgTypes[60].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[61].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[72].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[96].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[75].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[78].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[103].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   132,
+			NumMessages:   139,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

@@ -2073,6 +2073,8 @@ var PolicyService_ServiceDesc = grpc.ServiceDesc{
 const (
 	AuditService_Tail_FullMethodName             = "/hizo.v1.AuditService/Tail"
 	AuditService_Search_FullMethodName           = "/hizo.v1.AuditService/Search"
+	AuditService_Who_FullMethodName              = "/hizo.v1.AuditService/Who"
+	AuditService_What_FullMethodName             = "/hizo.v1.AuditService/What"
 	AuditService_Export_FullMethodName           = "/hizo.v1.AuditService/Export"
 	AuditService_Prove_FullMethodName            = "/hizo.v1.AuditService/Prove"
 	AuditService_LatestCheckpoint_FullMethodName = "/hizo.v1.AuditService/LatestCheckpoint"
@@ -2083,7 +2085,12 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type AuditServiceClient interface {
 	Tail(ctx context.Context, in *TailRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[AuditRecord], error)
+	// Search finds records. Like Who and What, it refuses a name that has never existed, and names the nearest one.
 	Search(ctx context.Context, in *SearchRequest, opts ...grpc.CallOption) (*SearchResponse, error)
+	// Who lists the releases of a value, newest first. It is for Auditors and SecurityEngineers.
+	Who(ctx context.Context, in *WhoRequest, opts ...grpc.CallOption) (*WhoResponse, error)
+	// What lists the values that a principal got, whether each is still valid, and what ends it. It needs the same right as Who.
+	What(ctx context.Context, in *WhatRequest, opts ...grpc.CallOption) (*WhatResponse, error)
 	// Export streams an offline-verifiable export, line by line (JSON lines; see docs/audit-format.md).
 	Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportChunk], error)
 	Prove(ctx context.Context, in *ProveRequest, opts ...grpc.CallOption) (*ProveResponse, error)
@@ -2121,6 +2128,26 @@ func (c *auditServiceClient) Search(ctx context.Context, in *SearchRequest, opts
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SearchResponse)
 	err := c.cc.Invoke(ctx, AuditService_Search_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *auditServiceClient) Who(ctx context.Context, in *WhoRequest, opts ...grpc.CallOption) (*WhoResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WhoResponse)
+	err := c.cc.Invoke(ctx, AuditService_Who_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *auditServiceClient) What(ctx context.Context, in *WhatRequest, opts ...grpc.CallOption) (*WhatResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WhatResponse)
+	err := c.cc.Invoke(ctx, AuditService_What_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -2171,7 +2198,12 @@ func (c *auditServiceClient) LatestCheckpoint(ctx context.Context, in *Checkpoin
 // for forward compatibility.
 type AuditServiceServer interface {
 	Tail(*TailRequest, grpc.ServerStreamingServer[AuditRecord]) error
+	// Search finds records. Like Who and What, it refuses a name that has never existed, and names the nearest one.
 	Search(context.Context, *SearchRequest) (*SearchResponse, error)
+	// Who lists the releases of a value, newest first. It is for Auditors and SecurityEngineers.
+	Who(context.Context, *WhoRequest) (*WhoResponse, error)
+	// What lists the values that a principal got, whether each is still valid, and what ends it. It needs the same right as Who.
+	What(context.Context, *WhatRequest) (*WhatResponse, error)
 	// Export streams an offline-verifiable export, line by line (JSON lines; see docs/audit-format.md).
 	Export(*ExportRequest, grpc.ServerStreamingServer[ExportChunk]) error
 	Prove(context.Context, *ProveRequest) (*ProveResponse, error)
@@ -2191,6 +2223,12 @@ func (UnimplementedAuditServiceServer) Tail(*TailRequest, grpc.ServerStreamingSe
 }
 func (UnimplementedAuditServiceServer) Search(context.Context, *SearchRequest) (*SearchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Search not implemented")
+}
+func (UnimplementedAuditServiceServer) Who(context.Context, *WhoRequest) (*WhoResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Who not implemented")
+}
+func (UnimplementedAuditServiceServer) What(context.Context, *WhatRequest) (*WhatResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method What not implemented")
 }
 func (UnimplementedAuditServiceServer) Export(*ExportRequest, grpc.ServerStreamingServer[ExportChunk]) error {
 	return status.Error(codes.Unimplemented, "method Export not implemented")
@@ -2247,6 +2285,42 @@ func _AuditService_Search_Handler(srv interface{}, ctx context.Context, dec func
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AuditServiceServer).Search(ctx, req.(*SearchRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AuditService_Who_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WhoRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AuditServiceServer).Who(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AuditService_Who_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AuditServiceServer).Who(ctx, req.(*WhoRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AuditService_What_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WhatRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AuditServiceServer).What(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AuditService_What_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AuditServiceServer).What(ctx, req.(*WhatRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2308,6 +2382,14 @@ var AuditService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Search",
 			Handler:    _AuditService_Search_Handler,
+		},
+		{
+			MethodName: "Who",
+			Handler:    _AuditService_Who_Handler,
+		},
+		{
+			MethodName: "What",
+			Handler:    _AuditService_What_Handler,
 		},
 		{
 			MethodName: "Prove",

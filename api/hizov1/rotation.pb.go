@@ -267,6 +267,74 @@ func (x *ShowRotationRequest) GetAfter() uint64 {
 	return 0
 }
 
+type FollowRotationResponse struct {
+	state         protoimpl.MessageState             `protogen:"open.v1"`
+	Rotation      *Rotation                          `protobuf:"bytes,1,opt,name=rotation,proto3" json:"rotation,omitempty"`
+	History       *RotationHistoryResponse           `protobuf:"bytes,2,opt,name=history,proto3" json:"history,omitempty"`
+	Consumers     []*FollowRotationResponse_Consumer `protobuf:"bytes,3,rep,name=consumers,proto3" json:"consumers,omitempty"`                               // the first 1000 of the secret; none for a caller who may not list consumers
+	MoreConsumers bool                               `protobuf:"varint,4,opt,name=more_consumers,json=moreConsumers,proto3" json:"more_consumers,omitempty"` // ListConsumers has them all
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FollowRotationResponse) Reset() {
+	*x = FollowRotationResponse{}
+	mi := &file_hizov1_rotation_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FollowRotationResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FollowRotationResponse) ProtoMessage() {}
+
+func (x *FollowRotationResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_rotation_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FollowRotationResponse.ProtoReflect.Descriptor instead.
+func (*FollowRotationResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FollowRotationResponse) GetRotation() *Rotation {
+	if x != nil {
+		return x.Rotation
+	}
+	return nil
+}
+
+func (x *FollowRotationResponse) GetHistory() *RotationHistoryResponse {
+	if x != nil {
+		return x.History
+	}
+	return nil
+}
+
+func (x *FollowRotationResponse) GetConsumers() []*FollowRotationResponse_Consumer {
+	if x != nil {
+		return x.Consumers
+	}
+	return nil
+}
+
+func (x *FollowRotationResponse) GetMoreConsumers() bool {
+	if x != nil {
+		return x.MoreConsumers
+	}
+	return false
+}
+
 type ListRotationsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`       // empty: of all vaults
@@ -277,7 +345,7 @@ type ListRotationsRequest struct {
 
 func (x *ListRotationsRequest) Reset() {
 	*x = ListRotationsRequest{}
-	mi := &file_hizov1_rotation_proto_msgTypes[3]
+	mi := &file_hizov1_rotation_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -289,7 +357,7 @@ func (x *ListRotationsRequest) String() string {
 func (*ListRotationsRequest) ProtoMessage() {}
 
 func (x *ListRotationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[3]
+	mi := &file_hizov1_rotation_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -302,7 +370,7 @@ func (x *ListRotationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRotationsRequest.ProtoReflect.Descriptor instead.
 func (*ListRotationsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{3}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ListRotationsRequest) GetVault() string {
@@ -329,7 +397,7 @@ type ListRotationsResponse struct {
 
 func (x *ListRotationsResponse) Reset() {
 	*x = ListRotationsResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[4]
+	mi := &file_hizov1_rotation_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -341,7 +409,7 @@ func (x *ListRotationsResponse) String() string {
 func (*ListRotationsResponse) ProtoMessage() {}
 
 func (x *ListRotationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[4]
+	mi := &file_hizov1_rotation_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -354,7 +422,7 @@ func (x *ListRotationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRotationsResponse.ProtoReflect.Descriptor instead.
 func (*ListRotationsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{4}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListRotationsResponse) GetRotations() []*Rotation {
@@ -382,7 +450,7 @@ type DeleteRotationRequest struct {
 
 func (x *DeleteRotationRequest) Reset() {
 	*x = DeleteRotationRequest{}
-	mi := &file_hizov1_rotation_proto_msgTypes[5]
+	mi := &file_hizov1_rotation_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -394,7 +462,7 @@ func (x *DeleteRotationRequest) String() string {
 func (*DeleteRotationRequest) ProtoMessage() {}
 
 func (x *DeleteRotationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[5]
+	mi := &file_hizov1_rotation_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -407,7 +475,7 @@ func (x *DeleteRotationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRotationRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRotationRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{5}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DeleteRotationRequest) GetVault() string {
@@ -439,7 +507,7 @@ type DeleteRotationResponse struct {
 
 func (x *DeleteRotationResponse) Reset() {
 	*x = DeleteRotationResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[6]
+	mi := &file_hizov1_rotation_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -451,7 +519,7 @@ func (x *DeleteRotationResponse) String() string {
 func (*DeleteRotationResponse) ProtoMessage() {}
 
 func (x *DeleteRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[6]
+	mi := &file_hizov1_rotation_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -464,7 +532,7 @@ func (x *DeleteRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRotationResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRotationResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{6}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{7}
 }
 
 type RunRotationResponse struct {
@@ -476,7 +544,7 @@ type RunRotationResponse struct {
 
 func (x *RunRotationResponse) Reset() {
 	*x = RunRotationResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[7]
+	mi := &file_hizov1_rotation_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -488,7 +556,7 @@ func (x *RunRotationResponse) String() string {
 func (*RunRotationResponse) ProtoMessage() {}
 
 func (x *RunRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[7]
+	mi := &file_hizov1_rotation_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -501,7 +569,7 @@ func (x *RunRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunRotationResponse.ProtoReflect.Descriptor instead.
 func (*RunRotationResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{7}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RunRotationResponse) GetAttempt() uint32 {
@@ -521,7 +589,7 @@ type TryRotationResponse struct {
 
 func (x *TryRotationResponse) Reset() {
 	*x = TryRotationResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[8]
+	mi := &file_hizov1_rotation_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -533,7 +601,7 @@ func (x *TryRotationResponse) String() string {
 func (*TryRotationResponse) ProtoMessage() {}
 
 func (x *TryRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[8]
+	mi := &file_hizov1_rotation_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -546,7 +614,7 @@ func (x *TryRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TryRotationResponse.ProtoReflect.Descriptor instead.
 func (*TryRotationResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{8}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TryRotationResponse) GetFindings() []*RotationFinding {
@@ -573,7 +641,7 @@ type RotationFinding struct {
 
 func (x *RotationFinding) Reset() {
 	*x = RotationFinding{}
-	mi := &file_hizov1_rotation_proto_msgTypes[9]
+	mi := &file_hizov1_rotation_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -585,7 +653,7 @@ func (x *RotationFinding) String() string {
 func (*RotationFinding) ProtoMessage() {}
 
 func (x *RotationFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[9]
+	mi := &file_hizov1_rotation_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -598,7 +666,7 @@ func (x *RotationFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotationFinding.ProtoReflect.Descriptor instead.
 func (*RotationFinding) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{9}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RotationFinding) GetResult() string {
@@ -657,7 +725,7 @@ type Rotation struct {
 
 func (x *Rotation) Reset() {
 	*x = Rotation{}
-	mi := &file_hizov1_rotation_proto_msgTypes[10]
+	mi := &file_hizov1_rotation_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -669,7 +737,7 @@ func (x *Rotation) String() string {
 func (*Rotation) ProtoMessage() {}
 
 func (x *Rotation) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[10]
+	mi := &file_hizov1_rotation_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -682,7 +750,7 @@ func (x *Rotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rotation.ProtoReflect.Descriptor instead.
 func (*Rotation) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{10}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Rotation) GetVault() string {
@@ -932,7 +1000,7 @@ type Recipient struct {
 
 func (x *Recipient) Reset() {
 	*x = Recipient{}
-	mi := &file_hizov1_rotation_proto_msgTypes[11]
+	mi := &file_hizov1_rotation_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -944,7 +1012,7 @@ func (x *Recipient) String() string {
 func (*Recipient) ProtoMessage() {}
 
 func (x *Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[11]
+	mi := &file_hizov1_rotation_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -957,7 +1025,7 @@ func (x *Recipient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recipient.ProtoReflect.Descriptor instead.
 func (*Recipient) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{11}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Recipient) GetPrincipal() string {
@@ -1021,7 +1089,7 @@ type LaggingConsumer struct {
 
 func (x *LaggingConsumer) Reset() {
 	*x = LaggingConsumer{}
-	mi := &file_hizov1_rotation_proto_msgTypes[12]
+	mi := &file_hizov1_rotation_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1033,7 +1101,7 @@ func (x *LaggingConsumer) String() string {
 func (*LaggingConsumer) ProtoMessage() {}
 
 func (x *LaggingConsumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[12]
+	mi := &file_hizov1_rotation_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1046,7 +1114,7 @@ func (x *LaggingConsumer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaggingConsumer.ProtoReflect.Descriptor instead.
 func (*LaggingConsumer) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{12}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LaggingConsumer) GetPrincipal() string {
@@ -1086,7 +1154,7 @@ type RotationHistoryResponse struct {
 
 func (x *RotationHistoryResponse) Reset() {
 	*x = RotationHistoryResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[13]
+	mi := &file_hizov1_rotation_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1098,7 +1166,7 @@ func (x *RotationHistoryResponse) String() string {
 func (*RotationHistoryResponse) ProtoMessage() {}
 
 func (x *RotationHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[13]
+	mi := &file_hizov1_rotation_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1111,7 +1179,7 @@ func (x *RotationHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotationHistoryResponse.ProtoReflect.Descriptor instead.
 func (*RotationHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{13}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RotationHistoryResponse) GetAttempts() []*Attempt {
@@ -1139,7 +1207,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_hizov1_rotation_proto_msgTypes[14]
+	mi := &file_hizov1_rotation_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1151,7 +1219,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[14]
+	mi := &file_hizov1_rotation_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1164,7 +1232,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{14}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Attempt) GetNumber() uint32 {
@@ -1237,6 +1305,82 @@ func (x *Attempt) GetRequested() bool {
 	return false
 }
 
+type FollowRotationResponse_Consumer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // that it uses
+	SeenUnix      int64                  `protobuf:"varint,4,opt,name=seen_unix,json=seenUnix,proto3" json:"seen_unix,omitempty"`
+	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"` // no heartbeat in time: the rotation does not wait for it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FollowRotationResponse_Consumer) Reset() {
+	*x = FollowRotationResponse_Consumer{}
+	mi := &file_hizov1_rotation_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FollowRotationResponse_Consumer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FollowRotationResponse_Consumer) ProtoMessage() {}
+
+func (x *FollowRotationResponse_Consumer) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_rotation_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FollowRotationResponse_Consumer.ProtoReflect.Descriptor instead.
+func (*FollowRotationResponse_Consumer) Descriptor() ([]byte, []int) {
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{3, 0}
+}
+
+func (x *FollowRotationResponse_Consumer) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *FollowRotationResponse_Consumer) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *FollowRotationResponse_Consumer) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *FollowRotationResponse_Consumer) GetSeenUnix() int64 {
+	if x != nil {
+		return x.SeenUnix
+	}
+	return 0
+}
+
+func (x *FollowRotationResponse_Consumer) GetStale() bool {
+	if x != nil {
+		return x.Stale
+	}
+	return false
+}
+
 var File_hizov1_rotation_proto protoreflect.FileDescriptor
 
 const file_hizov1_rotation_proto_rawDesc = "" +
@@ -1265,7 +1409,18 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x13ShowRotationRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
-	"\x05after\x18\x03 \x01(\x04R\x05after\"Q\n" +
+	"\x05after\x18\x03 \x01(\x04R\x05after\"\xfa\x02\n" +
+	"\x16FollowRotationResponse\x12-\n" +
+	"\brotation\x18\x01 \x01(\v2\x11.hizo.v1.RotationR\brotation\x12:\n" +
+	"\ahistory\x18\x02 \x01(\v2 .hizo.v1.RotationHistoryResponseR\ahistory\x12F\n" +
+	"\tconsumers\x18\x03 \x03(\v2(.hizo.v1.FollowRotationResponse.ConsumerR\tconsumers\x12%\n" +
+	"\x0emore_consumers\x18\x04 \x01(\bR\rmoreConsumers\x1a\x85\x01\n" +
+	"\bConsumer\x12\x1c\n" +
+	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\x12\x1b\n" +
+	"\tseen_unix\x18\x04 \x01(\x03R\bseenUnix\x12\x14\n" +
+	"\x05stale\x18\x05 \x01(\bR\x05stale\"Q\n" +
 	"\x14ListRotationsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x19\n" +
 	"\x05after\x18\x02 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
@@ -1361,11 +1516,12 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x06detail\x18\b \x01(\tR\x06detail\x12\x1a\n" +
 	"\bfailures\x18\t \x01(\rR\bfailures\x12\x1c\n" +
 	"\trequested\x18\n" +
-	" \x01(\bR\trequested2\x9a\x05\n" +
+	" \x01(\bR\trequested2\xe6\x05\n" +
 	"\x0fRotationService\x125\n" +
 	"\x03Set\x12\x1b.hizo.v1.SetRotationRequest\x1a\x11.hizo.v1.Rotation\x12J\n" +
 	"\x04List\x12\x1d.hizo.v1.ListRotationsRequest\x1a\x1e.hizo.v1.ListRotationsResponse\"\x03\x90\x02\x01\x12<\n" +
-	"\x04Show\x12\x1c.hizo.v1.ShowRotationRequest\x1a\x11.hizo.v1.Rotation\"\x03\x90\x02\x01\x12=\n" +
+	"\x04Show\x12\x1c.hizo.v1.ShowRotationRequest\x1a\x11.hizo.v1.Rotation\"\x03\x90\x02\x01\x12J\n" +
+	"\x06Follow\x12\x18.hizo.v1.RotationRequest\x1a\x1f.hizo.v1.FollowRotationResponse\"\x03\x90\x02\x010\x01\x12=\n" +
 	"\x03Run\x12\x18.hizo.v1.RotationRequest\x1a\x1c.hizo.v1.RunRotationResponse\x12?\n" +
 	"\x05Reset\x12\x18.hizo.v1.RotationRequest\x1a\x1c.hizo.v1.RunRotationResponse\x12B\n" +
 	"\x03Try\x12\x18.hizo.v1.RotationRequest\x1a\x1c.hizo.v1.TryRotationResponse\"\x03\x90\x02\x01\x124\n" +
@@ -1386,59 +1542,66 @@ func file_hizov1_rotation_proto_rawDescGZIP() []byte {
 	return file_hizov1_rotation_proto_rawDescData
 }
 
-var file_hizov1_rotation_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_hizov1_rotation_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_hizov1_rotation_proto_goTypes = []any{
-	(*RotationRequest)(nil),         // 0: hizo.v1.RotationRequest
-	(*SetRotationRequest)(nil),      // 1: hizo.v1.SetRotationRequest
-	(*ShowRotationRequest)(nil),     // 2: hizo.v1.ShowRotationRequest
-	(*ListRotationsRequest)(nil),    // 3: hizo.v1.ListRotationsRequest
-	(*ListRotationsResponse)(nil),   // 4: hizo.v1.ListRotationsResponse
-	(*DeleteRotationRequest)(nil),   // 5: hizo.v1.DeleteRotationRequest
-	(*DeleteRotationResponse)(nil),  // 6: hizo.v1.DeleteRotationResponse
-	(*RunRotationResponse)(nil),     // 7: hizo.v1.RunRotationResponse
-	(*TryRotationResponse)(nil),     // 8: hizo.v1.TryRotationResponse
-	(*RotationFinding)(nil),         // 9: hizo.v1.RotationFinding
-	(*Rotation)(nil),                // 10: hizo.v1.Rotation
-	(*Recipient)(nil),               // 11: hizo.v1.Recipient
-	(*LaggingConsumer)(nil),         // 12: hizo.v1.LaggingConsumer
-	(*RotationHistoryResponse)(nil), // 13: hizo.v1.RotationHistoryResponse
-	(*Attempt)(nil),                 // 14: hizo.v1.Attempt
-	nil,                             // 15: hizo.v1.SetRotationRequest.OptionsEntry
-	nil,                             // 16: hizo.v1.Rotation.OptionsEntry
+	(*RotationRequest)(nil),                 // 0: hizo.v1.RotationRequest
+	(*SetRotationRequest)(nil),              // 1: hizo.v1.SetRotationRequest
+	(*ShowRotationRequest)(nil),             // 2: hizo.v1.ShowRotationRequest
+	(*FollowRotationResponse)(nil),          // 3: hizo.v1.FollowRotationResponse
+	(*ListRotationsRequest)(nil),            // 4: hizo.v1.ListRotationsRequest
+	(*ListRotationsResponse)(nil),           // 5: hizo.v1.ListRotationsResponse
+	(*DeleteRotationRequest)(nil),           // 6: hizo.v1.DeleteRotationRequest
+	(*DeleteRotationResponse)(nil),          // 7: hizo.v1.DeleteRotationResponse
+	(*RunRotationResponse)(nil),             // 8: hizo.v1.RunRotationResponse
+	(*TryRotationResponse)(nil),             // 9: hizo.v1.TryRotationResponse
+	(*RotationFinding)(nil),                 // 10: hizo.v1.RotationFinding
+	(*Rotation)(nil),                        // 11: hizo.v1.Rotation
+	(*Recipient)(nil),                       // 12: hizo.v1.Recipient
+	(*LaggingConsumer)(nil),                 // 13: hizo.v1.LaggingConsumer
+	(*RotationHistoryResponse)(nil),         // 14: hizo.v1.RotationHistoryResponse
+	(*Attempt)(nil),                         // 15: hizo.v1.Attempt
+	nil,                                     // 16: hizo.v1.SetRotationRequest.OptionsEntry
+	(*FollowRotationResponse_Consumer)(nil), // 17: hizo.v1.FollowRotationResponse.Consumer
+	nil,                                     // 18: hizo.v1.Rotation.OptionsEntry
 }
 var file_hizov1_rotation_proto_depIdxs = []int32{
-	15, // 0: hizo.v1.SetRotationRequest.options:type_name -> hizo.v1.SetRotationRequest.OptionsEntry
-	10, // 1: hizo.v1.ListRotationsResponse.rotations:type_name -> hizo.v1.Rotation
-	9,  // 2: hizo.v1.TryRotationResponse.findings:type_name -> hizo.v1.RotationFinding
-	16, // 3: hizo.v1.Rotation.options:type_name -> hizo.v1.Rotation.OptionsEntry
-	11, // 4: hizo.v1.Rotation.recipients:type_name -> hizo.v1.Recipient
-	12, // 5: hizo.v1.Rotation.lagging:type_name -> hizo.v1.LaggingConsumer
-	14, // 6: hizo.v1.RotationHistoryResponse.attempts:type_name -> hizo.v1.Attempt
-	1,  // 7: hizo.v1.RotationService.Set:input_type -> hizo.v1.SetRotationRequest
-	3,  // 8: hizo.v1.RotationService.List:input_type -> hizo.v1.ListRotationsRequest
-	2,  // 9: hizo.v1.RotationService.Show:input_type -> hizo.v1.ShowRotationRequest
-	0,  // 10: hizo.v1.RotationService.Run:input_type -> hizo.v1.RotationRequest
-	0,  // 11: hizo.v1.RotationService.Reset:input_type -> hizo.v1.RotationRequest
-	0,  // 12: hizo.v1.RotationService.Try:input_type -> hizo.v1.RotationRequest
-	0,  // 13: hizo.v1.RotationService.Pause:input_type -> hizo.v1.RotationRequest
-	0,  // 14: hizo.v1.RotationService.Resume:input_type -> hizo.v1.RotationRequest
-	0,  // 15: hizo.v1.RotationService.History:input_type -> hizo.v1.RotationRequest
-	5,  // 16: hizo.v1.RotationService.Delete:input_type -> hizo.v1.DeleteRotationRequest
-	10, // 17: hizo.v1.RotationService.Set:output_type -> hizo.v1.Rotation
-	4,  // 18: hizo.v1.RotationService.List:output_type -> hizo.v1.ListRotationsResponse
-	10, // 19: hizo.v1.RotationService.Show:output_type -> hizo.v1.Rotation
-	7,  // 20: hizo.v1.RotationService.Run:output_type -> hizo.v1.RunRotationResponse
-	7,  // 21: hizo.v1.RotationService.Reset:output_type -> hizo.v1.RunRotationResponse
-	8,  // 22: hizo.v1.RotationService.Try:output_type -> hizo.v1.TryRotationResponse
-	10, // 23: hizo.v1.RotationService.Pause:output_type -> hizo.v1.Rotation
-	10, // 24: hizo.v1.RotationService.Resume:output_type -> hizo.v1.Rotation
-	13, // 25: hizo.v1.RotationService.History:output_type -> hizo.v1.RotationHistoryResponse
-	6,  // 26: hizo.v1.RotationService.Delete:output_type -> hizo.v1.DeleteRotationResponse
-	17, // [17:27] is the sub-list for method output_type
-	7,  // [7:17] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	16, // 0: hizo.v1.SetRotationRequest.options:type_name -> hizo.v1.SetRotationRequest.OptionsEntry
+	11, // 1: hizo.v1.FollowRotationResponse.rotation:type_name -> hizo.v1.Rotation
+	14, // 2: hizo.v1.FollowRotationResponse.history:type_name -> hizo.v1.RotationHistoryResponse
+	17, // 3: hizo.v1.FollowRotationResponse.consumers:type_name -> hizo.v1.FollowRotationResponse.Consumer
+	11, // 4: hizo.v1.ListRotationsResponse.rotations:type_name -> hizo.v1.Rotation
+	10, // 5: hizo.v1.TryRotationResponse.findings:type_name -> hizo.v1.RotationFinding
+	18, // 6: hizo.v1.Rotation.options:type_name -> hizo.v1.Rotation.OptionsEntry
+	12, // 7: hizo.v1.Rotation.recipients:type_name -> hizo.v1.Recipient
+	13, // 8: hizo.v1.Rotation.lagging:type_name -> hizo.v1.LaggingConsumer
+	15, // 9: hizo.v1.RotationHistoryResponse.attempts:type_name -> hizo.v1.Attempt
+	1,  // 10: hizo.v1.RotationService.Set:input_type -> hizo.v1.SetRotationRequest
+	4,  // 11: hizo.v1.RotationService.List:input_type -> hizo.v1.ListRotationsRequest
+	2,  // 12: hizo.v1.RotationService.Show:input_type -> hizo.v1.ShowRotationRequest
+	0,  // 13: hizo.v1.RotationService.Follow:input_type -> hizo.v1.RotationRequest
+	0,  // 14: hizo.v1.RotationService.Run:input_type -> hizo.v1.RotationRequest
+	0,  // 15: hizo.v1.RotationService.Reset:input_type -> hizo.v1.RotationRequest
+	0,  // 16: hizo.v1.RotationService.Try:input_type -> hizo.v1.RotationRequest
+	0,  // 17: hizo.v1.RotationService.Pause:input_type -> hizo.v1.RotationRequest
+	0,  // 18: hizo.v1.RotationService.Resume:input_type -> hizo.v1.RotationRequest
+	0,  // 19: hizo.v1.RotationService.History:input_type -> hizo.v1.RotationRequest
+	6,  // 20: hizo.v1.RotationService.Delete:input_type -> hizo.v1.DeleteRotationRequest
+	11, // 21: hizo.v1.RotationService.Set:output_type -> hizo.v1.Rotation
+	5,  // 22: hizo.v1.RotationService.List:output_type -> hizo.v1.ListRotationsResponse
+	11, // 23: hizo.v1.RotationService.Show:output_type -> hizo.v1.Rotation
+	3,  // 24: hizo.v1.RotationService.Follow:output_type -> hizo.v1.FollowRotationResponse
+	8,  // 25: hizo.v1.RotationService.Run:output_type -> hizo.v1.RunRotationResponse
+	8,  // 26: hizo.v1.RotationService.Reset:output_type -> hizo.v1.RunRotationResponse
+	9,  // 27: hizo.v1.RotationService.Try:output_type -> hizo.v1.TryRotationResponse
+	11, // 28: hizo.v1.RotationService.Pause:output_type -> hizo.v1.Rotation
+	11, // 29: hizo.v1.RotationService.Resume:output_type -> hizo.v1.Rotation
+	14, // 30: hizo.v1.RotationService.History:output_type -> hizo.v1.RotationHistoryResponse
+	7,  // 31: hizo.v1.RotationService.Delete:output_type -> hizo.v1.DeleteRotationResponse
+	21, // [21:32] is the sub-list for method output_type
+	10, // [10:21] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_rotation_proto_init() }
@@ -1446,15 +1609,15 @@ func file_hizov1_rotation_proto_init() {
 	if File_hizov1_rotation_proto != nil {
 		return
 	}
-	file_hizov1_rotation_proto_msgTypes[3].OneofWrappers = []any{}
 	file_hizov1_rotation_proto_msgTypes[4].OneofWrappers = []any{}
+	file_hizov1_rotation_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_rotation_proto_rawDesc), len(file_hizov1_rotation_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

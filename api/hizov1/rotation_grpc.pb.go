@@ -24,6 +24,7 @@ const (
 	RotationService_Set_FullMethodName     = "/hizo.v1.RotationService/Set"
 	RotationService_List_FullMethodName    = "/hizo.v1.RotationService/List"
 	RotationService_Show_FullMethodName    = "/hizo.v1.RotationService/Show"
+	RotationService_Follow_FullMethodName  = "/hizo.v1.RotationService/Follow"
 	RotationService_Run_FullMethodName     = "/hizo.v1.RotationService/Run"
 	RotationService_Reset_FullMethodName   = "/hizo.v1.RotationService/Reset"
 	RotationService_Try_FullMethodName     = "/hizo.v1.RotationService/Try"
@@ -42,6 +43,9 @@ type RotationServiceClient interface {
 	List(ctx context.Context, in *ListRotationsRequest, opts ...grpc.CallOption) (*ListRotationsResponse, error)
 	// Show returns the state of a rotation, and the consumers that still use an older version.
 	Show(ctx context.Context, in *ShowRotationRequest, opts ...grpc.CallOption) (*Rotation, error)
+	// Follow sends the state of a rotation at once, after changes, and otherwise every three seconds. A state that passes quickly
+	// may be left out. Changes of consumers take up to a second. The stream leaves one audit record, when it opens.
+	Follow(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FollowRotationResponse], error)
 	// Run begins an attempt now, whatever the schedule says.
 	Run(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error)
 	// Reset is Run without the proof that the current value logs in. It is refused while an attempt is under way.
@@ -93,6 +97,25 @@ func (c *rotationServiceClient) Show(ctx context.Context, in *ShowRotationReques
 	}
 	return out, nil
 }
+
+func (c *rotationServiceClient) Follow(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FollowRotationResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &RotationService_ServiceDesc.Streams[0], RotationService_Follow_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[RotationRequest, FollowRotationResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type RotationService_FollowClient = grpc.ServerStreamingClient[FollowRotationResponse]
 
 func (c *rotationServiceClient) Run(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -173,6 +196,9 @@ type RotationServiceServer interface {
 	List(context.Context, *ListRotationsRequest) (*ListRotationsResponse, error)
 	// Show returns the state of a rotation, and the consumers that still use an older version.
 	Show(context.Context, *ShowRotationRequest) (*Rotation, error)
+	// Follow sends the state of a rotation at once, after changes, and otherwise every three seconds. A state that passes quickly
+	// may be left out. Changes of consumers take up to a second. The stream leaves one audit record, when it opens.
+	Follow(*RotationRequest, grpc.ServerStreamingServer[FollowRotationResponse]) error
 	// Run begins an attempt now, whatever the schedule says.
 	Run(context.Context, *RotationRequest) (*RunRotationResponse, error)
 	// Reset is Run without the proof that the current value logs in. It is refused while an attempt is under way.
@@ -203,6 +229,9 @@ func (UnimplementedRotationServiceServer) List(context.Context, *ListRotationsRe
 }
 func (UnimplementedRotationServiceServer) Show(context.Context, *ShowRotationRequest) (*Rotation, error) {
 	return nil, status.Error(codes.Unimplemented, "method Show not implemented")
+}
+func (UnimplementedRotationServiceServer) Follow(*RotationRequest, grpc.ServerStreamingServer[FollowRotationResponse]) error {
+	return status.Error(codes.Unimplemented, "method Follow not implemented")
 }
 func (UnimplementedRotationServiceServer) Run(context.Context, *RotationRequest) (*RunRotationResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Run not implemented")
@@ -299,6 +328,17 @@ func _RotationService_Show_Handler(srv interface{}, ctx context.Context, dec fun
 	}
 	return interceptor(ctx, in, info, handler)
 }
+
+func _RotationService_Follow_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(RotationRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(RotationServiceServer).Follow(m, &grpc.GenericServerStream[RotationRequest, FollowRotationResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type RotationService_FollowServer = grpc.ServerStreamingServer[FollowRotationResponse]
 
 func _RotationService_Run_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RotationRequest)
@@ -474,6 +514,12 @@ var RotationService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _RotationService_Delete_Handler,
 		},
 	},
-	Streams:  []grpc.StreamDesc{},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "Follow",
+			Handler:       _RotationService_Follow_Handler,
+			ServerStreams: true,
+		},
+	},
 	Metadata: "hizov1/rotation.proto",
 }

@@ -156,6 +156,9 @@ const (
 	BackupList   Action = "backup.list"
 )
 
+// AuditReleases asks the audit log who got which value. It is an action on the System.
+const AuditReleases Action = "audit.releases"
+
 // Actions returns every action, in the order of this file.
 func Actions() []Action {
 	return slices.Concat(secretActions(), leaseActions(), keyActions(), rotationActions(), federationActions(), []Action{
@@ -171,6 +174,7 @@ func Actions() []Action {
 		BackupCreate, BackupList,
 		PipelineCreate, PipelineList, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete,
 		PipelineKey, PipelineRotateKey, PipelineRevokeSeal, PipelineReseal,
+		AuditReleases,
 	})
 }
 

@@ -8,6 +8,8 @@ import (
 )
 
 type auditCmd struct {
+	Who    auditWhoCmd    `cmd:"" help:"Show who got a value, in whatever way, newest first."`
+	What   auditWhatCmd   `cmd:"" help:"Show what a person or job got, and what is still valid of it. With --rotate, end it."`
 	Tail   auditTailCmd   `cmd:"" help:"Show the newest records. With --follow, also new ones as they are written."`
 	Search auditSearchCmd `cmd:"" help:"Search records, newest first."`
 	Export auditExportCmd `cmd:"" help:"Write an export that can be verified offline."`

@@ -68,6 +68,8 @@ var examples = map[string][]string{
 		"hizo run --env DB_PASSWORD=hizo://ml/db#password -- python3 train.py",
 	},
 	"agent":         {"hizo agent --config agent.yaml"},
+	"audit who":     {"hizo audit who ml/db --since 30d"},
+	"audit what":    {"hizo audit what workload/train --since yesterday --valid"},
 	"audit search":  {"hizo audit search --resource ml/db --since 7d"},
 	"audit verify":  {"hizo audit verify --trust init/trust log.jsonl"},
 	"backup verify": {"hizo backup verify hizo.hizobackup --trust init/trust"},

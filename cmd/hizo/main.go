@@ -18,6 +18,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/hizo/hizo/cmd/internal/about"
+	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
 // cli is the grammar of the command line.
@@ -105,7 +106,7 @@ func newParser(c *cli) (*kong.Kong, error) {
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, WrapUpperBound: 100}),
 		kong.ExplicitGroups([]kong.Group{{Key: "globals", Title: "Flags of every command:"}}),
 		kong.ValueFormatter(func(v *kong.Value) string { return v.Help }), // the help texts name environment variables themselves
-		durationsAsSpans(),
+		timespan.Flags(),
 		kong.Vars{"role": roleHelp},
 	)
 	if err == nil {

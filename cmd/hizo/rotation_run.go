@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
@@ -19,30 +20,29 @@ type rotationRunCmd struct {
 }
 
 func (c *rotationRunCmd) Run(s *session, cl *client.Client) error {
-	before, beforeErr := cl.Rotations().Show(s.ctx, &hizov1.ShowRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
-	run := cl.Rotations().Run
-	if c.Reset {
-		run = cl.Rotations().Reset
+	if !c.Wait && !c.Finished {
+		before, _ := cl.Rotations().Show(s.ctx, &hizov1.ShowRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path}) // start reports errors
+		asked, err := c.start(s, cl, before)
+		return s.showResult(asked, err, table{rows: [][]string{{"rotation", fmt.Sprint(asked.GetAttempt())}, {"status", "hizo rotation status " + c.Secret.String()}}})
 	}
-	asked, err := run(s.ctx, c.request())
-	if err != nil {
+	ctx, cancel := context.WithCancel(s.ctx)
+	defer cancel()
+	next, stop := iter.Pull2(cl.FollowRotation(ctx, c.request()))
+	defer stop()
+	before, err, _ := next()
+	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) { // a denied attempt to rotate belongs on record
 		return err
 	}
+	asked, failed := c.start(s, cl, before.GetRotation())
+	if failed != nil {
+		return failed
+	}
+	defer time.AfterFunc(c.Patience, cancel).Stop()
 	attempt := asked.GetAttempt()
-	if beforeErr == nil && before.GetAttempts() == attempt && before.GetStage() == "promoted" {
-		return &rotationFailedError{fmt.Sprintf("no new rotation began: rotation %d has made its value current, and the value before it is valid until %s. "+
-			"Run it again after that, or end the old value now with `hizo rotation set` and `--grace 0s`, unless it was given out with an end date", attempt, clock(before.GetRetiresUnix()))}
+	var r *hizov1.Rotation
+	if err == nil {
+		r, err = c.wait(s, next, attempt)
 	}
-	s.noteRecipients(before)
-	if beforeErr == nil && before.GetAttempts() == attempt && before.GetStage() == "retiring" {
-		return &rotationFailedError{fmt.Sprintf("no new rotation began: rotation %d tries again now to end its old value: `hizo rotation status %s`", attempt, c.Secret)}
-	}
-	if !c.Wait && !c.Finished {
-		return s.show(asked, table{rows: [][]string{{"rotation", fmt.Sprint(attempt)}, {"status", "hizo rotation status " + c.Secret.String()}}})
-	}
-	ctx, cancel := context.WithTimeout(s.ctx, c.Patience)
-	defer cancel()
-	r, err := c.wait(ctx, s, cl, attempt)
 	switch _, ended := errors.AsType[*rotationFailedError](err); {
 	case err == nil, ended:
 	case s.ctx.Err() != nil:
@@ -56,16 +56,38 @@ func (c *rotationRunCmd) Run(s *session, cl *client.Client) error {
 	return s.showRotation(r, err)
 }
 
+// start asks for an attempt. before is the state until now, or nil.
+func (c *rotationRunCmd) start(s *session, cl *client.Client, before *hizov1.Rotation) (*hizov1.RunRotationResponse, error) {
+	run := cl.Rotations().Run
+	if c.Reset {
+		run = cl.Rotations().Reset
+	}
+	asked, err := run(s.ctx, c.request())
+	if err != nil {
+		return nil, err
+	}
+	attempt := asked.GetAttempt()
+	if before.GetAttempts() == attempt && before.GetStage() == "promoted" {
+		return nil, &rotationFailedError{fmt.Sprintf("no new rotation began: rotation %d has made its value current, and the value before it is valid until %s. "+
+			"Run it again after that, or end the old value now with `hizo rotation set` and `--grace 0s`, unless it was given out with an end date", attempt, clock(before.GetRetiresUnix()))}
+	}
+	s.noteRecipients(before)
+	if before.GetAttempts() == attempt && before.GetStage() == "retiring" {
+		return nil, &rotationFailedError{fmt.Sprintf("no new rotation began: rotation %d tries again now to end its old value: `hizo rotation status %s`", attempt, c.Secret)}
+	}
+	return asked, nil
+}
+
 // wait returns when the rotation is where --wait or --finished wants it. Until then it reports each step on standard
 // error.
-func (c *rotationRunCmd) wait(ctx context.Context, s *session, cl *client.Client, attempt uint32) (*hizov1.Rotation, error) {
-	show := &hizov1.ShowRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path}
+func (c *rotationRunCmd) wait(s *session, next func() (*hizov1.FollowRotationResponse, error, bool), attempt uint32) (*hizov1.Rotation, error) {
 	state, failure := "", ""
 	for {
-		r, err := cl.Rotations().Show(ctx, show)
+		news, err, _ := next()
 		if err != nil {
 			return nil, err
 		}
+		r := news.GetRotation()
 		underWay := r.GetVersion() != 0 && r.GetAttempts() == attempt
 		if now := r.GetStage(); underWay && now != state {
 			s.note("rotation %d: %s", attempt, now)
@@ -79,9 +101,8 @@ func (c *rotationRunCmd) wait(ctx context.Context, s *session, cl *client.Client
 			return r, nil
 		}
 		if !underWay && r.GetAttempts() >= attempt {
-			return r, c.outcome(ctx, cl, attempt)
+			return r, c.outcome(news.GetHistory(), attempt)
 		}
-		show.After = r.GetRevision() // the next call waits for a newer state
 	}
 }
 
@@ -91,11 +112,7 @@ type rotationFailedError struct{ text string }
 func (e *rotationFailedError) Error() string { return e.text }
 
 // outcome returns an error if a rotation that has ended did not make a new value current.
-func (c *rotationRunCmd) outcome(ctx context.Context, cl *client.Client, attempt uint32) error {
-	h, err := cl.Rotations().History(ctx, c.request())
-	if err != nil {
-		return err
-	}
+func (c *rotationRunCmd) outcome(h *hizov1.RotationHistoryResponse, attempt uint32) error {
 	for _, a := range h.GetAttempts() {
 		if a.GetNumber() == attempt && a.GetOutcome() == "finished" {
 			return nil

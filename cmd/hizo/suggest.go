@@ -4,12 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/hizo/hizo/api/name"
 )
 
 // suggestCommand replaces the parser's error about an unknown command, because the parser looks for similar names on one level only.
@@ -37,10 +37,10 @@ func suggestCommand(err error) error {
 				}
 			}
 		}
-		if names, edits := nearest(word, slices.Sorted(maps.Keys(paths))); edits < best {
+		if names, edits := name.Nearest(word, slices.Sorted(maps.Keys(paths))); edits < best {
 			best, meant = edits, nil
-			for _, name := range names {
-				meant = append(meant, paths[name]...)
+			for _, near := range names {
+				meant = append(meant, paths[near]...)
 			}
 		}
 		level = below
@@ -48,50 +48,5 @@ func suggestCommand(err error) error {
 	if meant == nil {
 		return err
 	}
-	return fmt.Errorf("unknown command %q (%s)", word, didYouMean(meant))
-}
-
-func didYouMean(words []string) string {
-	var quoted []string
-	for _, w := range words[:min(len(words), 5)] {
-		quoted = append(quoted, strconv.Quote(w))
-	}
-	return "did you mean " + strings.Join(quoted, " or ") + "?"
-}
-
-// nearest returns the known words that the fewest edits make of word, and that number. Completing a word is one edit.
-func nearest(word string, known []string) (near []string, edits int) {
-	word, edits = strings.ToLower(word), math.MaxInt
-	for _, k := range known {
-		n := levenshtein(word, k)
-		if strings.HasPrefix(k, word) {
-			n = min(n, 1)
-		}
-		if n < edits {
-			near, edits = nil, n
-		}
-		if n == edits {
-			near = append(near, k)
-		}
-	}
-	return near, edits
-}
-
-// levenshtein counts the bytes to insert, delete or replace in a to get b.
-func levenshtein(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0]++
-		for j := range len(b) {
-			if a[i] != b[j] {
-				diagonal++
-			}
-			diagonal, row[j+1] = row[j+1], min(diagonal, row[j]+1, row[j+1]+1)
-		}
-	}
-	return row[len(b)]
+	return fmt.Errorf("unknown command %q (%s)", word, name.DidYouMean(meant))
 }

@@ -2,12 +2,10 @@ package main
 
 import (
 	"fmt"
-	"reflect"
-	"strconv"
 	"strings"
 	"time"
 
-	"github.com/alecthomas/kong"
+	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
 // span is an argument that is a length of time: 90m, 12h, 30d, 1d12h. A day has 24 hours.
@@ -15,37 +13,9 @@ type span time.Duration
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (d *span) UnmarshalText(text []byte) error {
-	mistake := fmt.Errorf("%q is no length of time: write 30d, 12h or 90m", text)
-	days, rest := uint64(0), string(text)
-	if before, after, ok := strings.Cut(rest, "d"); ok {
-		var err error
-		if days, err = strconv.ParseUint(before, 10, 16); err != nil {
-			return mistake
-		}
-		if rest = after; rest == "" {
-			rest = "0s"
-		}
-	}
-	n, err := time.ParseDuration(rest)
-	if err != nil || n < 0 {
-		return mistake
-	}
-	*d = span(time.Duration(days)*24*time.Hour + n)
-	return nil
-}
-
-// durationsAsSpans gives flags of the type time.Duration the grammar of span.
-func durationsAsSpans() kong.Option {
-	return kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
-		var text string
-		if err := ctx.Scan.PopValueInto("duration", &text); err != nil {
-			return err
-		}
-		var d span
-		err := d.UnmarshalText([]byte(text))
-		target.SetInt(int64(d))
-		return err
-	}))
+	n, err := timespan.Parse(string(text))
+	*d = span(n)
+	return err
 }
 
 // seconds rounds up: 0 means "the default" in many requests, which a short time must not become.
@@ -60,21 +30,34 @@ func (m *moment) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// parseMoment returns 0 for an empty text.
+// parseMoment returns 0 for an empty text. A day stands for its beginning. Without a zone a time is in UTC, as in all tables.
 func parseMoment(text string, now time.Time) (moment, error) {
-	if text == "" {
+	switch today := now.UTC().Truncate(24 * time.Hour); strings.ToLower(text) {
+	case "":
 		return 0, nil
+	case "now":
+		return moment(now.UnixMilli()), nil
+	case "today":
+		return moment(today.UnixMilli()), nil
+	case "yesterday":
+		return moment(today.AddDate(0, 0, -1).UnixMilli()), nil
 	}
-	for _, layout := range []string{time.RFC3339, time.DateOnly} {
-		if t, err := time.Parse(layout, text); err == nil {
+	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04Z07:00", "2006-01-02T15:04", time.DateOnly} {
+		if t, err := time.Parse(layout, strings.Replace(text, " ", "T", 1)); err == nil {
 			return moment(t.UnixMilli()), nil
 		}
 	}
-	var ago span
-	if err := ago.UnmarshalText([]byte(text)); err != nil {
-		return 0, fmt.Errorf("%q is neither a date (2026-01-31), a time (2026-01-31T15:04:05Z) nor an age (90m, 12h, 7d)", text)
+	ago, err := timespan.Parse(strings.TrimSuffix(text, " ago"))
+	if err != nil {
+		return 0, fmt.Errorf("%q is neither a date (2026-01-31, today, yesterday), a time (2026-01-31T15:04:05Z) nor an age (90m, 12h, 7d)", text)
 	}
-	return moment(now.Add(-time.Duration(ago)).UnixMilli()), nil
+	return moment(now.Add(-ago).UnixMilli()), nil
+}
+
+// period has the flags for the time that a question is about.
+type period struct {
+	Since moment `placeholder:"T" help:"From this time on, in UTC: yesterday, 2026-01-31, \"2026-01-31 15:04\", or how long ago: 90m, 12h, 7d."`
+	Until moment `placeholder:"T" help:"Only before this time. A day stands for its beginning."`
 }
 
 // clock shows a Unix time in UTC, so that everybody sees the same text. 0 is no time.

@@ -15,6 +15,7 @@ import (
 	"github.com/goccy/go-yaml"
 
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
 // maxConfigSize bounds a configuration file, in bytes. Real ones have less than 4 KiB.
@@ -189,7 +190,7 @@ func LoadConfig(path string) (*Config, error) {
 // ParseConfig reads a configuration, refuses unknown keys, sets defaults and checks the values.
 func ParseConfig(data []byte) (*Config, error) {
 	var cfg Config
-	dec := yaml.NewDecoder(bytes.NewReader(data), yaml.Strict())
+	dec := yaml.NewDecoder(bytes.NewReader(data), yaml.Strict(), yaml.CustomUnmarshaler(decodeDuration))
 	if err := dec.Decode(&cfg); err != nil {
 		if errors.Is(err, io.EOF) {
 			return nil, errors.New("the file is empty")
@@ -366,4 +367,14 @@ func (l LogConfig) logger(w io.Writer) *slog.Logger {
 		return slog.New(slog.NewJSONHandler(w, opts))
 	}
 	return slog.New(slog.NewTextHandler(w, opts))
+}
+
+// decodeDuration gives lengths of time in the file the grammar of the command line.
+func decodeDuration(d *time.Duration, node []byte) (err error) {
+	var text string
+	if err := yaml.Unmarshal(node, &text); err != nil {
+		return err
+	}
+	*d, err = timespan.Parse(text)
+	return err
 }

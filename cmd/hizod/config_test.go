@@ -169,3 +169,14 @@ func TestEveryKeyIsDocumented(t *testing.T) {
 	}
 	look("", reflect.TypeFor[Config](), shown)
 }
+
+func TestConfigurationTakesDays(t *testing.T) {
+	const backup = "backup:\n  directory: /var/backups\n  every: '1d' # a comment\n  keep_for: "
+	cfg, err := ParseConfig([]byte(goodConfig + backup + "2w12h\n"))
+	if err != nil || cfg.Backup.Every.Hours() != 24 || cfg.Backup.KeepFor.Hours() != 348 {
+		t.Fatalf("%+v, %v", cfg, err)
+	}
+	if _, err := ParseConfig([]byte(goodConfig + backup + "30\n")); err == nil {
+		t.Error("a number without a unit was accepted")
+	}
+}

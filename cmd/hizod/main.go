@@ -12,6 +12,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/hizo/hizo/cmd/internal/about"
+	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
 type cli struct {
@@ -32,6 +33,7 @@ type cli struct {
 func main() {
 	parser, err := kong.New(&cli{},
 		kong.Name("hizod"),
+		timespan.Flags(),
 		kong.Description("A node of Hizo, a replicated secrets cluster."),
 		kong.Vars{"version": about.Build()},
 	)

@@ -63,6 +63,11 @@ unless { principal in Hizo::Role::"SecurityEngineer" || resource == principal };
 forbid (principal, action == Hizo::Action::"token.renew", resource)
 unless { resource == principal };
 
+@id("shipped/only-two-roles-see-releases")
+@reason("only the roles Auditor and SecurityEngineer see who got a value")
+forbid (principal, action == Hizo::Action::"audit.releases", resource)
+unless { principal in Hizo::Role::"Auditor" || principal in Hizo::Role::"SecurityEngineer" };
+
 @id("shipped/only-auditors-audit")
 @reason("only the role Auditor reads the audit log")
 forbid (

@@ -93,6 +93,14 @@ permit (
   resource
 );
 
+// Whoever has to replace a leaked value must know who got it. Addresses and
+// reasons need audit.read.
+@id("shipped/security-engineer-releases")
+permit (principal in Hizo::Role::"SecurityEngineer", action == Hizo::Action::"audit.releases", resource);
+
+@id("shipped/auditor-releases")
+permit (principal in Hizo::Role::"Auditor", action == Hizo::Action::"audit.releases", resource);
+
 @id("shipped/auditor")
 permit (
   principal in Hizo::Role::"Auditor",

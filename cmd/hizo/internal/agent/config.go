@@ -18,6 +18,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/supervise"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
 // MaxConfig bounds a configuration file, in bytes.
@@ -103,8 +104,8 @@ func (d *Duration) UnmarshalYAML(read func(any) error) error {
 	if err := read(&text); err != nil {
 		return err
 	}
-	v, err := time.ParseDuration(text)
-	if err != nil || v < 0 {
+	v, err := timespan.Parse(text)
+	if err != nil {
 		return fmt.Errorf("%q is no duration: write it as 90s, 15m or 1h", text)
 	}
 	*d = Duration(v)

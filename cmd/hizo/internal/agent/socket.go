@@ -19,6 +19,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
 // The socket speaks HTTP/1 with JSON:
@@ -199,7 +200,7 @@ func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	}
 	if text := r.URL.Query().Get("after"); text != "" {
 		after, err := strconv.ParseUint(text, 10, 64)
-		wait, err2 := time.ParseDuration(r.URL.Query().Get("wait"))
+		wait, err2 := timespan.Parse(r.URL.Query().Get("wait"))
 		if err != nil || err2 != nil || wait < 0 || wait > maxWait {
 			refuse(w, http.StatusBadRequest, "after must be a generation, and wait a time up to 5m: ?after=3&wait=60s")
 			return

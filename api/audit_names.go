@@ -1,0 +1,277 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// This file refuses questions with a mistyped name, because an empty answer would read as "nobody". A name is valid if the state or
+// a record of any time has it.
+
+// maxCandidates bounds the names of one kind among which the nearest is sought.
+const maxCandidates = 10_000
+
+// auditSynonyms has the audit log's words for those that other tools use.
+var auditSynonyms = map[string][]string{
+	"read": {"reveal", "inject"}, "get": {"reveal", "inject"}, "export": {"reveal", "audit.export"}, "run": {"inject"},
+	"write": {"put"}, "set": {"put"}, "update": {"put"}, "logout": {"token.revoke"}, "seal": {"open"},
+	"refused": {"denied"}, "rejected": {"denied"}, "forbidden": {"denied"}, "deny": {"denied"},
+	"ok": {"allowed"}, "granted": {"allowed"}, "permitted": {"allowed"}, "success": {"allowed"}, "error": {"failed"},
+}
+
+// unknownName is the refusal of a word, with the nearest known ones.
+func unknownName(filter, word string, known []string) *apierror.Error {
+	meant := auditSynonyms[strings.ToLower(word)]
+	if len(meant) == 0 || !slices.Contains(known, meant[0]) {
+		meant, _ = name.Nearest(word, slices.Compact(slices.Sorted(slices.Values(known))))
+	}
+	next := "check its spelling"
+	if len(meant) > 0 {
+		next = name.DidYouMean(meant)
+	}
+	return apierror.Invalid(filter, "no record has the %s %q: %s", filter, word, next)
+}
+
+// checkWord is for filters with a fixed list of words.
+func checkWord(filter, word string, known ...string) error {
+	if word == "" || slices.Contains(known, word) {
+		return nil
+	}
+	return unknownName(filter, word, known)
+}
+
+// checkInLog refuses a word unless the query finds a record.
+func (q *question) checkInLog(filter, word string, query fsm.AuditQuery, known func() []string) error {
+	for _, err := range q.recordsOf(query, 0, 0, 0) {
+		return err
+	}
+	refusal := unknownName(filter, word, known())
+	gap, err := q.gap()
+	if gap != nil {
+		refusal.Message += fmt.Sprintf(" (Records before %s are only in the archive.)", day(gap.FirstUnixMs))
+	}
+	return cmp.Or(err, error(refusal))
+}
+
+func (q *question) checkSearch(req *hizov1.SearchRequest, actions []string) error {
+	for _, action := range actions {
+		if !slices.Contains(recordedActions(), action) {
+			if err := q.checkInLog("action", action, fsm.AuditQuery{Actions: []string{action}}, recordedActions); err != nil {
+				return err
+			}
+		}
+	}
+	return cmp.Or(
+		checkWord("decision", req.Decision, "allowed", "denied", "failed"),
+		q.checkPrincipal(req.Principal),
+		q.checkResource(req.Resource),
+		q.checkPipeline(req.AsPipeline),
+	)
+}
+
+func (q *question) isPrincipal(principal string) (ok bool) {
+	switch kind, who, _ := strings.Cut(principal, "/"); kind {
+	case "user":
+		_, ok = q.Store.User(who)
+	case "workload":
+		_, ok = q.Store.Workload(who)
+	case "node":
+		_, ok = q.Store.Member(who)
+	}
+	return ok || principal == "anonymous"
+}
+
+func (q *question) checkPrincipal(principal string) error {
+	if principal == "" || q.isPrincipal(principal) {
+		return nil
+	}
+	return q.checkInLog("principal", principal, fsm.AuditQuery{Principals: []string{principal}}, func() (near []string) {
+		all := q.principals()
+		if strings.Contains(principal, "/") {
+			return all
+		}
+		byName := map[string][]string{} // the kind is missing, and its length must not count
+		for _, p := range all {
+			who := p[strings.IndexByte(p, '/')+1:]
+			byName[who] = append(byName[who], p)
+		}
+		names, _ := name.Nearest(principal, slices.Collect(maps.Keys(byName)))
+		for _, who := range names {
+			near = append(near, byName[who]...)
+		}
+		return near
+	})
+}
+
+func (q *question) principals() []string {
+	all := []string{"anonymous"}
+	for _, m := range q.Store.Members() {
+		all = append(all, "node/"+m.ID)
+	}
+	for _, u := range q.Store.UsersAfter("") {
+		if all = append(all, "user/"+u.Name); len(all) > maxCandidates {
+			break
+		}
+	}
+	for _, w := range q.Store.WorkloadsAfter("") {
+		if all = append(all, "workload/"+w.Name); len(all) > 2*maxCandidates {
+			break
+		}
+	}
+	return all
+}
+
+// hasValues reports whether the state has a secret, a lease role or a pipeline of this name.
+func (q *question) hasValues(resource string) bool {
+	vault, path, _ := strings.Cut(resource, "/")
+	_, isSecret := q.Store.Secret(vault, path)
+	_, isRole := q.Store.LeaseRole(vault, path)
+	_, isPipeline := q.Store.Pipeline(vault, path)
+	return isSecret || isRole || isPipeline
+}
+
+// resourcesNear names what has values, in the vault that is nearest to that of a resource.
+func (q *question) resourcesNear(resource string) (all []string) {
+	if _, rest, ok := strings.Cut(resource, "://"); ok || strings.ContainsAny(resource, "#@*") { // a reference or a pattern
+		rest = cmp.Or(rest, resource)
+		return []string{rest[:strings.IndexAny(rest+"#", "#@*")]}
+	}
+	var vaults []string
+	for _, v := range q.Store.Vaults() {
+		vaults = append(vaults, v.Name)
+	}
+	vault, _, _ := strings.Cut(resource, "/")
+	if vaults, _ = name.Nearest(vault, vaults); len(vaults) == 0 {
+		return nil
+	}
+	vault = vaults[0]
+	for _, s := range q.Store.Secrets(vault, "", "", maxCandidates) {
+		all = append(all, vault+"/"+s.Path)
+	}
+	for _, p := range q.Store.Pipelines(vault, "", maxCandidates) {
+		all = append(all, vault+"/"+p.Name)
+	}
+	for _, r := range q.Store.LeaseRolesAfter(vault, "") {
+		all = append(all, vault+"/"+r.Name)
+	}
+	return all
+}
+
+func (q *question) checkResource(resource string) error {
+	vault, path, _ := strings.Cut(resource, "/")
+	_, isVault := q.Store.Vault(vault)
+	isFolder := isVault && (path == "" || strings.HasSuffix(path, "/") && len(q.Store.Secrets(vault, path, "", 1)) > 0)
+	if resource == "" || resource == "cluster" || isFolder || q.hasValues(resource) || q.isPrincipal(resource) {
+		return nil
+	}
+	return q.checkInLog("resource", resource, fsm.AuditQuery{Resources: []string{resource}}, func() []string {
+		if vault == "user" || vault == "workload" || vault == "node" {
+			return q.principals()
+		}
+		return q.resourcesNear(resource)
+	})
+}
+
+func (q *question) checkPipeline(pipeline string) error {
+	vault, path, _ := strings.Cut(pipeline, "/")
+	if _, ok := q.Store.Pipeline(vault, path); ok || pipeline == "" {
+		return nil
+	}
+	for _, err := range q.recordsOf(fsm.AuditQuery{Resources: []string{pipeline}, Actions: []string{string(policy.PipelineDelete)}, Where: succeeded}, 0, 0, 0) {
+		return err
+	}
+	tried := fsm.AuditQuery{Where: func(rec fsm.AuditRecord) bool { return gate.ActedAs(rec.Detail) == pipeline }}
+	return q.checkInLog("pipeline", pipeline, tried, func() (all []string) {
+		for _, p := range q.Store.Pipelines("", "", maxCandidates) {
+			all = append(all, p.Vault+"/"+p.Name)
+		}
+		return all
+	})
+}
+
+func (q *question) checkWho(req *hizov1.WhoRequest) error {
+	if !q.hasValues(req.Resource) {
+		// A request that failed with the same typing mistake does not make the name valid.
+		existed := fsm.AuditQuery{Resources: []string{req.Resource}, Where: succeeded, Actions: append(releaseActions(),
+			string(policy.Put), string(policy.Destroy), string(policy.PipelineDelete), string(policy.LeaseRoleDelete))}
+		if err := q.checkInLog("resource", req.Resource, existed, func() []string { return q.resourcesNear(req.Resource) }); err != nil {
+			return err
+		}
+	}
+	vault, path, _ := strings.Cut(req.Resource, "/")
+	switch head, ok := q.Store.Secret(vault, path); {
+	case req.Version != 0 && !ok:
+		return apierror.Invalid("version", "%s is no secret, and only secrets have versions: ask without a version", req.Resource)
+	case req.Version != 0 && req.Version >= head.Next:
+		return apierror.Invalid("version", "%s has no version %d: its newest is %d", req.Resource, req.Version, head.Next-1)
+	}
+	for _, how := range req.How {
+		if ways := append(slices.Collect(maps.Values(releaseWays)), howCompare); !slices.Contains(ways, how) {
+			return unknownName("way", how, ways)
+		}
+	}
+	return cmp.Or(q.checkPrincipal(req.Principal), q.checkField(vault, path, req.Field))
+}
+
+// checkField looks at the versions that can be read, the variables of a pipeline, and the fields that records name.
+func (q *question) checkField(vault, path, field string) error {
+	if field == "" {
+		return nil
+	}
+	r, err := q.recheck()
+	if err != nil {
+		return err
+	}
+	known := map[string]bool{}
+	for _, v := range slices.Backward(q.Store.Versions(vault, path)) {
+		if draft, err := r.Draft(fsm.Ref{Vault: vault, Path: path, Version: v.Number}); err == nil {
+			for _, f := range draft.Fields() {
+				known[f] = true
+			}
+			draft.Wipe()
+		}
+		if known[field] {
+			return nil
+		}
+	}
+	if _, ok := q.Store.LeaseRole(vault, path); ok {
+		known[name.LeaseUsername], known[name.LeasePassword] = true, true
+	}
+	p, _ := q.Store.Pipeline(vault, path)
+	for _, v := range p.Variables {
+		if v.Reference == "" {
+			known[v.Name] = true
+		}
+	}
+	if known[field] {
+		return nil
+	}
+	named := fsm.AuditQuery{Resources: []string{vault + "/" + path}, Actions: releaseActions(), Where: func(rec fsm.AuditRecord) bool {
+		have, _ := releasedPart(rec.Detail)
+		return have == field && released(rec)
+	}}
+	return q.checkInLog("field", field, named, func() []string { return slices.Collect(maps.Keys(known)) })
+}
+
+// recordedActions are the actions of policies, and those that no policy decides. The list only serves to point out mistyped
+// words: a search finds the records of an action that is missing here too.
+func recordedActions() []string {
+	all := strings.Fields(`access.approve access.enrol approve authenticate authorise backup backup.drop clock.jump cluster.clean-up
+		cluster.unseal genesis join keys.retire lease.admin lease.drop level.raise login operators.commit recover remove restore
+		root.rotate rotation.apply rotation.fail rotation.give-up rotation.grace rotation.promote rotation.retire rotation.stage
+		rotation.verify share.release unseal`)
+	for _, a := range policy.Actions() {
+		all = append(all, string(a))
+	}
+	return all
+}

@@ -1,0 +1,190 @@
+package api
+
+import (
+	"context"
+	"iter"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// questionRequest is a request of Search, Who or What, without its limit and continuation.
+type questionRequest interface {
+	proto.Message
+	GetSinceUnixMs() int64
+	GetUntilUnixMs() int64
+	GetBefore() uint64
+}
+
+// question is one call of Search, Who or What. All pages of a question share the audit record of the first.
+type question struct {
+	*gate.Answer
+	ctx  context.Context
+	gate *gate.Gate
+	call gate.Call
+	req  questionRequest
+}
+
+// ask authorises and records a question. filters are the texts of its request.
+func (s *auditService) ask(ctx context.Context, action policy.Action, detail string, req questionRequest, continuation []byte, filters ...string) (*question, error) {
+	if slices.ContainsFunc(filters, func(text string) bool { return len(text) > name.MaxVault+1+name.MaxPath }) {
+		return nil, apierror.Invalid("filter", "no record has so long a text")
+	}
+	if until := req.GetUntilUnixMs(); until != 0 && req.GetSinceUnixMs() >= until {
+		return nil, apierror.Invalid("until_unix_ms", "no time lies between since and until: until must be later, and a day stands for its beginning")
+	}
+	call := gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}, Detail: detail}
+	a, err := s.gate.Continue(ctx, call, req, continuation)
+	return &question{Answer: a, ctx: ctx, gate: s.gate, call: call, req: req}, err
+}
+
+func (q *question) recheck() (*gate.Round, error) { return q.gate.Recheck(q.ctx, q.Answer, &q.call) }
+
+// records yields what a query finds in the time of the question, from the beginning of the page on, newest first.
+func (q *question) records(query fsm.AuditQuery) iter.Seq2[fsm.AuditRecord, error] {
+	return q.recordsOf(query, q.req.GetSinceUnixMs(), q.req.GetUntilUnixMs(), q.req.GetBefore())
+}
+
+// recordsOf is records with other bounds; 0 is no bound.
+func (q *question) recordsOf(query fsm.AuditQuery, since, until int64, before uint64) iter.Seq2[fsm.AuditRecord, error] {
+	return func(yield func(fsm.AuditRecord, error) bool) {
+		spans, err := q.Store.AuditSpans(since, until)
+		if err != nil {
+			yield(fsm.AuditRecord{}, err)
+			return
+		}
+		for _, span := range spans {
+			if before > 0 {
+				span.To = max(span.From, min(span.To, before))
+			}
+			for rec, err := range q.Store.AuditFind(q.ctx, span, query) {
+				if (err != nil || rec.Time >= since && (until == 0 || rec.Time < until)) && !yield(rec, err) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// answerPage makes rows of records until the page is full or searchBudget is used up. row returns nil to leave a record out. The
+// next page begins below next; 0: there is none.
+func answerPage[R proto.Message](l *Limits, asked uint32, records iter.Seq2[fsm.AuditRecord, error], row func(fsm.AuditRecord) (R, error)) (rows []R, next uint64, err error) {
+	limit, err := l.page(asked)
+	if err != nil {
+		return nil, 0, err
+	}
+	budget, page := searchBudget, l.room(limit)
+	for rec, err := range records {
+		if err != nil {
+			return nil, 0, err
+		}
+		r, err := row(rec)
+		if err != nil {
+			return nil, 0, err
+		}
+		if r.ProtoReflect().IsValid() {
+			if !page.take(proto.Size(r)) {
+				return rows, rec.Seq + 1, nil
+			}
+			rows = append(rows, r)
+		}
+		if budget--; budget == 0 || len(rows) == limit {
+			return rows, rec.Seq, nil
+		}
+	}
+	return rows, 0, nil
+}
+
+// finish checks the caller's rights again, and returns what every page ends with. By now the request must name the next page.
+func (q *question) finish() (continuation []byte, gap *hizov1.AuditGap, err error) {
+	if _, err := q.recheck(); err != nil {
+		return nil, nil, err
+	}
+	if gap, err = q.gap(); err != nil {
+		return nil, nil, err
+	}
+	if q.req.GetSinceUnixMs() > gap.GetFirstUnixMs() {
+		gap = nil
+	}
+	if q.req.GetBefore() != 0 {
+		continuation, err = q.Continuation(q.req)
+	}
+	return continuation, gap, err
+}
+
+// gap says where the records of the nodes begin. It is nil if none were pruned.
+func (q *question) gap() (*hizov1.AuditGap, error) {
+	first := q.Store.AuditFirst()
+	if first == 0 {
+		return nil, nil
+	}
+	for rec, err := range q.Store.AuditRecordsBackward(first, min(first+1, q.Store.AuditSize())) {
+		return &hizov1.AuditGap{FirstSequence: first, FirstUnixMs: rec.Time}, err
+	}
+	return nil, apierror.New(hizov1.ReasonSuperseded) // pruned just now
+}
+
+// Search returns the records that match all filters, newest first.
+func (s *auditService) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hizov1.SearchResponse, error) {
+	req := proto.CloneOf(asked)
+	req.Limit, req.Continuation = 0, nil
+	q, err := s.ask(ctx, policy.AuditRead, "search", req, asked.GetContinuation(), req.Principal, req.Resource, req.Action, req.Decision, req.Claim, req.AsPipeline)
+	if err != nil {
+		return nil, err
+	}
+	query := fsm.AuditQuery{
+		Principals: ifGiven(req.Principal), Resources: ifGiven(req.Resource),
+		Actions: strings.FieldsFunc(req.Action, func(r rune) bool { return r == ',' }),
+		Where: func(rec fsm.AuditRecord) bool {
+			return (req.Decision == "" || req.Decision == audit.DecisionText(uint8(rec.Decision))) &&
+				(req.AsPipeline == "" || req.AsPipeline == gate.ActedAs(rec.Detail))
+		},
+	}
+	if req.Before == 0 {
+		if err := q.checkSearch(req, query.Actions); err != nil {
+			return nil, err
+		}
+	}
+	out := &hizov1.SearchResponse{}
+	out.Records, out.NextBefore, err = answerPage(s.limits, asked.GetLimit(), q.records(query), func(rec fsm.AuditRecord) (*hizov1.AuditRecord, error) {
+		if !hasClaim(q.Answer, rec, req.Claim) {
+			return nil, nil
+		}
+		return s.record(q.Answer, rec), nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	req.Before = out.NextBefore
+	if out.Continuation, out.Gap, err = q.finish(); err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func ifGiven(filter string) []string {
+	if filter == "" {
+		return nil
+	}
+	return []string{filter}
+}
+
+// hasClaim reports whether a record shows a claim, given as NAME=VALUE. Every record has the claim "".
+func hasClaim(a *gate.Answer, rec fsm.AuditRecord, claim string) bool {
+	if claim == "" {
+		return true
+	}
+	key, want, _ := strings.Cut(claim, "=")
+	part, err := a.ReadPrivate(rec)
+	have, ok := part.Claims["claim."+key]
+	return err == nil && ok && have == want
+}

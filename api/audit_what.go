@@ -1,0 +1,170 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// longestLogin is how long before a request its login can have been.
+const longestLogin = 24 * time.Hour
+
+// What lists the values that a principal got, each once in a page.
+func (s *auditService) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.WhatResponse, error) {
+	req := proto.CloneOf(asked)
+	req.Limit, req.Continuation = 0, nil
+	if req.Principal == "" || strings.HasSuffix(req.Principal, "/") {
+		return nil, apierror.Invalid("principal", "name a principal: user/NAME or workload/NAME")
+	}
+	action := policy.AuditReleases
+	if req.Claim != "" { // claims are in the private part of records
+		action = policy.AuditRead
+	}
+	q, err := s.ask(ctx, action, fmt.Sprintf("what %+.100q got", req.Principal), req, asked.GetContinuation(), req.Principal, req.Claim)
+	if err == nil && req.Before == 0 {
+		err = q.checkPrincipal(req.Principal)
+	}
+	if err != nil {
+		return nil, err
+	}
+	tokens, err := q.tokensWithClaim(req)
+	if err != nil {
+		return nil, err
+	}
+	query := fsm.AuditQuery{
+		Principals: []string{req.Principal}, Where: released,
+		Actions: releaseActions(howReveal, howInject, howOpen, howLease, howAdmin, howRotation),
+	}
+	seen, retired, out := map[string]bool{}, map[string][]uint32{}, &hizov1.WhatResponse{}
+	out.Values, out.NextBefore, err = answerPage(s.limits, asked.GetLimit(), q.records(query), func(rec fsm.AuditRecord) (v *hizov1.ReceivedValue, err error) {
+		r := releaseOf(rec)
+		if r == nil || r.How == howCompare {
+			return nil, nil
+		}
+		key := fmt.Sprintf("%s@%d#%s:%s", r.Resource, r.Version, r.Field, r.Id)
+		if seen[key] {
+			return nil, nil
+		}
+		if tokens != nil {
+			if part, err := q.ReadPrivate(rec); err == nil && !tokens[part.Claims["token"]] { // in doubt, the job got it
+				return nil, nil
+			}
+		}
+		seen[key], v = true, &hizov1.ReceivedValue{Key: key, Last: r}
+		switch r.How {
+		case howLease:
+			v.State, v.Remedy, v.Why = leaseValidity(q.Store, r)
+		case howOpen:
+			v.State, v.Remedy, v.Why = "unknown", "replace", "a sealed value works until it is changed where it is checked"
+		default:
+			if _, ok := retired[r.Resource]; !ok {
+				retired[r.Resource], err = q.retiredVersions(r.Resource)
+			}
+			v.State, v.Remedy, v.Why = versionValidity(q.Store, r, retired[r.Resource])
+		}
+		return v, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	req.Before = out.NextBefore
+	if out.Continuation, out.Gap, err = q.finish(); err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// tokensWithClaim finds the logins that a request selects; nil: all. Only the record of a login has its claims.
+func (q *question) tokensWithClaim(req *hizov1.WhatRequest) (map[string]bool, error) {
+	if req.Claim == "" {
+		return nil, nil
+	}
+	tokens, others := map[string]bool{}, map[string]bool{}
+	logins := fsm.AuditQuery{Principals: []string{req.Principal}, Actions: []string{"login"}, Where: succeeded}
+	for rec, err := range q.recordsOf(logins, max(0, req.SinceUnixMs-longestLogin.Milliseconds()), req.UntilUnixMs, 0) {
+		if err != nil {
+			return nil, err
+		}
+		part, _ := q.ReadPrivate(rec) // an unreadable part has no claims
+		for key, value := range part.Claims {
+			if claim, ok := strings.CutPrefix(key+"="+value, "claim."); ok && claim == req.Claim {
+				tokens[part.Claims["token"]] = true
+			} else if ok && len(others) < maxCandidates {
+				others[claim] = true
+			}
+		}
+	}
+	if len(tokens) == 0 {
+		refusal := unknownName("claim", req.Claim, slices.Collect(maps.Keys(others)))
+		refusal.Message = "for this principal and time, " + refusal.Message
+		return nil, refusal
+	}
+	return tokens, nil
+}
+
+// retiredVersions lists the versions of a secret that rotations have ended, in the time of the question or later.
+func (q *question) retiredVersions(secret string) (versions []uint32, err error) {
+	vault, path, _ := strings.Cut(secret, "/")
+	if head, _ := q.Store.Secret(vault, path); head.Next <= 2 {
+		return nil, nil
+	}
+	query := fsm.AuditQuery{Resources: []string{secret}, Actions: []string{"rotation.retire"}, Where: succeeded}
+	for rec, err := range q.recordsOf(query, q.req.GetSinceUnixMs(), 0, 0) {
+		if err != nil {
+			return nil, err
+		}
+		versions = append(versions, rec.Version)
+	}
+	return versions, nil
+}
+
+// versionValidity judges by what has happened to a version. It never compares values: a caller could store a guess and ask.
+func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (state, remedy, why string) {
+	vault, path, _ := strings.Cut(r.Resource, "/")
+	head, _ := store.Secret(vault, path)
+	rotation, rotates := store.Rotation(vault, path)
+	only := rotation.Options.Map()["field"]
+	untouched := only != "" && r.Field != "" && r.Field != only
+	if remedy = "replace"; rotates && !untouched {
+		remedy = "rotate"
+	}
+	switch {
+	case head.Rotating && rotation.Attempt.Old == r.Version && !untouched:
+		return "valid", "wait", "a rotation is under way and has not ended this version yet"
+	case head.Current == r.Version:
+		return "valid", remedy, "the current version"
+	case untouched:
+		return "unknown", remedy, "the rotation changes only the field " + only
+	case slices.Contains(retired, r.Version):
+		return "rotated", "", "fields that the rotation does not change are as before"
+	case slices.ContainsFunc(retired, func(v uint32) bool { return v > r.Version }):
+		return "unknown", "replace", "replaced by hand, and rotated later: that has ended it only if the account stayed the same"
+	}
+	return "unknown", remedy, "replaced or deleted by hand: its server or a newer version may still have the value"
+}
+
+func leaseValidity(store *fsm.Store, r *hizov1.Release) (state, remedy, why string) {
+	id, err := fsm.ParseLease(r.Id)
+	switch l, ok := store.Lease(id); {
+	case err != nil:
+		return "unknown", "replace", "the record names no lease"
+	case !ok:
+		return "ended", "", "the lease is over"
+	case l.State == fsm.LeaseDead:
+		return "unknown", "replace", "the user " + l.Username + " could not be dropped: see `hizo lease dead list`"
+	case l.State == fsm.LeaseRevoking:
+		return "valid", "wait", "the user " + l.Username + " is being dropped"
+	default:
+		return "valid", "revoke", "the user " + l.Username + ", until " + day(l.Expires)
+	}
+}

@@ -1,0 +1,102 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+type auditWhatCmd struct {
+	Principal string    `arg:"" help:"user/NAME or workload/NAME."`
+	Claim     claimFlag `placeholder:"NAME=VALUE" help:"Only what logins with this claim got, such as slurm.job=42. Needs the role Auditor."`
+	period
+	Valid  bool `help:"Leave out what has ended or was rotated."`
+	Limit  int  `xor:"all" help:"Show at most this many values (default: all)."`
+	Rotate bool `xor:"all" help:"Start the rotations and revoke the leases that end these values. Exit code 2: something is left for you to do."`
+}
+
+func (c *auditWhatCmd) Run(s *session, cl *client.Client) error {
+	question := &hizov1.WhatRequest{Principal: c.Principal, Claim: string(c.Claim), SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until)}
+	found, seen := &hizov1.WhatResponse{}, map[string]bool{}
+	t := table{head: []string{"VALUE", "FIELD", "HOW", "LAST", "STATE", "REMEDY", "WHY"}}
+	for more := true; more; more = found.NextBefore != 0 && (c.Limit <= 0 || len(found.Values) < c.Limit) {
+		question.Limit = pageSize(c.Limit, len(found.Values))
+		page, err := cl.Audit().What(s.ctx, question)
+		if err != nil {
+			return err
+		}
+		for _, v := range page.Values {
+			if r := v.GetLast(); !seen[v.Key] && (!c.Valid || v.Remedy != "") {
+				seen[v.Key], found.Values = true, append(found.Values, v)
+				t.add(versioned(r.GetResource(), r.GetVersion()), cmp.Or(r.GetField(), "*"), r.GetHow(), clock(r.GetTimeUnixMs()/1000), v.State, orDash(v.Remedy), v.Why)
+			}
+		}
+		found.NextBefore, found.Gap = page.NextBefore, page.Gap
+		question.Before, question.Continuation = page.NextBefore, page.Continuation
+	}
+	s.noteIncomplete(found.NextBefore, found.Gap)
+	if err := s.show(found, t); err != nil {
+		return err
+	}
+	if c.Rotate {
+		return endValues(s, cl, found.Values)
+	}
+	if s.g.Format == "table" && slices.ContainsFunc(found.Values, func(v *hizov1.ReceivedValue) bool { return v.Remedy == "rotate" || v.Remedy == "revoke" }) {
+		s.note("to rotate and revoke all of that, first end the access of %s, then repeat this command with --rotate", c.Principal)
+	}
+	return nil
+}
+
+// endValues carries out the remedies, each once. One that fails does not stop the others.
+func endValues(s *session, cl *client.Client, values []*hizov1.ReceivedValue) error {
+	done, code := map[[3]string]bool{}, 0
+	for _, v := range values {
+		r := v.GetLast()
+		step := [3]string{v.Remedy, r.GetResource(), r.GetId()}
+		if v.Remedy == "" || done[step] {
+			continue
+		}
+		done[step] = true
+		var did string
+		var err error
+		switch v.Remedy {
+		case "rotate":
+			did, err = startRotation(s, cl, r.GetResource())
+		case "revoke":
+			did = "revoked the lease " + r.GetId()
+			_, err = cl.Leases().Revoke(s.ctx, &hizov1.RevokeLeasesRequest{Id: r.GetId()})
+		case "wait":
+			did = v.Why
+		default:
+			err = &rotationFailedError{"no rotation ends this value: change it where it is checked, and store the new one"}
+		}
+		if err != nil && s.ctx.Err() != nil {
+			return err
+		}
+		if err != nil {
+			text, failed := describe(err)
+			did, code = "left to do: "+text, max(code, failed, exitRefused)
+		}
+		s.note("%s", printable(r.GetResource()+": "+did))
+	}
+	if code != 0 {
+		return &exitError{code}
+	}
+	return nil
+}
+
+func startRotation(s *session, cl *client.Client, secret string) (string, error) {
+	var run rotationRunCmd
+	if err := run.Secret.UnmarshalText([]byte(secret)); err != nil {
+		return "", err
+	}
+	before, err := cl.Rotations().Show(s.ctx, &hizov1.ShowRotationRequest{Vault: run.Secret.Vault, Path: run.Secret.Path})
+	if err != nil {
+		return "", err
+	}
+	asked, err := run.start(s, cl, before)
+	return fmt.Sprintf("started rotation %d; the old value is valid until that has finished: `hizo rotation status %s`", asked.GetAttempt(), secret), err
+}

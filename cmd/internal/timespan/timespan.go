@@ -1,0 +1,54 @@
+// Package timespan is the grammar for lengths of time in the flags and configuration files of hizo and hizod.
+package timespan
+
+import (
+	"fmt"
+	"math"
+	"reflect"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/alecthomas/kong"
+)
+
+// Parse reads whole weeks, then whole days, then what time.ParseDuration takes: 2w, 30d, 1d12h, 90m. A day has 24 hours. It refuses
+// a negative length, and more than 292 years.
+func Parse(text string) (time.Duration, error) {
+	mistake := fmt.Errorf("%q is no length of time: write 30d, 12h or 90m", text)
+	days, rest := uint64(0), text
+	for _, unit := range []struct {
+		letter string
+		days   uint64
+	}{{"w", 7}, {"d", 1}} {
+		if before, after, ok := strings.Cut(rest, unit.letter); ok {
+			n, err := strconv.ParseUint(before, 10, 32)
+			if err != nil {
+				return 0, mistake
+			}
+			days, rest = days+n*unit.days, after
+		}
+	}
+	if rest == "" && text != "" {
+		rest = "0s"
+	}
+	const day = 24 * time.Hour
+	d, err := time.ParseDuration(rest)
+	if err != nil || d < 0 || days > uint64((math.MaxInt64-d)/day) {
+		return 0, mistake
+	}
+	return time.Duration(days)*day + d, nil
+}
+
+// Flags has Parse read all flags of the type time.Duration.
+func Flags() kong.Option {
+	return kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
+		var text string
+		if err := ctx.Scan.PopValueInto("duration", &text); err != nil {
+			return err
+		}
+		d, err := Parse(text)
+		target.SetInt(int64(d))
+		return err
+	}))
+}
