@@ -356,11 +356,16 @@ bench-regions: hizo hizod ## Measure a cluster across regions, and fail above 1.
 	$(GO) build -o $(TOOLS)/regionbench ./chaos/regionbench
 	$(TOOLS)/regionbench $(BENCHFLAGS)
 
+$(TOOLS)/sizing-%:
+	rm -rf $@.src && mkdir -p $@.src && git archive $* | tar -x -C $@.src
+	$(GO) -C $@.src/tools/bench build -buildvcs=false -o $(abspath $@) ./sizing
+	rm -rf $@.src
+
 .PHONY: bench-sizing
-bench-sizing: ## Measure disk and memory for 1,000,000 secrets and 10,000,000 audit records; BENCHFLAGS='-secrets 100000'
+bench-sizing: $(TOOLS)/sizing-4cd1b82 ## Measure disk and memory for 1,000,000 secrets and 10,000,000 audit records; BENCHFLAGS='-secrets 100000'
 	@mkdir -p $(TOOLS)
 	@$(GO) -C tools/bench build -o ../../$(TOOLS)/sizing ./sizing
-	$(TOOLS)/sizing -dir build/sizing $(BENCHFLAGS)
+	$(TOOLS)/sizing -before $< -dir build/sizing $(BENCHFLAGS)
 
 .PHONY: microbench
 microbench: ## Run the Go benchmarks (memory per reveal, state-machine cost per record)

@@ -7,7 +7,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"slices"
-	"sort"
 	"strings"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -172,8 +171,8 @@ func (l *grants) maker(object string, changed uint64, resource string, by ...pol
 	if o := l.store.Origin(object); o.By != "" {
 		return o.By
 	}
-	record := func(seq int) (r fsm.AuditRecord) {
-		leaf, err := l.store.AuditLeaf(uint64(seq))
+	record := func(seq uint64) (r fsm.AuditRecord) {
+		leaf, err := l.store.AuditLeaf(seq)
 		if err == nil {
 			r, err = fsm.ParseLeaf(leaf)
 		}
@@ -187,8 +186,9 @@ func (l *grants) maker(object string, changed uint64, resource string, by ...pol
 		return r.Resource == resource && r.Decision == fsm.Allowed && r.Outcome == fsm.CodeOK && slices.Contains(by, action) &&
 			(action != enrolled || r.Detail == gate.MethodEnrolment)
 	}
-	size, found := int(l.store.AuditSize()), ""
-	first := sort.Search(size, func(seq int) bool { return record(seq).Index >= changed })
+	size, found := l.store.AuditSize(), ""
+	first, err := l.store.AuditBefore(changed)
+	l.err = cmp.Or(l.err, err)
 	for seq := first; seq < size && l.err == nil; seq++ {
 		r := record(seq)
 		if r.Index != changed {
@@ -199,7 +199,7 @@ func (l *grants) maker(object string, changed uint64, resource string, by ...pol
 		}
 	}
 	if found == "" {
-		return l.earlierMaker(uint64(first), makes, object == resource)
+		return l.earlierMaker(first, makes, object == resource)
 	}
 	return found
 }
@@ -208,6 +208,9 @@ func (l *grants) maker(object string, changed uint64, resource string, by ...pol
 // object replaces the last, as passwords do, the newest record counts. Otherwise records don't say which object they made, so the maker
 // is known only if they all name the same person.
 func (l *grants) earlierMaker(before uint64, makes func(fsm.AuditRecord) bool, replaces bool) (found string) {
+	if !replaces && l.store.AuditFirst() > 0 {
+		return "" // a pruned record may name somebody else
+	}
 	for r, err := range l.store.AuditRecordsBackward(0, before) {
 		if l.searched++; err != nil || l.searched > maxMakerSearch {
 			l.err = cmp.Or(l.err, err)

@@ -149,6 +149,10 @@ func (c *checkpoints) extends(last head, cp fsm.Checkpoint) error {
 		return nil
 	}
 	proof, err := c.store.ProveTree(last.Size, cp.Size)
+	if errors.Is(err, fsm.ErrPruned) {
+		return fmt.Errorf("%w: this node last signed %d records, and they were pruned since, so it can't check that the log continues them; "+
+			"remove this node from the cluster and join it with an empty data directory", ErrCheckpoint, last.Size)
+	}
 	if err != nil {
 		return err
 	}

@@ -61,7 +61,10 @@ func (l *logReader) checkPacks() error {
 		if !bytes.Equal(filter, p.filter()) {
 			return fmt.Errorf("the index of the pack at %d is wrong", first)
 		}
-		for _, row := range keptRecords.rows(p) {
+		for row := range packSize {
+			if !isKept(p.appendLeaf(nil, row)) {
+				continue
+			}
 			err := l.get(prefixKept, first+uint64(row), func(leaf []byte) error {
 				if !bytes.Equal(leaf, p.appendLeaf(nil, row)) {
 					return ErrMalformed

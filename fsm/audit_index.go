@@ -37,34 +37,55 @@ func (q *AuditQuery) matches(r AuditRecord) bool {
 	return named && (q.Where == nil || q.Where(r))
 }
 
-// rows lists the records of a pack that match, oldest first.
-func (q *AuditQuery) rows(p *pack) (rows []int) {
-	var named [columnRest][packSize]bool
-	for c, names := range q.names() {
-		for i, text := range p.columns[c].texts {
-			named[c][i] = matchesName(names, text)
+// rows lists the records that match in the public part of a pack, oldest first. It decodes only the columns that q asks about.
+func (q *AuditQuery) rows(public []byte) (rows []int, _ error) {
+	if err := formatOf("audit pack", public, packFormat); err != nil {
+		return nil, err
+	}
+	d, names := leafReader{rest: public[1:]}, q.names()
+	var refused [packSize]bool
+	for c := range columns {
+		var of [packSize]byte
+		var unwanted [packSize]bool
+		texts := d.column(&of)
+		switch {
+		case c < columnRest && len(names[c]) > 0:
+			texts.eachText(func(i int, text []byte) { unwanted[i] = !matchesName(names[c], text) })
+		case c == columnRest && q.Where != nil && slices.Contains(refused[:], false):
+			texts.eachText(func(i int, text []byte) {
+				var r AuditRecord
+				rest := leafReader{rest: text}
+				rest.fromVersion(&r)
+				unwanted[i] = !rest.failed && !q.Where(r) // ParseLeaf reports a malformed record
+			})
+		}
+		if texts.failed {
+			return nil, ErrMalformed
+		}
+		for row, i := range of {
+			refused[row] = refused[row] || unwanted[i]
 		}
 	}
-	var asked, refused [packSize]bool
-next:
-	for row := range packSize {
-		for c := range named {
-			if !named[c][p.columns[c].of[row]] {
-				continue next
-			}
-		}
-		rest := p.columns[columnRest].of[row]
-		if q.Where != nil && !asked[rest] {
-			var r AuditRecord
-			d := leafReader{rest: p.columns[columnRest].texts[rest]}
-			d.fromVersion(&r)
-			asked[rest], refused[rest] = true, !d.failed && !q.Where(r) // ParseLeaf reports a malformed record
-		}
-		if !refused[rest] {
+	for row := range refused {
+		if !refused[row] {
 			rows = append(rows, row)
 		}
 	}
-	return rows
+	return rows, nil
+}
+
+// matching lists the records of a pack that match, oldest first. If there are any, it returns the whole pack too.
+func (l *logReader) matching(first uint64, q *AuditQuery) (p *pack, rows []int, err error) {
+	err = l.get(prefixPack, first, func(public []byte) error {
+		if rows, err = q.rows(public); len(rows) > 0 {
+			p, err = decodePack(first, public)
+		}
+		return err
+	})
+	if p != nil {
+		err = l.readPrivate(p)
+	}
+	return p, rows, err
 }
 
 // The index is a Bloom filter for each pack. Its terms are the principals, actions and resources, and their prefixes up to each
@@ -171,16 +192,13 @@ func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.
 			if !possible(first, filter) {
 				return ctx.Err()
 			}
-			p, err := l.pack(first)
+			p, rows, err := l.matching(first, &q)
 			if err != nil {
 				return err
 			}
-			for _, row := range slices.Backward(q.rows(p)) {
+			for _, row := range slices.Backward(rows) {
 				if seq := first + uint64(row); seq < from || seq >= in.To {
 					continue
-				}
-				if err := l.readPrivate(p); err != nil {
-					return err
 				}
 				leaf = p.appendLeaf(leaf[:0], row)
 				if err := visitParsed(leaf, visit); err != nil {

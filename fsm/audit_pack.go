@@ -25,7 +25,7 @@ const (
 
 // pack holds packSize records. It is stored as two values, so that a search reads no ciphertext:
 //
-//	public:  format ‖ 4 × { count ‖ count × text ‖ 256 × number of a text (1 byte) } ‖ 256 × { index ‖ time }
+//	public:  format ‖ 4 × { bytes of the texts ‖ texts ‖ 256 × number of a text (1 byte) } ‖ 256 × { index ‖ time }
 //	private: 256 × text
 //
 // Numbers are unsigned varints. Index and time are the difference to the record before, modulo 2^64. A text is the number of bytes
@@ -88,7 +88,9 @@ func (p *pack) appendPublic(b []byte) []byte {
 	b = append(b, packFormat)
 	for i := range p.columns {
 		c := &p.columns[i]
-		b = appendTexts(binary.AppendUvarint(b, uint64(len(c.texts))), c.texts)
+		start := len(b)
+		b = appendTexts(b, c.texts)
+		b = slices.Insert(b, start, binary.AppendUvarint(nil, uint64(len(b)-start))...)
 		b = append(b, c.of[:]...)
 	}
 	var index, time uint64
@@ -107,9 +109,9 @@ func decodePack(first uint64, data []byte) (*pack, error) {
 	p, d := &pack{first: first}, leafReader{rest: data[1:]}
 	for i := range p.columns {
 		c := &p.columns[i]
-		c.texts = d.texts(d.number())
-		d.rest = d.rest[copy(c.of[:], d.rest):]
-		d.failed = d.failed || int(slices.Max(c.of[:])) >= len(c.texts)
+		texts := d.column(&c.of)
+		c.texts = texts.texts()
+		d.failed = d.failed || texts.failed || int(slices.Max(c.of[:])) >= len(c.texts)
 	}
 	var index, time uint64
 	for i := range packSize {
@@ -120,6 +122,14 @@ func decodePack(first uint64, data []byte) (*pack, error) {
 		return nil, ErrMalformed
 	}
 	return p, nil
+}
+
+// column reads a column, and returns a reader of its texts.
+func (d *leafReader) column(of *[packSize]byte) leafReader {
+	texts := d.view()
+	d.failed = d.failed || len(d.rest) < packSize
+	d.rest = d.rest[copy(of[:], d.rest):]
+	return leafReader{rest: texts, failed: d.failed}
 }
 
 // appendLeaf appends a record in the form of LeafBytes. The private parts must have been read.
@@ -152,29 +162,28 @@ func appendTexts(b []byte, texts [][]byte) []byte {
 	return b
 }
 
-// texts is the inverse of appendTexts, for at most packSize texts.
-func (d *leafReader) texts(count uint64) [][]byte {
-	if count > packSize {
-		d.failed = true
-		return nil
-	}
-	var total, length uint64
-	ahead := *d
-	for range count {
-		shared := ahead.number()
-		if shared > length {
+// eachText reads what appendTexts wrote, at most packSize texts. A text is valid during its visit.
+func (d *leafReader) eachText(visit func(i int, text []byte)) {
+	text := make([]byte, 0, 128)
+	for i := 0; len(d.rest) > 0; i++ {
+		shared := d.number()
+		if i == packSize || shared > uint64(len(text)) {
 			d.failed = true
-			return nil
+			return
 		}
-		length = shared + uint64(len(ahead.view()))
-		total += length
+		text = append(text[:shared], d.view()...)
+		visit(i, text)
 	}
+}
+
+// texts is the inverse of appendTexts.
+func (d *leafReader) texts() [][]byte {
+	count, total, ahead := 0, 0, *d
+	ahead.eachText(func(_ int, text []byte) { count, total = count+1, total+len(text) })
 	texts, free := make([][]byte, count), make([]byte, total)
-	var before []byte
-	for i := range texts {
-		n := copy(free, before[:d.number()])
-		n += copy(free[n:], d.view())
-		texts[i], before, free = free[:n:n], free[:n], free[n:]
-	}
+	d.eachText(func(i int, text []byte) {
+		n := copy(free, text)
+		texts[i], free = free[:n:n], free[n:]
+	})
 	return texts
 }

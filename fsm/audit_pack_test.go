@@ -231,7 +231,7 @@ func TestAnOldLogIsPackedBitByBit(t *testing.T) {
 func TestPacksKeepTheirForm(t *testing.T) {
 	w := newLogWorld(t, 5)
 	w.fill(12)
-	if _, sum := w.keys("leaf"); sum != "8c135ebc800083d6526b0da1" {
+	if _, sum := w.keys("leaf"); sum != "bc301828f93bb4b63800ab11" {
 		t.Errorf("the stored form has the hash %s", sum)
 	}
 }

@@ -109,11 +109,13 @@ func (t *tx) pack(first uint64) {
 	p, err := newPack(first, leaves)
 	t.must(err)
 	t.set(prefixIndex, first, p.filter())
-	for _, row := range keptRecords.rows(p) {
-		t.set(prefixKept, first+uint64(row), leaves[row])
-	}
 	used := len(buffer)
 	buffer = p.appendPublic(buffer)
+	kept, err := keptRecords.rows(buffer[used:])
+	t.must(err)
+	for _, row := range kept {
+		t.set(prefixKept, first+uint64(row), leaves[row])
+	}
 	t.set(prefixPack, first, buffer[used:])
 	buffer = appendTexts(buffer[:used], p.private)
 	t.set(prefixPrivate, first, buffer[used:])

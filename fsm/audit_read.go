@@ -141,12 +141,9 @@ func (l *logReader) pack(first uint64) (p *pack, err error) {
 }
 
 func (l *logReader) readPrivate(p *pack) error {
-	if p.private != nil {
-		return nil
-	}
 	return l.get(prefixPrivate, p.first, func(data []byte) error {
 		d := leafReader{rest: data}
-		if p.private = d.texts(packSize); d.failed || len(d.rest) != 0 {
+		if p.private = d.texts(); d.failed || len(p.private) != packSize {
 			return ErrMalformed
 		}
 		return nil

@@ -1,6 +1,8 @@
 package fsm_test
 
 import (
+	"crypto/rand"
+	"flag"
 	"fmt"
 	"testing"
 
@@ -10,6 +12,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
+
+var benchLevel = flag.Uint("level", fsm.HighestLevel, "feature level of the benchmarks' state")
 
 // benchStore is a store on disk with a vault, 64 secrets and a workload with a token.
 func benchStore(b testing.TB, fs vfs.FS, dir string) (*fsm.Store, *fsmtest.Builder) {
@@ -28,6 +32,7 @@ func benchStore(b testing.TB, fs vfs.FS, dir string) (*fsm.Store, *fsmtest.Build
 		build.Genesis(), build.Enrol("alice", "token"), build.Vault("ml"),
 		build.Command("user/alice", "policy.put", "p", &fsm.PolicyPut{Policy: fsm.Policy{Name: "p", Text: "permit"}}),
 	}
+	setup[0].Body.(*fsm.Genesis).Level = uint32(*benchLevel)
 	for i := range 64 {
 		setup = append(setup, build.Put("ml", fmt.Sprintf("db/password-%d", i), 1))
 	}
@@ -59,6 +64,7 @@ func BenchmarkApplyRead(b *testing.B) {
 		commands[i] = build.Read("user/alice", fsm.Ref{Vault: "ml", Path: fmt.Sprintf("db/password-%d", i)})
 		commands[i].Reads = reads(s)
 		commands[i].Audits[0].Private = make([]byte, 150)
+		rand.Read(commands[i].Audits[0].Private)
 	}
 	benchApply(b, s, build, commands)
 }

@@ -17,7 +17,7 @@ func (g *Gate) learnLogins(from uint64) uint64 {
 	if from >= size {
 		return size
 	}
-	for rec, err := range v.Store.AuditRecords(size-min(size-from, loginsWithin), size) {
+	for rec, err := range v.Store.AuditRecords(max(size-min(size-from, loginsWithin), v.Store.AuditFirst()), size) {
 		if err != nil || rec.Action != actionLogin || rec.Decision != fsm.Allowed || rec.Outcome != fsm.CodeOK ||
 			g.now(v.Store)-rec.Time > MaxTokenTTL.Milliseconds() {
 			continue

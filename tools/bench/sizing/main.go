@@ -31,7 +31,8 @@ import (
 )
 
 type options struct {
-	dir, out         string
+	level            uint
+	dir, out, before string
 	secrets, records int
 }
 
@@ -41,6 +42,8 @@ func main() {
 	flag.StringVar(&o.out, "out", "", "also write the table to this file, as Markdown")
 	flag.IntVar(&o.secrets, "secrets", 1_000_000, "number of secrets, with one version each")
 	flag.IntVar(&o.records, "records", 10_000_000, "number of audit records")
+	flag.StringVar(&o.before, "before", "", "compare with this program, built from a commit before feature level 5")
+	flag.UintVar(&o.level, "level", fsm.HighestLevel, "feature level of the state; 4 has no packs and no index")
 	flag.Parse()
 	if err := measure(o); err != nil {
 		fmt.Fprintln(os.Stderr, "sizing:", err)
@@ -56,10 +59,10 @@ type world struct {
 	snaps   *fsm.Snapshots
 	ring    *keyring.Keyring
 	cluster [16]byte
-	body    []byte // as long as the private part of an audit record
 	rng     *mathrand.Rand
 	entry   []fsm.Command
 	spent   time.Duration // in Apply
+	disk    int64         // bytes, at the last row
 	out     io.Writer
 }
 
@@ -100,10 +103,18 @@ func measure(o options) (err error) {
 	if err := w.row(fmt.Sprintf("%s secrets, as many audit records", grouped(o.secrets))); err != nil {
 		return err
 	}
+	small := w.disk
 	if err := w.fill(o.records-o.secrets, w.read); err != nil {
 		return err
 	}
-	return w.row(fmt.Sprintf("%s secrets, %s audit records", grouped(o.secrets), grouped(o.records)))
+	if err := w.row(fmt.Sprintf("%s secrets, %s audit records", grouped(o.secrets), grouped(o.records))); err != nil {
+		return err
+	}
+	processor, err := processorTime()
+	if err := errors.Join(err, w.parts(), w.searches()); err != nil || o.before == "" || o.records <= o.secrets {
+		return err
+	}
+	return w.compare(w.disk-small, processor)
 }
 
 func (w *world) open() (err error) {
@@ -119,6 +130,7 @@ func (w *world) begin() error {
 		return err
 	}
 	genesis := w.Genesis()
+	genesis.Body.(*fsm.Genesis).Level = uint32(w.level)
 	w.cluster = genesis.Body.(*fsm.Genesis).Cluster.ID
 	var wrapped []keyring.WrappedKey
 	var err error
@@ -142,11 +154,6 @@ func (w *world) begin() error {
 		}
 		wrapped = append(wrapped, key)
 	}
-	sealed, err := envelope.SealAudit(w.ring, 1, []byte("bind"), make([]byte, 64)) // address, reason, request id
-	if err != nil {
-		return err
-	}
-	w.body = sealed
 	return w.flush()
 }
 
@@ -170,22 +177,22 @@ func (w *world) put(i int) (fsm.Command, error) {
 	c := w.Command("user/alice", "put", v+"/"+p, &fsm.SecretPut{
 		Vault: v, Path: p, Version: 1, CAS: -1, Data: fsm.EncryptedValue(sealed),
 	})
-	c.Audits[0].Generation, c.Audits[0].Private = 1, w.sealed()
-	return c, nil
+	c.Audits[0].Generation = 1
+	c.Audits[0].Private, err = w.sealed()
+	return c, err
 }
 
 func (w *world) read(int) (fsm.Command, error) {
 	i := w.rng.IntN(w.secrets)
 	c := w.Read(fmt.Sprintf("workload/train-%d", i%500), fsm.Ref{Vault: vault(i), Path: path(i)})
-	c.Audits[0].Private = w.sealed()
-	return c, nil
+	var err error
+	c.Audits[0].Private, err = w.sealed()
+	return c, err
 }
 
-// sealed returns random bytes, as long as the private part of an audit record.
-func (w *world) sealed() []byte {
-	b := slices.Clone(w.body)
-	rand.Read(b[6:])
-	return b
+// sealed encrypts the private part of an audit record: 64 bytes for address, reason, request id and claims.
+func (w *world) sealed() ([]byte, error) {
+	return envelope.SealAudit(w.ring, 1, []byte("bind"), make([]byte, 64))
 }
 
 func (w *world) fill(n int, make func(int) (fsm.Command, error)) error {
@@ -244,7 +251,7 @@ func (w *world) row(what string) error {
 	if err := os.RemoveAll(filepath.Join(w.dir, "snapshots")); err != nil { // snapshots share files with the state
 		return err
 	}
-	disk, err := size(filepath.Join(w.dir, "state"))
+	w.disk, err = size(filepath.Join(w.dir, "state"))
 	if err != nil {
 		return err
 	}
@@ -258,7 +265,7 @@ func (w *world) row(what string) error {
 		return err
 	}
 	p50, p99 := w.find()
-	fmt.Fprintf(w.out, "| %s | %s | %s | %s | %v | %v | %v | %v, %v |\n", what, mib(disk), mib(running), mib(after),
+	fmt.Fprintf(w.out, "| %s | %s | %s | %s | %v | %v | %v | %v, %v |\n", what, mib(w.disk), mib(running), mib(after),
 		restart.Round(time.Millisecond), took.Round(time.Millisecond), w.spent.Round(100*time.Nanosecond),
 		p50.Round(100*time.Nanosecond), p99.Round(100*time.Nanosecond))
 	return nil
