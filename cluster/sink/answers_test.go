@@ -121,14 +121,35 @@ func TestSilentReceiverCostsTenSeconds(t *testing.T) {
 				io.CopyN(io.Discard, conn, reads)
 				<-t.Context().Done()
 			}, func(t *testing.T, s sink.Sender) {
-				start := time.Now()
+				start, want := time.Now(), 10*time.Second
+				if kind == "syslog" && reads > 0 {
+					want += 500 * time.Millisecond // it waits before its first write
+				}
 				expectSend(t, s, sampleBatch(200), "again", "lost")
-				if took := time.Since(start); took != 10*time.Second {
+				if took := time.Since(start); took != want {
 					t.Errorf("after %d bytes, Send took %v", reads, took)
 				}
 			})
 		}
 	}
+}
+
+// rsyslog does this to a client whose certificate is valid but has a name that is not permitted.
+func TestSyslogNoticesThatItIsTurnedAway(t *testing.T) {
+	permitted := true
+	played(t, "syslog", func(_ *testing.T, conn net.Conn) {
+		if !permitted {
+			conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
+		}
+		io.Copy(io.Discard, conn)
+		time.Sleep(time.Millisecond)
+	}, func(t *testing.T, s sink.Sender) {
+		expectSend(t, s, sampleBatch(1), "taken")
+		permitted = false
+		time.Sleep(31 * time.Second)
+		expectSend(t, s, sampleBatch(1), "lost")
+		expectSend(t, s, sampleBatch(1), "again")
+	})
 }
 
 func TestSplunkRefusesAfterFiveMinutesOf500(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	relpWindow    = 100  // commands that wait for their answers at once
+	relpWindow    = 500  // commands under way at once; their answers must fit into the buffer of the socket
 	relpMaxAnswer = 4096 // bytes
 	relpOffer     = "relp_version=0\nrelp_software=hizo\ncommands=syslog"
 )
@@ -77,8 +77,10 @@ func (s *relpSession) call(command string, data ...[]byte) error {
 		}
 		out = append(out, '\n')
 	}
-	if _, err := (timedWriter{s.conn}).Write(out); err != nil {
-		return err
+	for part := range slices.Chunk(out, 64<<10) {
+		if _, err := (timedWriter{s.conn}).Write(part); err != nil {
+			return err
+		}
 	}
 	for len(waiting) > 0 {
 		number, answer, err := s.answer()

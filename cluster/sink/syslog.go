@@ -12,10 +12,18 @@ import (
 	"time"
 )
 
+// rsyslog checks the name of a client after the handshake, and then closes the connection in good order. That looks like the end
+// of a batch that it has taken. So from time to time the sender waits before it writes, to see whether the connection stays open.
+const (
+	syslogAdmitWait = 500 * time.Millisecond
+	syslogAdmitFor  = 30 * time.Second // less than the minute that the engine goes back after ErrLost
+)
+
 // syslogSender uses one connection for each batch, because the end of a connection is the only answer that syslog has.
 type syslogSender struct {
 	*endpoint
-	failing bool // ErrLost was returned for this outage
+	failing  bool      // ErrLost was returned for this outage
+	admitted time.Time // when a connection last stayed open for syslogAdmitWait
 }
 
 // NewSyslog makes a sender of RFC 5424 messages over TLS (RFC 5425). Its options are url (tls://HOST:6514), ca and cert.
@@ -30,7 +38,7 @@ func NewSyslog(s Settings) (Sender, error) {
 func (*syslogSender) Close() error { return nil }
 
 func (s *syslogSender) Send(ctx context.Context, b Batch) error {
-	err := s.connected(ctx, func(conn *tls.Conn) error { return writeSyslog(conn, b) })
+	err := s.connected(ctx, func(conn *tls.Conn) error { return s.write(conn, b) })
 	first := !s.failing
 	if s.failing = err != nil; s.failing && first && !b.Test {
 		// A receiver that is being stopped ends connections in good order, although it has not stored what they brought.
@@ -39,13 +47,21 @@ func (s *syslogSender) Send(ctx context.Context, b Batch) error {
 	return err
 }
 
-func writeSyslog(conn *tls.Conn, b Batch) error {
+func (s *syslogSender) write(conn *tls.Conn, b Batch) error {
 	// Read all the time. If session tickets lie unread, closing resets the connection, and the receiver drops the last records.
 	ended := make(chan error, 1)
 	go func() {
 		_, err := io.Copy(io.Discard, conn)
 		ended <- err
 	}()
+	if s.failing || time.Since(s.admitted) > syslogAdmitFor {
+		select {
+		case err := <-ended:
+			return cmp.Or(err, errors.New("the receiver closes the connection at once; check that it permits the sink's certificate"))
+		case <-time.After(syslogAdmitWait):
+			s.admitted = time.Now()
+		}
+	}
 	w := bufio.NewWriterSize(timedWriter{conn}, 16<<10)
 	for _, line := range b.Lines() {
 		message := syslogMessage(b.Cluster, line)
