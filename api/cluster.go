@@ -186,6 +186,9 @@ func (s *clusterService) Status(ctx context.Context, _ *hizov1.StatusRequest) (*
 	out.Term, out.LastIndex, out.AppliedIndex = st.Term, st.LastIndex, st.Applied
 	out.ClusterTimeUnixMs, out.Level = s.node.Store().Time(), s.node.Store().Level()
 	out.Warnings = warnings(st)
+	if len(s.node.Store().SinkChanges()) > 0 {
+		out.Warnings = append(out.Warnings, "somebody has proposed to change an audit sink or the retention: see `hizo audit sink list`")
+	}
 	if !st.Development && s.node.Store().SecurityEngineers() == 1 {
 		out.Warnings = append(out.Warnings, "only one SecurityEngineer is enabled: if that person leaves or forgets the password, operators have to let another one in; give somebody else that role too")
 	}

@@ -90,7 +90,8 @@ var fullLists = map[string]struct {
 
 // shortLists are all other lists in answers, by the reason why they need no pages.
 var shortLists = map[string]string{
-	"there are four roles": "LoginResponse.roles WhoAmIResponse.roles Identity.roles RoleResponse.roles",
+	"16 sinks and 17 changes, with 16 KiB of options each":             "ShowSinksResponse.sinks ShowSinksResponse.changes Sink.options",
+	"there are four roles":                                             "LoginResponse.roles WhoAmIResponse.roles Identity.roles RoleResponse.roles",
 	"the claims of one token of 16 KiB, and the checks of one binding": "Lease.claims WhoAmIResponse.claims TestBindingResponse.claims TestBindingResponse.checks",
 	"part of one record of the log, which has at most 1 MiB": "RevealResponse.fields RevealResponse.text Issuer.audiences Issuer.algorithms Binding.match " +
 		"Binding.carry LeaseRole.config Rotation.options AuditRecord.policies AuditRecord.claims ChangeVersionsResponse.versions",

@@ -4,6 +4,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -25,6 +26,7 @@ import (
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/cluster/sink"
 )
 
 // Node is what the API needs of its node; *cluster.Node is one. No service has all of it. Only the gate writes to the log.
@@ -48,6 +50,7 @@ type Config struct {
 	Leases         *lease.Engine    // nil: there are no leases
 	Rotations      Rotations        // nil: no schedule can be set
 	Backups        Backups          // nil: there is no place for backups
+	Sinks          *sink.Engine     // nil: no kind of sink is known
 	Passwords      auth.Params      // zero: auth.DefaultParams
 	Clock          func() time.Time // nil: time.Now
 	Logger         *slog.Logger
@@ -165,6 +168,7 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 	hizov1.RegisterLeaseServiceServer(r, newLeaseService(g, node, limits, s.log, c.Leases))
 	hizov1.RegisterWatchServiceServer(r, s.watch)
 	hizov1.RegisterIssuerServiceServer(r, &issuerService{gate: g, limits: limits, federation: s.federation})
+	hizov1.RegisterSinkServiceServer(r, &sinkService{gate: g, engine: cmp.Or(c.Sinks, sink.New(sink.Config{}))})
 	hizov1.RegisterBackupServiceServer(r, &backupService{gate: g, limits: limits, backups: c.Backups})
 	grpc_health_v1.RegisterHealthServer(r, s.health)
 	reflection.Register(r)

@@ -190,6 +190,9 @@ func (c *Client) Identities() hizov1.IdentityServiceClient { return hizov1.NewId
 // Policies returns the stub of the service for policies.
 func (c *Client) Policies() hizov1.PolicyServiceClient { return hizov1.NewPolicyServiceClient(c) }
 
+// Sinks returns the stub of the service for audit sinks and the retention.
+func (c *Client) Sinks() hizov1.SinkServiceClient { return hizov1.NewSinkServiceClient(c) }
+
 // Backups returns the stub of the service for backups.
 func (c *Client) Backups() hizov1.BackupServiceClient { return hizov1.NewBackupServiceClient(c) }
 

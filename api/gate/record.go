@@ -23,8 +23,8 @@ func (v View) sealPrivate(bind []byte, addr netip.Addr, reason string, request [
 	return envelope.SealAudit(v.Keys, v.Cluster.AuditGeneration, bind, envelope.AppendPrivatePart(buf[:0], addr, reason, request, claims))
 }
 
-// openPrivate decrypts the private part of a record. A record without one gives the zero value.
-func (v View) openPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error) {
+// OpenPrivate decrypts the private part of a record. A record without one gives the zero value.
+func OpenPrivate(keys *keyring.Keyring, rec fsm.AuditRecord) (envelope.PrivatePart, error) {
 	if len(rec.Private) == 0 {
 		return envelope.PrivatePart{}, nil
 	}
@@ -35,7 +35,7 @@ func (v View) openPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error) {
 	case fsm.ActionRemove:
 		action = string(policy.ClusterRemove)
 	}
-	b, err := envelope.OpenAudit(v.Keys, envelope.AuditBind(rec.Principal, action, rec.Resource), rec.Private)
+	b, err := envelope.OpenAudit(keys, envelope.AuditBind(rec.Principal, action, rec.Resource), rec.Private)
 	if err != nil {
 		return envelope.PrivatePart{}, err
 	}
@@ -45,10 +45,10 @@ func (v View) openPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error) {
 // ReadPrivate decrypts the private part of a record. A long call may outlive its keyring, which closes when the root key is
 // renewed.
 func (a *Answer) ReadPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error) {
-	part, err := a.openPrivate(rec)
+	part, err := OpenPrivate(a.Keys, rec)
 	if errors.Is(err, keyring.ErrClosed) {
 		if now, known := a.gate.leaderView(); known == nil {
-			return now.openPrivate(rec)
+			return OpenPrivate(now.Keys, rec)
 		}
 	}
 	return part, err

@@ -22,7 +22,7 @@ func (g *Gate) learnLogins(from uint64) uint64 {
 			g.now(v.Store)-rec.Time > MaxTokenTTL.Milliseconds() {
 			continue
 		}
-		if part, err := v.openPrivate(rec); err == nil && part.Addr.IsValid() {
+		if part, err := OpenPrivate(v.Keys, rec); err == nil && part.Addr.IsValid() {
 			g.regulars.Add(part.Addr)
 		}
 	}

@@ -56,6 +56,8 @@ var repeatable = map[string]bool{
 	RotationService_Follow_FullMethodName:         true,
 	RotationService_Try_FullMethodName:            true,
 	RotationService_History_FullMethodName:        true,
+	SinkService_TrySink_FullMethodName:            true,
+	SinkService_ShowSinks_FullMethodName:          true,
 	WatchService_Watch_FullMethodName:             true,
 	WatchService_RegisterConsumer_FullMethodName:  true,
 	WatchService_AckConsumer_FullMethodName:       true,

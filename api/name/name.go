@@ -141,3 +141,6 @@ func Issuer(s string) (string, error) { return label("issuer name", s, MaxPolicy
 
 // Binding checks the name of a binding of claims to a workload.
 func Binding(s string) (string, error) { return label("binding name", s, MaxPolicy, "") }
+
+// Sink checks the name of an audit sink.
+func Sink(s string) (string, error) { return label("sink name", s, MaxPolicy, "") }

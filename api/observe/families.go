@@ -81,6 +81,11 @@ func Families() []Family {
 		g("hizo_key_rotations_due", "Renewals of the cluster's own keys that have begun and not ended."),
 		g("hizo_leases", "Leases: held, revoking (their user is about to be dropped), dead (nobody could drop it: hizo lease dead list).", "state"),
 
+		g("hizo_audit_sinks_failing", "Audit sinks whose last attempt failed. Only the leader counts them."),
+		g("hizo_audit_sink_lag_seconds", "Age of the oldest record that some sink has not taken. An archive waits for up to an hour."),
+		g("hizo_audit_sink_skipped_records", "Records that the present sinks went on without."),
+		g("hizo_audit_sink_changes", "Proposed changes of sinks and of the retention that are not in effect yet."),
+
 		g("hizo_backup_timestamp_seconds", "When the newest verified backup was made, in Unix seconds of cluster time; 0: there is none."),
 		g("hizo_backup_bytes", "Size of the newest verified backup."),
 		c("hizo_backup_failures_total", "Backups that this node could not make, or not keep."),

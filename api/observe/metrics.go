@@ -15,6 +15,7 @@ import (
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/meter"
+	"github.com/hizo/hizo/cluster/sink"
 	"github.com/hizo/hizo/crypto/seal"
 )
 
@@ -114,6 +115,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	s.node(node, r)
 	s.state(node, c.server.cfg.Clock(), c.server.slow.read(node.Store()))
+	s.sinks(node)
 	if node.Calls != nil {
 		s.calls(node)
 	}
@@ -220,6 +222,22 @@ func (s sheet) state(node *attached, now time.Time, slow counted) {
 	s.put("hizo_leases", float64(slow.leases.Held), "held")
 	s.put("hizo_leases", float64(slow.leases.Revoking), "revoking")
 	s.put("hizo_leases", float64(slow.leases.Dead), "dead")
+}
+
+func (s sheet) sinks(node *attached) {
+	store := node.Store()
+	var lag time.Duration
+	var skipped uint64
+	for _, have := range store.Sinks() {
+		c := store.SinkCursor(have.Name)
+		lag, skipped = max(lag, sink.Lag(store, c.Next)), skipped+c.Skipped
+	}
+	s.put("hizo_audit_sink_lag_seconds", lag.Seconds())
+	s.put("hizo_audit_sink_skipped_records", float64(skipped))
+	s.put("hizo_audit_sink_changes", float64(len(store.SinkChanges())))
+	if node.FailingSinks != nil {
+		s.put("hizo_audit_sinks_failing", float64(node.FailingSinks()))
+	}
 }
 
 func (s sheet) calls(node *attached) {

@@ -71,7 +71,7 @@ func TestMetricsOfACluster(t *testing.T) {
 	watch := make(map[string]*observe.Server)
 	for _, n := range c.Nodes {
 		s := listen(t, n.ID)
-		s.Attach(n.Node, observe.Parts{Calls: c.Server(n.ID).Server, Seal: n.Seal, FailedBackups: func() uint64 { return 0 }})
+		s.Attach(n.Node, observe.Parts{Calls: c.Server(n.ID).Server, Seal: n.Seal, FailedBackups: func() uint64 { return 0 }, FailingSinks: func() int { return 1 }})
 		await(t, s, "")
 		watch[n.ID] = s
 	}
@@ -112,7 +112,7 @@ func TestMetricsOfACluster(t *testing.T) {
 		{1, "hizo_call_seconds", []string{"method", "hizo.v1.SecretService/Put"}},
 		{1.7e9, "hizo_certificate_expires_timestamp_seconds", []string{"certificate", "node"}},
 		{1.7e9, "hizo_certificate_expires_timestamp_seconds", []string{"certificate", "ca"}},
-		{1, "hizo_connections", nil}, {1.7e9, "hizo_cluster_time_seconds", nil}, {1, "go_goroutines", nil},
+		{1, "hizo_connections", nil}, {1.7e9, "hizo_cluster_time_seconds", nil}, {1, "go_goroutines", nil}, {1, "hizo_audit_sinks_failing", nil},
 	} {
 		if got := value(t, families, tt.name, tt.label...); got < tt.least {
 			t.Errorf("%s%v = %v, want at least %v", tt.name, tt.label, got, tt.least)

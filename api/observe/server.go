@@ -81,6 +81,8 @@ type Parts struct {
 	Seal  Seal
 	// FailedBackups returns how many backups this node could not make, including those of the schedule.
 	FailedBackups func() uint64
+	// FailingSinks returns how many audit sinks fail on this node.
+	FailingSinks func() int
 }
 
 // Calls returns the counts of the API; *api.Server has them.

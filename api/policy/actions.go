@@ -159,6 +159,18 @@ const (
 // AuditReleases asks the audit log who got which value. It is an action on the System.
 const AuditReleases Action = "audit.releases"
 
+// Actions on audit sinks and the retention: on the System.
+const (
+	SinkTry      Action = "sink.try"
+	SinkPut      Action = "sink.put"    // proposes
+	SinkDelete   Action = "sink.delete" // proposes
+	RetentionSet Action = "retention.set"
+	SinkConfirm  Action = "sink.confirm" // a change of a sink or of the retention
+	SinkCancel   Action = "sink.cancel"
+	SinkList     Action = "sink.list" // also status and retention
+	SinkResend   Action = "sink.resend"
+)
+
 // Actions returns every action, in the order of this file.
 func Actions() []Action {
 	return slices.Concat(secretActions(), leaseActions(), keyActions(), rotationActions(), federationActions(), []Action{
@@ -172,6 +184,7 @@ func Actions() []Action {
 		ClusterRemove, ClusterQuarantine, ClusterLift, ClusterSeal,
 		ClusterPromote, ClusterDemote, ClusterTransfer, ClusterTime, ClusterConfigure,
 		BackupCreate, BackupList,
+		SinkTry, SinkPut, SinkDelete, RetentionSet, SinkConfirm, SinkCancel, SinkList, SinkResend,
 		PipelineCreate, PipelineList, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete,
 		PipelineKey, PipelineRotateKey, PipelineRevokeSeal, PipelineReseal,
 		AuditReleases,

@@ -54,7 +54,7 @@ type Batch struct {
 	Cluster    string          // the cluster's id, in hex
 	Origin     string          // the name of the log, as in checkpoints; a restore changes it
 	Records    []Record        // oldest first
-	Checkpoint *fsm.Checkpoint // the heartbeat: all records below its size were sent
+	Checkpoint *fsm.Checkpoint // the heartbeat: the newest checkpoint, whose size shows whether records are missing at the end
 	Time       int64           // of the heartbeat, Unix milliseconds; the checkpoint of an idle cluster is older
 	Test       bool            // from `hizo audit sink try`: Records has only the record of that call
 }

@@ -82,3 +82,15 @@ func (g guard) check(ctx context.Context, a netip.Addr) error {
 	}
 	return nil
 }
+
+// GuardedDialer returns a dialler that refuses what webhooks must not reach, except in the networks of allow. members gives the
+// hosts of the cluster. setting is the key of the node's configuration that allow is from, for the error.
+func GuardedDialer(allow []netip.Prefix, members func() []string, setting string) *net.Dialer {
+	g := guard{allow: allow, cluster: members}
+	return &net.Dialer{ControlContext: func(ctx context.Context, network, address string, c syscall.RawConn) error {
+		if err := g.control(ctx, network, address, c); err != nil {
+			return fmt.Errorf("%w; %s in the node's configuration can allow it", err, setting)
+		}
+		return nil
+	}}
+}

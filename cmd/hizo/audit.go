@@ -17,6 +17,9 @@ type auditCmd struct {
 	Verify auditVerifyCmd `cmd:"" help:"Verify an export offline, or the live log."`
 
 	Checkpoint auditCheckpointCmd `cmd:"" help:"Write the newest checkpoint. Keep it outside the cluster: it later shows whether records were removed."`
+
+	Sink      auditSinkCmd      `cmd:"" help:"Have the cluster send the log to files, log servers and archives."`
+	Retention auditRetentionCmd `cmd:"" help:"How long the nodes keep records."`
 }
 
 var recordHead = []string{"SEQUENCE", "TIME", "PRINCIPAL", "ACTION", "RESOURCE", "DECISION", "OUTCOME", "ADDRESS", "DETAIL"}

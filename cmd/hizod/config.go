@@ -35,6 +35,7 @@ type Config struct {
 	Rotation RotationConfig `yaml:"rotation"`
 	Disk     DiskConfig     `yaml:"disk"`
 	Backup   BackupConfig   `yaml:"backup"`
+	Audit    AuditConfig    `yaml:"audit"`
 	Observe  ObserveConfig  `yaml:"observe"` // optional: probes and metrics
 
 	VaultAPI *VaultAPIConfig `yaml:"vault_api"` // absent: off
@@ -338,6 +339,9 @@ func (c *Config) check() error {
 	}
 	if c.Log.Format != "text" && c.Log.Format != "json" {
 		bad("log.format: %q is unknown; text or json", c.Log.Format)
+	}
+	if err := c.Audit.check(c.DataDir); err != nil {
+		errs = append(errs, err)
 	}
 	if err := c.Backup.check(); err != nil {
 		errs = append(errs, err)

@@ -46,10 +46,13 @@ func writeDevConfig(dir *devDir, i int, out *devReport) (devConfig, error) {
 		VaultAPI:    &VaultAPIConfig{Listen: m.vaultAddr()},
 		Gossip:      GossipConfig{Listen: m.Gossip, CIDRs: []string{"127.0.0.0/8"}},
 		Backup:      BackupConfig{Directory: dir.path("backups")},
+		Audit:       AuditConfig{SinkAllow: []string{"127.0.0.0/8", "::1/128"}, SinkDirectories: []string{dir.path("audit")}},
 		Development: true,
 	}
-	if err := os.MkdirAll(cfg.Backup.Directory, 0o700); err != nil {
-		return devConfig{}, err
+	for _, path := range []string{cfg.Backup.Directory, cfg.Audit.SinkDirectories[0]} {
+		if err := os.MkdirAll(path, 0o700); err != nil {
+			return devConfig{}, err
+		}
 	}
 	if i > 0 {
 		cfg.Join = &JoinConfig{TokenFile: filepath.Join(home, "join-token")}

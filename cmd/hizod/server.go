@@ -90,7 +90,11 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
-	duties := []cluster.Duty{rotations.Duty, leases.Duty}
+	sinks, err := newSinks(cfg.Audit, directory, log)
+	if err != nil {
+		return err
+	}
+	duties := []cluster.Duty{rotations.Duty, leases.Duty, sinks.Duty}
 	if backups != nil {
 		duties = append(duties, backups.Duty)
 	}
@@ -118,7 +122,7 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 		log.Info("this node waits to be initialised: hizo cluster init --bootstrap FILE", "file", boot.path, "identity_sha256", fp)
 	}
 	serving := api.Config{
-		Node: node, BootstrapToken: boot.token, Development: cfg.Development, Clock: cfg.clock, Logger: log, Version: about.Build(), Rotations: rotations, Leases: leases,
+		Node: node, BootstrapToken: boot.token, Development: cfg.Development, Clock: cfg.clock, Logger: log, Version: about.Build(), Rotations: rotations, Leases: leases, Sinks: sinks,
 	}
 	if backups != nil {
 		serving.Backups = backupsOf{backups, node}
@@ -131,7 +135,7 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
-	parts := observe.Parts{Calls: srv, Seal: s}
+	parts := observe.Parts{Calls: srv, Seal: s, FailingSinks: sinks.Failing}
 	if backups != nil {
 		parts.FailedBackups = backups.Failed.Load
 	}

@@ -178,6 +178,34 @@ groups:
         annotations:
           summary: 'Backups fail at {{ $labels.instance }}'
           description: 'Its log says why. It is tried again, a minute later at first, an hour at last.'
+      - alert: HizoAuditSinkFails
+        expr: 'max by (job) (hizo_audit_sinks_failing) > 0'
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'An audit sink fails'
+          description: 'hizo audit sink status says which and why. It catches up when its receiver is back.'
+      - alert: HizoAuditSinkBehind
+        expr: 'min by (job) (hizo_audit_sink_lag_seconds) > 2 * 3600'
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'An audit sink is more than two hours behind'
+          description: 'hizo audit sink status. Its receiver is down, hangs or is too slow.'
+      - alert: HizoAuditSinkSkips
+        expr: 'max by (job) (delta(hizo_audit_sink_skipped_records[3h])) > 0'
+        for: 0m
+        labels: {severity: warning}
+        annotations:
+          summary: 'An audit sink went on without some records'
+          description: 'hizo audit search --action sink.skip names them; then hizo audit sink resend.'
+      - alert: HizoAuditSinkChange
+        expr: 'max by (job) (hizo_audit_sink_changes) > 0'
+        for: 0m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Somebody has proposed to change an audit sink or the retention'
+          description: 'hizo audit sink list. If nobody knows why: hizo audit sink cancel.'
       - alert: HizoShareMissing
         expr: 'max by (job) (hizo_members{state="without_share"}) > 0 and max by (job) (hizo_share_threshold) > 0'
         for: 30m

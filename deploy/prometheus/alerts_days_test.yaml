@@ -42,3 +42,55 @@ tests:
               summary: Operators let a new SecurityEngineer in
               description: "If nobody knows why: hizo audit search --action access.enrol, and hizo role list."
       - {eval_time: 40h, alertname: HizoEnrolledByOperators, exp_alerts: []}
+  - name: an audit sink fails
+    interval: 30m
+    input_series:
+      - {series: 'hizo_audit_sinks_failing{job="hizo",instance="n1"}', values: '0x3 1x9'}
+    alert_rule_test:
+      - {eval_time: 1h, alertname: HizoAuditSinkFails, exp_alerts: []}
+      - eval_time: 3h
+        alertname: HizoAuditSinkFails
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hizo}
+            exp_annotations:
+              summary: An audit sink fails
+              description: "hizo audit sink status says which and why. It catches up when its receiver is back."
+  - name: an audit sink is more than two hours behind
+    interval: 30m
+    input_series:
+      - {series: 'hizo_audit_sink_lag_seconds{job="hizo",instance="n1"}', values: '3600x3 9000x9'}
+    alert_rule_test:
+      - {eval_time: 1h, alertname: HizoAuditSinkBehind, exp_alerts: []}
+      - eval_time: 3h
+        alertname: HizoAuditSinkBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hizo}
+            exp_annotations:
+              summary: An audit sink is more than two hours behind
+              description: "hizo audit sink status. Its receiver is down, hangs or is too slow."
+  - name: an audit sink went on without some records
+    interval: 30m
+    input_series:
+      - {series: 'hizo_audit_sink_skipped_records{job="hizo",instance="n1"}', values: '5x3 6x9'}
+    alert_rule_test:
+      - {eval_time: 1h, alertname: HizoAuditSinkSkips, exp_alerts: []}
+      - eval_time: 3h
+        alertname: HizoAuditSinkSkips
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hizo}
+            exp_annotations:
+              summary: An audit sink went on without some records
+              description: "hizo audit search --action sink.skip names them; then hizo audit sink resend."
+  - name: somebody has proposed to change an audit sink or the retention
+    interval: 30m
+    input_series:
+      - {series: 'hizo_audit_sink_changes{job="hizo",instance="n1"}', values: '0x3 1x9'}
+    alert_rule_test:
+      - {eval_time: 1h, alertname: HizoAuditSinkChange, exp_alerts: []}
+      - eval_time: 3h
+        alertname: HizoAuditSinkChange
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hizo}
+            exp_annotations:
+              summary: Somebody has proposed to change an audit sink or the retention
+              description: "hizo audit sink list. If nobody knows why: hizo audit sink cancel."

@@ -114,6 +114,31 @@ unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"Securi
 forbid (principal, action in [Hizo::Action::"backup.create", Hizo::Action::"backup.list"], resource)
 unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"SecurityEngineer" };
 
+@id("shipped/only-some-propose-sinks")
+@reason("only the role Auditor tries and proposes sinks and a retention")
+forbid (principal, action in [Hizo::Action::"sink.try", Hizo::Action::"sink.put", Hizo::Action::"sink.delete", Hizo::Action::"retention.set"], resource)
+unless { principal in Hizo::Role::"Auditor" };
+
+@id("shipped/only-some-confirm-sinks")
+@reason("only the role SecurityEngineer confirms a change of a sink or of the retention")
+forbid (principal, action in [Hizo::Action::"sink.confirm"], resource)
+unless { principal in Hizo::Role::"SecurityEngineer" };
+
+@id("shipped/only-some-cancel-sinks")
+@reason("only the roles Auditor and SecurityEngineer cancel a change of a sink or of the retention")
+forbid (principal, action in [Hizo::Action::"sink.cancel"], resource)
+unless { principal in Hizo::Role::"Auditor" || principal in Hizo::Role::"SecurityEngineer" };
+
+@id("shipped/only-some-list-sinks")
+@reason("only the roles Auditor, SecurityEngineer and Operator see the sinks")
+forbid (principal, action in [Hizo::Action::"sink.list"], resource)
+unless { principal in Hizo::Role::"Auditor" || principal in Hizo::Role::"SecurityEngineer" || principal in Hizo::Role::"Operator" };
+
+@id("shipped/only-some-resend-sinks")
+@reason("only the roles Auditor and Operator have records sent again")
+forbid (principal, action in [Hizo::Action::"sink.resend"], resource)
+unless { principal in Hizo::Role::"Auditor" || principal in Hizo::Role::"Operator" };
+
 @id("shipped/only-pipelines-open")
 @reason("sealed values are opened only for a run of the pipeline that they were sealed for, in a variable that it declares as sealed")
 forbid (principal, action == Hizo::Action::"open", resource)

@@ -108,6 +108,27 @@ permit (
   resource
 );
 
+// A change of a sink or of the retention can destroy evidence, so one role proposes it and another confirms it.
+@id("shipped/propose-sinks")
+permit (principal, action in [Hizo::Action::"sink.try", Hizo::Action::"sink.put", Hizo::Action::"sink.delete", Hizo::Action::"retention.set"], resource)
+when { principal in Hizo::Role::"Auditor" };
+
+@id("shipped/confirm-sinks")
+permit (principal, action in [Hizo::Action::"sink.confirm"], resource)
+when { principal in Hizo::Role::"SecurityEngineer" };
+
+@id("shipped/cancel-sinks")
+permit (principal, action in [Hizo::Action::"sink.cancel"], resource)
+when { principal in Hizo::Role::"Auditor" || principal in Hizo::Role::"SecurityEngineer" };
+
+@id("shipped/list-sinks")
+permit (principal, action in [Hizo::Action::"sink.list"], resource)
+when { principal in Hizo::Role::"Auditor" || principal in Hizo::Role::"SecurityEngineer" || principal in Hizo::Role::"Operator" };
+
+@id("shipped/resend-sinks")
+permit (principal, action in [Hizo::Action::"sink.resend"], resource)
+when { principal in Hizo::Role::"Auditor" || principal in Hizo::Role::"Operator" };
+
 @id("shipped/everybody")
 permit (
   principal,

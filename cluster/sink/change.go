@@ -1,0 +1,115 @@
+package sink
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/crypto/aad"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/crypto/keyring"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+)
+
+// enactIfDue puts a change in effect. Only then does its result get a MAC, so an edit of a disk can't skip the delay.
+func enactIfDue(ctx context.Context, t *cluster.Term, c fsm.SinkChange) error {
+	if !c.Confirmed() || t.Store().Time() < c.Confirmation.Due {
+		return nil
+	}
+	if err := errors.Join(t.Genuine(c, c.MAC), t.Genuine(c.Confirmation, c.Confirmation.MAC)); err != nil {
+		return err
+	}
+	keys, err := t.Keyring()
+	if err != nil {
+		return err
+	}
+	cl, _ := t.Store().Cluster()
+	mac, err := keys.MAC(cl.MACGeneration, c.Result().MACDomain(), c.Result().MACBody())
+	if err != nil {
+		return err
+	}
+	_, err = t.Propose(ctx, &fsm.SinkEnact{ID: c.ID, MAC: mac}, fsm.Audit{
+		Action: ActionEnact, Resource: Resource(c), Decision: fsm.Allowed,
+		Detail: fmt.Sprintf("%s; proposed by %s, confirmed by %s", Describe(c), c.By, c.Confirmation.By),
+	})
+	return err
+}
+
+// Resource is what the audit records of a change name: "sink/NAME" or "retention".
+func Resource(c fsm.SinkChange) string {
+	if c.OfRetention() {
+		return fsm.ObjRetention
+	}
+	return fsm.ObjSink(c.Sink.Name)
+}
+
+// Describe words a change for its audit records.
+func Describe(c fsm.SinkChange) string {
+	switch head := "change " + c.ID + ": "; {
+	case c.Delete:
+		return head + "delete"
+	case !c.OfRetention():
+		return head + DescribeSink(c.Sink)
+	case c.Keep == 0:
+		return head + "keep=forever"
+	default:
+		return head + "keep=" + (time.Duration(c.Keep) * time.Millisecond).String()
+	}
+}
+
+// DescribeSink words the settings of a sink for audit records. Of a long option it gives the beginning and a hash.
+func DescribeSink(s fsm.Sink) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "kind=%s from=%d", s.Kind, s.From)
+	if s.Private {
+		b.WriteString(" private")
+	}
+	if s.Archive {
+		b.WriteString(" archive")
+	}
+	if s.LockFor > 0 {
+		fmt.Fprintf(&b, " lock-for=%s", time.Duration(s.LockFor)*time.Millisecond)
+	}
+	for _, o := range s.Options {
+		fmt.Fprintf(&b, " %s=%.300q", o.Name, o.Value)
+		if len(o.Value) > 300 {
+			fmt.Fprintf(&b, "(sha256 %x)", sha256.Sum256([]byte(o.Value)))
+		}
+	}
+	return b.String()
+}
+
+// credentialBind ties a credential to its sink. It has two fields, and that of an audit record has three. So nobody can have a
+// credential shown as the private part of a record.
+func credentialBind(s fsm.Sink) []byte {
+	return aad.AppendBytes(aad.AppendString(nil, "hizo/sink/credential/v1/"+s.Name), s.ID[:])
+}
+
+// SealCredential returns the ciphertext for Sink.Credential. generation is that of the audit key.
+func SealCredential(keys *keyring.Keyring, generation uint32, s fsm.Sink, credential secret.Bytes) ([]byte, error) {
+	if len(credential.Reveal()) == 0 {
+		return nil, nil
+	}
+	return envelope.SealAudit(keys, generation, credentialBind(s), credential.Reveal())
+}
+
+// OpenCredential checks the MAC of a sink, and decrypts its credential after an audit record of that. The caller wipes it.
+func OpenCredential(ctx context.Context, t *cluster.Term, s fsm.Sink) (none secret.Bytes, err error) {
+	if err := t.Genuine(s, s.MAC); err != nil || len(s.Credential) == 0 {
+		return none, err
+	}
+	if _, err := t.Propose(ctx, nil, fsm.Audit{Action: ActionOpen, Resource: fsm.ObjSink(s.Name), Decision: fsm.Allowed}); err != nil {
+		return none, err
+	}
+	keys, err := t.Keyring()
+	if err != nil {
+		return none, err
+	}
+	plain, err := envelope.OpenAudit(keys, credentialBind(s), s.Credential)
+	return secret.New(plain), err
+}

@@ -1,0 +1,331 @@
+package sink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/crypto/keyring"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+)
+
+const (
+	batchRecords = 500
+	batchSize    = 256 << 10 // bytes of the records' texts, before a sender encodes them
+	sendTimeout  = 3 * time.Minute
+	shipTimeout  = 10 * time.Minute
+	gapsInRecord = 100 // ranges that one audit record of skipped records names
+)
+
+// In seconds (Config.Second).
+const (
+	saveEvery      = 5 // so a sink adds at most 12 records a minute to the Raft log
+	heartbeatEvery = 60
+	longestBackOff = 60
+	rewindBy       = 60 // after ErrLost
+)
+
+// worker feeds one sink during one term.
+type worker struct {
+	engine *Engine
+	term   *cluster.Term
+	sink   fsm.Sink
+	stop   context.CancelFunc
+	done   chan struct{}
+	status atomic.Pointer[Status]
+
+	// Owned by run.
+	credential    secret.Bytes
+	sender        Sender
+	cursor, saved fsm.SinkCursor // saved is the replicated one
+	savedAt       time.Time
+	heartbeatAt   time.Time
+	recent        []sentFrom      // the last minute of sending, oldest first
+	skipped       []fsm.AuditSpan // not on record yet
+}
+
+// sentFrom says where the cursor stood before a batch.
+type sentFrom struct {
+	fsm.SinkCursor
+	at time.Time
+}
+
+func (w *worker) run(ctx context.Context) {
+	defer func() {
+		if w.sender != nil {
+			_ = w.sender.Close() // the cursor only counts what Send has confirmed
+		}
+		w.credential.Wipe()
+	}()
+	w.saved = w.term.Store().SinkCursor(w.sink.Name)
+	w.cursor = w.saved
+	w.inherit()
+	second := w.engine.cfg.Second
+	for backOff := second; ctx.Err() == nil; {
+		more, err := w.step(ctx)
+		if errors.Is(err, ErrLost) {
+			w.rewind()
+		}
+		if err = errors.Join(err, w.save(ctx)); ctx.Err() != nil {
+			return
+		}
+		w.report(err)
+		pause := second / 4 // records gather meanwhile, and no commit has to wake the worker
+		if err != nil {
+			pause, backOff = backOff, min(2*backOff, longestBackOff*second)
+		} else if backOff = second; more {
+			continue
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// step sends one batch of new records, one of a range that an operator wants again, and the heartbeat if it is due. more says
+// that further records wait.
+func (w *worker) step(ctx context.Context) (more bool, err error) {
+	if err := w.open(ctx); err != nil {
+		return false, err
+	}
+	c := &w.cursor
+	if stored := w.term.Store().SinkCursor(w.sink.Name); stored != w.saved {
+		w.saved, c.ResendFrom, c.ResendTo = stored, stored.ResendFrom, stored.ResendTo
+	}
+	before := *c
+	more, err = w.advance(ctx, &c.Next, 0)
+	if err == nil && c.ResendFrom < c.ResendTo {
+		var rest bool
+		if rest, err = w.advance(ctx, &c.ResendFrom, c.ResendTo); c.ResendFrom >= c.ResendTo {
+			c.ResendFrom, c.ResendTo, w.savedAt = 0, 0, time.Time{}
+		}
+		more = more || rest
+	}
+	if *c != before {
+		w.recent = slices.DeleteFunc(w.recent, func(s sentFrom) bool { return w.passed(s.at, rewindBy) })
+		w.recent = append(w.recent, sentFrom{before, time.Now()})
+	}
+	// During a backlog there is no heartbeat. Loki would refuse records that are much older than the heartbeat.
+	if _, ships := w.sender.(Shipper); err == nil && !ships && !more && w.passed(w.heartbeatAt, heartbeatEvery) {
+		if err = w.heartbeat(ctx); errors.Is(err, errNoCheckpoint) {
+			err = nil
+		}
+	}
+	return more, err
+}
+
+// inherit takes the records of the last minute as sent just now. The last leader's memory of what it sent is gone.
+func (w *worker) inherit() {
+	store := w.term.Store()
+	spans, err := store.AuditSpans(store.Time()-(rewindBy*w.engine.cfg.Second).Milliseconds(), 0)
+	if err == nil && len(spans) > 0 {
+		w.recent = []sentFrom{{fsm.SinkCursor{Next: max(spans[0].From, w.sink.From)}, time.Now()}}
+	}
+}
+
+// rewind has everything of the last minute of sending sent again.
+func (w *worker) rewind() {
+	c := &w.cursor
+	for _, sent := range w.recent {
+		c.Next = min(c.Next, sent.Next)
+		if c.ResendTo == 0 {
+			c.ResendFrom, c.ResendTo = sent.ResendFrom, sent.ResendTo
+		} else if sent.ResendTo != 0 {
+			c.ResendFrom, c.ResendTo = min(c.ResendFrom, sent.ResendFrom), max(c.ResendTo, sent.ResendTo)
+		}
+	}
+	w.recent, w.savedAt = nil, time.Time{}
+}
+
+func (w *worker) passed(since time.Time, seconds int) bool {
+	return time.Since(since) >= time.Duration(seconds)*w.engine.cfg.Second
+}
+
+func (w *worker) open(ctx context.Context) (err error) {
+	if w.sender != nil {
+		return nil
+	}
+	if len(w.credential.Reveal()) == 0 {
+		if w.credential, err = OpenCredential(ctx, w.term, w.sink); err != nil {
+			return err
+		}
+	}
+	w.sender, err = w.engine.sender(w.sink, w.credential, w.term)
+	return err
+}
+
+// advance sends one batch from *next on, and moves *next behind what the receiver has taken. until is 0 or the end of a range.
+func (w *worker) advance(ctx context.Context, next *uint64, until uint64) (more bool, err error) {
+	first, end := w.term.Store().AuditFirst(), until
+	if until == 0 {
+		end = w.term.Store().AuditSize()
+	}
+	shipper, ships := w.sender.(Shipper)
+	if first = min(first, end); *next < first {
+		// A new sink has missed nothing. Nor has an archive, whose cursor may be saved later than its objects.
+		if *next > 0 && !w.sink.Archive {
+			w.skip(*next, first)
+		}
+		*next = first
+		return true, nil
+	}
+	if ships {
+		ctx, cancel := context.WithTimeout(ctx, shipTimeout)
+		defer cancel()
+		reached, err := shipper.Ship(ctx, *next, until)
+		more, *next = reached > *next, max(reached, *next)
+		return more, err
+	}
+	records, err := w.readBatch(*next, min(end, *next+batchRecords))
+	if err != nil || len(records) == 0 {
+		return false, err
+	}
+	err = w.deliver(ctx, records, next)
+	return *next < end, err
+}
+
+func (w *worker) readBatch(from, to uint64) (records []Record, err error) {
+	keys, err := w.term.Keyring()
+	if err != nil || from >= to {
+		return nil, err
+	}
+	size := 0
+	for r, err := range w.term.Store().AuditRecords(from, to) {
+		if err != nil {
+			return nil, err
+		}
+		if size += len(r.Principal) + len(r.Resource) + len(r.Detail) + len(r.Private); size > batchSize && len(records) > 0 {
+			break
+		}
+		record := Record{AuditRecord: r}
+		if w.sink.Private {
+			if record.Part, err = w.engine.cfg.OpenPrivate(keys, r); errors.Is(err, keyring.ErrClosed) {
+				return nil, err
+			} else if err != nil {
+				record.Part.Claims = map[string]string{"sealed-part": "unreadable"}
+			}
+		}
+		records = append(records, record)
+	}
+	return records, nil
+}
+
+// deliver sends records in their order. It halves a refused batch until the refused record stands alone. It skips that record
+// if the receiver takes a heartbeat and then refuses the record again. Otherwise the receiver is full or set up wrongly.
+func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) error {
+	for n, probed := len(records), false; len(records) > 0; {
+		n = min(n, len(records))
+		b := w.batch()
+		b.Records = records[:n]
+		switch err := w.send(ctx, b); {
+		case err == nil:
+			*next, records, n, probed = records[n-1].Seq+1, records[n:], 2*n, false
+		case !errors.Is(err, ErrRefused):
+			return err
+		case n > 1:
+			n /= 2
+		case !probed:
+			if probed = w.heartbeat(ctx) == nil; !probed {
+				return err
+			}
+		default:
+			if len(w.skipped) == 0 {
+				w.engine.log.Warn("a sink skips a refused record", "sink", w.sink.Name, "sequence", *next, "error", shownError(err, w.credential))
+			}
+			if records[0].Action == ActionSkip {
+				w.cursor.Skipped++ // a record of this would be refused as well, and so on without end
+			} else {
+				w.skip(*next, *next+1)
+			}
+			*next, records, probed = *next+1, records[1:], false
+		}
+	}
+	return nil
+}
+
+func (w *worker) skip(from, to uint64) {
+	w.cursor.Skipped += to - from
+	if last := len(w.skipped) - 1; last >= 0 && w.skipped[last].To == from {
+		w.skipped[last].To = to
+		return
+	}
+	w.skipped = append(w.skipped, fsm.AuditSpan{From: from, To: to})
+}
+
+var errNoCheckpoint = errors.New("there is no checkpoint yet")
+
+// heartbeat sends the newest checkpoint. Only that shows a receiver that the end of the log is missing.
+func (w *worker) heartbeat(ctx context.Context) error {
+	checkpoint, ok := w.term.Store().LatestCheckpoint()
+	if !ok {
+		return errNoCheckpoint
+	}
+	b := w.batch()
+	b.Checkpoint, b.Time = &checkpoint, w.term.Now().UnixMilli()
+	if err := w.send(ctx, b); err != nil {
+		return err
+	}
+	w.heartbeatAt = time.Now()
+	return nil
+}
+
+func (w *worker) batch() Batch {
+	cl, _ := w.term.Store().Cluster()
+	return emptyBatch(cl)
+}
+
+func (w *worker) send(ctx context.Context, b Batch) error {
+	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
+	defer cancel()
+	return w.sender.Send(ctx, b)
+}
+
+// save replicates the cursor, if it has moved and the last time is long enough ago. Skipped records are on record before that.
+func (w *worker) save(ctx context.Context) error {
+	if w.cursor == w.saved || !w.passed(w.savedAt, saveEvery) {
+		return nil
+	}
+	for gaps := range slices.Chunk(w.skipped, gapsInRecord) {
+		var ranges []string
+		for _, gap := range gaps {
+			ranges = append(ranges, fmt.Sprintf("%d-%d", gap.From, gap.To-1))
+		}
+		if _, err := w.term.Propose(ctx, nil, fsm.Audit{
+			Action: ActionSkip, Resource: fsm.ObjSink(w.sink.Name), Decision: fsm.Allowed, Detail: "records " + strings.Join(ranges, " "),
+		}); err != nil {
+			return fmt.Errorf("record what was skipped: %w", err)
+		}
+		w.skipped = w.skipped[len(gaps):]
+	}
+	result, err := w.term.Propose(ctx, &fsm.SinkAdvance{Name: w.sink.Name, ID: w.sink.ID, Old: w.saved, New: w.cursor})
+	switch {
+	case err == nil:
+		w.saved, w.savedAt = w.cursor, time.Now()
+	case result.Code != fsm.CodeConflict: // a conflict is a new range to send again, which the next step finds
+		return fmt.Errorf("save the cursor: %w", err)
+	}
+	return nil
+}
+
+// report publishes the status, and logs when a sink begins and ends to fail.
+func (w *worker) report(err error) {
+	before, now := w.status.Load(), &Status{Cursor: w.cursor}
+	switch {
+	case err != nil:
+		now.Error, now.FailingSince = shownError(err, w.credential).Error(), before.FailingSince
+		if before.Error == "" {
+			now.FailingSince = w.term.Now().UnixMilli()
+			w.engine.log.Error("an audit sink fails, and is tried again: hizo audit sink status", "sink", w.sink.Name, "error", now.Error)
+		}
+	case before.Error != "":
+		w.engine.log.Info("an audit sink works again", "sink", w.sink.Name)
+	}
+	w.status.Store(now)
+}
