@@ -38,7 +38,11 @@ var mayImport = map[layer][]layer{
 var notPackage = map[layer]string{"api/gate": "api"}
 
 // mayImportPackage has single packages that a layer may import, although it must not import the rest of their layer.
-var mayImportPackage = map[layer][]string{"transport": {"cluster/limit", "crypto/identity"}, "fsm": {"crypto/identity"}}
+var mayImportPackage = map[layer][]string{
+	"transport": {"cluster/limit", "crypto/identity"},
+	"fsm":       {"crypto/identity"},
+	"cluster":   {"api/audit"}, // the leader reads its archive back with the verifier that auditors use
+}
 
 // mayImportInTests has additional layers for _test.go files.
 var mayImportInTests = map[layer][]layer{
@@ -55,7 +59,7 @@ var onlyIn = map[string][]string{
 	"github.com/ThalesGroup/crypto11": {"crypto/seal/pkcs11"},
 	"github.com/miekg/pkcs11":         {"crypto/seal/pkcs11", "crypto/seal/softhsm"},
 	"github.com/prometheus":           {"api/observe"},
-	"go.opentelemetry.io":             {"api/observe"},
+	"go.opentelemetry.io":             {"api/observe", "cluster/sink"},
 	module + "/crypto/seal/pkcs11":    {"crypto/seal/pkcs11", "cmd/hizod", "chaos"},
 	module + "/crypto/seal/softhsm":   {"crypto/seal/softhsm", "cmd/hizod", "chaos"},
 }
