@@ -269,7 +269,7 @@ func recordedActions() []string {
 	all := strings.Fields(`access.approve access.enrol approve authenticate authorise backup backup.drop clock.jump cluster.clean-up
 		cluster.unseal genesis join keys.retire lease.admin lease.drop level.raise login operators.commit recover remove restore
 		root.rotate rotation.apply rotation.fail rotation.give-up rotation.grace rotation.promote rotation.retire rotation.stage
-		rotation.verify share.release unseal`)
+		rotation.verify share.release unseal audit.prune sink.enact sink.open sink.skip`)
 	for _, a := range policy.Actions() {
 		all = append(all, string(a))
 	}

@@ -4507,7 +4507,7 @@ type SearchResponse struct {
 	Records       []*AuditRecord         `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`                          // newest first
 	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // 0: no more
 	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`          // for the request that continues at next_before
-	Gap           *AuditGap              `protobuf:"bytes,5,opt,name=gap,proto3" json:"gap,omitempty"`
+	Gap           *AuditGap              `protobuf:"bytes,5,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4744,7 +4744,7 @@ type WhoResponse struct {
 	Releases      []*Release             `protobuf:"bytes,1,rep,name=releases,proto3" json:"releases,omitempty"`
 	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // 0: no more. A page can be empty without being the last
 	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`
-	Gap           *AuditGap              `protobuf:"bytes,4,opt,name=gap,proto3" json:"gap,omitempty"`
+	Gap           *AuditGap              `protobuf:"bytes,4,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5038,7 +5038,7 @@ type WhatResponse struct {
 	Values        []*ReceivedValue       `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`                            // by their last release, newest first
 	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // as in WhoResponse
 	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`
-	Gap           *AuditGap              `protobuf:"bytes,4,opt,name=gap,proto3" json:"gap,omitempty"`
+	Gap           *AuditGap              `protobuf:"bytes,4,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8515,14 +8515,15 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06before\x18\b \x01(\x04R\x06before\x12\"\n" +
 	"\fcontinuation\x18\t \x01(\fR\fcontinuation\x12\x14\n" +
 	"\x05claim\x18\n" +
-	" \x01(\tR\x05claim\"\xc6\x01\n" +
+	" \x01(\tR\x05claim\"\xd3\x01\n" +
 	"\x0eSearchResponse\x12.\n" +
 	"\arecords\x18\x01 \x03(\v2\x14.hizo.v1.AuditRecordR\arecords\x12\x1f\n" +
 	"\vnext_before\x18\x02 \x01(\x04R\n" +
 	"nextBefore\x12'\n" +
-	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x12#\n" +
-	"\x03gap\x18\x05 \x01(\v2\x11.hizo.v1.AuditGapR\x03gapB\x0f\n" +
-	"\r_continuationJ\x04\b\x04\x10\x05\"U\n" +
+	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x12(\n" +
+	"\x03gap\x18\x05 \x01(\v2\x11.hizo.v1.AuditGapH\x01R\x03gap\x88\x01\x01B\x0f\n" +
+	"\r_continuationB\x06\n" +
+	"\x04_gapJ\x04\b\x04\x10\x05\"U\n" +
 	"\bAuditGap\x12%\n" +
 	"\x0efirst_sequence\x18\x01 \x01(\x04R\rfirstSequence\x12\"\n" +
 	"\rfirst_unix_ms\x18\x02 \x01(\x03R\vfirstUnixMs\"\xa2\x02\n" +
@@ -8538,14 +8539,15 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x05limit\x18\b \x01(\rR\x05limit\x12\x16\n" +
 	"\x06before\x18\t \x01(\x04R\x06before\x12\"\n" +
 	"\fcontinuation\x18\n" +
-	" \x01(\fR\fcontinuation\"\xbb\x01\n" +
+	" \x01(\fR\fcontinuation\"\xc8\x01\n" +
 	"\vWhoResponse\x12,\n" +
 	"\breleases\x18\x01 \x03(\v2\x10.hizo.v1.ReleaseR\breleases\x12\x1f\n" +
 	"\vnext_before\x18\x02 \x01(\x04R\n" +
 	"nextBefore\x12'\n" +
-	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x12#\n" +
-	"\x03gap\x18\x04 \x01(\v2\x11.hizo.v1.AuditGapR\x03gapB\x0f\n" +
-	"\r_continuation\"\xcb\x02\n" +
+	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x12(\n" +
+	"\x03gap\x18\x04 \x01(\v2\x11.hizo.v1.AuditGapH\x01R\x03gap\x88\x01\x01B\x0f\n" +
+	"\r_continuationB\x06\n" +
+	"\x04_gap\"\xcb\x02\n" +
 	"\aRelease\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12 \n" +
 	"\ftime_unix_ms\x18\x02 \x01(\x03R\n" +
@@ -8569,14 +8571,15 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\runtil_unix_ms\x18\x04 \x01(\x03R\vuntilUnixMs\x12\x14\n" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x16\n" +
 	"\x06before\x18\x06 \x01(\x04R\x06before\x12\"\n" +
-	"\fcontinuation\x18\a \x01(\fR\fcontinuation\"\xbe\x01\n" +
+	"\fcontinuation\x18\a \x01(\fR\fcontinuation\"\xcb\x01\n" +
 	"\fWhatResponse\x12.\n" +
 	"\x06values\x18\x01 \x03(\v2\x16.hizo.v1.ReceivedValueR\x06values\x12\x1f\n" +
 	"\vnext_before\x18\x02 \x01(\x04R\n" +
 	"nextBefore\x12'\n" +
-	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x12#\n" +
-	"\x03gap\x18\x04 \x01(\v2\x11.hizo.v1.AuditGapR\x03gapB\x0f\n" +
-	"\r_continuation\"\x87\x01\n" +
+	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x12(\n" +
+	"\x03gap\x18\x04 \x01(\v2\x11.hizo.v1.AuditGapH\x01R\x03gap\x88\x01\x01B\x0f\n" +
+	"\r_continuationB\x06\n" +
+	"\x04_gap\"\x87\x01\n" +
 	"\rReceivedValue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12$\n" +
 	"\x04last\x18\x02 \x01(\v2\x10.hizo.v1.ReleaseR\x04last\x12\x14\n" +
