@@ -42,7 +42,7 @@ func (s *auditService) What(ctx context.Context, asked *hizov1.WhatRequest) (*hi
 		return nil, err
 	}
 	query := fsm.AuditQuery{
-		Principals: []string{req.Principal}, Where: released,
+		Principals: []string{req.Principal}, Where: released, Distinct: tokens == nil,
 		Actions: releaseActions(howReveal, howInject, howOpen, howLease, howAdmin, howRotation),
 	}
 	seen, retired, out := map[string]bool{}, map[string][]uint32{}, &hizov1.WhatResponse{}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"hash/maphash"
 	"iter"
 	"slices"
 	"strings"
@@ -16,6 +17,39 @@ type AuditQuery struct {
 	// Where, if it is set, has to accept the record too. It sees only Version, Decision, Policies, Outcome, Detail, Count and
 	// Generation, because one answer serves all neighbouring records that agree in these.
 	Where func(AuditRecord) bool
+	// Distinct lets the search leave out a record if it has yielded one that differs only in Seq, Index, Time and Private. Some
+	// repetitions remain. The search keeps some bytes for each record that it yields.
+	Distinct bool
+}
+
+// yielded has a 64-bit hash of the records of one search. The seed is random, so nobody can hide a record behind another one.
+type yielded struct {
+	seed   maphash.Seed
+	hashes map[uint64]bool
+}
+
+// keepNew returns the newest row of each kind of record that is not known yet. rows are oldest first, and so is the result.
+func (y *yielded) keepNew(public []byte, rows []int) (kept []int, _ error) {
+	d := leafReader{rest: public[1:]}
+	var ofRow [packSize]uint64
+	for range columns {
+		var of [packSize]byte
+		var ofText [packSize]uint64
+		texts := d.column(&of)
+		if texts.eachText(func(i int, text []byte) { ofText[i] = maphash.Bytes(y.seed, text) }); texts.failed {
+			return nil, ErrMalformed
+		}
+		for _, row := range rows {
+			ofRow[row] = 31*ofRow[row] + ofText[of[row]]
+		}
+	}
+	for _, row := range slices.Backward(rows) {
+		if !y.hashes[ofRow[row]] {
+			y.hashes[ofRow[row]], kept = true, append(kept, row)
+		}
+	}
+	slices.Reverse(kept)
+	return kept, nil
 }
 
 func (q *AuditQuery) names() [columnRest][]string {
@@ -74,10 +108,13 @@ func (q *AuditQuery) rows(public []byte) (rows []int, _ error) {
 	return rows, nil
 }
 
-// matching lists the records of a pack that match, oldest first. If there are any, it returns the whole pack too.
-func (l *logReader) matching(first uint64, q *AuditQuery) (p *pack, rows []int, err error) {
+// matching lists the records of a pack that match, oldest first. If there are any, it returns the whole pack too. known may be nil.
+func (l *logReader) matching(first uint64, q *AuditQuery, known *yielded) (p *pack, rows []int, err error) {
 	err = l.get(prefixPack, first, func(public []byte) error {
-		if rows, err = q.rows(public); len(rows) > 0 {
+		if rows, err = q.rows(public); len(rows) > 0 && known != nil {
+			rows, err = known.keepNew(public, rows)
+		}
+		if len(rows) > 0 {
 			p, err = decodePack(first, public)
 		}
 		return err
@@ -185,6 +222,7 @@ func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.
 		}
 		possible := q.byFilter()
 		var leaf []byte
+		var known *yielded
 		return l.each(prefixIndex, packStart(from), min(in.To, l.Packed), true, func(first uint64, filter []byte) error {
 			if len(filter) == 0 {
 				return fmt.Errorf("index of the audit records from %d on: %w", first, ErrMalformed)
@@ -192,7 +230,10 @@ func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.
 			if !possible(first, filter) {
 				return ctx.Err()
 			}
-			p, rows, err := l.matching(first, &q)
+			if q.Distinct && known == nil && first+packSize <= in.To { // records above the span must not count
+				known = &yielded{maphash.MakeSeed(), map[uint64]bool{}}
+			}
+			p, rows, err := l.matching(first, &q, known)
 			if err != nil {
 				return err
 			}
