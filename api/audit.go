@@ -14,6 +14,7 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -74,6 +75,12 @@ func (s *auditService) Tail(req *hizov1.TailRequest, stream grpc.ServerStreaming
 	next, size := req.GetFrom(), a.Store.AuditSize()
 	if last := uint64(req.GetLast()); next == 0 && (last > 0 || req.GetFollow()) {
 		next = size - min(size, last)
+	}
+	if first := a.Store.AuditFirst(); next < first {
+		if req.GetFrom() > 0 {
+			return pruned(a.Store, next, "begin there")
+		}
+		next = first
 	}
 	look := time.NewTicker(tailLook)
 	defer look.Stop()
@@ -138,7 +145,7 @@ func (s *auditService) prove(a *gate.Answer, req *hizov1.ProveRequest) (*hizov1.
 	if err != nil {
 		return nil, err
 	}
-	note, err := noteOf(a.Store, newest)
+	note, err := cluster.NoteOf(a.Store, newest)
 	if err != nil {
 		return nil, err
 	}
@@ -156,7 +163,7 @@ func (s *auditService) LatestCheckpoint(ctx context.Context, _ *hizov1.Checkpoin
 		if !ok {
 			return nil, apierror.NotFound("there is no signed checkpoint yet: try again in a few seconds")
 		}
-		note, err := noteOf(a.Store, newest)
+		note, err := cluster.NoteOf(a.Store, newest)
 		return &hizov1.CheckpointResponse{Checkpoint: note, Size: newest.Size, TimeUnixMs: newest.Time}, err
 	})
 }

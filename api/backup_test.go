@@ -14,7 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/hizov1"
@@ -41,7 +40,7 @@ func backedUp(t *testing.T, c *clustertest.Cluster) (file []byte, trust audit.Tr
 		}
 		b.Reset()
 	}
-	trust, err := api.TrustOf(c.Leader().Store())
+	trust, err := cluster.TrustOf(c.Leader().Store())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -121,7 +121,7 @@ func (s *clusterService) Init(ctx context.Context, req *hizov1.InitRequest) (*hi
 		}
 		out.OperatorShares = append(out.OperatorShares, file)
 	}
-	trust, err := TrustOf(s.node.Store())
+	trust, err := cluster.TrustOf(s.node.Store())
 	if err != nil {
 		return nil, err
 	}

@@ -38,7 +38,7 @@ func (c *checkpoints) prove(ctx context.Context, made fsm.Backup) (backup.Proof,
 		return p, err
 	}
 	p.Path, p.Prefix = hashes(path), hashes(prefix)
-	p.Chain, err = c.chain(last)
+	p.Chain, err = chainTo(c.store, last)
 	return p, err
 }
 
@@ -61,17 +61,19 @@ func (c *checkpoints) await(ctx context.Context, seq uint64) (fsm.Checkpoint, er
 	}
 }
 
-// chain is what an offline verification needs to get from the first record, or that of the last restore, to a checkpoint: every
+// chainTo is what an offline verification needs to get from the first record, or that of the last restore, to a checkpoint: every
 // checkpoint after which the signers change, and the records that change them.
-func (c *checkpoints) chain(to fsm.Checkpoint) ([]backup.Link, error) {
-	cl, _ := c.store.Cluster()
+func chainTo(store *fsm.Store, to fsm.Checkpoint) ([]backup.Link, error) {
+	cl, _ := store.Cluster()
 	first := uint64(0)
-	if r := cl.Restored; len(r) > 0 {
-		first = r[len(r)-1].Record
+	for _, r := range cl.Restored {
+		if r.Record < to.Size {
+			first = r.Record
+		}
 	}
 	var links []backup.Link
-	changes := c.store.SignerChanges(first)
-	if r, ok := c.store.Recovery(); ok { // after a lost quorum the survivors sign alone, before the lost members are removed
+	changes := store.SignerChanges(first)
+	if r, ok := store.Recovery(); ok { // after a lost quorum the survivors sign alone, before the lost members are removed
 		for _, seq := range r.Records {
 			if seq >= first {
 				changes = append(changes, seq)
@@ -83,7 +85,7 @@ func (c *checkpoints) chain(to fsm.Checkpoint) ([]backup.Link, error) {
 	for before := uint64(0); before < to.Size; {
 		cp := to
 		if len(changes) > 0 && changes[0] < to.Size {
-			found, ok := c.store.CheckpointFrom(changes[0] + 1)
+			found, ok := store.CheckpointFrom(changes[0] + 1)
 			if !ok {
 				return nil, fmt.Errorf("no checkpoint covers record %d, a change of members", changes[0])
 			}
@@ -91,37 +93,37 @@ func (c *checkpoints) chain(to fsm.Checkpoint) ([]backup.Link, error) {
 		}
 		link := backup.Link{Size: cp.Size, Root: cp.Root, Time: cp.Time}
 		if before > 0 {
-			proof, err := c.store.ProveTree(before, cp.Size)
+			proof, err := store.ProveTree(before, cp.Size)
 			if err != nil {
 				return nil, err
 			}
 			link.Extends = hashes(proof)
 		}
 		for len(changes) > 0 && changes[0] < cp.Size {
-			leaf, err := c.proveLeaf(changes[0], cp.Size)
+			leaf, err := proveLeaf(store, changes[0], cp.Size)
 			if err != nil {
 				return nil, err
 			}
 			link.Members, changes = append(link.Members, leaf), changes[1:]
 		}
-		link.Signatures = c.signaturesOf(cp, before)
+		link.Signatures = signaturesOf(store, cp, before)
 		links, before = append(links, link), cp.Size
 	}
 	return links, nil
 }
 
-func (c *checkpoints) proveLeaf(seq, size uint64) (backup.Leaf, error) {
-	leaf, err := c.store.AuditLeaf(seq)
+func proveLeaf(store *fsm.Store, seq, size uint64) (backup.Leaf, error) {
+	leaf, err := store.AuditLeaf(seq)
 	if err != nil {
 		return backup.Leaf{}, err
 	}
-	path, err := c.store.ProveRecord(seq, size)
+	path, err := store.ProveRecord(seq, size)
 	return backup.Leaf{Leaf: leaf, Seq: seq, Path: hashes(path)}, err
 }
 
 // signaturesOf names the key of each signature. A signer is one of this checkpoint, or of the one before.
-func (c *checkpoints) signaturesOf(cp fsm.Checkpoint, before uint64) []backup.Signature {
-	who := append(slices.Clone(c.store.SignersAt(cp.Size)), c.store.SignersAt(max(before, 1))...)
+func signaturesOf(store *fsm.Store, cp fsm.Checkpoint, before uint64) []backup.Signature {
+	who := append(slices.Clone(store.SignersAt(cp.Size)), store.SignersAt(max(before, 1))...)
 	text := cp.NoteText()
 	var out []backup.Signature
 	for _, s := range cp.Signatures {

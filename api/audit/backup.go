@@ -132,17 +132,9 @@ func followChain(chain []backup.Link, trust Trust) (State, tlog.Hash, error) {
 				return fail(i, "it does not begin with a trusted record")
 			}
 		}
-		n := Note{Checkpoint: Checkpoint{Origin: state.Origin(), Size: link.Size, Root: now, Time: link.Time}}
-		for _, s := range link.Signatures {
-			sig := Signature{Node: s.Node, Signature: s.Signature}
-			if len(s.Key) != len(sig.Key) {
-				return fail(i, "a signature names no key")
-			}
-			copy(sig.Key[:], s.Key)
-			n.Signatures = append(n.Signatures, sig)
-		}
-		if len(n.Signatures) > maxSignatures {
-			return fail(i, "it has too many signatures")
+		n, err := NoteOfLink(state.Origin(), link)
+		if err != nil {
+			return fail(i, "%w", err)
 		}
 		if err := state.vouched(n, live); err != nil {
 			return fail(i, "%w", err)
@@ -153,6 +145,24 @@ func followChain(chain []backup.Link, trust Trust) (State, tlog.Hash, error) {
 		return State{}, root, errors.New("its proof holds no checkpoint")
 	}
 	return state, root, nil
+}
+
+// NoteOfLink returns the checkpoint of a link in the log with this origin.
+func NoteOfLink(origin string, link backup.Link) (Note, error) {
+	n := Note{Checkpoint: Checkpoint{Origin: origin, Size: link.Size, Time: link.Time}}
+	copy(n.Root[:], link.Root)
+	if len(link.Signatures) > maxSignatures {
+		return n, errors.New("it has too many signatures")
+	}
+	for _, s := range link.Signatures {
+		sig := Signature{Node: s.Node, Signature: s.Signature}
+		if len(s.Key) != len(sig.Key) {
+			return n, errors.New("a signature names no key")
+		}
+		copy(sig.Key[:], s.Key)
+		n.Signatures = append(n.Signatures, sig)
+	}
+	return n, nil
 }
 
 // follow updates the members who sign, if the record changes them.

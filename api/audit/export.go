@@ -9,13 +9,17 @@ import (
 	"fmt"
 	"hash"
 	"io"
+	"strconv"
 	"strings"
 
 	"golang.org/x/mod/sumdb/tlog"
 )
 
-// Format is the version of the export format that Writer writes.
-const Format = 1
+// The versions of the export format.
+const (
+	Format          = 1
+	FormatWithStart = 2 // the header has a Start
+)
 
 // The lines of an export, each a JSON object: first the header, then leaves and checkpoints in the order of the log, then the
 // end. docs/audit-format.md describes them.
@@ -27,22 +31,7 @@ type (
 		Cluster string `json:"cluster"` // id, hex
 		Genesis string `json:"genesis"` // leaf hash of leaf 0, hex
 		From    uint64 `json:"from"`
-	}
-	leafLine struct {
-		Type      string   `json:"type"` // "leaf"
-		Seq       uint64   `json:"seq"`
-		Leaf      string   `json:"leaf"` // base64
-		Hash      string   `json:"hash"` // hex
-		Time      string   `json:"time"`
-		Principal string   `json:"principal"`
-		Action    string   `json:"action"`
-		Resource  string   `json:"resource"`
-		Version   uint32   `json:"version"`
-		Decision  string   `json:"decision"`
-		Policies  []string `json:"policies"`
-		Outcome   string   `json:"outcome"`
-		Detail    string   `json:"detail"`
-		Count     uint32   `json:"count"`
+		Start   *Start `json:"start,omitempty"`
 	}
 	checkpointLine struct {
 		Type string `json:"type"` // "checkpoint"
@@ -69,6 +58,7 @@ type Writer struct {
 	sum         hash.Hash
 	leaves      uint64
 	checkpoints uint64
+	buf         []byte
 }
 
 // NewWriter begins an export.
@@ -83,12 +73,13 @@ func headerOf(cluster string, genesis tlog.Hash, from uint64) Header {
 
 // Leaf adds the next leaf.
 func (e *Writer) Leaf(leaf []byte) error {
-	line, err := lineOf(leaf)
+	r, err := ParseLeaf(leaf)
 	if err != nil {
 		return err
 	}
 	e.leaves++
-	return e.line(line)
+	e.buf = appendLeafLine(e.buf[:0], leaf, &r, LeafHash(leaf))
+	return e.write(e.buf)
 }
 
 // Checkpoint adds a checkpoint over the leaves so far.
@@ -109,8 +100,12 @@ func (e *Writer) line(v any) error {
 	if err != nil {
 		return err
 	}
+	return e.write(b)
+}
+
+func (e *Writer) write(b []byte) error {
 	e.sum.Write(b)
-	_, err = e.w.Write(b)
+	_, err := e.w.Write(b)
 	return err
 }
 
@@ -125,23 +120,54 @@ func encodeLine(v any) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// lineOf returns the line for a leaf. All its fields come from the leaf.
-func lineOf(leaf []byte) (leafLine, error) {
-	r, err := ParseLeaf(leaf)
-	if err != nil {
-		return leafLine{}, err
+// leafLineStart begins the line of each leaf.
+const leafLineStart = `{"type":"leaf","seq":`
+
+// appendLeafLine appends the line for a leaf, which is the record r and has the hash h. The line is what encodeLine would write, without
+// the cost of reflection: an archive writes and verifies every record.
+func appendLeafLine(b, leaf []byte, r *Record, h tlog.Hash) []byte {
+	b = strconv.AppendUint(append(b, leafLineStart...), r.Seq, 10)
+	b = base64.StdEncoding.AppendEncode(append(b, `,"leaf":"`...), leaf)
+	b = hex.AppendEncode(append(b, `","hash":"`...), h[:])
+	b = appendString(append(b, `","time":`...), TimeText(r.Time))
+	b = appendString(append(b, `,"principal":`...), r.Principal)
+	b = appendString(append(b, `,"action":`...), r.Action)
+	b = appendString(append(b, `,"resource":`...), r.Resource)
+	b = strconv.AppendUint(append(b, `,"version":`...), uint64(r.Version), 10)
+	b = appendString(append(b, `,"decision":`...), DecisionText(r.Decision))
+	b = append(b, `,"policies":[`...)
+	for i, p := range r.Policies {
+		if i > 0 {
+			b = append(b, ',')
+		}
+		b = appendString(b, p)
 	}
-	h := LeafHash(leaf)
-	policies := r.Policies
-	if policies == nil {
-		policies = []string{}
+	b = appendString(append(b, `],"outcome":`...), OutcomeText(r.Outcome))
+	b = appendString(append(b, `,"detail":`...), r.Detail)
+	b = strconv.AppendUint(append(b, `,"count":`...), uint64(max(1, r.Count)), 10)
+	return append(b, "}\n"...)
+}
+
+// appendString appends a JSON string.
+func appendString(b []byte, s string) []byte {
+	for _, c := range []byte(s) {
+		if c < ' ' || c > '~' || c == '"' || c == '\\' {
+			line, _ := encodeLine(s) // every string has an encoding
+			return append(b, line[:len(line)-1]...)
+		}
 	}
-	return leafLine{
-		Type: typeLeaf, Seq: r.Seq, Leaf: base64.StdEncoding.EncodeToString(leaf), Hash: hex.EncodeToString(h[:]),
-		Time: TimeText(r.Time), Principal: r.Principal, Action: r.Action, Resource: r.Resource, Version: r.Version,
-		Decision: DecisionText(r.Decision), Policies: policies, Outcome: OutcomeText(r.Outcome),
-		Detail: r.Detail, Count: max(1, r.Count),
-	}, nil
+	return append(append(append(b, '"'), s...), '"')
+}
+
+// LeafOfLine returns the leaf in a line of an export, and false if the line has none. It verifies nothing.
+func LeafOfLine(line []byte) ([]byte, bool) {
+	_, text, found := bytes.Cut(line, []byte(`,"leaf":"`))
+	if !found || !bytes.HasPrefix(line, []byte(leafLineStart)) {
+		return nil, false
+	}
+	text, _, _ = bytes.Cut(text, []byte(`"`))
+	leaf, err := base64.StdEncoding.AppendDecode(nil, text)
+	return leaf, err == nil
 }
 
 // Trust is what a verification starts from: the id of the cluster and the fingerprint of its first record. `hizo cluster init`

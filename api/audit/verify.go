@@ -3,6 +3,7 @@ package audit
 import (
 	"bufio"
 	"bytes"
+	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
@@ -54,7 +55,9 @@ func (t Trust) Begin() State {
 
 // Report is the result of a successful verification.
 type Report struct {
-	State       State // after the newest checkpoint
+	State       State  // after the newest checkpoint
+	First       uint64 // number of the first record
+	FirstTime   int64  // its time in Unix milliseconds; 0 if there are no records
 	Records     uint64
 	Checkpoints uint64
 	Unsigned    uint64 // records after the newest checkpoint, which no member has signed yet
@@ -66,6 +69,8 @@ const maxLine = 4 << 20
 // Verify checks an export of the audit log. It begins with a state that the caller trusts. It checks that the tree of all records is the one that a majority of the
 // members signed, and that earlier records made them members. Every changed byte is found. The error is a *Fault if the
 // export is not genuine, or an error of the reader.
+//
+// An export with a Start may begin anywhere if from is Trust.Begin: Report.First says where. Otherwise it may begin before from.
 func Verify(r io.Reader, from State) (Report, error) {
 	return VerifyInSteps(r, from, func(State) error { return nil })
 }
@@ -74,7 +79,7 @@ func Verify(r io.Reader, from State) (Report, error) {
 // follows in this export. An error of reached ends the verification.
 func VerifyInSteps(r io.Reader, from State, reached func(State) error) (Report, error) {
 	v := &verifier{
-		in: bufio.NewReaderSize(r, 64<<10), out: Writer{w: io.Discard},
+		in: bufio.NewReaderSize(r, 64<<10), out: Writer{w: io.Discard, sum: sha256.New()},
 		state: from, live: maps.Clone(from.Signers), reached: reached,
 		tree: tree{size: from.Size, edge: append([]tlog.Hash(nil), from.Edge...)},
 	}
@@ -89,10 +94,19 @@ type verifier struct {
 	in   *bufio.Reader
 	out  Writer // writes the export again, for its checksum
 	line int
+	buf  []byte // the last line
 
 	state State   // at the newest verified checkpoint
 	live  Signers // the members after the newest record
 	tree  tree
+
+	// The records below known were signed before this verification began. They are genuine if they lead to root.
+	known uint64
+	root  tlog.Hash
+	note  string // the checkpoint over them, if the header has brought it
+
+	first     uint64
+	firstTime int64
 
 	reached func(State) error
 }
@@ -101,10 +115,10 @@ func (v *verifier) fault(format string, args ...any) error {
 	return &Fault{Line: v.line, Seq: v.tree.size, From: v.tree.size, Why: fmt.Sprintf(format, args...)}
 }
 
-// read returns the next line with its newline.
+// read returns the next line with its newline. The line is valid until the next call.
 func (v *verifier) read() ([]byte, error) {
 	v.line++
-	var line []byte
+	line := v.buf[:0]
 	for {
 		part, err := v.in.ReadSlice('\n')
 		line = append(line, part...)
@@ -113,6 +127,7 @@ func (v *verifier) read() ([]byte, error) {
 		}
 		switch {
 		case err == nil:
+			v.buf = line
 			return line, nil
 		case errors.Is(err, io.EOF):
 			return nil, v.fault("the export ends here, without its end line: it was cut, or `hizo audit export` failed: export again")
@@ -123,18 +138,19 @@ func (v *verifier) read() ([]byte, error) {
 }
 
 func (v *verifier) run() (Report, error) {
-	e, err := NewWriter(io.Discard, v.state.Cluster, v.state.Genesis, v.state.Size)
-	if err != nil {
-		return Report{}, err
-	}
 	if err := v.header(); err != nil {
 		return Report{}, err
 	}
-	v.out = *e
 	for {
 		line, err := v.read()
 		if err != nil {
 			return Report{}, err
+		}
+		if leaf, ok := LeafOfLine(line); ok {
+			if err := v.leaf(line, leaf); err != nil {
+				return Report{}, err
+			}
+			continue
 		}
 		var kind struct {
 			Type string `json:"type"`
@@ -144,7 +160,7 @@ func (v *verifier) run() (Report, error) {
 		}
 		switch kind.Type {
 		case typeLeaf:
-			err = v.leaf(line)
+			err = v.fault("this is not a leaf")
 		case typeCheckpoint:
 			err = v.checkpoint(line)
 		case typeEnd:
@@ -168,16 +184,27 @@ func (v *verifier) header() error {
 		return v.fault("this is not the header of an audit export")
 	}
 	switch {
-	case h.Format != Format:
+	case h.Format != Format && h.Format != FormatWithStart:
 		return v.fault("the export has format %d, which a newer release wrote: verify it with that release", h.Format)
 	case h.Cluster != v.state.Cluster:
 		return v.fault("the export is of cluster %s, trusted is %s", h.Cluster, v.state.Cluster)
 	case h.Genesis != hex.EncodeToString(v.state.Genesis[:]):
 		return v.fault("the genesis fingerprint is not the trusted one")
-	case h.From != v.state.Size:
+	case (h.Format == FormatWithStart) != (h.Start != nil):
+		return v.fault("the header does not fit its format")
+	case h.From != v.state.Size && h.Start == nil, h.From > v.state.Size && v.state.Size > 0:
 		return v.fault("the export begins at record %d, but the state of the last verification ends before record %d: export from there", h.From, v.state.Size)
 	}
-	return v.same(line, h)
+	if err := v.same(line, h); err != nil {
+		return err
+	}
+	v.first = h.From
+	if h.Start != nil {
+		if err := v.start(h.From, h.Start); err != nil {
+			return err
+		}
+	}
+	return v.out.write(line)
 }
 
 // same checks that the line is the only valid encoding of its content.
@@ -192,41 +219,37 @@ func (v *verifier) same(line []byte, meant any) error {
 	return nil
 }
 
-func (v *verifier) leaf(line []byte) error {
-	var l leafLine
-	if err := json.Unmarshal(line, &l); err != nil {
-		return v.fault("this is not a leaf")
-	}
-	leaf, err := base64.StdEncoding.Strict().DecodeString(l.Leaf)
-	if err != nil {
-		return v.fault("the leaf is not base64")
-	}
+func (v *verifier) leaf(line, leaf []byte) error {
 	r, err := ParseLeaf(leaf)
 	if err != nil {
 		return v.fault("%v", err)
 	}
-	meant, err := lineOf(leaf)
-	if err != nil {
-		return v.fault("%v", err)
-	}
-	if l.Hash != meant.Hash {
-		return v.fault("the hash is not the hash of the leaf")
-	}
-	if err := v.same(line, meant); err != nil {
-		return err
+	h := LeafHash(leaf)
+	if v.out.buf = appendLeafLine(v.out.buf[:0], leaf, &r, h); !bytes.Equal(line, v.out.buf) {
+		if !bytes.Contains(line, hex.AppendEncode(nil, h[:])) {
+			return v.fault("the hash is not the hash of the leaf")
+		}
+		return v.fault("the line was changed: it is not the encoding of its leaf")
 	}
 	if r.Seq != v.tree.size {
 		return v.fault("record %d is in the place of record %d", r.Seq, v.tree.size)
 	}
-	h := LeafHash(leaf)
 	if r.Seq == 0 && h != v.state.Genesis {
 		return v.fault("the first record is not the trusted one")
 	}
-	if err := v.signer(r, h); err != nil {
-		return err
+	if r.Seq >= v.known {
+		if err := v.signer(r, h); err != nil {
+			return err
+		}
 	}
 	v.tree.add(h)
-	return v.out.Leaf(leaf)
+	if err := v.arrived(); err != nil {
+		return err
+	}
+	if v.out.leaves++; r.Seq == v.first {
+		v.firstTime = r.Time
+	}
+	return v.out.write(line)
 }
 
 // Actions and outcome of the records that change who signs. The state machine writes the details of these records.
@@ -289,13 +312,18 @@ func (v *verifier) checkpoint(line []byte) error {
 	bad := func(format string, args ...any) error {
 		return &Fault{Line: v.line, From: v.state.Size, Seq: max(v.tree.size, 1) - 1, Why: fmt.Sprintf(format, args...)}
 	}
+	known := v.known > 0 && v.tree.size <= v.known
 	switch {
-	case n.Origin != v.state.Origin():
+	case known && v.note != "" && l.Note != v.note:
+		return bad("the checkpoint is not the one in the header")
+	case !known && n.Origin != v.state.Origin():
 		return bad("the checkpoint belongs to another log")
 	case n.Size != v.tree.size:
 		return bad("a checkpoint over %d records follows after %d records", n.Size, v.tree.size)
 	case n.Root != v.tree.root():
 		return bad("these records are not the ones that the members signed")
+	case known:
+		return v.out.Checkpoint(l.Note)
 	}
 	if err := v.state.vouched(n, v.live); err != nil {
 		return bad("checkpoint over %d records: %v", n.Size, err)
@@ -318,7 +346,11 @@ func (v *verifier) end(line []byte) (Report, error) {
 		v.line++
 		return Report{}, v.fault("there is something after the end line")
 	}
+	if v.tree.size < v.known {
+		return Report{}, v.fault("the export ends before the checkpoint over %d records, which has to prove it", v.known)
+	}
 	return Report{
+		First: v.first, FirstTime: v.firstTime,
 		State: v.state, Records: v.out.leaves, Checkpoints: v.out.checkpoints, Unsigned: v.tree.size - v.state.Size,
 	}, nil
 }

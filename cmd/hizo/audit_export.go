@@ -11,7 +11,7 @@ import (
 )
 
 type auditExportCmd struct {
-	From   uint64 `placeholder:"SEQUENCE" help:"First record (default: 0, the first of the log)."`
+	From   uint64 `placeholder:"SEQUENCE" help:"First record (default: the oldest that the nodes have)."`
 	To     uint64 `placeholder:"SEQUENCE" help:"Last record (default: that of the newest checkpoint)."`
 	Output string `short:"o" type:"path" placeholder:"FILE" help:"Write the export to this file (default: standard output)."`
 }

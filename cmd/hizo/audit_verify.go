@@ -13,11 +13,12 @@ import (
 )
 
 type auditVerifyCmd struct {
-	Export string `arg:"" optional:"" help:"The export, or - for standard input. Without it, the cluster's log is fetched and verified."`
+	Export string `arg:"" optional:"" help:"The export, a directory of the archive, or - for standard input. Without it, the cluster's log is fetched and verified."`
 	Trust  string `env:"HIZO_TRUST" type:"path" placeholder:"FILE" help:"The trust file that \"hizo cluster init\" wrote (HIZO_TRUST)."`
 	State  string `type:"path" placeholder:"FILE" help:"Continue where the last verification with this file ended, and keep the new state in it."`
 
 	MinSigners    int  `default:"1" placeholder:"N" help:"Fail unless the cluster that signed the newest checkpoint has at least N members."`
+	Complete      bool `help:"Fail if older records are missing, as they are on the nodes once a retention has dropped them."`
 	AllowUnsigned bool `help:"Accept records after the newest checkpoint, which no member has signed yet."`
 }
 
@@ -36,6 +37,17 @@ func (c *auditVerifyCmd) Run(s *session) error {
 	if err := c.vouched(report); err != nil {
 		return fmt.Errorf("NOT VERIFIED: %w", err)
 	}
+	if report.First > from.Size {
+		missing := fmt.Sprintf("records 0 to %d are not here", report.First-1)
+		if c.Complete {
+			return fmt.Errorf("NOT VERIFIED: %s: verify the archive first, with --state FILE", missing)
+		}
+		s.note("%s: if the retention has dropped them, `hizo audit verify DIRECTORY` verifies them in the archive", missing)
+	}
+	first := fmt.Sprintf("record %d", report.First)
+	if report.Records > 0 {
+		first += " of " + clockMilli(report.FirstTime)
+	}
 	if n := len(report.State.Signers); n < 3 && c.MinSigners < 2 {
 		s.note("the cluster has only %d members: whoever holds the keys of a majority of them could have written this log; compare it with the state of an earlier verification (--state)", n)
 	}
@@ -51,12 +63,15 @@ func (c *auditVerifyCmd) Run(s *session) error {
 		Size        uint64 `json:"size,string"`
 		Signers     int    `json:"signers"`
 		Time        int64  `json:"time_unix_ms,string"`
+		First       uint64 `json:"first,string"`
+		FirstTime   int64  `json:"first_time_unix_ms,string"`
 	}{
 		true, report.State.Cluster, report.Records, report.Checkpoints, report.Unsigned,
-		report.State.Size, len(report.State.Signers), report.State.Time,
+		report.State.Size, len(report.State.Signers), report.State.Time, report.First, report.FirstTime,
 	}, table{rows: [][]string{
 		{"verified", "yes"},
 		{"cluster", report.State.Cluster},
+		{"begins at", first},
 		{"records", fmt.Sprintf("%d, and %d of them come after the newest checkpoint", report.Records, report.Unsigned)},
 		{"checkpoints", fmt.Sprintf("%d, the newest of %s over %d records", report.Checkpoints, clockMilli(report.State.Time), report.State.Size)},
 		{"signers", fmt.Sprintf("%d members", len(report.State.Signers))},
@@ -150,5 +165,8 @@ func (c *auditVerifyCmd) verify(s *session, from audit.State) (audit.Report, err
 		return audit.Report{}, err
 	}
 	defer f.Close()
+	if info, err := f.Stat(); err == nil && info.IsDir() {
+		return audit.VerifyArchive(s.ctx, os.DirFS(c.Export), from)
+	}
 	return audit.Verify(f, from)
 }

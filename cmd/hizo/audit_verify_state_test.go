@@ -53,7 +53,7 @@ func TestVerifyGoesOnWhereItWasCutOff(t *testing.T) {
 	defer out.Close()
 	s := &session{ctx: t.Context(), g: &Globals{Format: "table"}, stdout: out, stderr: out, client: c.Engineer.Client}
 	cmd := auditVerifyCmd{Trust: filepath.Join(dir, "trust"), State: filepath.Join(dir, "state")}
-	trust, err := api.TrustOf(c.Leader().Store())
+	trust, err := cluster.TrustOf(c.Leader().Store())
 	check(err)
 	check(os.WriteFile(cmd.Trust, []byte(trust.String()), 0o600))
 

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/backup"
@@ -101,7 +100,7 @@ func newBackups(c BackupConfig, log *slog.Logger) (*keeper.Keeper, error) {
 	return keeper.New(keeper.Config{
 		Place: place, Schedule: c.schedule(), Keep: c.Keep, KeepFor: c.KeepFor, Version: about.Build(), Logger: log,
 		Check: func(r io.Reader, store *fsm.Store) error {
-			trust, err := api.TrustOf(store)
+			trust, err := cluster.TrustOf(store)
 			if err != nil {
 				return err
 			}

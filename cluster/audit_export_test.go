@@ -1,4 +1,4 @@
-package api
+package cluster
 
 import (
 	"crypto/ecdsa"
@@ -34,7 +34,7 @@ func TestNoteReadsOnlyRecordsOfMembers(t *testing.T) {
 	}
 	c.Signatures = []fsm.Signature{{Node: "gone", Signature: signature}, {Node: "n1", Signature: signature}}
 	var text string
-	if n := testing.AllocsPerRun(3, func() { text, err = noteOf(store, c) }); n > records || err != nil {
+	if n := testing.AllocsPerRun(3, func() { text, err = NoteOf(store, c) }); n > records || err != nil {
 		t.Errorf("%.0f allocations with %d records: %v", n, records, err)
 	}
 	if note, err := audit.ParseNote(text); err != nil || len(note.Signatures) != 1 {

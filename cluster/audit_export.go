@@ -1,0 +1,181 @@
+package cluster
+
+import (
+	"encoding/hex"
+	"fmt"
+	"io"
+	"iter"
+
+	"golang.org/x/mod/sumdb/tlog"
+
+	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Export is a part of the audit log in the format of docs/audit-format.md.
+type Export struct {
+	From, To uint64 // the records [From, To)
+	// WithStart adds the proof with which the export can be verified without the records before it.
+	WithStart bool
+	// Signed, if not nil, is called after each checkpoint. If it returns false, the export ends there.
+	Signed func(fsm.Checkpoint) bool
+}
+
+// Write writes the export, and returns the number after its last record. The error is fsm.ErrPruned if records are not here any more.
+func (e Export) Write(out io.Writer, store *fsm.Store) (end uint64, err error) {
+	known, err := signersBefore(store, e.From)
+	if err != nil {
+		return 0, err
+	}
+	w, proven, err := e.begin(out, store)
+	if err != nil {
+		return 0, err
+	}
+	next, stop := iter.Pull(store.Checkpoints(e.From + 1))
+	defer stop()
+	cp, more := next()
+	end = e.From
+	for rec, err := range store.AuditRecords(e.From, e.To) {
+		if err != nil {
+			return 0, err
+		}
+		known.add(&rec)
+		if err := w.Leaf(rec.LeafBytes()); err != nil {
+			return 0, err
+		}
+		if end = rec.Seq + 1; !more || cp.Size != end {
+			continue
+		}
+		note := proven.Format()
+		if cp.Size != proven.Size {
+			if note, err = known.note(cp); err != nil {
+				return 0, err
+			}
+		}
+		if err := w.Checkpoint(note); err != nil {
+			return 0, err
+		}
+		if e.Signed != nil && !e.Signed(cp) {
+			break
+		}
+		cp, more = next()
+	}
+	return end, w.Close()
+}
+
+// begin writes the header. proven is the checkpoint that the proof in the header leads to, if there is a proof.
+func (e Export) begin(out io.Writer, store *fsm.Store) (w *audit.Writer, proven audit.Note, err error) {
+	trust, err := TrustOf(store)
+	if err != nil {
+		return nil, proven, err
+	}
+	if !e.WithStart {
+		w, err = audit.NewWriter(out, trust.Cluster, trust.Genesis, e.From)
+		return w, proven, err
+	}
+	cp, ok := store.CheckpointFrom(e.From)
+	if !ok {
+		return nil, proven, fmt.Errorf("no checkpoint covers record %d: %w", e.From, fsm.ErrBeyond)
+	}
+	var start audit.Start
+	var subtrees []int64
+	for level := 62; level >= 0; level-- {
+		if e.From>>level&1 == 1 {
+			subtrees = append(subtrees, tlog.StoredHashIndex(level, int64(e.From>>level)-1))
+		}
+	}
+	if start.Edge, err = store.AuditHashes(nil).ReadHashes(subtrees); err != nil {
+		return nil, proven, err
+	}
+	if start.Chain, err = chainTo(store, cp); err != nil {
+		return nil, proven, err
+	}
+	if proven, err = audit.NoteOfLink(cp.Origin, start.Chain[len(start.Chain)-1]); err != nil {
+		return nil, proven, err
+	}
+	w, err = audit.NewWriterWithStart(out, trust, e.From, start)
+	return w, proven, err
+}
+
+// signers are the keys of all nodes that the log names, by node. Removed nodes count too.
+type signers map[string][][]byte
+
+// add reads a record of membership.
+func (k signers) add(rec *fsm.AuditRecord) {
+	if node, key, ok := audit.Member(rec.Action, rec.Detail); ok && rec.Outcome == fsm.CodeOK {
+		k[node] = append(k[node], key)
+	}
+}
+
+// note writes a checkpoint with the signatures whose keys are known. If a node had several keys, the note names the key that has
+// signed.
+func (k signers) note(c fsm.Checkpoint) (string, error) {
+	n := audit.Note{Checkpoint: audit.Checkpoint{Origin: c.Origin, Size: c.Size, Time: c.Time}}
+	if copy(n.Root[:], c.Root) != len(n.Root) {
+		return "", fmt.Errorf("checkpoint over %d records has a root of %d bytes", c.Size, len(c.Root))
+	}
+	for _, sig := range c.Signatures {
+		for _, key := range k[sig.Node] {
+			s := audit.Signature{Node: sig.Node, Key: audit.KeyHint(key), Signature: sig.Signature}
+			if audit.CheckSignature(key, n.Text(), s) == nil {
+				n.Signatures = append(n.Signatures, s)
+				break
+			}
+		}
+	}
+	return n.Format(), nil
+}
+
+// signersBefore reads the records of membership below seq, and no others.
+func signersBefore(store *fsm.Store, seq uint64) (signers, error) {
+	k := make(signers)
+	for _, change := range store.SignerChanges(0) {
+		for rec, err := range store.AuditRecords(change, min(change+1, seq)) {
+			if err != nil {
+				return nil, err
+			}
+			k.add(&rec)
+		}
+	}
+	return k, nil
+}
+
+// NoteOf writes a checkpoint as a signed note.
+func NoteOf(store *fsm.Store, c fsm.Checkpoint) (string, error) {
+	known, err := signersBefore(store, c.Size)
+	if err != nil {
+		return "", err
+	}
+	return known.note(c)
+}
+
+// TrustOf returns what an offline verification of the audit log has to trust: the first record, and the records of events after
+// which no majority of the earlier members could sign. Such events are restores, recoveries, and some removals of members.
+func TrustOf(store *fsm.Store) (audit.Trust, error) {
+	c, ok := store.Cluster()
+	if !ok {
+		return audit.Trust{}, ErrNotInitialised
+	}
+	leaf, err := store.AuditLeaf(0)
+	if err != nil {
+		return audit.Trust{}, fmt.Errorf("the first audit record: %w", err)
+	}
+	trust := audit.Trust{Cluster: hex.EncodeToString(c.ID[:]), Genesis: audit.LeafHash(leaf)}
+	var records []uint64
+	for _, r := range c.Restored {
+		records = append(records, r.Record)
+	}
+	first := uint64(0)
+	if len(records) > 0 {
+		first = records[len(records)-1]
+	}
+	recovery, _ := store.Recovery()
+	records = append(append(records, recovery.Records...), store.SignerGaps(first)...)
+	for _, seq := range records {
+		if leaf, err = store.AuditLeaf(seq); err != nil {
+			return audit.Trust{}, fmt.Errorf("record %d, which a verification has to trust: %w", seq, err)
+		}
+		trust.Restores = append(trust.Restores, audit.LeafHash(leaf))
+	}
+	return trust, nil
+}
