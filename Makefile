@@ -174,8 +174,9 @@ $(TOOLS)/versitygw: tools/s3/go.mod
 	$(GO) -C tools/s3 build -o ../../$@ github.com/versity/versitygw/cmd/versitygw
 
 .PHONY: s3
-s3: $(TOOLS)/versitygw ## Build the pinned S3 server into build/tools and test backups to a bucket against it
+s3: $(TOOLS)/versitygw ## Build the pinned S3 server into build/tools and test backups and the audit archive against it
 	$(GO) test -count=1 ./cluster/backup/s3
+	$(GO) test -vet=off ./chaos/retention -run TestS3
 
 .PHONY: goflags
 goflags: ## Print the flags for Go; set them as GOFLAGS, and `go test` by hand uses the same compiled packages
@@ -366,6 +367,10 @@ bench-sizing: $(TOOLS)/sizing-4cd1b82 ## Measure disk and memory for 1,000,000 s
 	@mkdir -p $(TOOLS)
 	@$(GO) -C tools/bench build -o ../../$(TOOLS)/sizing ./sizing
 	$(TOOLS)/sizing -before $< -dir build/sizing $(BENCHFLAGS)
+
+.PHONY: bench-audit
+bench-audit: ## Search, archive, prune, verify and restore 10,000,000 audit records (10 GB in TMPDIR); BENCHFLAGS='-records 300000'
+	$(GO) test -vet=off -count=1 -v -timeout 2h ./chaos/retention -run TestLongLog -records 10000000 $(BENCHFLAGS)
 
 .PHONY: microbench
 microbench: ## Run the Go benchmarks (memory per reveal, state-machine cost per record)

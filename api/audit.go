@@ -2,11 +2,13 @@ package api
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"time"
 
 	"github.com/google/uuid"
+	"golang.org/x/mod/sumdb/tlog"
 	"google.golang.org/grpc"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -15,6 +17,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/sink"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -22,6 +25,7 @@ import (
 type auditService struct {
 	hizov1.UnimplementedAuditServiceServer
 	gate   *gate.Gate
+	sinks  *sink.Engine
 	limits *Limits
 	log    *slog.Logger
 	ctx    context.Context // ends with the server
@@ -124,24 +128,20 @@ func (s *auditService) Prove(ctx context.Context, req *hizov1.ProveRequest) (*hi
 	t := gate.OnSystem(policy.AuditProve)
 	t.Detail = fmt.Sprintf("record %d", req.GetSequence())
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(a *gate.Answer) (*hizov1.ProveResponse, error) {
-		return s.prove(a, req)
+		return s.prove(ctx, a, req)
 	})
 }
 
-func (s *auditService) prove(a *gate.Answer, req *hizov1.ProveRequest) (*hizov1.ProveResponse, error) {
+func (s *auditService) prove(ctx context.Context, a *gate.Answer, req *hizov1.ProveRequest) (*hizov1.ProveResponse, error) {
 	newest, ok := a.Store.LatestCheckpoint()
 	if !ok || newest.Size <= req.GetSequence() {
 		return nil, apierror.NotFound("no checkpoint covers record %d yet (%d records are signed): try again in a few seconds", req.GetSequence(), newest.Size)
 	}
-	leaf, err := a.Store.AuditLeaf(req.GetSequence())
+	leaf, path, err := s.inclusion(ctx, a.Store, req.GetSequence(), newest.Size)
 	if err != nil {
 		return nil, err
 	}
 	rec, err := fsm.ParseLeaf(leaf)
-	if err != nil {
-		return nil, err
-	}
-	path, err := a.Store.ProveRecord(req.GetSequence(), newest.Size)
 	if err != nil {
 		return nil, err
 	}
@@ -154,6 +154,24 @@ func (s *auditService) prove(a *gate.Answer, req *hizov1.ProveRequest) (*hizov1.
 		out.Path = append(out.Path, h[:])
 	}
 	return out, nil
+}
+
+// inclusion returns a leaf and its inclusion proof. A pruned leaf comes from the archive, which costs as much as an export.
+func (s *auditService) inclusion(ctx context.Context, store *fsm.Store, seq, size uint64) (leaf []byte, path tlog.RecordProof, err error) {
+	if leaf, err = store.AuditLeaf(seq); err == nil {
+		path, err = store.ProveRecord(seq, size)
+	}
+	if !errors.Is(err, fsm.ErrPruned) {
+		return leaf, path, err
+	}
+	if err := s.open.take(); err != nil {
+		return nil, nil, err
+	}
+	defer s.open.leave()
+	if leaf, path, err = s.sinks.ProveArchived(ctx, seq, size); err != nil {
+		return nil, nil, pruned(store, seq, err.Error()+"; `hizo audit verify OBJECT` proves the records of an object offline")
+	}
+	return leaf, path, nil
 }
 
 // LatestCheckpoint returns the newest signed statement of the log.

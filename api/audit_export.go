@@ -77,7 +77,7 @@ func (s *auditService) Export(req *hizov1.ExportRequest, stream grpc.ServerStrea
 		}
 		return stream.Send(&hizov1.ExportChunk{Data: b})
 	}}
-	if _, err := part.Write(out, a.Store); err != nil {
+	if err := part.Write(out, a.Store); err != nil {
 		return err
 	}
 	return out.flush()

@@ -150,7 +150,8 @@ func NewServer(c Config) (*Server, error) {
 func (s *Server) register(r reading, c *Config, p *passwords) {
 	g, node, limits := s.gate, c.Node, &s.limits
 	s.health = &healthService{node: node, ctx: s.ctx}
-	s.audit = &auditService{gate: g, limits: limits, log: s.log, ctx: s.ctx, open: make(places, limits.Tails)}
+	sinks := cmp.Or(c.Sinks, sink.New(sink.Config{}))
+	s.audit = &auditService{gate: g, sinks: sinks, limits: limits, log: s.log, ctx: s.ctx, open: make(places, limits.Tails)}
 	s.watch = newWatchService(s.ctx, g, node, limits, s.log)
 	hizov1.RegisterAuthServiceServer(r, &authService{gate: g, passwords: p, regulars: s.regulars, guesses: s.crowds.guesses, federation: s.federation})
 	hizov1.RegisterVaultServiceServer(r, &vaultService{gate: g, limits: limits})
@@ -168,7 +169,7 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 	hizov1.RegisterLeaseServiceServer(r, newLeaseService(g, node, limits, s.log, c.Leases))
 	hizov1.RegisterWatchServiceServer(r, s.watch)
 	hizov1.RegisterIssuerServiceServer(r, &issuerService{gate: g, limits: limits, federation: s.federation})
-	hizov1.RegisterSinkServiceServer(r, &sinkService{gate: g, engine: cmp.Or(c.Sinks, sink.New(sink.Config{}))})
+	hizov1.RegisterSinkServiceServer(r, &sinkService{gate: g, engine: sinks})
 	hizov1.RegisterBackupServiceServer(r, &backupService{gate: g, limits: limits, backups: c.Backups})
 	grpc_health_v1.RegisterHealthServer(r, s.health)
 	reflection.Register(r)

@@ -21,46 +21,45 @@ type Export struct {
 	Signed func(fsm.Checkpoint) bool
 }
 
-// Write writes the export, and returns the number after its last record. The error is fsm.ErrPruned if records are not here any more.
-func (e Export) Write(out io.Writer, store *fsm.Store) (end uint64, err error) {
+// Write writes the export. The error is fsm.ErrPruned if records are not here any more.
+func (e Export) Write(out io.Writer, store *fsm.Store) error {
 	known, err := signersBefore(store, e.From)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	w, proven, err := e.begin(out, store)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	next, stop := iter.Pull(store.Checkpoints(e.From + 1))
 	defer stop()
 	cp, more := next()
-	end = e.From
 	for rec, err := range store.AuditRecords(e.From, e.To) {
 		if err != nil {
-			return 0, err
+			return err
 		}
 		known.add(&rec)
 		if err := w.Leaf(rec.LeafBytes()); err != nil {
-			return 0, err
+			return err
 		}
-		if end = rec.Seq + 1; !more || cp.Size != end {
+		if !more || cp.Size != rec.Seq+1 {
 			continue
 		}
 		note := proven.Format()
 		if cp.Size != proven.Size {
 			if note, err = known.note(cp); err != nil {
-				return 0, err
+				return err
 			}
 		}
 		if err := w.Checkpoint(note); err != nil {
-			return 0, err
+			return err
 		}
 		if e.Signed != nil && !e.Signed(cp) {
 			break
 		}
 		cp, more = next()
 	}
-	return end, w.Close()
+	return w.Close()
 }
 
 // begin writes the header. proven is the checkpoint that the proof in the header leads to, if there is a proof.
@@ -151,7 +150,10 @@ func NoteOf(store *fsm.Store, c fsm.Checkpoint) (string, error) {
 
 // TrustOf returns what an offline verification of the audit log has to trust: the first record, and the records of events after
 // which no majority of the earlier members could sign. Such events are restores, recoveries, and some removals of members.
-func TrustOf(store *fsm.Store) (audit.Trust, error) {
+func TrustOf(store *fsm.Store) (audit.Trust, error) { return TrustAt(store, store.AuditSize()) }
+
+// TrustAt is TrustOf for a verification that begins at record from, which may lie before the last restore.
+func TrustAt(store *fsm.Store, from uint64) (audit.Trust, error) {
 	c, ok := store.Cluster()
 	if !ok {
 		return audit.Trust{}, ErrNotInitialised
@@ -166,8 +168,10 @@ func TrustOf(store *fsm.Store) (audit.Trust, error) {
 		records = append(records, r.Record)
 	}
 	first := uint64(0)
-	if len(records) > 0 {
-		first = records[len(records)-1]
+	for _, seq := range records {
+		if seq < from {
+			first = seq
+		}
 	}
 	recovery, _ := store.Recovery()
 	records = append(append(records, recovery.Records...), store.SignerGaps(first)...)

@@ -248,6 +248,10 @@ func (r *restoring) checkHead() (err error) {
 		return err
 	}
 	root, err := r.store.TreeRoot(head.Size)
+	if errors.Is(err, fsm.ErrPruned) {
+		return fmt.Errorf("%w: the checkpoint covers %d records, and the backup has only those from %d on: pass a newer checkpoint, "+
+			"or none and --waive REASON", ErrNotThisBackup, head.Size, r.store.AuditFirst())
+	}
 	if err == nil && !bytes.Equal(root[:], head.Root) {
 		err = fmt.Errorf("%w: its audit log differs from the checkpoint at record %d", ErrNotThisBackup, head.Size)
 	}

@@ -140,6 +140,9 @@ var kinds = []Kind{
 	{Number: 200, Body: &SinkAdvance{}, Since: 5, Unaudited: true, Unremembered: true, Routine: true},
 	{Number: 201, Body: &SinkResend{}, Since: 5},
 	{Number: 202, Body: &Retention{}, Since: 5},
+
+	{Number: 205, Body: &ArchiveObject{}, Since: 5, Unaudited: true},
+	{Number: 206, Body: &AuditPrune{}, Since: 5},
 }
 
 var kindByNumber, kindByBody = func() (map[uint16]*Kind, map[reflect.Type]*Kind) {

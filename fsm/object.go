@@ -101,8 +101,9 @@ var stored = map[string]storedKind{
 
 	"sink":       {object: &Sink{}, readable: true}, // NAME
 	"sinks":      {object: &changeMark{}, readable: true},
-	"sinkcursor": {object: &SinkCursor{}}, // NAME
-	"sinkchange": {object: &SinkChange{}}, // ID
+	"sinkcursor": {object: &SinkCursor{}},    // NAME
+	"sinkchange": {object: &SinkChange{}},    // ID
+	"archived":   {object: &ArchiveObject{}}, // ID of the sink, TO FROM
 	"retention":  {object: &Retention{}, readable: true},
 
 	"request": {object: &request{}, uncached: true}, // REQUEST ID, PRINCIPAL

@@ -66,3 +66,6 @@ func (v *verifier) arrived() error {
 func (s State) trust() Trust {
 	return Trust{Cluster: s.Cluster, Genesis: s.Genesis, Restores: s.Restores}
 }
+
+// Root returns the root hash of the verified records.
+func (s State) Root() tlog.Hash { return (&tree{size: s.Size, edge: s.Edge}).root() }

@@ -38,6 +38,7 @@ func anywhere(method string) bool { return method == hizov1.WatchService_Watch_F
 // time and never finish.
 var lasting = []string{
 	hizov1.RotationService_Try_FullMethodName,
+	hizov1.AuditService_Prove_FullMethodName, // it may read the archive
 	hizov1.SinkService_TrySink_FullMethodName,
 	hizov1.BackupService_CreateBackup_FullMethodName,
 	hizov1.BackupService_ListBackups_FullMethodName,

@@ -54,3 +54,12 @@ func newSinks(c AuditConfig, members *cluster.Directory, log *slog.Logger) (*sin
 		Kinds: sink.Kinds(), Dial: dialer.DialContext, Directories: c.SinkDirectories, OpenPrivate: gate.OpenPrivate, Logger: log,
 	}), nil
 }
+
+// markSinkDirectories shows the other nodes which directories this node shares with them.
+func markSinkDirectories(c AuditConfig, id string, log *slog.Logger) {
+	for _, dir := range c.SinkDirectories {
+		if err := sink.MarkDirectory(dir, id); err != nil {
+			log.Warn("a directory of audit.sink_directories can't be written", "error", err)
+		}
+	}
+}

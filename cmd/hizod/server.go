@@ -94,6 +94,7 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
+	go markSinkDirectories(cfg.Audit, cfg.Node, log) // a file server that hangs must not keep the node from starting
 	duties := []cluster.Duty{rotations.Duty, leases.Duty, sinks.Duty}
 	if backups != nil {
 		duties = append(duties, backups.Duty)

@@ -14,6 +14,12 @@ func (r *Random) sink(who string) fsm.Command {
 			return r.Command(who, "sink", name, &fsm.SinkEnact{ID: c.ID})
 		}
 	}
+	if cp, ok := r.store.LatestCheckpoint(); ok && r.rng.IntN(4) == 0 {
+		for o := range r.store.ArchiveObjects([8]byte{}, r.store.AuditFirst()) {
+			return r.Command(who, "prune", name, &fsm.AuditPrune{Sink: name, From: o.From, To: o.To})
+		}
+		return fsm.Command{Principal: "node/n1", Body: &fsm.ArchiveObject{From: r.store.AuditFirst(), To: cp.Size, Name: "object"}}
+	}
 	if r.rng.IntN(8) == 0 {
 		return fsm.Command{Principal: "node/n1", Body: &fsm.SinkAdvance{Name: name, Old: r.store.SinkCursor(name), New: fsm.SinkCursor{Next: r.store.AuditSize()}}}
 	}

@@ -107,18 +107,20 @@ func (b *Bucket) connect() (*minio.Client, error) {
 	return c, nil
 }
 
-// told describes an error. Of a store's answer it repeats only the code, because the rest may be any text.
-func (b *Bucket) told(what string, err error) error {
+func (b *Bucket) told(what string, err error) error { return Told(b.String(), what, err) }
+
+// Told describes an error of the S3 client; nil stays nil. Of a store's answer it repeats only the code, because the rest may be any text.
+func Told(bucket, what string, err error) error {
 	if err == nil || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	if r, ok := errors.AsType[minio.ErrorResponse](err); ok {
-		return fmt.Errorf("%s: %s: the store answers %s (HTTP %d)", b, what, word(r.Code), r.StatusCode)
+		return fmt.Errorf("%s: %s: the store answers %s (HTTP %d)", bucket, what, word(r.Code), r.StatusCode)
 	}
 	if _, ok := errors.AsType[*url.Error](err); ok {
-		return fmt.Errorf("%s: %s: %w", b, what, err)
+		return fmt.Errorf("%s: %s: %w", bucket, what, err)
 	}
-	return fmt.Errorf("%s: %s failed: %T", b, what, err)
+	return fmt.Errorf("%s: %s failed: %T", bucket, what, err)
 }
 
 // word returns a code such as AccessDenied. It returns another text if the code has other characters than letters.

@@ -49,7 +49,7 @@ func versitygw() (string, error) {
 
 var s3Template = sync.OnceValues(func() (*template, error) {
 	return newTemplate("s3", account{os.Getuid(), os.Getgid()}, func(t *template) error {
-		return t.run("/bin/mkdir", in(t.dir, "data"), in(t.dir, "meta"))
+		return t.run("/bin/mkdir", in(t.dir, "data"), in(t.dir, "meta"), in(t.dir, "versions"))
 	})
 })
 
@@ -84,7 +84,8 @@ func StartS3(t testing.TB, gateways int) *S3 {
 	s.closeAfter(t)
 	for range gateways {
 		g, err := tpl.launch("s3", "KILL", func(dir string, port int) []string {
-			return command(dir, port, "--iam-standalone-endpoint", in(iam.process.dir, "socket"), "posix", "--sidecar", in(dir, "meta"), in(dir, "data"))
+			return command(dir, port, "--iam-standalone-endpoint", in(iam.process.dir, "socket"), "posix", "--sidecar", in(dir, "meta"),
+"--versioning-dir", in(dir, "versions"), in(dir, "data"))
 		}, func(port int) error {
 			_, err := s.Root.send(tpl.ca, port, "")
 			return err

@@ -1,0 +1,119 @@
+package sink
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+
+	"golang.org/x/mod/sumdb/tlog"
+
+	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/fsm"
+)
+
+const (
+	proofLeaves = 256     // the state keeps one hash for so many pruned records (fsm.Store.AuditHashes)
+	longestLine = 4 << 20 // bytes, of an export
+)
+
+// ProveArchived returns a pruned record from an archive, with the proof that it is in the tree of size records. It has checked the
+// proof. Only the leader can do this. People may see the error.
+func (e *Engine) ProveArchived(ctx context.Context, seq, size uint64) (leaf []byte, path tlog.RecordProof, err error) {
+	e.mu.Lock()
+	workers := slices.Collect(maps.Values(e.workers))
+	e.mu.Unlock()
+	err = errors.New("no sink in effect has it")
+	for _, w := range workers {
+		if len(objectsWith(w.term.Store(), w.sink, seq)) > 0 {
+			if leaf, path, err = e.proveFrom(ctx, w, seq, size); err == nil {
+				break
+			}
+		}
+	}
+	return leaf, path, err
+}
+
+// proveFrom makes a sender of its own, because that of the worker is in use.
+func (e *Engine) proveFrom(ctx context.Context, w *worker, seq, size uint64) ([]byte, tlog.RecordProof, error) {
+	credential, err := OpenCredential(ctx, w.term, w.sink)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer credential.Wipe()
+	sender, err := e.sender(w.sink, credential, w.term)
+	if err != nil {
+		return nil, nil, shownError(err, credential)
+	}
+	defer sender.Close()
+	a, ok := sender.(*archiver)
+	if !ok {
+		return nil, nil, fmt.Errorf("sink %s can't be read", w.sink.Name)
+	}
+	leaf, path, err := a.prove(ctx, seq, size)
+	return leaf, path, shownError(err, credential)
+}
+
+func (a *archiver) prove(ctx context.Context, seq, size uint64) ([]byte, tlog.RecordProof, error) {
+	store := a.term.Store()
+	from := seq - seq%proofLeaves
+	leaves, err := a.leaves(ctx, from, max(seq+1, min(from+proofLeaves, store.AuditFirst())))
+	if err != nil {
+		return nil, nil, err
+	}
+	path, err := tlog.ProveRecord(int64(size), int64(seq), store.AuditHashes(func(_, _ uint64) ([][]byte, error) { return leaves, nil }))
+	if err != nil {
+		return nil, nil, err
+	}
+	root, err := store.TreeRoot(size)
+	if err == nil && tlog.CheckRecord(path, int64(size), root, int64(seq), audit.LeafHash(leaves[seq-from])) != nil {
+		err = errors.New("the record in the archive was changed")
+	}
+	return leaves[seq-from], path, err
+}
+
+// leaves reads the records [from, to) without verifying them. Of several objects with a record, it takes the first that can be read.
+func (a *archiver) leaves(ctx context.Context, from, to uint64) (all [][]byte, err error) {
+	for from < to {
+		var part [][]byte
+		err = fmt.Errorf("sink %s has never got record %d", a.sink.Name, from)
+		for _, o := range objectsWith(a.term.Store(), a.sink, from) {
+			if part, err = a.leavesIn(ctx, o, from, min(to, o.To)); err == nil {
+				break
+			}
+			err = fmt.Errorf("%s: %w", o.Name, err)
+		}
+		if err != nil {
+			return nil, err
+		}
+		all, from = append(all, part...), from+uint64(len(part))
+	}
+	return all, nil
+}
+
+func (a *archiver) leavesIn(ctx context.Context, o fsm.ArchiveObject, from, to uint64) (leaves [][]byte, err error) {
+	r, err := a.open(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	defer r.Close()
+	lines := bufio.NewScanner(r)
+	lines.Buffer(make([]byte, 64<<10), longestLine)
+	for seq, bytes := o.From, 0; bytes < objectBytes && lines.Scan(); {
+		leaf, ok := audit.LeafOfLine(lines.Bytes())
+		if !ok {
+			continue
+		}
+		if seq >= from {
+			leaves, bytes = append(leaves, leaf), bytes+len(leaf)
+		}
+		if seq++; seq == to {
+			return leaves, nil
+		}
+	}
+	return nil, cmp.Or(lines.Err(), io.ErrUnexpectedEOF)
+}

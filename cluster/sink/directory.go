@@ -1,0 +1,165 @@
+package sink
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/crypto/durable"
+	"github.com/hizo/hizo/fsm"
+)
+
+// directory is where a sink may write. A client chooses only below, and no symbolic link leads out of allowed.
+type directory struct {
+	allowed string // from the node's configuration
+	below   string // relative to allowed
+}
+
+// allowedDirectory finds the innermost of the node's directories that has path in it.
+func allowedDirectory(allowed []string, path string) (d directory, err error) {
+	for _, dir := range allowed {
+		if below, err := filepath.Rel(dir, path); err == nil && filepath.IsAbs(dir) && filepath.IsLocal(below) && len(dir) > len(d.allowed) {
+			d = directory{dir, below}
+		}
+	}
+	if d.allowed == "" {
+		return d, fmt.Errorf("directory %q: write an absolute path within audit.sink_directories of the nodes' configuration", path)
+	}
+	return d, nil
+}
+
+// root opens the directory. It does not create it: if it is missing, its disk may not be mounted.
+func (d directory) root() (*os.Root, error) {
+	allowed, err := os.OpenRoot(d.allowed)
+	if err != nil {
+		return nil, err
+	}
+	defer allowed.Close()
+	root, err := allowed.OpenRoot(d.below)
+	if err != nil {
+		return nil, fmt.Errorf("in %s: %w", d.allowed, err)
+	}
+	return root, nil
+}
+
+// openRegular opens a file, and refuses pipes and devices without waiting for them.
+func openRegular(root *os.Root, name string, flag int) (*os.File, int64, error) {
+	f, err := root.OpenFile(name, flag|syscall.O_NONBLOCK, 0o600)
+	if err != nil {
+		return nil, 0, err
+	}
+	info, err := f.Stat()
+	if err == nil && !info.Mode().IsRegular() {
+		err = fmt.Errorf("%s is not a regular file", f.Name())
+	}
+	if err != nil {
+		return nil, 0, errors.Join(err, f.Close())
+	}
+	return f, info.Size(), nil
+}
+
+func syncDirectory(root *os.Root, name string) error {
+	dir, err := root.Open(name)
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
+
+func nodeMark(dir, node string) string { return filepath.Join(dir, ".hizo-node-"+node) }
+
+// MarkDirectory leaves an empty file with the node's name in one of the node's sink directories. A leader that sees the files of all
+// other members knows that the directory is shared.
+func MarkDirectory(dir, node string) error {
+	f, err := os.OpenFile(nodeMark(dir, node), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return f.Close()
+}
+
+// mount keeps the objects of an archive in a directory that all nodes share.
+type mount struct {
+	directory
+	lockFor time.Duration
+	term    *cluster.Term
+}
+
+// syncStep is how many bytes a sync of the Raft log may have to wait for, if both are on one disk.
+const syncStep = 4 << 20
+
+// put writes under another name first, so a crash leaves no part of an object.
+func (m mount) put(_ context.Context, name string, write func(io.Writer) error) (string, error) {
+	root, err := m.root()
+	if err != nil {
+		return "", err
+	}
+	defer root.Close()
+	dir, unfinished := filepath.Dir(name), name+".tmp"
+	if err := root.MkdirAll(dir, 0o750); err != nil {
+		return "", err
+	}
+	f, _, err := openRegular(root, unfinished, os.O_CREATE|os.O_EXCL|os.O_WRONLY)
+	if err != nil {
+		return "", err
+	}
+	if err := errors.Join(write(durable.NewWriter(f, syncStep)), f.Sync(), f.Close()); err != nil {
+		return "", errors.Join(err, root.Remove(unfinished))
+	}
+	if err := root.Rename(unfinished, name); err != nil {
+		return "", err
+	}
+	// Write-once file servers lock a file until its access time when it becomes read-only.
+	return "", errors.Join(root.Chtimes(name, time.Now().Add(m.lockFor), time.Time{}), root.Chmod(name, 0o440),
+		syncDirectory(root, dir), syncDirectory(root, "."))
+}
+
+func (m mount) open(_ context.Context, o fsm.ArchiveObject) (io.ReadCloser, error) {
+	root, err := m.root()
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	f, _, err := openRegular(root, o.Name, os.O_RDONLY)
+	return f, err
+}
+
+func (m mount) trial(ctx context.Context) error {
+	root, err := m.root()
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	name := ".hizo-trial-" + rand.Text()
+	if err := root.WriteFile(name, []byte(name), 0o600); err != nil {
+		_ = root.Remove(name) // a full disk leaves an empty file
+		return err
+	}
+	if err := root.Remove(name); err != nil || m.term == nil {
+		return err
+	}
+	return m.keeps(ctx, fsm.ArchiveObject{})
+}
+
+// keeps checks that the directory is not on this node alone.
+func (m mount) keeps(context.Context, fsm.ArchiveObject) error {
+	for _, member := range m.term.Store().Members() {
+		if _, err := os.Lstat(nodeMark(m.allowed, member.ID)); err != nil && member.Approved && member.ID != m.term.ID() {
+			return fmt.Errorf("node %s does not share %s: mount it there, name it in audit.sink_directories, and restart that node", member.ID, m.allowed)
+		}
+	}
+	return nil
+}
+
+func (mount) Close() error { return nil }

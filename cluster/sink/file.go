@@ -1,0 +1,133 @@
+package sink
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// NewFile makes a sink that writes below the node's sink directories. The options are directory, max-mib (default 100) and keep (how
+// many rotated files; default 10). An archive has only directory, and gets objects instead of a rotated file.
+func NewFile(s Settings) (Sender, error) {
+	known := []string{"directory", "max-mib", "keep"}
+	if s.Sink.Archive {
+		known = known[:1]
+	}
+	options, err := onlyOptions(s, known...)
+	if err != nil {
+		return nil, err
+	}
+	dir, err := allowedDirectory(s.Directories, options["directory"])
+	switch {
+	case err != nil:
+		return nil, err
+	case s.Credential.Len() > 0:
+		return nil, errors.New("a file needs no credential")
+	case s.Sink.Archive:
+		return newArchiver(s, mount{dir, time.Duration(s.Sink.LockFor) * time.Millisecond, s.Term})
+	case s.Sink.LockFor != 0:
+		return nil, errors.New("a rotated file can't be locked: add --archive, or leave out --lock-for")
+	}
+	mib, err1 := strconv.ParseUint(cmp.Or(options["max-mib"], "100"), 10, 16)
+	keep, err2 := strconv.ParseUint(cmp.Or(options["keep"], "10"), 10, 8)
+	if err1 != nil || err2 != nil || mib == 0 || keep == 0 {
+		return nil, errors.New("max-mib is a number from 1 to 65535, and keep from 1 to 255")
+	}
+	return &rotatedFile{dir: dir, name: "hizo-audit-" + s.Sink.Name + ".jsonl", limit: int64(mib) << 20, keep: int(keep)}, nil
+}
+
+// onlyOptions returns the sink's options, or an error if one is not known.
+func onlyOptions(s Settings, known ...string) (map[string]string, error) {
+	options := s.Sink.Options.Map()
+	for _, name := range slices.Sorted(maps.Keys(options)) {
+		if !slices.Contains(known, name) {
+			return nil, fmt.Errorf("this sink has no option %q, only %s", name, strings.Join(known, ", "))
+		}
+	}
+	return options, nil
+}
+
+// rotatedFile appends JSON lines to a file, and renames it when it is full, as logrotate does. It opens the file for each batch, so
+// others may move or delete it.
+type rotatedFile struct {
+	dir   directory
+	name  string
+	limit int64 // bytes
+	keep  int
+}
+
+// Send returns when the lines are on the disk.
+func (r *rotatedFile) Send(_ context.Context, b Batch) error {
+	root, err := r.dir.root()
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	var text []byte
+	for _, line := range b.Lines() {
+		text = append(append(text, line.Text...), '\n')
+	}
+	name := r.name
+	if b.Test { // one person can try a sink, so a test must not rotate away the files of a sink in effect
+		name = "hizo-audit.test.jsonl"
+	}
+	if info, err := root.Lstat(name); err == nil {
+		if !info.Mode().IsRegular() {
+			return fmt.Errorf("%s in %s is not a regular file", name, root.Name())
+		}
+		if info.Size() > 0 && info.Size()+int64(len(text)) > r.limit {
+			if err := rotate(root, name, r.keep); err != nil {
+				return err
+			}
+		}
+	}
+	return appendLines(root, name, text)
+}
+
+func appendLines(root *os.Root, name string, text []byte) error {
+	f, size, err := openRegular(root, name, os.O_CREATE|os.O_RDWR|os.O_APPEND)
+	if err != nil {
+		return err
+	}
+	last := []byte{'\n'}
+	if size == 0 {
+		err = errors.Join(f.Chmod(0o640), syncDirectory(root, ".")) // the log shipper reads as the group
+	} else {
+		_, err = f.ReadAt(last, size-1)
+	}
+	// A crash or a full disk has cut the last line. It stays, because shippers read a file anew that becomes shorter.
+	if last[0] != '\n' {
+		text = append([]byte{'\n'}, text...)
+	}
+	if err == nil {
+		_, err = f.Write(text)
+	}
+	return errors.Join(err, f.Sync(), f.Close())
+}
+
+// rotate renames NAME to NAME.1, that to NAME.2, and so on. It moves no file beyond a free number, so that trying again loses none.
+func rotate(root *os.Root, name string, keep int) error {
+	names := []string{name}
+	for i := 1; i <= keep; i++ {
+		names = append(names, fmt.Sprint(name, ".", i))
+		if _, err := root.Lstat(names[i]); errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+	}
+	for i := len(names) - 1; i > 0; i-- {
+		if err := root.Rename(names[i-1], names[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (*rotatedFile) Close() error { return nil }

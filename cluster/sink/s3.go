@@ -1,0 +1,266 @@
+package sink
+
+import (
+	"cmp"
+	"context"
+	"crypto/md5"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
+
+	"github.com/hizo/hizo/cluster/backup/s3"
+	"github.com/hizo/hizo/fsm"
+)
+
+// trialLock is how long the object of a trial is locked. S3 lets clocks differ by 15 minutes.
+const trialLock = 20 * time.Minute
+
+// bucket keeps objects in an S3-compatible store.
+type bucket struct {
+	client    *minio.Core
+	transport *http.Transport
+	name      string
+	prefix    string
+	lockFor   time.Duration // 0: objects are not locked
+}
+
+// NewS3 makes a sink that stores objects in a bucket. The options are url, bucket, prefix, region, ca (PEM) and host-style. The credential
+// has the format of AWS's shared credentials file, with one profile.
+func NewS3(s Settings) (Sender, error) {
+	options, err := onlyOptions(s, "url", "bucket", "prefix", "region", "ca", "host-style")
+	if err != nil {
+		return nil, err
+	}
+	u, err := url.Parse(options["url"])
+	if err != nil || u.Host == "" || strings.TrimSuffix(options["url"], "/") != "https://"+u.Host {
+		return nil, errors.New("option url: write https://HOST or https://HOST:PORT")
+	}
+	b := &bucket{name: options["bucket"], prefix: options["prefix"], lockFor: time.Duration(s.Sink.LockFor) * time.Millisecond}
+	if err := s3utils.CheckValidBucketName(b.name); err != nil {
+		return nil, fmt.Errorf("option bucket: %w", err)
+	}
+	b.transport = &http.Transport{
+		DialContext: s.Dial, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12}, DisableCompression: true,
+		TLSHandshakeTimeout: 10 * time.Second, ResponseHeaderTimeout: time.Minute, IdleConnTimeout: time.Minute,
+	}
+	if ca := options["ca"]; ca != "" {
+		b.transport.TLSClientConfig.RootCAs = x509.NewCertPool()
+		if !b.transport.TLSClientConfig.RootCAs.AppendCertsFromPEM([]byte(ca)) {
+			return nil, errors.New("option ca holds no certificate: write ca=@FILE")
+		}
+	}
+	config := &minio.Options{
+		Secure: true, Region: cmp.Or(options["region"], "us-east-1"), BucketLookup: minio.BucketLookupPath, Transport: b.transport, MaxRetries: 1,
+	}
+	if byHost, err := strconv.ParseBool(cmp.Or(options["host-style"], "false")); err != nil {
+		return nil, errors.New("option host-style: write true or false")
+	} else if byHost {
+		config.BucketLookup = minio.BucketLookupDNS
+	}
+	if config.Creds, err = accessKey(string(s.Credential.Reveal())); err != nil {
+		return nil, err
+	}
+	if b.client, err = minio.NewCore(u.Host, config); err != nil {
+		return nil, fmt.Errorf("option url: %w", err)
+	}
+	return newArchiver(s, b)
+}
+
+// accessKey reads a credentials file. The library's own reader is not for files from clients, because the format can name a program to run.
+func accessKey(file string) (*credentials.Credentials, error) {
+	const id, key = "aws_access_key_id", "aws_secret_access_key"
+	values := map[string]string{}
+	for line := range strings.Lines(file) {
+		name, value, _ := strings.Cut(line, "=")
+		values[strings.TrimSpace(name)] = strings.TrimSpace(value)
+	}
+	if values[id] == "" || values[key] == "" || strings.Count(file, id) > 1 {
+		return nil, fmt.Errorf("--credential-file needs one line \"%s = …\" and one line \"%s = …\"", id, key)
+	}
+	return credentials.NewStaticV4(values[id], values[key], values["aws_session_token"]), nil
+}
+
+func (b *bucket) told(what string, err error) error { return s3.Told("bucket "+b.name, what, err) }
+
+func (b *bucket) put(ctx context.Context, name string, write func(io.Writer) error) (string, error) {
+	return b.putLocked(ctx, name, b.lockFor, write)
+}
+
+// putLocked calls write twice, because a request needs the length and the checksums before the content. S3 asks for MD5 with a lock.
+func (b *bucket) putLocked(ctx context.Context, name string, lockFor time.Duration, write func(io.Writer) error) (string, error) {
+	var size byteCount
+	weak, strong := md5.New(), sha256.New()
+	if err := write(io.MultiWriter(&size, weak, strong)); err != nil {
+		return "", err
+	}
+	options := minio.PutObjectOptions{ContentType: "application/x-ndjson"}
+	options.SetMatchETagExcept("*")
+	if lockFor > 0 {
+		options.Mode, options.RetainUntilDate = minio.Compliance, time.Now().Add(lockFor).UTC()
+	}
+	r, w := io.Pipe()
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	defer r.Close()
+	writer.Go(func() { w.CloseWithError(write(w)) })
+	info, err := b.client.PutObject(ctx, b.name, b.prefix+name, r, int64(size),
+		base64.StdEncoding.EncodeToString(weak.Sum(nil)), hex.EncodeToString(strong.Sum(nil)), options)
+	return info.VersionID, b.told("put "+name, err)
+}
+
+// open reads by the version id, because a lock does not keep others from hiding an object under a newer version.
+func (b *bucket) open(ctx context.Context, o fsm.ArchiveObject) (io.ReadCloser, error) {
+	r, _, _, err := b.client.GetObject(ctx, b.name, b.prefix+o.Name, minio.GetObjectOptions{VersionID: o.Version})
+	return r, b.told("get the object", err)
+}
+
+func (b *bucket) keeps(ctx context.Context, o fsm.ArchiveObject) error {
+	_, err := b.lockedUntil(ctx, o)
+	return err
+}
+
+// lockedUntil returns an error unless the store shows a lock that nobody can lift.
+func (b *bucket) lockedUntil(ctx context.Context, o fsm.ArchiveObject) (time.Time, error) {
+	if o.Version == "" || o.Version == "null" {
+		return time.Time{}, errors.New("the store gave the object no version id")
+	}
+	lock, err := b.retention(ctx, o)
+	switch {
+	case err != nil:
+		err = b.told("look at the lock", err)
+	case lock.Mode != minio.Compliance:
+		err = errors.New("the store shows no lock in mode COMPLIANCE on the object")
+	case lock.RetainUntilDate.Before(time.Now()):
+		err = fmt.Errorf("its lock ended at %s: --lock-for has to be longer than the retention", lock.RetainUntilDate.Format(time.RFC3339))
+	}
+	return lock.RetainUntilDate, err
+}
+
+// objectLock is the answer of GetObjectRetention.
+type objectLock struct {
+	Mode            minio.RetentionMode
+	RetainUntilDate time.Time
+	Code            string // of a refusal
+}
+
+// retention calls GetObjectRetention. The library's own call refuses the root element of versitygw's answer, and HeadObject shows no lock
+// there once the name has a newer version (findings/s3-lock-of-older-version.sh).
+func (b *bucket) retention(ctx context.Context, o fsm.ArchiveObject) (lock objectLock, err error) {
+	signed, err := b.client.Presign(ctx, http.MethodGet, b.name, b.prefix+o.Name, trialLock, url.Values{"retention": {""}, "versionId": {o.Version}})
+	if err != nil {
+		return lock, err
+	}
+	request := &http.Request{URL: signed, Header: http.Header{}}
+	answer, err := b.transport.RoundTrip(request.WithContext(ctx))
+	if err != nil {
+		return lock, &url.Error{Op: "Get", URL: signed.Host, Err: err} // without the signature
+	}
+	defer answer.Body.Close()
+	err = xml.NewDecoder(io.LimitReader(answer.Body, 64<<10)).Decode(&lock)
+	if answer.StatusCode != http.StatusOK {
+		err = minio.ErrorResponse{StatusCode: answer.StatusCode, Code: lock.Code}
+	}
+	return lock, err
+}
+
+// trial stores an object. If the sink locks its objects, it then tries to break the lock: some stores accept locks and don't hold them.
+func (b *bucket) trial(ctx context.Context) error {
+	if b.lockFor == 0 {
+		_, err := b.trialObject(ctx, 0)
+		return err
+	}
+	if err := b.canLock(ctx); err != nil {
+		return err
+	}
+	remove := func(o fsm.ArchiveObject) error {
+		return b.client.RemoveObject(ctx, b.name, b.prefix+o.Name, minio.RemoveObjectOptions{VersionID: o.Version})
+	}
+	// A refusal proves nothing if this key may not delete at all.
+	o, err := b.trialObject(ctx, 0)
+	if err != nil {
+		return err
+	}
+	if err := remove(o); err != nil {
+		return fmt.Errorf("%w: allow s3:DeleteObjectVersion below %strial/, and give the bucket no default retention", b.told("delete an object without a lock", err), b.prefix)
+	}
+	if o, err = b.trialObject(ctx, trialLock); err != nil {
+		return err
+	}
+	until, err := b.lockedUntil(ctx, o)
+	if err != nil {
+		return err
+	}
+	if err := b.refused("delete a locked object", remove(o)); err != nil {
+		return err
+	}
+	shorter := minio.PutObjectRetentionOptions{Mode: new(minio.Compliance), RetainUntilDate: new(until.Add(-time.Minute)), VersionID: o.Version}
+	if err := b.refused("shorten a lock", b.client.PutObjectRetention(ctx, b.name, b.prefix+o.Name, shorter)); err != nil {
+		return err
+	}
+	if still, err := b.lockedUntil(ctx, o); err != nil || !still.Equal(until) {
+		return cmp.Or(err, errors.New("the store has changed the date of a lock"))
+	}
+	r, err := b.open(ctx, o)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if text, err := io.ReadAll(io.LimitReader(r, 1<<10)); err != nil || string(text) != o.Name {
+		return cmp.Or(err, errors.New("the store returns other bytes than it was given"))
+	}
+	return nil
+}
+
+func (b *bucket) canLock(ctx context.Context) error {
+	lock, _, _, _, err := b.client.GetObjectLockConfig(ctx, b.name)
+	if err != nil && minio.ToErrorResponse(err).Code != "ObjectLockConfigurationNotFoundError" {
+		return b.told("ask for object lock", err)
+	}
+	versioning, err := b.client.GetBucketVersioning(ctx, b.name)
+	if err == nil && (lock != "Enabled" || !versioning.Enabled()) {
+		return fmt.Errorf("bucket %s can't lock objects: create a bucket with object lock on", b.name)
+	}
+	return b.told("ask for versioning", err)
+}
+
+func (b *bucket) trialObject(ctx context.Context, lockFor time.Duration) (o fsm.ArchiveObject, err error) {
+	o.Name = "trial/" + rand.Text()
+	o.Version, err = b.putLocked(ctx, o.Name, lockFor, func(w io.Writer) error {
+		_, err := io.WriteString(w, o.Name)
+		return err
+	})
+	return o, err
+}
+
+// refused returns nil if answer is the store's refusal. Stores differ in its code.
+func (b *bucket) refused(what string, answer error) error {
+	switch status := minio.ToErrorResponse(answer).StatusCode; {
+	case answer == nil:
+		return fmt.Errorf("bucket %s does not hold locks: it lets this key %s", b.name, what)
+	case status == http.StatusBadRequest || status == http.StatusForbidden:
+		return nil
+	}
+	return b.told("try to "+what, answer)
+}
+
+func (b *bucket) Close() error {
+	b.transport.CloseIdleConnections()
+	return nil
+}

@@ -1,0 +1,75 @@
+package fsm
+
+import (
+	"errors"
+	"iter"
+)
+
+// ArchiveObject says where a sink has stored the audit records [From, To), and is the command that records this. It has no MAC, because
+// nobody relies on it without reading the object. It has no audit record, which would make the next object due.
+type ArchiveObject struct {
+	Sink     [8]byte // Sink.ID
+	From, To uint64
+	Name     string
+	Version  string // S3's version id, if there is one
+	Time     int64  // of the last record; set by Apply
+}
+
+// AuditPrune drops the audit records below To, after the leader has read their object back. The answer is CodeDenied unless the sink is
+// an archive, the object begins no later than the nodes' records, and its last record is older than the retention.
+type AuditPrune struct {
+	Sink     string
+	From, To uint64 // of the object
+}
+
+const (
+	prefixArchived = "archived/"
+	maxObjectName  = 1024 // bytes of a name and of a version id, as in S3
+)
+
+func objArchived(sink [8]byte, from, to uint64) string {
+	return prefixArchived + string(sink[:]) + string(be64(to)) + string(be64(from))
+}
+
+// ArchiveObjects yields the objects of a sink that end after record seq, in the order of their ends. Objects may overlap.
+func (s *Store) ArchiveObjects(sink [8]byte, seq uint64) iter.Seq[ArchiveObject] {
+	return func(yield func(ArchiveObject) bool) {
+		for _, o := range s.scan(prefixArchived+string(sink[:]), objArchived(sink, 0, seq+1)) {
+			if !yield(*o.(*ArchiveObject)) {
+				return
+			}
+		}
+	}
+}
+
+func (b *ArchiveObject) apply(t *tx) outcome {
+	if b.From >= b.To || b.To > t.s.size || b.Name == "" || max(len(b.Name), len(b.Version)) > maxObjectName {
+		return refuse(CodeInvalid)
+	}
+	leaf, err := t.s.AuditLeaf(b.To - 1)
+	if errors.Is(err, ErrPruned) {
+		return refuse(CodeNotFound)
+	}
+	t.must(err)
+	last, err := ParseLeaf(leaf)
+	t.must(err)
+	o := *b
+	o.Time = last.Time
+	t.put(objArchived(o.Sink, o.From, o.To), &o)
+	return done()
+}
+
+func (b *AuditPrune) apply(t *tx) outcome {
+	sink, retention := find[Sink](t, ObjSink(b.Sink)), find[Retention](t, ObjRetention)
+	if sink == nil || !sink.Archive || retention == nil || retention.Keep == 0 {
+		return refuse(CodeDenied)
+	}
+	o := find[ArchiveObject](t, objArchived(sink.ID, b.From, b.To))
+	if o == nil || o.From > t.s.AuditFirst() || t.time-o.Time < retention.Keep {
+		return refuse(CodeDenied)
+	}
+	if code := t.pruneAudit(o.To); code != CodeOK {
+		return refuse(code)
+	}
+	return done()
+}
