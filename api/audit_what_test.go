@@ -5,10 +5,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -46,5 +49,41 @@ func TestWhatSkipsRepeatedReads(t *testing.T) {
 		if len(page.Values) != 5 || !maps.Equal(got, want) || page.NextBefore != 0 {
 			t.Errorf("below %d: got %v and a next page at %d, want %v", before, got, page.NextBefore, want)
 		}
+	}
+}
+
+func TestAnswersNameTheGap(t *testing.T) {
+	t.Parallel()
+	clock, ctx := &clustertest.Clock{}, t.Context()
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock, Development: true, CheckpointEvery: 50 * time.Millisecond}})
+	c.Vault("ml")
+	c.Put("ml", "db", "f", "v")
+	c.User("bob")
+	gaps := func(since int64, want uint64) int64 {
+		t.Helper()
+		who := must(c.Engineer.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "ml/db", Field: "f", SinceUnixMs: since})).Gap
+		what := must(c.Engineer.Audit().What(ctx, &hizov1.WhatRequest{Principal: "user/bob", SinceUnixMs: since})).Gap
+		search := must(c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Action: "put", SinceUnixMs: since})).Gap
+		if who.GetFirstSequence() != want || what.GetFirstSequence() != want || search.GetFirstSequence() != want {
+			t.Errorf("since %d: %v, %v, %v; want %d", since, who, what, search, want)
+		}
+		return who.GetFirstUnixMs()
+	}
+	gaps(0, 0)
+	first, term := c.Leader().Store().AuditSize(), c.Leader().Term()
+	c.FillLog(t, 1, "")
+	clock.Advance(10 * time.Millisecond)
+	record := fsm.Audit{Action: "fill", Decision: fsm.Allowed}
+	for _, change := range []fsm.SinkChange{{Keep: 1}, {Sink: fsm.Sink{Name: "a", Kind: "file", Archive: true}}} {
+		change.ID, change.By = "x", "user/alice"
+		must(term.Propose(ctx, &fsm.SinkAtOnce{Change: change}, record))
+	}
+	must(term.Propose(ctx, &fsm.ArchiveObject{To: first, Name: "o"}))
+	must(term.Propose(ctx, &fsm.AuditPrune{Sink: "a", To: first}, record))
+	begins := gaps(0, first)
+	gaps(begins, first) // a pruned record may have the same time
+	gaps(begins+1, 0)
+	if _, err := c.Engineer.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "ml/old"}); err == nil || !strings.Contains(err.Error(), "only in the archive") {
+		t.Errorf("a name that the archive may know: %v", err)
 	}
 }
