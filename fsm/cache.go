@@ -6,22 +6,28 @@ import (
 )
 
 // cache holds decoded objects of the committed state, and the names of absent ones. When it is full, the least recently used leave
-// first. It never differs from the database: Store.mu says how writers ensure that.
+// first. Idle objects leave even if there is room. It never differs from the database: Store.mu says how writers ensure that.
 type cache struct {
 	mu     sync.Mutex
 	byName map[string]*cached
 	root   cached // ring: root.next is the most recently used
 	used   int
 	limit  int
+	uses   uint64 // of all entries so far
 }
 
 // overhead of one entry in bytes: itself, its slot in the map, and what an object takes in memory beyond its encoding.
 const overhead = 320
 
+// idleAfter is after how many uses of other entries an entry is idle. It is three times the entries that fit into a cache of the
+// default size. Without this rule, replaced versions and ended tokens would fill the cache of every node that runs long enough.
+const idleAfter = 1 << 18
+
 type cached struct {
 	name       string
 	object     object // nil: known to be absent
 	cost       int
+	lastUse    uint64 // cache.uses at that time
 	prev, next *cached
 }
 
@@ -66,7 +72,7 @@ func (c *cache) put(name string, o object, size int) {
 		c.push(e)
 		c.used += cost
 	}
-	for c.used > c.limit && c.root.prev != &c.root {
+	for c.root.prev != &c.root && (c.used > c.limit || c.uses-c.root.prev.lastUse > idleAfter) {
 		c.remove(c.root.prev)
 	}
 }
@@ -98,6 +104,8 @@ func (c *cache) size() int {
 }
 
 func (c *cache) push(e *cached) {
+	c.uses++
+	e.lastUse = c.uses
 	e.prev, e.next = &c.root, c.root.next
 	e.prev.next, e.next.prev = e, e
 }

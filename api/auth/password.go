@@ -8,6 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"runtime/debug"
+	"runtime/metrics"
 	"strconv"
 	"strings"
 	"unicode"
@@ -147,7 +149,20 @@ func (p Params) check() error {
 }
 
 func argon2id(password, salt []byte, p Params, length uint32) []byte {
+	size := uint64(p.Memory) << 10
+	giveBack(size) // so that the hash does not come on top of the garbage
+	defer giveBack(size)
 	return argon2.IDKey(password, salt, p.Time, p.Memory, p.Threads, length)
+}
+
+// giveBack returns unused memory to the kernel. The library allocates size bytes for each hash, which starts a garbage
+// collection. That collection finds the memory in use, and lets the heap grow by as much again. Without giveBack, each hash would cost
+// twice its size. It does nothing in a heap so large that a collection would cost more time than the hash.
+func giveBack(size uint64) {
+	scanned := []metrics.Sample{{Name: "/gc/scan/heap:bytes"}}
+	if metrics.Read(scanned); scanned[0].Value.Uint64() < 2*size {
+		debug.FreeOSMemory()
+	}
 }
 
 // Hash returns the PHC string of a password that CheckPassword has accepted.

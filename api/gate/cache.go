@@ -2,6 +2,7 @@ package gate
 
 import (
 	"sync"
+	"time"
 
 	"github.com/hizo/hizo/fsm"
 )
@@ -12,7 +13,11 @@ const (
 	verdictsBytes = 32 << 20
 )
 
-// cache is a map with a bound in bytes. When it is full, it begins empty again: its entries are cheap to make, and an order of use
+// cacheAge is how long a cache takes entries before it begins empty again. Entries belong to tokens, and most tokens are used only
+// for a short time. Without an age, their entries would fill the caches of every leader.
+const cacheAge = time.Minute
+
+// cache is a map with a bound in bytes. When it is full or old, it begins empty again: its entries are cheap to make, and an order of use
 // would need an exclusive lock for every read. It is safe for concurrent use.
 type cache[K comparable, V interface{ size() int }] struct {
 	limit int
@@ -20,6 +25,7 @@ type cache[K comparable, V interface{ size() int }] struct {
 	mu      sync.RWMutex
 	entries map[K]V
 	used    int
+	begun   time.Time
 }
 
 // get returns the zero value if there is no entry.
@@ -34,8 +40,8 @@ func (c *cache[K, V]) put(k K, v V) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.remove(k)
-	if c.entries == nil || c.used+size > c.limit {
-		c.entries, c.used = make(map[K]V), 0
+	if c.entries == nil || c.used+size > c.limit || time.Since(c.begun) > cacheAge {
+		c.entries, c.used, c.begun = make(map[K]V), 0, time.Now()
 	}
 	c.entries[k] = v
 	c.used += size
