@@ -18,7 +18,9 @@ func harden(lockMemory bool) error {
 	if !lockMemory {
 		return nil
 	}
-	switch err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE); {
+	// MCL_ONFAULT locks each page when it is first used. Without it the kernel fills all mappings: the whole stack of each thread, and
+	// the memory that Go has given back.
+	switch err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT); {
 	case errors.Is(err, unix.EPERM), errors.Is(err, unix.ENOMEM):
 		return fmt.Errorf("memory_lock: %w; grant CAP_IPC_LOCK or raise RLIMIT_MEMLOCK (systemd: LimitMEMLOCK=infinity), or set memory_lock: false", err)
 	case err != nil:

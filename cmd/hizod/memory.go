@@ -16,7 +16,7 @@ import (
 // garbage. With Go's default, a busy node would collect ten times a second.
 const leastGarbage = 32 << 20
 
-// limitMemory sets the garbage collector, unless GOGC and GOMEMLIMIT do. The heap grows to twice its live size, or by leastGarbage. The
+// limitMemory sets the garbage collector, unless GOGC and GOMEMLIMIT do. gcPercent says how much the heap grows between collections. The
 // collector works harder near three quarters of the memory that this process may use. The rest is for the database and the HSM's library.
 func limitMemory() {
 	if os.Getenv("GOMEMLIMIT") == "" {
@@ -29,14 +29,19 @@ func limitMemory() {
 
 // paceCollector sets when the next collection begins, and runs again after it.
 func paceCollector(struct{}) {
-	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}, {Name: "/gc/scan/globals:bytes"}}
+	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}, {Name: "/gc/scan/globals:bytes"}, {Name: "/gc/scan/heap:bytes"}}
 	metrics.Read(live)
-	debug.SetGCPercent(gcPercent(live[0].Value.Uint64() + live[1].Value.Uint64() + live[2].Value.Uint64()))
+	roots := live[1].Value.Uint64() + live[2].Value.Uint64()
+	debug.SetGCPercent(gcPercent(roots+live[0].Value.Uint64(), roots+live[3].Value.Uint64()))
 	runtime.AddCleanup(new([32]byte), paceCollector, struct{}{})
 }
 
-// gcPercent returns GOGC for so many live bytes. Go counts a smaller heap as 4 MiB.
-func gcPercent(live uint64) int { return int(max(100, 100*leastGarbage/max(live, 4<<20))) }
+// gcPercent returns GOGC for so many live bytes, of which the collector has to scan some for pointers. The heap may double, but
+// large buffers do not count: they cost the collector nothing, and each running password hash has one of 64 MiB.
+func gcPercent(live, scanned uint64) int {
+	garbage := max(leastGarbage, min(live, 2*scanned))
+	return int(max(1, 100*garbage/max(live, 4<<20))) // Go counts a smaller heap as 4 MiB
+}
 
 // availableMemory returns the bytes of the machine's memory, or the lowest limit of this process's control groups (cgroups(7)).
 func availableMemory(root fs.FS) int64 {
