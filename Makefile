@@ -255,6 +255,12 @@ chaos-smoke: hizod ## The same for two seeds, under two minutes
 	$(GO) run ./chaos/probed -o $(TOOLS)/hizod-probed
 	$(TOOLS)/chaos -hizod bin/hizod -probed $(TOOLS)/hizod-probed -dir build/chaos-smoke -seed 1 -seeds 2 -duration 10s $(CHAOSFLAGS)
 
+.PHONY: soak
+soak: hizod ## Run a steady load for an hour, and fail if a node keeps growing (docs/soak.md); SOAKFLAGS='-for 24h'
+	@tools/install-deps.sh softhsm2 iproute2 nftables redis-server
+	$(GO) build -o $(TOOLS)/soak ./chaos/soak
+	$(TOOLS)/soak $(SOAKFLAGS)
+
 .PHONY: test-crowds
 test-crowds: ## Check that clients are served while strangers attack a real cluster (a short bench-crowds)
 	@$(MAKE) bench-crowds BENCHFLAGS='-each=false -growth 0 -rounds 45'

@@ -45,6 +45,8 @@ type Config struct {
 	WAN bool
 	// Preferred is the number of the node that has raft.preferred_leader; 0: none.
 	Preferred int
+	// Metrics makes the nodes answer at Node.MetricsURL.
+	Metrics bool
 }
 
 // Threshold is how many of the three operators unseal the cluster.
@@ -82,7 +84,8 @@ gossip: {listen: "{{.Addr}}:{{.Gossip}}", allowed_cidrs: [10.77.0.0/24]}
 {{end}}{{if .Join}}join: {token_file: "{{.Dir}}/join-token"}
 {{end}}raft: {snapshot_mib: {{.Snapshot}}{{if .WAN}}, profile: wan{{end}}{{if .Preferred}}, preferred_leader: true{{end}} }
 backup: {directory: "{{.Backups}}"}
-log: {level: info}
+{{if .Metrics}}observe: {listen: "{{.Addr}}:` + metricsPort + `"}
+{{end}}log: {level: info}
 `))
 
 // New creates the directories and starts the nodes. Up then makes a cluster of them.
@@ -118,7 +121,7 @@ func New(cfg Config) (*Cluster, error) {
 		values := map[string]any{
 			"Name": n.Name, "Dir": n.Dir, "Addr": Addr(i), "Peer": PeerPort, "Client": ClientPort, "Gossip": GossipPort, "Join": i > 1, "Backups": c.Backups(),
 			"Label": "", "Module": "", "PIN": "", "Splice": cfg.Splice, "Snapshot": cmp.Or(cfg.SnapshotMiB, 1),
-			"WAN": cfg.WAN, "Preferred": cfg.Preferred == i,
+			"WAN": cfg.WAN, "Preferred": cfg.Preferred == i, "Metrics": cfg.Metrics,
 		}
 		if cfg.HSM == "softhsm" {
 			token, err := softhsm.Provision(n.Path("hsm"), "hizo-"+n.Name)
@@ -228,7 +231,8 @@ func (c *Cluster) Up(ctx context.Context) error {
 		}
 		c.Shares = append(c.Shares, string(bytes.TrimSpace(share)))
 	}
-	anonymous, err := c.Client("")
+	// On a busy machine the hash of a password takes seconds, so the enrolment gets more time than other calls.
+	anonymous, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, AttemptTimeout: time.Minute})
 	if err != nil {
 		return err
 	}
@@ -236,7 +240,7 @@ func (c *Cluster) Up(ctx context.Context) error {
 	key := make([]byte, 32)
 	rand.Read(key)
 	var login *hizov1.LoginResponse
-	if err := Await(ctx, "the administrator is enrolled", func(ctx context.Context) (err error) {
+	if err := Await(ctx, "the administrator is enrolled", func(context.Context) (err error) {
 		login, err = anonymous.Auth().Enrol(ctx, &hizov1.EnrolRequest{Code: init.GetEnrolmentCode(), User: "admin", Password: []byte(c.Password), ClientKey: key})
 		return err
 	}); err != nil {

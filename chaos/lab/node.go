@@ -51,6 +51,13 @@ func (n *Node) ClientAddr() string {
 	return net.JoinHostPort(Addr(n.Number), strconv.Itoa(ClientPort))
 }
 
+const metricsPort = "9100"
+
+// MetricsURL returns where the node shows its metrics, if Config.Metrics is set.
+func (n *Node) MetricsURL() string {
+	return "http://" + net.JoinHostPort(Addr(n.Number), metricsPort) + "/metrics"
+}
+
 // Data returns the path at which the data directory can be read and changed while the process is stopped.
 func (n *Node) Data() string {
 	if n.Disk != nil {
