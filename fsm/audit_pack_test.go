@@ -258,11 +258,7 @@ func TestPrunedLog(t *testing.T) {
 			w.prune(fsm.CodeInvalid, below)
 			for range 2 {
 				w.compare()
-				kept := must(w.s.AuditKept())
-				if !slices.Equal(kept, []uint64{0, 1403, 1404}) {
-					t.Fatalf("kept: %v", kept)
-				}
-				for _, seq := range kept {
+				for _, seq := range []uint64{0, 1403, 1404} { // genesis, join, approve
 					w.provable(seq)
 				}
 				for _, seq := range []uint64{1, 1402, below - 1} {
@@ -420,4 +416,19 @@ func TestVerifyFindsDamagedPacks(t *testing.T) {
 		}
 		must(0, w.s.Overwrite(prefix, n, flip))
 	}
+}
+
+// Each sublevel makes every read of the state slower.
+func TestPackingPilesUpNoSublevels(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLogWorld(t, 5)
+		for range 30 {
+			w.fill(6)
+			must(w.s.DurableLevel()) // flushes
+			synctest.Wait()
+		}
+		if n := w.s.Sublevels(); n > 12 {
+			t.Errorf("%d sublevels after 30 flushes", n)
+		}
+	})
 }

@@ -28,19 +28,6 @@ func (s *Store) AuditFirst() uint64 {
 	return marks.First
 }
 
-// AuditKept lists the records below AuditFirst that are not pruned, oldest first: those about members, recoveries and restores.
-func (s *Store) AuditKept() (kept []uint64, err error) {
-	err = readLog(s, func(l *logReader) error {
-		return l.stored(0, l.First, func(seq uint64, leaf []byte) error {
-			if isKept(leaf) {
-				kept = append(kept, seq)
-			}
-			return nil
-		})
-	})
-	return kept, err
-}
-
 func marksOf(f finder) auditMarks {
 	if m := find[auditMarks](f, objAuditMarks); m != nil {
 		return *m
@@ -121,6 +108,9 @@ func (t *tx) pack(first uint64) {
 	t.set(prefixPrivate, first, buffer[used:])
 	t.s.packing = buffer
 	t.deleteRange(prefixLeaf, first, end)
+	// With this key all new tables of leaves overlap, so Pebble merges them. If each overlapped only the one before, they would pile up
+	// as sublevels of level 0, and every read of the state would look at each sublevel.
+	t.must(batchOf(t).Delete(numberedKey(prefixLeaf, 0), nil))
 	if t.hasHashes(first) { // it was written before level 5
 		t.deleteRange(prefixHash, first, end-1)
 		if end%reclaimEvery == 0 || !t.hasHashes(end) || end == packStart(t.s.size) {

@@ -32,3 +32,6 @@ func (s *Store) Overwrite(prefix string, n uint64, change func([]byte)) error {
 		return pebbleOf(s.db).Set(numberedKey(prefix, n), value, pebble.NoSync)
 	})
 }
+
+// Sublevels counts the sublevels of Pebble's level 0.
+func (s *Store) Sublevels() int32 { return pebbleOf(s.db).Metrics().Levels[0].Sublevels }
