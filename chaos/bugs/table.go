@@ -94,7 +94,7 @@ var table = []bug{
 	{
 		name: "backup-proof-with-a-gap", promise: "an acknowledged backup verifies without the cluster",
 		edits: []edit{
-			{"cluster/checkpoints_backup.go", "	changes := c.store.SignerChanges(first)\n", "	changes := c.store.SignerChanges(first)[:1]\n"},
+			{"cluster/checkpoints_backup.go", "	changes := store.SignerChanges(first)\n", "	changes := store.SignerChanges(first)[:1]\n"},
 			{"cluster/backup/keeper/keeper.go", "	if err := k.check(ctx, n, name); err != nil {\n", "	if err := error(nil); err != nil {\n"},
 		},
 		faults: "gossip-only", seeds: 1, says: `backup: .* does not verify`,

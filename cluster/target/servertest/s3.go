@@ -85,7 +85,7 @@ func StartS3(t testing.TB, gateways int) *S3 {
 	for range gateways {
 		g, err := tpl.launch("s3", "KILL", func(dir string, port int) []string {
 			return command(dir, port, "--iam-standalone-endpoint", in(iam.process.dir, "socket"), "posix", "--sidecar", in(dir, "meta"),
-"--versioning-dir", in(dir, "versions"), in(dir, "data"))
+				"--versioning-dir", in(dir, "versions"), in(dir, "data"))
 		}, func(port int) error {
 			_, err := s.Root.send(tpl.ca, port, "")
 			return err
