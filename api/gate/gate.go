@@ -137,7 +137,7 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Answer, error) {
 			notify(ctx, r.Store, r.Caller.Principal, r.Caller.Roles)
 		}
 		r.counted = counted
-		a, err := g.try(ctx, c, r)
+		a, err := g.tryLive(ctx, c, r)
 		counted = r.counted
 		if !errors.Is(err, ErrSuperseded) {
 			return a, named(err, r.Subjects)

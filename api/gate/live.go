@@ -1,0 +1,87 @@
+package gate
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Live is a screen that stays open and asks the same questions again whenever the state changes. Its first call is recorded, with
+// the name of the screen. The gate decides all further calls as usual and records none, not even denials. These calls must have the
+// same token, and can neither change anything nor release a value.
+//
+// Only code in this process can make a Live. No header of a request does.
+type Live struct {
+	screen, address string
+	opened          atomic.Pointer[Answer] // of the first call, once its record has committed
+}
+
+type liveKey struct{}
+
+var errNotLive = errors.New("a live screen may only read, and only with the token that opened it")
+
+// WithLive returns the context for the calls of a live screen. screen is a fixed name for the record. address says what the screen is
+// about. It may hold typed text, so it goes into the record's private part.
+func WithLive(ctx context.Context, screen, address string) (context.Context, *Live) {
+	l := &Live{screen: screen, address: address}
+	return context.WithValue(ctx, liveKey{}, l), l
+}
+
+// tryLive is try for any call, which may be that of a live screen.
+func (g *Gate) tryLive(ctx context.Context, c *Call, r *Round) (*Answer, error) {
+	l, live := ctx.Value(liveKey{}).(*Live)
+	if !live {
+		return g.try(ctx, c, r)
+	}
+	first := l.opened.Load()
+	if c.Body != nil || c.Mutation != nil || first != nil && first.Caller.TokenHash != r.Caller.TokenHash {
+		return nil, errNotLive
+	}
+	if first == nil {
+		opening := *c
+		opening.Unrecorded, opening.Detail, opening.Reason = false, "live screen "+l.screen, l.address
+		a, err := g.try(ctx, &opening, r)
+		if err == nil {
+			l.opened.Store(a)
+		}
+		return a, err
+	}
+	if r.Now >= r.Caller.Expires { // no Apply will check that
+		return nil, apierror.New(hizov1.ReasonUnauthenticated)
+	}
+	verdicts, err := g.authorise(r)
+	if err != nil {
+		return nil, err
+	}
+	if v := firstDenied(verdicts); v != nil {
+		return nil, v.denied(r)
+	}
+	return r.answer(fsm.Result{}), nil
+}
+
+// Changed returns a channel that is closed at the next change of the state. It is nil before the first call.
+func (l *Live) Changed() <-chan struct{} {
+	if a := l.opened.Load(); a != nil {
+		return a.Store.Changed()
+	}
+	return nil
+}
+
+// confirmWait is how long Confirm waits for a majority.
+const confirmWait = 5 * time.Second
+
+// Confirm is an error unless this node still leads. Call it before news leave: another leader may have revoked the right to them.
+func (l *Live) Confirm(ctx context.Context) error {
+	a := l.opened.Load()
+	if a == nil {
+		return nil // nothing was read without a record
+	}
+	ctx, cancel := context.WithTimeout(ctx, confirmWait)
+	defer cancel()
+	return a.gate.node.ConfirmLead(ctx)
+}

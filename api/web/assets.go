@@ -1,0 +1,43 @@
+package web
+
+import (
+	"bytes"
+	"cmp"
+	"compress/gzip"
+	"crypto/sha256"
+	"fmt"
+	"net/http"
+	"path"
+	"strings"
+)
+
+// assetTypes does not depend on the machine, as package mime does.
+var assetTypes = map[string]string{".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
+
+// assetRoutes serves the files of assets/. Only these are compressed or cached: the size of a compressed page would tell of its content.
+func (h *handler) assetRoutes() {
+	entries, _ := files.ReadDir("assets") // embedded
+	for _, entry := range entries {
+		plain, _ := files.ReadFile("assets/" + entry.Name())
+		var packed bytes.Buffer
+		z := gzip.NewWriter(&packed)
+		_, _ = z.Write(plain)
+		_ = z.Close()
+		tag := fmt.Sprintf(`W/"%.12x"`, sha256.Sum256(plain))
+		h.mux.HandleFunc("GET /assets/"+entry.Name(), func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Content-Type", cmp.Or(assetTypes[path.Ext(entry.Name())], "text/plain; charset=utf-8"))
+			w.Header().Set("Cache-Control", "no-cache") // the next node may have another build
+			w.Header().Set("Vary", "Accept-Encoding")
+			w.Header().Set("ETag", tag)
+			switch {
+			case r.Header.Get("If-None-Match") == tag:
+				w.WriteHeader(http.StatusNotModified)
+			case strings.Contains(r.Header.Get("Accept-Encoding"), "gzip"):
+				w.Header().Set("Content-Encoding", "gzip")
+				_, _ = w.Write(packed.Bytes())
+			default:
+				_, _ = w.Write(plain)
+			}
+		})
+	}
+}

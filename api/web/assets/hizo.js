@@ -1,0 +1,415 @@
+// The page's one script. Links and forms work without it. It adds passkeys, live updates, values that hide again, and forms that
+// are sent again when the leader dies. It never parses HTML and stores nothing. form.go and tree.go define what the server sends.
+
+const SHOW_MS = 30_000; // a value stays so long in the page and in the clipboard
+const RETRY_MS = 60_000; // a form is sent again for so long
+const ANSWER_MS = 60_000; // a request without an answer is lost after this time
+const SILENCE_MS = 35_000; // and so is a stream without a heartbeat
+const PASSKEY_MS = 120_000;
+const AIM_MS = 600; // live updates wait so long after the pointer has moved
+const WARN_SECONDS = 120; // before the session ends
+
+const root = document.documentElement;
+const byId = (id) => document.getElementById(id);
+const sleep = (ms) => new Promise((wake) => setTimeout(wake, ms));
+const here = () => location.pathname + location.search;
+
+// ---- Times and numbers in the reader's own form ----
+
+let skew = Number(root.dataset.now) - Date.now(); // the reader's clock may be wrong
+const now = () => Date.now() + skew;
+
+const dates = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+const fullDates = new Intl.DateTimeFormat(undefined, { dateStyle: "full", timeStyle: "long" });
+const spans = new Intl.RelativeTimeFormat("en"); // these stand in English sentences
+const numbers = new Intl.NumberFormat();
+
+function ago(date) {
+  const seconds = (date - now()) / 1000;
+  for (const [unit, size, from] of [["day", 86400, 2], ["hour", 3600, 2], ["minute", 60, 1]]) {
+    if (Math.abs(seconds) >= from * size) return spans.format(Math.round(seconds / size), unit);
+  }
+  return seconds > 2 ? "within a minute" : "just now";
+}
+
+function setText(node, text) {
+  if (node.textContent !== text) node.textContent = text;
+}
+
+// adapt finishes one element that the server has made.
+function adapt(element) {
+  if (element.matches("time[datetime]")) {
+    const date = new Date(element.dateTime);
+    if (isNaN(date)) return;
+    setText(element, element.matches("[data-ago]") ? ago(date) : dates.format(date));
+    element.title = fullDates.format(date);
+  } else if (element.matches("data") && /^\d+$/.test(element.value)) {
+    setText(element, numbers.format(BigInt(element.value)));
+  } else if (element.matches("[data-script]")) {
+    element.hidden = false;
+  }
+}
+
+// ---- Trees: [tag, {attribute: value}, ...children] ----
+
+const TAGS = new Set(`a abbr b br button caption code col colgroup data datalist dd details div dl dt em fieldset form h2 h3 h4 hr
+  input kbd label legend li mark nav ol optgroup option output p pre progress section select small span strong summary table tbody td
+  textarea tfoot th thead time tr ul`.split(/\s+/));
+
+function build(tree) {
+  if (typeof tree === "string") return document.createTextNode(tree);
+  const [tag, attributes, ...children] = tree;
+  if (!TAGS.has(tag)) return document.createTextNode("");
+  const element = document.createElement(tag);
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+  element.append(...children.map(build));
+  adapt(element);
+  return element;
+}
+
+// keyOf says which old node a new node continues. A form never becomes a form about something else.
+function keyOf(node) {
+  if (node.nodeType !== Node.ELEMENT_NODE) return node.nodeName;
+  const names = ["id", "data-key", "action", "name"].map((name) => node.getAttribute(name));
+  if (node.matches("form:not([id])")) {
+    names.push([...node.querySelectorAll(":scope > [type=hidden]:not([name=request-id])")].map((field) => field.value));
+  } else if (node.matches("[type=checkbox], [type=radio], option")) {
+    names.push(node.value);
+  }
+  return JSON.stringify([node.nodeName, names]);
+}
+
+const KEPT = new Set(["open", "aria-busy"]); // attributes that the person or this script has set
+
+// patch makes old look like fresh. Nodes stay where they can, and with them the focus, typed text and results of forms.
+function patch(old, fresh) {
+  if (old.nodeType !== Node.ELEMENT_NODE) return setText(old, fresh.textContent);
+  if (old.matches("[name=request-id], [data-fragment], [data-keep]")) return;
+  for (const name of new Set([...old.getAttributeNames(), ...fresh.getAttributeNames()])) {
+    const value = fresh.getAttribute(name);
+    if (KEPT.has(name) || value === old.getAttribute(name)) continue;
+    if (value === null) old.removeAttribute(name);
+    else old.setAttribute(name, value);
+  }
+  const spare = Map.groupBy([...old.childNodes].filter((node) => !node.matches?.("form > .result")), keyOf);
+  const pairs = [...fresh.childNodes].map((node) => [node, spare.get(keyOf(node))?.shift()]);
+  for (const node of [...spare.values()].flat()) node.remove();
+  let next = old.firstChild;
+  for (const [node, match] of pairs) {
+    if (match) patch(match, node);
+    // Texts give way to elements, because an element that moves loses the focus.
+    while (match && match !== next && match.nodeType === Node.ELEMENT_NODE && next?.nodeType === Node.TEXT_NODE) next = next.nextSibling;
+    if (match && match === next) next = next.nextSibling;
+    else old.insertBefore(match ?? node, next);
+  }
+}
+
+// update patches parts of the page by their ids. What the person points at or types in keeps its place on the screen.
+function update(trees) {
+  const anchor = document.querySelector("#screen :is(a, button, summary):hover") ?? document.querySelector("#screen :focus");
+  const top = anchor?.getBoundingClientRect().top;
+  const results = [...document.querySelectorAll("#screen form > .result:not(:empty)")];
+  for (const tree of trees) {
+    const old = byId(tree[1].id);
+    if (old) patch(old, build(tree));
+  }
+  if (anchor?.isConnected && top >= 0 && top < innerHeight) {
+    (anchor.parentElement.closest(".window") ?? window).scrollBy(0, anchor.getBoundingClientRect().top - top);
+  }
+  for (const result of results) if (!result.isConnected) notice(result); // its form has gone
+}
+
+const note = (tone, text) => ["p", { class: `note ${tone}` }, ...text.split("`").map((part, i) => (i % 2 ? ["code", {}, part] : part))];
+const button = (text, does) => ["button", { type: "button", [`data-${does}`]: "" }, text];
+
+function notice(node) {
+  byId("notice").replaceChildren(node, build(button("Close", "close")));
+}
+
+// ---- The session ----
+
+let expires = Number(root.dataset.expires ?? 0); // Unix seconds; 0: nobody is logged in
+let sessionState = "good";
+
+// learn takes what every reply says about the clock and the session.
+function learn(reply) {
+  skew = reply.now - Date.now();
+  if (expires) expires = reply.reason === "UNAUTHENTICATED" ? 1 : (reply.expires ?? expires);
+  countDown();
+  return reply;
+}
+
+function countDown() {
+  if (!expires) return;
+  const left = Math.floor(expires - now() / 1000);
+  const state = left <= 0 ? "ended" : left <= WARN_SECONDS ? "ending" : "good";
+  const time = state === "good" ? `${Math.round(left / 60)} min` : `${left} s`;
+  setText(byId("countdown"), state === "ended" ? "Logged out" : `Session ends in ${time}`);
+  if (state === sessionState) return;
+  sessionState = state;
+  if (state === "ended") hideValues();
+  byId("session").replaceChildren(...{
+    good: [],
+    ending: [note("warn", "Your session ends soon."), button("Stay logged in", "stay")],
+    ended: [
+      note("warn", "Your session has ended. What you have typed here stays."),
+      ["p", {}, ["a", { href: "/door", target: "_blank" }, "Log in again in a new tab"]],
+    ],
+  }[state].map(build));
+}
+
+// ask sends one request. A lost connection is a problem that will pass.
+async function ask(address, body) {
+  try {
+    const response = await fetch(address, {
+      method: body ? "POST" : "GET", body, headers: { Accept: "application/json" }, signal: AbortSignal.timeout(ANSWER_MS),
+    });
+    if (response.ok) return learn(await response.json());
+    const again = response.status >= 500 || response.status === 429;
+    return { again, problem: `The node has refused the request (status ${response.status}). Try the command line.` };
+  } catch {
+    return { again: true, problem: "No node answers." };
+  }
+}
+
+async function refresh() {
+  const reply = await ask(here());
+  if (!reply.tree) return;
+  update([["div", { id: "screen" }, ...reply.tree]]);
+  if (root.dataset.live === "ended") listen();
+}
+
+// ---- Live updates ----
+
+const waiting = new Map(); // trees by id that are not shown yet
+let source, streamTimer, flushTimer;
+let failures = 0, aimed = -Infinity;
+
+function setLive(state, text) {
+  root.dataset.live = state;
+  setText(byId("pulse"), text);
+}
+
+function hangUp(state, text) {
+  source?.close();
+  clearTimeout(streamTimer);
+  setLive(state, text);
+}
+
+function reconnect() {
+  hangUp("closed", "Reconnecting");
+  streamTimer = setTimeout(listen, Math.min(300 * 1.5 ** failures++, 15_000) * (1 + Math.random() / 2));
+}
+
+// listen opens the screen's stream. Its first event has all live parts, so nothing is missed in between.
+function listen() {
+  const expect = () => {
+    clearTimeout(streamTimer);
+    streamTimer = setTimeout(reconnect, SILENCE_MS);
+  };
+  source?.close();
+  source = new EventSource(here());
+  source.onerror = reconnect;
+  source.onmessage = (event) => {
+    const reply = learn(JSON.parse(event.data));
+    if (reply.again) return reconnect();
+    if (reply.problem) {
+      if (sessionState !== "ended") byId("session").replaceChildren(build(note("warn", `This screen is no longer live: ${reply.problem}`)));
+      return hangUp("ended", "Not live");
+    }
+    // Plain HTTP, which only `hizod dev` has, gives all tabs six connections together.
+    if (document.hidden && !reply.tree && location.protocol === "http:") return hangUp("paused", "Paused");
+    if (sessionState === "good") byId("session").replaceChildren();
+    failures = 0;
+    expect();
+    for (const tree of reply.tree ?? []) waiting.set(tree[1].id, tree);
+    flush();
+    setLive("open", "Live");
+  };
+  expect();
+}
+
+// flush shows what has arrived, unless the person is aiming at something.
+function flush() {
+  clearTimeout(flushTimer);
+  const wait = aimed + AIM_MS - performance.now();
+  if (wait > 0) {
+    flushTimer = setTimeout(flush, wait);
+    return;
+  }
+  update(waiting.values());
+  waiting.clear();
+}
+
+// ---- Values and the clipboard ----
+
+let hideTimer, clipboardDue = Infinity;
+
+function valueTree(value) {
+  return ["div", { "data-secret": "" },
+    // A screen reader reads the value only when the person goes to it. Browsers must not send it to a translator.
+    ["pre", { class: "value", translate: "no", tabindex: "0", "aria-live": "off" }, value],
+    ["div", { class: "actions" }, button("Copy", "copy"), button("Hide", "hide")],
+    ["p", { class: "muted" }, "Hides after 30 seconds, or when you leave this tab. This page overwrites the clipboard 30 seconds " +
+      "after Copy, if it is still open and as soon as it has the focus. Your system's clipboard history may keep a copy."]];
+}
+
+function hideValues() {
+  clearTimeout(hideTimer);
+  for (const shown of document.querySelectorAll("[data-secret]")) {
+    if (shown.contains(document.activeElement)) shown.closest("form")?.querySelector("button").focus();
+    shown.querySelector(".value").replaceChildren();
+    shown.replaceWith(build(["p", { class: "muted" }, "The value is hidden again."]));
+  }
+}
+
+async function copy(pressed) {
+  const text = pressed.closest("[data-secret], .command").querySelector(".value, code");
+  try {
+    await navigator.clipboard.writeText(text.matches("[data-link]") ? location.origin + text.textContent : text.textContent);
+    clipboardDue = text.matches(".value") ? Date.now() + SHOW_MS : Infinity;
+    setText(pressed, "Copied");
+    setTimeout(setText, 2000, pressed, "Copy");
+  } catch {
+    getSelection().selectAllChildren(text);
+    notice(build(note("warn", "The browser does not let this page copy. The text is selected: copy it with the keyboard.")));
+  }
+}
+
+// wipeClipboard is tried each second and at each click, because some browsers allow it only then.
+function wipeClipboard() {
+  if (Date.now() < clipboardDue || !document.hasFocus()) return;
+  navigator.clipboard.writeText(" ").then(() => Date.now() >= clipboardDue && (clipboardDue = Infinity), () => {});
+}
+
+// ---- Forms ----
+
+// requestId makes a UUIDv7 (RFC 9562, section 5.7) with the node's time.
+function requestId() {
+  const time = Math.round(now()).toString(16).padStart(12, "0");
+  return `${time.slice(0, 8)}-${time.slice(8)}-7${crypto.randomUUID().slice(15)}`;
+}
+
+async function usePasskey({ get, create }) {
+  const signal = AbortSignal.timeout(PASSKEY_MS); // the option "timeout" does not end a request
+  const credential = await (create
+    ? navigator.credentials.create({ signal, publicKey: PublicKeyCredential.parseCreationOptionsFromJSON(create) })
+    : navigator.credentials.get({ signal, publicKey: PublicKeyCredential.parseRequestOptionsFromJSON(get) }));
+  return JSON.stringify(credential);
+}
+
+const PASSKEY_PROBLEMS = {
+  InvalidStateError: "This device has a passkey for you already. Use another device.",
+  SecurityError: "Passkeys need this page's own name and a valid certificate. Tell an operator.",
+  TypeError: "This browser is too old for passkeys. Update it, or use the command line.",
+};
+
+// deliver sends a form until the cluster has answered. With unsure, the form may have taken effect in spite of the problem.
+async function deliver(address, body, say) {
+  let unsure = false, touches = 0, until = Date.now() + RETRY_MS;
+  for (let pause = 200; ; pause = Math.min(1.5 * pause, 2000)) {
+    const reply = await ask(address, body);
+    if (reply.ceremony) {
+      if (++touches > 3) return { unsure, problem: "The cluster does not accept this passkey. Check your passkeys on your account's page." };
+      say(note("", "Confirm with your passkey."));
+      try {
+        body.set("passkey", await usePasskey(reply.ceremony));
+      } catch (error) {
+        return { unsure, problem: PASSKEY_PROBLEMS[error.name] ?? "The passkey was not used. Send the form again to try once more." };
+      }
+      until = Date.now() + RETRY_MS;
+      continue;
+    }
+    unsure ||= reply.again;
+    if (!reply.again || Date.now() > until) return { ...reply, unsure };
+    say(note("warn", "Waiting for the cluster. The form is sent again, and takes effect once."));
+    await sleep(pause);
+  }
+}
+
+const inDoubt = new WeakSet(); // forms that keep their request id
+
+async function submit(form, pressed) {
+  if (form.ariaBusy) return;
+  form.ariaBusy = "true";
+  const result = form.querySelector(":scope > .result") ?? form.appendChild(build(["div", { class: "result", role: "status" }]));
+  const say = (...trees) => {
+    result.replaceChildren(...trees.filter(Boolean).map(build));
+    if (!result.isConnected) notice(result);
+  };
+  const id = form.querySelector("[name=request-id]");
+  if (!inDoubt.has(form)) id.value = requestId();
+  const body = new URLSearchParams(new FormData(form, pressed));
+  say();
+  const reply = await deliver(pressed?.getAttribute("formaction") ?? form.getAttribute("action"), body, say);
+  if (!reply.problem || ["REQUEST_REUSED", "REQUEST_EXPIRED", "ANSWER_LOST"].includes(reply.reason)) inDoubt.delete(form);
+  else if (reply.unsure) inDoubt.add(form);
+
+  if (reply.problem) {
+    say(note("bad", reply.problem), inDoubt.has(form) && note("warn", "An earlier try may have taken effect. It is safe to send the form again."));
+  } else if (reply.go) {
+    location.assign(reply.go);
+  } else {
+    if (!reply.tree) HTMLFormElement.prototype.reset.call(form); // a field may be called "reset"
+    if (reply.value) hideValues();
+    else if (reply.message) await refresh();
+    say(reply.message && note("good", reply.message), reply.value && valueTree(reply.value), ...(reply.tree ?? []));
+    if (reply.value) hideTimer = setTimeout(hideValues, SHOW_MS);
+    if (document.hidden) hideValues();
+  }
+  form.ariaBusy = null;
+}
+
+// ---- Start ----
+
+// Captured, because the event of a form in the result of another form does not bubble.
+addEventListener("submit", (event) => {
+  if (event.target.getAttribute("method") !== "post") return;
+  event.preventDefault();
+  submit(event.target, event.submitter);
+}, true);
+
+addEventListener("click", ({ target }) => {
+  if (target.matches("[data-copy]")) return copy(target);
+  if (target.matches("[data-hide]")) hideValues();
+  if (target.matches("[data-stay]")) refresh();
+  if (target.matches("[data-close]")) byId("notice").replaceChildren();
+  wipeClipboard();
+});
+
+for (const type of ["pointermove", "pointerdown"]) byId("screen").addEventListener(type, () => (aimed = performance.now()));
+
+document.addEventListener("visibilitychange", () => {
+  if (document.hidden) hideValues();
+  else if (sessionState === "ended") refresh(); // the person may have logged in in another tab
+  else if (root.dataset.live === "paused") listen();
+});
+
+// A browser may keep the page for "back", in spite of no-store.
+addEventListener("pagehide", () => {
+  hideValues();
+  for (const form of document.querySelectorAll("form[method=post]")) HTMLFormElement.prototype.reset.call(form);
+  if (root.dataset.live) hangUp("closed", "");
+});
+addEventListener("pageshow", (event) => event.persisted && location.reload());
+
+// takeCode moves the code of a one-time link out of the address.
+function takeCode() {
+  const fields = document.querySelectorAll("[data-fragment]");
+  if (!fields.length || !location.hash || byId(location.hash.slice(1))) return;
+  for (const field of fields) field.value = location.hash.slice(1);
+  history.replaceState(null, "", here());
+  document.querySelector("form[data-auto]")?.requestSubmit();
+}
+addEventListener("hashchange", takeCode);
+
+setInterval(() => {
+  countDown();
+  wipeClipboard();
+}, 1000);
+setInterval(() => document.querySelectorAll("time[data-ago]").forEach(adapt), 10_000);
+
+document.querySelectorAll("time, data, [data-script]").forEach(adapt);
+countDown();
+takeCode();
+if (root.dataset.live) listen();

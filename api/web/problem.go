@@ -1,0 +1,110 @@
+package web
+
+import (
+	"net/http"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+var (
+	errNoPage    = apierror.NotFound("There is no such page.")
+	errNoSession = apierror.New(hizov1.ReasonUnauthenticated)
+)
+
+// invalid is an error in what a person has typed. The text says what to do.
+func invalid(text string) error { return apierror.Newf(hizov1.ReasonInvalid, "%s", text) }
+
+// statusOf returns an error as clients may see it. The text of an unknown error is left out.
+func statusOf(err error) *status.Status {
+	if st, ok := status.FromError(err); ok {
+		return st
+	}
+	return apierror.From(err).GRPCStatus()
+}
+
+// sentence returns the server's own words for an error, and "" for nil.
+func sentence(err error) string { return statusOf(err).Message() }
+
+func errorInfo(err error) *errdetails.ErrorInfo {
+	for _, detail := range statusOf(err).Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok {
+			return info
+		}
+	}
+	return nil
+}
+
+func reasonOf(err error) string          { return errorInfo(err).GetReason() }
+func infoOf(err error) map[string]string { return errorInfo(err).GetMetadata() }
+
+// passing reports whether the same request may succeed in a moment, perhaps at another node.
+func passing(err error) bool {
+	switch reasonOf(err) {
+	case hizov1.ReasonNotLeader, hizov1.ReasonUnknownOutcome, hizov1.ReasonSuperseded, hizov1.ReasonShutdown, hizov1.ReasonBehind,
+		hizov1.ReasonOverloaded, hizov1.ReasonCancelled:
+		return true
+	case hizov1.ReasonSealed:
+		return infoOf(err)[hizov1.InfoSealedBy] == "" // the nodes may be unsealing each other
+	}
+	return statusOf(err).Code() == codes.DeadlineExceeded
+}
+
+// problemView is the error page.
+type problemView struct {
+	Err    error
+	Advice string
+}
+
+// fail answers with an error.
+func (r *request) fail(err error) {
+	if passing(err) {
+		r.w.Header().Set("Connection", "close") // only a new connection is passed on to the next leader
+	}
+	if _, fromService := status.FromError(err); !fromService && reasonOf(err) == hizov1.ReasonInternal {
+		r.h.Logger.Error("a web page failed", "route", r.Pattern, "error", err)
+	}
+	if r.scripted() {
+		r.writeReply(replyTo(err))
+		return
+	}
+	code, title, advice := describe(err)
+	switch {
+	case passing(err) && r.Method == http.MethodPost:
+		advice = "Reload this page to send the form again. It takes effect once, however often you send it."
+	case r.Method == http.MethodPost && code == http.StatusBadRequest:
+		advice = "Go back to the form and correct it."
+	}
+	if r.writePage(code, "failed", page{Title: title, Data: problemView{err, advice}}) != nil {
+		http.Error(r.w, title, code)
+	}
+}
+
+func replyTo(err error) reply {
+	if r := reasonOf(err); r == hizov1.ReasonUnauthenticated {
+		return reply{Problem: "Your session has ended. Log in again in another tab: what you have typed here stays.", Reason: r}
+	}
+	return reply{Problem: sentence(err), Reason: reasonOf(err), Again: passing(err)}
+}
+
+func describe(err error) (code int, title, advice string) {
+	switch c := statusOf(err).Code(); {
+	case passing(err), c == codes.Unavailable:
+		return http.StatusServiceUnavailable, "The cluster can't answer now", "Reload this page in a moment."
+	case c == codes.Unauthenticated:
+		return http.StatusForbidden, "You are not logged in", "Log in, and try again."
+	case c == codes.PermissionDenied:
+		return http.StatusForbidden, "Not allowed", "A SecurityEngineer can grant what is missing."
+	case c == codes.NotFound:
+		return http.StatusNotFound, "Not found", "Check the name, or search for a part of it."
+	case c == codes.ResourceExhausted:
+		return http.StatusTooManyRequests, "A limit is reached", "Try again in a moment."
+	case c == codes.Internal, c == codes.Unknown:
+		return http.StatusInternalServerError, "The node has failed", "An operator finds the cause in the node's log."
+	}
+	return http.StatusBadRequest, "That did not work", "Check the address."
+}

@@ -1,0 +1,126 @@
+package web
+
+import (
+	"embed"
+	"html/template"
+	"io"
+	"net/url"
+	"reflect"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+//go:embed templates assets
+var files embed.FS
+
+func parseTemplates() *template.Template {
+	return template.Must(template.New("").Funcs(template.FuncMap{
+		"link": link, "command": command, "join": strings.Join, "sentence": sentence,
+		"requestID": func() string { return uuid.Must(uuid.NewV7()).String() },
+		"unix":      func(n any) time.Time { return time.Unix(reflect.ValueOf(n).Int(), 0).UTC() },
+		"quoted":    func(text string) []string { return strings.Split(text, "`") },
+		"odd":       func(n int) bool { return n%2 == 1 },
+	}).ParseFS(files, "templates/*.html"))
+}
+
+// render is the only source of template.HTML in this package.
+func (h *handler) render(name string, data any) (template.HTML, error) {
+	var b strings.Builder
+	err := h.templates.ExecuteTemplate(&b, name, data)
+	return template.HTML(b.String()), err
+}
+
+// layoutView is what stands around every screen.
+type layoutView struct {
+	Page  page
+	Body  template.HTML
+	Me    *hizov1.WhoAmIResponse
+	Menu  []menuItem
+	Query string // of the search field
+	Live  bool
+	Now   int64 // Unix milliseconds
+}
+
+type menuItem struct {
+	Text, Address string
+	Current       bool
+}
+
+// menu returns the screens that the person's roles have a use for.
+func (r *request) menu() (items []menuItem) {
+	here := r.URL.Path
+	if here == "/find" {
+		here = "/" + r.get("kind")
+	}
+	add := func(text, address, screen string, roles ...string) {
+		if len(roles) == 0 || r.has(roles...) {
+			items = append(items, menuItem{text, address, r.URL.Path == screen || screen != "/" && here == screen})
+		}
+	}
+	add("Now", "/", "/")
+	add("Pipelines", link("/find", "kind", "pipeline"), "/pipeline", "SecurityEngineer", "PipelineOwner")
+	add("Secrets", link("/find", "kind", "secret"), "/secret", "SecurityEngineer", "PipelineOwner")
+	add("Identities", link("/find", "kind", "identity"), "/identity", "SecurityEngineer")
+	add("Log", "/log", "/log", "Auditor")
+	add("Cluster", "/cluster", "/cluster", "SecurityEngineer", "Operator")
+	return items
+}
+
+// writePage writes nothing if it returns an error.
+func (r *request) writePage(code int, name string, p page) error {
+	body, err := r.h.render(name, p.Data)
+	if err != nil {
+		return err
+	}
+	s := r.h.screens[r.URL.Path]
+	view := layoutView{Page: p, Body: body, Me: r.me, Menu: r.menu(), Live: s.live && s.template == name, Now: time.Now().UnixMilli()}
+	if name == "find" {
+		view.Query = r.get("q")
+	}
+	whole, err := r.h.render("layout", view)
+	if err != nil {
+		return err
+	}
+	r.w.Header().Set("Content-Type", "text/html; charset=utf-8")
+	r.w.WriteHeader(code)
+	_, _ = io.WriteString(r.w, string(whole))
+	return nil
+}
+
+// link returns an address of our own. path is a constant. pairs are names and values of the query; empty values are left out.
+func link(path string, pairs ...string) string {
+	query := url.Values{}
+	for i := 0; i+1 < len(pairs); i += 2 {
+		if pairs[i+1] != "" {
+			query.Add(pairs[i], pairs[i+1])
+		}
+	}
+	return path + queryOf(query)
+}
+
+// queryOf leaves slashes as they are, so that a name reads as on the command line.
+func queryOf(query url.Values) string {
+	if len(query) == 0 {
+		return ""
+	}
+	return "?" + strings.ReplaceAll(query.Encode(), "%2F", "/")
+}
+
+var plainWord = regexp.MustCompile(`^[\w@%+:,./-][\w@%+=:,./-]*$`)
+
+// command returns a command for a POSIX shell. People paste it, so stored text in args must stay one argument each.
+func command(start string, args ...string) string {
+	words := []string{start}
+	for _, arg := range args {
+		if !plainWord.MatchString(arg) {
+			arg = "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
+		}
+		words = append(words, arg)
+	}
+	return strings.Join(words, " ")
+}

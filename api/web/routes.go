@@ -1,0 +1,8 @@
+package web
+
+// routes adds all screens and their actions.
+func (h *handler) routes() {
+	h.doorRoutes()
+	h.sessionRoutes()
+	h.nowRoutes()
+}
