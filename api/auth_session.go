@@ -38,17 +38,8 @@ func (s *authService) Renew(ctx context.Context, req *hizov1.RenewRequest) (*hiz
 	answer, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Self: policy.TokenRenew,
 		Body: func(r *gate.Round) (fsm.Body, error) {
-			token, ok := r.Store.Token(r.Caller.TokenHash[:])
-			if !ok {
-				return nil, gate.ErrSuperseded
-			}
-			expires = min(r.Now+ttl.Milliseconds(), token.MaxExpires)
-			token.Expires = expires
-			mac, err := r.MAC(token)
-			if err != nil {
-				return nil, err
-			}
-			return &fsm.TokenRenew{Hash: r.Caller.TokenHash[:], Expires: expires, MAC: mac}, nil
+			expires = min(r.Now+ttl.Milliseconds(), r.Caller.MaxExpires)
+			return renewal(r, expires)
 		},
 	})
 	if err != nil {
@@ -58,6 +49,20 @@ func (s *authService) Renew(ctx context.Context, req *hizov1.RenewRequest) (*hiz
 		expires = token.Expires
 	}
 	return &hizov1.LoginResponse{Principal: answer.Caller.Name, ExpiresUnix: expires / 1000, Roles: answer.Caller.Roles}, nil
+}
+
+// renewal makes the command that moves the end of the caller's token.
+func renewal(r *gate.Round, expires int64) (fsm.Body, error) {
+	token, ok := r.Store.Token(r.Caller.TokenHash[:])
+	if !ok {
+		return nil, gate.ErrSuperseded
+	}
+	token.Expires = expires
+	mac, err := r.MAC(token)
+	if err != nil {
+		return nil, err
+	}
+	return &fsm.TokenRenew{Hash: r.Caller.TokenHash[:], Expires: expires, MAC: mac}, nil
 }
 
 // WhoAmI tells the caller who it is for the cluster.
@@ -71,11 +76,15 @@ func (s *authService) WhoAmI(ctx context.Context, _ *hizov1.WhoAmIRequest) (*hiz
 	if err != nil {
 		return nil, err
 	}
+	return callerOut(answer), nil
+}
+
+func callerOut(answer *gate.Answer) *hizov1.WhoAmIResponse {
 	c := answer.Caller
 	token, _ := answer.Store.Token(c.TokenHash[:])
 	return &hizov1.WhoAmIResponse{
 		Principal: c.Name, Roles: c.Roles, Method: c.Method, ExpiresUnix: c.Expires / 1000, MaxExpiresUnix: c.MaxExpires / 1000,
 		ClusterId: fmt.Sprintf("%x", answer.Cluster.ID), Issuer: c.Issuer, Binding: c.Binding, Claims: c.Claims,
 		IssuedUnix: token.Issued / 1000,
-	}, nil
+	}
 }

@@ -126,6 +126,9 @@ func (s *clusterService) Init(ctx context.Context, req *hizov1.InitRequest) (*hi
 		return nil, err
 	}
 	out.Trust = trust.String()
+	if req.GetLink() {
+		out.LinkCode = s.firstLink(ctx)
+	}
 	s.log.Info("the cluster was initialised", "cluster", out.ClusterId, "node", status.ID, "operators", len(recipients), "threshold", req.GetThreshold())
 	return out, nil
 }

@@ -48,6 +48,9 @@ func (s *clusterService) ApproveAccess(ctx context.Context, req *hizov1.ApproveA
 			return nil, nil, err
 		}
 		out = &hizov1.ApproveAccessResponse{Need: uint32(who.Threshold)}
+		if req.GetLinkFor() != "" {
+			return approveLink(r, who, req, out)
+		}
 		if e, ok := r.Store.Enrolment(code); ok { // a retry, or more operators than it takes
 			out.Have, out.ExpiresUnix = out.Need, e.Expires/1000
 			return nil, nil, nil
@@ -55,6 +58,13 @@ func (s *clusterService) ApproveAccess(ctx context.Context, req *hizov1.ApproveA
 		body, err := approve(r, who, code, out)
 		if err != nil {
 			return nil, nil, err
+		}
+		if len(body.Operators) > 0 {
+			e := fsm.Enrolment{Hash: code, Roles: []string{policy.SecurityEngineer}, Expires: r.Now + enrolmentTTL.Milliseconds()}
+			if e.MAC, err = r.MAC(e); err != nil {
+				return nil, nil, err
+			}
+			body.Enrolment, out.ExpiresUnix = e, e.Expires/1000
 		}
 		audits := []fsm.Audit{{
 			Action: actionApproveAccess, Resource: "cluster",
@@ -71,7 +81,7 @@ func (s *clusterService) ApproveAccess(ctx context.Context, req *hizov1.ApproveA
 	if err != nil {
 		return nil, err
 	}
-	if out.GetExpiresUnix() > 0 {
+	if out.GetExpiresUnix() > 0 && req.GetLinkFor() == "" {
 		s.log.Warn("operators let a new SecurityEngineer in", "needed", out.GetNeed())
 	}
 	return out, nil
@@ -89,7 +99,7 @@ func (s *clusterService) holder(ctx context.Context, text string) (cluster.Share
 	return who, err
 }
 
-// approve adds an approval to those that still count. With the last one that is needed, it makes the enrolment.
+// approve adds an approval to those that still count. With the last one that is needed, it names the operators.
 func approve(r *gate.Round, who cluster.ShareHolder, code []byte, out *hizov1.ApproveAccessResponse) (*fsm.AccessApprove, error) {
 	old, ok := r.Store.Access()
 	if ok {
@@ -117,11 +127,6 @@ func approve(r *gate.Round, who cluster.ShareHolder, code []byte, out *hizov1.Ap
 	} else {
 		slices.Sort(body.Operators)
 		body.Approvals = slices.DeleteFunc(body.Approvals, same)
-		e := fsm.Enrolment{Hash: code, Roles: []string{policy.SecurityEngineer}, Expires: r.Now + enrolmentTTL.Milliseconds()}
-		if e.MAC, err = r.MAC(e); err != nil {
-			return nil, err
-		}
-		body.Enrolment, out.ExpiresUnix = e, e.Expires/1000
 	}
 	body.MAC, err = r.MAC(fsm.Access{Approvals: body.Approvals})
 	return body, err

@@ -154,6 +154,7 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 	s.audit = &auditService{gate: g, sinks: sinks, limits: limits, log: s.log, ctx: s.ctx, open: make(places, limits.Tails)}
 	s.watch = newWatchService(s.ctx, g, node, limits, s.log)
 	hizov1.RegisterAuthServiceServer(r, &authService{gate: g, passwords: p, regulars: s.regulars, guesses: s.crowds.guesses, federation: s.federation})
+	hizov1.RegisterPasskeyServiceServer(r, &passkeyService{gate: g})
 	hizov1.RegisterVaultServiceServer(r, &vaultService{gate: g, limits: limits})
 	hizov1.RegisterSecretServiceServer(r, &secretService{gate: g, limits: limits, versions: newReservations()})
 	hizov1.RegisterIdentityServiceServer(r, &identityService{gate: g, limits: limits, passwords: p, certificates: node.Keys()})

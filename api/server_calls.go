@@ -71,7 +71,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		return nil, err
 	}
 	s.atLeader(ctx, info.FullMethod)
-	if out, err = handler(ctx, req); err != nil {
+	if out, err = handler(gate.WithRequest(ctx, info.FullMethod, req), req); err != nil {
 		return nil, err
 	}
 	return outgoingOf(ctx, out), nil

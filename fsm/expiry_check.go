@@ -11,6 +11,8 @@ func (v *verifier) expiries() {
 			expected[name] = o.Expires + millis(OneTimeMemory)
 		case *Enrolment:
 			expected[name] = o.Expires + millis(OneTimeMemory)
+		case *Link:
+			expected[name] = o.Expires + millis(OneTimeMemory)
 		case *JoinToken:
 			expected[name] = o.Expires + millis(OneTimeMemory)
 		case *Certificate:

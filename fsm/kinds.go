@@ -143,6 +143,12 @@ var kinds = []Kind{
 
 	{Number: 205, Body: &ArchiveObject{}, Since: 5, Unaudited: true},
 	{Number: 206, Body: &AuditPrune{}, Since: 5},
+
+	{Number: 213, Body: &Link{}, Since: 5},
+	{Number: 214, Body: &LinkApprove{}, Since: 5, Unremembered: true},
+	{Number: 215, Body: &LinkLogin{}, Since: 5, Unremembered: true},
+	{Number: 216, Body: &PasskeysSet{}, Since: 5},
+	{Number: 217, Body: &PasskeyUse{}, Since: 5, Unaudited: true},
 }
 
 var kindByNumber, kindByBody = func() (map[uint16]*Kind, map[reflect.Type]*Kind) {

@@ -56,6 +56,9 @@ var stored = map[string]storedKind{
 	"policy":      {object: &Policy{}, readable: true}, // NAME
 	"policies":    {object: &changeMark{}, readable: true},
 
+	"link":     {object: &Link{}, readable: true},     // HASH
+	"passkeys": {object: &Passkeys{}, readable: true}, // NAME of the user
+
 	"issuer":        {object: &Issuer{}, readable: true}, // NAME
 	"issuers":       {object: &changeMark{}, readable: true},
 	"claimbinding":  {object: &ClaimBinding{}, readable: true}, // NAME

@@ -124,6 +124,9 @@ var reasons = map[string]reason{
 		code: codes.FailedPrecondition, next: "the one-time credential has expired: ask for a new one",
 		codes: []fsm.Code{fsm.CodeExpired},
 	},
+	hizov1.ReasonPasskeyNeeded: {
+		code: codes.FailedPrecondition, next: "this takes a passkey, which needs the script of the page: allow scripts, or use the command line",
+	},
 	hizov1.ReasonUsed: {
 		code: codes.FailedPrecondition, next: "the one-time credential was used before: ask for a new one, and find out who used it. A job that was requeued, or an array of jobs, can't use one: let it log in by a token (docs/slurm.md)",
 		codes: []fsm.Code{fsm.CodeUsed},

@@ -13,7 +13,7 @@ import (
 )
 
 // TokenKind is the prefix of a token. It keeps the kinds apart, and lets scanners find tokens that leaked:
-// hizo[se]?_[0-9A-Za-z]{49}
+// hizo[sel]?_[0-9A-Za-z]{49}
 type TokenKind string
 
 // The kinds of bearer secrets.
@@ -21,6 +21,7 @@ const (
 	AccessToken   TokenKind = "hizo_"  // result of a login
 	SecretID      TokenKind = "hizos_" // a workload's one-time secret
 	EnrolmentCode TokenKind = "hizoe_" // makes the first SecurityEngineer
+	LinkCode      TokenKind = "hizol_" // stands behind the # of a one-time link
 )
 
 // The text of a token is the prefix, 43 random characters of base 62 (256 bits), and 6 characters with the CRC-32 (IEEE) of

@@ -17,7 +17,7 @@ import (
 var kinds = []TokenKind{AccessToken, SecretID, EnrolmentCode}
 
 func TestToken(t *testing.T) {
-	scanner := regexp.MustCompile(`^hizo[se]?_[0-9A-Za-z]{49}$`)
+	scanner := regexp.MustCompile(`^hizo[sel]?_[0-9A-Za-z]{49}$`)
 	for _, kind := range kinds {
 		token := NewToken(kind)
 		text := token.Reveal()

@@ -190,6 +190,9 @@ func (c *Client) Identities() hizov1.IdentityServiceClient { return hizov1.NewId
 // Policies returns the stub of the service for policies.
 func (c *Client) Policies() hizov1.PolicyServiceClient { return hizov1.NewPolicyServiceClient(c) }
 
+// Passkeys returns the stub of the service for one-time links and passkeys.
+func (c *Client) Passkeys() hizov1.PasskeyServiceClient { return hizov1.NewPasskeyServiceClient(c) }
+
 // Sinks returns the stub of the service for audit sinks and the retention.
 func (c *Client) Sinks() hizov1.SinkServiceClient { return hizov1.NewSinkServiceClient(c) }
 

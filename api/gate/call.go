@@ -85,6 +85,9 @@ type Round struct {
 	counted bool       // a call that needs no right was taken from its budget
 	reads   []fsm.Read // what the decision depends on; shared by many rounds, do not append
 	more    []fsm.Read // what the service added to that (DependOn)
+
+	confirmed bool       // see needsSignature
+	signed    *signature // set by confirm
 }
 
 // Turn makes a command wait until another one has its place in the log. So the commands of concurrent calls keep an order.

@@ -30,6 +30,7 @@ type origin struct {
 	bears bool     // the call has a token that is well-formed
 	known bool     // the cluster had this token when the call arrived
 	http  bool     // see OverHTTP
+	web   string   // see OverWeb
 }
 
 type httpKey struct{}
@@ -56,7 +57,7 @@ func originOf(ctx context.Context) origin {
 // readOrigin takes the token out of the authorization headers. Two tokens count as none, because it is not clear which of
 // them was meant.
 func readOrigin(ctx context.Context, headers []string) origin {
-	o := origin{addr: ClientAddr(ctx), http: ctx.Value(httpKey{}) != nil}
+	o := origin{addr: ClientAddr(ctx), http: ctx.Value(httpKey{}) != nil, web: WebOrigin(ctx)}
 	if len(headers) != 1 {
 		return o
 	}
@@ -76,7 +77,7 @@ func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Conte
 	o := readOrigin(ctx, headers)
 	if o.bears {
 		store := g.node.Store()
-		if t, ok := store.Token(o.token[:]); ok && !expired(store, g.now(store), t.Expires) {
+		if t, ok := store.Token(o.token[:]); ok && o.takes(t.Method) && !expired(store, g.now(store), t.Expires) {
 			o.known, principal = true, t.Principal
 		}
 	}
@@ -222,7 +223,7 @@ func (g *Gate) authenticate(ctx context.Context, r *Round) (*Caller, error) {
 	if r.holders {
 		end = max(end, r.Store.LeasesUntil(c.TokenHash[:]))
 	}
-	if expired(r.Store, r.Now, end) {
+	if !r.origin.takes(c.Method) || expired(r.Store, r.Now, end) {
 		return nil, g.stranger(ctx, r.origin)
 	}
 	if !r.origin.known && g.vouched != nil {

@@ -170,7 +170,7 @@ func (r *Round) question(t *Subject) policy.Request {
 	return policy.Request{
 		Principal: r.Caller.Principal, Roles: r.Caller.Roles, Action: t.Action, Resource: t.Resource,
 		Time: time.UnixMilli(r.Now), Addr: r.origin.addr, Method: r.Caller.Method, Granted: t.Granted,
-		Claims: r.Caller.Claims,
+		Claims: r.Caller.Claims, Confirmed: r.confirmed,
 	}
 }
 

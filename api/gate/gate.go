@@ -237,7 +237,7 @@ func (g *Gate) begin(c *Call, from origin) (*Round, error) {
 
 // prepare finds out who calls and what the call is about.
 func (g *Gate) prepare(ctx context.Context, c *Call, r *Round) (err error) {
-	r.holders = c.ForLeaseHolders
+	r.holders, r.confirmed = c.ForLeaseHolders, r.needsSignature(ctx)
 	if r.Caller, err = g.authenticate(ctx, r); err != nil {
 		return err
 	}
@@ -281,6 +281,9 @@ func (g *Gate) try(ctx context.Context, c *Call, r *Round) (*Answer, error) {
 	if v := firstDenied(verdicts); v != nil {
 		return nil, g.refuse(ctx, c, r, verdicts, v)
 	}
+	if err := r.confirm(ctx, c); err != nil {
+		return nil, g.reject(ctx, c, r, verdicts, err)
+	}
 	if c.Unrecorded {
 		return r.answer(fsm.Result{}), nil
 	}
@@ -296,12 +299,12 @@ func (g *Gate) try(ctx context.Context, c *Call, r *Round) (*Answer, error) {
 		if err != nil && g.answered(c, r) {
 			cmd.Body, err = &fsm.SecretDelete{}, nil
 		}
-		if d, ok := errors.AsType[*denial](err); ok {
-			return nil, g.refuse(ctx, c, r, verdicts, &verdict{missing: d.why, subject: d.subject})
-		}
 		if err != nil {
-			return nil, g.fail(ctx, c, r, verdicts, err)
+			return nil, g.reject(ctx, c, r, verdicts, err)
 		}
+	}
+	if err := g.spend(ctx, c, r, &cmd); err != nil {
+		return nil, g.reject(ctx, c, r, verdicts, err)
 	}
 	if c.Mutation != nil {
 		if cmd.Fingerprint, err = fingerprint(ctx, r.View, c.Mutation); err != nil {
@@ -398,6 +401,14 @@ func (g *Gate) countAbandoned(ctx context.Context, r *Round, err error) {
 	}, r.origin.addr, names(r.Subjects)...)
 }
 
+// reject ends a call that the policies allow: with a denial for an error of Deny, and otherwise with a failure.
+func (g *Gate) reject(ctx context.Context, c *Call, r *Round, verdicts []*verdict, err error) error {
+	if d, ok := errors.AsType[*denial](err); ok {
+		return g.refuse(ctx, c, r, verdicts, &verdict{missing: d.why, subject: d.subject})
+	}
+	return g.fail(ctx, c, r, verdicts, err)
+}
+
 // refuse records a denial, and then returns it.
 func (g *Gate) refuse(ctx context.Context, c *Call, r *Round, verdicts []*verdict, why *verdict) error {
 	for i := range r.Subjects {
@@ -424,6 +435,8 @@ func (g *Gate) fail(ctx context.Context, c *Call, r *Round, verdicts []*verdict,
 		return why // this node can't record it
 	case hizov1.ReasonRateLimited:
 		return why // was counted where it was limited
+	case hizov1.ReasonPasskeyNeeded:
+		return why // the call comes again, and is recorded then
 	}
 	if errors.Is(why, ErrSuperseded) {
 		return why

@@ -30,9 +30,10 @@ const (
 	MethodEnrolment   = "enrolment"
 	MethodOIDC        = "oidc"
 	MethodSPIFFE      = "spiffe"
+	MethodLink        = "link"
 )
 
-var loginMethods = []string{MethodPassword, MethodSecretID, MethodCertificate, MethodEnrolment, MethodOIDC, MethodSPIFFE}
+var loginMethods = []string{MethodPassword, MethodSecretID, MethodCertificate, MethodEnrolment, MethodOIDC, MethodSPIFFE, MethodLink}
 
 // Login is one attempt to get a token. For callers without a token it takes the place of a call.
 type Login struct {
@@ -209,6 +210,10 @@ func (g *Gate) logIn(ctx context.Context, l *Login, r *Round) (*hizov1.LoginResp
 	token := fsm.Token{
 		Hash: hash[:], Principal: who, Method: l.Method, Issued: r.Now,
 		Expires: r.Now + l.TTL.Milliseconds(), MaxExpires: r.Now + MaxTokenTTL.Milliseconds(),
+	}
+	if err := r.asSession(l.Account, &token); err != nil {
+		g.countUndecided(r, l, err)
+		return nil, err
 	}
 	if l.Until != 0 {
 		token.MaxExpires = min(token.MaxExpires, l.Until)

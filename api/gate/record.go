@@ -60,6 +60,10 @@ func (g *Gate) audits(c *Call, r *Round, verdicts []*verdict) ([]fsm.Audit, erro
 	if r.origin.http {
 		claims = r.Caller.privateHTTP
 	}
+	reason, request := c.Reason, r.RequestID
+	if r.signed != nil {
+		reason, request = r.signed.reason, r.signed.id
+	}
 	audits := make([]fsm.Audit, len(verdicts))
 	for i, v := range verdicts {
 		audits[i] = v.audit
@@ -68,8 +72,12 @@ func (g *Gate) audits(c *Call, r *Round, verdicts []*verdict) ([]fsm.Audit, erro
 		}
 		audits[i].Detail = r.withPipeline(audits[i].Detail)
 		audits[i].Generation = r.Cluster.AuditGeneration
+		claims := claims
+		if r.signed != nil && i == 0 { // the others have the same request id
+			claims = r.signed.claims
+		}
 		var err error
-		if audits[i].Private, err = r.sealPrivate(v.bind, r.origin.addr, c.Reason, r.RequestID, claims); err != nil {
+		if audits[i].Private, err = r.sealPrivate(v.bind, r.origin.addr, reason, request, claims); err != nil {
 			return nil, err
 		}
 	}

@@ -5491,6 +5491,7 @@ type InitRequest struct {
 	Operators       []string               `protobuf:"bytes,3,rep,name=operators,proto3" json:"operators,omitempty"` // age recipients, one share each
 	Threshold       uint32                 `protobuf:"varint,4,opt,name=threshold,proto3" json:"threshold,omitempty"`
 	RequireHardware bool                   `protobuf:"varint,5,opt,name=require_hardware,json=requireHardware,proto3" json:"require_hardware,omitempty"`
+	Link            bool                   `protobuf:"varint,6,opt,name=link,proto3" json:"link,omitempty"` // also make a one-time link for the first SecurityEngineer
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -5560,6 +5561,13 @@ func (x *InitRequest) GetRequireHardware() bool {
 	return false
 }
 
+func (x *InitRequest) GetLink() bool {
+	if x != nil {
+		return x.Link
+	}
+	return false
+}
+
 type InitResponse struct {
 	state                protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId            string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -5567,7 +5575,8 @@ type InitResponse struct {
 	OperatorShares       [][]byte               `protobuf:"bytes,3,rep,name=operator_shares,json=operatorShares,proto3" json:"operator_shares,omitempty"` // armored age files, in the order of operators
 	EnrolmentCode        string                 `protobuf:"bytes,4,opt,name=enrolment_code,json=enrolmentCode,proto3" json:"enrolment_code,omitempty"`
 	EnrolmentExpiresUnix int64                  `protobuf:"varint,5,opt,name=enrolment_expires_unix,json=enrolmentExpiresUnix,proto3" json:"enrolment_expires_unix,omitempty"`
-	Trust                string                 `protobuf:"bytes,6,opt,name=trust,proto3" json:"trust,omitempty"` // genesis fingerprint, for audit verify --trust
+	Trust                string                 `protobuf:"bytes,6,opt,name=trust,proto3" json:"trust,omitempty"`                       // genesis fingerprint, for audit verify --trust
+	LinkCode             string                 `protobuf:"bytes,7,opt,name=link_code,json=linkCode,proto3" json:"link_code,omitempty"` // empty if the link could not be made
 	unknownFields        protoimpl.UnknownFields
 	sizeCache            protoimpl.SizeCache
 }
@@ -5640,6 +5649,13 @@ func (x *InitResponse) GetEnrolmentExpiresUnix() int64 {
 func (x *InitResponse) GetTrust() string {
 	if x != nil {
 		return x.Trust
+	}
+	return ""
+}
+
+func (x *InitResponse) GetLinkCode() string {
+	if x != nil {
+		return x.LinkCode
 	}
 	return ""
 }
@@ -6800,6 +6816,7 @@ type ApproveAccessRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	CodeHash      []byte                 `protobuf:"bytes,1,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"` // the code itself stays with the person who made it
 	Share         string                 `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	LinkFor       string                 `protobuf:"bytes,3,opt,name=link_for,json=linkFor,proto3" json:"link_for,omitempty"` // the code is that of a one-time link for this user, the only SecurityEngineer
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6844,6 +6861,13 @@ func (x *ApproveAccessRequest) GetCodeHash() []byte {
 func (x *ApproveAccessRequest) GetShare() string {
 	if x != nil {
 		return x.Share
+	}
+	return ""
+}
+
+func (x *ApproveAccessRequest) GetLinkFor() string {
+	if x != nil {
+		return x.LinkFor
 	}
 	return ""
 }
@@ -8607,13 +8631,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"checkpoint\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12 \n" +
 	"\ftime_unix_ms\x18\x03 \x01(\x03R\n" +
-	"timeUnixMs\"\xb1\x01\n" +
+	"timeUnixMs\"\xc5\x01\n" +
 	"\vInitRequest\x12'\n" +
 	"\x0fbootstrap_token\x18\x01 \x01(\tR\x0ebootstrapToken\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
 	"\toperators\x18\x03 \x03(\tR\toperators\x12\x1c\n" +
 	"\tthreshold\x18\x04 \x01(\rR\tthreshold\x12)\n" +
-	"\x10require_hardware\x18\x05 \x01(\bR\x0frequireHardware\"\xe0\x01\n" +
+	"\x10require_hardware\x18\x05 \x01(\bR\x0frequireHardware\x12\x12\n" +
+	"\x04link\x18\x06 \x01(\bR\x04link\"\xfd\x01\n" +
 	"\fInitResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x15\n" +
@@ -8621,7 +8646,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x0foperator_shares\x18\x03 \x03(\fR\x0eoperatorShares\x12%\n" +
 	"\x0eenrolment_code\x18\x04 \x01(\tR\renrolmentCode\x124\n" +
 	"\x16enrolment_expires_unix\x18\x05 \x01(\x03R\x14enrolmentExpiresUnix\x12\x14\n" +
-	"\x05trust\x18\x06 \x01(\tR\x05trust\"\x0f\n" +
+	"\x05trust\x18\x06 \x01(\tR\x05trust\x12\x1b\n" +
+	"\tlink_code\x18\a \x01(\tR\blinkCode\"\x0f\n" +
 	"\rStatusRequest\"\xea\x04\n" +
 	"\x0eStatusResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
@@ -8714,10 +8740,11 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x0eUnsealResponse\x12\x16\n" +
 	"\x06sealed\x18\x01 \x01(\bR\x06sealed\x12\x12\n" +
 	"\x04have\x18\x02 \x01(\rR\x04have\x12\x12\n" +
-	"\x04need\x18\x03 \x01(\rR\x04need\"I\n" +
+	"\x04need\x18\x03 \x01(\rR\x04need\"d\n" +
 	"\x14ApproveAccessRequest\x12\x1b\n" +
 	"\tcode_hash\x18\x01 \x01(\fR\bcodeHash\x12\x14\n" +
-	"\x05share\x18\x02 \x01(\tR\x05share\"z\n" +
+	"\x05share\x18\x02 \x01(\tR\x05share\x12\x19\n" +
+	"\blink_for\x18\x03 \x01(\tR\alinkFor\"z\n" +
 	"\x15ApproveAccessResponse\x12\x12\n" +
 	"\x04have\x18\x01 \x01(\rR\x04have\x12\x12\n" +
 	"\x04need\x18\x02 \x01(\rR\x04need\x12\x16\n" +

@@ -13,6 +13,10 @@ const (
 	MetaPipeline = "hizo-pipeline"
 	// MetaNotice comes with answers. It is a text that the caller should read once.
 	MetaNotice = "hizo-notice"
+	// MetaReason is the reason of a call that a passkey signs, unless the request has a field for it.
+	MetaReason = "hizo-reason-bin"
+	// MetaPasskey is the browser's answer to ReasonPasskeyNeeded: the JSON of a PublicKeyCredential.
+	MetaPasskey = "hizo-passkey-bin"
 )
 
 // ServerName is in the certificate of every node. So a client can verify a connection that a follower has passed on to another
@@ -43,6 +47,7 @@ const (
 	ReasonSuperseded           = "SUPERSEDED"
 	ReasonUnauthenticated      = "UNAUTHENTICATED"
 	ReasonPermissionDenied     = "PERMISSION_DENIED"
+	ReasonPasskeyNeeded        = "PASSKEY_NEEDED" // web sessions only; metadata passkey
 	ReasonNotFound             = "NOT_FOUND"
 	ReasonExists               = "EXISTS"
 	ReasonConflict             = "CONFLICT" // metadata current_version
@@ -83,6 +88,7 @@ const (
 	InfoRetryAfter     = "retry_after_ms"
 	InfoIndex          = "index"
 	InfoSealedBy       = "sealed_by" // SealedByCommand, or absent: nodes may be unsealing each other
+	InfoPasskey        = "passkey"   // PASSKEY_NEEDED: the options of a WebAuthn ceremony, as JSON
 	InfoMissing        = "missing"   // PERMISSION_DENIED: what would have to be granted
 )
 

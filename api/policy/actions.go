@@ -51,6 +51,14 @@ const (
 	WhoAmI           Action = "whoami"       // on the System
 )
 
+// Actions on one-time links and passkeys: on the User.
+const (
+	LinkCreate    Action = "link.create"
+	PasskeyEnrol  Action = "passkey.enrol" // always on the caller; takes a link too
+	PasskeyList   Action = "passkey.list"  // anybody may list and revoke their own
+	PasskeyRevoke Action = "passkey.revoke"
+)
+
 // Actions on policies: on the System. PolicyExplain is on the principal that the question is about.
 const (
 	PolicyPut     Action = "policy.put"
@@ -178,6 +186,7 @@ func Actions() []Action {
 		UserCreate, UserList, UserDisable, PasswordSet, RoleGrant, RoleRevoke, RoleList,
 		WorkloadCreate, WorkloadList, WorkloadSecretID, CertificateIssue,
 		TokenRevoke, TokenRenew, WhoAmI,
+		LinkCreate, PasskeyEnrol, PasskeyList, PasskeyRevoke,
 		PolicyPut, PolicyList, PolicyGet, PolicyDelete, PolicyExplain,
 		AuditRead, AuditExport, AuditProve, AuditVerify,
 		ClusterStatus, ClusterMembers, ClusterJoinToken, ClusterAttest, ClusterApprove,

@@ -210,10 +210,11 @@ func (w *world) claims(uid types.EntityUID) types.Entity {
 
 func (w *world) facts() types.Record {
 	facts := types.RecordMap{
-		"time":    types.NewDatetime(w.request.Time),
-		"method":  types.String(w.request.Method),
-		"claims":  types.NewEntityUID(typeClaims, "request"),
-		"granted": types.Boolean(w.request.Granted),
+		"time":      types.NewDatetime(w.request.Time),
+		"method":    types.String(w.request.Method),
+		"claims":    types.NewEntityUID(typeClaims, "request"),
+		"granted":   types.Boolean(w.request.Granted),
+		"confirmed": types.Boolean(w.request.Confirmed),
 	}
 	if addr := w.request.Addr; addr.IsValid() {
 		addr = addr.Unmap().WithZone("")

@@ -80,6 +80,8 @@ type Request struct {
 
 	// Granted is true if the principal runs a pipeline that grants the action.
 	Granted bool
+	// Confirmed is true if the request is carried out only with the signature of a passkey.
+	Confirmed bool
 }
 
 // Decision is the answer to a Request.
@@ -91,7 +93,7 @@ type Decision struct {
 	// Errors of policies that failed. A forbid that fails denies the request. A permit that fails does not match.
 	Errors []string
 	// Cacheable is true if the decision depends only on principal, roles, action, resource, Granted and the policies. Then no
-	// policy has read the time, the address, the method of login or the claims.
+	// policy has read the time, the address, the method of login, the claims or Confirmed.
 	Cacheable bool
 	// ReadsTime is true if the same request may get another decision at another time.
 	ReadsTime bool

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/hizo/hizo/api/auth/passkey"
 	"github.com/hizo/hizo/api/hizov1"
 )
 
@@ -34,6 +35,9 @@ func recordRow(r *hizov1.AuditRecord) []string {
 		if text != "" {
 			detail = append(detail, text)
 		}
+	}
+	if r.GetClaims()[passkey.Claim] != "" {
+		detail = append(detail, "with a passkey")
 	}
 	return []string{
 		fmt.Sprint(r.GetSequence()), clockMilli(r.GetTimeUnixMs()), orDash(r.GetPrincipal()), r.GetAction(),

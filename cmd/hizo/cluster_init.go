@@ -18,7 +18,7 @@ type clusterInitCmd struct {
 	Operator        []string `required:"" sep:"none" placeholder:"RECIPIENT" help:"The age recipient of an operator, or @FILE; one flag for each operator."`
 	Threshold       uint32   `required:"" placeholder:"N" help:"How many operators together unseal the cluster."`
 	Name            string   `default:"hizo" help:"The cluster's name."`
-	Out             string   `type:"path" placeholder:"DIR" help:"Write the CA, the trust file, the encrypted shares and the enrolment code into this directory, which must not hold those of another cluster."`
+	Out             string   `type:"path" placeholder:"DIR" help:"Write the CA, the trust file, the encrypted shares, the enrolment code and the one-time link into this directory, which must not hold those of another cluster."`
 	RequireHardware bool     `help:"Refuse nodes whose keys are not in an HSM."`
 }
 
@@ -54,7 +54,7 @@ func (c *clusterInitCmd) Run(s *session) error {
 	}
 	defer cl.Close()
 	made, err := cl.Cluster().Init(s.ctx, &hizov1.InitRequest{
-		BootstrapToken: boot.Token, Name: c.Name, Operators: operators, Threshold: c.Threshold, RequireHardware: c.RequireHardware,
+		BootstrapToken: boot.Token, Name: c.Name, Operators: operators, Threshold: c.Threshold, RequireHardware: c.RequireHardware, Link: true,
 	})
 	if err != nil {
 		return err
@@ -76,6 +76,9 @@ func (c *clusterInitCmd) files(made *hizov1.InitResponse, operators int) map[str
 		"ca.pem":    made.GetCaPem(),
 		"trust":     []byte(strings.TrimSpace(made.GetTrust()) + "\n"),
 		"enrolment": []byte(made.GetEnrolmentCode() + "\n"),
+	}
+	if made == nil || made.GetLinkCode() != "" {
+		files["link"] = []byte(linkTo("", made.GetLinkCode()) + "\n")
 	}
 	for i := range operators {
 		files[shareFile(i)] = nil
@@ -123,6 +126,7 @@ type initialised struct {
 	OperatorShares   []string `json:"operator_shares"`
 	EnrolmentCode    string   `json:"enrolment_code"`
 	EnrolmentExpires int64    `json:"enrolment_expires_unix,string"`
+	Link             string   `json:"link,omitempty"`
 	Directory        string   `json:"directory,omitempty"`
 }
 
@@ -130,6 +134,9 @@ func (c *clusterInitCmd) print(s *session, made *hizov1.InitResponse, dir string
 	r := initialised{
 		ClusterID: made.GetClusterId(), CA: string(made.GetCaPem()), Trust: made.GetTrust(),
 		EnrolmentCode: made.GetEnrolmentCode(), EnrolmentExpires: made.GetEnrolmentExpiresUnix(), Directory: dir,
+	}
+	if code := made.GetLinkCode(); code != "" {
+		r.Link = linkTo("", code)
 	}
 	for _, share := range made.GetOperatorShares() {
 		r.OperatorShares = append(r.OperatorShares, string(share))
@@ -150,6 +157,14 @@ func (c *clusterInitCmd) print(s *session, made *hizov1.InitResponse, dir string
 		fmt.Fprintf(&b, "\nIn %s: ca.pem, trust, share-1.age to %s for the operators, and enrolment,\nthe code of the first SecurityEngineer, good once until %s\n",
 			dir, shareFile(len(r.OperatorShares)-1), clock(r.EnrolmentExpires))
 		enrol += " --code-file " + filepath.Join(dir, "enrolment")
+	}
+	switch {
+	case r.Link == "":
+		s.note("warning: the cluster made no one-time link for the web page: `hizo user link NAME --by-operators` makes one")
+	case dir == "":
+		fmt.Fprintf(&b, "\nOne-time link for that person's passkey, good as long. Put the address of the web page in front:\n%s\n", r.Link)
+	default:
+		b.WriteString("The file link has the one-time link for that person's passkey, good as long. Put the address of the web page in front.\n")
 	}
 	if _, err := s.stdout.WriteString(b.String()); err != nil {
 		return err

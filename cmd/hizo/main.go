@@ -33,6 +33,7 @@ type cli struct {
 	Vault      vaultCmd         `cmd:"" help:"Create and list vaults."`
 	Secret     secretCmd        `cmd:"" help:"Store, reveal and manage secrets."`
 	User       userCmd          `cmd:"" help:"Manage the identities of people."`
+	Passkey    passkeyCmd       `cmd:"" help:"List and revoke the passkeys of the web page, and verify what they signed."`
 	Role       roleCmd          `cmd:"" help:"Grant and revoke roles."`
 	Workload   workloadCmd      `cmd:"" help:"Manage workloads, the identities of jobs and services."`
 	Cert       certCmd          `cmd:"" help:"Issue client certificates."`

@@ -9,7 +9,8 @@ import (
 )
 
 type operatorApproveAccessCmd struct {
-	ID string `arg:"" help:"The id that \"hizo cluster recover-access\" showed. Ask the person who ran it."`
+	ID      string `arg:"" help:"The id that \"hizo cluster recover-access\" showed. Ask the person who ran it."`
+	LinkFor string `placeholder:"USER" help:"The id is from \"hizo user link USER --by-operators\". It lets no new SecurityEngineer in."`
 	shareFlags
 }
 
@@ -38,7 +39,7 @@ func (c *operatorApproveAccessCmd) Run(s *session) error {
 	}
 	var p *hizov1.ApproveAccessResponse
 	for _, share := range shares {
-		if p, err = cl.Cluster().ApproveAccess(s.ctx, &hizov1.ApproveAccessRequest{CodeHash: hash, Share: string(share)}); err != nil {
+		if p, err = cl.Cluster().ApproveAccess(s.ctx, &hizov1.ApproveAccessRequest{CodeHash: hash, Share: string(share), LinkFor: c.LinkFor}); err != nil {
 			return err
 		}
 	}

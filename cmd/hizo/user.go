@@ -15,6 +15,7 @@ type userCmd struct {
 	Disable  userDisableCmd  `cmd:"" help:"Disable a person. Their logins end immediately, and you decide about what they made."`
 	Enable   userEnableCmd   `cmd:"" help:"Enable a disabled person again."`
 	Password userPasswordCmd `cmd:"" help:"Set a person's password."`
+	Link     userLinkCmd     `cmd:"" help:"Make a one-time link with which another person adds a passkey on the web page."`
 }
 
 // showIdentity shows the user or workload that a call returned, or returns the call's error.

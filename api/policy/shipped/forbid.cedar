@@ -41,7 +41,7 @@ forbid (
     Hizo::Action::"user.create", Hizo::Action::"user.list", Hizo::Action::"user.disable",
     Hizo::Action::"role.grant", Hizo::Action::"role.revoke", Hizo::Action::"role.list",
     Hizo::Action::"workload.create", Hizo::Action::"workload.list", Hizo::Action::"workload.secret-id",
-    Hizo::Action::"certificate.issue",
+    Hizo::Action::"certificate.issue", Hizo::Action::"link.create",
     Hizo::Action::"policy.put", Hizo::Action::"policy.list", Hizo::Action::"policy.get", Hizo::Action::"policy.delete",
     Hizo::Action::"cluster.approve", Hizo::Action::"cluster.lift"
   ],
@@ -53,10 +53,18 @@ unless { principal in Hizo::Role::"SecurityEngineer" };
 @reason("only the role SecurityEngineer does this for others than oneself")
 forbid (
   principal,
-  action in [Hizo::Action::"password.set", Hizo::Action::"token.revoke", Hizo::Action::"policy.explain"],
+  action in [
+    Hizo::Action::"password.set", Hizo::Action::"token.revoke", Hizo::Action::"policy.explain",
+    Hizo::Action::"passkey.list", Hizo::Action::"passkey.revoke"
+  ],
   resource
 )
 unless { principal in Hizo::Role::"SecurityEngineer" || resource == principal };
+
+@id("shipped/only-ones-own-passkey")
+@reason("a passkey is added by its owner only")
+forbid (principal, action == Hizo::Action::"passkey.enrol", resource)
+unless { resource == principal };
 
 @id("shipped/only-ones-own-renewal")
 @reason("a token is renewed by its owner only")

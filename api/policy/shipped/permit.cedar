@@ -22,7 +22,8 @@ permit (
     Hizo::Action::"user.create", Hizo::Action::"user.list", Hizo::Action::"user.disable", Hizo::Action::"password.set",
     Hizo::Action::"role.grant", Hizo::Action::"role.revoke", Hizo::Action::"role.list",
     Hizo::Action::"workload.create", Hizo::Action::"workload.list", Hizo::Action::"workload.secret-id",
-    Hizo::Action::"certificate.issue", Hizo::Action::"token.revoke"
+    Hizo::Action::"certificate.issue", Hizo::Action::"token.revoke",
+    Hizo::Action::"link.create", Hizo::Action::"passkey.list", Hizo::Action::"passkey.revoke"
   ],
   resource
 );
@@ -136,12 +137,13 @@ permit (
   resource
 );
 
-// One's own password and tokens, and why one was refused.
+// One's own password, passkeys and tokens, and why one was refused.
 @id("shipped/oneself")
 permit (
   principal,
   action in [
-    Hizo::Action::"password.set", Hizo::Action::"token.revoke", Hizo::Action::"token.renew", Hizo::Action::"policy.explain"
+    Hizo::Action::"password.set", Hizo::Action::"token.revoke", Hizo::Action::"token.renew", Hizo::Action::"policy.explain",
+    Hizo::Action::"passkey.enrol", Hizo::Action::"passkey.list", Hizo::Action::"passkey.revoke"
   ],
   resource
 )

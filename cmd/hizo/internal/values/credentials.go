@@ -60,7 +60,7 @@ func listed(names []string, name string) bool {
 }
 
 // tokenText finds a token, a secret id or an enrolment code of Hizo (auth.TokenKind).
-var tokenText = regexp.MustCompile(`hizo[se]?_[0-9A-Za-z]{49}`)
+var tokenText = regexp.MustCompile(`hizo[sel]?_[0-9A-Za-z]{49}`)
 
 // isForCluster reports whether a value is a JWT for a Hizo cluster. GitLab puts one into a variable whose name the job chooses.
 func isForCluster(value string) bool {

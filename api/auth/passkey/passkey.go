@@ -1,0 +1,179 @@
+// Package passkey checks what browsers return for WebAuthn (W3C Web Authentication Level 3), and defines what a person signs.
+//
+// It asks for no attestation: a one-time link says whose passkey it is. It keeps no counters: synced passkeys have none.
+package passkey
+
+import (
+	"bytes"
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"net/url"
+)
+
+// Bounds in bytes.
+const (
+	maxAnswer = 16 << 10
+	maxID     = 1023 // section 7.1
+)
+
+// The errors of this package quote nothing of their input, so they may go into audit records.
+var (
+	errForm      = errors.New("the passkey's answer is malformed")
+	errRequest   = errors.New("the passkey has answered another request")
+	errSite      = errors.New("the passkey has answered another site")
+	errPerson    = errors.New("the passkey has not verified the person by a PIN, a fingerprint or a face")
+	errKey       = errors.New("the passkey's key is none of P-256, Ed25519 and RSA with 2048 to 4096 bits")
+	errSignature = errors.New("the passkey's signature is wrong")
+)
+
+// Bytes are base64url without padding in JSON.
+type Bytes []byte
+
+// MarshalText implements encoding.TextMarshaler.
+func (b Bytes) MarshalText() ([]byte, error) { return base64.RawURLEncoding.AppendEncode(nil, b), nil }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (b *Bytes) UnmarshalText(text []byte) (err error) {
+	*b, err = base64.RawURLEncoding.AppendDecode(nil, text)
+	return err
+}
+
+// Answer is what is used of PublicKeyCredential.toJSON (section 5.1).
+type Answer struct {
+	ID       Bytes    `json:"rawId"`
+	Response Response `json:"response"`
+}
+
+// Response has the bytes as the browser sent them. JSON that was written anew would not fit the signature.
+type Response struct {
+	ClientData        Bytes `json:"clientDataJSON"`
+	AuthenticatorData Bytes `json:"authenticatorData"`
+	Signature         Bytes `json:"signature"` // not for a new passkey
+	PublicKey         Bytes `json:"publicKey"` // PKIX; the browser sends it for a new passkey
+}
+
+type clientData struct {
+	Type        string `json:"type"`
+	Challenge   Bytes  `json:"challenge"`
+	Origin      string `json:"origin"`
+	CrossOrigin bool   `json:"crossOrigin"`
+}
+
+// ParseAnswer reads at most 16 KiB of JSON. It verifies nothing.
+func ParseAnswer(text string) (a Answer, err error) {
+	if len(text) > maxAnswer || json.Unmarshal([]byte(text), &a) != nil || len(a.ID) == 0 || len(a.ID) > maxID {
+		return Answer{}, errForm
+	}
+	return a, nil
+}
+
+// CheckNew checks the answer to CreationOptions (section 7.1).
+func (a Answer) CheckNew(origin string, challenge []byte) error {
+	if err := a.Response.check("webauthn.create", origin, challenge); err != nil {
+		return err
+	}
+	_, err := verifier(a.Response.PublicKey)
+	return err
+}
+
+// check has the steps that sections 7.1 and 7.2 share.
+func (r Response) check(kind, origin string, challenge []byte) error {
+	const presentAndVerified = 1 | 4
+	var client clientData
+	site := sha256.Sum256([]byte(Site(origin)))
+	switch data := r.AuthenticatorData; { // hash of the site (32), flags (1), counter (4)
+	case json.Unmarshal(r.ClientData, &client) != nil || client.Type != kind || len(data) < 37:
+		return errForm
+	case !bytes.Equal(client.Challenge, challenge):
+		return errRequest
+	case client.Origin != origin || client.CrossOrigin || !bytes.Equal(data[:32], site[:]):
+		return errSite
+	case data[32]&presentAndVerified != presentAndVerified:
+		return errPerson
+	}
+	return nil
+}
+
+// verifier returns the check of signatures by a PKIX key.
+func verifier(pkix []byte) (func(message, signature []byte) bool, error) {
+	digest := func(m []byte) []byte { h := sha256.Sum256(m); return h[:] }
+	key, err := x509.ParsePKIXPublicKey(pkix)
+	if err != nil {
+		return nil, errKey
+	}
+	switch key := key.(type) {
+	case *ecdsa.PublicKey:
+		if key.Curve == elliptic.P256() {
+			return func(m, s []byte) bool { return ecdsa.VerifyASN1(key, digest(m), s) }, nil
+		}
+	case *rsa.PublicKey:
+		if bits := key.N.BitLen(); bits >= 2048 && bits <= 4096 {
+			return func(m, s []byte) bool { return rsa.VerifyPKCS1v15(key, crypto.SHA256, digest(m), s) == nil }, nil
+		}
+	case ed25519.PublicKey:
+		return func(m, s []byte) bool { return ed25519.Verify(key, m, s) }, nil
+	}
+	return nil, errKey
+}
+
+// Site returns the relying party's id for an origin such as https://hizo.example.com:8443. It is the host name.
+func Site(origin string) string {
+	u, err := url.Parse(origin)
+	if err != nil {
+		return ""
+	}
+	return u.Hostname()
+}
+
+// ID names a passkey in lists and records: the first 16 bytes of the SHA-256 of its PKIX key, in hex.
+func ID(pkix []byte) string {
+	h := sha256.Sum256(pkix)
+	return hex.EncodeToString(h[:16])
+}
+
+type object = map[string]any
+
+// RequestOptions returns the PublicKeyCredentialRequestOptionsJSON that asks one of these credentials for a signature.
+func RequestOptions(origin string, challenge []byte, credentials [][]byte) string {
+	return encode(object{
+		"challenge": Bytes(challenge), "rpId": Site(origin), "userVerification": "required", "allowCredentials": descriptors(credentials),
+	})
+}
+
+// CreationOptions returns the PublicKeyCredentialCreationOptionsJSON for a new passkey. The user's id is random: with the same id, an
+// authenticator would overwrite the old passkey before the new one is committed.
+func CreationOptions(origin, user string, challenge []byte, exclude [][]byte) string {
+	var algorithms []object
+	for _, n := range []int{-7, -8, -257} { // ES256, EdDSA, RS256
+		algorithms = append(algorithms, object{"type": "public-key", "alg": n})
+	}
+	return encode(object{
+		"challenge": Bytes(challenge), "rp": object{"id": Site(origin), "name": "Hizo"},
+		"user":             object{"id": Bytes(rand.Text()), "name": user, "displayName": user},
+		"pubKeyCredParams": algorithms, "excludeCredentials": descriptors(exclude), "attestation": "none",
+		"authenticatorSelection": object{"userVerification": "required", "residentKey": "discouraged"},
+	})
+}
+
+func descriptors(credentials [][]byte) []object {
+	list := []object{}
+	for _, id := range credentials {
+		list = append(list, object{"type": "public-key", "id": Bytes(id)})
+	}
+	return list
+}
+
+func encode(v any) string {
+	b, _ := json.Marshal(v) // texts, numbers and Bytes can't fail
+	return string(b)
+}

@@ -1,0 +1,120 @@
+package passkey
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strconv"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// Claim is the claim of an audit record that holds a Proof.
+const Claim = "passkey"
+
+// Statement is what a person signs. Its JSON is a stored format.
+type Statement struct {
+	Cluster   string            `json:"cluster"`
+	Origin    string            `json:"origin"`
+	Principal string            `json:"principal"`
+	Session   string            `json:"session"`    // id of the token
+	Method    string            `json:"method"`     // "/hizo.v1.SecretService/Reveal"
+	RequestID string            `json:"request_id"` // UUID
+	Names     map[string]string `json:"names"`      // fields of the request that name what it is about
+	Request   Bytes             `json:"request"`    // keyed hash of the whole request, which may hold a value
+	Reason    string            `json:"reason"`
+	Time      int64             `json:"time_unix_ms"` // when the cluster asked
+}
+
+// Challenge returns 40 bytes: the time (big-endian), and the SHA-256 of the JSON. So any later leader can write the same statement
+// again, and nothing is stored while the person decides.
+func (s Statement) Challenge() []byte { return challengeOf(s.Time, encode(s)) }
+
+func challengeOf(time int64, statement string) []byte {
+	h := sha256.Sum256([]byte(statement))
+	return append(binary.BigEndian.AppendUint64(nil, uint64(time)), h[:]...)
+}
+
+// Time returns the time that the answer's challenge names, in Unix milliseconds, or 0. Only Proof.Verify shows that it is signed.
+func (a Answer) Time() int64 {
+	var client clientData
+	if json.Unmarshal(a.Response.ClientData, &client) != nil || len(client.Challenge) < 8 {
+		return 0
+	}
+	return int64(binary.BigEndian.Uint64(client.Challenge))
+}
+
+// Proof is everything that is needed to check a signature without the cluster.
+type Proof struct {
+	Statement string `json:"statement"` // the JSON that was hashed
+	Response
+}
+
+// NewProof joins a statement, the browser's answer, and the PKIX key that the cluster has for this passkey.
+func NewProof(s Statement, a Answer, key []byte) Proof {
+	a.Response.PublicKey = key
+	return Proof{Statement: encode(s), Response: a.Response}
+}
+
+// String returns the JSON that ParseProof reads.
+func (p Proof) String() string { return encode(p) }
+
+// ParseProof reads the claim of a record.
+func ParseProof(text string) (p Proof, err error) {
+	if json.Unmarshal([]byte(text), &p) != nil {
+		return Proof{}, errForm
+	}
+	return p, nil
+}
+
+// Verify checks that the proof's key has signed its statement (section 7.2). The record passkey.enrol says whose key that is.
+func (p Proof) Verify() error {
+	_, err := p.verified()
+	return err
+}
+
+func (p Proof) verified() (s Statement, err error) {
+	if json.Unmarshal([]byte(p.Statement), &s) != nil {
+		return s, errForm
+	}
+	if err := p.check("webauthn.get", s.Origin, challengeOf(s.Time, p.Statement)); err != nil {
+		return s, err
+	}
+	verify, err := verifier(p.PublicKey)
+	if err != nil {
+		return s, err
+	}
+	if h := sha256.Sum256(p.ClientData); !verify(slices.Concat(p.AuthenticatorData, h[:]), p.Signature) {
+		return s, errSignature
+	}
+	return s, nil
+}
+
+// VerifyRecord checks the signature in an audit record, and that it was made for this record: for its principal, session, request id
+// and reason, and for the secret, field and version of a reveal. It returns what was signed, and the ID of the passkey.
+func VerifyRecord(r *hizov1.AuditRecord) (Statement, string, error) {
+	text, ok := r.GetClaims()[Claim]
+	if !ok {
+		return Statement{}, "", errors.New("no passkey has signed this record")
+	}
+	p, err := ParseProof(text)
+	if err != nil {
+		return Statement{}, "", err
+	}
+	s, err := p.verified()
+	if err != nil {
+		return Statement{}, "", err
+	}
+	fits := s.Principal == r.GetPrincipal() && s.Session == r.GetClaims()["token"] && s.RequestID == r.GetRequestId() && s.Reason == r.GetReason()
+	if reveal := s.Method == hizov1.SecretService_Reveal_FullMethodName; reveal || r.GetAction() == "reveal" {
+		version, named := s.Names["version"]
+		fits = fits && reveal && r.GetAction() == "reveal" && r.GetResource() == s.Names["vault"]+"/"+s.Names["path"] &&
+			r.GetDetail() == "field "+s.Names["field"] && (!named || r.GetVersion() == 0 || version == strconv.FormatUint(uint64(r.GetVersion()), 10))
+	}
+	if !fits {
+		return Statement{}, "", errRequest
+	}
+	return s, ID(p.PublicKey), nil
+}

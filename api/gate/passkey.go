@@ -1,0 +1,220 @@
+package gate
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/google/uuid"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/auth/passkey"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/crypto/keyring"
+	"github.com/hizo/hizo/fsm"
+)
+
+// A web session sends a signed call twice. The first answer is the challenge, and the second call carries its signature.
+
+const (
+	signatureTTL  = 3 * time.Minute // from the challenge to the signed call
+	signatureSkew = time.Minute     // how far the clock of the last leader may have been ahead
+	maxReason     = 1024            // bytes
+)
+
+// namingFields are the fields of requests that a statement shows in the clear. They never hold a value.
+var namingFields = []protoreflect.Name{
+	"vault", "path", "version", "field", "name", "node", "user", "principal", "role", "id", "key_fingerprint", "enable", "lift",
+}
+
+// signable is a request as it arrived, before its service wiped the values in it. It lasts over all rounds of one call.
+type signable struct {
+	digest [sha256.Size]byte
+	names  map[string]string
+	spent  bool // this call has spent its signature
+}
+
+type signableKey struct{}
+
+// WithRequest notes what a passkey has to sign, if the call needs one. Call it before the service gets the request.
+func WithRequest(ctx context.Context, method string, request any) context.Context {
+	m, ok := request.(proto.Message)
+	if !ok || WebOrigin(ctx) == "" || webRuleOf(method) != webSigned {
+		return ctx
+	}
+	body, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	if err != nil {
+		return ctx // confirm refuses the call
+	}
+	defer clear(body)
+	s := &signable{digest: sha256.Sum256(body), names: map[string]string{}}
+	for field, value := range m.ProtoReflect().Range {
+		if slices.Contains(namingFields, field.Name()) && !field.IsList() && field.Message() == nil && field.Kind() != protoreflect.BytesKind {
+			s.names[string(field.Name())] = value.String()
+		}
+	}
+	return context.WithValue(ctx, signableKey{}, s)
+}
+
+// signature is the verified signature of a round.
+type signature struct {
+	request   *signable
+	id        [16]byte // of the request
+	challenge []byte
+	reason    string
+	claims    []byte // for the private part of the first record
+}
+
+// needsSignature reports whether a call goes on only with a signature. Policies read that as context.confirmed. So a person is not
+// asked for a touch that would not help.
+func (r *Round) needsSignature(ctx context.Context) bool {
+	if r.origin.web == "" {
+		return false
+	}
+	method, _ := grpc.Method(ctx)
+	return webRuleOf(method) == webSigned
+}
+
+// confirm applies the rules for web sessions to a call that the policies allow. It sets r.signed.
+func (r *Round) confirm(ctx context.Context, c *Call) error {
+	if r.origin.web == "" {
+		return nil
+	}
+	method, _ := grpc.Method(ctx)
+	rule, reveal := webRuleOf(method), method == hizov1.SecretService_Reveal_FullMethodName
+	request, _ := ctx.Value(signableKey{}).(*signable)
+	switch {
+	case rule == webNever, rule == webSigned && request == nil, !reveal && slices.ContainsFunc(r.Subjects, releases):
+		return Deny("a web session can't do this: use the command line")
+	case rule == webFree:
+		return nil
+	case reveal && request.names["field"] == "":
+		return Deny("one touch of a passkey shows one field: name the field")
+	}
+	reason := cmp.Or(c.Reason, incoming(ctx, hizov1.MetaReason))
+	if strings.TrimSpace(reason) == "" || len(reason) > maxReason || !utf8.ValidString(reason) {
+		return apierror.Invalid("reason", "give a reason of at most %d bytes: your passkey signs it, and the audit log keeps it", maxReason)
+	}
+	id, err := requestID(ctx, r.Now)
+	if err != nil {
+		return err
+	}
+	keyed, err := r.Keys.Fingerprint(r.Generation(keyring.Fingerprint), "hizo/signed-request/v1", slices.Concat(r.Caller.TokenHash[:], id[:], request.digest[:]))
+	if err != nil {
+		return err
+	}
+	s := passkey.Statement{
+		Cluster: hex.EncodeToString(r.Cluster.ID[:]), Origin: r.origin.web, Principal: r.Caller.Name, Session: auth.TokenID(r.Caller.TokenHash),
+		Method: method, RequestID: uuid.UUID(id).String(), Names: request.names, Request: keyed, Reason: reason, Time: r.Now,
+	}
+	proof, err := r.verify(&s, PasskeyAnswer(ctx))
+	if err != nil {
+		return err
+	}
+	r.signed = &signature{
+		request: request, id: id, challenge: s.Challenge(), reason: reason,
+		claims: envelope.EncodeClaims(map[string]string{"method": MethodWeb, "token": s.Session, passkey.Claim: proof}),
+	}
+	return nil
+}
+
+// verify checks that a passkey of the caller has signed a statement, and sets the statement's time to the signed one.
+func (r *Round) verify(s *passkey.Statement, text string) (proof string, err error) {
+	user := r.Caller.Principal.Name
+	r.DependOn(fsm.ObjPasskeys(user))
+	keys, err := r.Passkeys(user)
+	if err != nil {
+		return "", err
+	}
+	keys = slices.DeleteFunc(keys, func(k fsm.Passkey) bool { return k.Site != passkey.Site(s.Origin) })
+	if len(keys) == 0 {
+		return "", Deny("this takes a passkey, and you have none for this site: ask another SecurityEngineer for `hizo user link %s`", user)
+	}
+	if text == "" {
+		return "", PasskeyNeeded(passkey.RequestOptions(s.Origin, s.Challenge(), Credentials(keys)))
+	}
+	answer, err := passkey.ParseAnswer(text)
+	if err != nil {
+		return "", Deny("%v: try again", err)
+	}
+	i := slices.IndexFunc(keys, func(k fsm.Passkey) bool { return bytes.Equal(k.Credential, answer.ID) })
+	if i < 0 {
+		return "", Deny("this passkey is not yours, or it was revoked: use another one")
+	}
+	s.Time = answer.Time()
+	p := passkey.NewProof(*s, answer, keys[i].Key)
+	if err := p.Verify(); err != nil {
+		return "", Deny("%v: try again", err)
+	}
+	if s.Time < r.Now-signatureTTL.Milliseconds() || s.Time > r.Now+signatureSkew.Milliseconds() {
+		return "", Deny("the passkey's signature has expired: try again")
+	}
+	return p.String(), nil
+}
+
+// spend makes a signature count once, on any leader. A change needs nothing for that: the signature covers its request id, which takes
+// effect once. For other calls the log gets an entry first. If the leader dies after that entry, the person has to sign again.
+func (g *Gate) spend(ctx context.Context, c *Call, r *Round, cmd *fsm.Command) error {
+	s := r.signed
+	if s == nil || s.request.spent || c.Mutation != nil && !c.Afresh && !cmd.Kind().Unremembered {
+		return nil
+	}
+	id := [16]byte(s.challenge[2:]) // 48 bits of time, then the hash, as a UUIDv7
+	id[6], id[8] = id[6]&0x0f|0x70, id[8]&0x3f|0x80
+	result, err := g.node.Propose(ctx, fsm.Command{Principal: r.Caller.Name, Request: id, Body: &fsm.PasskeyUse{}})
+	if err = cmp.Or(err, apierror.FromResult(result)); err != nil {
+		return fmt.Errorf("spend a signature: %w", err)
+	}
+	if result.Duplicate {
+		r.signed = nil // the person has not signed this second call
+		return Deny("this touch of the passkey was used before: try again")
+	}
+	s.request.spent = true
+	return nil
+}
+
+// PasskeyNeeded asks the browser for a WebAuthn ceremony with these options. The gate does not record it.
+func PasskeyNeeded(options string) error {
+	return &apierror.Error{Reason: hizov1.ReasonPasskeyNeeded, Info: map[string]string{hizov1.InfoPasskey: options}}
+}
+
+// PasskeyAnswer returns the browser's answer to PasskeyNeeded, or "".
+func PasskeyAnswer(ctx context.Context) string { return incoming(ctx, hizov1.MetaPasskey) }
+
+func incoming(ctx context.Context, key string) string {
+	if values := metadata.ValueFromIncomingContext(ctx, key); len(values) == 1 {
+		return values[0]
+	}
+	return ""
+}
+
+// Passkeys returns a copy of the list of a user's passkeys.
+func (v View) Passkeys(user string) ([]fsm.Passkey, error) {
+	p, ok := v.Store.Passkeys(user)
+	if !ok {
+		return nil, nil
+	}
+	p.User = user // the MAC of another user's list must not fit
+	return slices.Clone(p.Keys), v.VerifyMAC(p, p.MAC, fsm.ObjPasskeys(user))
+}
+
+// Credentials returns the ids by which a browser finds these passkeys.
+func Credentials(keys []fsm.Passkey) (ids [][]byte) {
+	for _, k := range keys {
+		ids = append(ids, k.Credential)
+	}
+	return ids
+}

@@ -1,0 +1,51 @@
+package gate
+
+import (
+	"context"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/fsm"
+)
+
+// MethodWeb is the method of every web session. The record of its login says how the person logged in.
+const MethodWeb = "web"
+
+// A web session ends SessionIdle after it was last extended, and SessionMax after its login.
+const (
+	SessionIdle = 15 * time.Minute
+	SessionMax  = 8 * time.Hour
+)
+
+type webKey struct{}
+
+// OverWeb marks the context of a request to the web port, before ReadToken. origin is the page's configured address, such as
+// https://hizo.example.com:8443. A login in such a context makes a web session. Only web sessions count there, and only there.
+func OverWeb(ctx context.Context, origin string) context.Context {
+	return context.WithValue(ctx, webKey{}, origin)
+}
+
+// WebOrigin returns the origin of OverWeb, or "" for a call to another port.
+func WebOrigin(ctx context.Context) string {
+	origin, _ := ctx.Value(webKey{}).(string)
+	return origin
+}
+
+// takes reports whether the port of a call takes tokens of this method.
+func (o origin) takes(method string) bool { return (method == MethodWeb) == (o.web != "") }
+
+// asSession makes a new token a web session, if the login came to the web port.
+func (r *Round) asSession(account name.Principal, token *fsm.Token) error {
+	switch {
+	case r.origin.web == "":
+		return nil
+	case account.Kind != name.KindUser:
+		return errLogin()
+	case r.Store.Level() < 5: // an older leader would take the token at its gRPC port
+		return apierror.New(hizov1.ReasonLevel)
+	}
+	token.Method, token.Expires, token.MaxExpires = MethodWeb, r.Now+SessionIdle.Milliseconds(), r.Now+SessionMax.Milliseconds()
+	return nil
+}

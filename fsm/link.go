@@ -1,0 +1,126 @@
+package fsm
+
+import "encoding/hex"
+
+// LinkUse is a set of things that a one-time link is good for. Each of them works once.
+type LinkUse uint8
+
+// Uses of a link.
+const (
+	LinkPasskey LinkUse = 1 // adds a passkey
+	LinkAccount LinkUse = 2 // binds an account of the identity provider
+	LinkSession LinkUse = 4 // logs in, on a development cluster
+)
+
+// Link is a one-time link. Only the hash of its code is stored. It is also the command that stores one.
+type Link struct {
+	Hash    []byte
+	User    string // empty: the first user of the cluster, who does not exist yet
+	Uses    LinkUse
+	Replace bool   // its passkey ends the user's other ones
+	By      string // a principal, or a text about operators
+	Expires int64
+	MAC     []byte
+
+	Spent       LinkUse // set by Apply
+	Revocations uint64  // set by Apply: the revocation count of the user's credentials
+	Changed     uint64  // set by Apply
+}
+
+func (o *Link) changed() uint64 { return o.Changed }
+
+// LinkApprove stores a link that enough operators have approved, and the approvals that are left.
+type LinkApprove struct {
+	Approvals []AccessApproval
+	MAC       []byte // of Access
+	Link      Link
+}
+
+// LinkLogin spends LinkSession and stores a token.
+type LinkLogin struct {
+	Hash  []byte
+	User  string
+	Token Token
+}
+
+// ObjLink names a link by the hash of its code.
+func ObjLink(hash []byte) string { return "link/" + hex.EncodeToString(hash) }
+
+// MACDomain of a link.
+func (Link) MACDomain() string { return "hizo/mac/link/1" }
+
+// MACBody covers what the link gives, and to whom. Apply records the use.
+func (l Link) MACBody() []byte {
+	return tuple(nil).bytes(l.Hash).text(l.User).number(uint64(l.Uses)).flag(l.Replace).text(l.By).number(uint64(l.Expires))
+}
+
+// Left returns the uses that are not spent.
+func (l Link) Left() LinkUse { return l.Uses &^ l.Spent }
+
+// Link returns a link, also a spent or revoked one.
+func (s *Store) Link(hash []byte) (Link, bool) { return read[Link](s, ObjLink(hash)) }
+
+// LinkStands reports whether a link is for this user, and the user's credentials were not revoked since it was made.
+func (s *Store) LinkStands(l Link, user string) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return l.stands(s, user)
+}
+
+func (l Link) stands(f finder, user string) bool {
+	name := ObjUser(user)
+	return (l.User == user || l.User == "") && enabled(f, name) == CodeOK && revocationsOf(f, name).Credentials == l.Revocations
+}
+
+func (b *Link) apply(t *tx) outcome {
+	l, name := *b, ObjLink(b.Hash)
+	switch {
+	case !isHash(l.Hash) || l.Uses == 0 || l.User != "" && !isSegment(l.User):
+		return refuse(CodeInvalid)
+	case l.Expires <= t.time:
+		return refuse(CodeExpired)
+	case t.lookup(name) != nil:
+		return refuse(CodeExists)
+	}
+	if code := t.enabled(ObjUser(l.User)); l.User != "" && code != CodeOK {
+		return refuse(code)
+	}
+	l.Spent, l.Revocations, l.Changed = 0, revocationsOf(t, ObjUser(l.User)).Credentials, t.index
+	t.put(name, &l)
+	t.setExpiry(l.Expires+millis(OneTimeMemory), name)
+	return done()
+}
+
+func (b *LinkApprove) apply(t *tx) outcome {
+	if out := b.Link.apply(t); out.Code != CodeOK {
+		return out
+	}
+	return (&AccessApprove{Approvals: b.Approvals, MAC: b.MAC}).apply(t)
+}
+
+func (b *LinkLogin) apply(t *tx) outcome {
+	if b.Token.Principal != ObjUser(b.User) {
+		return refuse(CodeInvalid)
+	}
+	if code := t.spendLink(b.Hash, b.User, LinkSession); code != CodeOK {
+		return refuse(code)
+	}
+	return refuse(t.putToken(b.Token))
+}
+
+// spendLink spends one use of a link for a user.
+func (t *tx) spendLink(hash []byte, user string, use LinkUse) Code {
+	have := find[Link](t, ObjLink(hash))
+	switch {
+	case have == nil || !isSegment(user) || !have.stands(t, user):
+		return CodeNotFound
+	case have.Left()&use == 0:
+		return CodeUsed
+	case have.Expires <= t.time:
+		return CodeExpired
+	}
+	next := *have
+	next.Spent, next.Changed = next.Spent|use, t.index
+	t.put(ObjLink(hash), &next)
+	return CodeOK
+}

@@ -1,0 +1,76 @@
+package fsm
+
+// MaxPasskeys is how many passkeys one user can have.
+const MaxPasskeys = 8
+
+// Passkey is the public half of a WebAuthn credential.
+type Passkey struct {
+	Credential []byte // the id by which the browser finds it
+	Key        []byte // PKIX
+	Site       string // the relying party's id
+	Label      string
+	LinkBy     string // Link.By of the link that added it
+	Created    int64
+}
+
+// Passkeys are all passkeys of one user.
+type Passkeys struct {
+	User    string
+	Keys    []Passkey
+	MAC     []byte
+	Changed uint64
+}
+
+func (o *Passkeys) changed() uint64 { return o.Changed }
+
+// PasskeysSet replaces the passkeys of a user. The proposer names them in its read set.
+type PasskeysSet struct {
+	Passkeys Passkeys
+	Link     []byte // hash of the link that a new passkey spends; empty: the list must get shorter
+}
+
+// PasskeyUse spends a signature. Its request id is derived from the signed challenge, so a second use is a Duplicate.
+type PasskeyUse struct{}
+
+// ObjPasskeys names the passkeys of a user.
+func ObjPasskeys(user string) string { return "passkeys/" + user }
+
+// MACDomain of a user's passkeys.
+func (Passkeys) MACDomain() string { return "hizo/mac/passkeys/1" }
+
+// MACBody covers everything but the index of the last change.
+func (p Passkeys) MACBody() []byte {
+	t := tuple(nil).text(p.User).number(uint64(len(p.Keys)))
+	for _, k := range p.Keys {
+		t = t.bytes(k.Credential).bytes(k.Key).text(k.Site).text(k.Label).text(k.LinkBy).number(uint64(k.Created))
+	}
+	return t
+}
+
+// Passkeys returns the passkeys of a user. It is false if the user never had one.
+func (s *Store) Passkeys(user string) (Passkeys, bool) { return read[Passkeys](s, ObjPasskeys(user)) }
+
+func (b *PasskeysSet) apply(t *tx) outcome {
+	next := b.Passkeys
+	if !isSegment(next.User) || len(next.Keys) > MaxPasskeys {
+		return refuse(CodeInvalid)
+	}
+	name := ObjPasskeys(next.User)
+	if len(b.Link) > 0 {
+		if code := t.spendLink(b.Link, next.User, LinkPasskey); code != CodeOK {
+			return refuse(code)
+		}
+	} else if have := find[Passkeys](t, name); have == nil || len(next.Keys) >= len(have.Keys) {
+		return refuse(CodeInvalid)
+	}
+	next.Changed = t.index
+	t.put(name, &next)
+	return done()
+}
+
+func (b *PasskeyUse) apply(t *tx) outcome {
+	if !t.remembers() {
+		return refuse(CodeInvalid)
+	}
+	return done()
+}
