@@ -61,6 +61,9 @@ func (g *Gate) tryLive(ctx context.Context, c *Call, r *Round) (*Answer, error) 
 	if v := firstDenied(verdicts); v != nil {
 		return nil, v.denied(r)
 	}
+	if r.confirmed || r.confirm(ctx, c) != nil {
+		return nil, errNotLive
+	}
 	return r.answer(fsm.Result{}), nil
 }
 

@@ -4,5 +4,7 @@ package web
 func (h *handler) routes() {
 	h.doorRoutes()
 	h.sessionRoutes()
+	h.linkRoutes()
+	h.accountRoutes()
 	h.nowRoutes()
 }

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"encoding/json"
 	"net/http"
 
 	"google.golang.org/grpc/metadata"
@@ -12,7 +13,7 @@ const sessionCookie = "__Host-hizo"
 
 func (h *handler) sessionRoutes() {
 	h.action("/login", action{do: logIn, public: true})
-	h.action("/logout", action{do: logOut})
+	h.action("/logout", action{do: logOut, public: true})
 }
 
 // credentials returns what the browser has sent to prove who asks.
@@ -21,15 +22,20 @@ func (r *request) credentials() metadata.MD {
 	if c, err := r.Cookie(sessionCookie); err == nil {
 		md.Set(hizov1.MetaAuthorization, "Bearer "+c.Value)
 	}
+	for field, key := range map[string]string{"reason": hizov1.MetaReason, "passkey": hizov1.MetaPasskey} {
+		if text := r.PostForm.Get(field); text != "" {
+			md.Set(key, text)
+		}
+	}
 	return md
 }
 
-// identify sets r.me.
+// identify sets r.me. What a person does extends the session; a live screen does not.
 func (r *request) identify() (err error) {
 	if _, err := r.Cookie(sessionCookie); err != nil {
 		return errNoSession
 	}
-	r.me, err = hizov1.NewAuthServiceClient(r.conn).WhoAmI(r.ctx, &hizov1.WhoAmIRequest{})
+	r.me, err = hizov1.NewPasskeyServiceClient(r.conn).Session(r.ctx, &hizov1.SessionRequest{Active: !r.live})
 	return err
 }
 
@@ -42,11 +48,20 @@ func (r *request) clearSession() {
 }
 
 // ceremonyOf returns the use of a passkey that an error asks for, or nil.
-func ceremonyOf(error) *ceremony { return nil }
+func ceremonyOf(err error) *ceremony {
+	var options map[string]any
+	switch {
+	case json.Unmarshal([]byte(infoOf(err)[hizov1.InfoPasskey]), &options) != nil:
+		return nil
+	case options["user"] != nil:
+		return &ceremony{Create: options}
+	}
+	return &ceremony{Get: options}
+}
 
 func logIn(r *request) (outcome, error) {
 	login, err := hizov1.NewAuthServiceClient(r.conn).Login(r.ctx, &hizov1.LoginRequest{User: r.get("user"), Password: []byte(r.PostFormValue("password"))})
-	if passing(err) {
+	if reason := reasonOf(err); passing(err) || reason == hizov1.ReasonRateLimited || reason == hizov1.ReasonSealed || reason == hizov1.ReasonLevel {
 		return outcome{}, err
 	}
 	if err != nil {
@@ -56,8 +71,9 @@ func logIn(r *request) (outcome, error) {
 	return outcome{Go: "/"}, nil
 }
 
+// logOut also succeeds if the session has ended, for example by an earlier try whose answer was lost.
 func logOut(r *request) (outcome, error) {
-	if _, err := hizov1.NewAuthServiceClient(r.conn).Logout(r.ctx, &hizov1.LogoutRequest{}); err != nil {
+	if _, err := hizov1.NewAuthServiceClient(r.conn).Logout(r.ctx, &hizov1.LogoutRequest{}); err != nil && reasonOf(err) != hizov1.ReasonUnauthenticated {
 		return outcome{}, err
 	}
 	r.clearSession()
