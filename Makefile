@@ -113,6 +113,12 @@ test-guides: ## Run the commands of all guides, also with Jupyter and podman (ro
 test-clients: build ## Run stock clients of Vault against three nodes and kill the leader (tools/clients/README.md); CLIENTS=hvac
 	GO='$(GO)' tools/clients/run.sh $(CLIENTS)
 
+WEBFLAGS ?= -full
+.PHONY: test-web
+test-web: build ## Test the web page in Chromium against three nodes; WEBFLAGS= runs the short tests, WEBFLAGS=-pictures writes docs/web
+	@tools/install-deps.sh --require chromium npm
+	HIZO_BIN=$(abspath bin) $(GO) -C tools/browser test -vet=off -count=1 -timeout 20m $(WEBFLAGS)
+
 .PHONY: test-compose
 test-compose: build ## Test the cluster in containers of deploy/compose (root; installs podman); under two minutes
 	@tools/install-deps.sh --require softhsm2 debootstrap podman runc podman-compose netavark aardvark-dns iptables
@@ -217,12 +223,14 @@ vet: ## Run go vet in all modules
 	$(GO) -C tools vet ./...
 	$(GO) -C tools/bench vet ./...
 	$(GO) -C tools/manifests vet ./...
+	$(GO) -C tools/browser vet ./...
 
 .PHONY: staticcheck
 staticcheck: tools ## Run staticcheck in all modules
 	$(TOOLS)/staticcheck ./...
 	cd tools && ../$(TOOLS)/staticcheck ./...
 	cd tools/bench && ../../$(TOOLS)/staticcheck ./...
+	cd tools/browser && ../../$(TOOLS)/staticcheck ./...
 	cd tools/manifests && ../../$(TOOLS)/staticcheck ./...
 
 # Both tools need other modules than Hizo does, so they run at a fixed version and are in no go.mod of ours.
@@ -377,6 +385,11 @@ bench-sizing: $(TOOLS)/sizing-4cd1b82 ## Measure disk and memory for 1,000,000 s
 .PHONY: bench-audit
 bench-audit: ## Search, archive, prune, verify and restore 10,000,000 audit records (10 GB in TMPDIR); BENCHFLAGS='-records 300000'
 	$(GO) test -vet=off -count=1 -v -timeout 2h ./chaos/retention -run TestLongLog -records 10000000 $(BENCHFLAGS)
+
+.PHONY: bench-web
+bench-web: build ## Measure the web page with 20,000 secrets and 500 open pages, and fail outside the limits of docs/web.md
+	@tools/install-deps.sh --require chromium
+	HIZO_BIN=$(abspath bin) $(GO) -C tools/browser test -vet=off -run '^$$' -bench . -benchtime 1x
 
 .PHONY: microbench
 microbench: ## Run the Go benchmarks (memory per reveal, state-machine cost per record)

@@ -27,6 +27,7 @@ import (
 type route struct {
 	method string // the RPC whose places and size limit apply; empty: those of any small call
 	vault  bool   // tokens and errors have the form of Vault's API
+	web    bool   // the token is a cookie, and errors are plain text
 	serve  func(x *exchange, r *http.Request)
 }
 
@@ -44,10 +45,11 @@ func (s *Server) routeOf(r *http.Request) route {
 	}}
 }
 
-func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
+func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) { s.serveRoute(w, r, s.routeOf(r)) }
+
+func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 	x := &exchange{w: w, s: s, conn: r.Context().Value(connKey{}).(*clientConn)}
 	w.Header()["Cache-Control"] = []string{"no-store"}
-	to := s.routeOf(r)
 	if r.ProtoMajor == 1 && (len(r.TransferEncoding) > 0 || r.ProtoMinor == 0) {
 		// net/http hides whether the request also had another length. A proxy may have believed that one, so nothing may follow
 		// on this connection (RFC 9112, section 6.1).
@@ -55,9 +57,12 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if err := x.run(r, to); err != nil {
 		x.status, x.pending = 0, nil
-		if to.vault {
+		switch {
+		case to.vault:
 			writeVaultError(x, err)
-		} else {
+		case to.web:
+			writeWebError(x, err)
+		default:
 			_ = s.connectErrors.Write(x, r, connectError(r.Context(), err))
 		}
 	}
@@ -97,14 +102,19 @@ type exchange struct {
 func (x *exchange) run(r *http.Request, to route) (err error) {
 	s, begin := x.s, time.Now()
 	defer func() {
-		if p := recover(); p != nil {
+		if p := recover(); p == http.ErrAbortHandler {
+			panic(p)
+		} else if p != nil {
 			err = s.panicked(to.method, p)
 		}
-		if err != nil && !to.vault {
+		if err != nil && !to.vault && !to.web {
 			err = s.finish(r.Context(), to.method, begin, err)
 		}
 	}()
 	md := metadataOf(r.Header, to.vault)
+	if to.web {
+		md = sessionOf(r)
+	}
 	ctx, err := s.admit(metadata.NewIncomingContext(r.Context(), md), &tap.Info{FullMethodName: to.method, Header: md})
 	if err != nil {
 		return err
@@ -241,6 +251,12 @@ func (x *exchange) Flush() {
 		clear(x.pending) // may hold a value
 	}
 	x.pending = nil
+}
+
+// FlushError is Flush for http.ResponseController.
+func (x *exchange) FlushError() error {
+	x.Flush()
+	return x.err
 }
 
 // reject answers with an error in JSON, whatever the request's content type is. Status 0 takes the status of the error's code.

@@ -58,10 +58,12 @@ type Config struct {
 	Version        string
 
 	// Vault makes the handler of all paths that begin with /v1/; nil: Vault's API is off. The handler gets requests that were
-	// admitted, with their bodies in memory. The connection calls this node's unary methods, and needs the context of such a request.
+	// admitted, with their bodies in memory. The connection calls this node's methods, and needs the context of such a request.
 	// A call has the outgoing metadata, and the request's token unless the metadata has another one.
 	// Reading the large body of a stranger fails with the status error to answer.
 	Vault func(grpc.ClientConnInterface) http.Handler
+
+	Web *WebConfig // nil: the web page is off
 }
 
 // Server serves the API of one node.
@@ -85,6 +87,7 @@ type Server struct {
 	rpcs          map[string]*rpc  // by full method
 	routes        map[string]route // by path
 	vault         http.Handler     // nil: off
+	web           *webPort         // nil: off
 	connectErrors *connect.ErrorWriter
 
 	// bytes of messages that are being received, of clients with a login and of strangers
@@ -95,6 +98,8 @@ type Server struct {
 	ctx  context.Context // ends open streams and background work
 	stop context.CancelFunc
 	wg   sync.WaitGroup
+
+	localStreams sync.WaitGroup // services that stream to an HTTP handler; they end with its request
 }
 
 // NewServer makes a Server. Shutdown ends it, whether or not it has served.
@@ -140,6 +145,10 @@ func NewServer(c Config) (*Server, error) {
 	if c.Vault != nil {
 		s.vault = c.Vault(localConn{s})
 	}
+	if c.Web != nil {
+		s.web = s.newWebPort(c.Web)
+		go func() { _ = s.web.Serve(s.web.port) }() // until Shutdown
+	}
 	go func() { _ = s.http.Serve(port) }() // until Shutdown
 	s.wg.Go(func() { s.gate.Run(s.ctx) })
 	s.wg.Go(func() { s.watch.run(s.ctx) })
@@ -178,14 +187,19 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 
 // Serve serves clients on listener until Shutdown. It may be called for several listeners. Their clients share the limits.
 func (s *Server) Serve(listener net.Listener) error {
+	if err := s.grpc.Serve(s.bounded(listener)); !errors.Is(err, grpc.ErrServerStopped) {
+		return err
+	}
+	return nil
+}
+
+// bounded applies the limits for connections.
+func (s *Server) bounded(listener net.Listener) clientListener {
 	listener = s.crowds.work.Listener(listener, func(addr netip.Addr) { s.gate.CountRefused(addr, "", gate.TooMuchWork) })
 	bounded := s.crowds.connections.Listener(listener, func(addr netip.Addr) {
 		s.gate.CountRefused(addr, "", gate.TooManyConnections)
 	})
-	if err := s.grpc.Serve(clientListener{bounded, s}); !errors.Is(err, grpc.ErrServerStopped) {
-		return err
-	}
-	return nil
+	return clientListener{bounded, s}
 }
 
 // Shutdown ends open streams, records what was counted, and lets calls finish until ctx ends.
@@ -198,8 +212,12 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		defer close(done)
 		var both sync.WaitGroup
 		both.Go(func() { s.http.stop(ctx) })
+		if s.web != nil {
+			both.Go(func() { s.web.stop(ctx) })
+		}
 		s.grpc.GracefulStop()
 		both.Wait()
+		s.localStreams.Wait()
 	}()
 	select {
 	case <-done:

@@ -19,7 +19,10 @@ import (
 // gRPC separates the connections on this stream. Each connection is one call. The first message is the client's address, and
 // the others are the bytes that client and server send.
 
-const passMethod = "/hizo.Clients/Pass"
+const (
+	passMethod    = "/hizo.Clients/Pass"
+	browserMethod = "/hizo.Clients/PassBrowser" // so what came to a web port reaches only a web port
+)
 
 var passDesc = grpc.StreamDesc{StreamName: "Pass", ClientStreams: true, ServerStreams: true}
 
@@ -37,17 +40,21 @@ const (
 // client. Closing the listener does not end connections that are already accepted.
 func (m *Mux) Clients() net.Listener { return m.clients }
 
+// Browsers is like Clients, for the connections to the web ports of other members. A node without a web port closes it.
+func (m *Mux) Browsers() net.Listener { return m.browsers }
+
 func (m *Mux) newPassServer() *grpc.Server {
 	s := grpc.NewServer(grpc.Creds(m.Credentials()), grpc.MaxConcurrentStreams(maxPassed),
 		grpc.StaticStreamWindowSize(passedWindow), grpc.StaticConnWindowSize(sharedWindow))
-	desc := passDesc
-	desc.Handler = m.takeClient
-	s.RegisterService(&grpc.ServiceDesc{ServiceName: "hizo.Clients", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{desc}}, m)
+	clients, browsers := passDesc, passDesc
+	clients.Handler = m.clients.takeClient
+	browsers.StreamName, browsers.Handler = "PassBrowser", m.browsers.takeClient
+	s.RegisterService(&grpc.ServiceDesc{ServiceName: "hizo.Clients", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{clients, browsers}}, m)
 	return s
 }
 
 // takeClient serves one connection that a member passes on.
-func (m *Mux) takeClient(_ any, call grpc.ServerStream) error {
+func (l *lane) takeClient(_ any, call grpc.ServerStream) error {
 	var first wrapperspb.BytesValue
 	if err := call.RecvMsg(&first); err != nil {
 		return err
@@ -58,7 +65,7 @@ func (m *Mux) takeClient(_ any, call grpc.ServerStream) error {
 	}
 	here, there := net.Pipe()
 	defer here.Close()
-	if err := m.clients.offer(&passedConn{Conn: there, client: net.TCPAddrFromAddrPort(addr)}); err != nil {
+	if err := l.offer(&passedConn{Conn: there, client: net.TCPAddrFromAddrPort(addr)}); err != nil {
 		return status.Error(codes.Unavailable, err.Error())
 	}
 	relay(&pieces{call: call}, here, here.Close)

@@ -64,7 +64,7 @@ type Mux struct {
 	raft, peers, joiners *lane
 	passing              *lane        // streams on which members pass on clients
 	passServer           *grpc.Server // serves them
-	clients              *lane        // the clients on these streams
+	clients, browsers    *lane        // the clients on these streams
 
 	members        *limit.Regulars // addresses at which a member has proven its key
 	pendingMembers pending         // handshakes from these addresses
@@ -147,6 +147,7 @@ func Listen(cfg Config) (*Mux, error) {
 	m.joiners = newLane(tcp.Addr(), laneBacklog, closer(protoJoin))
 	m.passing = newLane(tcp.Addr(), laneBacklog, closer(protoClients))
 	m.clients = newLane(tcp.Addr(), maxPassed, func() {}) // after a fail-over all clients come at once
+	m.browsers = newLane(tcp.Addr(), maxPassed, func() {})
 	m.passServer = m.newPassServer()
 	m.warm.init()
 	m.wg.Go(func() { _ = m.passServer.Serve(m.passing) }) // ends with Close
@@ -190,7 +191,7 @@ func (m *Mux) Close() error {
 	m.pending.closeAll()
 	m.pendingMembers.closeAll()
 	m.warm.close()
-	for _, l := range []*lane{m.raft, m.peers, m.joiners, m.clients} {
+	for _, l := range []*lane{m.raft, m.peers, m.joiners, m.clients, m.browsers} {
 		_ = l.Close()
 	}
 	m.passServer.Stop()

@@ -29,6 +29,10 @@ type SpliceConfig struct {
 	// Changed returns a channel that is closed when another node leads.
 	Changed func() <-chan struct{}
 
+	// Browsers sends connections to the leader's Mux.Browsers; Leader must return no port then. A browser can't look for the
+	// leader itself. So connections that have stayed here are closed within a second of Leader naming a node.
+	Browsers bool
+
 	MaxConns int // connections that are passed on at the same time; default 8192
 	Logger   *slog.Logger
 }
@@ -47,6 +51,8 @@ type Splicer struct {
 
 	mu   sync.Mutex
 	path *path // to the present leader; nil: connections stay here
+
+	stayed sync.Map // the open *stayingConn, as keys
 }
 
 // NewSplicer wraps a TCP listener.
@@ -74,10 +80,19 @@ func (s *Splicer) Close() error {
 
 // follow ends the connections to a former leader, so that their clients connect again.
 func (s *Splicer) follow() {
+	var tick <-chan time.Time
+	if s.cfg.Browsers {
+		tick = time.Tick(time.Second) // Leader may depend on more than who leads
+	}
 	for {
 		changed := s.cfg.Changed()
-		s.present()
+		if s.present() != nil {
+			for conn := range s.stayed.Range {
+				_ = conn.(net.Conn).Close()
+			}
+		}
 		select {
+		case <-tick:
 		case <-changed:
 		case <-s.ctx.Done():
 			s.present()
@@ -95,6 +110,10 @@ func (s *Splicer) Accept() (net.Conn, error) {
 		}
 		p := s.present()
 		if p == nil {
+			if s.cfg.Browsers {
+				conn = &stayingConn{conn, s}
+				s.stayed.Store(conn, nil)
+			}
 			return conn, nil
 		}
 		if p.made(conn) {
@@ -103,6 +122,17 @@ func (s *Splicer) Accept() (net.Conn, error) {
 		}
 		s.passOn(p, conn)
 	}
+}
+
+// stayingConn is a browser's connection that this node serves itself.
+type stayingConn struct {
+	net.Conn
+	s *Splicer
+}
+
+func (c *stayingConn) Close() error {
+	c.s.stayed.Delete(c)
+	return c.Conn.Close()
 }
 
 // passOn passes a connection on in the background. If there is no room, the client that has most connections loses one.
@@ -157,12 +187,16 @@ func (s *Splicer) present() *path {
 			"leader", id, "address", port)
 	}
 	s.path = newPath(s.cfg.Mux, id, port)
+	if s.cfg.Browsers {
+		s.path.method = browserMethod
+	}
 	return s.path
 }
 
 // path leads to one leader. Closing it ends all connections that were passed on by it.
 type path struct {
 	id, port string
+	method   string
 	ctx      context.Context
 	end      context.CancelFunc
 	shared   *grpc.ClientConn // the stream to the leader's peer port; unused if there is a port
@@ -173,7 +207,7 @@ type path struct {
 }
 
 func newPath(m *Mux, id, port string) *path {
-	p := &path{id: id, port: port}
+	p := &path{id: id, port: port, method: passMethod}
 	p.ctx, p.end = context.WithCancel(context.Background())
 	retry := backoff.DefaultConfig
 	retry.BaseDelay, retry.MaxDelay = 100*time.Millisecond, time.Second
@@ -225,7 +259,7 @@ func (p *path) pass(ctx context.Context, client net.Conn) error {
 	if !ok {
 		return fmt.Errorf("%s: %w", client.RemoteAddr(), errClientAddr)
 	}
-	call, err := p.shared.NewStream(ctx, &passDesc, passMethod)
+	call, err := p.shared.NewStream(ctx, &passDesc, p.method)
 	slow.Stop()
 	if err == nil {
 		err = call.SendMsg(wrapperspb.Bytes(appendClientAddr(nil, from.AddrPort())))

@@ -384,3 +384,34 @@ func TestSpliceDialsInTheBackground(t *testing.T) {
 		t.Error("Accept after Close succeeded")
 	}
 }
+
+func TestBrowsersReachOnlyTheLeadersWebPort(t *testing.T) {
+	var dir members
+	var leader leadership
+	n0, n1 := listen(t, "n0", &dir), listen(t, "n1", &dir)
+	serve(n1.Clients(), name("c"))
+	serve(n1.Browsers(), name("b"))
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := NewSplicer(ln, SpliceConfig{Mux: n0, Browsers: true, Leader: leader.get, Changed: leader.next})
+	defer s.Close()
+	serve(s, name("0"))
+
+	stayed := tcp(t, s.Addr())
+	if got := says(t, stayed); got != "0" {
+		t.Fatalf("without a leader, %s answers", got)
+	}
+	leader.set("n1", "")
+	if _, err := io.ReadAll(stayed); err != nil {
+		t.Errorf("the browser stays at a follower: %v", err)
+	}
+	if got := says(t, tcp(t, s.Addr())); got != "b" {
+		t.Errorf("%s answers, want the leader's web port", got)
+	}
+	_ = n1.Browsers().Close()
+	if got, err := io.ReadAll(tcp(t, s.Addr())); len(got) > 0 || err != nil {
+		t.Errorf("a leader without a web port: %q, %v", got, err)
+	}
+}

@@ -39,6 +39,7 @@ type Config struct {
 	Observe  ObserveConfig  `yaml:"observe"` // optional: probes and metrics
 
 	VaultAPI *VaultAPIConfig `yaml:"vault_api"` // absent: off
+	Web      *WebConfig      `yaml:"web"`       // absent: off
 
 	// Development marks the node's state as a development cluster for good. Without this flag, `hizod server` refuses to
 	// start with such a state. `hizod dev` sets it.
@@ -265,6 +266,9 @@ func (c *Config) check() error {
 	}
 	if c.VaultAPI != nil {
 		c.VaultAPI.check(bad)
+	}
+	if c.Web != nil {
+		c.Web.check(c.Development, bad)
 	}
 	for _, seed := range c.Peers.Seeds {
 		if host, _, err := net.SplitHostPort(seed); err != nil || host == "" {

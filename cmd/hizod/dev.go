@@ -112,8 +112,17 @@ func (d *devCmd) run(ctx context.Context, out *devReport) error {
 	if err := cluster.start(ctx); err != nil {
 		return err
 	}
+	balancing, stop := context.WithCancel(ctx)
+	defer stop()
+	if err := dir.plan.balance(balancing); err != nil {
+		return err
+	}
 	if err := cluster.bringUp(ctx); err != nil {
 		return err
+	}
+	var link string
+	if d.Exec == "" {
+		link = cluster.webLink(ctx)
 	}
 	env, err := cluster.writeEnv()
 	if err != nil {
@@ -130,7 +139,7 @@ func (d *devCmd) run(ctx context.Context, out *devReport) error {
 		out.line("", "ready; running the command")
 		return runCommand(ctx, d.Exec, env)
 	}
-	out.ready(cluster, dir)
+	out.ready(cluster, dir, link)
 	<-ctx.Done()
 	if err := context.Cause(ctx); !isInterruption(err) {
 		return err
@@ -173,7 +182,7 @@ func (r *devReport) warn(format string, args ...any) {
 }
 
 // ready shows the nodes and what to do next.
-func (r *devReport) ready(c *devCluster, dir *devDir) {
+func (r *devReport) ready(c *devCluster, dir *devDir, link string) {
 	var b strings.Builder
 	fmt.Fprintf(&b, "\nThe cluster is ready. All its keys are in %s, so use it only for trying things out.\n\n", dir.shown)
 	for _, n := range c.nodes {
@@ -182,6 +191,8 @@ func (r *devReport) ready(c *devCluster, dir *devDir) {
 	}
 	fmt.Fprintf(&b, "\nIn another terminal:\n\n  . %s\n  hizo whoami\n  hizo secret import ml/app .env\n",
 		shellWord(filepath.Join(dir.shown, "env")))
+	fmt.Fprintf(&b, "\nIn a browser (the link logs in once; later, use %s and the password in %s):\n\n  %s\n",
+		devUser, filepath.Join(dir.shown, "admin.password"), link)
 	fmt.Fprintf(&b, "\nClients of Vault find their variables in %s.\n", filepath.Join(dir.shown, "vault.env"))
 	fmt.Fprintf(&b, "\nCtrl-C stops the cluster. The same command starts it again with its data.\n")
 	r.mu.Lock()

@@ -55,6 +55,8 @@ type devPlan struct {
 	Ready  bool        `json:"ready"`
 	HSM    string      `json:"hsm"` // softhsm, tpm or software
 	Nodes  []devMember `json:"nodes"`
+	// WebPort is the port of the web page. Node number i has its own at WebPort+i.
+	WebPort int `json:"web_port,omitempty"`
 }
 
 const devFormat = 1
@@ -111,7 +113,7 @@ func openDevDir(cmd *devCmd, out *devReport) (_ *devDir, err error) {
 		return nil, err
 	}
 	if d.plan.Ready {
-		return d, d.agree(cmd)
+		return d, errors.Join(d.agree(cmd), d.addWeb())
 	}
 	if d.plan.Format != 0 {
 		out.step("the setup of this cluster was interrupted; starting over")
@@ -224,12 +226,12 @@ func (d *devDir) create(cmd *devCmd, out *devReport) error {
 }
 
 func newDevPlan(count int, kind string) (devPlan, error) {
-	ports, err := freePorts(4 * count)
+	ports, err := freePorts(5*count + 1)
 	if err != nil {
 		return devPlan{}, err
 	}
 	addr := func(i int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(ports[i])) }
-	plan := devPlan{Format: devFormat, HSM: kind}
+	plan := devPlan{Format: devFormat, HSM: kind, WebPort: ports[4*count]}
 	for i := range count {
 		plan.Nodes = append(plan.Nodes, devMember{
 			Number: i + 1, Name: fmt.Sprintf("n%d", i+1),

@@ -44,6 +44,7 @@ func writeDevConfig(dir *devDir, i int, out *devReport) (devConfig, error) {
 		Peers:       PeersConfig{Listen: m.Peers},
 		Clients:     ClientsConfig{Listen: m.Clients, Names: []string{"127.0.0.1", "localhost"}},
 		VaultAPI:    &VaultAPIConfig{Listen: m.vaultAddr()},
+		Web:         &WebConfig{Listen: dir.plan.webAddr(m.Number), Name: fmt.Sprint("localhost:", dir.plan.WebPort)},
 		Gossip:      GossipConfig{Listen: m.Gossip, CIDRs: []string{"127.0.0.0/8"}},
 		Backup:      BackupConfig{Directory: dir.path("backups")},
 		Audit:       AuditConfig{SinkAllow: []string{"127.0.0.0/8", "::1/128"}, SinkDirectories: []string{dir.path("audit")}},

@@ -16,18 +16,19 @@ import (
 )
 
 type cli struct {
-	Server    serverCmd        `cmd:"" help:"Run one node."`
-	Dev       devCmd           `cmd:"" help:"Run a whole cluster on this machine, for trying things out."`
-	Check     checkCmd         `cmd:"" help:"Check a configuration file without starting anything."`
-	Health    healthCmd        `cmd:"" help:"Check whether the node is alive, or with --ready whether it can serve clients. Exit code 1: no."`
-	Softhsm   softhsmCmd       `cmd:"" help:"Make a SoftHSM2 token, which stands in for a hardware security module, unless it exists."`
-	TPM       tpmCmd           `cmd:"" name:"tpm" help:"Prepare this machine's TPM 2.0 for a node."`
-	Restore   restoreCmd       `cmd:"" help:"Restore a cluster from a backup. It starts with this node alone, which must not be running."`
-	Recover   recoverCmd       `cmd:"" help:"Continue with the remaining nodes after a majority was lost for good. Without --confirm, it changes nothing."`
-	Identity  identityCmd      `cmd:"" help:"Print the fingerprint of this node's identity key, for \"hizo cluster join-token\". Makes the key if there is none."`
-	Pgbouncer pgbouncerCmd     `cmd:"" help:"Run beside a PgBouncer, and update its auth_file when a rotation changes a password."`
-	Man       about.ManCmd     `cmd:"" name:"__man" hidden:"" help:"Prints the man page."`
-	Version   kong.VersionFlag `help:"Print the version and exit."`
+	Server     serverCmd        `cmd:"" help:"Run one node."`
+	Dev        devCmd           `cmd:"" help:"Run a whole cluster on this machine, for trying things out."`
+	Check      checkCmd         `cmd:"" help:"Check a configuration file without starting anything."`
+	Health     healthCmd        `cmd:"" help:"Check whether the node is alive, or with --ready whether it can serve clients. Exit code 1: no."`
+	Softhsm    softhsmCmd       `cmd:"" help:"Make a SoftHSM2 token, which stands in for a hardware security module, unless it exists."`
+	TPM        tpmCmd           `cmd:"" name:"tpm" help:"Prepare this machine's TPM 2.0 for a node."`
+	Restore    restoreCmd       `cmd:"" help:"Restore a cluster from a backup. It starts with this node alone, which must not be running."`
+	Recover    recoverCmd       `cmd:"" help:"Continue with the remaining nodes after a majority was lost for good. Without --confirm, it changes nothing."`
+	Identity   identityCmd      `cmd:"" help:"Print the fingerprint of this node's identity key, for \"hizo cluster join-token\". Makes the key if there is none."`
+	WebRequest webRequestCmd    `cmd:"" help:"Print the certificate request for the web page of this node. Makes the key if there is none."`
+	Pgbouncer  pgbouncerCmd     `cmd:"" help:"Run beside a PgBouncer, and update its auth_file when a rotation changes a password."`
+	Man        about.ManCmd     `cmd:"" name:"__man" hidden:"" help:"Prints the man page."`
+	Version    kong.VersionFlag `help:"Print the version and exit."`
 }
 
 func main() {

@@ -131,6 +131,9 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 	if cfg.VaultAPI != nil {
 		serving.Vault = cfg.vaultOptions().New
 	}
+	if serving.Web, err = newWeb(ctx, cfg, s, log); err != nil {
+		return err
+	}
 	serving.Tracer = watch.Tracer()
 	srv, err := api.NewServer(serving)
 	if err != nil {
@@ -153,6 +156,9 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 			return errors.Join(fmt.Errorf("vault_api.listen: %w", err), listener.Close())
 		}
 		go func() { cancel(srv.Serve(spliced(l, log, node, mux))) }()
+	}
+	if err := serveWeb(cfg.Web, log, node, mux, srv, cancel); err != nil {
+		return errors.Join(err, listener.Close())
 	}
 	go func() { cancel(srv.Serve(listener)) }()
 	go func() { cancel(srv.Serve(mux.Clients())) }()

@@ -1,0 +1,144 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync"
+
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+type webRequestCmd struct {
+	Config string `required:"" type:"path" help:"Configuration file (YAML)."`
+}
+
+// Run prints a certificate request (PKCS #10) for web.name. The first run makes the key.
+func (c *webRequestCmd) Run() error { return c.print(os.Stdout) }
+
+func (c *webRequestCmd) print(out io.Writer) error {
+	cfg, err := LoadConfig(c.Config)
+	if err != nil {
+		return err
+	}
+	if cfg.Web == nil {
+		return fmt.Errorf("%s has no section web: add listen, name and certificate (docs/web.md)", c.Config)
+	}
+	if err := harden(false); err != nil { // this process will hold the key
+		return err
+	}
+	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
+		return fmt.Errorf("data_dir: %w", err)
+	}
+	s, err := openNodeSeal(cfg, cfg.Log.logger(os.Stderr))
+	if errors.Is(err, seal.ErrInUse) {
+		return fmt.Errorf("%w: stop the node for this command", err)
+	} else if err != nil {
+		return err
+	}
+	defer s.Close()
+	key, err := webKey(context.Background(), s, cfg.DataDir)
+	if err != nil {
+		return err
+	}
+	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{Subject: pkix.Name{CommonName: cfg.Web.host()}, DNSNames: []string{cfg.Web.host()}}, key)
+	if err != nil {
+		return err
+	}
+	return pem.Encode(out, &pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der})
+}
+
+// webKeyFile in the data directory holds the page's P-256 key (SEC 1), wrapped by the seal. The key signs in memory, so the
+// handshakes of strangers never reach the HSM.
+const webKeyFile = "web-key"
+
+// webKey reads the key, or makes it if there is none.
+func webKey(ctx context.Context, s seal.Seal, dataDir string) (*ecdsa.PrivateKey, error) {
+	path := filepath.Join(dataDir, webKeyFile)
+	der, err := seal.ReadFile(ctx, s, path, webKeyFile)
+	defer func() { clear(der) }()
+	if err == nil {
+		return x509.ParseECPrivateKey(der)
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("the key of the web page: %w", err)
+	}
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, err
+	}
+	if der, err = x509.MarshalECPrivateKey(key); err != nil {
+		return nil, err
+	}
+	return key, seal.WriteFile(ctx, s, path, webKeyFile, der)
+}
+
+// webCertificate follows the file web.certificate, so that a renewal needs no restart.
+type webCertificate struct {
+	*WebConfig
+	key *ecdsa.PrivateKey
+	log *slog.Logger
+
+	mu      sync.Mutex
+	text    []byte // of the file that good came from
+	good    *tls.Certificate
+	problem string // the last one that was logged
+}
+
+// get returns the last certificate that the file held for this key and name.
+func (w *webCertificate) get() (*tls.Certificate, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	err := w.read()
+	if err == nil {
+		w.problem = ""
+	} else if w.problem != err.Error() {
+		w.problem = err.Error()
+		w.log.Warn("web.certificate can't be used; `hizod web-request` prints the request for your CA", "file", w.Certificate, "error", err)
+	}
+	if w.good == nil {
+		return nil, err
+	}
+	return w.good, nil
+}
+
+func (w *webCertificate) read() error {
+	text, err := os.ReadFile(w.Certificate)
+	if err != nil || w.good != nil && bytes.Equal(text, w.text) {
+		return err
+	}
+	cert := &tls.Certificate{PrivateKey: w.key}
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if block.Type == "CERTIFICATE" {
+			cert.Certificate = append(cert.Certificate, block.Bytes)
+		}
+	}
+	if len(cert.Certificate) == 0 {
+		return errors.New("the file holds no certificate in PEM")
+	}
+	if cert.Leaf, err = x509.ParseCertificate(cert.Certificate[0]); err != nil {
+		return err
+	}
+	if !w.key.PublicKey.Equal(cert.Leaf.PublicKey) {
+		return errors.New("the first certificate is for another key than this node's")
+	}
+	if err := cert.Leaf.VerifyHostname(w.host()); err != nil {
+		return err
+	}
+	w.text, w.good = text, cert
+	w.log.Info("the web page has a certificate", "name", w.Name, "expires", cert.Leaf.NotAfter)
+	return nil
+}

@@ -1,0 +1,119 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestWebConfig(t *testing.T) {
+	const base = "node: n1\ndata_dir: /d\nseal: {type: software}\npeers: {listen: 'a:1'}\nclients: {listen: 'a:2'}\n"
+	for text, want := range map[string]string{
+		"": "off",
+		"web: {listen: ':3', name: h.example, certificate: c}":             "https://h.example/",
+		"web: {listen: ':3', name: 'h.example:443', certificate: c}":       "https://h.example/",
+		"web: {listen: ':3', name: 'h.example:4', certificate: c}":         "https://h.example:4/",
+		"web: {listen: a, name: h.example, certificate: c}":                "web.listen",
+		"web: {listen: ':3', name: 10.0.0.1, certificate: c}":              "web.name",
+		"web: {listen: ':3', name: 'https://h.example', certificate: c}":   "web.name",
+		"web: {listen: '127.0.0.1:3', name: localhost}":                    "web.certificate",
+		"web: {listen: ':3', name: localhost}\ndevelopment: true":          "web.certificate",
+		"web: {listen: '127.0.0.1:3', name: localhost}\ndevelopment: true": "http://localhost/",
+	} {
+		got := "off"
+		if cfg, err := ParseConfig([]byte(base + text)); err != nil {
+			got = err.Error()
+		} else if cfg.Web != nil {
+			got = cfg.Web.origin() + "/"
+		}
+		if !strings.HasPrefix(got, want) {
+			t.Errorf("%q: %s, want %s", text, got, want)
+		}
+	}
+}
+
+// OpenSSL is the company's CA here. The node is not initialised, so it serves the Door itself.
+func TestWebWithTheCompanysCertificate(t *testing.T) {
+	dir := t.TempDir()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	sh := func(script string) []byte {
+		t.Helper()
+		cmd := exec.Command("sh", "-ec", script)
+		cmd.Dir = dir
+		out, err := cmd.Output()
+		must(err)
+		return out
+	}
+	ports, err := freePorts(3)
+	must(err)
+	path := filepath.Join(dir, "config.yaml")
+	must(os.WriteFile(path, fmt.Appendf(nil, `{node: n1, data_dir: %[1]s/data, seal: {type: software}, disk: {reserve_mib: 0}, peers: {listen: '127.0.0.1:%[2]d'},
+clients: {listen: '127.0.0.1:%[3]d'}, web: {listen: '127.0.0.1:%[4]d', name: hizo.example, certificate: %[1]s/web.pem}}`, dir, ports[0], ports[1], ports[2]), 0o600))
+	var request bytes.Buffer
+	must((&webRequestCmd{Config: path}).print(&request))
+	must(os.WriteFile(filepath.Join(dir, "web.csr"), request.Bytes(), 0o600))
+	if _, err := x509.ParseECPrivateKey(sh("cat data/web-key")); err == nil {
+		t.Error("the key is on the disk in the clear")
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(sh("openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=CA -addext subjectAltName=DNS:hizo.example -keyout ca.key | tee ca.pem"))
+
+	cfg, err := LoadConfig(path)
+	must(err)
+	ctx, stop := context.WithCancel(t.Context())
+	ended := make(chan error)
+	go func() { ended <- serve(ctx, cfg, slog.New(slog.DiscardHandler)) }()
+	defer func() { stop(); must(<-ended) }()
+	browser := &http.Client{Transport: &http.Transport{
+		DisableKeepAlives: true, ForceAttemptHTTP2: true,
+		TLSClientConfig: &tls.Config{RootCAs: roots, GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			t.Error("the port asks for a client certificate")
+			return &tls.Certificate{}, nil
+		}},
+		DialContext: func(context.Context, string, string) (net.Conn, error) {
+			for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
+				if conn, err := net.Dial("tcp", cfg.Web.Listen); err == nil || time.Now().After(end) {
+					return conn, err
+				}
+			}
+		},
+	}}
+	if _, err := browser.Get("https://hizo.example/door"); err == nil {
+		t.Fatal("the page answers without a certificate")
+	}
+	const sign = "openssl x509 -req -in web.csr -CA ca.pem -CAkey ca.key -copy_extensions copy -out web.pem -set_serial "
+	for _, step := range []struct {
+		script string
+		serial int64
+	}{{sign + "1", 1}, {"cp ca.pem web.pem", 1}, {sign + "2", 2}, {"rm web.pem", 2}} {
+		sh(step.script)
+		got, err := browser.Get("https://hizo.example/door")
+		must(err)
+		got.Body.Close()
+		if serial := got.TLS.PeerCertificates[0].SerialNumber.Int64(); got.StatusCode != http.StatusOK || got.ProtoMajor != 2 || serial != step.serial {
+			t.Errorf("after %s: %s %s with certificate %d", step.script, got.Proto, got.Status, serial)
+		}
+	}
+	plain, err := browser.Get("http://hizo.example/door")
+	must(err)
+	plain.Body.Close()
+	if plain.StatusCode != http.StatusBadRequest {
+		t.Errorf("plain HTTP: %s", plain.Status)
+	}
+}

@@ -1,0 +1,90 @@
+package browser
+
+import (
+	"crypto/sha256"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+)
+
+var pictures = flag.Bool("pictures", false, "write the screenshots of docs/web")
+
+// Look sets the width of the tab in pixels, and the scheme "light" or "dark".
+func (p *Page) Look(width int, scheme string) {
+	p.t.Helper()
+	p.CDP("Emulation.setDeviceMetricsOverride", object{"width": width, "height": 720, "deviceScaleFactor": 1, "mobile": false}, nil)
+	p.CDP("Emulation.setScrollbarsHidden", object{"hidden": true}, nil)
+	p.CDP("Emulation.setEmulatedMedia", object{"features": []object{{"name": "prefers-color-scheme", "value": scheme}}}, nil)
+}
+
+// Shot takes pictures at two widths in both schemes: with -pictures into docs/web, and as PNG into the directory that SHOTS names.
+func (p *Page) Shot(name string) {
+	p.t.Helper()
+	dirs := map[string]string{}
+	if *pictures {
+		dirs["webp"] = "../../docs/web"
+	}
+	if dir := os.Getenv("SHOTS"); dir != "" {
+		dirs["png"] = dir
+	}
+	for format, dir := range dirs {
+		must(p.t, os.MkdirAll(dir, 0o755))
+		for _, width := range []int{360, 1280} {
+			for _, scheme := range []string{"dark", "light"} {
+				p.Look(width, scheme)
+				var height int
+				p.Eval("scrollTo(0, 0), document.documentElement.scrollHeight", &height)
+				var shot struct{ Data []byte }
+				p.CDP("Page.captureScreenshot", object{
+					"format": format, "quality": 50, "captureBeyondViewport": true,
+					"clip": object{"x": 0, "y": 0, "width": width, "height": min(height, 2400), "scale": 1},
+				}, &shot)
+				must(p.t, os.WriteFile(fmt.Sprintf("%s/%s-%d-%s.%s", dir, name, width, scheme, format), shot.Data, 0o644))
+			}
+		}
+	}
+}
+
+// The release of axe-core, and the SHA-256 of its axe.min.js.
+const (
+	axeVersion = "4.14.1"
+	axeSHA256  = "29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c"
+)
+
+// axeSource downloads the package once. Nothing of it is installed, and nothing runs outside of the browser.
+var axeSource = sync.OnceValues(func() (string, error) {
+	const dir = "../../build/tools"
+	archive := filepath.Join(dir, "axe-core-"+axeVersion+".tgz")
+	if _, err := os.Stat(archive); err != nil {
+		if err := os.MkdirAll(dir, 0o755); err != nil {
+			return "", err
+		}
+		if out, err := exec.Command("npm", "pack", "--ignore-scripts", "--prefer-offline", "--pack-destination", dir, "axe-core@"+axeVersion).CombinedOutput(); err != nil {
+			return "", fmt.Errorf("download axe-core: %w\n%s", err, out)
+		}
+	}
+	source, err := exec.Command("tar", "-xzOf", archive, "package/axe.min.js").Output()
+	if sum := fmt.Sprintf("%x", sha256.Sum256(source)); err == nil && sum != axeSHA256 {
+		return "", fmt.Errorf("axe.min.js in %s has the SHA-256 %s, not %s", archive, sum, axeSHA256)
+	}
+	return string(source), err
+})
+
+// Axe fails the test for each fault of accessibility that axe-core finds with its default rules.
+func (p *Page) Axe() {
+	p.t.Helper()
+	source, err := axeSource()
+	must(p.t, err)
+	if p.read("typeof axe") == "undefined" {
+		p.Eval(source, nil)
+	}
+	var found []string
+	p.Eval(`axe.run({preload: false, resultTypes: ["violations"]}).then(r => r.violations.map(v =>
+		v.id + ", " + v.nodes.length + " times: " + v.nodes[0].html + "\n" + v.nodes[0].failureSummary))`, &found)
+	for _, text := range found {
+		p.t.Errorf("axe-core at %s: %s", p.URL(), text)
+	}
+}

@@ -1,0 +1,314 @@
+package browser
+
+import (
+	"context"
+	_ "embed"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	cdppage "github.com/chromedp/cdproto/page"
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+)
+
+// chromium returns the context of the one browser.
+var chromium = sync.OnceValues(func() (context.Context, error) {
+	ctx, end := chromedp.NewExecAllocator(context.Background(), append(chromedp.DefaultExecAllocatorOptions[:],
+		chromedp.NoSandbox, chromedp.DisableGPU, chromedp.StartTimeout(4*patience), chromedp.UserDataDir(work+"/chromium"),
+		chromedp.Flag("no-proxy-server", true), chromedp.Flag("lang", "en-GB"),
+		chromedp.IgnoreCertErrors, // of identity providers that tests start
+	)...)
+	onExit(end)
+	ctx, _ = chromedp.NewContext(ctx)
+	return ctx, chromedp.Do(ctx)
+})
+
+type object = map[string]any
+
+// Page is a tab. Its methods end the test when they fail. An error in the console fails the test too; Chromium reports
+// violations of the content policy there.
+type Page struct {
+	User          string // "" unless the page is from Cluster.As
+	Authenticator string // id of the tab's virtual authenticator
+
+	t       testing.TB
+	c       *Cluster
+	ctx     context.Context
+	clicks  int
+	loading atomic.Bool
+
+	mu              sync.Mutex
+	errors, allowed []string
+}
+
+// Page opens an empty tab with cookies of its own.
+func (c *Cluster) Page(t testing.TB) *Page {
+	t.Helper()
+	ctx, err := chromium()
+	must(t, err)
+	return c.open(ctx, t, chromedp.WithNewBrowserContext())
+}
+
+// Tab opens an empty tab with the same cookies, and without passkeys.
+func (p *Page) Tab() *Page {
+	p.t.Helper()
+	return p.c.open(p.ctx, p.t)
+}
+
+func (c *Cluster) open(parent context.Context, t testing.TB, opts ...chromedp.ContextOption) *Page {
+	t.Helper()
+	ctx, end := chromedp.NewContext(parent, opts...)
+	p := &Page{t: t, c: c, ctx: ctx}
+	must(t, chromedp.Do(ctx))
+	var reading sync.WaitGroup
+	console := chromedp.Console(ctx)
+	reading.Go(func() {
+		for m := range console {
+			if m.Type == chromedp.ConsoleError || m.Type == chromedp.ConsoleException {
+				p.mu.Lock()
+				p.errors = append(p.errors, fmt.Sprint(m))
+				p.mu.Unlock()
+			}
+		}
+	})
+	t.Cleanup(func() {
+		_ = p.eval("0", nil) // earlier messages arrive before the answer
+		end()
+		reading.Wait()
+		for _, text := range p.errors {
+			if !slices.ContainsFunc(p.allowed, func(part string) bool { return strings.Contains(text, part) }) {
+				t.Errorf("in the browser's console: %s", text)
+			}
+		}
+	})
+	must(t, chromedp.Listen(ctx, func(event any) {
+		switch event.(type) {
+		case *cdppage.EventFrameRequestedNavigation, *cdppage.EventFrameStartedLoading:
+			p.loading.Store(true)
+		case *cdppage.EventFrameStoppedLoading:
+			p.loading.Store(false)
+		}
+	}))
+	p.Look(1280, "light")
+	p.CDP("Emulation.setFocusEmulationEnabled", object{"enabled": true}, nil)
+	p.CDP("WebAuthn.enable", nil, nil)
+	var made struct{ AuthenticatorID string }
+	p.CDP("WebAuthn.addVirtualAuthenticator", object{"options": object{
+		"protocol": "ctap2", "transport": "internal", "hasResidentKey": true, "hasUserVerification": true, "isUserVerified": true,
+	}}, &made)
+	p.Authenticator = made.AuthenticatorID
+	return p
+}
+
+// Allow accepts the console errors that contain one of these texts. Chromium reports each status from 400 up ("status of 403") and
+// each broken connection ("net::ERR_") there.
+func (p *Page) Allow(texts ...string) { p.allowed = append(p.allowed, texts...) }
+
+func (p *Page) call(method string, params, out any) error {
+	ctx, cancel := context.WithTimeout(p.ctx, 2*patience)
+	defer cancel()
+	var answer json.RawMessage
+	if err := chromedp.FromContext(ctx).Target.Call(ctx, method, params, &answer); err != nil {
+		return fmt.Errorf("%s: %w", method, err)
+	}
+	return json.Unmarshal(answer, &out)
+}
+
+// CDP sends a command of the Chrome DevTools Protocol. params and out may be nil.
+func (p *Page) CDP(method string, params, out any) {
+	p.t.Helper()
+	must(p.t, p.call(method, params, out))
+}
+
+func (p *Page) eval(js string, out any) error {
+	var got struct {
+		Result           struct{ Value json.RawMessage }
+		ExceptionDetails *struct{ Exception struct{ Description string } }
+	}
+	if err := p.call("Runtime.evaluate", object{"expression": js, "awaitPromise": true, "returnByValue": out != nil}, &got); err != nil {
+		return err
+	}
+	if got.ExceptionDetails != nil {
+		return errors.New(got.ExceptionDetails.Exception.Description)
+	}
+	if got.Result.Value == nil {
+		return nil
+	}
+	return json.Unmarshal(got.Result.Value, &out)
+}
+
+// Eval evaluates JavaScript, waits if that gives a promise, and stores the value in out, which may be nil.
+func (p *Page) Eval(js string, out any) {
+	p.t.Helper()
+	must(p.t, p.eval(js, out))
+}
+
+// await retries, also while the next page loads. A failure shows the page.
+func (p *Page) await(try func() error) {
+	p.t.Helper()
+	if err := retry(patience, try); err != nil {
+		var shown string
+		_ = p.eval(`location.href + "\n" + document.body.innerText.slice(0, 3000)`, &shown)
+		p.t.Fatalf("%v\nat %s", err, shown)
+	}
+}
+
+// Until waits until the page has loaded and a JavaScript expression is true.
+func (p *Page) Until(js string) {
+	p.t.Helper()
+	p.await(func() error {
+		var ok bool
+		if err := p.eval(`document.readyState == "complete" && !!(`+js+`)`, &ok); !ok {
+			return errors.Join(fmt.Errorf("never true: %s", js), err)
+		}
+		return nil
+	})
+}
+
+func jsString(text string) string {
+	b, _ := json.Marshal(text) // can't fail for a string
+	return string(b)
+}
+
+// Wait waits until the page shows a text.
+func (p *Page) Wait(text string) {
+	p.t.Helper()
+	p.Until("document.body.innerText.includes(" + jsString(text) + ")")
+}
+
+// WaitGone waits until the page does not show a text.
+func (p *Page) WaitGone(text string) {
+	p.t.Helper()
+	p.Until("!document.body.innerText.includes(" + jsString(text) + ")")
+}
+
+func (p *Page) read(js string) (text string) {
+	p.t.Helper()
+	p.await(func() error { return p.eval(js, &text) })
+	return text
+}
+
+// Text is what the page shows.
+func (p *Page) Text() string { return p.read("document.body.innerText") }
+
+// HTML is the document as it is now.
+func (p *Page) HTML() string { return p.read("document.documentElement.outerHTML") }
+
+// URL is the tab's address.
+func (p *Page) URL() string { return p.read("location.href") }
+
+// settle waits for the page that the last input has asked for, if any.
+func (p *Page) settle() {
+	p.t.Helper()
+	p.await(func() error {
+		if err := p.eval("0", nil); err != nil || !p.loading.Load() {
+			return err
+		}
+		return errors.New("the page is still loading")
+	})
+}
+
+// Go loads a URL, or a path of the cluster's page.
+func (p *Page) Go(to string) {
+	p.t.Helper()
+	if strings.HasPrefix(to, "/") {
+		to = p.c.URL + to
+	}
+	p.CDP("Page.navigate", object{"url": to}, nil)
+	p.settle()
+}
+
+// Back presses the browser's back button.
+func (p *Page) Back() {
+	p.t.Helper()
+	var history struct {
+		CurrentIndex int
+		Entries      []struct{ ID int }
+	}
+	p.CDP("Page.getNavigationHistory", nil, &history)
+	p.CDP("Page.navigateToHistoryEntry", object{"entryId": history.Entries[history.CurrentIndex-1].ID}, nil)
+	p.settle()
+}
+
+// NoScript turns the scripts of pages off. Eval still works, without timers.
+func (p *Page) NoScript() { p.CDP("Emulation.setScriptExecutionDisabled", object{"value": true}, nil) }
+
+//go:embed locate.js
+var locateJS string
+
+// locate is an expression for the element that a person knows by this name.
+func locate(kinds, name string) string {
+	return fmt.Sprintf("(%s)(%q, %s)", locateJS, kinds, jsString(name))
+}
+
+// Click clicks with the mouse on a link, button, summary or label, by its text or by "css=SELECTOR". It waits for the element.
+func (p *Page) Click(name string) {
+	p.t.Helper()
+	var at struct{ X, Y float64 }
+	p.await(func() error {
+		return p.eval(`{
+			const e = `+locate("a, button, summary, label", name)+`;
+			e.scrollIntoView({block: "center", behavior: "instant"});
+			const r = e.getClientRects()[0], x = r.x + r.width / 2, y = r.y + r.height / 2;
+			if (!e.contains(document.elementFromPoint(x, y))) throw Error("another element covers " + e.outerHTML);
+			({x, y});
+		}`, &at)
+	})
+	for _, kind := range []string{"mousePressed", "mouseReleased"} {
+		p.CDP("Input.dispatchMouseEvent", object{"type": kind, "x": at.X, "y": at.Y, "button": "left", "clickCount": 1}, nil)
+	}
+	p.clicks++
+	p.settle()
+}
+
+// AtMostClicks checks the number of clicks since the login or since the last check.
+func (p *Page) AtMostClicks(most int) {
+	p.t.Helper()
+	if p.clicks > most {
+		p.t.Errorf("this took %d clicks, and may take %d", p.clicks, most)
+	}
+	p.clicks = 0
+}
+
+// Type replaces the text of a field, or picks the option of a list. It finds the field by its label, its name or "css=SELECTOR".
+func (p *Page) Type(name, text string) {
+	p.t.Helper()
+	var list bool
+	p.await(func() error {
+		return p.eval(`{
+			const e = `+locate("input, textarea, select", name)+`, text = `+jsString(text)+`;
+			e.focus();
+			e.value = e.options ? [...e.options].find(o => o.value == text || o.text == text).value : "";
+			if (e.options) e.dispatchEvent(new Event("change", {bubbles: true}));
+			!!e.options;
+		}`, &list)
+	})
+	if !list {
+		p.CDP("Input.insertText", object{"text": text}, nil)
+	}
+}
+
+// Upload picks a file in a field.
+func (p *Page) Upload(name, file string) {
+	p.t.Helper()
+	p.Until(locate("input", name))
+	var got struct{ Result struct{ ObjectID string } }
+	p.CDP("Runtime.evaluate", object{"expression": locate("input", name)}, &got)
+	p.CDP("DOM.setFileInputFiles", object{"objectId": got.Result.ObjectID, "files": []string{file}}, nil)
+}
+
+// Press presses "Enter", "Tab" or "Escape", or types any other text.
+func (p *Page) Press(key string) {
+	p.t.Helper()
+	if named, ok := map[string]string{"Enter": kb.Enter, "Tab": kb.Tab, "Escape": kb.Escape}[key]; ok {
+		key = named
+	}
+	must(p.t, chromedp.Do(p.ctx, chromedp.KeyEvent(key)))
+	p.settle()
+}

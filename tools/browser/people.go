@@ -1,0 +1,72 @@
+package browser
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+)
+
+// Password is that of all users whom As makes.
+const Password = "correct horse battery staple"
+
+// person is what a user keeps from one test to the next.
+type person struct {
+	name                 string
+	Credentials, Cookies []object
+}
+
+// As opens the screen Now for a user who has exactly these roles and a passkey. Tests that name the same roles share the user and
+// its session, so none of them may disable it.
+func (c *Cluster) As(t testing.TB, roles ...string) *Page {
+	t.Helper()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	p, key := c.Page(t), strings.Join(roles, " ")
+	who := c.people[key]
+	if who == nil {
+		names := []string{"amara", "bjorn", "chiara", "deniz", "emeka", "farah", "goran", "hana"}
+		who = &person{name: names[c.users%len(names)]}
+		if c.users++; c.users > len(names) {
+			who.name += fmt.Sprint(c.users)
+		}
+		c.HizoIn(t, Password+"\n", "user", "create", who.name, "--password-stdin")
+		for _, role := range roles {
+			c.Hizo(t, "role", "grant", role, who.name)
+		}
+		p.Login(who.name, Password)
+		p.CDP("WebAuthn.getCredentials", object{"authenticatorId": p.Authenticator}, who)
+		c.people[key] = who
+	} else {
+		for _, key := range who.Credentials {
+			p.CDP("WebAuthn.addCredential", object{"authenticatorId": p.Authenticator, "credential": key}, nil)
+		}
+		p.CDP("Network.setCookies", object{"cookies": who.Cookies}, nil)
+	}
+	if p.Go("/"); p.read("location.pathname") != "/" { // the session has ended
+		p.Login(who.name, Password)
+	}
+	p.CDP("Network.getCookies", nil, who)
+	p.User, p.clicks = who.name, 0
+	return p
+}
+
+// Login logs in at the Door.
+func (p *Page) Login(user, password string) {
+	p.t.Helper()
+	p.Go("/door")
+	p.Type("css=#login [name=user]", user)
+	p.Type("css=#login [name=password]", password)
+	p.Press("Enter")
+	p.Until(`location.pathname == "/"`)
+}
+
+// enrol makes a passkey, with a link from admin.
+func (p *Page) enrol(user string) {
+	p.t.Helper()
+	var link struct{ Code string }
+	must(p.t, json.Unmarshal([]byte(p.c.Hizo(p.t, "user", "link", user, "--format", "json")), &link))
+	p.Go("/link#" + link.Code)
+	p.Click("Add a passkey")
+	p.Wait("The passkey is added")
+}
