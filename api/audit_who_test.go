@@ -191,6 +191,7 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 		"api/pipeline_seal.go":       2, // seals again
 		"api/pipeline_key.go":        1, // the same
 		"api/pipeline_variables.go":  1, // checks a sealed value
+		"api/pipeline_check.go":      1, // the same
 		"cmd/hizod/restore.go":       1, // the share file of an operator
 	}
 	opens := regexp.MustCompile(`\.Decrypt(Typed)?\(|envelope\.OpenValue\(|= openSealed\(|sealed\.Open\(|\.Release\(ctx|inject\.SealLease\(|\.Export\(fsm\.`)

@@ -97,6 +97,9 @@ var shortLists = map[string]string{
 		"Binding.carry LeaseRole.config Rotation.options AuditRecord.policies AuditRecord.claims ChangeVersionsResponse.versions",
 	"as many as the request or the pipeline names": "InjectResponse.values InjectResponse.variables InjectResponse.missing InjectResponse.warnings " +
 		"ResealResponse.items WatchResponse.Position.secrets InjectResponse.Whole.paths",
+	"cut by mostUrgent or abridge, or 10": "WhoCanResponse.paths AccessPath.variables AccessPath.references AccessPath.depends_on " +
+		"CheckPipelineResponse.variables CheckPipelineResponse.consumers CheckPipelineResponse.warnings CheckPipelineResponse.runs CheckPipelineResponse.refusals",
+	"the runners of one pipeline":          "CheckPipelineResponse.runners",
 	"a stream sends 256 at a time":         "WatchResponse.events",
 	"one hash for each level of the tree":  "ProveResponse.path",
 	"one for each of at most 32 operators": "InitResponse.operator_shares OperatorSharesResponse.shares",

@@ -109,3 +109,16 @@ func (l *Limits) abridge(lines []string) []string {
 	}
 	return lines
 }
+
+// mostUrgent moves the urgent items to the front, and keeps as many as abridge would. It also returns how many it has left out.
+func mostUrgent[M proto.Message](l *Limits, items []M, urgent func(M) bool) (kept []M, omitted uint32) {
+	r := room{items: l.ListPage, bytes: l.Message / 2}
+	for _, first := range []bool{true, false} {
+		for _, item := range items {
+			if urgent(item) == first && r.take(proto.Size(item)) {
+				kept = append(kept, item)
+			}
+		}
+	}
+	return kept, uint32(len(items) - len(kept))
+}

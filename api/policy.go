@@ -57,12 +57,7 @@ func (s *policyService) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequ
 				return nil, err
 			}
 			// Every decision depends on the policies. If another policy changes now, Apply refuses this one.
-			sources := []policy.Source{{Name: req.GetName(), Text: req.GetText()}}
-			for _, p := range r.Store.Policies() {
-				if p.Name != req.GetName() {
-					sources = append(sources, policy.Source{Name: p.Name, Text: p.Text})
-				}
-			}
+			sources := append(policiesBeside(r.Store, req.GetName()), policy.Source{Name: req.GetName(), Text: req.GetText()})
 			if _, err := policy.Compile(sources); err != nil {
 				return nil, err
 			}

@@ -301,15 +301,21 @@ func (s *rotationService) describe(store *fsm.Store, r *fsm.Rotation) *hizov1.Ro
 		}
 		return out
 	}
-	if a.State == fsm.RotationPromoted {
-		after := r.Grace
-		if r.Wait {
-			after = max(after, r.Deadline)
-		}
-		out.RetiresUnix = max(a.Promoted+after, store.PromisedUntil(r)) / 1000
-	}
+	out.RetiresUnix = retiresUnix(store, r)
 	s.addLagging(out, store.Lagging(r.Vault, r.Path, a.Version))
 	return out
+}
+
+// retiresUnix is when the old value ends at the latest; 0 unless the rotation is waiting for that.
+func retiresUnix(store *fsm.Store, r *fsm.Rotation) int64 {
+	if r.Attempt.State != fsm.RotationPromoted {
+		return 0
+	}
+	after := r.Grace
+	if r.Wait {
+		after = max(after, r.Deadline)
+	}
+	return max(r.Attempt.Promoted+after, store.PromisedUntil(r)) / 1000
 }
 
 func (s *rotationService) addLagging(out *hizov1.Rotation, lagging []fsm.Consumer) {

@@ -8101,7 +8101,7 @@ var File_hizov1_hizo_proto protoreflect.FileDescriptor
 
 const file_hizov1_hizo_proto_rawDesc = "" +
 	"\n" +
-	"\x11hizov1/hizo.proto\x12\ahizo.v1\"\x84\x01\n" +
+	"\x11hizov1/hizo.proto\x12\ahizo.v1\x1a\x13hizov1/access.proto\"\x84\x01\n" +
 	"\fLoginRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\fR\bpassword\x12\x1f\n" +
@@ -8816,13 +8816,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fRevokeTokens\x12\x1c.hizo.v1.RevokeTokensRequest\x1a\x1d.hizo.v1.RevokeTokensResponse\x12J\n" +
 	"\n" +
 	"ListGrants\x12\x1a.hizo.v1.ListGrantsRequest\x1a\x1b.hizo.v1.ListGrantsResponse\"\x03\x90\x02\x01\x12?\n" +
-	"\bEndGrant\x12\x18.hizo.v1.EndGrantRequest\x1a\x19.hizo.v1.EndGrantResponse2\xa8\x03\n" +
+	"\bEndGrant\x12\x18.hizo.v1.EndGrantRequest\x1a\x19.hizo.v1.EndGrantResponse2\xe5\x03\n" +
 	"\rPolicyService\x127\n" +
 	"\tPutPolicy\x12\x19.hizo.v1.PutPolicyRequest\x1a\x0f.hizo.v1.Policy\x12P\n" +
 	"\fListPolicies\x12\x1c.hizo.v1.ListPoliciesRequest\x1a\x1d.hizo.v1.ListPoliciesResponse\"\x03\x90\x02\x01\x12<\n" +
 	"\tGetPolicy\x12\x19.hizo.v1.GetPolicyRequest\x1a\x0f.hizo.v1.Policy\"\x03\x90\x02\x01\x12K\n" +
 	"\fDeletePolicy\x12\x1c.hizo.v1.DeletePolicyRequest\x1a\x1d.hizo.v1.DeletePolicyResponse\x12A\n" +
-	"\aExplain\x12\x17.hizo.v1.ExplainRequest\x1a\x18.hizo.v1.ExplainResponse\"\x03\x90\x02\x01\x12>\n" +
+	"\aExplain\x12\x17.hizo.v1.ExplainRequest\x1a\x18.hizo.v1.ExplainResponse\"\x03\x90\x02\x01\x12;\n" +
+	"\x03Who\x12\x16.hizo.v1.WhoCanRequest\x1a\x17.hizo.v1.WhoCanResponse\"\x03\x90\x02\x01\x12>\n" +
 	"\x06Rights\x12\x16.hizo.v1.RightsRequest\x1a\x17.hizo.v1.RightsResponse\"\x03\x90\x02\x012\xc8\x03\n" +
 	"\fAuditService\x129\n" +
 	"\x04Tail\x12\x14.hizo.v1.TailRequest\x1a\x14.hizo.v1.AuditRecord\"\x03\x90\x02\x010\x01\x12>\n" +
@@ -9005,6 +9006,8 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*ListRolesResponse_Binding)(nil), // 136: hizo.v1.ListRolesResponse.Binding
 	(*RightsResponse_Item)(nil),       // 137: hizo.v1.RightsResponse.Item
 	nil,                               // 138: hizo.v1.AuditRecord.ClaimsEntry
+	(*WhoCanRequest)(nil),             // 139: hizo.v1.WhoCanRequest
+	(*WhoCanResponse)(nil),            // 140: hizo.v1.WhoCanResponse
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
 	116, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
@@ -9090,101 +9093,103 @@ var file_hizov1_hizo_proto_depIdxs = []int32{
 	62,  // 80: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
 	63,  // 81: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
 	65,  // 82: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	66,  // 83: hizo.v1.PolicyService.Rights:input_type -> hizo.v1.RightsRequest
-	70,  // 84: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	71,  // 85: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	74,  // 86: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
-	77,  // 87: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
-	80,  // 88: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	82,  // 89: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	84,  // 90: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	86,  // 91: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	88,  // 92: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	90,  // 93: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	104, // 94: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	106, // 95: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	108, // 96: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	110, // 97: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	95,  // 98: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	112, // 99: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	113, // 100: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	114, // 101: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	93,  // 102: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	94,  // 103: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	97,  // 104: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	99,  // 105: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	101, // 106: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	103, // 107: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 108: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 109: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 110: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 111: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 112: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 113: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
-	8,   // 114: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 115: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 116: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 117: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	15,  // 118: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	20,  // 119: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	20,  // 120: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	19,  // 121: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	22,  // 122: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	24,  // 123: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	26,  // 124: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	28,  // 125: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	35,  // 126: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	35,  // 127: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	35,  // 128: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	31,  // 129: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
-	34,  // 130: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
-	43,  // 131: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	45,  // 132: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	43,  // 133: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	43,  // 134: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	48,  // 135: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	48,  // 136: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	50,  // 137: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	43,  // 138: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	45,  // 139: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	43,  // 140: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	53,  // 141: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	55,  // 142: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	57,  // 143: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	38,  // 144: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	40,  // 145: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
-	59,  // 146: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	61,  // 147: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	59,  // 148: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	64,  // 149: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	68,  // 150: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	67,  // 151: hizo.v1.PolicyService.Rights:output_type -> hizo.v1.RightsResponse
-	69,  // 152: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	72,  // 153: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	75,  // 154: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
-	78,  // 155: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
-	81,  // 156: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	83,  // 157: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	85,  // 158: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	87,  // 159: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	89,  // 160: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	91,  // 161: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	105, // 162: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	107, // 163: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	109, // 164: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	111, // 165: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	96,  // 166: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	92,  // 167: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	92,  // 168: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	115, // 169: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	92,  // 170: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	92,  // 171: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	98,  // 172: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	100, // 173: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	102, // 174: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	102, // 175: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	108, // [108:176] is the sub-list for method output_type
-	40,  // [40:108] is the sub-list for method input_type
+	139, // 83: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
+	66,  // 84: hizo.v1.PolicyService.Rights:input_type -> hizo.v1.RightsRequest
+	70,  // 85: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	71,  // 86: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	74,  // 87: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
+	77,  // 88: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
+	80,  // 89: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	82,  // 90: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	84,  // 91: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	86,  // 92: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	88,  // 93: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	90,  // 94: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	104, // 95: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	106, // 96: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	108, // 97: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	110, // 98: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	95,  // 99: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	112, // 100: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	113, // 101: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	114, // 102: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	93,  // 103: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	94,  // 104: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	97,  // 105: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	99,  // 106: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	101, // 107: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	103, // 108: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 109: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 110: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 111: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 112: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 113: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 114: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
+	8,   // 115: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 116: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 117: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 118: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	15,  // 119: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	20,  // 120: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	20,  // 121: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	19,  // 122: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	22,  // 123: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	24,  // 124: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	26,  // 125: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	28,  // 126: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	35,  // 127: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	35,  // 128: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	35,  // 129: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	31,  // 130: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
+	34,  // 131: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
+	43,  // 132: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	45,  // 133: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	43,  // 134: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	43,  // 135: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	48,  // 136: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	48,  // 137: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	50,  // 138: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	43,  // 139: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	45,  // 140: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	43,  // 141: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	53,  // 142: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	55,  // 143: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	57,  // 144: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	38,  // 145: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	40,  // 146: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
+	59,  // 147: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	61,  // 148: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	59,  // 149: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	64,  // 150: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	68,  // 151: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	140, // 152: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
+	67,  // 153: hizo.v1.PolicyService.Rights:output_type -> hizo.v1.RightsResponse
+	69,  // 154: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	72,  // 155: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	75,  // 156: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
+	78,  // 157: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
+	81,  // 158: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	83,  // 159: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	85,  // 160: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	87,  // 161: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	89,  // 162: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	91,  // 163: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	105, // 164: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	107, // 165: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	109, // 166: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	111, // 167: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	96,  // 168: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	92,  // 169: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	92,  // 170: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	115, // 171: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	92,  // 172: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	92,  // 173: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	98,  // 174: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	100, // 175: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	102, // 176: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	102, // 177: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	109, // [109:178] is the sub-list for method output_type
+	40,  // [40:109] is the sub-list for method input_type
 	40,  // [40:40] is the sub-list for extension type_name
 	40,  // [40:40] is the sub-list for extension extendee
 	0,   // [0:40] is the sub-list for field type_name
@@ -9195,6 +9200,7 @@ func file_hizov1_hizo_proto_init() {
 	if File_hizov1_hizo_proto != nil {
 		return
 	}
+	file_hizov1_access_proto_init()
 	file_hizov1_hizo_proto_msgTypes[14].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[15].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[16].OneofWrappers = []any{}

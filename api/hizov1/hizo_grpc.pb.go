@@ -1780,6 +1780,7 @@ const (
 	PolicyService_GetPolicy_FullMethodName    = "/hizo.v1.PolicyService/GetPolicy"
 	PolicyService_DeletePolicy_FullMethodName = "/hizo.v1.PolicyService/DeletePolicy"
 	PolicyService_Explain_FullMethodName      = "/hizo.v1.PolicyService/Explain"
+	PolicyService_Who_FullMethodName          = "/hizo.v1.PolicyService/Who"
 	PolicyService_Rights_FullMethodName       = "/hizo.v1.PolicyService/Rights"
 )
 
@@ -1793,6 +1794,8 @@ type PolicyServiceClient interface {
 	DeletePolicy(ctx context.Context, in *DeletePolicyRequest, opts ...grpc.CallOption) (*DeletePolicyResponse, error)
 	// Explain says which policies decide a request and what is missing.
 	Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*ExplainResponse, error)
+	// Who lists everybody who can get the value of a secret, why, and what a draft policy would change. It is for SecurityEngineers.
+	Who(ctx context.Context, in *WhoCanRequest, opts ...grpc.CallOption) (*WhoCanResponse, error)
 	// Rights names what the caller may do with vaults and secrets, whether they exist or not.
 	Rights(ctx context.Context, in *RightsRequest, opts ...grpc.CallOption) (*RightsResponse, error)
 }
@@ -1855,6 +1858,16 @@ func (c *policyServiceClient) Explain(ctx context.Context, in *ExplainRequest, o
 	return out, nil
 }
 
+func (c *policyServiceClient) Who(ctx context.Context, in *WhoCanRequest, opts ...grpc.CallOption) (*WhoCanResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WhoCanResponse)
+	err := c.cc.Invoke(ctx, PolicyService_Who_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *policyServiceClient) Rights(ctx context.Context, in *RightsRequest, opts ...grpc.CallOption) (*RightsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RightsResponse)
@@ -1875,6 +1888,8 @@ type PolicyServiceServer interface {
 	DeletePolicy(context.Context, *DeletePolicyRequest) (*DeletePolicyResponse, error)
 	// Explain says which policies decide a request and what is missing.
 	Explain(context.Context, *ExplainRequest) (*ExplainResponse, error)
+	// Who lists everybody who can get the value of a secret, why, and what a draft policy would change. It is for SecurityEngineers.
+	Who(context.Context, *WhoCanRequest) (*WhoCanResponse, error)
 	// Rights names what the caller may do with vaults and secrets, whether they exist or not.
 	Rights(context.Context, *RightsRequest) (*RightsResponse, error)
 	mustEmbedUnimplementedPolicyServiceServer()
@@ -1901,6 +1916,9 @@ func (UnimplementedPolicyServiceServer) DeletePolicy(context.Context, *DeletePol
 }
 func (UnimplementedPolicyServiceServer) Explain(context.Context, *ExplainRequest) (*ExplainResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Explain not implemented")
+}
+func (UnimplementedPolicyServiceServer) Who(context.Context, *WhoCanRequest) (*WhoCanResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Who not implemented")
 }
 func (UnimplementedPolicyServiceServer) Rights(context.Context, *RightsRequest) (*RightsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Rights not implemented")
@@ -2016,6 +2034,24 @@ func _PolicyService_Explain_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PolicyService_Who_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WhoCanRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PolicyServiceServer).Who(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PolicyService_Who_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PolicyServiceServer).Who(ctx, req.(*WhoCanRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _PolicyService_Rights_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RightsRequest)
 	if err := dec(in); err != nil {
@@ -2060,6 +2096,10 @@ var PolicyService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Explain",
 			Handler:    _PolicyService_Explain_Handler,
+		},
+		{
+			MethodName: "Who",
+			Handler:    _PolicyService_Who_Handler,
 		},
 		{
 			MethodName: "Rights",

@@ -1469,7 +1469,7 @@ var File_hizov1_pipeline_proto protoreflect.FileDescriptor
 
 const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\n" +
-	"\x15hizov1/pipeline.proto\x12\ahizo.v1\"\xbe\x02\n" +
+	"\x15hizov1/pipeline.proto\x12\ahizo.v1\x1a\x13hizov1/access.proto\"\xbe\x02\n" +
 	"\bPipeline\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1e\n" +
@@ -1576,11 +1576,12 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\tunchanged\x18\x02 \x01(\bR\tunchanged\x12\x1a\n" +
 	"\bpipeline\x18\x03 \x01(\tR\bpipeline\x12\x15\n" +
 	"\x06key_id\x18\x04 \x01(\tR\x05keyId\x12!\n" +
-	"\fexpires_unix\x18\x05 \x01(\x03R\vexpiresUnix2\xee\x06\n" +
+	"\fexpires_unix\x18\x05 \x01(\x03R\vexpiresUnix2\xbb\a\n" +
 	"\x0fPipelineService\x12C\n" +
 	"\x0eCreatePipeline\x12\x1e.hizo.v1.CreatePipelineRequest\x1a\x11.hizo.v1.Pipeline\x12S\n" +
 	"\rListPipelines\x12\x1d.hizo.v1.ListPipelinesRequest\x1a\x1e.hizo.v1.ListPipelinesResponse\"\x03\x90\x02\x01\x12B\n" +
-	"\vGetPipeline\x12\x1b.hizo.v1.GetPipelineRequest\x1a\x11.hizo.v1.Pipeline\"\x03\x90\x02\x01\x12Q\n" +
+	"\vGetPipeline\x12\x1b.hizo.v1.GetPipelineRequest\x1a\x11.hizo.v1.Pipeline\"\x03\x90\x02\x01\x12K\n" +
+	"\x05Check\x12\x1d.hizo.v1.CheckPipelineRequest\x1a\x1e.hizo.v1.CheckPipelineResponse\"\x03\x90\x02\x01\x12Q\n" +
 	"\x0eDeletePipeline\x12\x1e.hizo.v1.DeletePipelineRequest\x1a\x1f.hizo.v1.DeletePipelineResponse\x12A\n" +
 	"\rSetIdentities\x12\x1d.hizo.v1.SetIdentitiesRequest\x1a\x11.hizo.v1.Pipeline\x127\n" +
 	"\bSetUsers\x12\x18.hizo.v1.SetUsersRequest\x1a\x11.hizo.v1.Pipeline\x12?\n" +
@@ -1630,6 +1631,8 @@ var file_hizov1_pipeline_proto_goTypes = []any{
 	(*ListPipelinesResponse_Item)(nil), // 20: hizo.v1.ListPipelinesResponse.Item
 	(*ResealRequest_Item)(nil),         // 21: hizo.v1.ResealRequest.Item
 	(*ResealResponse_Item)(nil),        // 22: hizo.v1.ResealResponse.Item
+	(*CheckPipelineRequest)(nil),       // 23: hizo.v1.CheckPipelineRequest
+	(*CheckPipelineResponse)(nil),      // 24: hizo.v1.CheckPipelineResponse
 }
 var file_hizov1_pipeline_proto_depIdxs = []int32{
 	1,  // 0: hizo.v1.Pipeline.variables:type_name -> hizo.v1.PipelineVariable
@@ -1642,29 +1645,31 @@ var file_hizov1_pipeline_proto_depIdxs = []int32{
 	3,  // 7: hizo.v1.PipelineService.CreatePipeline:input_type -> hizo.v1.CreatePipelineRequest
 	4,  // 8: hizo.v1.PipelineService.ListPipelines:input_type -> hizo.v1.ListPipelinesRequest
 	6,  // 9: hizo.v1.PipelineService.GetPipeline:input_type -> hizo.v1.GetPipelineRequest
-	7,  // 10: hizo.v1.PipelineService.DeletePipeline:input_type -> hizo.v1.DeletePipelineRequest
-	9,  // 11: hizo.v1.PipelineService.SetIdentities:input_type -> hizo.v1.SetIdentitiesRequest
-	10, // 12: hizo.v1.PipelineService.SetUsers:input_type -> hizo.v1.SetUsersRequest
-	11, // 13: hizo.v1.PipelineService.SetVariables:input_type -> hizo.v1.SetVariablesRequest
-	12, // 14: hizo.v1.PipelineService.SetOffline:input_type -> hizo.v1.SetOfflineRequest
-	13, // 15: hizo.v1.PipelineService.GetPipelineKey:input_type -> hizo.v1.GetPipelineKeyRequest
-	14, // 16: hizo.v1.PipelineService.RotatePipelineKey:input_type -> hizo.v1.RotatePipelineKeyRequest
-	16, // 17: hizo.v1.PipelineService.RevokeSeal:input_type -> hizo.v1.RevokeSealRequest
-	18, // 18: hizo.v1.PipelineService.Reseal:input_type -> hizo.v1.ResealRequest
-	0,  // 19: hizo.v1.PipelineService.CreatePipeline:output_type -> hizo.v1.Pipeline
-	5,  // 20: hizo.v1.PipelineService.ListPipelines:output_type -> hizo.v1.ListPipelinesResponse
-	0,  // 21: hizo.v1.PipelineService.GetPipeline:output_type -> hizo.v1.Pipeline
-	8,  // 22: hizo.v1.PipelineService.DeletePipeline:output_type -> hizo.v1.DeletePipelineResponse
-	0,  // 23: hizo.v1.PipelineService.SetIdentities:output_type -> hizo.v1.Pipeline
-	0,  // 24: hizo.v1.PipelineService.SetUsers:output_type -> hizo.v1.Pipeline
-	0,  // 25: hizo.v1.PipelineService.SetVariables:output_type -> hizo.v1.Pipeline
-	0,  // 26: hizo.v1.PipelineService.SetOffline:output_type -> hizo.v1.Pipeline
-	15, // 27: hizo.v1.PipelineService.GetPipelineKey:output_type -> hizo.v1.PipelineKeyResponse
-	15, // 28: hizo.v1.PipelineService.RotatePipelineKey:output_type -> hizo.v1.PipelineKeyResponse
-	17, // 29: hizo.v1.PipelineService.RevokeSeal:output_type -> hizo.v1.RevokeSealResponse
-	19, // 30: hizo.v1.PipelineService.Reseal:output_type -> hizo.v1.ResealResponse
-	19, // [19:31] is the sub-list for method output_type
-	7,  // [7:19] is the sub-list for method input_type
+	23, // 10: hizo.v1.PipelineService.Check:input_type -> hizo.v1.CheckPipelineRequest
+	7,  // 11: hizo.v1.PipelineService.DeletePipeline:input_type -> hizo.v1.DeletePipelineRequest
+	9,  // 12: hizo.v1.PipelineService.SetIdentities:input_type -> hizo.v1.SetIdentitiesRequest
+	10, // 13: hizo.v1.PipelineService.SetUsers:input_type -> hizo.v1.SetUsersRequest
+	11, // 14: hizo.v1.PipelineService.SetVariables:input_type -> hizo.v1.SetVariablesRequest
+	12, // 15: hizo.v1.PipelineService.SetOffline:input_type -> hizo.v1.SetOfflineRequest
+	13, // 16: hizo.v1.PipelineService.GetPipelineKey:input_type -> hizo.v1.GetPipelineKeyRequest
+	14, // 17: hizo.v1.PipelineService.RotatePipelineKey:input_type -> hizo.v1.RotatePipelineKeyRequest
+	16, // 18: hizo.v1.PipelineService.RevokeSeal:input_type -> hizo.v1.RevokeSealRequest
+	18, // 19: hizo.v1.PipelineService.Reseal:input_type -> hizo.v1.ResealRequest
+	0,  // 20: hizo.v1.PipelineService.CreatePipeline:output_type -> hizo.v1.Pipeline
+	5,  // 21: hizo.v1.PipelineService.ListPipelines:output_type -> hizo.v1.ListPipelinesResponse
+	0,  // 22: hizo.v1.PipelineService.GetPipeline:output_type -> hizo.v1.Pipeline
+	24, // 23: hizo.v1.PipelineService.Check:output_type -> hizo.v1.CheckPipelineResponse
+	8,  // 24: hizo.v1.PipelineService.DeletePipeline:output_type -> hizo.v1.DeletePipelineResponse
+	0,  // 25: hizo.v1.PipelineService.SetIdentities:output_type -> hizo.v1.Pipeline
+	0,  // 26: hizo.v1.PipelineService.SetUsers:output_type -> hizo.v1.Pipeline
+	0,  // 27: hizo.v1.PipelineService.SetVariables:output_type -> hizo.v1.Pipeline
+	0,  // 28: hizo.v1.PipelineService.SetOffline:output_type -> hizo.v1.Pipeline
+	15, // 29: hizo.v1.PipelineService.GetPipelineKey:output_type -> hizo.v1.PipelineKeyResponse
+	15, // 30: hizo.v1.PipelineService.RotatePipelineKey:output_type -> hizo.v1.PipelineKeyResponse
+	17, // 31: hizo.v1.PipelineService.RevokeSeal:output_type -> hizo.v1.RevokeSealResponse
+	19, // 32: hizo.v1.PipelineService.Reseal:output_type -> hizo.v1.ResealResponse
+	20, // [20:33] is the sub-list for method output_type
+	7,  // [7:20] is the sub-list for method input_type
 	7,  // [7:7] is the sub-list for extension type_name
 	7,  // [7:7] is the sub-list for extension extendee
 	0,  // [0:7] is the sub-list for field type_name
@@ -1675,6 +1680,7 @@ func file_hizov1_pipeline_proto_init() {
 	if File_hizov1_pipeline_proto != nil {
 		return
 	}
+	file_hizov1_access_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -22,6 +22,7 @@ const (
 	PipelineService_CreatePipeline_FullMethodName    = "/hizo.v1.PipelineService/CreatePipeline"
 	PipelineService_ListPipelines_FullMethodName     = "/hizo.v1.PipelineService/ListPipelines"
 	PipelineService_GetPipeline_FullMethodName       = "/hizo.v1.PipelineService/GetPipeline"
+	PipelineService_Check_FullMethodName             = "/hizo.v1.PipelineService/Check"
 	PipelineService_DeletePipeline_FullMethodName    = "/hizo.v1.PipelineService/DeletePipeline"
 	PipelineService_SetIdentities_FullMethodName     = "/hizo.v1.PipelineService/SetIdentities"
 	PipelineService_SetUsers_FullMethodName          = "/hizo.v1.PipelineService/SetUsers"
@@ -43,6 +44,8 @@ type PipelineServiceClient interface {
 	CreatePipeline(ctx context.Context, in *CreatePipelineRequest, opts ...grpc.CallOption) (*Pipeline, error)
 	ListPipelines(ctx context.Context, in *ListPipelinesRequest, opts ...grpc.CallOption) (*ListPipelinesResponse, error)
 	GetPipeline(ctx context.Context, in *GetPipelineRequest, opts ...grpc.CallOption) (*Pipeline, error)
+	// Check says what the next run would get, without any value, and why runs were refused. It needs the same right as GetPipeline.
+	Check(ctx context.Context, in *CheckPipelineRequest, opts ...grpc.CallOption) (*CheckPipelineResponse, error)
 	DeletePipeline(ctx context.Context, in *DeletePipelineRequest, opts ...grpc.CallOption) (*DeletePipelineResponse, error)
 	// SetIdentities sets which workloads run the pipeline. Only the role SecurityEngineer may call it.
 	SetIdentities(ctx context.Context, in *SetIdentitiesRequest, opts ...grpc.CallOption) (*Pipeline, error)
@@ -97,6 +100,16 @@ func (c *pipelineServiceClient) GetPipeline(ctx context.Context, in *GetPipeline
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Pipeline)
 	err := c.cc.Invoke(ctx, PipelineService_GetPipeline_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *pipelineServiceClient) Check(ctx context.Context, in *CheckPipelineRequest, opts ...grpc.CallOption) (*CheckPipelineResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CheckPipelineResponse)
+	err := c.cc.Invoke(ctx, PipelineService_Check_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -203,6 +216,8 @@ type PipelineServiceServer interface {
 	CreatePipeline(context.Context, *CreatePipelineRequest) (*Pipeline, error)
 	ListPipelines(context.Context, *ListPipelinesRequest) (*ListPipelinesResponse, error)
 	GetPipeline(context.Context, *GetPipelineRequest) (*Pipeline, error)
+	// Check says what the next run would get, without any value, and why runs were refused. It needs the same right as GetPipeline.
+	Check(context.Context, *CheckPipelineRequest) (*CheckPipelineResponse, error)
 	DeletePipeline(context.Context, *DeletePipelineRequest) (*DeletePipelineResponse, error)
 	// SetIdentities sets which workloads run the pipeline. Only the role SecurityEngineer may call it.
 	SetIdentities(context.Context, *SetIdentitiesRequest) (*Pipeline, error)
@@ -241,6 +256,9 @@ func (UnimplementedPipelineServiceServer) ListPipelines(context.Context, *ListPi
 }
 func (UnimplementedPipelineServiceServer) GetPipeline(context.Context, *GetPipelineRequest) (*Pipeline, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPipeline not implemented")
+}
+func (UnimplementedPipelineServiceServer) Check(context.Context, *CheckPipelineRequest) (*CheckPipelineResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Check not implemented")
 }
 func (UnimplementedPipelineServiceServer) DeletePipeline(context.Context, *DeletePipelineRequest) (*DeletePipelineResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeletePipeline not implemented")
@@ -340,6 +358,24 @@ func _PipelineService_GetPipeline_Handler(srv interface{}, ctx context.Context, 
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PipelineServiceServer).GetPipeline(ctx, req.(*GetPipelineRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PipelineService_Check_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckPipelineRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PipelineServiceServer).Check(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PipelineService_Check_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PipelineServiceServer).Check(ctx, req.(*CheckPipelineRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -524,6 +560,10 @@ var PipelineService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetPipeline",
 			Handler:    _PipelineService_GetPipeline_Handler,
+		},
+		{
+			MethodName: "Check",
+			Handler:    _PipelineService_Check_Handler,
 		},
 		{
 			MethodName: "DeletePipeline",

@@ -68,6 +68,8 @@ type rule struct {
 	varies      bool // reads more of the context than "granted", so its result may differ between two equal requests
 	readsTime   bool // reads the time, or the context as a whole
 	readsFields bool // reads attributes of entities
+
+	bounds func() (narrow, wide *rule) // of a rule that varies; see assuming
 }
 
 //go:embed shipped
@@ -164,21 +166,29 @@ func statementID(policy string, n, of int) string {
 func newRule(id string, p *cedar.Policy) *rule {
 	r := &rule{id: id, policy: p, tree: (*ast.Policy)(p.AST()), forbid: p.Effect() == cedar.Forbid}
 	for _, c := range r.tree.Conditions {
-		ast.Inspect(ast.NewNode(c.Body), func(n ast.IsNode) bool {
-			switch n := n.(type) {
-			case ast.NodeTypeVariable:
-				if n.Name == "context" {
-					r.readsFacts, r.varies, r.readsTime = true, true, true
-				}
-			case ast.NodeTypeAccess:
-				return r.noteField(n.Arg, string(n.Value))
-			case ast.NodeTypeHas:
-				return r.noteField(n.Arg, string(n.Value))
-			}
-			return true
-		})
+		r.note(c.Body)
+	}
+	if r.varies {
+		r.bounds = sync.OnceValues(func() (*rule, *rule) { return r.assuming(false), r.assuming(true) })
 	}
 	return r
+}
+
+// note notes what an expression of the rule reads.
+func (r *rule) note(expression ast.IsNode) {
+	ast.Inspect(ast.NewNode(expression), func(n ast.IsNode) bool {
+		switch n := n.(type) {
+		case ast.NodeTypeVariable:
+			if n.Name == "context" {
+				r.readsFacts, r.varies, r.readsTime = true, true, true
+			}
+		case ast.NodeTypeAccess:
+			return r.noteField(n.Arg, string(n.Value))
+		case ast.NodeTypeHas:
+			return r.noteField(n.Arg, string(n.Value))
+		}
+		return true
+	})
 }
 
 // noteField notes that the rule reads a field of a value. It reports whether the value has to be inspected too.

@@ -50,9 +50,11 @@ var examples = map[string][]string{
 	"slurm setup":     {"hizo slurm setup --url https://slurm.example --max-age 7d"},
 	"binding put":     {`hizo binding put train-main --issuer github --workload train --match 'repository == "org/model"'`},
 	"policy put":      {"hizo policy put train @train.cedar"},
+	"policy who":      {"hizo policy who ml/db", "hizo policy who ml/db --with train.cedar"},
 	"policy explain":  {"hizo policy explain workload/train inject ml/db"},
 	"lease role put":  {"hizo lease role put ml/trainer --kind postgresql --admin ml/db-admin --option host=$PGHOST --option port=$PGPORT --option ca=@db-ca.pem --option database=train --option 'creation=GRANT readers TO {{name}}'"},
 	"pipeline create": {"hizo pipeline create ml/train --identity train"},
+	"pipeline check":  {"hizo pipeline check ml/train"},
 	"pipeline env set": {
 		"hizo pipeline env set ml/train PGPASSWORD=hizo://ml/db#password",
 		"hizo pipeline env set ml/train API_KEY=sealed",

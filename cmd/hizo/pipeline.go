@@ -19,6 +19,7 @@ type pipelineCmd struct {
 	Create   pipelineCreateCmd   `cmd:"" help:"Create a pipeline, which has its own key for sealed values."`
 	List     pipelineListCmd     `cmd:"" help:"List pipelines."`
 	Show     pipelineShowCmd     `cmd:"" help:"Show a pipeline's workloads, people, variables and keys."`
+	Check    pipelineCheckCmd    `cmd:"" help:"Show what the next run would get, and why runs were refused. The exit code is 2 if a run would be refused."`
 	Delete   pipelineDeleteCmd   `cmd:"" help:"Delete a pipeline with its variables and keys."`
 	Identity pipelineIdentityCmd `cmd:"" help:"Set which workloads run a pipeline."`
 	Allow    pipelineAllowCmd    `cmd:"" help:"Let people run a pipeline under their own login."`

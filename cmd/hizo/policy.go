@@ -17,6 +17,7 @@ type policyCmd struct {
 	Get     policyGetCmd     `cmd:"" help:"Print a policy's text."`
 	Delete  policyDeleteCmd  `cmd:"" help:"Delete a policy."`
 	Explain policyExplainCmd `cmd:"" help:"Show which policies allow or deny a request, and what is missing for it."`
+	Who     policyWhoCmd     `cmd:"" help:"Show who can get a secret's value, why, and what would end it."`
 }
 
 type policyPutCmd struct {
@@ -24,18 +25,27 @@ type policyPutCmd struct {
 	File string `arg:"" name:"@file" help:"File with the policy's text, as FILE or @FILE; - for standard input."`
 }
 
-func (c *policyPutCmd) Run(s *session, cl *client.Client) error {
+// policyText reads FILE, @FILE, or standard input for "-".
+func (s *session) policyText(file string) (string, error) {
 	var text []byte
 	var err error
-	if c.File == "-" {
+	if file == "-" {
 		text, err = s.stdinAll()
 	} else {
-		text, err = readFile(strings.TrimPrefix(c.File, "@"), maxPolicy)
+		text, err = readFile(strings.TrimPrefix(file, "@"), maxPolicy)
 	}
 	if err != nil {
-		return fmt.Errorf("policy text: %w", err)
+		return "", fmt.Errorf("policy text: %w", err)
 	}
-	p, err := cl.Policies().PutPolicy(s.ctx, &hizov1.PutPolicyRequest{Name: c.Name, Text: string(text)})
+	return string(text), nil
+}
+
+func (c *policyPutCmd) Run(s *session, cl *client.Client) error {
+	text, err := s.policyText(c.File)
+	if err != nil {
+		return err
+	}
+	p, err := cl.Policies().PutPolicy(s.ctx, &hizov1.PutPolicyRequest{Name: c.Name, Text: text})
 	return s.showResult(p, err, policyTable(p))
 }
 

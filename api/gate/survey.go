@@ -1,0 +1,23 @@
+package gate
+
+import (
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+)
+
+// Policies returns the policies in force, for questions about other principals. An answer from them grants nothing.
+func (r *Round) Policies() (*policy.Set, error) {
+	set, _, err := r.gate.policies.get(r.View)
+	return set, err
+}
+
+// RequestBy begins a request of a principal, with its roles. It is false if the principal does not exist or is disabled.
+func (v View) RequestBy(principal string) (r policy.Request, enabled bool, err error) {
+	if r.Principal, err = name.ParsePrincipal(principal); err != nil {
+		return r, false, err
+	}
+	if enabled, err = v.Enabled(r.Principal); err == nil && enabled && policy.CanHold(r.Principal.Kind) {
+		r.Roles, err = v.rolesOf(principal)
+	}
+	return r, enabled && err == nil, err
+}

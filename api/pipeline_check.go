@@ -1,0 +1,260 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+)
+
+// The verdicts about a variable.
+const (
+	verdictGets     = "gets"
+	verdictRotating = "rotating"
+	verdictExpires  = "expires"
+	verdictDepends  = "depends"
+	verdictRefused  = "refused"
+)
+
+const expiresSoon = 14 * 24 * time.Hour
+
+type checkedVariable = hizov1.CheckPipelineResponse_Variable
+
+// Check says what the next run of a pipeline would get. Its answer has no value, and nothing about other pipelines.
+func (s *pipelineService) Check(ctx context.Context, req *hizov1.CheckPipelineRequest) (*hizov1.CheckPipelineResponse, error) {
+	n, err := pipelineName(req.GetVault(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	call := &gate.Call{Subjects: []gate.Subject{onPipeline(policy.PipelineShow, n, "check")}}
+	return gate.Read(ctx, s.gate, call, func(a *gate.Answer) (*hizov1.CheckPipelineResponse, error) {
+		r, err := s.gate.Recheck(ctx, a, call)
+		if err != nil {
+			return nil, err
+		}
+		c, err := newPipelineCheck(r, n)
+		if err != nil {
+			return nil, err
+		}
+		for _, v := range c.run.Pipeline.Variables {
+			if err := cmp.Or(ctx.Err(), c.variable(v)); err != nil {
+				return nil, err
+			}
+		}
+		out, refused := c.out, func(v *checkedVariable) bool { return v.Verdict == verdictRefused }
+		out.Ready = len(out.Runners) > 0 && !slices.ContainsFunc(out.Variables, refused)
+		var variables, consumers uint32
+		out.Variables, variables = mostUrgent(s.limits, out.Variables, refused)
+		out.Consumers, consumers = mostUrgent(s.limits, c.consumers(), func(u *hizov1.CheckPipelineResponse_Consumer) bool { return u.Version < u.Current })
+		out.Omitted, out.Warnings = variables+consumers, s.limits.abridge(out.Warnings)
+		if req.GetWithRuns() {
+			err = c.addRuns(ctx, a)
+		}
+		return out, err
+	})
+}
+
+// pipelineCheck is one call of Check.
+type pipelineCheck struct {
+	*gate.Round
+	policies *policy.Set
+	run      injection        // expands references to all fields as a run does
+	runners  []string         // also the disabled ones
+	requests []policy.Request // one for each runner that is enabled
+	decided  map[policy.Resource]*checkedVariable
+	out      *hizov1.CheckPipelineResponse
+}
+
+func newPipelineCheck(r *gate.Round, n name.PipelineName) (*pipelineCheck, error) {
+	p, exists, err := r.FindPipeline(n)
+	if err != nil || !exists {
+		return nil, cmp.Or(err, noPipeline(n))
+	}
+	c := &pipelineCheck{
+		Round: r, runners: runnersOf(r.Store, &p), decided: map[policy.Resource]*checkedVariable{}, out: &hizov1.CheckPipelineResponse{},
+		run: injection{Run: &gate.Run{Pipeline: p, Name: n.String()}, expanded: map[string]name.Resource{}},
+	}
+	for _, runner := range c.runners {
+		switch q, enabled, err := r.RequestBy(runner); {
+		case err != nil:
+			return nil, err
+		case enabled:
+			c.requests, c.out.Runners = append(c.requests, q), append(c.out.Runners, runner)
+		default:
+			c.out.Warnings = append(c.out.Warnings, runner+" is disabled and can't log in: ask a SecurityEngineer why")
+		}
+	}
+	if len(c.runners) == 0 {
+		c.out.Warnings = append(c.out.Warnings, fmt.Sprintf("nobody runs this pipeline: ask a SecurityEngineer for `hizo pipeline identity add %s WORKLOAD`", n))
+	}
+	c.policies, err = r.Policies()
+	return c, err
+}
+
+// add adds a variable to the answer. The verdict of the policies replaces a milder one.
+func (c *pipelineCheck) add(v *checkedVariable, action policy.Action, on policy.Resource) {
+	by, known := c.decided[on]
+	if !known {
+		by = c.decide(action, on)
+		c.decided[on] = by
+	}
+	if by != nil && v.Verdict != verdictRefused {
+		v.Verdict, v.Why = by.Verdict, by.Why
+	}
+	c.out.Variables = append(c.out.Variables, v)
+}
+
+// decide returns nil if the policies allow it to every runner, however it logs in.
+func (c *pipelineCheck) decide(action policy.Action, on policy.Resource) *checkedVariable {
+	var refused, forbids, maybe []string
+	for _, q := range c.requests {
+		q.Action, q.Resource, q.Granted = action, on, true
+		reach := c.policies.Reach(q)
+		if maybe = append(maybe, reach.MaybeForbids...); !reach.Possible() {
+			refused, forbids = append(refused, q.Principal.String()), append(forbids, reach.Forbids...)
+		}
+	}
+	list := func(names []string) string { return shorten(strings.Join(names, ", "), 200) }
+	switch {
+	case len(refused) > 0:
+		return &checkedVariable{Verdict: verdictRefused, Why: fmt.Sprintf("the policy %s forbids it to %s: a SecurityEngineer can change that", list(policiesOf(forbids)), list(refused))}
+	case len(maybe) > 0:
+		return &checkedVariable{Verdict: verdictDepends, Why: fmt.Sprintf("the policy %s decides by the time, the address or the login of the run", list(policiesOf(maybe)))}
+	}
+	return nil
+}
+
+func (c *pipelineCheck) variable(v fsm.PipelineVariable) error {
+	if v.Reference == "" {
+		return c.sealed(v)
+	}
+	for _, text := range name.References(v.Reference) {
+		check := c.secret
+		if name.IsLeaseReference(text) {
+			check = c.lease
+		}
+		if err := check(shownName(v.Name), text); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *pipelineCheck) sealed(v fsm.PipelineVariable) error {
+	p := &c.run.Pipeline
+	out := &checkedVariable{Name: v.Name, Kind: "sealed", Verdict: verdictGets}
+	if len(v.SealedValue) == 0 {
+		out.Verdict, out.Why = verdictDepends, "the job has to bring the sealed value"
+	} else if o, err := openSealed(c.Round, p, v.Name, string(v.SealedValue)); gate.IsDenial(err) {
+		out.Verdict, out.Why = verdictRefused, strings.TrimPrefix(err.Error(), "variable "+v.Name+": ")
+	} else if err != nil {
+		return err
+	} else {
+		o.value.Wipe()
+		key, _ := p.Key(o.sealed.KeyID[:])
+		out.UntilUnix = min(o.sealed.Expires, cmp.Or(key.Until/1000, o.sealed.Expires))
+		if out.UntilUnix*1000-c.Now < expiresSoon.Milliseconds() {
+			out.Verdict, out.Why = verdictExpires, "seal the value anew before it expires"
+		}
+	}
+	c.add(out, policy.Open, policy.Pipeline(p.Vault, p.Name))
+	return nil
+}
+
+func (c *pipelineCheck) lease(variable, text string) error {
+	ref, err := name.ParseLeaseReference(text)
+	if err != nil {
+		return err
+	}
+	out := &checkedVariable{Name: variable, Kind: "lease", Source: text, Verdict: verdictGets, Why: "a new user for each run, if its server answers"}
+	if _, ok := c.Store.LeaseRole(ref.Vault, ref.Role); !ok {
+		out.Verdict, out.Why = verdictRefused, fmt.Sprintf("there is no lease role %s: ask a SecurityEngineer for `hizo lease role put`", ref.LeaseRole)
+	}
+	c.add(out, policy.Lease, policy.LeaseRole(ref.Vault, ref.Role))
+	return nil
+}
+
+// unreadable says why a version can't be read, by the reason of the error.
+var unreadable = map[string]string{
+	hizov1.ReasonNotFound:  "the secret or its version does not exist: check the spelling, or ask a SecurityEngineer to store it",
+	hizov1.ReasonDeleted:   "the version is deleted: ask a SecurityEngineer for `hizo secret undelete`",
+	hizov1.ReasonDestroyed: "the version is destroyed: ask a SecurityEngineer to store a new one",
+}
+
+func (c *pipelineCheck) secret(variable, text string) error {
+	grant, err := name.ParseGrant(text)
+	if err != nil {
+		return err
+	}
+	ref, on := reference{Reference: grant, variable: variable}, policy.Secret(grant.Vault, grant.Path)
+	refuse := func(why string) error {
+		c.add(&checkedVariable{Name: variable, Kind: "secret", Source: text, Verdict: verdictRefused, Why: why}, policy.Inject, on)
+		return nil
+	}
+	stored, err := c.Draft(ref.read())
+	if err != nil {
+		if why, ok := unreadable[apierror.From(err).Reason]; ok {
+			return refuse(why)
+		}
+		return err
+	}
+	fields := map[string]secret.Bytes{} // without their values
+	for _, field := range stored.Fields() {
+		fields[field] = secret.New(nil)
+	}
+	stored.Wipe()
+	refs := []reference{ref}
+	if ref.Field == name.AllFields {
+		var notes hizov1.InjectResponse
+		if refs, err = c.run.expand(ref, fields, &notes); err != nil {
+			return refuse(apierror.From(err).Message)
+		}
+		if c.out.Warnings = append(c.out.Warnings, notes.Warnings...); len(refs) == 0 {
+			refs = []reference{ref} // a policy can still refuse the run for it
+		}
+	} else if _, ok := fields[ref.Field]; !ok {
+		return refuse(fmt.Sprintf("version %d has no field %s: check the spelling, or ask a SecurityEngineer to store it", stored.From.Version, ref.Field))
+	}
+	rotation, rotates := c.Store.Rotation(ref.Vault, ref.Path)
+	for _, ref := range refs {
+		out := &checkedVariable{Name: ref.variable, Kind: "secret", Source: ref.String(), Version: stored.From.Version, Verdict: verdictGets}
+		if rotates && ref.Version != 0 {
+			out.Why = "the reference names a version, and the secret is rotated: its server may refuse this value"
+		} else if rotates && rotation.Attempt.State != fsm.RotationIdle {
+			out.Verdict, out.UntilUnix = verdictRotating, retiresUnix(c.Store, &rotation)
+		}
+		c.add(out, policy.Inject, on)
+	}
+	return nil
+}
+
+// consumers returns the processes of the runners that use a secret of the pipeline.
+func (c *pipelineCheck) consumers() (list []*hizov1.CheckPipelineResponse_Consumer) {
+	seen := map[name.Resource]bool{}
+	for _, ref := range grantsOf(c.run.Run) {
+		if seen[ref.Resource] {
+			continue
+		}
+		seen[ref.Resource] = true
+		head, _ := c.Store.Secret(ref.Vault, ref.Path)
+		for _, u := range c.Store.Consumers(ref.Vault, ref.Path) {
+			if slices.Contains(c.runners, u.Principal) {
+				list = append(list, &hizov1.CheckPipelineResponse_Consumer{
+					Principal: u.Principal, Id: u.ID, Secret: ref.Resource.String(), Version: u.Version, Current: head.Current,
+					SeenUnix: u.Seen / 1000, Stale: u.Expires <= c.Now,
+				})
+			}
+		}
+	}
+	return list
+}

@@ -1,0 +1,79 @@
+package policy
+
+import (
+	"slices"
+
+	"github.com/cedar-policy/cedar-go"
+	cedarast "github.com/cedar-policy/cedar-go/ast"
+	"github.com/cedar-policy/cedar-go/types"
+	"github.com/cedar-policy/cedar-go/x/exp/ast"
+)
+
+// Reach is the answer to a request whose time, address, method of login and claims are left open. The lists have ids of statements.
+type Reach struct {
+	Permits      []string // match every such request
+	MaybePermits []string // may match one
+	Forbids      []string
+	MaybeForbids []string
+}
+
+// Possible reports whether such a request may be allowed. If it is false, Decide denies every one.
+func (r Reach) Possible() bool { return len(r.Forbids) == 0 && len(r.Permits)+len(r.MaybePermits) > 0 }
+
+// Reach decides about somebody who has not logged in yet. It ignores Time, Addr, Method and Claims of the request.
+func (s *Set) Reach(r Request) (out Reach) {
+	w := newWorld(r)
+	for _, one := range s.byAction[r.Action] {
+		if !w.mayMatch(one) {
+			continue
+		}
+		always, maybe := &out.Permits, &out.MaybePermits
+		if one.forbid {
+			always, maybe = &out.Forbids, &out.MaybeForbids
+		}
+		alone := func(r *rule) Decision { return w.authorize(rulesInQuestion{r}, one.readsFacts, one.readsFields) }
+		if !one.varies {
+			if len(alone(one).Policies) > 0 {
+				*always = append(*always, one.id)
+			}
+			continue
+		}
+		narrow, wide := one.bounds()
+		if d := alone(narrow); len(d.Policies) > 0 && len(d.Errors) == 0 {
+			*always = append(*always, one.id)
+		} else if d := alone(wide); len(d.Policies)+len(d.Errors) > 0 {
+			*maybe = append(*maybe, one.id)
+		}
+	}
+	return out
+}
+
+// assuming returns a rule in which every test of the open context comes out in favour of a match, or against it.
+func (r *rule) assuming(match bool) *rule {
+	tree := *r.tree
+	tree.Conditions = slices.Clone(tree.Conditions)
+	for i, c := range tree.Conditions {
+		tree.Conditions[i].Body = assume(c.Body, match == (c.Condition == ast.ConditionWhen))
+	}
+	return &rule{id: r.id, forbid: r.forbid, policy: cedar.NewPolicyFromAST((*cedarast.Policy)(&tree))}
+}
+
+// assume replaces the operands of &&, || and ! that read the open context, so that the expression has the value want if it can.
+func assume(node ast.IsNode, want bool) ast.IsNode {
+	switch n := node.(type) {
+	case ast.NodeTypeAnd:
+		n.Left, n.Right = assume(n.Left, want), assume(n.Right, want)
+		return n
+	case ast.NodeTypeOr:
+		n.Left, n.Right = assume(n.Left, want), assume(n.Right, want)
+		return n
+	case ast.NodeTypeNot:
+		n.Arg = assume(n.Arg, !want)
+		return n
+	}
+	var reads rule
+	if reads.note(node); reads.varies {
+		return ast.NodeValue{Value: types.Boolean(want)}
+	}
+	return node
+}
