@@ -3,6 +3,8 @@ package web
 // routes adds all screens and their actions.
 func (h *handler) routes() {
 	h.doorRoutes()
+	h.secretRoutes()
+	h.pipelineRoutes()
 	h.sessionRoutes()
 	h.linkRoutes()
 	h.accountRoutes()

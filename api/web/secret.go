@@ -1,0 +1,148 @@
+package web
+
+import (
+	"slices"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+)
+
+const secretReleases = 20 // rows of "Who was given it"
+
+func (h *handler) secretRoutes() {
+	h.screen("/secret", screen{template: "secret", load: loadSecret, live: true})
+	for path, do := range map[string]func(*request, name.Resource) (outcome, error){
+		"reveal": secretReveal, "set": secretSet, "rotate": secretRotate, "pause": secretPause, "resume": secretResume,
+		"grant": secretGrant, "take": secretTakeAway, "draft": secretTryDraft, "policy": secretPutPolicy,
+		"preview": secretPreview, "version": secretChangeVersion,
+	} {
+		h.action("/secret/"+path, action{do: func(r *request) (outcome, error) {
+			of, err := name.ParseResource(r.get("name"))
+			if err != nil {
+				return outcome{}, err
+			}
+			return do(r, of)
+		}})
+	}
+}
+
+// secretView is the screen Secret. A part that could not be read has its error, and the rest stands.
+type secretView struct {
+	Name     string
+	Engineer bool
+	Versions *hizov1.VersionsResponse // newest first
+
+	Rotation     *hizov1.Rotation // nil: there is none
+	LastAttempt  *hizov1.Attempt
+	RotationErr  error
+	Consumers    *hizov1.ListConsumersResponse
+	ConsumersErr error
+
+	// These are not live: reading them costs too much, or needs a record.
+	Fields    *hizov1.FieldsResponse
+	FieldsErr error
+	Access    *hizov1.WhoCanResponse
+	AccessErr error
+	Given     *hizov1.WhoResponse
+	GivenErr  error
+}
+
+func loadSecret(r *request) (page, error) {
+	of, err := name.ParseResource(r.get("name"))
+	if err != nil {
+		return page{}, err
+	}
+	v := &secretView{Name: of.String(), Engineer: r.has("SecurityEngineer")}
+	secrets := hizov1.NewSecretServiceClient(r.conn)
+	if v.Versions, err = secrets.Versions(r.ctx, &hizov1.VersionsRequest{Vault: of.Vault, Path: of.Path}); err != nil {
+		// A rotation may exist before the first version, and may be failing to make it.
+		if reasonOf(err) == hizov1.ReasonNotFound && v.Engineer {
+			v.loadRotation(r, of)
+		}
+		if v.Rotation == nil {
+			return page{}, err
+		}
+	} else if v.Engineer {
+		v.loadRotation(r, of)
+	}
+	slices.SortFunc(v.Versions.GetItems(), func(a, b *hizov1.VersionsResponse_Item) int { return int(b.Version) - int(a.Version) })
+	v.Consumers, v.ConsumersErr = secretConsumers(r, of)
+	if v.Engineer && !r.live {
+		v.Fields, v.FieldsErr = secrets.Fields(r.ctx, &hizov1.FieldsRequest{Refs: []*hizov1.FieldsRequest_Ref{{Vault: of.Vault, Path: of.Path}}})
+		v.Access, v.AccessErr = hizov1.NewPolicyServiceClient(r.conn).Who(r.ctx, &hizov1.WhoCanRequest{Resource: v.Name})
+		v.Given, v.GivenErr = hizov1.NewAuditServiceClient(r.conn).Who(r.ctx, &hizov1.WhoRequest{Resource: v.Name, Limit: secretReleases})
+	}
+	commands := []string{command("hizo secret versions", v.Name), command("hizo consumers", v.Name)}
+	if v.Engineer {
+		commands = append(commands, command("hizo secret get", v.Name, "--field", "FIELD", "--reason", "REASON"), command("hizo secret set", v.Name, "FIELD"),
+			command("hizo rotation run", v.Name, "--wait"), command("hizo policy who", v.Name), command("hizo audit who", v.Name))
+	}
+	return page{Title: "Secret " + v.Name, Question: "Who can get this value and why, who has it, and is it changing?", Commands: commands, Data: v}, nil
+}
+
+func secretConsumers(r *request, of name.Resource) (*hizov1.ListConsumersResponse, error) {
+	return hizov1.NewWatchServiceClient(r.conn).ListConsumers(r.ctx, &hizov1.ListConsumersRequest{Vault: of.Vault, Path: of.Path})
+}
+
+func (v *secretView) loadRotation(r *request, of name.Resource) {
+	rotations := hizov1.NewRotationServiceClient(r.conn)
+	v.Rotation, v.RotationErr = rotations.Show(r.ctx, &hizov1.ShowRotationRequest{Vault: of.Vault, Path: of.Path})
+	if reasonOf(v.RotationErr) == hizov1.ReasonNotFound {
+		v.RotationErr = nil
+	}
+	if v.Rotation.GetStage() == "idle" && v.Rotation.GetAttempts() > 0 {
+		history, err := rotations.History(r.ctx, &hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
+		if v.RotationErr = err; len(history.GetAttempts()) > 0 {
+			v.LastAttempt = history.Attempts[0]
+		}
+	}
+}
+
+type secretStep struct {
+	stage         string // in which the rotation works on this step
+	Text          string
+	Done, Current bool
+}
+
+// Steps are those of the attempt under way, or else of the last one if it has finished.
+func (v *secretView) Steps() []secretStep {
+	steps := []secretStep{
+		{stage: "requested", Text: "Make a value"}, {stage: "staged", Text: "Set it at the server"}, {stage: "applied", Text: "Log in with it"},
+		{stage: "verified", Text: "Hand it out"}, {stage: "promoted", Text: "Let consumers move"}, {stage: "retiring", Text: "End the old value"},
+	}
+	at := slices.IndexFunc(steps, func(s secretStep) bool { return s.stage == v.Rotation.GetStage() })
+	for i := range steps {
+		steps[i].Done, steps[i].Current = i < at || v.LastAttempt.GetOutcome() == "finished", i == at
+	}
+	return steps
+}
+
+// Moved counts the consumers that are alive, and those of them that use the current version.
+func (v *secretView) Moved() (n struct{ Current, Alive int }) {
+	for _, c := range v.Consumers.GetConsumers() {
+		if !c.Stale {
+			if n.Alive++; c.Version >= c.Current {
+				n.Current++
+			}
+		}
+	}
+	return n
+}
+
+// Waiting reports whether the old value stays valid for the sake of consumers.
+func (v *secretView) Waiting() bool {
+	return v.Rotation.GetStage() == "promoted" && v.Rotation.GetWaitForConsumers() && len(v.Rotation.GetLagging()) > 0
+}
+
+// RotationCommands set up a rotation. A secret does not say which kind of server it belongs to.
+func (v *secretView) RotationCommands() map[string]string {
+	set := command("hizo rotation set", v.Name, "--every", "720h", "--wait-for-consumers", "--target")
+	commands := map[string]string{"No server: a random value": set + " generated --field FIELD"}
+	for server, target := range map[string]string{"PostgreSQL": "postgresql", "MariaDB": "mariadb", "Redis": "redis", "LDAP": "ldap", "RabbitMQ": "rabbitmq"} {
+		commands[server] = set + " " + target + " --option host=HOST --option admin=VAULT/PATH"
+	}
+	return commands
+}
+
+// Unix turns milliseconds into seconds.
+func (*secretView) Unix(ms int64) int64 { return ms / 1000 }
