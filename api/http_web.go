@@ -61,7 +61,7 @@ func (s *Server) newWebPort(c *WebConfig) *webPort {
 			accepted = conn.NetConn()
 		}
 		conn := accepted.(*clientConn)
-		return peer.NewContext(context.WithValue(gate.OverHTTP(conn.open), connKey{}, conn), &peer.Peer{Addr: conn.RemoteAddr()})
+		return peer.NewContext(context.WithValue(gate.OverWeb(conn.open, c.Origin), connKey{}, conn), &peer.Peer{Addr: conn.RemoteAddr()})
 	}
 	return w
 }

@@ -84,6 +84,7 @@ func TestWebPort(t *testing.T) {
 	token, refused := send(false, "POST /login HTTP/1.1"), "reason "+hizov1.ReasonUnauthenticated+"."
 	for name, test := range map[string]struct{ request, want string }{
 		"a stream with a session":              {"GET / HTTP/1.1\nToken: " + token, "reason ."},
+		"a token of the clients' port":         {"GET / HTTP/1.1\nToken: " + c.Engineer.Token, refused},
 		"a cookie that the page does not pass": {"GET / HTTP/1.1\nCookie: __Host-hizo=" + token, refused},
 		"too large":                            {"POST / HTTP/1.1\nContent-Length: 9000000", "413 nosniff"},
 		"a body that never comes":              {"POST / HTTP/1.1\nContent-Length: 9", "503 nosniff"},

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/hizov1"
 )
 
 // webAddr is where the node with this number serves browsers.
@@ -72,5 +74,11 @@ func (p *devPlan) balance(ctx context.Context) error {
 // webLink returns the address of the page with a code that logs devUser in once. Without a code, the password still works.
 func (c *devCluster) webLink(ctx context.Context) string {
 	page := fmt.Sprintf("http://localhost:%d/", c.dir.plan.WebPort)
-	return page
+	code := auth.NewToken(auth.LinkCode)
+	hash := code.Hash()
+	if _, err := c.client.Passkeys().CreateLink(ctx, &hizov1.CreateLinkRequest{User: devUser, CodeHash: hash[:], Login: true, Passkey: true}); err != nil {
+		c.out.warn("no link that logs in could be made: %v", err)
+		return page
+	}
+	return page + "link#" + code.Reveal()
 }

@@ -35,6 +35,7 @@ func (c *Cluster) As(t testing.TB, roles ...string) *Page {
 			c.Hizo(t, "role", "grant", role, who.name)
 		}
 		p.Login(who.name, Password)
+		p.enrol(who.name)
 		p.CDP("WebAuthn.getCredentials", object{"authenticatorId": p.Authenticator}, who)
 		c.people[key] = who
 	} else {
@@ -68,5 +69,5 @@ func (p *Page) enrol(user string) {
 	must(p.t, json.Unmarshal([]byte(p.c.Hizo(p.t, "user", "link", user, "--format", "json")), &link))
 	p.Go("/link#" + link.Code)
 	p.Click("Add a passkey")
-	p.Wait("The passkey is added")
+	p.Until(`location.pathname == "/account"`)
 }
