@@ -174,6 +174,11 @@ func (s *clusterService) Status(ctx context.Context, _ *hizov1.StatusRequest) (*
 	case st.Leader.ID == "":
 		out.Role = "candidate"
 	}
+	for _, m := range st.Members {
+		if m.ID == st.ID && st.Sealed {
+			out.UnsealAddr = &m.ClientAddr
+		}
+	}
 	if !gate.HasToken(ctx) {
 		return out, nil
 	}

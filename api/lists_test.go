@@ -90,6 +90,8 @@ var fullLists = map[string]struct {
 
 // shortLists are all other lists in answers, by the reason why they need no pages.
 var shortLists = map[string]string{
+	"the overview has fixed bounds": `NowResponse.items NowResponse.checked NowResponse.unread
+		FindResponse.items FindResponse.closed_vaults`,
 	"16 sinks and 17 changes, with 16 KiB of options each":             "ShowSinksResponse.sinks ShowSinksResponse.changes Sink.options",
 	"there are four roles":                                             "LoginResponse.roles WhoAmIResponse.roles Identity.roles RoleResponse.roles",
 	"the claims of one token of 16 KiB, and the checks of one binding": "Lease.claims WhoAmIResponse.claims TestBindingResponse.claims TestBindingResponse.checks",

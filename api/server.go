@@ -169,6 +169,7 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 	hizov1.RegisterIdentityServiceServer(r, &identityService{gate: g, limits: limits, passwords: p, certificates: node.Keys()})
 	hizov1.RegisterPolicyServiceServer(r, &policyService{gate: g, limits: limits})
 	hizov1.RegisterKeyServiceServer(r, &keyService{gate: g, limits: limits, keys: node.Keys()})
+	hizov1.RegisterOverviewServiceServer(r, &overviewService{gate: g, node: node, log: s.log})
 	hizov1.RegisterPipelineServiceServer(r, &pipelineService{gate: g, limits: limits, ca: node.Keys()})
 	hizov1.RegisterAuditServiceServer(r, s.audit)
 	hizov1.RegisterRotationServiceServer(r, &rotationService{gate: g, node: node, limits: limits, engine: c.Rotations, ctx: s.ctx, follows: make(places, maxFollows)})

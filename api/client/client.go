@@ -175,6 +175,9 @@ func (c *Client) Node(addr string) (*Client, error) {
 // Auth returns the stub of the service for logins.
 func (c *Client) Auth() hizov1.AuthServiceClient { return hizov1.NewAuthServiceClient(c) }
 
+// Overview returns the service that says what waits for a person, and finds names.
+func (c *Client) Overview() hizov1.OverviewServiceClient { return hizov1.NewOverviewServiceClient(c) }
+
 // Vaults returns the stub of the service for vaults.
 func (c *Client) Vaults() hizov1.VaultServiceClient { return hizov1.NewVaultServiceClient(c) }
 

@@ -5717,7 +5717,8 @@ type StatusResponse struct {
 	Version           string                 `protobuf:"bytes,17,opt,name=version,proto3" json:"version,omitempty"`
 	ClusterTimeUnixMs int64                  `protobuf:"varint,18,opt,name=cluster_time_unix_ms,json=clusterTimeUnixMs,proto3" json:"cluster_time_unix_ms,omitempty"`
 	Warnings          []string               `protobuf:"bytes,19,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Level             uint32                 `protobuf:"varint,20,opt,name=level,proto3" json:"level,omitempty"` // feature level that the cluster has agreed on
+	Level             uint32                 `protobuf:"varint,20,opt,name=level,proto3" json:"level,omitempty"`                                  // feature level that the cluster has agreed on
+	UnsealAddr        *string                `protobuf:"bytes,21,opt,name=unseal_addr,json=unsealAddr,proto3,oneof" json:"unseal_addr,omitempty"` // only while this node is sealed: its own address for clients
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -5890,6 +5891,13 @@ func (x *StatusResponse) GetLevel() uint32 {
 		return x.Level
 	}
 	return 0
+}
+
+func (x *StatusResponse) GetUnsealAddr() string {
+	if x != nil && x.UnsealAddr != nil {
+		return *x.UnsealAddr
+	}
+	return ""
 }
 
 type MembersRequest struct {
@@ -8648,7 +8656,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x16enrolment_expires_unix\x18\x05 \x01(\x03R\x14enrolmentExpiresUnix\x12\x14\n" +
 	"\x05trust\x18\x06 \x01(\tR\x05trust\x12\x1b\n" +
 	"\tlink_code\x18\a \x01(\tR\blinkCode\"\x0f\n" +
-	"\rStatusRequest\"\xea\x04\n" +
+	"\rStatusRequest\"\xa0\x05\n" +
 	"\x0eStatusResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +
@@ -8675,7 +8683,10 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\aversion\x18\x11 \x01(\tR\aversion\x12/\n" +
 	"\x14cluster_time_unix_ms\x18\x12 \x01(\x03R\x11clusterTimeUnixMs\x12\x1a\n" +
 	"\bwarnings\x18\x13 \x03(\tR\bwarnings\x12\x14\n" +
-	"\x05level\x18\x14 \x01(\rR\x05level\"\x10\n" +
+	"\x05level\x18\x14 \x01(\rR\x05level\x12$\n" +
+	"\vunseal_addr\x18\x15 \x01(\tH\x00R\n" +
+	"unsealAddr\x88\x01\x01B\x0e\n" +
+	"\f_unseal_addr\"\x10\n" +
 	"\x0eMembersRequest\"<\n" +
 	"\x0fMembersResponse\x12)\n" +
 	"\amembers\x18\x01 \x03(\v2\x0f.hizo.v1.MemberR\amembers\"\xbb\x03\n" +
@@ -9216,6 +9227,7 @@ func file_hizov1_hizo_proto_init() {
 	file_hizov1_hizo_proto_msgTypes[72].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[75].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[78].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[89].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[103].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -48,6 +48,8 @@ var repeatable = map[string]bool{
 	LeaseService_Show_FullMethodName:              true,
 	LeaseService_List_FullMethodName:              true,
 	LeaseService_ListDead_FullMethodName:          true,
+	OverviewService_Now_FullMethodName:            true,
+	OverviewService_Find_FullMethodName:           true,
 	PasskeyService_Session_FullMethodName:         true,
 	PasskeyService_ShowLink_FullMethodName:        true,
 	PasskeyService_ShowPasskeys_FullMethodName:    true,

@@ -59,6 +59,12 @@ const (
 	PasskeyRevoke Action = "passkey.revoke"
 )
 
+// Questions across all services: on the System. Everybody may ask, and the caller's other rights decide what the answer holds.
+const (
+	Now  Action = "now"
+	Find Action = "find"
+)
+
 // Actions on policies: on the System. PolicyExplain is on the principal that the question is about.
 const (
 	PolicyPut     Action = "policy.put"
@@ -182,7 +188,7 @@ const (
 // Actions returns every action, in the order of this file.
 func Actions() []Action {
 	return slices.Concat(secretActions(), leaseActions(), keyActions(), rotationActions(), federationActions(), []Action{
-		VaultCreate, VaultList,
+		Now, Find, VaultCreate, VaultList,
 		UserCreate, UserList, UserDisable, PasswordSet, RoleGrant, RoleRevoke, RoleList,
 		WorkloadCreate, WorkloadList, WorkloadSecretID, CertificateIssue,
 		TokenRevoke, TokenRenew, WhoAmI,

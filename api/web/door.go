@@ -19,6 +19,6 @@ func loadDoor(r *request) (page, error) {
 	view := doorView{Status: status, Me: r.me}
 	return page{
 		Title: "Log in", Question: "Can I get in, and if not, what is the cluster waiting for?",
-		Commands: []string{"hizo login", "hizo cluster status"}, Data: view,
+		Commands: []string{"hizo login --user NAME", "hizo cluster status"}, Data: view,
 	}, err
 }

@@ -1,9 +1,74 @@
 package web
 
+import (
+	"slices"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
 func (h *handler) nowRoutes() {
-	h.screen("/", screen{template: "now", load: loadNow})
+	h.screen("/", screen{template: "now", load: loadNow, live: true})
+	h.screen("/find", screen{template: "find", load: loadFind})
 }
 
-func loadNow(*request) (page, error) {
-	return page{Title: "Now", Question: "What waits for a person?"}, nil
+// nowPipelines is how many pipelines the screen offers as a start.
+const nowPipelines = 12
+
+// nowTopics names the kinds of hizov1.NowResponse for people.
+var nowTopics = map[string]string{
+	"node": "nodes", "rotation": "rotations", "lease": "leases", "pipeline": "pipelines", "shares": "operators' shares",
+	"backup": "backups", "sink": "audit sinks", "refusals": "refusals",
+}
+
+type nowView struct {
+	*hizov1.NowResponse
+	Lines       []nowLine
+	Topics      []string
+	Looked      int64 // Unix seconds, in whole minutes, so that an open screen seldom changes
+	Pipelines   *hizov1.ListPipelinesResponse
+	PipelineErr error
+}
+
+type nowLine struct {
+	*hizov1.NowResponse_Item
+	Label   string
+	Address string // "": no screen helps, only the command
+}
+
+func loadNow(r *request) (page, error) {
+	now, err := hizov1.NewOverviewServiceClient(r.conn).Now(r.ctx, &hizov1.NowRequest{})
+	if err != nil {
+		return page{}, err
+	}
+	view := nowView{NowResponse: now, Looked: now.TimeUnix - now.TimeUnix%60}
+	for _, item := range now.Items {
+		view.Lines = append(view.Lines, nowLineOf(item))
+	}
+	for _, kind := range now.Checked {
+		view.Topics = append(view.Topics, nowTopics[kind])
+	}
+	if !r.live && slices.Contains(now.Checked, "pipeline") {
+		view.Pipelines, view.PipelineErr = hizov1.NewPipelineServiceClient(r.conn).ListPipelines(r.ctx, &hizov1.ListPipelinesRequest{Limit: nowPipelines})
+	}
+	return page{Title: "Now", Question: "What waits for a person?", Commands: []string{"hizo now"}, Data: view}, nil
+}
+
+func nowLineOf(item *hizov1.NowResponse_Item) nowLine {
+	switch item.Kind {
+	case "rotation":
+		return nowLine{item, item.Name, link("/secret", "name", item.Name) + "#rotation"}
+	case "pipeline":
+		return nowLine{item, item.Name, link("/pipeline", "name", item.Name)}
+	case "refusals":
+		return nowLine{item, "Refusals of " + item.Name, link("/log", "principal", item.Name, "show", "denied")}
+	case "node":
+		return nowLine{item, "Node " + item.Name, "/cluster"}
+	case "backup":
+		return nowLine{item, "Backups", "/cluster"}
+	case "lease":
+		return nowLine{item, "Lease of " + item.Name, ""}
+	case "shares":
+		return nowLine{item, "Operators' shares", ""}
+	}
+	return nowLine{item, "Change " + item.Name, ""}
 }

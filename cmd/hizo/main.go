@@ -31,6 +31,8 @@ type cli struct {
 	Logout     logoutCmd        `cmd:"" help:"Revoke the token and delete the token file."`
 	Whoami     whoamiCmd        `cmd:"" name:"whoami" help:"Show which identity you are logged in as."`
 	Vault      vaultCmd         `cmd:"" help:"Create and list vaults."`
+	Now        nowCmd           `cmd:"" help:"List what waits for a person: failing rotations, nodes to approve, old backups and more."`
+	Find       findCmd          `cmd:"" help:"Search the names of secrets, pipelines and identities."`
 	Secret     secretCmd        `cmd:"" help:"Store, reveal and manage secrets."`
 	User       userCmd          `cmd:"" help:"Manage the identities of people."`
 	Passkey    passkeyCmd       `cmd:"" help:"List and revoke the passkeys of the web page, and verify what they signed."`

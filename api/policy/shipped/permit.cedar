@@ -133,7 +133,7 @@ when { principal in Hizo::Role::"Auditor" || principal in Hizo::Role::"Operator"
 @id("shipped/everybody")
 permit (
   principal,
-  action in [Hizo::Action::"whoami", Hizo::Action::"cluster.status"],
+  action in [Hizo::Action::"whoami", Hizo::Action::"now", Hizo::Action::"find", Hizo::Action::"cluster.status"],
   resource
 );
 

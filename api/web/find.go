@@ -1,0 +1,38 @@
+package web
+
+import (
+	"strings"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// findScreens has the screen for each kind of name.
+var findScreens = map[string]string{"identity": "/identity", "pipeline": "/pipeline", "secret": "/secret"}
+
+type findView struct {
+	*hizov1.FindResponse
+	Text, Kind string
+	Kinds      []menuItem
+	Screens    map[string]string
+	Engineer   bool
+}
+
+func loadFind(r *request) (page, error) {
+	text, kind := r.get("q"), r.get("kind")
+	found, err := hizov1.NewOverviewServiceClient(r.conn).Find(r.ctx, &hizov1.FindRequest{Text: text, Kind: kind, After: r.get("after")})
+	view := findView{FindResponse: found, Text: text, Kind: kind, Screens: findScreens, Engineer: r.has("SecurityEngineer")}
+	for _, k := range [][2]string{{"", "All"}, {"pipeline", "Pipelines"}, {"secret", "Secrets"}, {"identity", "Identities"}} {
+		view.Kinds = append(view.Kinds, menuItem{k[1], link("/find", "q", text, "kind", k[0]), k[0] == kind})
+	}
+	var args []string
+	if kind != "" {
+		args = append(args, "--kind", kind)
+	}
+	if strings.HasPrefix(text, "-") {
+		args = append(args, "--") // the text may come from a link, and must not become a flag
+	}
+	if text != "" {
+		args = append(args, text)
+	}
+	return page{Title: "Find", Question: "Where is it?", Commands: []string{command("hizo find", args...)}, Data: view}, err
+}
