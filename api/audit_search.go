@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"slices"
@@ -154,9 +155,9 @@ func (s *auditService) Search(ctx context.Context, asked *hizov1.SearchRequest) 
 			return nil, err
 		}
 	}
-	out := &hizov1.SearchResponse{}
+	out, size := &hizov1.SearchResponse{}, q.Store.AuditSize()
 	out.Records, out.NextBefore, err = answerPage(s.limits, asked.GetLimit(), q.records(query), func(rec fsm.AuditRecord) (*hizov1.AuditRecord, error) {
-		if !hasClaim(q.Answer, rec, req.Claim) {
+		if req.ReleasesAndRefusals && !releaseOrRefusal(rec) || !hasClaim(q.Answer, rec, req.Claim) {
 			return nil, nil
 		}
 		return s.record(q.Answer, rec), nil
@@ -164,11 +165,22 @@ func (s *auditService) Search(ctx context.Context, asked *hizov1.SearchRequest) 
 	if err != nil {
 		return nil, err
 	}
+	from, to := max(out.NextBefore, q.Store.AuditFirst()), min(cmp.Or(req.Before, size), size)
+	out.LeftOut = new(to - min(to, from+uint64(len(out.Records))))
+	for rec, err := range q.Store.AuditRecordsBackward(min(from, size), min(from+1, size)) {
+		if err == nil { // or it was pruned just now
+			out.ReachedUnixMs = &rec.Time
+		}
+	}
 	req.Before = out.NextBefore
 	if out.Continuation, out.Gap, err = q.finish(); err != nil {
 		return nil, err
 	}
 	return out, nil
+}
+
+func releaseOrRefusal(rec fsm.AuditRecord) bool {
+	return !succeeded(rec) || releaseWays[rec.Action] != "" && released(rec)
 }
 
 func ifGiven(filter string) []string {

@@ -30,6 +30,9 @@ const (
 func (s *clusterService) Members(ctx context.Context, _ *hizov1.MembersRequest) (*hizov1.MembersResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.ClusterMembers)}}, func(*gate.Answer) (*hizov1.MembersResponse, error) {
 		out := &hizov1.MembersResponse{}
+		if b, _ := s.node.Store().LastBackup(); b.Kept != 0 {
+			out.VerifiedBackupUnix = new(b.Kept / 1000)
+		}
 		st := s.node.Status()
 		for _, m := range st.Members {
 			out.Members = append(out.Members, memberOut(st, m))

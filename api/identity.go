@@ -130,38 +130,42 @@ func (s *identityService) disable(ctx context.Context, req *hizov1.DisableReques
 	answer, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
 		Body: func(r *gate.Round) (fsm.Body, error) {
-			r.DependOn(gate.ObjPrincipal(p))
-			body := &fsm.PrincipalDisable{Principal: p.String(), Disabled: !req.GetEnable()}
-			var err error
-			switch p.Kind {
-			case name.KindUser:
-				u, ok := r.Store.User(p.Name)
-				if !ok {
-					return body, nil // Apply refuses it
-				}
-				if err := r.VerifyMAC(u, u.MAC, p.String()); err != nil {
-					return nil, err
-				}
-				u.Disabled = body.Disabled
-				body.MAC, err = r.MAC(u)
-			default:
-				w, ok := r.Store.Workload(p.Name)
-				if !ok {
-					return body, nil
-				}
-				if err := r.VerifyMAC(w, w.MAC, p.String()); err != nil {
-					return nil, err
-				}
-				w.Disabled = body.Disabled
-				body.MAC, err = r.MAC(w)
-			}
-			return body, err
+			return disableBody(r, p, !req.GetEnable())
 		},
 	})
 	if err != nil {
 		return nil, err
 	}
 	return identityOut(answer.Store, p), nil
+}
+
+func disableBody(r *gate.Round, p name.Principal, disabled bool) (*fsm.PrincipalDisable, error) {
+	r.DependOn(gate.ObjPrincipal(p))
+	body := &fsm.PrincipalDisable{Principal: p.String(), Disabled: disabled}
+	var err error
+	switch p.Kind {
+	case name.KindUser:
+		u, ok := r.Store.User(p.Name)
+		if !ok {
+			return body, nil // Apply refuses it
+		}
+		if err := r.VerifyMAC(u, u.MAC, p.String()); err != nil {
+			return nil, err
+		}
+		u.Disabled = body.Disabled
+		body.MAC, err = r.MAC(u)
+	default:
+		w, ok := r.Store.Workload(p.Name)
+		if !ok {
+			return body, nil
+		}
+		if err := r.VerifyMAC(w, w.MAC, p.String()); err != nil {
+			return nil, err
+		}
+		w.Disabled = body.Disabled
+		body.MAC, err = r.MAC(w)
+	}
+	return body, err
 }
 
 // SetPassword changes a password. An empty password ends password logins. The user's other logins end, because somebody who had

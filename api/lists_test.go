@@ -110,6 +110,7 @@ var shortLists = map[string]string{
 	"a few for each node":                  "MembersResponse.members StatusResponse.warnings",
 	"pages like Search; the first 1000":    "WhoResponse.releases WhatResponse.values FollowRotationResponse.consumers",
 	"at most 8 versions of 512 fields":     "RevealResponse.json_fields FieldsResponse.versions FieldsResponse.fields FieldsResponse.Field.groups",
+	"the first 100 of each":                "ShowIdentityResponse.pipelines ShowIdentityResponse.policies ShowIdentityResponse.credentials ShowIdentityResponse.consumers",
 	"at most 64 keys":                      "SecretMetadata.custom",
 	"seven actions for 16 resources":       "RightsResponse.items RightsResponse.Item.actions",
 	"one version of 512 fields":            "InjectResponse.Whole.sealed InjectResponse.Whole.json_fields",

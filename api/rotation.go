@@ -311,6 +311,9 @@ func retiresUnix(store *fsm.Store, r *fsm.Rotation) int64 {
 	if r.Attempt.State != fsm.RotationPromoted {
 		return 0
 	}
+	if store.WithoutGrace(r) {
+		return r.Attempt.Promoted / 1000
+	}
 	after := r.Grace
 	if r.Wait {
 		after = max(after, r.Deadline)

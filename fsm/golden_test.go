@@ -111,7 +111,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 		"checkpoint/x", "request/x",
 		ObjPipeline("v", "p"), ObjRunner("workload/x"), ObjPipelineUser("v", "p", "user/x"), ObjSealedValueRevocation("v", "p", nil), "event/x", keyEvents,
 		ObjIssuer("x"), ObjClaimBinding("x"), ObjAssertion(nil),
-		"consumer/x", keyConsumers, objRecipients("v", "p"),
+		"consumer/x", keyConsumers, objRecipients("v", "p"), objExposure("v", "p"),
 		ObjVoters, ObjClock, objIssuerMark("x"), objPipelineMark("v", "p"),
 		ObjLeaseRole("v", "r"), "leaseterms/x", "lease/x", "leasemark/x",
 		ObjRotation("v", "p"), "rotated/x", ObjRotations,

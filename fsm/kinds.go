@@ -149,6 +149,7 @@ var kinds = []Kind{
 	{Number: 215, Body: &LinkLogin{}, Since: 5, Unremembered: true},
 	{Number: 216, Body: &PasskeysSet{}, Since: 5},
 	{Number: 217, Body: &PasskeyUse{}, Since: 5, Unaudited: true},
+	{Number: 235, Body: &PrincipalStop{}, Since: 5},
 }
 
 var kindByNumber, kindByBody = func() (map[uint16]*Kind, map[reflect.Type]*Kind) {

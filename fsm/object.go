@@ -101,6 +101,7 @@ var stored = map[string]storedKind{
 	"events":    {object: &eventMark{}},
 
 	"recipients": {object: &Recipients{}}, // VAULT / PATH
+	"exposure":   {object: &exposure{}},   // VAULT / PATH
 
 	"sink":       {object: &Sink{}, readable: true}, // NAME
 	"sinks":      {object: &changeMark{}, readable: true},

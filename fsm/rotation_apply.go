@@ -253,6 +253,9 @@ func (t *tx) canRetire(r *Rotation) (why string, due bool) {
 	if r.Attempt.Old == 0 {
 		return "there is no old value", true
 	}
+	if e := find[exposure](t, objExposure(r.Vault, r.Path)); e.hurries(r) {
+		return "without grace: " + e.Principal + " was stopped", true
+	}
 	behind := 0
 	if r.Wait {
 		behind = len(t.lagging(r.Vault, r.Path, r.Attempt.Version))

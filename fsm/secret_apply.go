@@ -218,6 +218,7 @@ func (b *SecretPurge) apply(t *tx) outcome {
 		t.emit(Event{Kind: EventDestroyed, Vault: b.Vault, Path: b.Path, Version: number})
 	}
 	t.del(objRecipients(b.Vault, b.Path))
+	t.del(objExposure(b.Vault, b.Path))
 	t.del(metadata)
 	t.del(name)
 	return done()

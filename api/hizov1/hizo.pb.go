@@ -2403,6 +2403,202 @@ func (x *ChangeVersionsResponse) GetVersions() []uint32 {
 	return nil
 }
 
+type ShowIdentityRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShowIdentityRequest) Reset() {
+	*x = ShowIdentityRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShowIdentityRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShowIdentityRequest) ProtoMessage() {}
+
+func (x *ShowIdentityRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShowIdentityRequest.ProtoReflect.Descriptor instead.
+func (*ShowIdentityRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *ShowIdentityRequest) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+type ShowIdentityResponse struct {
+	state         protoimpl.MessageState             `protogen:"open.v1"`
+	Identity      *Identity                          `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
+	Pipelines     []string                           `protobuf:"bytes,2,rep,name=pipelines,proto3" json:"pipelines,omitempty"`                                 // VAULT/NAME that it may run
+	Policies      []string                           `protobuf:"bytes,3,rep,name=policies,proto3" json:"policies,omitempty"`                                   // whose text names the principal
+	LastLoginUnix int64                              `protobuf:"varint,4,opt,name=last_login_unix,json=lastLoginUnix,proto3" json:"last_login_unix,omitempty"` // 0: the records of the nodes have none
+	Credentials   []*ShowIdentityResponse_Credential `protobuf:"bytes,5,rep,name=credentials,proto3" json:"credentials,omitempty"`
+	Consumers     []*ShowIdentityResponse_Consumer   `protobuf:"bytes,6,rep,name=consumers,proto3" json:"consumers,omitempty"`
+	More          bool                               `protobuf:"varint,7,opt,name=more,proto3" json:"more,omitempty"` // a list was cut after 100 items
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShowIdentityResponse) Reset() {
+	*x = ShowIdentityResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShowIdentityResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShowIdentityResponse) ProtoMessage() {}
+
+func (x *ShowIdentityResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShowIdentityResponse.ProtoReflect.Descriptor instead.
+func (*ShowIdentityResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *ShowIdentityResponse) GetIdentity() *Identity {
+	if x != nil {
+		return x.Identity
+	}
+	return nil
+}
+
+func (x *ShowIdentityResponse) GetPipelines() []string {
+	if x != nil {
+		return x.Pipelines
+	}
+	return nil
+}
+
+func (x *ShowIdentityResponse) GetPolicies() []string {
+	if x != nil {
+		return x.Policies
+	}
+	return nil
+}
+
+func (x *ShowIdentityResponse) GetLastLoginUnix() int64 {
+	if x != nil {
+		return x.LastLoginUnix
+	}
+	return 0
+}
+
+func (x *ShowIdentityResponse) GetCredentials() []*ShowIdentityResponse_Credential {
+	if x != nil {
+		return x.Credentials
+	}
+	return nil
+}
+
+func (x *ShowIdentityResponse) GetConsumers() []*ShowIdentityResponse_Consumer {
+	if x != nil {
+		return x.Consumers
+	}
+	return nil
+}
+
+func (x *ShowIdentityResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+type StopIdentityRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	Rotate        []string               `protobuf:"bytes,2,rep,name=rotate,proto3" json:"rotate,omitempty"` // at most 100 of VAULT/PATH; those without a rotation are skipped. Needs feature level 5
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StopIdentityRequest) Reset() {
+	*x = StopIdentityRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StopIdentityRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StopIdentityRequest) ProtoMessage() {}
+
+func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StopIdentityRequest.ProtoReflect.Descriptor instead.
+func (*StopIdentityRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *StopIdentityRequest) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *StopIdentityRequest) GetRotate() []string {
+	if x != nil {
+		return x.Rotate
+	}
+	return nil
+}
+
+func (x *StopIdentityRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 type ListGrantsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
@@ -2413,7 +2609,7 @@ type ListGrantsRequest struct {
 
 func (x *ListGrantsRequest) Reset() {
 	*x = ListGrantsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2425,7 +2621,7 @@ func (x *ListGrantsRequest) String() string {
 func (*ListGrantsRequest) ProtoMessage() {}
 
 func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2438,7 +2634,7 @@ func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListGrantsRequest) GetUser() string {
@@ -2469,7 +2665,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2481,7 +2677,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2494,7 +2690,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Grant) GetName() string {
@@ -2543,7 +2739,7 @@ type ListGrantsResponse struct {
 
 func (x *ListGrantsResponse) Reset() {
 	*x = ListGrantsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2555,7 +2751,7 @@ func (x *ListGrantsResponse) String() string {
 func (*ListGrantsResponse) ProtoMessage() {}
 
 func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2568,7 +2764,7 @@ func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListGrantsResponse) GetGrants() []*Grant {
@@ -2602,7 +2798,7 @@ type EndGrantRequest struct {
 
 func (x *EndGrantRequest) Reset() {
 	*x = EndGrantRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2614,7 +2810,7 @@ func (x *EndGrantRequest) String() string {
 func (*EndGrantRequest) ProtoMessage() {}
 
 func (x *EndGrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2627,7 +2823,7 @@ func (x *EndGrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndGrantRequest.ProtoReflect.Descriptor instead.
 func (*EndGrantRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *EndGrantRequest) GetUser() string {
@@ -2652,7 +2848,7 @@ type EndGrantResponse struct {
 
 func (x *EndGrantResponse) Reset() {
 	*x = EndGrantResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2664,7 +2860,7 @@ func (x *EndGrantResponse) String() string {
 func (*EndGrantResponse) ProtoMessage() {}
 
 func (x *EndGrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2677,7 +2873,7 @@ func (x *EndGrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndGrantResponse.ProtoReflect.Descriptor instead.
 func (*EndGrantResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
 }
 
 type CreateUserRequest struct {
@@ -2691,7 +2887,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2703,7 +2899,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2716,7 +2912,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -2753,7 +2949,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2765,7 +2961,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2778,7 +2974,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SetPasswordRequest) GetName() string {
@@ -2828,7 +3024,7 @@ type Identity struct {
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2840,7 +3036,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2853,7 +3049,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Identity) GetPrincipal() string {
@@ -2893,7 +3089,7 @@ type ListIdentitiesRequest struct {
 
 func (x *ListIdentitiesRequest) Reset() {
 	*x = ListIdentitiesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2905,7 +3101,7 @@ func (x *ListIdentitiesRequest) String() string {
 func (*ListIdentitiesRequest) ProtoMessage() {}
 
 func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2918,7 +3114,7 @@ func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesRequest.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListIdentitiesRequest) GetAfter() string {
@@ -2938,7 +3134,7 @@ type ListIdentitiesResponse struct {
 
 func (x *ListIdentitiesResponse) Reset() {
 	*x = ListIdentitiesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2950,7 +3146,7 @@ func (x *ListIdentitiesResponse) String() string {
 func (*ListIdentitiesResponse) ProtoMessage() {}
 
 func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2963,7 +3159,7 @@ func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesResponse.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListIdentitiesResponse) GetIdentities() []*Identity {
@@ -2990,7 +3186,7 @@ type DisableRequest struct {
 
 func (x *DisableRequest) Reset() {
 	*x = DisableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3002,7 +3198,7 @@ func (x *DisableRequest) String() string {
 func (*DisableRequest) ProtoMessage() {}
 
 func (x *DisableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3015,7 +3211,7 @@ func (x *DisableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableRequest.ProtoReflect.Descriptor instead.
 func (*DisableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DisableRequest) GetName() string {
@@ -3042,7 +3238,7 @@ type RoleRequest struct {
 
 func (x *RoleRequest) Reset() {
 	*x = RoleRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3054,7 +3250,7 @@ func (x *RoleRequest) String() string {
 func (*RoleRequest) ProtoMessage() {}
 
 func (x *RoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3067,7 +3263,7 @@ func (x *RoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleRequest.ProtoReflect.Descriptor instead.
 func (*RoleRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RoleRequest) GetRole() string {
@@ -3093,7 +3289,7 @@ type RoleResponse struct {
 
 func (x *RoleResponse) Reset() {
 	*x = RoleResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3105,7 +3301,7 @@ func (x *RoleResponse) String() string {
 func (*RoleResponse) ProtoMessage() {}
 
 func (x *RoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3118,7 +3314,7 @@ func (x *RoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleResponse.ProtoReflect.Descriptor instead.
 func (*RoleResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RoleResponse) GetRoles() []string {
@@ -3137,7 +3333,7 @@ type ListRolesRequest struct {
 
 func (x *ListRolesRequest) Reset() {
 	*x = ListRolesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3149,7 +3345,7 @@ func (x *ListRolesRequest) String() string {
 func (*ListRolesRequest) ProtoMessage() {}
 
 func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3162,7 +3358,7 @@ func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesRequest.ProtoReflect.Descriptor instead.
 func (*ListRolesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListRolesRequest) GetAfter() string {
@@ -3182,7 +3378,7 @@ type ListRolesResponse struct {
 
 func (x *ListRolesResponse) Reset() {
 	*x = ListRolesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3194,7 +3390,7 @@ func (x *ListRolesResponse) String() string {
 func (*ListRolesResponse) ProtoMessage() {}
 
 func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3207,7 +3403,7 @@ func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListRolesResponse) GetBindings() []*ListRolesResponse_Binding {
@@ -3233,7 +3429,7 @@ type CreateWorkloadRequest struct {
 
 func (x *CreateWorkloadRequest) Reset() {
 	*x = CreateWorkloadRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3245,7 +3441,7 @@ func (x *CreateWorkloadRequest) String() string {
 func (*CreateWorkloadRequest) ProtoMessage() {}
 
 func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3258,7 +3454,7 @@ func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWorkloadRequest.ProtoReflect.Descriptor instead.
 func (*CreateWorkloadRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CreateWorkloadRequest) GetName() string {
@@ -3279,7 +3475,7 @@ type CreateSecretIDRequest struct {
 
 func (x *CreateSecretIDRequest) Reset() {
 	*x = CreateSecretIDRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3291,7 +3487,7 @@ func (x *CreateSecretIDRequest) String() string {
 func (*CreateSecretIDRequest) ProtoMessage() {}
 
 func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3304,7 +3500,7 @@ func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDRequest.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CreateSecretIDRequest) GetWorkload() string {
@@ -3338,7 +3534,7 @@ type CreateSecretIDResponse struct {
 
 func (x *CreateSecretIDResponse) Reset() {
 	*x = CreateSecretIDResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3350,7 +3546,7 @@ func (x *CreateSecretIDResponse) String() string {
 func (*CreateSecretIDResponse) ProtoMessage() {}
 
 func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3363,7 +3559,7 @@ func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDResponse.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CreateSecretIDResponse) GetSecretId() string {
@@ -3391,7 +3587,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3403,7 +3599,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3416,7 +3612,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *IssueCertificateRequest) GetPrincipal() string {
@@ -3450,7 +3646,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3462,7 +3658,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3475,7 +3671,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *IssueCertificateResponse) GetChainPem() []byte {
@@ -3501,7 +3697,7 @@ type RevokeTokensRequest struct {
 
 func (x *RevokeTokensRequest) Reset() {
 	*x = RevokeTokensRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3513,7 +3709,7 @@ func (x *RevokeTokensRequest) String() string {
 func (*RevokeTokensRequest) ProtoMessage() {}
 
 func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3526,7 +3722,7 @@ func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RevokeTokensRequest) GetPrincipal() string {
@@ -3544,7 +3740,7 @@ type RevokeTokensResponse struct {
 
 func (x *RevokeTokensResponse) Reset() {
 	*x = RevokeTokensResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3556,7 +3752,7 @@ func (x *RevokeTokensResponse) String() string {
 func (*RevokeTokensResponse) ProtoMessage() {}
 
 func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3569,7 +3765,7 @@ func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
 }
 
 type PutPolicyRequest struct {
@@ -3582,7 +3778,7 @@ type PutPolicyRequest struct {
 
 func (x *PutPolicyRequest) Reset() {
 	*x = PutPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3594,7 +3790,7 @@ func (x *PutPolicyRequest) String() string {
 func (*PutPolicyRequest) ProtoMessage() {}
 
 func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3607,7 +3803,7 @@ func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicyRequest.ProtoReflect.Descriptor instead.
 func (*PutPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *PutPolicyRequest) GetName() string {
@@ -3637,7 +3833,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3649,7 +3845,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3662,7 +3858,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Policy) GetName() string {
@@ -3709,7 +3905,7 @@ type ListPoliciesRequest struct {
 
 func (x *ListPoliciesRequest) Reset() {
 	*x = ListPoliciesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3721,7 +3917,7 @@ func (x *ListPoliciesRequest) String() string {
 func (*ListPoliciesRequest) ProtoMessage() {}
 
 func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3734,7 +3930,7 @@ func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*ListPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListPoliciesRequest) GetAfter() string {
@@ -3754,7 +3950,7 @@ type ListPoliciesResponse struct {
 
 func (x *ListPoliciesResponse) Reset() {
 	*x = ListPoliciesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3766,7 +3962,7 @@ func (x *ListPoliciesResponse) String() string {
 func (*ListPoliciesResponse) ProtoMessage() {}
 
 func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3779,7 +3975,7 @@ func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*ListPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListPoliciesResponse) GetPolicies() []*Policy {
@@ -3805,7 +4001,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3817,7 +4013,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3830,7 +4026,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetPolicyRequest) GetName() string {
@@ -3849,7 +4045,7 @@ type DeletePolicyRequest struct {
 
 func (x *DeletePolicyRequest) Reset() {
 	*x = DeletePolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3861,7 +4057,7 @@ func (x *DeletePolicyRequest) String() string {
 func (*DeletePolicyRequest) ProtoMessage() {}
 
 func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3874,7 +4070,7 @@ func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyRequest.ProtoReflect.Descriptor instead.
 func (*DeletePolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DeletePolicyRequest) GetName() string {
@@ -3892,7 +4088,7 @@ type DeletePolicyResponse struct {
 
 func (x *DeletePolicyResponse) Reset() {
 	*x = DeletePolicyResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3904,7 +4100,7 @@ func (x *DeletePolicyResponse) String() string {
 func (*DeletePolicyResponse) ProtoMessage() {}
 
 func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3917,7 +4113,7 @@ func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyResponse.ProtoReflect.Descriptor instead.
 func (*DeletePolicyResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
 }
 
 type ExplainRequest struct {
@@ -3932,7 +4128,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +4140,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +4153,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ExplainRequest) GetPrincipal() string {
@@ -3997,7 +4193,7 @@ type RightsRequest struct {
 
 func (x *RightsRequest) Reset() {
 	*x = RightsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4009,7 +4205,7 @@ func (x *RightsRequest) String() string {
 func (*RightsRequest) ProtoMessage() {}
 
 func (x *RightsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4022,7 +4218,7 @@ func (x *RightsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RightsRequest.ProtoReflect.Descriptor instead.
 func (*RightsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RightsRequest) GetResources() []string {
@@ -4041,7 +4237,7 @@ type RightsResponse struct {
 
 func (x *RightsResponse) Reset() {
 	*x = RightsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4053,7 +4249,7 @@ func (x *RightsResponse) String() string {
 func (*RightsResponse) ProtoMessage() {}
 
 func (x *RightsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4066,7 +4262,7 @@ func (x *RightsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RightsResponse.ProtoReflect.Descriptor instead.
 func (*RightsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RightsResponse) GetItems() []*RightsResponse_Item {
@@ -4089,7 +4285,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4101,7 +4297,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4114,7 +4310,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ExplainResponse) GetAllowed() bool {
@@ -4177,7 +4373,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4189,7 +4385,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4202,7 +4398,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *AuditRecord) GetSequence() uint64 {
@@ -4328,7 +4524,7 @@ type TailRequest struct {
 
 func (x *TailRequest) Reset() {
 	*x = TailRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4340,7 +4536,7 @@ func (x *TailRequest) String() string {
 func (*TailRequest) ProtoMessage() {}
 
 func (x *TailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4353,7 +4549,7 @@ func (x *TailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TailRequest.ProtoReflect.Descriptor instead.
 func (*TailRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *TailRequest) GetFrom() uint64 {
@@ -4389,15 +4585,16 @@ type SearchRequest struct {
 	Limit       uint32                 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`   // 0: 1000, the maximum
 	Before      uint64                 `protobuf:"varint,8,opt,name=before,proto3" json:"before,omitempty"` // continue below this sequence; 0: from the newest
 	// From the page before. With it, the same filters and the same login, this call leaves no further audit record.
-	Continuation  []byte `protobuf:"bytes,9,opt,name=continuation,proto3" json:"continuation,omitempty"`
-	Claim         string `protobuf:"bytes,10,opt,name=claim,proto3" json:"claim,omitempty"` // NAME=VALUE: only records of logins that have kept this claim
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Continuation        []byte `protobuf:"bytes,9,opt,name=continuation,proto3" json:"continuation,omitempty"`
+	Claim               string `protobuf:"bytes,10,opt,name=claim,proto3" json:"claim,omitempty"`                                                           // NAME=VALUE: only records of logins that have kept this claim
+	ReleasesAndRefusals bool   `protobuf:"varint,11,opt,name=releases_and_refusals,json=releasesAndRefusals,proto3" json:"releases_and_refusals,omitempty"` // only records by which a value left, or whose request was refused
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *SearchRequest) Reset() {
 	*x = SearchRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4409,7 +4606,7 @@ func (x *SearchRequest) String() string {
 func (*SearchRequest) ProtoMessage() {}
 
 func (x *SearchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4422,7 +4619,7 @@ func (x *SearchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchRequest.ProtoReflect.Descriptor instead.
 func (*SearchRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SearchRequest) GetAsPipeline() string {
@@ -4502,19 +4699,28 @@ func (x *SearchRequest) GetClaim() string {
 	return ""
 }
 
+func (x *SearchRequest) GetReleasesAndRefusals() bool {
+	if x != nil {
+		return x.ReleasesAndRefusals
+	}
+	return false
+}
+
 type SearchResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Records       []*AuditRecord         `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`                          // newest first
 	NextBefore    uint64                 `protobuf:"varint,2,opt,name=next_before,json=nextBefore,proto3" json:"next_before,omitempty"` // 0: no more
 	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`          // for the request that continues at next_before
 	Gap           *AuditGap              `protobuf:"bytes,5,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
+	LeftOut       *uint64                `protobuf:"varint,6,opt,name=left_out,json=leftOut,proto3,oneof" json:"left_out,omitempty"`                     // records from before down to next_before that do not match
+	ReachedUnixMs *int64                 `protobuf:"varint,7,opt,name=reached_unix_ms,json=reachedUnixMs,proto3,oneof" json:"reached_unix_ms,omitempty"` // time of the record at which this page ends, matching or not
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SearchResponse) Reset() {
 	*x = SearchResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4526,7 +4732,7 @@ func (x *SearchResponse) String() string {
 func (*SearchResponse) ProtoMessage() {}
 
 func (x *SearchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4539,7 +4745,7 @@ func (x *SearchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchResponse.ProtoReflect.Descriptor instead.
 func (*SearchResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SearchResponse) GetRecords() []*AuditRecord {
@@ -4570,6 +4776,20 @@ func (x *SearchResponse) GetGap() *AuditGap {
 	return nil
 }
 
+func (x *SearchResponse) GetLeftOut() uint64 {
+	if x != nil && x.LeftOut != nil {
+		return *x.LeftOut
+	}
+	return 0
+}
+
+func (x *SearchResponse) GetReachedUnixMs() int64 {
+	if x != nil && x.ReachedUnixMs != nil {
+		return *x.ReachedUnixMs
+	}
+	return 0
+}
+
 // AuditGap is in an answer whose question reaches back into records that only the archive has. The answer may then be incomplete.
 type AuditGap struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4581,7 +4801,7 @@ type AuditGap struct {
 
 func (x *AuditGap) Reset() {
 	*x = AuditGap{}
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4593,7 +4813,7 @@ func (x *AuditGap) String() string {
 func (*AuditGap) ProtoMessage() {}
 
 func (x *AuditGap) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4606,7 +4826,7 @@ func (x *AuditGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditGap.ProtoReflect.Descriptor instead.
 func (*AuditGap) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *AuditGap) GetFirstSequence() uint64 {
@@ -4641,7 +4861,7 @@ type WhoRequest struct {
 
 func (x *WhoRequest) Reset() {
 	*x = WhoRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4653,7 +4873,7 @@ func (x *WhoRequest) String() string {
 func (*WhoRequest) ProtoMessage() {}
 
 func (x *WhoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4666,7 +4886,7 @@ func (x *WhoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
 func (*WhoRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *WhoRequest) GetResource() string {
@@ -4751,7 +4971,7 @@ type WhoResponse struct {
 
 func (x *WhoResponse) Reset() {
 	*x = WhoResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4763,7 +4983,7 @@ func (x *WhoResponse) String() string {
 func (*WhoResponse) ProtoMessage() {}
 
 func (x *WhoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4776,7 +4996,7 @@ func (x *WhoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoResponse.ProtoReflect.Descriptor instead.
 func (*WhoResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *WhoResponse) GetReleases() []*Release {
@@ -4829,7 +5049,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4841,7 +5061,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4854,7 +5074,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Release) GetSequence() uint64 {
@@ -4956,7 +5176,7 @@ type WhatRequest struct {
 
 func (x *WhatRequest) Reset() {
 	*x = WhatRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4968,7 +5188,7 @@ func (x *WhatRequest) String() string {
 func (*WhatRequest) ProtoMessage() {}
 
 func (x *WhatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4981,7 +5201,7 @@ func (x *WhatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatRequest.ProtoReflect.Descriptor instead.
 func (*WhatRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *WhatRequest) GetPrincipal() string {
@@ -5045,7 +5265,7 @@ type WhatResponse struct {
 
 func (x *WhatResponse) Reset() {
 	*x = WhatResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5057,7 +5277,7 @@ func (x *WhatResponse) String() string {
 func (*WhatResponse) ProtoMessage() {}
 
 func (x *WhatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5070,7 +5290,7 @@ func (x *WhatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatResponse.ProtoReflect.Descriptor instead.
 func (*WhatResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *WhatResponse) GetValues() []*ReceivedValue {
@@ -5117,7 +5337,7 @@ type ReceivedValue struct {
 
 func (x *ReceivedValue) Reset() {
 	*x = ReceivedValue{}
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5129,7 +5349,7 @@ func (x *ReceivedValue) String() string {
 func (*ReceivedValue) ProtoMessage() {}
 
 func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5142,7 +5362,7 @@ func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceivedValue.ProtoReflect.Descriptor instead.
 func (*ReceivedValue) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ReceivedValue) GetKey() string {
@@ -5190,7 +5410,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5202,7 +5422,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5215,7 +5435,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ExportRequest) GetFrom() uint64 {
@@ -5241,7 +5461,7 @@ type ExportChunk struct {
 
 func (x *ExportChunk) Reset() {
 	*x = ExportChunk{}
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5253,7 +5473,7 @@ func (x *ExportChunk) String() string {
 func (*ExportChunk) ProtoMessage() {}
 
 func (x *ExportChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5266,7 +5486,7 @@ func (x *ExportChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunk.ProtoReflect.Descriptor instead.
 func (*ExportChunk) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ExportChunk) GetData() []byte {
@@ -5285,7 +5505,7 @@ type ProveRequest struct {
 
 func (x *ProveRequest) Reset() {
 	*x = ProveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5297,7 +5517,7 @@ func (x *ProveRequest) String() string {
 func (*ProveRequest) ProtoMessage() {}
 
 func (x *ProveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5310,7 +5530,7 @@ func (x *ProveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveRequest.ProtoReflect.Descriptor instead.
 func (*ProveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ProveRequest) GetSequence() uint64 {
@@ -5332,7 +5552,7 @@ type ProveResponse struct {
 
 func (x *ProveResponse) Reset() {
 	*x = ProveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5344,7 +5564,7 @@ func (x *ProveResponse) String() string {
 func (*ProveResponse) ProtoMessage() {}
 
 func (x *ProveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5357,7 +5577,7 @@ func (x *ProveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveResponse.ProtoReflect.Descriptor instead.
 func (*ProveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ProveResponse) GetRecord() *AuditRecord {
@@ -5396,7 +5616,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5408,7 +5628,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5421,7 +5641,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
 }
 
 type CheckpointResponse struct {
@@ -5435,7 +5655,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5447,7 +5667,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5460,7 +5680,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *CheckpointResponse) GetCheckpoint() string {
@@ -5498,7 +5718,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5510,7 +5730,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5523,7 +5743,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *InitRequest) GetBootstrapToken() string {
@@ -5583,7 +5803,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5595,7 +5815,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5608,7 +5828,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *InitResponse) GetClusterId() string {
@@ -5668,7 +5888,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5680,7 +5900,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5693,7 +5913,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
 }
 
 type StatusResponse struct {
@@ -5725,7 +5945,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5737,7 +5957,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5750,7 +5970,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *StatusResponse) GetNodeId() string {
@@ -5908,7 +6128,7 @@ type MembersRequest struct {
 
 func (x *MembersRequest) Reset() {
 	*x = MembersRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5920,7 +6140,7 @@ func (x *MembersRequest) String() string {
 func (*MembersRequest) ProtoMessage() {}
 
 func (x *MembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5933,19 +6153,20 @@ func (x *MembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersRequest.ProtoReflect.Descriptor instead.
 func (*MembersRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
 }
 
 type MembersResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Members       []*Member              `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	Members            []*Member              `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	VerifiedBackupUnix *int64                 `protobuf:"varint,2,opt,name=verified_backup_unix,json=verifiedBackupUnix,proto3,oneof" json:"verified_backup_unix,omitempty"` // time of the newest backup that was read back and verified
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *MembersResponse) Reset() {
 	*x = MembersResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5957,7 +6178,7 @@ func (x *MembersResponse) String() string {
 func (*MembersResponse) ProtoMessage() {}
 
 func (x *MembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5970,7 +6191,7 @@ func (x *MembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersResponse.ProtoReflect.Descriptor instead.
 func (*MembersResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *MembersResponse) GetMembers() []*Member {
@@ -5978,6 +6199,13 @@ func (x *MembersResponse) GetMembers() []*Member {
 		return x.Members
 	}
 	return nil
+}
+
+func (x *MembersResponse) GetVerifiedBackupUnix() int64 {
+	if x != nil && x.VerifiedBackupUnix != nil {
+		return *x.VerifiedBackupUnix
+	}
+	return 0
 }
 
 type Member struct {
@@ -6003,7 +6231,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6015,7 +6243,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6028,7 +6256,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Member) GetId() string {
@@ -6145,7 +6373,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6157,7 +6385,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6170,7 +6398,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *PromoteRequest) GetNode() string {
@@ -6189,7 +6417,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6201,7 +6429,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6214,7 +6442,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *DemoteRequest) GetNode() string {
@@ -6234,7 +6462,7 @@ type AttestRequest struct {
 
 func (x *AttestRequest) Reset() {
 	*x = AttestRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6246,7 +6474,7 @@ func (x *AttestRequest) String() string {
 func (*AttestRequest) ProtoMessage() {}
 
 func (x *AttestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6259,7 +6487,7 @@ func (x *AttestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestRequest.ProtoReflect.Descriptor instead.
 func (*AttestRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *AttestRequest) GetNode() string {
@@ -6292,7 +6520,7 @@ type AttestResponse struct {
 
 func (x *AttestResponse) Reset() {
 	*x = AttestResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6304,7 +6532,7 @@ func (x *AttestResponse) String() string {
 func (*AttestResponse) ProtoMessage() {}
 
 func (x *AttestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6317,7 +6545,7 @@ func (x *AttestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestResponse.ProtoReflect.Descriptor instead.
 func (*AttestResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *AttestResponse) GetKeyFingerprint() string {
@@ -6385,7 +6613,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6397,7 +6625,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6410,7 +6638,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *TransferLeaderRequest) GetNode() string {
@@ -6430,7 +6658,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6442,7 +6670,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6455,7 +6683,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *TransferLeaderResponse) GetLeaderId() string {
@@ -6481,7 +6709,7 @@ type CorrectTimeRequest struct {
 
 func (x *CorrectTimeRequest) Reset() {
 	*x = CorrectTimeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6493,7 +6721,7 @@ func (x *CorrectTimeRequest) String() string {
 func (*CorrectTimeRequest) ProtoMessage() {}
 
 func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6506,7 +6734,7 @@ func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeRequest.ProtoReflect.Descriptor instead.
 func (*CorrectTimeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *CorrectTimeRequest) GetReason() string {
@@ -6526,7 +6754,7 @@ type CorrectTimeResponse struct {
 
 func (x *CorrectTimeResponse) Reset() {
 	*x = CorrectTimeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6538,7 +6766,7 @@ func (x *CorrectTimeResponse) String() string {
 func (*CorrectTimeResponse) ProtoMessage() {}
 
 func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6551,7 +6779,7 @@ func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeResponse.ProtoReflect.Descriptor instead.
 func (*CorrectTimeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *CorrectTimeResponse) GetBeforeUnixMs() int64 {
@@ -6576,7 +6804,7 @@ type GetMembershipRequest struct {
 
 func (x *GetMembershipRequest) Reset() {
 	*x = GetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6588,7 +6816,7 @@ func (x *GetMembershipRequest) String() string {
 func (*GetMembershipRequest) ProtoMessage() {}
 
 func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6601,7 +6829,7 @@ func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
 }
 
 type MembershipSettings struct {
@@ -6615,7 +6843,7 @@ type MembershipSettings struct {
 
 func (x *MembershipSettings) Reset() {
 	*x = MembershipSettings{}
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6627,7 +6855,7 @@ func (x *MembershipSettings) String() string {
 func (*MembershipSettings) ProtoMessage() {}
 
 func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6640,7 +6868,7 @@ func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipSettings.ProtoReflect.Descriptor instead.
 func (*MembershipSettings) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *MembershipSettings) GetStabiliseMs() int64 {
@@ -6674,7 +6902,7 @@ type SetMembershipRequest struct {
 
 func (x *SetMembershipRequest) Reset() {
 	*x = SetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6686,7 +6914,7 @@ func (x *SetMembershipRequest) String() string {
 func (*SetMembershipRequest) ProtoMessage() {}
 
 func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6699,7 +6927,7 @@ func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*SetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *SetMembershipRequest) GetStabiliseMs() int64 {
@@ -6725,7 +6953,7 @@ type UnsealRequest struct {
 
 func (x *UnsealRequest) Reset() {
 	*x = UnsealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6737,7 +6965,7 @@ func (x *UnsealRequest) String() string {
 func (*UnsealRequest) ProtoMessage() {}
 
 func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6750,7 +6978,7 @@ func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealRequest.ProtoReflect.Descriptor instead.
 func (*UnsealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *UnsealRequest) GetShare() string {
@@ -6771,7 +6999,7 @@ type UnsealResponse struct {
 
 func (x *UnsealResponse) Reset() {
 	*x = UnsealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6783,7 +7011,7 @@ func (x *UnsealResponse) String() string {
 func (*UnsealResponse) ProtoMessage() {}
 
 func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6796,7 +7024,7 @@ func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealResponse.ProtoReflect.Descriptor instead.
 func (*UnsealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *UnsealResponse) GetSealed() bool {
@@ -6831,7 +7059,7 @@ type ApproveAccessRequest struct {
 
 func (x *ApproveAccessRequest) Reset() {
 	*x = ApproveAccessRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6843,7 +7071,7 @@ func (x *ApproveAccessRequest) String() string {
 func (*ApproveAccessRequest) ProtoMessage() {}
 
 func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6856,7 +7084,7 @@ func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessRequest.ProtoReflect.Descriptor instead.
 func (*ApproveAccessRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ApproveAccessRequest) GetCodeHash() []byte {
@@ -6892,7 +7120,7 @@ type ApproveAccessResponse struct {
 
 func (x *ApproveAccessResponse) Reset() {
 	*x = ApproveAccessResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6904,7 +7132,7 @@ func (x *ApproveAccessResponse) String() string {
 func (*ApproveAccessResponse) ProtoMessage() {}
 
 func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6917,7 +7145,7 @@ func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessResponse.ProtoReflect.Descriptor instead.
 func (*ApproveAccessResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ApproveAccessResponse) GetHave() uint32 {
@@ -6956,7 +7184,7 @@ type SealRequest struct {
 
 func (x *SealRequest) Reset() {
 	*x = SealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6968,7 +7196,7 @@ func (x *SealRequest) String() string {
 func (*SealRequest) ProtoMessage() {}
 
 func (x *SealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6981,7 +7209,7 @@ func (x *SealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealRequest.ProtoReflect.Descriptor instead.
 func (*SealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
 }
 
 type SealResponse struct {
@@ -6992,7 +7220,7 @@ type SealResponse struct {
 
 func (x *SealResponse) Reset() {
 	*x = SealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7004,7 +7232,7 @@ func (x *SealResponse) String() string {
 func (*SealResponse) ProtoMessage() {}
 
 func (x *SealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7017,7 +7245,7 @@ func (x *SealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealResponse.ProtoReflect.Descriptor instead.
 func (*SealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
 }
 
 type JoinTokenRequest struct {
@@ -7032,7 +7260,7 @@ type JoinTokenRequest struct {
 
 func (x *JoinTokenRequest) Reset() {
 	*x = JoinTokenRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7044,7 +7272,7 @@ func (x *JoinTokenRequest) String() string {
 func (*JoinTokenRequest) ProtoMessage() {}
 
 func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7057,7 +7285,7 @@ func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*JoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *JoinTokenRequest) GetNode() string {
@@ -7098,7 +7326,7 @@ type JoinTokenResponse struct {
 
 func (x *JoinTokenResponse) Reset() {
 	*x = JoinTokenResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7110,7 +7338,7 @@ func (x *JoinTokenResponse) String() string {
 func (*JoinTokenResponse) ProtoMessage() {}
 
 func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7123,7 +7351,7 @@ func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*JoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *JoinTokenResponse) GetToken() string {
@@ -7150,7 +7378,7 @@ type ApproveRequest struct {
 
 func (x *ApproveRequest) Reset() {
 	*x = ApproveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7162,7 +7390,7 @@ func (x *ApproveRequest) String() string {
 func (*ApproveRequest) ProtoMessage() {}
 
 func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7175,7 +7403,7 @@ func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveRequest.ProtoReflect.Descriptor instead.
 func (*ApproveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ApproveRequest) GetNode() string {
@@ -7202,7 +7430,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7214,7 +7442,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7227,7 +7455,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *QuarantineRequest) GetNode() string {
@@ -7253,7 +7481,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7265,7 +7493,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7278,7 +7506,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *RemoveRequest) GetNode() string {
@@ -7296,7 +7524,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7308,7 +7536,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7321,7 +7549,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
 }
 
 type FieldsRequest_Ref struct {
@@ -7335,7 +7563,7 @@ type FieldsRequest_Ref struct {
 
 func (x *FieldsRequest_Ref) Reset() {
 	*x = FieldsRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7347,7 +7575,7 @@ func (x *FieldsRequest_Ref) String() string {
 func (*FieldsRequest_Ref) ProtoMessage() {}
 
 func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7395,7 +7623,7 @@ type FieldsResponse_Field struct {
 
 func (x *FieldsResponse_Field) Reset() {
 	*x = FieldsResponse_Field{}
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7407,7 +7635,7 @@ func (x *FieldsResponse_Field) String() string {
 func (*FieldsResponse_Field) ProtoMessage() {}
 
 func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7449,7 +7677,7 @@ type InjectRequest_Ref struct {
 
 func (x *InjectRequest_Ref) Reset() {
 	*x = InjectRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[125]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7461,7 +7689,7 @@ func (x *InjectRequest_Ref) String() string {
 func (*InjectRequest_Ref) ProtoMessage() {}
 
 func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[125]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7515,7 +7743,7 @@ type InjectRequest_Sealed struct {
 
 func (x *InjectRequest_Sealed) Reset() {
 	*x = InjectRequest_Sealed{}
-	mi := &file_hizov1_hizo_proto_msgTypes[126]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7527,7 +7755,7 @@ func (x *InjectRequest_Sealed) String() string {
 func (*InjectRequest_Sealed) ProtoMessage() {}
 
 func (x *InjectRequest_Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[126]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7570,7 +7798,7 @@ type InjectRequest_Whole struct {
 
 func (x *InjectRequest_Whole) Reset() {
 	*x = InjectRequest_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[127]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7582,7 +7810,7 @@ func (x *InjectRequest_Whole) String() string {
 func (*InjectRequest_Whole) ProtoMessage() {}
 
 func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[127]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7637,7 +7865,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[128]
+	mi := &file_hizov1_hizo_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7649,7 +7877,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[128]
+	mi := &file_hizov1_hizo_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7701,7 +7929,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7713,7 +7941,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7779,7 +8007,7 @@ type InjectResponse_Whole struct {
 
 func (x *InjectResponse_Whole) Reset() {
 	*x = InjectResponse_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7791,7 +8019,7 @@ func (x *InjectResponse_Whole) String() string {
 func (*InjectResponse_Whole) ProtoMessage() {}
 
 func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7867,7 +8095,7 @@ type ListSecretsResponse_Item struct {
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[132]
+	mi := &file_hizov1_hizo_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7879,7 +8107,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[132]
+	mi := &file_hizov1_hizo_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7929,7 +8157,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[133]
+	mi := &file_hizov1_hizo_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7941,7 +8169,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[133]
+	mi := &file_hizov1_hizo_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7992,6 +8220,134 @@ func (x *VersionsResponse_Item) GetDeletedUnix() int64 {
 	return 0
 }
 
+type ShowIdentityResponse_Credential struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`     // "login", "certificate", "secret-id"
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"` // for people; of a login: its method, and the claims that it keeps
+	ExpiresUnix   int64                  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShowIdentityResponse_Credential) Reset() {
+	*x = ShowIdentityResponse_Credential{}
+	mi := &file_hizov1_hizo_proto_msgTypes[139]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShowIdentityResponse_Credential) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShowIdentityResponse_Credential) ProtoMessage() {}
+
+func (x *ShowIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[139]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShowIdentityResponse_Credential.ProtoReflect.Descriptor instead.
+func (*ShowIdentityResponse_Credential) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37, 0}
+}
+
+func (x *ShowIdentityResponse_Credential) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *ShowIdentityResponse_Credential) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *ShowIdentityResponse_Credential) GetExpiresUnix() int64 {
+	if x != nil {
+		return x.ExpiresUnix
+	}
+	return 0
+}
+
+type ShowIdentityResponse_Consumer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Secret        string                 `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"` // VAULT/PATH
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	SeenUnix      int64                  `protobuf:"varint,4,opt,name=seen_unix,json=seenUnix,proto3" json:"seen_unix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShowIdentityResponse_Consumer) Reset() {
+	*x = ShowIdentityResponse_Consumer{}
+	mi := &file_hizov1_hizo_proto_msgTypes[140]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShowIdentityResponse_Consumer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShowIdentityResponse_Consumer) ProtoMessage() {}
+
+func (x *ShowIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[140]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShowIdentityResponse_Consumer.ProtoReflect.Descriptor instead.
+func (*ShowIdentityResponse_Consumer) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37, 1}
+}
+
+func (x *ShowIdentityResponse_Consumer) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ShowIdentityResponse_Consumer) GetSecret() string {
+	if x != nil {
+		return x.Secret
+	}
+	return ""
+}
+
+func (x *ShowIdentityResponse_Consumer) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *ShowIdentityResponse_Consumer) GetSeenUnix() int64 {
+	if x != nil {
+		return x.SeenUnix
+	}
+	return 0
+}
+
 type ListRolesResponse_Binding struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
@@ -8004,7 +8360,7 @@ type ListRolesResponse_Binding struct {
 
 func (x *ListRolesResponse_Binding) Reset() {
 	*x = ListRolesResponse_Binding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[136]
+	mi := &file_hizov1_hizo_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8016,7 +8372,7 @@ func (x *ListRolesResponse_Binding) String() string {
 func (*ListRolesResponse_Binding) ProtoMessage() {}
 
 func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[136]
+	mi := &file_hizov1_hizo_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8029,7 +8385,7 @@ func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse_Binding.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse_Binding) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53, 0}
 }
 
 func (x *ListRolesResponse_Binding) GetRole() string {
@@ -8070,7 +8426,7 @@ type RightsResponse_Item struct {
 
 func (x *RightsResponse_Item) Reset() {
 	*x = RightsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[137]
+	mi := &file_hizov1_hizo_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8082,7 +8438,7 @@ func (x *RightsResponse_Item) String() string {
 func (*RightsResponse_Item) ProtoMessage() {}
 
 func (x *RightsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[137]
+	mi := &file_hizov1_hizo_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8095,7 +8451,7 @@ func (x *RightsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RightsResponse_Item.ProtoReflect.Descriptor instead.
 func (*RightsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70, 0}
 }
 
 func (x *RightsResponse_Item) GetActions() []string {
@@ -8384,7 +8740,31 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x15\n" +
 	"\x13PutMetadataResponse\"4\n" +
 	"\x16ChangeVersionsResponse\x12\x1a\n" +
-	"\bversions\x18\x01 \x03(\rR\bversions\"L\n" +
+	"\bversions\x18\x01 \x03(\rR\bversions\"3\n" +
+	"\x13ShowIdentityRequest\x12\x1c\n" +
+	"\tprincipal\x18\x01 \x01(\tR\tprincipal\"\x95\x04\n" +
+	"\x14ShowIdentityResponse\x12-\n" +
+	"\bidentity\x18\x01 \x01(\v2\x11.hizo.v1.IdentityR\bidentity\x12\x1c\n" +
+	"\tpipelines\x18\x02 \x03(\tR\tpipelines\x12\x1a\n" +
+	"\bpolicies\x18\x03 \x03(\tR\bpolicies\x12&\n" +
+	"\x0flast_login_unix\x18\x04 \x01(\x03R\rlastLoginUnix\x12J\n" +
+	"\vcredentials\x18\x05 \x03(\v2(.hizo.v1.ShowIdentityResponse.CredentialR\vcredentials\x12D\n" +
+	"\tconsumers\x18\x06 \x03(\v2&.hizo.v1.ShowIdentityResponse.ConsumerR\tconsumers\x12\x12\n" +
+	"\x04more\x18\a \x01(\bR\x04more\x1a[\n" +
+	"\n" +
+	"Credential\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12!\n" +
+	"\fexpires_unix\x18\x03 \x01(\x03R\vexpiresUnix\x1ai\n" +
+	"\bConsumer\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\x12\x1b\n" +
+	"\tseen_unix\x18\x04 \x01(\x03R\bseenUnix\"c\n" +
+	"\x13StopIdentityRequest\x12\x1c\n" +
+	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x16\n" +
+	"\x06rotate\x18\x02 \x03(\tR\x06rotate\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"L\n" +
 	"\x11ListGrantsRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x19\n" +
 	"\x05after\x18\x02 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
@@ -8533,7 +8913,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\vTailRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\rR\x04last\x12\x16\n" +
-	"\x06follow\x18\x03 \x01(\bR\x06follow\"\xce\x02\n" +
+	"\x06follow\x18\x03 \x01(\bR\x06follow\"\x82\x03\n" +
 	"\rSearchRequest\x12\x1f\n" +
 	"\vas_pipeline\x18\x14 \x01(\tR\n" +
 	"asPipeline\x12\x1c\n" +
@@ -8547,15 +8927,20 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06before\x18\b \x01(\x04R\x06before\x12\"\n" +
 	"\fcontinuation\x18\t \x01(\fR\fcontinuation\x12\x14\n" +
 	"\x05claim\x18\n" +
-	" \x01(\tR\x05claim\"\xd3\x01\n" +
+	" \x01(\tR\x05claim\x122\n" +
+	"\x15releases_and_refusals\x18\v \x01(\bR\x13releasesAndRefusals\"\xc1\x02\n" +
 	"\x0eSearchResponse\x12.\n" +
 	"\arecords\x18\x01 \x03(\v2\x14.hizo.v1.AuditRecordR\arecords\x12\x1f\n" +
 	"\vnext_before\x18\x02 \x01(\x04R\n" +
 	"nextBefore\x12'\n" +
 	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x12(\n" +
-	"\x03gap\x18\x05 \x01(\v2\x11.hizo.v1.AuditGapH\x01R\x03gap\x88\x01\x01B\x0f\n" +
+	"\x03gap\x18\x05 \x01(\v2\x11.hizo.v1.AuditGapH\x01R\x03gap\x88\x01\x01\x12\x1e\n" +
+	"\bleft_out\x18\x06 \x01(\x04H\x02R\aleftOut\x88\x01\x01\x12+\n" +
+	"\x0freached_unix_ms\x18\a \x01(\x03H\x03R\rreachedUnixMs\x88\x01\x01B\x0f\n" +
 	"\r_continuationB\x06\n" +
-	"\x04_gapJ\x04\b\x04\x10\x05\"U\n" +
+	"\x04_gapB\v\n" +
+	"\t_left_outB\x12\n" +
+	"\x10_reached_unix_msJ\x04\b\x04\x10\x05\"U\n" +
 	"\bAuditGap\x12%\n" +
 	"\x0efirst_sequence\x18\x01 \x01(\x04R\rfirstSequence\x12\"\n" +
 	"\rfirst_unix_ms\x18\x02 \x01(\x03R\vfirstUnixMs\"\xa2\x02\n" +
@@ -8687,9 +9072,11 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\vunseal_addr\x18\x15 \x01(\tH\x00R\n" +
 	"unsealAddr\x88\x01\x01B\x0e\n" +
 	"\f_unseal_addr\"\x10\n" +
-	"\x0eMembersRequest\"<\n" +
+	"\x0eMembersRequest\"\x8c\x01\n" +
 	"\x0fMembersResponse\x12)\n" +
-	"\amembers\x18\x01 \x03(\v2\x0f.hizo.v1.MemberR\amembers\"\xbb\x03\n" +
+	"\amembers\x18\x01 \x03(\v2\x0f.hizo.v1.MemberR\amembers\x125\n" +
+	"\x14verified_backup_unix\x18\x02 \x01(\x03H\x00R\x12verifiedBackupUnix\x88\x01\x01B\x17\n" +
+	"\x15_verified_backup_unix\"\xbb\x03\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\bpeerAddr\x12\x1f\n" +
@@ -8808,7 +9195,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\bUndelete\x12\x1e.hizo.v1.ChangeVersionsRequest\x1a\x1f.hizo.v1.ChangeVersionsResponse\x12J\n" +
 	"\aDestroy\x12\x1e.hizo.v1.ChangeVersionsRequest\x1a\x1f.hizo.v1.ChangeVersionsResponse\x126\n" +
 	"\x05Purge\x12\x15.hizo.v1.PurgeRequest\x1a\x16.hizo.v1.PurgeResponse\x12H\n" +
-	"\vPutMetadata\x12\x1b.hizo.v1.PutMetadataRequest\x1a\x1c.hizo.v1.PutMetadataResponse2\xba\b\n" +
+	"\vPutMetadata\x12\x1b.hizo.v1.PutMetadataRequest\x1a\x1c.hizo.v1.PutMetadataResponse2\xbd\t\n" +
 	"\x0fIdentityService\x12;\n" +
 	"\n" +
 	"CreateUser\x12\x1a.hizo.v1.CreateUserRequest\x1a\x11.hizo.v1.Identity\x12Q\n" +
@@ -8827,7 +9214,9 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fRevokeTokens\x12\x1c.hizo.v1.RevokeTokensRequest\x1a\x1d.hizo.v1.RevokeTokensResponse\x12J\n" +
 	"\n" +
 	"ListGrants\x12\x1a.hizo.v1.ListGrantsRequest\x1a\x1b.hizo.v1.ListGrantsResponse\"\x03\x90\x02\x01\x12?\n" +
-	"\bEndGrant\x12\x18.hizo.v1.EndGrantRequest\x1a\x19.hizo.v1.EndGrantResponse2\xe5\x03\n" +
+	"\bEndGrant\x12\x18.hizo.v1.EndGrantRequest\x1a\x19.hizo.v1.EndGrantResponse\x12H\n" +
+	"\x04Show\x12\x1c.hizo.v1.ShowIdentityRequest\x1a\x1d.hizo.v1.ShowIdentityResponse\"\x03\x90\x02\x01\x127\n" +
+	"\x04Stop\x12\x1c.hizo.v1.StopIdentityRequest\x1a\x11.hizo.v1.Identity2\xe5\x03\n" +
 	"\rPolicyService\x127\n" +
 	"\tPutPolicy\x12\x19.hizo.v1.PutPolicyRequest\x1a\x0f.hizo.v1.Policy\x12P\n" +
 	"\fListPolicies\x12\x1c.hizo.v1.ListPoliciesRequest\x1a\x1d.hizo.v1.ListPoliciesResponse\"\x03\x90\x02\x01\x12<\n" +
@@ -8876,334 +9265,346 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 139)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 144)
 var file_hizov1_hizo_proto_goTypes = []any{
-	(*LoginRequest)(nil),              // 0: hizo.v1.LoginRequest
-	(*LoginWorkloadRequest)(nil),      // 1: hizo.v1.LoginWorkloadRequest
-	(*LoginCertificateRequest)(nil),   // 2: hizo.v1.LoginCertificateRequest
-	(*LoginTokenRequest)(nil),         // 3: hizo.v1.LoginTokenRequest
-	(*LoginSPIFFERequest)(nil),        // 4: hizo.v1.LoginSPIFFERequest
-	(*EnrolRequest)(nil),              // 5: hizo.v1.EnrolRequest
-	(*LoginResponse)(nil),             // 6: hizo.v1.LoginResponse
-	(*LogoutRequest)(nil),             // 7: hizo.v1.LogoutRequest
-	(*LogoutResponse)(nil),            // 8: hizo.v1.LogoutResponse
-	(*RenewRequest)(nil),              // 9: hizo.v1.RenewRequest
-	(*WhoAmIRequest)(nil),             // 10: hizo.v1.WhoAmIRequest
-	(*WhoAmIResponse)(nil),            // 11: hizo.v1.WhoAmIResponse
-	(*CreateVaultRequest)(nil),        // 12: hizo.v1.CreateVaultRequest
-	(*Vault)(nil),                     // 13: hizo.v1.Vault
-	(*ListVaultsRequest)(nil),         // 14: hizo.v1.ListVaultsRequest
-	(*ListVaultsResponse)(nil),        // 15: hizo.v1.ListVaultsResponse
-	(*PutRequest)(nil),                // 16: hizo.v1.PutRequest
-	(*UpdateRequest)(nil),             // 17: hizo.v1.UpdateRequest
-	(*FieldsRequest)(nil),             // 18: hizo.v1.FieldsRequest
-	(*FieldsResponse)(nil),            // 19: hizo.v1.FieldsResponse
-	(*PutResponse)(nil),               // 20: hizo.v1.PutResponse
-	(*RevealRequest)(nil),             // 21: hizo.v1.RevealRequest
-	(*RevealResponse)(nil),            // 22: hizo.v1.RevealResponse
-	(*InjectRequest)(nil),             // 23: hizo.v1.InjectRequest
-	(*InjectResponse)(nil),            // 24: hizo.v1.InjectResponse
-	(*ListSecretsRequest)(nil),        // 25: hizo.v1.ListSecretsRequest
-	(*ListSecretsResponse)(nil),       // 26: hizo.v1.ListSecretsResponse
-	(*VersionsRequest)(nil),           // 27: hizo.v1.VersionsRequest
-	(*VersionsResponse)(nil),          // 28: hizo.v1.VersionsResponse
-	(*ChangeVersionsRequest)(nil),     // 29: hizo.v1.ChangeVersionsRequest
-	(*PurgeRequest)(nil),              // 30: hizo.v1.PurgeRequest
-	(*PurgeResponse)(nil),             // 31: hizo.v1.PurgeResponse
-	(*SecretMetadata)(nil),            // 32: hizo.v1.SecretMetadata
-	(*PutMetadataRequest)(nil),        // 33: hizo.v1.PutMetadataRequest
-	(*PutMetadataResponse)(nil),       // 34: hizo.v1.PutMetadataResponse
-	(*ChangeVersionsResponse)(nil),    // 35: hizo.v1.ChangeVersionsResponse
-	(*ListGrantsRequest)(nil),         // 36: hizo.v1.ListGrantsRequest
-	(*Grant)(nil),                     // 37: hizo.v1.Grant
-	(*ListGrantsResponse)(nil),        // 38: hizo.v1.ListGrantsResponse
-	(*EndGrantRequest)(nil),           // 39: hizo.v1.EndGrantRequest
-	(*EndGrantResponse)(nil),          // 40: hizo.v1.EndGrantResponse
-	(*CreateUserRequest)(nil),         // 41: hizo.v1.CreateUserRequest
-	(*SetPasswordRequest)(nil),        // 42: hizo.v1.SetPasswordRequest
-	(*Identity)(nil),                  // 43: hizo.v1.Identity
-	(*ListIdentitiesRequest)(nil),     // 44: hizo.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil),    // 45: hizo.v1.ListIdentitiesResponse
-	(*DisableRequest)(nil),            // 46: hizo.v1.DisableRequest
-	(*RoleRequest)(nil),               // 47: hizo.v1.RoleRequest
-	(*RoleResponse)(nil),              // 48: hizo.v1.RoleResponse
-	(*ListRolesRequest)(nil),          // 49: hizo.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),         // 50: hizo.v1.ListRolesResponse
-	(*CreateWorkloadRequest)(nil),     // 51: hizo.v1.CreateWorkloadRequest
-	(*CreateSecretIDRequest)(nil),     // 52: hizo.v1.CreateSecretIDRequest
-	(*CreateSecretIDResponse)(nil),    // 53: hizo.v1.CreateSecretIDResponse
-	(*IssueCertificateRequest)(nil),   // 54: hizo.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),  // 55: hizo.v1.IssueCertificateResponse
-	(*RevokeTokensRequest)(nil),       // 56: hizo.v1.RevokeTokensRequest
-	(*RevokeTokensResponse)(nil),      // 57: hizo.v1.RevokeTokensResponse
-	(*PutPolicyRequest)(nil),          // 58: hizo.v1.PutPolicyRequest
-	(*Policy)(nil),                    // 59: hizo.v1.Policy
-	(*ListPoliciesRequest)(nil),       // 60: hizo.v1.ListPoliciesRequest
-	(*ListPoliciesResponse)(nil),      // 61: hizo.v1.ListPoliciesResponse
-	(*GetPolicyRequest)(nil),          // 62: hizo.v1.GetPolicyRequest
-	(*DeletePolicyRequest)(nil),       // 63: hizo.v1.DeletePolicyRequest
-	(*DeletePolicyResponse)(nil),      // 64: hizo.v1.DeletePolicyResponse
-	(*ExplainRequest)(nil),            // 65: hizo.v1.ExplainRequest
-	(*RightsRequest)(nil),             // 66: hizo.v1.RightsRequest
-	(*RightsResponse)(nil),            // 67: hizo.v1.RightsResponse
-	(*ExplainResponse)(nil),           // 68: hizo.v1.ExplainResponse
-	(*AuditRecord)(nil),               // 69: hizo.v1.AuditRecord
-	(*TailRequest)(nil),               // 70: hizo.v1.TailRequest
-	(*SearchRequest)(nil),             // 71: hizo.v1.SearchRequest
-	(*SearchResponse)(nil),            // 72: hizo.v1.SearchResponse
-	(*AuditGap)(nil),                  // 73: hizo.v1.AuditGap
-	(*WhoRequest)(nil),                // 74: hizo.v1.WhoRequest
-	(*WhoResponse)(nil),               // 75: hizo.v1.WhoResponse
-	(*Release)(nil),                   // 76: hizo.v1.Release
-	(*WhatRequest)(nil),               // 77: hizo.v1.WhatRequest
-	(*WhatResponse)(nil),              // 78: hizo.v1.WhatResponse
-	(*ReceivedValue)(nil),             // 79: hizo.v1.ReceivedValue
-	(*ExportRequest)(nil),             // 80: hizo.v1.ExportRequest
-	(*ExportChunk)(nil),               // 81: hizo.v1.ExportChunk
-	(*ProveRequest)(nil),              // 82: hizo.v1.ProveRequest
-	(*ProveResponse)(nil),             // 83: hizo.v1.ProveResponse
-	(*CheckpointRequest)(nil),         // 84: hizo.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),        // 85: hizo.v1.CheckpointResponse
-	(*InitRequest)(nil),               // 86: hizo.v1.InitRequest
-	(*InitResponse)(nil),              // 87: hizo.v1.InitResponse
-	(*StatusRequest)(nil),             // 88: hizo.v1.StatusRequest
-	(*StatusResponse)(nil),            // 89: hizo.v1.StatusResponse
-	(*MembersRequest)(nil),            // 90: hizo.v1.MembersRequest
-	(*MembersResponse)(nil),           // 91: hizo.v1.MembersResponse
-	(*Member)(nil),                    // 92: hizo.v1.Member
-	(*PromoteRequest)(nil),            // 93: hizo.v1.PromoteRequest
-	(*DemoteRequest)(nil),             // 94: hizo.v1.DemoteRequest
-	(*AttestRequest)(nil),             // 95: hizo.v1.AttestRequest
-	(*AttestResponse)(nil),            // 96: hizo.v1.AttestResponse
-	(*TransferLeaderRequest)(nil),     // 97: hizo.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),    // 98: hizo.v1.TransferLeaderResponse
-	(*CorrectTimeRequest)(nil),        // 99: hizo.v1.CorrectTimeRequest
-	(*CorrectTimeResponse)(nil),       // 100: hizo.v1.CorrectTimeResponse
-	(*GetMembershipRequest)(nil),      // 101: hizo.v1.GetMembershipRequest
-	(*MembershipSettings)(nil),        // 102: hizo.v1.MembershipSettings
-	(*SetMembershipRequest)(nil),      // 103: hizo.v1.SetMembershipRequest
-	(*UnsealRequest)(nil),             // 104: hizo.v1.UnsealRequest
-	(*UnsealResponse)(nil),            // 105: hizo.v1.UnsealResponse
-	(*ApproveAccessRequest)(nil),      // 106: hizo.v1.ApproveAccessRequest
-	(*ApproveAccessResponse)(nil),     // 107: hizo.v1.ApproveAccessResponse
-	(*SealRequest)(nil),               // 108: hizo.v1.SealRequest
-	(*SealResponse)(nil),              // 109: hizo.v1.SealResponse
-	(*JoinTokenRequest)(nil),          // 110: hizo.v1.JoinTokenRequest
-	(*JoinTokenResponse)(nil),         // 111: hizo.v1.JoinTokenResponse
-	(*ApproveRequest)(nil),            // 112: hizo.v1.ApproveRequest
-	(*QuarantineRequest)(nil),         // 113: hizo.v1.QuarantineRequest
-	(*RemoveRequest)(nil),             // 114: hizo.v1.RemoveRequest
-	(*RemoveResponse)(nil),            // 115: hizo.v1.RemoveResponse
-	nil,                               // 116: hizo.v1.WhoAmIResponse.ClaimsEntry
-	nil,                               // 117: hizo.v1.PutRequest.FieldsEntry
-	nil,                               // 118: hizo.v1.PutRequest.TextEntry
-	nil,                               // 119: hizo.v1.UpdateRequest.SetEntry
-	nil,                               // 120: hizo.v1.UpdateRequest.TextEntry
-	(*FieldsRequest_Ref)(nil),         // 121: hizo.v1.FieldsRequest.Ref
-	(*FieldsResponse_Field)(nil),      // 122: hizo.v1.FieldsResponse.Field
-	nil,                               // 123: hizo.v1.RevealResponse.FieldsEntry
-	nil,                               // 124: hizo.v1.RevealResponse.TextEntry
-	(*InjectRequest_Ref)(nil),         // 125: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_Sealed)(nil),      // 126: hizo.v1.InjectRequest.Sealed
-	(*InjectRequest_Whole)(nil),       // 127: hizo.v1.InjectRequest.Whole
-	(*InjectResponse_Value)(nil),      // 128: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),   // 129: hizo.v1.InjectResponse.Variable
-	(*InjectResponse_Whole)(nil),      // 130: hizo.v1.InjectResponse.Whole
-	nil,                               // 131: hizo.v1.InjectResponse.Whole.SealedEntry
-	(*ListSecretsResponse_Item)(nil),  // 132: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),     // 133: hizo.v1.VersionsResponse.Item
-	nil,                               // 134: hizo.v1.SecretMetadata.CustomEntry
-	nil,                               // 135: hizo.v1.PutMetadataRequest.CustomEntry
-	(*ListRolesResponse_Binding)(nil), // 136: hizo.v1.ListRolesResponse.Binding
-	(*RightsResponse_Item)(nil),       // 137: hizo.v1.RightsResponse.Item
-	nil,                               // 138: hizo.v1.AuditRecord.ClaimsEntry
-	(*WhoCanRequest)(nil),             // 139: hizo.v1.WhoCanRequest
-	(*WhoCanResponse)(nil),            // 140: hizo.v1.WhoCanResponse
+	(*LoginRequest)(nil),                    // 0: hizo.v1.LoginRequest
+	(*LoginWorkloadRequest)(nil),            // 1: hizo.v1.LoginWorkloadRequest
+	(*LoginCertificateRequest)(nil),         // 2: hizo.v1.LoginCertificateRequest
+	(*LoginTokenRequest)(nil),               // 3: hizo.v1.LoginTokenRequest
+	(*LoginSPIFFERequest)(nil),              // 4: hizo.v1.LoginSPIFFERequest
+	(*EnrolRequest)(nil),                    // 5: hizo.v1.EnrolRequest
+	(*LoginResponse)(nil),                   // 6: hizo.v1.LoginResponse
+	(*LogoutRequest)(nil),                   // 7: hizo.v1.LogoutRequest
+	(*LogoutResponse)(nil),                  // 8: hizo.v1.LogoutResponse
+	(*RenewRequest)(nil),                    // 9: hizo.v1.RenewRequest
+	(*WhoAmIRequest)(nil),                   // 10: hizo.v1.WhoAmIRequest
+	(*WhoAmIResponse)(nil),                  // 11: hizo.v1.WhoAmIResponse
+	(*CreateVaultRequest)(nil),              // 12: hizo.v1.CreateVaultRequest
+	(*Vault)(nil),                           // 13: hizo.v1.Vault
+	(*ListVaultsRequest)(nil),               // 14: hizo.v1.ListVaultsRequest
+	(*ListVaultsResponse)(nil),              // 15: hizo.v1.ListVaultsResponse
+	(*PutRequest)(nil),                      // 16: hizo.v1.PutRequest
+	(*UpdateRequest)(nil),                   // 17: hizo.v1.UpdateRequest
+	(*FieldsRequest)(nil),                   // 18: hizo.v1.FieldsRequest
+	(*FieldsResponse)(nil),                  // 19: hizo.v1.FieldsResponse
+	(*PutResponse)(nil),                     // 20: hizo.v1.PutResponse
+	(*RevealRequest)(nil),                   // 21: hizo.v1.RevealRequest
+	(*RevealResponse)(nil),                  // 22: hizo.v1.RevealResponse
+	(*InjectRequest)(nil),                   // 23: hizo.v1.InjectRequest
+	(*InjectResponse)(nil),                  // 24: hizo.v1.InjectResponse
+	(*ListSecretsRequest)(nil),              // 25: hizo.v1.ListSecretsRequest
+	(*ListSecretsResponse)(nil),             // 26: hizo.v1.ListSecretsResponse
+	(*VersionsRequest)(nil),                 // 27: hizo.v1.VersionsRequest
+	(*VersionsResponse)(nil),                // 28: hizo.v1.VersionsResponse
+	(*ChangeVersionsRequest)(nil),           // 29: hizo.v1.ChangeVersionsRequest
+	(*PurgeRequest)(nil),                    // 30: hizo.v1.PurgeRequest
+	(*PurgeResponse)(nil),                   // 31: hizo.v1.PurgeResponse
+	(*SecretMetadata)(nil),                  // 32: hizo.v1.SecretMetadata
+	(*PutMetadataRequest)(nil),              // 33: hizo.v1.PutMetadataRequest
+	(*PutMetadataResponse)(nil),             // 34: hizo.v1.PutMetadataResponse
+	(*ChangeVersionsResponse)(nil),          // 35: hizo.v1.ChangeVersionsResponse
+	(*ShowIdentityRequest)(nil),             // 36: hizo.v1.ShowIdentityRequest
+	(*ShowIdentityResponse)(nil),            // 37: hizo.v1.ShowIdentityResponse
+	(*StopIdentityRequest)(nil),             // 38: hizo.v1.StopIdentityRequest
+	(*ListGrantsRequest)(nil),               // 39: hizo.v1.ListGrantsRequest
+	(*Grant)(nil),                           // 40: hizo.v1.Grant
+	(*ListGrantsResponse)(nil),              // 41: hizo.v1.ListGrantsResponse
+	(*EndGrantRequest)(nil),                 // 42: hizo.v1.EndGrantRequest
+	(*EndGrantResponse)(nil),                // 43: hizo.v1.EndGrantResponse
+	(*CreateUserRequest)(nil),               // 44: hizo.v1.CreateUserRequest
+	(*SetPasswordRequest)(nil),              // 45: hizo.v1.SetPasswordRequest
+	(*Identity)(nil),                        // 46: hizo.v1.Identity
+	(*ListIdentitiesRequest)(nil),           // 47: hizo.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),          // 48: hizo.v1.ListIdentitiesResponse
+	(*DisableRequest)(nil),                  // 49: hizo.v1.DisableRequest
+	(*RoleRequest)(nil),                     // 50: hizo.v1.RoleRequest
+	(*RoleResponse)(nil),                    // 51: hizo.v1.RoleResponse
+	(*ListRolesRequest)(nil),                // 52: hizo.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),               // 53: hizo.v1.ListRolesResponse
+	(*CreateWorkloadRequest)(nil),           // 54: hizo.v1.CreateWorkloadRequest
+	(*CreateSecretIDRequest)(nil),           // 55: hizo.v1.CreateSecretIDRequest
+	(*CreateSecretIDResponse)(nil),          // 56: hizo.v1.CreateSecretIDResponse
+	(*IssueCertificateRequest)(nil),         // 57: hizo.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 58: hizo.v1.IssueCertificateResponse
+	(*RevokeTokensRequest)(nil),             // 59: hizo.v1.RevokeTokensRequest
+	(*RevokeTokensResponse)(nil),            // 60: hizo.v1.RevokeTokensResponse
+	(*PutPolicyRequest)(nil),                // 61: hizo.v1.PutPolicyRequest
+	(*Policy)(nil),                          // 62: hizo.v1.Policy
+	(*ListPoliciesRequest)(nil),             // 63: hizo.v1.ListPoliciesRequest
+	(*ListPoliciesResponse)(nil),            // 64: hizo.v1.ListPoliciesResponse
+	(*GetPolicyRequest)(nil),                // 65: hizo.v1.GetPolicyRequest
+	(*DeletePolicyRequest)(nil),             // 66: hizo.v1.DeletePolicyRequest
+	(*DeletePolicyResponse)(nil),            // 67: hizo.v1.DeletePolicyResponse
+	(*ExplainRequest)(nil),                  // 68: hizo.v1.ExplainRequest
+	(*RightsRequest)(nil),                   // 69: hizo.v1.RightsRequest
+	(*RightsResponse)(nil),                  // 70: hizo.v1.RightsResponse
+	(*ExplainResponse)(nil),                 // 71: hizo.v1.ExplainResponse
+	(*AuditRecord)(nil),                     // 72: hizo.v1.AuditRecord
+	(*TailRequest)(nil),                     // 73: hizo.v1.TailRequest
+	(*SearchRequest)(nil),                   // 74: hizo.v1.SearchRequest
+	(*SearchResponse)(nil),                  // 75: hizo.v1.SearchResponse
+	(*AuditGap)(nil),                        // 76: hizo.v1.AuditGap
+	(*WhoRequest)(nil),                      // 77: hizo.v1.WhoRequest
+	(*WhoResponse)(nil),                     // 78: hizo.v1.WhoResponse
+	(*Release)(nil),                         // 79: hizo.v1.Release
+	(*WhatRequest)(nil),                     // 80: hizo.v1.WhatRequest
+	(*WhatResponse)(nil),                    // 81: hizo.v1.WhatResponse
+	(*ReceivedValue)(nil),                   // 82: hizo.v1.ReceivedValue
+	(*ExportRequest)(nil),                   // 83: hizo.v1.ExportRequest
+	(*ExportChunk)(nil),                     // 84: hizo.v1.ExportChunk
+	(*ProveRequest)(nil),                    // 85: hizo.v1.ProveRequest
+	(*ProveResponse)(nil),                   // 86: hizo.v1.ProveResponse
+	(*CheckpointRequest)(nil),               // 87: hizo.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),              // 88: hizo.v1.CheckpointResponse
+	(*InitRequest)(nil),                     // 89: hizo.v1.InitRequest
+	(*InitResponse)(nil),                    // 90: hizo.v1.InitResponse
+	(*StatusRequest)(nil),                   // 91: hizo.v1.StatusRequest
+	(*StatusResponse)(nil),                  // 92: hizo.v1.StatusResponse
+	(*MembersRequest)(nil),                  // 93: hizo.v1.MembersRequest
+	(*MembersResponse)(nil),                 // 94: hizo.v1.MembersResponse
+	(*Member)(nil),                          // 95: hizo.v1.Member
+	(*PromoteRequest)(nil),                  // 96: hizo.v1.PromoteRequest
+	(*DemoteRequest)(nil),                   // 97: hizo.v1.DemoteRequest
+	(*AttestRequest)(nil),                   // 98: hizo.v1.AttestRequest
+	(*AttestResponse)(nil),                  // 99: hizo.v1.AttestResponse
+	(*TransferLeaderRequest)(nil),           // 100: hizo.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),          // 101: hizo.v1.TransferLeaderResponse
+	(*CorrectTimeRequest)(nil),              // 102: hizo.v1.CorrectTimeRequest
+	(*CorrectTimeResponse)(nil),             // 103: hizo.v1.CorrectTimeResponse
+	(*GetMembershipRequest)(nil),            // 104: hizo.v1.GetMembershipRequest
+	(*MembershipSettings)(nil),              // 105: hizo.v1.MembershipSettings
+	(*SetMembershipRequest)(nil),            // 106: hizo.v1.SetMembershipRequest
+	(*UnsealRequest)(nil),                   // 107: hizo.v1.UnsealRequest
+	(*UnsealResponse)(nil),                  // 108: hizo.v1.UnsealResponse
+	(*ApproveAccessRequest)(nil),            // 109: hizo.v1.ApproveAccessRequest
+	(*ApproveAccessResponse)(nil),           // 110: hizo.v1.ApproveAccessResponse
+	(*SealRequest)(nil),                     // 111: hizo.v1.SealRequest
+	(*SealResponse)(nil),                    // 112: hizo.v1.SealResponse
+	(*JoinTokenRequest)(nil),                // 113: hizo.v1.JoinTokenRequest
+	(*JoinTokenResponse)(nil),               // 114: hizo.v1.JoinTokenResponse
+	(*ApproveRequest)(nil),                  // 115: hizo.v1.ApproveRequest
+	(*QuarantineRequest)(nil),               // 116: hizo.v1.QuarantineRequest
+	(*RemoveRequest)(nil),                   // 117: hizo.v1.RemoveRequest
+	(*RemoveResponse)(nil),                  // 118: hizo.v1.RemoveResponse
+	nil,                                     // 119: hizo.v1.WhoAmIResponse.ClaimsEntry
+	nil,                                     // 120: hizo.v1.PutRequest.FieldsEntry
+	nil,                                     // 121: hizo.v1.PutRequest.TextEntry
+	nil,                                     // 122: hizo.v1.UpdateRequest.SetEntry
+	nil,                                     // 123: hizo.v1.UpdateRequest.TextEntry
+	(*FieldsRequest_Ref)(nil),               // 124: hizo.v1.FieldsRequest.Ref
+	(*FieldsResponse_Field)(nil),            // 125: hizo.v1.FieldsResponse.Field
+	nil,                                     // 126: hizo.v1.RevealResponse.FieldsEntry
+	nil,                                     // 127: hizo.v1.RevealResponse.TextEntry
+	(*InjectRequest_Ref)(nil),               // 128: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_Sealed)(nil),            // 129: hizo.v1.InjectRequest.Sealed
+	(*InjectRequest_Whole)(nil),             // 130: hizo.v1.InjectRequest.Whole
+	(*InjectResponse_Value)(nil),            // 131: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),         // 132: hizo.v1.InjectResponse.Variable
+	(*InjectResponse_Whole)(nil),            // 133: hizo.v1.InjectResponse.Whole
+	nil,                                     // 134: hizo.v1.InjectResponse.Whole.SealedEntry
+	(*ListSecretsResponse_Item)(nil),        // 135: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),           // 136: hizo.v1.VersionsResponse.Item
+	nil,                                     // 137: hizo.v1.SecretMetadata.CustomEntry
+	nil,                                     // 138: hizo.v1.PutMetadataRequest.CustomEntry
+	(*ShowIdentityResponse_Credential)(nil), // 139: hizo.v1.ShowIdentityResponse.Credential
+	(*ShowIdentityResponse_Consumer)(nil),   // 140: hizo.v1.ShowIdentityResponse.Consumer
+	(*ListRolesResponse_Binding)(nil),       // 141: hizo.v1.ListRolesResponse.Binding
+	(*RightsResponse_Item)(nil),             // 142: hizo.v1.RightsResponse.Item
+	nil,                                     // 143: hizo.v1.AuditRecord.ClaimsEntry
+	(*WhoCanRequest)(nil),                   // 144: hizo.v1.WhoCanRequest
+	(*WhoCanResponse)(nil),                  // 145: hizo.v1.WhoCanResponse
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
-	116, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
+	119, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
 	13,  // 1: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
-	117, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
-	118, // 3: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
-	119, // 4: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
-	120, // 5: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
-	121, // 6: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
-	122, // 7: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
-	123, // 8: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
-	124, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
+	120, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
+	121, // 3: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
+	122, // 4: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
+	123, // 5: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
+	124, // 6: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
+	125, // 7: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
+	126, // 8: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
+	127, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
 	32,  // 10: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	125, // 11: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	126, // 12: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
-	127, // 13: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
-	128, // 14: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	129, // 15: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	130, // 16: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
-	132, // 17: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	133, // 18: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	128, // 11: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
+	129, // 12: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
+	130, // 13: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
+	131, // 14: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	132, // 15: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	133, // 16: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
+	135, // 17: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	136, // 18: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
 	32,  // 19: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	134, // 20: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
-	135, // 21: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
-	37,  // 22: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
-	43,  // 23: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	136, // 24: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
-	59,  // 25: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	137, // 26: hizo.v1.RightsResponse.items:type_name -> hizo.v1.RightsResponse.Item
-	138, // 27: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
-	69,  // 28: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
-	73,  // 29: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
-	76,  // 30: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
-	73,  // 31: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
-	79,  // 32: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
-	73,  // 33: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
-	76,  // 34: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
-	69,  // 35: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	92,  // 36: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	131, // 37: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
-	28,  // 38: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
-	32,  // 39: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
-	0,   // 40: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
-	1,   // 41: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
-	2,   // 42: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
-	3,   // 43: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
-	4,   // 44: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 45: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
-	7,   // 46: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
-	9,   // 47: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
-	10,  // 48: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
-	12,  // 49: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	14,  // 50: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	16,  // 51: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	17,  // 52: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
-	18,  // 53: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
-	21,  // 54: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	23,  // 55: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	25,  // 56: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	27,  // 57: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	29,  // 58: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	29,  // 59: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	29,  // 60: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	30,  // 61: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
-	33,  // 62: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
-	41,  // 63: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	44,  // 64: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	46,  // 65: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	42,  // 66: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	47,  // 67: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	47,  // 68: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	49,  // 69: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	51,  // 70: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	44,  // 71: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	46,  // 72: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	52,  // 73: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	54,  // 74: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	56,  // 75: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	36,  // 76: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	39,  // 77: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
-	58,  // 78: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	60,  // 79: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	62,  // 80: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	63,  // 81: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	65,  // 82: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	139, // 83: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
-	66,  // 84: hizo.v1.PolicyService.Rights:input_type -> hizo.v1.RightsRequest
-	70,  // 85: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	71,  // 86: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	74,  // 87: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
-	77,  // 88: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
-	80,  // 89: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	82,  // 90: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	84,  // 91: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	86,  // 92: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	88,  // 93: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	90,  // 94: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	104, // 95: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	106, // 96: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	108, // 97: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	110, // 98: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	95,  // 99: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	112, // 100: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	113, // 101: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	114, // 102: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	93,  // 103: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	94,  // 104: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	97,  // 105: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	99,  // 106: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	101, // 107: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	103, // 108: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 109: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 110: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 111: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 112: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 113: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 114: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
-	8,   // 115: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 116: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 117: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 118: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	15,  // 119: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	20,  // 120: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	20,  // 121: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	19,  // 122: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	22,  // 123: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	24,  // 124: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	26,  // 125: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	28,  // 126: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	35,  // 127: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	35,  // 128: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	35,  // 129: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	31,  // 130: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
-	34,  // 131: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
-	43,  // 132: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	45,  // 133: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	43,  // 134: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	43,  // 135: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	48,  // 136: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	48,  // 137: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	50,  // 138: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	43,  // 139: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	45,  // 140: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	43,  // 141: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	53,  // 142: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	55,  // 143: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	57,  // 144: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	38,  // 145: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	40,  // 146: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
-	59,  // 147: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	61,  // 148: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	59,  // 149: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	64,  // 150: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	68,  // 151: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	140, // 152: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
-	67,  // 153: hizo.v1.PolicyService.Rights:output_type -> hizo.v1.RightsResponse
-	69,  // 154: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	72,  // 155: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	75,  // 156: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
-	78,  // 157: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
-	81,  // 158: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	83,  // 159: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	85,  // 160: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	87,  // 161: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	89,  // 162: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	91,  // 163: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	105, // 164: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	107, // 165: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	109, // 166: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	111, // 167: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	96,  // 168: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	92,  // 169: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	92,  // 170: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	115, // 171: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	92,  // 172: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	92,  // 173: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	98,  // 174: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	100, // 175: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	102, // 176: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	102, // 177: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	109, // [109:178] is the sub-list for method output_type
-	40,  // [40:109] is the sub-list for method input_type
-	40,  // [40:40] is the sub-list for extension type_name
-	40,  // [40:40] is the sub-list for extension extendee
-	0,   // [0:40] is the sub-list for field type_name
+	137, // 20: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
+	138, // 21: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
+	46,  // 22: hizo.v1.ShowIdentityResponse.identity:type_name -> hizo.v1.Identity
+	139, // 23: hizo.v1.ShowIdentityResponse.credentials:type_name -> hizo.v1.ShowIdentityResponse.Credential
+	140, // 24: hizo.v1.ShowIdentityResponse.consumers:type_name -> hizo.v1.ShowIdentityResponse.Consumer
+	40,  // 25: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
+	46,  // 26: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
+	141, // 27: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
+	62,  // 28: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
+	142, // 29: hizo.v1.RightsResponse.items:type_name -> hizo.v1.RightsResponse.Item
+	143, // 30: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	72,  // 31: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
+	76,  // 32: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
+	79,  // 33: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
+	76,  // 34: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
+	82,  // 35: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
+	76,  // 36: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
+	79,  // 37: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
+	72,  // 38: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
+	95,  // 39: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	134, // 40: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
+	28,  // 41: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
+	32,  // 42: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
+	0,   // 43: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
+	1,   // 44: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
+	2,   // 45: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
+	3,   // 46: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
+	4,   // 47: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
+	5,   // 48: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
+	7,   // 49: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
+	9,   // 50: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
+	10,  // 51: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
+	12,  // 52: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
+	14,  // 53: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	16,  // 54: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	17,  // 55: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	18,  // 56: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	21,  // 57: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	23,  // 58: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	25,  // 59: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	27,  // 60: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	29,  // 61: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	29,  // 62: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	29,  // 63: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	30,  // 64: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
+	33,  // 65: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
+	44,  // 66: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	47,  // 67: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	49,  // 68: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	45,  // 69: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	50,  // 70: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	50,  // 71: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	52,  // 72: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	54,  // 73: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	47,  // 74: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	49,  // 75: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	55,  // 76: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	57,  // 77: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	59,  // 78: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	39,  // 79: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	42,  // 80: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
+	36,  // 81: hizo.v1.IdentityService.Show:input_type -> hizo.v1.ShowIdentityRequest
+	38,  // 82: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
+	61,  // 83: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	63,  // 84: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	65,  // 85: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	66,  // 86: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	68,  // 87: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	144, // 88: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
+	69,  // 89: hizo.v1.PolicyService.Rights:input_type -> hizo.v1.RightsRequest
+	73,  // 90: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	74,  // 91: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	77,  // 92: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
+	80,  // 93: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
+	83,  // 94: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	85,  // 95: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	87,  // 96: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	89,  // 97: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	91,  // 98: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	93,  // 99: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	107, // 100: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	109, // 101: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	111, // 102: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	113, // 103: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	98,  // 104: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	115, // 105: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	116, // 106: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	117, // 107: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	96,  // 108: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	97,  // 109: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	100, // 110: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	102, // 111: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	104, // 112: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	106, // 113: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 114: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 115: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 116: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 117: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 118: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 119: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
+	8,   // 120: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 121: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 122: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 123: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	15,  // 124: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	20,  // 125: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	20,  // 126: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	19,  // 127: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	22,  // 128: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	24,  // 129: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	26,  // 130: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	28,  // 131: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	35,  // 132: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	35,  // 133: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	35,  // 134: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	31,  // 135: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
+	34,  // 136: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
+	46,  // 137: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	48,  // 138: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	46,  // 139: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	46,  // 140: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	51,  // 141: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	51,  // 142: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	53,  // 143: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	46,  // 144: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	48,  // 145: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	46,  // 146: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	56,  // 147: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	58,  // 148: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	60,  // 149: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	41,  // 150: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	43,  // 151: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
+	37,  // 152: hizo.v1.IdentityService.Show:output_type -> hizo.v1.ShowIdentityResponse
+	46,  // 153: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
+	62,  // 154: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	64,  // 155: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	62,  // 156: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	67,  // 157: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	71,  // 158: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	145, // 159: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
+	70,  // 160: hizo.v1.PolicyService.Rights:output_type -> hizo.v1.RightsResponse
+	72,  // 161: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	75,  // 162: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	78,  // 163: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
+	81,  // 164: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
+	84,  // 165: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	86,  // 166: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	88,  // 167: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	90,  // 168: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	92,  // 169: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	94,  // 170: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	108, // 171: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	110, // 172: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	112, // 173: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	114, // 174: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	99,  // 175: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	95,  // 176: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	95,  // 177: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	118, // 178: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	95,  // 179: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	95,  // 180: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	101, // 181: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	103, // 182: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	105, // 183: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	105, // 184: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	114, // [114:185] is the sub-list for method output_type
+	43,  // [43:114] is the sub-list for method input_type
+	43,  // [43:43] is the sub-list for extension type_name
+	43,  // [43:43] is the sub-list for extension extendee
+	0,   // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_hizo_proto_init() }
@@ -9216,26 +9617,27 @@ func file_hizov1_hizo_proto_init() {
 	file_hizov1_hizo_proto_msgTypes[15].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[16].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[17].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[36].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[38].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[44].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[45].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[49].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[50].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[60].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[61].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[72].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[39].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[41].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[47].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[48].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[52].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[53].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[63].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[64].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[75].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[78].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[89].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[103].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[81].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[92].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[94].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[106].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   139,
+			NumMessages:   144,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

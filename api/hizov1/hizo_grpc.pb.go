@@ -1148,6 +1148,8 @@ const (
 	IdentityService_RevokeTokens_FullMethodName     = "/hizo.v1.IdentityService/RevokeTokens"
 	IdentityService_ListGrants_FullMethodName       = "/hizo.v1.IdentityService/ListGrants"
 	IdentityService_EndGrant_FullMethodName         = "/hizo.v1.IdentityService/EndGrant"
+	IdentityService_Show_FullMethodName             = "/hizo.v1.IdentityService/Show"
+	IdentityService_Stop_FullMethodName             = "/hizo.v1.IdentityService/Stop"
 )
 
 // IdentityServiceClient is the client API for IdentityService service.
@@ -1173,6 +1175,11 @@ type IdentityServiceClient interface {
 	ListGrants(ctx context.Context, in *ListGrantsRequest, opts ...grpc.CallOption) (*ListGrantsResponse, error)
 	// EndGrant ends one of them. Logins by it end too.
 	EndGrant(ctx context.Context, in *EndGrantRequest, opts ...grpc.CallOption) (*EndGrantResponse, error)
+	// Show describes a user or workload and what it holds.
+	Show(ctx context.Context, in *ShowIdentityRequest, opts ...grpc.CallOption) (*ShowIdentityResponse, error)
+	// Stop disables a user or workload, revokes its leases, and starts rotations without grace: all of that, or nothing.
+	// AuditService/What shows what has ended.
+	Stop(ctx context.Context, in *StopIdentityRequest, opts ...grpc.CallOption) (*Identity, error)
 }
 
 type identityServiceClient struct {
@@ -1333,6 +1340,26 @@ func (c *identityServiceClient) EndGrant(ctx context.Context, in *EndGrantReques
 	return out, nil
 }
 
+func (c *identityServiceClient) Show(ctx context.Context, in *ShowIdentityRequest, opts ...grpc.CallOption) (*ShowIdentityResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ShowIdentityResponse)
+	err := c.cc.Invoke(ctx, IdentityService_Show_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *identityServiceClient) Stop(ctx context.Context, in *StopIdentityRequest, opts ...grpc.CallOption) (*Identity, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Identity)
+	err := c.cc.Invoke(ctx, IdentityService_Stop_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // IdentityServiceServer is the server API for IdentityService service.
 // All implementations must embed UnimplementedIdentityServiceServer
 // for forward compatibility.
@@ -1356,6 +1383,11 @@ type IdentityServiceServer interface {
 	ListGrants(context.Context, *ListGrantsRequest) (*ListGrantsResponse, error)
 	// EndGrant ends one of them. Logins by it end too.
 	EndGrant(context.Context, *EndGrantRequest) (*EndGrantResponse, error)
+	// Show describes a user or workload and what it holds.
+	Show(context.Context, *ShowIdentityRequest) (*ShowIdentityResponse, error)
+	// Stop disables a user or workload, revokes its leases, and starts rotations without grace: all of that, or nothing.
+	// AuditService/What shows what has ended.
+	Stop(context.Context, *StopIdentityRequest) (*Identity, error)
 	mustEmbedUnimplementedIdentityServiceServer()
 }
 
@@ -1410,6 +1442,12 @@ func (UnimplementedIdentityServiceServer) ListGrants(context.Context, *ListGrant
 }
 func (UnimplementedIdentityServiceServer) EndGrant(context.Context, *EndGrantRequest) (*EndGrantResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method EndGrant not implemented")
+}
+func (UnimplementedIdentityServiceServer) Show(context.Context, *ShowIdentityRequest) (*ShowIdentityResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Show not implemented")
+}
+func (UnimplementedIdentityServiceServer) Stop(context.Context, *StopIdentityRequest) (*Identity, error) {
+	return nil, status.Error(codes.Unimplemented, "method Stop not implemented")
 }
 func (UnimplementedIdentityServiceServer) mustEmbedUnimplementedIdentityServiceServer() {}
 func (UnimplementedIdentityServiceServer) testEmbeddedByValue()                         {}
@@ -1702,6 +1740,42 @@ func _IdentityService_EndGrant_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _IdentityService_Show_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ShowIdentityRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(IdentityServiceServer).Show(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: IdentityService_Show_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(IdentityServiceServer).Show(ctx, req.(*ShowIdentityRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _IdentityService_Stop_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StopIdentityRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(IdentityServiceServer).Stop(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: IdentityService_Stop_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(IdentityServiceServer).Stop(ctx, req.(*StopIdentityRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // IdentityService_ServiceDesc is the grpc.ServiceDesc for IdentityService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1768,6 +1842,14 @@ var IdentityService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "EndGrant",
 			Handler:    _IdentityService_EndGrant_Handler,
+		},
+		{
+			MethodName: "Show",
+			Handler:    _IdentityService_Show_Handler,
+		},
+		{
+			MethodName: "Stop",
+			Handler:    _IdentityService_Stop_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

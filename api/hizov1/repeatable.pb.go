@@ -18,6 +18,7 @@ var repeatable = map[string]bool{
 	IdentityService_ListRoles_FullMethodName:      true,
 	IdentityService_ListWorkloads_FullMethodName:  true,
 	IdentityService_ListGrants_FullMethodName:     true,
+	IdentityService_Show_FullMethodName:           true,
 	PolicyService_ListPolicies_FullMethodName:     true,
 	PolicyService_GetPolicy_FullMethodName:        true,
 	PolicyService_Explain_FullMethodName:          true,

@@ -254,6 +254,9 @@ func (t *turn) due(r *fsm.Rotation) (at time.Time, ever bool) {
 			ms = max(ms, r.NextRun)
 		}
 	case fsm.RotationPromoted:
+		if t.Store().WithoutGrace(r) {
+			break
+		}
 		if r.Attempt.Old != 0 {
 			ms = max(ms, r.Attempt.Promoted+r.Grace, t.Store().PromisedUntil(r))
 		}

@@ -17,6 +17,7 @@ type auditCmd struct {
 	Prove  auditProveCmd  `cmd:"" help:"Prove that a record is in the log."`
 	Verify auditVerifyCmd `cmd:"" help:"Verify an export offline, or the live log."`
 
+	Checker    auditCheckerCmd    `cmd:"" help:"Write a web page that checks the proof of a record from disk, offline."`
 	Checkpoint auditCheckpointCmd `cmd:"" help:"Write the newest checkpoint. Keep it outside the cluster: it later shows whether records were removed."`
 
 	Sink      auditSinkCmd      `cmd:"" help:"Have the cluster send the log to files, log servers and archives."`

@@ -16,13 +16,14 @@ type auditSearchCmd struct {
 	AsPipeline pipelineName `placeholder:"VAULT/NAME" help:"Only requests that people made as this pipeline."`
 	Claim      claimFlag    `placeholder:"NAME=VALUE" help:"Only logins that have kept this claim, such as slurm.job=42, and their requests."`
 	period
-	Limit int `default:"100" help:"Show at most this many records; 0: all."`
+	ReleasesAndRefusals bool `help:"Only records by which a value left, or whose request was refused."`
+	Limit               int  `default:"100" help:"Show at most this many records; 0: all."`
 }
 
 func (c *auditSearchCmd) Run(s *session, cl *client.Client) error {
 	question := &hizov1.SearchRequest{
 		Principal: c.Principal, Resource: c.Resource, Action: strings.Join(c.Action, ","), Decision: c.Decision,
-		SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until),
+		SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until), ReleasesAndRefusals: c.ReleasesAndRefusals,
 	}
 	if c.AsPipeline.Name != "" {
 		question.AsPipeline = c.AsPipeline.String()

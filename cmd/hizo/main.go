@@ -38,6 +38,7 @@ type cli struct {
 	Passkey    passkeyCmd       `cmd:"" help:"List and revoke the passkeys of the web page, and verify what they signed."`
 	Role       roleCmd          `cmd:"" help:"Grant and revoke roles."`
 	Workload   workloadCmd      `cmd:"" help:"Manage workloads, the identities of jobs and services."`
+	Identity   identityCmd      `cmd:"" help:"Show what a person or workload holds, or stop it in an emergency."`
 	Cert       certCmd          `cmd:"" help:"Issue client certificates."`
 	Token      tokenCmd         `cmd:"" help:"Renew your login, or revoke the tokens of an identity."`
 	Issuer     issuerCmd        `cmd:"" help:"Manage the identity providers that the cluster trusts to log in workloads."`

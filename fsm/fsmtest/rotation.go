@@ -23,6 +23,12 @@ func (r *Random) rotation(who string) fsm.Command {
 	case 4, 5:
 		return r.Command(who, "rotation.run", on, &fsm.RotationReset{Vault: have.Vault, Path: have.Path})
 	case 2, 3:
+		if r.Time%2 == 0 {
+			return r.Command(who, "disable", on, &fsm.PrincipalStop{
+				Disable: fsm.PrincipalDisable{Principal: r.principal(), Disabled: true, MAC: []byte("mac")},
+				Rotate:  []fsm.RotationRun{{Vault: have.Vault, Path: have.Path}},
+			})
+		}
 		return r.Command(who, "rotation.run", on, &fsm.RotationRun{Vault: have.Vault, Path: have.Path})
 	}
 	a := have.Attempt

@@ -1,0 +1,61 @@
+package fsm
+
+import "slices"
+
+// PrincipalStop disables a principal and has secrets rotated without grace, in one step. The value that is current now ends as
+// soon as a newer one is current: neither the grace, nor consumers, nor end dates keep it. A secret without a rotation is skipped,
+// because that must not keep the principal enabled.
+type PrincipalStop struct {
+	Disable PrincipalDisable
+	Rotate  []RotationRun
+}
+
+// exposure says which versions of a secret a stopped principal may have.
+type exposure struct {
+	Through   uint32 // this version and all before it
+	Principal string // that was stopped last
+}
+
+func objExposure(vault, path string) string { return "exposure/" + vault + "/" + path }
+
+func (e *exposure) hurries(r *Rotation) bool {
+	return e != nil && r.underWay() && r.Attempt.Old <= e.Through
+}
+
+// WithoutGrace reports whether the attempt under way replaces a value that a stopped principal may have.
+func (s *Store) WithoutGrace(r *Rotation) bool {
+	e, ok := read[exposure](s, objExposure(r.Vault, r.Path))
+	return ok && e.hurries(r)
+}
+
+// TokensOf returns up to limit tokens of a principal that are valid at a cluster time. It reads all tokens of the cluster.
+func (s *Store) TokensOf(principal string, now int64, limit int) (out []Token) {
+	for _, t := range listAfter[storedToken](s, ObjToken(nil), "") {
+		if t.Token.Principal != principal || t.Token.Expires <= now {
+			continue
+		}
+		if token, ok := s.Token(t.Token.Hash); ok {
+			if out = append(out, token); len(out) == limit {
+				break
+			}
+		}
+	}
+	return out
+}
+
+// ConsumersOf returns up to limit uses of secrets by the consumers of a principal.
+func (s *Store) ConsumersOf(principal string, limit int) (out []Consumer) {
+	for _, c := range listAfter[consumer](s, ObjConsumer(principal, ""), "") {
+		for i := range c.Uses {
+			if out = append(out, c.of(&c.Uses[i])); len(out) == limit {
+				return out
+			}
+		}
+	}
+	return out
+}
+
+// PipelineUsersOf returns the permissions of one person to run pipelines.
+func (s *Store) PipelineUsersOf(principal string) []PipelineUser {
+	return slices.DeleteFunc(list[PipelineUser](s, prefixPipelineUser), func(u PipelineUser) bool { return u.Principal != principal })
+}

@@ -1,0 +1,40 @@
+package fsm_test
+
+import (
+	"testing"
+
+	"github.com/hizo/hizo/fsm"
+)
+
+func TestStopEndsOnlyWhatThePrincipalMayHave(t *testing.T) {
+	w := newRotated(t, nil)
+	stop := func(principal string) fsm.Command {
+		return w.do(&fsm.PrincipalStop{
+			Disable: fsm.PrincipalDisable{Principal: principal, Disabled: true},
+			Rotate:  []fsm.RotationRun{{Vault: "ml", Path: "no-rotation"}, {Vault: "ml", Path: "db"}},
+		})
+	}
+	promote := func(version uint32) { w.ok(w.stage(version), w.advance(1, 2), w.advance(2, 3), w.advance(3, 4)) }
+	retire := func() fsm.Command { return w.advance(fsm.RotationPromoted, fsm.RotationRetiring) }
+	finish := func() { w.ok(retire(), w.advance(fsm.RotationRetiring, fsm.RotationRetired)) }
+	w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "thief"}}))
+	w.want(fsm.CodeLevel, stop("workload/thief"))
+	w.ok(announce(w.Builder, "n1", 5), raise(w.Builder, 5))
+
+	promote(2)
+	w.want(fsm.CodeNotFound, stop("workload/nobody"))
+	w.want(fsm.CodeSuperseded, retire())
+
+	// During the grace the principal may have both versions.
+	w.ok(stop("workload/thief"))
+	if finish(); !w.rotation().Requested {
+		t.Fatal("version 2 is not rotated")
+	}
+	promote(3)
+	w.ok(stop("workload/thief"))
+	if finish(); w.rotation().Requested {
+		t.Error("the repeated stop rotates version 3")
+	}
+	promote(4)
+	w.want(fsm.CodeSuperseded, retire()) // the grace is back
+}
