@@ -219,6 +219,9 @@ func warnings(st cluster.Status) []string {
 		if !m.Approved {
 			waiting++
 		}
+		if st.Leader.ID == "" && m.Voter && m.Unseen {
+			out = append(out, fmt.Sprintf("there is no leader, and the voter %s is missing", m.ID))
+		}
 	}
 	if software > 0 {
 		out = append(out, fmt.Sprintf("%d of %d members keep their keys in files, not in hardware", software, len(st.Members)))

@@ -37,6 +37,7 @@ type MemberStatus struct {
 	fsm.Member
 	Voter    bool
 	HasShare bool // has proven its share of the current deal
+	Unseen   bool // gossip runs, and does not show the member as alive
 
 	// Known only to the leader:
 	Silent       time.Duration // how long the member has not answered; 0: it answers, or was not asked yet
@@ -70,6 +71,9 @@ func (n *Node) Status() Status {
 	}
 	for _, m := range n.store.Members() {
 		one := MemberStatus{Member: m, Voter: voters[m.ID], HasShare: provers[m.ID]}
+		if alive := n.gossip.hints.Load(); alive != nil && m.ID != n.cfg.ID {
+			one.Unseen = (*alive)[m.ID] == ""
+		}
 		if m.ID == n.cfg.ID {
 			one.AppliedIndex = s.Applied
 		} else if seen, ok := n.roster.census.of(m.ID); ok && s.IsLeader {

@@ -76,6 +76,8 @@ func (r *request) fail(err error) {
 	switch {
 	case passing(err) && r.Method == http.MethodPost:
 		advice = "Reload this page to send the form again. It takes effect once, however often you send it."
+	case passing(err) && r.URL.Path == "/cluster":
+		advice += " " + r.withoutMajority()
 	case r.Method == http.MethodPost && code == http.StatusBadRequest:
 		advice = "Go back to the form and correct it."
 	}

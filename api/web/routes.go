@@ -9,4 +9,7 @@ func (h *handler) routes() {
 	h.linkRoutes()
 	h.accountRoutes()
 	h.nowRoutes()
+	h.identityRoutes()
+	h.logRoutes()
+	h.clusterRoutes()
 }

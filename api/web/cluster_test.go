@@ -1,0 +1,24 @@
+package web
+
+import (
+	"testing"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+func TestMargin(t *testing.T) {
+	// v: a voter; s: a silent one; q: one in quarantine; n: a member without a vote.
+	for nodes, spare := range map[string]int{"v": 0, "vv": 0, "vvn": 0, "vvv": 1, "vvs": 0, "vvq": 0, "vss": -1, "vvvv": 1, "vvvvv": 2, "vvvvs": 1} {
+		var members []*hizov1.Member
+		for _, kind := range nodes {
+			m := &hizov1.Member{Voter: kind != 'n', Quarantined: kind == 'q'}
+			if kind == 's' {
+				m.SilentMs = 1
+			}
+			members = append(members, m)
+		}
+		if got := marginOf(members).Spare; got != spare {
+			t.Errorf("%s: %d may fail, want %d", nodes, got, spare)
+		}
+	}
+}

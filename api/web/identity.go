@@ -1,0 +1,115 @@
+package web
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+func (h *handler) identityRoutes() {
+	h.screen("/identity", screen{template: "identity", load: loadIdentity, live: true})
+	h.action("/identity/stop", action{do: stopIdentity})
+}
+
+const (
+	identityPeriod    = 30 * 24 * time.Hour // how far back the screen looks, unless it is asked for all
+	identityLeases    = 100
+	identityRotations = 20 // whose progress is read; each is a call
+)
+
+type identityView struct {
+	*hizov1.ShowIdentityResponse
+	Name    string
+	User    string // without "user/"; empty for a workload
+	Self    bool
+	AllTime bool
+
+	Leases    *hizov1.ListLeasesResponse
+	LeasesErr error
+
+	Given    []givenValue
+	GivenErr error
+	Partial  bool            // there may be more values than Given has
+	Rotate   []exposedSecret // still valid, and a rotation ends them
+	Replace  []string        // still valid, and only a person can end them
+}
+
+type givenValue struct {
+	*hizov1.ReceivedValue
+	Unix int64
+}
+
+type exposedSecret struct {
+	Name     string
+	Rotation *hizov1.Rotation // nil if it was not read
+}
+
+// Begun reports whether the rotation is under way or has failed. After a stop only those stay ticked, so that a second stop spares
+// what the first one has spared.
+func (s exposedSecret) Begun() bool {
+	return s.Rotation != nil && (s.Rotation.Stage != "idle" || s.Rotation.Failure != "")
+}
+
+func loadIdentity(r *request) (page, error) {
+	shown, err := hizov1.NewIdentityServiceClient(r.conn).Show(r.ctx, &hizov1.ShowIdentityRequest{Principal: r.get("name")})
+	if err != nil {
+		return page{}, err
+	}
+	v := &identityView{ShowIdentityResponse: shown, Name: shown.GetIdentity().GetPrincipal(), AllTime: r.get("since") == "all"}
+	if user, ok := strings.CutPrefix(v.Name, "user/"); ok {
+		v.User, v.Self = user, v.Name == r.me.GetPrincipal()
+	}
+	v.Leases, v.LeasesErr = hizov1.NewLeaseServiceClient(r.conn).List(r.ctx, &hizov1.ListLeasesRequest{Identity: v.Name, Limit: identityLeases})
+	question, since := &hizov1.WhatRequest{Principal: v.Name}, ""
+	if !v.AllTime {
+		question.SinceUnixMs, since = time.Now().Add(-identityPeriod).UnixMilli(), " --since 30d"
+	}
+	v.readGiven(r, question)
+	return page{
+		Title: v.Name, Question: "What can it do, what does it hold, and how do I stop it?", Data: v,
+		Commands: []string{
+			command("hizo identity show", v.Name), command("hizo lease list --identity", v.Name),
+			command("hizo audit what", v.Name) + since, command("hizo identity stop", v.Name) + since,
+		},
+	}, nil
+}
+
+func (v *identityView) readGiven(r *request, question *hizov1.WhatRequest) {
+	what, err := hizov1.NewAuditServiceClient(r.conn).What(r.ctx, question)
+	var rotate []string
+	for _, value := range what.GetValues() {
+		last := value.GetLast()
+		v.Given = append(v.Given, givenValue{value, last.GetTimeUnixMs() / 1000})
+		switch {
+		case value.EndsByRotation():
+			rotate = append(rotate, last.GetResource())
+		case value.Remedy == "replace":
+			v.Replace = append(v.Replace, last.GetResource()+" ("+cmp.Or(last.GetField(), "all fields")+")")
+		}
+	}
+	slices.Sort(rotate)
+	slices.Sort(v.Replace)
+	rotate, v.Replace = slices.Compact(rotate), slices.Compact(v.Replace)
+	v.GivenErr = err
+	v.Partial = err != nil || what.GetNextBefore() != 0 || what.GetGap() != nil || len(rotate) > hizov1.MaxStopRotations
+	for i, name := range rotate[:min(len(rotate), hizov1.MaxStopRotations)] {
+		s := exposedSecret{Name: name}
+		if vault, path, _ := strings.Cut(name, "/"); v.Identity.GetDisabled() && i < identityRotations {
+			// Without an answer, the line still says that the value is valid.
+			s.Rotation, _ = hizov1.NewRotationServiceClient(r.conn).Show(r.ctx, &hizov1.ShowRotationRequest{Vault: vault, Path: path})
+		}
+		v.Rotate = append(v.Rotate, s)
+	}
+}
+
+// stopIdentity makes one call, so one touch signs all of it. The screen reads the steps from the state: they are right for
+// everybody who opens it, also after a fail-over.
+func stopIdentity(r *request) (outcome, error) {
+	req := &hizov1.StopIdentityRequest{Principal: r.get("name"), Reason: r.get("reason")}
+	req.Rotate = r.PostForm["rotate"]
+	_, err := hizov1.NewIdentityServiceClient(r.conn).Stop(r.ctx, req)
+	return outcome{Message: req.Principal + " is disabled. The steps show what has ended."}, err
+}

@@ -1,0 +1,205 @@
+package web
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"maps"
+	"net/http"
+	"net/url"
+	"strconv"
+
+	"google.golang.org/protobuf/encoding/protojson"
+
+	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+func (h *handler) logRoutes() {
+	h.screen("/log", screen{template: "log", load: loadLog, live: true})
+	h.screen("/log/record", screen{template: "log-record", load: loadRecord, live: true})
+	h.raw("GET /log/export", exportLog)
+	h.raw("GET /log/checkpoint", keepCheckpoint)
+	h.raw("GET /log/proof", keepProof)
+	h.raw("GET /assets/checker.js", func(w http.ResponseWriter, _ *request) error {
+		w.Header().Set("Content-Type", "text/javascript; charset=utf-8")
+		_, _ = io.WriteString(w, audit.CheckerScript())
+		return nil
+	})
+}
+
+const (
+	logQuestion     = "What happened, and can I prove it?"
+	logPage         = 50
+	checkpointEvery = 10 // seconds; the default of cluster.Config.CheckpointEvery
+)
+
+type logView struct {
+	Filter   url.Values
+	Records  []logRecord
+	LeftOut  uint64
+	Reached  int64  // Unix time back to which the log was searched
+	Older    string // address of the next page
+	Paged    bool
+	Archived bool
+	Err      error
+}
+
+// With is the address of the newest records, with one filter changed.
+func (v logView) With(key, value string) string {
+	filter := maps.Clone(v.Filter)
+	if filter.Set(key, value); value == "" {
+		filter.Del(key)
+	}
+	return "/log?" + filter.Encode()
+}
+
+type logRecord struct{ *hizov1.AuditRecord }
+
+func (r logRecord) Unix() int64 { return r.TimeUnixMs / 1000 }
+
+// Result is "ok", or why the request had no effect.
+func (r logRecord) Result() string {
+	if r.Decision == "allowed" {
+		return r.Outcome
+	}
+	return r.Decision
+}
+
+func loadLog(r *request) (page, error) {
+	v, same := logView{Filter: url.Values{}, Paged: r.get("before") != ""}, "hizo audit search"
+	for _, key := range []string{"principal", "resource", "action"} {
+		if value := r.get(key); value != "" {
+			v.Filter.Set(key, value)
+			same = command(same+" --"+key, value)
+		}
+	}
+	req := &hizov1.SearchRequest{Principal: r.get("principal"), Resource: r.get("resource"), Action: r.get("action"), Limit: logPage}
+	switch show := r.get("show"); show {
+	case "denied", "failed":
+		req.Decision, same = show, same+" --decision "+show
+		fallthrough
+	case "all":
+		v.Filter.Set("show", show)
+	default:
+		req.ReleasesAndRefusals, same = true, same+" --releases-and-refusals"
+	}
+	var err error
+	if req.Before, err = sequenceOf(r, "before"); err != nil {
+		return page{}, err
+	}
+	found, err := hizov1.NewAuditServiceClient(r.conn).Search(r.ctx, req)
+	if reason := reasonOf(err); err != nil && reason != hizov1.ReasonInvalid && reason != hizov1.ReasonNotFound {
+		return page{}, err
+	}
+	v.Err = err // about a filter, which stays on the screen to be corrected
+	v.LeftOut, v.Reached, v.Archived = found.GetLeftOut(), found.GetReachedUnixMs()/1000, found.GetGap() != nil
+	for _, record := range found.GetRecords() {
+		v.Records = append(v.Records, logRecord{record})
+	}
+	if next := found.GetNextBefore(); next != 0 {
+		v.Older = v.With("before", strconv.FormatUint(next, 10))
+	}
+	return page{Title: "Log", Question: logQuestion, Data: v, Commands: []string{
+		same, "hizo audit tail --follow", "hizo audit export -o audit.jsonl", "hizo audit checkpoint -o checkpoint.txt",
+	}}, nil
+}
+
+func sequenceOf(r *request, field string) (uint64, error) {
+	n, err := strconv.ParseUint(cmp.Or(r.get(field), "0"), 10, 63)
+	if err != nil {
+		return 0, invalid("This is not the number of a record. Choose a record in the log.")
+	}
+	return n, nil
+}
+
+type recordView struct {
+	Record logRecord
+	Proof  string // JSON; empty until a checkpoint covers the record
+	Next   int64  // Unix time by which that checkpoint is due
+}
+
+func loadRecord(r *request) (page, error) {
+	v, err := proveRecord(r)
+	if reasonOf(err) == hizov1.ReasonNotFound {
+		v, err = unprovenRecord(r, err)
+	}
+	if err != nil {
+		return page{}, err
+	}
+	number := strconv.FormatUint(v.Record.Sequence, 10)
+	return page{Title: "Record " + number, Question: logQuestion, Data: v, Script: "checker.js", Commands: []string{
+		"hizo audit prove " + number + " --state state.json",
+	}}, nil
+}
+
+func proveRecord(r *request) (recordView, error) {
+	sequence, err := sequenceOf(r, "sequence")
+	if err != nil {
+		return recordView{}, err
+	}
+	proof, err := hizov1.NewAuditServiceClient(r.conn).Prove(r.ctx, &hizov1.ProveRequest{Sequence: sequence})
+	if err != nil {
+		return recordView{}, err
+	}
+	text, err := protojson.Marshal(proof)
+	return recordView{Record: logRecord{proof.Record}, Proof: string(text)}, err
+}
+
+// unprovenRecord finds a record that is newer than the newest checkpoint. refusal is the answer of Prove.
+func unprovenRecord(r *request, refusal error) (recordView, error) {
+	sequence, _ := sequenceOf(r, "sequence") // proveRecord has checked it
+	found, err := hizov1.NewAuditServiceClient(r.conn).Search(r.ctx, &hizov1.SearchRequest{Before: sequence + 1, Limit: 1})
+	if len(found.GetRecords()) == 0 {
+		return recordView{}, cmp.Or(err, refusal)
+	}
+	record := logRecord{found.Records[0]}
+	if record.Sequence != sequence {
+		return recordView{}, invalid("The log has no such record yet. Choose a record in the log.")
+	}
+	return recordView{Record: record, Next: record.Unix() + checkpointEvery + 1}, nil
+}
+
+// download begins an answer that the browser saves as a file.
+func download(w http.ResponseWriter, name, text string) {
+	w.Header().Set("Content-Type", "application/octet-stream")
+	w.Header().Set("Content-Disposition", `attachment; filename="`+name+`"`)
+	_, _ = io.WriteString(w, text)
+}
+
+func keepProof(w http.ResponseWriter, r *request) error {
+	v, err := proveRecord(r)
+	if err == nil {
+		download(w, "proof-"+strconv.FormatUint(v.Record.Sequence, 10)+".json", v.Proof)
+	}
+	return err
+}
+
+func keepCheckpoint(w http.ResponseWriter, r *request) error {
+	newest, err := hizov1.NewAuditServiceClient(r.conn).LatestCheckpoint(r.ctx, &hizov1.CheckpointRequest{})
+	if err == nil {
+		download(w, "checkpoint-"+strconv.FormatUint(newest.Size, 10)+".txt", newest.Checkpoint)
+	}
+	return err
+}
+
+func exportLog(w http.ResponseWriter, r *request) error {
+	chunks, err := hizov1.NewAuditServiceClient(r.conn).Export(r.ctx, &hizov1.ExportRequest{})
+	if err != nil {
+		return err
+	}
+	chunk, err := chunks.Recv()
+	if err != nil {
+		return err
+	}
+	download(w, "audit.jsonl", "")
+	for ; err == nil; chunk, err = chunks.Recv() {
+		if _, err = w.Write(chunk.Data); err != nil || http.NewResponseController(w).Flush() != nil {
+			break
+		}
+	}
+	if !errors.Is(err, io.EOF) {
+		panic(http.ErrAbortHandler) // so the browser shows the download as failed
+	}
+	return nil
+}
