@@ -22,6 +22,10 @@ var chromium = sync.OnceValues(func() (context.Context, error) {
 	ctx, end := chromedp.NewExecAllocator(context.Background(), append(chromedp.DefaultExecAllocatorOptions[:],
 		chromedp.NoSandbox, chromedp.DisableGPU, chromedp.StartTimeout(4*patience), chromedp.UserDataDir(work+"/chromium"),
 		chromedp.Flag("no-proxy-server", true), chromedp.Flag("lang", "en-GB"),
+		// Each window would otherwise draw its own address bar in further processes, which costs more than the page.
+		chromedp.Flag("disable-features", "Translate,WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,WebUIReloadButton,"+
+			"PreloadTopChromeWebUI,SpareRendererForSitePerProcess"),
+		chromedp.Flag("process-per-site", true),
 		chromedp.IgnoreCertErrors, // of identity providers that tests start
 	)...)
 	onExit(end)
