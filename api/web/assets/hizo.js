@@ -381,9 +381,9 @@ for (const type of ["pointermove", "pointerdown"]) byId("screen").addEventListen
 
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) hideValues();
-  else if (sessionState === "ended") refresh(); // the person may have logged in in another tab
   else if (root.dataset.live === "paused") listen();
 });
+addEventListener("focus", () => sessionState === "ended" && refresh()); // the person may have logged in in another tab
 
 // A browser may keep the page for "back", in spite of no-store.
 addEventListener("pagehide", () => {
