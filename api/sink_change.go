@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"maps"
 	"slices"
 	"time"
 
@@ -40,13 +41,25 @@ func (s *sinkService) PutSink(ctx context.Context, req *hizov1.PutSinkRequest) (
 		if size := r.Store.AuditSize(); next.From > size {
 			return apierror.Invalid("from", "the log has only %d records", size)
 		}
+		retention, _ := r.Store.Retention()
+		if err := sink.CheckLock(*next, retention.Keep); err != nil {
+			return apierror.Invalid("lock_for_seconds", "%v", err)
+		}
 		rand.Read(next.ID[:])
-		if old, ok := r.Store.Sink(next.Name); ok && old.Kind == next.Kind && old.Archive == next.Archive && slices.Equal(old.Options, next.Options) {
+		if old, ok := r.Store.Sink(next.Name); ok && samePlace(old, *next) {
 			next.ID = old.ID
 		}
 		next.Credential, err = sink.SealCredential(r.Keys, r.Cluster.AuditGeneration, *next, credential)
 		return err
 	})
+}
+
+// samePlace reports whether a changed sink finds what it has stored before. The CA of a store changes over the years.
+func samePlace(old, next fsm.Sink) bool {
+	before, after := old.Options.Map(), next.Options.Map()
+	delete(before, "ca")
+	delete(after, "ca")
+	return old.Kind == next.Kind && old.Archive == next.Archive && maps.Equal(before, after)
 }
 
 // DeleteSink proposes to delete a sink.
@@ -76,6 +89,11 @@ func (s *sinkService) SetRetention(ctx context.Context, req *hizov1.SetRetention
 			return apierror.Invalid("keep_seconds", "the nodes keep records from one day to 100 years, or for ever")
 		}
 		c.Keep = keep * 1000
+		for _, have := range r.Store.Sinks() {
+			if err := sink.CheckLock(have, c.Keep); err != nil && !keepsLonger(r, *c) {
+				return apierror.Invalid("keep_seconds", "%v", err)
+			}
+		}
 		return nil
 	})
 }

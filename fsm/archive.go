@@ -42,6 +42,17 @@ func (s *Store) ArchiveObjects(sink [8]byte, seq uint64) iter.Seq[ArchiveObject]
 	}
 }
 
+// AuditWritten returns the time from which the retention of record seq counts, in Unix milliseconds. That is dated, the record's own
+// time, unless cluster time was set back below it afterwards. Otherwise a clock that once was years ahead would stop pruning for years.
+func (s *Store) AuditWritten(seq uint64, dated int64) (int64, error) {
+	mark, _ := read[clockMark](s, ObjClock)
+	before, err := s.AuditBefore(mark.Changed)
+	if err == nil && mark.Changed != 0 && seq < before {
+		return min(dated, mark.Corrected), nil
+	}
+	return dated, err
+}
+
 func (b *ArchiveObject) apply(t *tx) outcome {
 	if b.From >= b.To || b.To > t.s.size || b.Name == "" || max(len(b.Name), len(b.Version)) > maxObjectName {
 		return refuse(CodeInvalid)
@@ -65,7 +76,11 @@ func (b *AuditPrune) apply(t *tx) outcome {
 		return refuse(CodeDenied)
 	}
 	o := find[ArchiveObject](t, objArchived(sink.ID, b.From, b.To))
-	if o == nil || o.From > t.s.AuditFirst() || t.time-o.Time < retention.Keep {
+	if o == nil || o.From > t.s.AuditFirst() {
+		return refuse(CodeDenied)
+	}
+	written, err := t.s.AuditWritten(o.To-1, o.Time)
+	if t.must(err); t.time-written < retention.Keep {
 		return refuse(CodeDenied)
 	}
 	if code := t.pruneAudit(o.To); code != CodeOK {

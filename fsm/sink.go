@@ -17,7 +17,7 @@ const (
 // Sink says where the audit log goes.
 type Sink struct {
 	Name       string
-	ID         [8]byte // random; a change keeps it if Kind, Options and Archive stay the same
+	ID         [8]byte // random; a change keeps it if Kind, Archive and the Options but ca stay the same
 	Kind       string
 	Options    TargetOptions
 	Credential []byte // ciphertext under the audit key, bound to Name and ID; empty: none

@@ -98,7 +98,11 @@ func TestMembersOverTheGap(t *testing.T) {
 	w.Await("the node to be missed", func() bool { return strings.Contains(w.failure(), "node "+away.ID+" has signed no checkpoint") })
 	w.Restart(away)
 	w.AwaitReady()
-	w.FillLog(t, 1, "")
+	w.Await("three signatures", func() bool { // the node may miss the first checkpoint after its start
+		w.FillLog(t, 1, "")
+		cp, _ := w.store().LatestCheckpoint()
+		return len(cp.Signatures) == 3
+	})
 	w.pruned(all)
 
 	newcomer := w.Add()

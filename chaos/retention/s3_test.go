@@ -62,7 +62,11 @@ func TestS3ArchiveCatchesUp(t *testing.T) {
 	t.Parallel()
 	s, w := startS3(t), start(t, 1)
 	w.FillLog(t, 300, "before")
-	w.put("s3", true, s.credential(t, "hizo", true), "url", s.admin.EndpointURL().String(), "bucket", "locked", "ca", s.CA)
+	key := s.credential(t, "hizo", true)
+	put := func(ca string) {
+		w.put("s3", true, key, "url", s.admin.EndpointURL().String(), "bucket", "locked", "ca", ca)
+	}
+	put(s.CA)
 	w.shipped(w.later(2 * time.Hour))
 
 	// An administrator of the store can hide an object, but not delete it.
@@ -86,6 +90,12 @@ func TestS3ArchiveCatchesUp(t *testing.T) {
 	r, err := w.verifyArchive(w.trust().Begin())
 	if err != nil || r.Records < size {
 		t.Fatalf("the bucket has %d of %d records: %v", r.Records, size, err)
+	}
+	w.prove(first.To, r.State)
+
+	put(s.CA + s.CA) // an archive outlives the CA of its store
+	if len(w.objects(0)) == 0 {
+		t.Fatal("with another CA, the cluster has forgotten the objects")
 	}
 	w.prove(first.To, r.State)
 }

@@ -2,10 +2,12 @@ package sink
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 	"time"
 
 	"github.com/hizo/hizo/api/audit"
@@ -46,13 +48,16 @@ type archiver struct {
 
 	measureAt uint64    // the next object is not expected to be full before the log has this size
 	tried     time.Time // cluster time of the last trial that passed
+	shown     *sync.Map // see Engine.shown
+	// unrecorded is stored, but the state does not know it yet. A second copy could not be deleted before its lock ends.
+	unrecorded *fsm.ArchiveObject
 }
 
 func newArchiver(s Settings, store objectStore) (Sender, error) {
 	if s.Sink.Archive && s.Sink.LockFor == 0 {
 		return nil, errors.New("say how long the objects of an archive are locked, for example --lock-for 365d")
 	}
-	return &archiver{objectStore: store, sink: s.Sink, term: s.Term}, nil
+	return &archiver{objectStore: store, sink: s.Sink, term: s.Term, shown: cmp.Or(s.shown, new(sync.Map))}, nil
 }
 
 // Send runs the trial.
@@ -62,7 +67,11 @@ func (a *archiver) Send(ctx context.Context, _ Batch) error { return a.trial(ctx
 func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error) {
 	store := a.term.Store()
 	if stored := objectsWith(store, a.sink, from); until == 0 && len(stored) > 0 {
+		a.unrecorded = nil // a proposal of unknown outcome has committed
 		return stored[0].To, nil
+	}
+	if a.unrecorded != nil && a.unrecorded.From == from {
+		return a.record(ctx)
 	}
 	to, err := a.due(from, until)
 	if err != nil {
@@ -87,14 +96,21 @@ func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error)
 		}
 		return out.Flush()
 	})
-	if err == nil {
-		_, err = a.term.Propose(ctx, &o)
-	}
 	if err != nil {
 		return from, err
 	}
-	a.measureAt = 0
-	return to, nil
+	a.measureAt, a.unrecorded = 0, &o
+	return a.record(ctx)
+}
+
+// record commits the unrecorded object, and returns what Ship returns.
+func (a *archiver) record(ctx context.Context) (uint64, error) {
+	o := a.unrecorded
+	if _, err := a.term.Propose(ctx, o); err != nil {
+		return o.From, err
+	}
+	a.unrecorded = nil
+	return o.To, nil
 }
 
 // due returns the end of the object that begins at from, or from if the object has to wait for more records.

@@ -1,6 +1,7 @@
 package sink
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -17,11 +18,32 @@ const ActionPrune = "audit.prune"
 const (
 	trialEvery = 24 * time.Hour
 	pruneFor   = 5 * time.Second // after this time, new objects get their turn
+	shownFor   = time.Hour       // so long a read-back counts while another archive is waited for
 )
+
+// readMark says that an archive has shown its records from the oldest on the nodes to below a number.
+type readMark struct {
+	changed uint64 // of the sink
+	below   uint64
+	at      time.Time
+}
+
+// CheckLock returns an error if s is an archive whose locks end before the nodes drop its records. keep is in ms; 0: for ever.
+func CheckLock(s fsm.Sink, keep int64) error {
+	if s.Archive && s.LockFor <= keep {
+		return fmt.Errorf("the locks of the archive %s would end before the nodes drop its records: its --lock-for has to be longer than the retention", s.Name)
+	}
+	return nil
+}
 
 // prune drops the records that are older than the retention, one object at a time. It reads each object back just before, so nothing
 // rests on what an earlier leader has seen. An error becomes the sink's status and its alert.
-func (a *archiver) prune(ctx context.Context) error {
+func (a *archiver) prune(ctx context.Context) (err error) {
+	defer func() {
+		if err != nil {
+			a.shown.Delete(a.sink.Name)
+		}
+	}()
 	// A range that is sent again may mend the archive, and an error here would hold it up.
 	if c := a.term.Store().SinkCursor(a.sink.Name); !a.sink.Archive || c.ResendFrom < c.ResendTo {
 		return nil
@@ -48,10 +70,22 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 	store := a.term.Store()
 	retention, _ := store.Retention()
 	first, limit := store.AuditFirst(), store.Time()-retention.Keep
+	if err := CheckLock(a.sink, retention.Keep); err != nil {
+		return false, err
+	}
 	if retention.Keep == 0 || first >= store.SinkCursor(a.sink.Name).Next {
 		return false, nil
 	}
-	if oldest, err := recordTime(store, first); err != nil || oldest.UnixMilli() > limit {
+	defer func() {
+		if store.AuditFirst() > first { // possibly by another archive, in the middle of this look
+			dropped, failed = true, nil
+		}
+	}()
+	oldest, err := recordTime(store, first)
+	if err != nil {
+		return false, err
+	}
+	if written, err := store.AuditWritten(first, oldest.UnixMilli()); err != nil || written > limit {
 		return false, err
 	}
 	if err := a.term.Genuine(retention, retention.MAC); err != nil {
@@ -63,8 +97,11 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 		return false, fmt.Errorf("the archive has never got record %d: run %s`", first, again)
 	}
 	for _, o := range objects {
-		if o.Time > limit || !archivesHave(store, o.To) {
-			return false, failed
+		if written, err := store.AuditWritten(o.To-1, o.Time); err != nil || written > limit {
+			return false, cmp.Or(err, failed)
+		}
+		if a.hasShown(a.sink, o.To) && !a.allHaveShown(o.To) {
+			return false, nil
 		}
 		if err := allHaveSigned(store, o.To); err != nil {
 			return false, err
@@ -73,22 +110,30 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 			failed = fmt.Errorf("read back %s: %w; %s --to %d` stores its records anew", o.Name, err, again, o.To-1)
 			continue
 		}
+		a.shown.Store(a.sink.Name, readMark{a.sink.Changed, o.To, a.term.Now()})
+		if !a.allHaveShown(o.To) {
+			return false, nil
+		}
 		reads := []fsm.Read{{Object: fsm.ObjRetention, Index: retention.Changed}, {Object: fsm.ObjSink(a.sink.Name), Index: a.sink.Changed}}
 		_, err := a.term.ProposeOn(ctx, reads, &fsm.AuditPrune{Sink: a.sink.Name, From: o.From, To: o.To}, fsm.Audit{
 			Action: ActionPrune, Resource: fsm.ObjSink(a.sink.Name), Decision: fsm.Allowed,
 			Detail: fmt.Sprintf("first=%d last=%d object=%s version=%.200q", first, o.To-1, o.Name, o.Version),
 		})
-		if store.AuditFirst() > first { // possibly by another archive
-			return true, nil
-		}
 		return false, err
 	}
 	return false, failed
 }
 
-// archivesHave reports whether all archives have got the records below a number.
-func archivesHave(store *fsm.Store, below uint64) bool {
-	return !slices.ContainsFunc(store.Sinks(), func(s fsm.Sink) bool { return s.Archive && store.SinkCursor(s.Name).Next < below })
+// allHaveShown reports whether the records below a number were read back from every archive. A damaged archive can be mended only
+// while the nodes have them. If the objects of two archives end at different records, the one that ends first prunes.
+func (a *archiver) allHaveShown(below uint64) bool {
+	return !slices.ContainsFunc(a.term.Store().Sinks(), func(s fsm.Sink) bool { return s.Archive && !a.hasShown(s, below) })
+}
+
+func (a *archiver) hasShown(s fsm.Sink, below uint64) bool {
+	stored, _ := a.shown.Load(s.Name)
+	m, _ := stored.(readMark)
+	return m.changed == s.Changed && m.below >= below && a.term.Now().Sub(m.at).Abs() < shownFor
 }
 
 // allHaveSigned returns an error unless each member has signed a checkpoint of at least this size. A node signs only what continues its

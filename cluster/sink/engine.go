@@ -38,6 +38,7 @@ type Config struct {
 	Kinds       map[string]Kind
 	Dial        func(ctx context.Context, network, address string) (net.Conn, error) // nil: any address is allowed
 	Directories []string                                                             // see Settings
+	MayArchive  func(bucket string) bool                                             // see Settings
 	// OpenPrivate decrypts the private part of a record. nil: no sink gets private parts.
 	OpenPrivate func(*keyring.Keyring, fsm.AuditRecord) (envelope.PrivatePart, error)
 	// Second is the unit of all pauses of the engine. Tests make it shorter. Default: time.Second.
@@ -49,6 +50,8 @@ type Config struct {
 type Engine struct {
 	cfg Config
 	log *slog.Logger
+
+	shown sync.Map // by the name of an archive, its last readMark
 
 	mu      sync.Mutex
 	workers map[string]*worker // the newest of each sink, until it has ended
@@ -123,7 +126,9 @@ func (e *Engine) sender(s fsm.Sink, credential secret.Bytes, t *cluster.Term) (S
 	if !ok {
 		return nil, fmt.Errorf("there is no kind of sink %q: use one of %s", s.Kind, strings.Join(slices.Sorted(maps.Keys(e.cfg.Kinds)), ", "))
 	}
-	sender, err := kind(Settings{Sink: s, Credential: credential, Dial: e.cfg.Dial, Directories: e.cfg.Directories, Term: t})
+	sender, err := kind(Settings{
+		Sink: s, Credential: credential, Dial: e.cfg.Dial, Directories: e.cfg.Directories, MayArchive: e.cfg.MayArchive, Term: t, shown: &e.shown,
+	})
 	if err != nil {
 		return nil, err
 	}

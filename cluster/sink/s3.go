@@ -56,6 +56,13 @@ func NewS3(s Settings) (Sender, error) {
 	if err := s3utils.CheckValidBucketName(b.name); err != nil {
 		return nil, fmt.Errorf("option bucket: %w", err)
 	}
+	if strings.Contains(b.prefix, "..") { // a proxy may resolve it to another bucket
+		return nil, errors.New(`option prefix can't contain ".."`)
+	}
+	// One SecurityEngineer can make the Auditor who proposes. So those who run the nodes say where the only copy of a record may be.
+	if place := "https://" + u.Host + "/" + b.name; s.Sink.Archive && s.MayArchive != nil && !s.MayArchive(place) {
+		return nil, fmt.Errorf("this bucket may not be an archive: add %s to audit.archive_buckets in the configuration of all nodes", place)
+	}
 	b.transport = &http.Transport{
 		DialContext: s.Dial, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12}, DisableCompression: true,
 		TLSHandshakeTimeout: 10 * time.Second, ResponseHeaderTimeout: time.Minute, IdleConnTimeout: time.Minute,

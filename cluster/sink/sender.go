@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"sync"
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/crypto/envelope"
@@ -31,6 +32,10 @@ type Settings struct {
 	Directories []string
 	// Term gives a Shipper the state and the log. It is nil while a proposal is checked or tried.
 	Term *cluster.Term
+	// MayArchive says whether a bucket, as https://HOST[:PORT]/BUCKET, may be an archive. nil: each may.
+	MayArchive func(bucket string) bool
+
+	shown *sync.Map // see Engine.shown
 }
 
 // Sender talks to one receiver. One goroutine uses it, and goes on using it after errors.

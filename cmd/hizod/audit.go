@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"path/filepath"
+	"slices"
 
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/cluster"
@@ -19,6 +20,8 @@ type AuditConfig struct {
 	SinkAllow []string `yaml:"sink_allow"`
 	// SinkDirectories are the directories below which sinks may write files. Without any there are no file sinks.
 	SinkDirectories []string `yaml:"sink_directories"`
+	// ArchiveBuckets are the buckets that may be an archive, as https://HOST[:PORT]/BUCKET. In a development cluster each may.
+	ArchiveBuckets []string `yaml:"archive_buckets"`
 }
 
 func (c AuditConfig) networks() (allow []netip.Prefix, err error) {
@@ -44,7 +47,7 @@ func (c AuditConfig) check(dataDir string) error {
 }
 
 // newSinks returns the engine that sends the audit log to its sinks while this node is the leader.
-func newSinks(c AuditConfig, members *cluster.Directory, log *slog.Logger) (*sink.Engine, error) {
+func newSinks(c AuditConfig, development bool, members *cluster.Directory, log *slog.Logger) (*sink.Engine, error) {
 	allow, err := c.networks()
 	if err != nil {
 		return nil, err
@@ -52,6 +55,7 @@ func newSinks(c AuditConfig, members *cluster.Directory, log *slog.Logger) (*sin
 	dialer := target.GuardedDialer(allow, func() []string { return memberHosts(members) }, "audit.sink_allow")
 	return sink.New(sink.Config{
 		Kinds: sink.Kinds(), Dial: dialer.DialContext, Directories: c.SinkDirectories, OpenPrivate: gate.OpenPrivate, Logger: log,
+		MayArchive: func(bucket string) bool { return development || slices.Contains(c.ArchiveBuckets, bucket) },
 	}), nil
 }
 

@@ -9,10 +9,34 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
+// Otherwise one SecurityEngineer with a second user could have all records moved to a store of their own.
+func TestArchiveNeedsTheNodesConsent(t *testing.T) {
+	engine, err := newSinks(AuditConfig{ArchiveBuckets: []string{"https://s3.example.org/audit"}}, false, cluster.NewDirectory(), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		url, bucket, prefix string
+		archive, good       bool
+	}{
+		{"https://s3.example.org/", "audit", "hizo/", true, true},
+		{"https://s3.example.net", "audit", "", false, true},
+		{"https://s3.example.net", "audit", "", true, false},
+		{"https://s3.example.org", "audit2", "", true, false},
+		{"https://s3.example.org", "audit", "../mine/", true, false},
+	} {
+		options := fsm.NewTargetOptions(map[string]string{"url": c.url, "bucket": c.bucket, "prefix": c.prefix})
+		key := secret.New([]byte("aws_access_key_id=a\naws_secret_access_key=b"))
+		if err := engine.Check(fsm.Sink{Name: "s", Kind: "s3", Archive: c.archive, LockFor: 1, Options: options}, key); (err == nil) != c.good {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
+}
+
 func TestSinksReachOnlyWhatTheNodeAllows(t *testing.T) {
 	local := fsm.Sink{Name: "s", Kind: "relp", Options: fsm.NewTargetOptions(map[string]string{"url": "tls://127.0.0.1:1"})}
 	for network, want := range map[string]string{"10.0.0.0/8": "audit.sink_allow", "127.0.0.0/8": "connection refused"} {
-		engine, err := newSinks(AuditConfig{SinkAllow: []string{network}}, cluster.NewDirectory(), nil)
+		engine, err := newSinks(AuditConfig{SinkAllow: []string{network}}, false, cluster.NewDirectory(), nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -90,7 +90,7 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
-	sinks, err := newSinks(cfg.Audit, directory, log)
+	sinks, err := newSinks(cfg.Audit, cfg.Development, directory, log)
 	if err != nil {
 		return err
 	}
