@@ -6,6 +6,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -35,6 +36,9 @@ type question struct {
 	req  questionRequest
 }
 
+// clientClockAhead is how far in the cluster's future a question may begin.
+const clientClockAhead = 5 * time.Minute
+
 // ask authorises and records a question. filters are the texts of its request.
 func (s *auditService) ask(ctx context.Context, action policy.Action, detail string, req questionRequest, continuation []byte, filters ...string) (*question, error) {
 	if slices.ContainsFunc(filters, func(text string) bool { return len(text) > name.MaxVault+1+name.MaxPath }) {
@@ -45,6 +49,11 @@ func (s *auditService) ask(ctx context.Context, action policy.Action, detail str
 	}
 	call := gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}, Detail: detail}
 	a, err := s.gate.Continue(ctx, call, req, continuation)
+	if since := req.GetSinceUnixMs(); err == nil && since > a.Now+clientClockAhead.Milliseconds() {
+		if spans, failed := a.Store.AuditSpans(since, 0); failed == nil && len(spans) == 0 { // a wrong clock may have dated records so
+			err = apierror.Invalid("since_unix_ms", "%s is in the future: the cluster's time is %s", day(since), day(a.Now))
+		}
+	}
 	return &question{Answer: a, ctx: ctx, gate: s.gate, call: call, req: req}, err
 }
 

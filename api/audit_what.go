@@ -45,8 +45,8 @@ func (s *auditService) What(ctx context.Context, asked *hizov1.WhatRequest) (*hi
 		Principals: []string{req.Principal}, Where: released, Distinct: tokens == nil,
 		Actions: releaseActions(howReveal, howInject, howOpen, howLease, howAdmin, howRotation),
 	}
-	seen, retired, out := map[string]bool{}, map[string][]uint32{}, &hizov1.WhatResponse{}
-	out.Values, out.NextBefore, err = answerPage(s.limits, asked.GetLimit(), q.records(query), func(rec fsm.AuditRecord) (v *hizov1.ReceivedValue, err error) {
+	seen, out := map[string]bool{}, &hizov1.WhatResponse{}
+	out.Values, out.NextBefore, err = answerPage(s.limits, asked.GetLimit(), q.records(query), func(rec fsm.AuditRecord) (*hizov1.ReceivedValue, error) {
 		r := releaseOf(rec)
 		if r == nil || r.How == howCompare {
 			return nil, nil
@@ -60,20 +60,21 @@ func (s *auditService) What(ctx context.Context, asked *hizov1.WhatRequest) (*hi
 				return nil, nil
 			}
 		}
-		seen[key], v = true, &hizov1.ReceivedValue{Key: key, Last: r}
+		seen[key] = true
+		v := &hizov1.ReceivedValue{Key: key, Last: r}
 		switch r.How {
 		case howLease:
 			v.State, v.Remedy, v.Why = leaseValidity(q.Store, r)
 		case howOpen:
 			v.State, v.Remedy, v.Why = "unknown", "replace", "a sealed value works until it is changed where it is checked"
 		default:
-			if _, ok := retired[r.Resource]; !ok {
-				retired[r.Resource], err = q.retiredVersions(r.Resource)
-			}
-			v.State, v.Remedy, v.Why = versionValidity(q.Store, r, retired[r.Resource])
+			v.State, v.Remedy, v.Why = versionValidity(q.Store, r, nil)
 		}
-		return v, err
+		return v, nil
 	})
+	if err == nil {
+		err = q.markRetired(out.Values)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -112,20 +113,29 @@ func (q *question) tokensWithClaim(req *hizov1.WhatRequest) (map[string]bool, er
 	return tokens, nil
 }
 
-// retiredVersions lists the versions of a secret that rotations have ended, in the time of the question or later.
-func (q *question) retiredVersions(secret string) (versions []uint32, err error) {
-	vault, path, _ := strings.Cut(secret, "/")
-	if head, _ := q.Store.Secret(vault, path); head.Next <= 2 {
-		return nil, nil
+// markRetired judges the versions of unknown state again, by the rotations in the time of the question or later. One search serves
+// the whole page, because each search reads the index of all that time.
+func (q *question) markRetired(values []*hizov1.ReceivedValue) error {
+	open, retired := []*hizov1.ReceivedValue{}, map[string][]uint32{}
+	for _, v := range values {
+		if v.State == "unknown" && v.Last.How != howLease && v.Last.How != howOpen {
+			open, retired[v.Last.Resource] = append(open, v), nil
+		}
 	}
-	query := fsm.AuditQuery{Resources: []string{secret}, Actions: []string{"rotation.retire"}, Where: succeeded}
+	if len(open) == 0 {
+		return nil
+	}
+	query := fsm.AuditQuery{Resources: slices.Collect(maps.Keys(retired)), Actions: []string{"rotation.retire"}, Where: succeeded}
 	for rec, err := range q.recordsOf(query, q.req.GetSinceUnixMs(), 0, 0) {
 		if err != nil {
-			return nil, err
+			return err
 		}
-		versions = append(versions, rec.Version)
+		retired[rec.Resource] = append(retired[rec.Resource], rec.Version)
 	}
-	return versions, nil
+	for _, v := range open {
+		v.State, v.Remedy, v.Why = versionValidity(q.Store, v.Last, retired[v.Last.Resource])
+	}
+	return nil
 }
 
 // versionValidity judges by what has happened to a version. It never compares values: a caller could store a guess and ask.

@@ -70,6 +70,10 @@ func TestAnswersNameTheGap(t *testing.T) {
 		return who.GetFirstUnixMs()
 	}
 	gaps(0, 0)
+	asked := must(c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Action: "audit.releases"})).Records
+	if len(asked) != 2 || asked[1].Detail != `who got ml/db, field "f"` {
+		t.Errorf("the questions are on record as %v", asked)
+	}
 	first, term := c.Leader().Store().AuditSize(), c.Leader().Term()
 	c.FillLog(t, 1, "")
 	clock.Advance(10 * time.Millisecond)

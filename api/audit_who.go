@@ -112,7 +112,11 @@ func (s *auditService) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizo
 	if err != nil {
 		return nil, err
 	}
-	q, err := s.ask(ctx, policy.AuditReleases, fmt.Sprint("who got ", of), req, asked.GetContinuation(), req.Field, req.Principal, strings.Join(req.How, ","))
+	detail := fmt.Sprint("who got ", of)
+	if req.Field != "" { // the answer can show the names of fields
+		detail += fmt.Sprintf(", field %+.100q", req.Field)
+	}
+	q, err := s.ask(ctx, policy.AuditReleases, detail, req, asked.GetContinuation(), req.Field, req.Principal, strings.Join(req.How, ","))
 	if err == nil && req.Before == 0 {
 		err = q.checkWho(req)
 	}

@@ -147,6 +147,7 @@ func TestEveryReleaseShowsInWho(t *testing.T) {
 	for req, want := range map[*hizov1.WhoRequest]string{
 		{Resource: "ml/apq"}:                           `mean "ml/app"?`,
 		{Resource: "nl/db"}:                            `mean "ml/db"?`,
+		{Resource: "ml/key", SinceUnixMs: 1 << 43}:     "in the future",
 		{Resource: "ml/key", Field: "Password"}:        `mean "password"?`,
 		{Resource: "ml/key", Version: 3}:               "its newest is 2",
 		{Resource: "ml/key", Principal: "trian"}:       `mean "workload/train"?`,

@@ -15,17 +15,42 @@ import (
 type AuditQuery struct {
 	Principals, Resources, Actions []string
 	// Where, if it is set, has to accept the record too. It sees only Version, Decision, Policies, Outcome, Detail, Count and
-	// Generation, because one answer serves all neighbouring records that agree in these.
+	// Generation, because one answer serves all records that agree in these.
 	Where func(AuditRecord) bool
 	// Distinct lets the search leave out a record if it has yielded one that differs only in Seq, Index, Time and Private. Some
 	// repetitions remain. The search keeps some bytes for each record that it yields.
 	Distinct bool
+
+	answers map[string]bool // of Where during one search, by the text of columnRest; nil: none are kept
+}
+
+// maxAnswers bounds AuditQuery.answers.
+const maxAnswers = 1024
+
+// accepts asks Where about a text of columnRest.
+func (q *AuditQuery) accepts(text []byte) bool {
+	answer, known := q.answers[string(text)]
+	if known {
+		return answer
+	}
+	var r AuditRecord
+	rest := leafReader{rest: text}
+	rest.fromVersion(&r)
+	answer = rest.failed || q.Where(r) // ParseLeaf reports a malformed record
+	if len(q.answers) == maxAnswers {
+		clear(q.answers)
+	}
+	if q.answers != nil {
+		q.answers[string(text)] = answer
+	}
+	return answer
 }
 
 // yielded has a 64-bit hash of the records of one search. The seed is random, so nobody can hide a record behind another one.
 type yielded struct {
 	seed   maphash.Seed
 	hashes map[uint64]bool
+	recent [1024]uint64 // some of hashes, by their low bits; faster than the map
 }
 
 // keepNew returns the newest row of each kind of record that is not known yet. rows are oldest first, and so is the result.
@@ -44,9 +69,12 @@ func (y *yielded) keepNew(public []byte, rows []int) (kept []int, _ error) {
 		}
 	}
 	for _, row := range slices.Backward(rows) {
-		if !y.hashes[ofRow[row]] {
-			y.hashes[ofRow[row]], kept = true, append(kept, row)
+		h := ofRow[row]
+		recent := &y.recent[h%uint64(len(y.recent))]
+		if *recent != h && !y.hashes[h] {
+			y.hashes[h], kept = true, append(kept, row)
 		}
+		*recent = h
 	}
 	slices.Reverse(kept)
 	return kept, nil
@@ -71,8 +99,8 @@ func (q *AuditQuery) matches(r AuditRecord) bool {
 	return named && (q.Where == nil || q.Where(r))
 }
 
-// rows lists the records that match in the public part of a pack, oldest first. It decodes only the columns that q asks about.
-func (q *AuditQuery) rows(public []byte) (rows []int, _ error) {
+// rows appends the records that match in the public part of a pack, oldest first. It decodes only the columns that q asks about.
+func (q *AuditQuery) rows(rows []int, public []byte) ([]int, error) {
 	if err := formatOf("audit pack", public, packFormat); err != nil {
 		return nil, err
 	}
@@ -86,15 +114,13 @@ func (q *AuditQuery) rows(public []byte) (rows []int, _ error) {
 		case c < columnRest && len(names[c]) > 0:
 			texts.eachText(func(i int, text []byte) { unwanted[i] = !matchesName(names[c], text) })
 		case c == columnRest && q.Where != nil && slices.Contains(refused[:], false):
-			texts.eachText(func(i int, text []byte) {
-				var r AuditRecord
-				rest := leafReader{rest: text}
-				rest.fromVersion(&r)
-				unwanted[i] = !rest.failed && !q.Where(r) // ParseLeaf reports a malformed record
-			})
+			texts.eachText(func(i int, text []byte) { unwanted[i] = !q.accepts(text) })
 		}
 		if texts.failed {
 			return nil, ErrMalformed
+		}
+		if unwanted == [packSize]bool{} {
+			continue
 		}
 		for row, i := range of {
 			refused[row] = refused[row] || unwanted[i]
@@ -109,9 +135,9 @@ func (q *AuditQuery) rows(public []byte) (rows []int, _ error) {
 }
 
 // matching lists the records of a pack that match, oldest first. If there are any, it returns the whole pack too. known may be nil.
-func (l *logReader) matching(first uint64, q *AuditQuery, known *yielded) (p *pack, rows []int, err error) {
+func (l *logReader) matching(first uint64, q *AuditQuery, known *yielded, buffer []int) (p *pack, rows []int, err error) {
 	err = l.get(prefixPack, first, func(public []byte) error {
-		if rows, err = q.rows(public); len(rows) > 0 && known != nil {
+		if rows, err = q.rows(buffer, public); len(rows) > 0 && known != nil {
 			rows, err = known.keepNew(public, rows)
 		}
 		if len(rows) > 0 {
@@ -220,7 +246,8 @@ func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.
 		if err != nil {
 			return err
 		}
-		possible := q.byFilter()
+		possible, buffer := q.byFilter(), make([]int, 0, packSize)
+		q.answers = map[string]bool{}
 		var leaf []byte
 		var known *yielded
 		return l.each(prefixIndex, packStart(from), min(in.To, l.Packed), true, func(first uint64, filter []byte) error {
@@ -231,9 +258,9 @@ func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.
 				return ctx.Err()
 			}
 			if q.Distinct && known == nil && first+packSize <= in.To { // records above the span must not count
-				known = &yielded{maphash.MakeSeed(), map[uint64]bool{}}
+				known = &yielded{seed: maphash.MakeSeed(), hashes: map[uint64]bool{}}
 			}
-			p, rows, err := l.matching(first, &q, known)
+			p, rows, err := l.matching(first, &q, known, buffer)
 			if err != nil {
 				return err
 			}

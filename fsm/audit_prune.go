@@ -98,7 +98,7 @@ func (t *tx) pack(first uint64) {
 	t.set(prefixIndex, first, p.filter())
 	used := len(buffer)
 	buffer = p.appendPublic(buffer)
-	kept, err := keptRecords.rows(buffer[used:])
+	kept, err := keptRecords.rows(nil, buffer[used:])
 	t.must(err)
 	for _, row := range kept {
 		t.set(prefixKept, first+uint64(row), leaves[row])
