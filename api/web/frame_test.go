@@ -1,0 +1,115 @@
+package web
+
+import (
+	"io/fs"
+	"net/http"
+	"net/http/httptest"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// answerOf asks a page that has no cluster. So a request that gets as far as a call panics.
+func answerOf(method, address string, header ...string) *httptest.ResponseRecorder {
+	w, r := httptest.NewRecorder(), httptest.NewRequest(method, address, nil)
+	for pair := range slices.Chunk(header, 2) {
+		r.Header.Set(pair[0], pair[1])
+	}
+	New(nil, Options{Name: "example.com"}).ServeHTTP(w, r)
+	return w
+}
+
+func TestRequestsFromElsewhereReachNoService(t *testing.T) {
+	from := func(site, mode, dest string, more ...string) []string {
+		return append(more, "Sec-Fetch-Site", site, "Sec-Fetch-Mode", mode, "Sec-Fetch-Dest", dest)
+	}
+	for name, test := range map[string]struct {
+		got  *httptest.ResponseRecorder
+		want int
+	}{
+		"another host":          {answerOf("GET", "http://example.org/door"), 421},
+		"another site's form":   {answerOf("POST", "/login", from("cross-site", "navigate", "document")...), 403},
+		"an old browser's form": {answerOf("POST", "/login", "Origin", "https://example.org"), 403},
+		"a neighbour's picture": {answerOf("GET", "/door", from("same-site", "no-cors", "image")...), 403},
+		"a frame":               {answerOf("GET", "/door", from("cross-site", "navigate", "iframe")...), 403},
+		"a prefetch":            {answerOf("GET", "/door", from("same-site", "navigate", "document", "Sec-Purpose", "prefetch")...), 403},
+		"a link from a chat":    {answerOf("GET", "/find?q=a", from("cross-site", "navigate", "document")...), 200},
+		"an action by GET":      {answerOf("GET", "/logout"), 404},
+		"a file upload":         {answerOf("POST", "/login", "Content-Type", "multipart/form-data; boundary=x"), 400},
+		"no session":            {answerOf("GET", "/"), 303},
+	} {
+		h := test.got.Header()
+		if test.got.Code != test.want || h.Get("Content-Security-Policy") != contentPolicy || h.Get("Content-Type") == "" ||
+			h.Get("X-Content-Type-Options") != "nosniff" || h.Get("Cache-Control") != "no-store" {
+			t.Errorf("%s: status %d, want %d; headers %v", name, test.got.Code, test.want, h)
+		}
+	}
+}
+
+func TestAssetsAreSmall(t *testing.T) {
+	total := 0
+	for name := range sources(t, "assets/*") {
+		got := answerOf("GET", "/"+name, "Accept-Encoding", "gzip")
+		if total += got.Body.Len(); got.Code != http.StatusOK {
+			t.Errorf("%s: status %d", name, got.Code)
+		}
+	}
+	if t.Logf("%d bytes, compressed", total); total >= 60_000 {
+		t.Error("want less than 60,000")
+	}
+}
+
+func sources(t *testing.T, pattern string) map[string]string {
+	names, _ := fs.Glob(files, pattern)
+	if len(names) == 0 {
+		t.Fatalf("no file matches %s", pattern)
+	}
+	texts := map[string]string{}
+	for _, name := range names {
+		b, _ := files.ReadFile(name)
+		texts[name] = string(b)
+	}
+	return texts
+}
+
+func TestSourcesKeepTheRules(t *testing.T) {
+	for _, rule := range [][3]string{
+		{"templates/*", `<(meta|script|link)[^>]*\{\{|<script[^>]*>[^<]`, "data in meta or script"},
+		{"templates/*", `<style|\s(style|on[a-z]+)="`, "an inline style or script"},
+		{"templates/*", `(href|src|action)="(\w+:|//)`, "an address elsewhere"},
+		{"assets/*.js", `innerHTML|outerHTML|insertAdjacentHTML|DOMParser|setHTML|document\.write|\beval\(`, "parsing of HTML or code"},
+		{"assets/*.js", `localStorage|sessionStorage|indexedDB|document\.cookie|serviceWorker|caches\.|console\.`, "storage"},
+		{"assets/*.css", `url\(|@import`, "a further download"},
+	} {
+		for name, text := range sources(t, rule[0]) {
+			if found := regexp.MustCompile(rule[1]).FindString(text); found != "" {
+				t.Errorf("%s has %s: %s", name, rule[2], found)
+			}
+		}
+	}
+}
+
+// An element that the script does not know would vanish at the first update.
+func TestTheScriptKnowsEveryElement(t *testing.T) {
+	known := strings.Fields(regexp.MustCompile("TAGS = new Set\\(`([^`]*)").FindStringSubmatch(sources(t, "assets/*")["assets/hizo.js"])[1])
+	for name, text := range sources(t, "templates/*") {
+		if _, parts, whole := strings.Cut(text, "</html>"); whole {
+			text = parts
+		}
+		for _, tag := range regexp.MustCompile(`<([a-z]\w*)`).FindAllStringSubmatch(text, -1) {
+			if !slices.Contains(known, tag[1]) {
+				t.Errorf("%s has <%s>", name, tag[1])
+			}
+		}
+	}
+}
+
+func TestCommandsAreSafeToPaste(t *testing.T) {
+	args := []string{"ml/db", "a b", "it's", "$(echo x)", "`echo x`", "a\nb", "*", "~", "#", ""}
+	got, err := exec.Command("sh", "-c", command("printf '%s|'", args...)).Output()
+	if want := strings.Join(args, "|") + "|"; err != nil || string(got) != want {
+		t.Errorf("the shell saw %q (%v), want %q", got, err, want)
+	}
+}

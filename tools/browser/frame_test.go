@@ -1,0 +1,115 @@
+package browser
+
+import (
+	"strings"
+	"testing"
+)
+
+const streamIsOpen = `document.documentElement.dataset.live == "open"`
+
+func TestFindAName(t *testing.T) {
+	c := Shared(t)
+	c.Hizo(t, "vault", "create", "haystack")
+	c.Hizo(t, "pipeline", "create", "haystack/needle")
+	c.HizoIn(t, "x", "secret", "put", "haystack/needle-key", "key=-")
+	p := c.As(t, "PipelineOwner")
+	p.Type("css=#q", "NEEDLE")
+	p.Click("Find")
+	p.Wait("Names with")
+	if text := p.Text(); !strings.Contains(text, "haystack/needle") || strings.Contains(text, "needle-key") {
+		t.Errorf("want the pipeline, and not the secret: %s", text)
+	}
+	p.AtMostClicks(1)
+}
+
+func TestARowArrivesAndNothingMoves(t *testing.T) {
+	c := Shared(t)
+	p, refused := c.As(t, "Auditor"), c.As(t)
+	p.CDP("Emulation.setLocaleOverride", object{"locale": "de-DE"}, nil)
+	p.CDP("Emulation.setTimezoneOverride", object{"timezoneId": "Asia/Tokyo"}, nil)
+	p.Go("/")
+	p.Until(streamIsOpen)
+	const places = `JSON.stringify([...document.querySelectorAll(".card, .commands")].map(e => e.getBoundingClientRect()))`
+	before := p.read(places)
+	refused.Eval(`Promise.all(Array.from({length: 10}, () => fetch("/secret?name=ml/db", {headers: {Accept: "application/json"}})))`, nil)
+	p.Wait("Refusals of user/" + refused.User)
+	if after := p.read(places); after != before {
+		t.Errorf("the layout was %s, and is %s", before, after)
+	}
+	if title := p.read(`document.querySelector("#waiting time").title`); !strings.Contains(title, " um ") || !strings.Contains(title, "+9") {
+		t.Errorf("the time is not German and in Tokyo: %s", title)
+	}
+}
+
+// The hard case: the change has committed, and the leader dies before the browser has the answer.
+func TestAFormAndAStreamSurviveTheLeader(t *testing.T) {
+	c := Shared(t)
+	c.Hizo(t, "vault", "create", "survivor")
+	c.HizoIn(t, "one", "secret", "put", "survivor/db", "password=-")
+	p := c.As(t, "SecurityEngineer")
+	p.Allow("net::ERR_", "status of 503")
+	p.Go("/secret?name=survivor/db")
+	p.Until(streamIsOpen)
+	p.Eval(`{
+		const real = fetch;
+		fetch = async (address, options) => {
+			const answer = await real(address, options);
+			if (options.body?.has("passkey") && !window.lose) await new Promise((_, reject) => window.lose = reject);
+			return answer;
+		};
+	}; true`, nil)
+	p.Type("css=#reveal [name=reason]", "half a thought")
+	p.Type("css=#set [name=field]", "password")
+	p.Type("css=#set [name=value]", "two")
+	p.Type("css=#set [name=reason]", "a test")
+	p.Click("css=#set button")
+	p.Until(`!!window.lose`)
+	c.KillLeader(t)
+	p.Eval(`lose()`, nil)
+	p.Until(`!!document.querySelector("#set .result .good")`)
+	c.HizoIn(t, "three", "secret", "put", "survivor/db", "password=-", "--cas", "2") // fails if the form took effect twice
+	p.Until(`!!document.querySelector('#versions [data-key="3"]')`)
+	if got := p.read(`document.querySelector("#reveal [name=reason]").value + document.querySelector("#set [name=value]").value`); got != "half a thought" {
+		t.Errorf("want the other form's text and no value, got %q", got)
+	}
+}
+
+func TestTypedTextOutlastsTheSession(t *testing.T) {
+	c := Shared(t)
+	c.HizoIn(t, Password+"\n", "user", "create", "typist", "--password-stdin")
+	p := c.Page(t)
+	p.Login("typist", Password)
+	p.Until(streamIsOpen)
+	p.Wait("Session ends in 15 min")
+	p.Type("css=#q", "half a name")
+	other := p.Tab()
+	other.NoScript()
+	other.Go("/")
+	other.Click("Log out")
+	p.Wait("Your session has ended")
+	other.Login("typist", Password)
+	p.Eval(`dispatchEvent(new Event("focus"))`, nil)
+	p.WaitGone("Your session has ended")
+	p.Until(streamIsOpen + ` && document.querySelector("#q").value == "half a name"`)
+}
+
+func TestALinkFromAnotherSiteKeepsTheSession(t *testing.T) {
+	c := Shared(t)
+	p := c.As(t, "PipelineOwner")
+	p.CDP("Page.navigate", object{"url": `data:text/html,<a href="` + c.URL + `/find?q=chat">Look here</a>`}, nil)
+	p.Click("Look here")
+	p.Wait("Names with “chat”")
+}
+
+func TestTheDoorFollowsTheSeal(t *testing.T) {
+	Full(t)
+	c := Start(t)
+	p := c.Page(t)
+	p.Allow("net::ERR_")
+	p.Go("/")
+	p.Wait("Ready: you can log in")
+	c.Hizo(t, "cluster", "seal", "--yes")
+	p.Wait("Sealed: 0 of")
+	p.Wait("hizo cluster unseal --addrs 127.0.0.1:")
+	p.Axe()
+}
