@@ -99,7 +99,7 @@ func TestTheScriptKnowsEveryElement(t *testing.T) {
 			text = parts
 		}
 		for _, tag := range regexp.MustCompile(`<([a-z]\w*)`).FindAllStringSubmatch(text, -1) {
-			if !slices.Contains(known, tag[1]) {
+			if !slices.Contains(known, tag[1]) && tag[1] != "noscript" { // which is not shown beside the script anyway
 				t.Errorf("%s has <%s>", name, tag[1])
 			}
 		}

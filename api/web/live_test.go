@@ -86,7 +86,7 @@ func TestALiveScreenLeavesOneRecordAndEnds(t *testing.T) {
 			case "disabled":
 				_, err = c.Engineer.Identities().DisableUser(t.Context(), &hizov1.DisableRequest{Name: "bob"})
 			case "role":
-				_, err = c.Engineer.Identities().RevokeRole(t.Context(), &hizov1.RoleRequest{Role: "SecurityEngineer", User: "bob"})
+				_, err = c.Engineer.Identities().RevokeRole(t.Context(), &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "bob"})
 			}
 			if err != nil {
 				t.Fatal(err)

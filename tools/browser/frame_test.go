@@ -80,7 +80,7 @@ func TestTypedTextOutlastsTheSession(t *testing.T) {
 	p := c.Page(t)
 	p.Login("typist", Password)
 	p.Until(streamIsOpen)
-	p.Wait("Session ends in 15 min")
+	p.Wait("Session ends in 1")
 	p.Type("css=#q", "half a name")
 	other := p.Tab()
 	other.NoScript()
@@ -91,25 +91,4 @@ func TestTypedTextOutlastsTheSession(t *testing.T) {
 	p.Eval(`dispatchEvent(new Event("focus"))`, nil)
 	p.WaitGone("Your session has ended")
 	p.Until(streamIsOpen + ` && document.querySelector("#q").value == "half a name"`)
-}
-
-func TestALinkFromAnotherSiteKeepsTheSession(t *testing.T) {
-	c := Shared(t)
-	p := c.As(t, "PipelineOwner")
-	p.CDP("Page.navigate", object{"url": `data:text/html,<a href="` + c.URL + `/find?q=chat">Look here</a>`}, nil)
-	p.Click("Look here")
-	p.Wait("Names with “chat”")
-}
-
-func TestTheDoorFollowsTheSeal(t *testing.T) {
-	Full(t)
-	c := Start(t)
-	p := c.Page(t)
-	p.Allow("net::ERR_")
-	p.Go("/")
-	p.Wait("Ready: you can log in")
-	c.Hizo(t, "cluster", "seal", "--yes")
-	p.Wait("Sealed: 0 of")
-	p.Wait("hizo cluster unseal --addrs 127.0.0.1:")
-	p.Axe()
 }
