@@ -49,8 +49,9 @@ func TestRequestsFromElsewhereReachNoService(t *testing.T) {
 }
 
 func TestAssetsAreSmall(t *testing.T) {
-	total := 0
-	for name := range sources(t, "assets/*") {
+	total, assets := 0, sources(t, "assets/*")
+	assets["assets/checker.js"] = "" // has its source in another package
+	for name := range assets {
 		got := answerOf("GET", "/"+name, "Accept-Encoding", "gzip")
 		if total += got.Body.Len(); got.Code != http.StatusOK {
 			t.Errorf("%s: status %d", name, got.Code)

@@ -28,7 +28,12 @@ func statusOf(err error) *status.Status {
 }
 
 // sentence returns the server's own words for an error, and "" for nil.
-func sentence(err error) string { return statusOf(err).Message() }
+func sentence(err error) string {
+	if reasonOf(err) == hizov1.ReasonNotLeader { // its advice is for clients that can choose a node
+		return "The leader is changing. If this lasts, no majority of the nodes is running: tell an operator."
+	}
+	return statusOf(err).Message()
+}
 
 func errorInfo(err error) *errdetails.ErrorInfo {
 	for _, detail := range statusOf(err).Details() {
@@ -78,6 +83,9 @@ func (r *request) fail(err error) {
 		advice = "Reload this page to send the form again. It takes effect once, however often you send it."
 	case passing(err) && r.URL.Path == "/cluster":
 		advice += " " + r.withoutMajority()
+	case passing(err) && r.h.screens[r.URL.Path].load != nil:
+		r.w.Header().Set("Refresh", "2")
+		advice = "This page tries again by itself."
 	case r.Method == http.MethodPost && code == http.StatusBadRequest:
 		advice = "Go back to the form and correct it."
 	}

@@ -59,7 +59,7 @@ func (r *request) menu() (items []menuItem) {
 	}
 	add := func(text, address, screen string, roles ...string) {
 		if len(roles) == 0 || r.has(roles...) {
-			items = append(items, menuItem{text, address, r.URL.Path == screen || screen != "/" && here == screen})
+			items = append(items, menuItem{text, address, r.URL.Path == screen || screen != "/" && strings.HasPrefix(here, screen)})
 		}
 	}
 	add("Now", "/", "/")
