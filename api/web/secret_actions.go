@@ -75,7 +75,7 @@ func outcomeOf(err error, format string, args ...any) (outcome, error) {
 
 func secretRotate(r *request, of name.Resource) (outcome, error) {
 	run, err := hizov1.NewRotationServiceClient(r.conn).Run(r.ctx, &hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
-	return outcomeOf(err, "Rotation %d was started.", run.GetAttempt())
+	return outcomeOf(err, "This is rotation %d. No other begins until it ends.", run.GetAttempt())
 }
 
 func secretPause(r *request, of name.Resource) (outcome, error) {
