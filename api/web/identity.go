@@ -35,6 +35,7 @@ type identityView struct {
 	Partial  bool            // there may be more values than Given has
 	Rotate   []exposedSecret // still valid, and a rotation ends them
 	Replace  []string        // still valid, and only a person can end them
+	Rotated  []string        // ended by a rotation, and not in Rotate
 }
 
 type givenValue struct {
@@ -86,6 +87,8 @@ func (v *identityView) readGiven(r *request, question *hizov1.WhatRequest) {
 		switch {
 		case value.EndsByRotation():
 			rotate = append(rotate, last.GetResource())
+		case value.State == "rotated":
+			v.Rotated = append(v.Rotated, last.GetResource())
 		case value.Remedy == "replace":
 			v.Replace = append(v.Replace, last.GetResource()+" ("+cmp.Or(last.GetField(), "all fields")+")")
 		}
@@ -93,6 +96,8 @@ func (v *identityView) readGiven(r *request, question *hizov1.WhatRequest) {
 	slices.Sort(rotate)
 	slices.Sort(v.Replace)
 	rotate, v.Replace = slices.Compact(rotate), slices.Compact(v.Replace)
+	slices.Sort(v.Rotated)
+	v.Rotated = slices.DeleteFunc(slices.Compact(v.Rotated), func(name string) bool { return slices.Contains(rotate, name) })
 	v.GivenErr = err
 	v.Partial = err != nil || what.GetNextBefore() != 0 || what.GetGap() != nil || len(rotate) > hizov1.MaxStopRotations
 	for i, name := range rotate[:min(len(rotate), hizov1.MaxStopRotations)] {

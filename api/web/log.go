@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/api/auth/passkey"
 	"github.com/hizo/hizo/api/hizov1"
 )
 
@@ -64,6 +65,18 @@ func (r logRecord) Result() string {
 		return r.Outcome
 	}
 	return r.Decision
+}
+
+// Signed says what the node finds when it checks the signature of a passkey. It is "" for a record without one.
+func (r logRecord) Signed() string {
+	if r.Claims[passkey.Claim] == "" {
+		return ""
+	}
+	_, id, err := passkey.VerifyRecord(r.AuditRecord)
+	if err != nil {
+		return "The signature does not fit this record."
+	}
+	return "Signed with the passkey " + id + "."
 }
 
 func loadLog(r *request) (page, error) {
