@@ -166,7 +166,7 @@ func (r *Random) make() fsm.Command {
 	if r.rng.IntN(8) == 0 {
 		return r.keys(who, vault)
 	}
-	if r.store.Level() >= 5 && r.rng.IntN(20) == 0 {
+	if r.store.Level() >= 5 && r.rng.IntN(7) == 0 {
 		return r.sink(who)
 	}
 	if r.store.Level() >= 5 && r.rng.IntN(30) == 0 {

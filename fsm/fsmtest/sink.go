@@ -13,9 +13,15 @@ func (r *Random) sink(who string) fsm.Command {
 		if c.Confirmed() && c.Confirmation.Due <= r.Time {
 			return r.Command(who, "sink", name, &fsm.SinkEnact{ID: c.ID})
 		}
-		if !c.Confirmed() && r.rng.IntN(8) == 0 {
+		if !c.Confirmed() && r.rng.IntN(3) == 0 {
 			return r.Command(who, "sink", name, &fsm.SinkCancel{ID: c.ID})
 		}
+		if !c.Confirmed() && r.rng.IntN(4) > 0 {
+			return r.Command(who, "sink", name, &fsm.SinkConfirm{ID: c.ID, By: who, Due: r.Time + fsm.SinkDelay.Milliseconds()})
+		}
+	}
+	if len(r.store.SinkChanges()) == 0 && r.rng.IntN(2) == 0 {
+		return r.Command(who, "sink", name, &fsm.SinkPropose{Change: change})
 	}
 	if cp, ok := r.store.LatestCheckpoint(); ok && r.rng.IntN(4) == 0 {
 		for o := range r.store.ArchiveObjects([8]byte{}, r.store.AuditFirst()) {
