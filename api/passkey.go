@@ -28,7 +28,7 @@ func errWebOnly() error {
 	return apierror.Newf(hizov1.ReasonInvalid, "only the web page makes this call: open the page in a browser")
 }
 
-// EnrolPasskey takes the user's session and a link. Neither the thief of a cookie nor the maker of the link has both.
+// EnrolPasskey takes the user's session and a link. So a stolen cookie alone gets no passkey.
 func (s *passkeyService) EnrolPasskey(ctx context.Context, req *hizov1.EnrolPasskeyRequest) (*hizov1.Passkeys, error) {
 	hash, err := linkHash(req.GetCode())
 	if err != nil {

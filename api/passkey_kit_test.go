@@ -1,0 +1,123 @@
+package api_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/google/uuid"
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/auth/passkey/passkeytest"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+const pageOrigin = "https://hizo.test:8443"
+
+// webForm is a connection that sends what one form of the page sends.
+type webForm struct {
+	grpc.ClientConnInterface
+	c                          *apitest.Cluster
+	token, id, reason, passkey string
+}
+
+func (f webForm) Invoke(ctx context.Context, method string, args, reply any, _ ...grpc.CallOption) error {
+	ctx = metadata.AppendToOutgoingContext(ctx,
+		hizov1.MetaAuthorization, "Bearer "+f.token, hizov1.MetaRequestID, f.id, hizov1.MetaReason, f.reason, hizov1.MetaPasskey, f.passkey)
+	return f.c.Server(f.c.Leader().ID).InvokeAsPage(ctx, pageOrigin, method, args, reply)
+}
+
+// webCall is one request.
+type webCall func(grpc.ClientConnInterface) error
+
+func webCallOf[C, In, Out any](client func(grpc.ClientConnInterface) C, method func(C, context.Context, In, ...grpc.CallOption) (Out, error), in In) webCall {
+	return func(conn grpc.ClientConnInterface) error {
+		_, err := method(client(conn), context.Background(), in)
+		return err
+	}
+}
+
+func webReveal(path, field string, version uint32) webCall {
+	return webCallOf(hizov1.NewSecretServiceClient, hizov1.SecretServiceClient.Reveal, &hizov1.RevealRequest{Vault: "ml", Path: path, Field: field, Version: version})
+}
+
+func webEnrol(code string) webCall {
+	return webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.EnrolPasskey, &hizov1.EnrolPasskeyRequest{Code: code})
+}
+
+func webLogin(c *apitest.Cluster, user string) webForm {
+	c.T.Helper()
+	f := webForm{c: c, reason: "Störung 7"}.fresh()
+	login, err := hizov1.NewAuthServiceClient(f).Login(c.T.Context(), &hizov1.LoginRequest{User: user, Password: []byte(apitest.Password), TtlSeconds: 86400})
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	f.token = login.GetToken()
+	return f
+}
+
+func (f webForm) fresh() webForm {
+	f.id, f.passkey = uuid.Must(uuid.NewV7()).String(), ""
+	return f
+}
+
+// touch returns a new form with the key's answer to the challenge of a call.
+func (f webForm) touch(key *passkeytest.Key, call webCall) webForm {
+	f.c.T.Helper()
+	f = f.fresh()
+	err := call(f)
+	for _, detail := range status.Convert(err).Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.GetReason() == hizov1.ReasonPasskeyNeeded {
+			f.passkey = key.Answer(info.GetMetadata()[hizov1.InfoPasskey])
+			return f
+		}
+	}
+	f.c.T.Fatalf("no passkey was asked for: %v", err)
+	return f
+}
+
+func (f webForm) enrol(code string) *passkeytest.Key {
+	f.c.T.Helper()
+	key := passkeytest.New(f.c.T, pageOrigin)
+	endsWith(f.c.T, "enrol", webEnrol(code)(f.touch(key, webEnrol(code))), "")
+	return key
+}
+
+func tryLink(by *apitest.Session, req *hizov1.CreateLinkRequest) (string, error) {
+	code := auth.NewToken(auth.LinkCode)
+	hash := code.Hash()
+	req.CodeHash, req.Passkey = hash[:], true
+	_, err := by.Passkeys().CreateLink(context.Background(), req)
+	return code.Reveal(), err
+}
+
+func passkeyLink(t testing.TB, by *apitest.Session, user string) string {
+	t.Helper()
+	code, err := tryLink(by, &hizov1.CreateLinkRequest{User: user})
+	endsWith(t, "link", err, "")
+	return code
+}
+
+// endsWith demands an error with this text, or none for "".
+func endsWith(t testing.TB, what string, err error, text string) {
+	t.Helper()
+	if (err == nil) != (text == "") || err != nil && !strings.Contains(err.Error(), text) {
+		t.Errorf("%s: got %v, want %q", what, err, text)
+	}
+}
+
+// webEngineer makes ml/db, ml/other, and the SecurityEngineer bob with a web session and a passkey.
+func webEngineer(c *apitest.Cluster) (webForm, *passkeytest.Key) {
+	c.T.Helper()
+	c.Vault("ml")
+	c.Put("ml", "db", "password", "canary-value")
+	c.Put("ml", "other", "password", "other-value")
+	c.User("bob", "SecurityEngineer", "Operator", "Auditor")
+	bob := webLogin(c, "bob")
+	return bob, bob.enrol(passkeyLink(c.T, c.Engineer, "bob"))
+}
