@@ -96,7 +96,7 @@ func TestInitAndUnseal(t *testing.T) {
 	identities := []age.Identity{classic, hybrid, third}
 	operators := []string{classic.Recipient().String(), hybrid.Recipient().String(), third.Recipient().String()}
 	good := func() *hizov1.InitRequest {
-		return &hizov1.InitRequest{BootstrapToken: token, Name: "prod", Operators: operators, Threshold: 2}
+		return &hizov1.InitRequest{BootstrapToken: token, Name: "prod", Operators: operators, Threshold: 2, Link: true}
 	}
 	bad := map[string]struct {
 		change func(*hizov1.InitRequest)
@@ -172,6 +172,10 @@ func TestInitAndUnseal(t *testing.T) {
 	login, err := verified(addr).Auth().Enrol(ctx, enrol)
 	if err != nil || login.GetPrincipal() != "user/alice" || len(login.GetRoles()) != 1 {
 		t.Fatalf("enrol: %v, %v", login, err)
+	}
+	link, err := verified(addr).Passkeys().ShowLink(ctx, &hizov1.LinkRequest{Code: out.GetLinkCode()})
+	if link.GetUser() != "alice" || !link.GetPasskey() || !link.GetAccount() || link.GetLogin() {
+		t.Errorf("the first link: %v, %v", link, err)
 	}
 	enrol.User = "mallory"
 	if _, err := verified(addr).Auth().Enrol(ctx, enrol); apitest.Reason(err) != hizov1.ReasonUsed {

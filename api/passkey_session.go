@@ -21,7 +21,8 @@ func (s *passkeyService) Session(ctx context.Context, req *hizov1.SessionRequest
 		if r.Caller.Method != gate.MethodWeb {
 			return errWebOnly()
 		}
-		call.Unrecorded, call.Body, expires = true, nil, r.Caller.Expires
+		// If the session is over by this node's clock but not yet by the log's time, Apply has to decide.
+		call.Unrecorded, call.Body, expires = r.Now < r.Caller.Expires, nil, r.Caller.Expires
 		if next := r.Now + gate.SessionIdle.Milliseconds(); req.GetActive() && expires < r.Caller.MaxExpires && next >= expires+sessionStep.Milliseconds() {
 			call.Unrecorded, expires = false, min(next, r.Caller.MaxExpires)
 			call.Body = func(r *gate.Round) (fsm.Body, error) { return renewal(r, expires) }

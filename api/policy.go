@@ -56,6 +56,9 @@ func (s *policyService) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequ
 			if err := valid(); err != nil {
 				return nil, err
 			}
+			if r.Store.Level() < 5 && policy.ReadsConfirmed(policy.Source{Name: req.GetName(), Text: req.GetText()}) {
+				return nil, apierror.Newf(hizov1.ReasonLevel, "context.confirmed needs feature level 5: upgrade hizod on all nodes")
+			}
 			// Every decision depends on the policies. If another policy changes now, Apply refuses this one.
 			sources := append(policiesBeside(r.Store, req.GetName()), policy.Source{Name: req.GetName(), Text: req.GetText()})
 			if _, err := policy.Compile(sources); err != nil {

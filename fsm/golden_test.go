@@ -163,6 +163,11 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 	add("object/secretid+5", encodeObject(shared), shared, func(b []byte) (any, error) { return decodeObject(ObjSecretID(nil), b) })
 	add("mac/hizo-mac-secretid-1+5", shared.MACBody(), nil, nil)
 	add("object/version+5", encodeObject(once), once, func(b []byte) (any, error) { return decodeObject("version/x", b) })
+	for _, o := range []MACed{filled(&Link{}), filled(&Passkeys{})} {
+		kind := strings.Split(o.MACDomain(), "/")[2]
+		add("object/"+kind, encodeObject(o), o, func(b []byte) (any, error) { return decodeObject(kind+"/x", b) })
+		add("mac/"+kind, o.MACBody(), nil, nil)
+	}
 	reset := filled(&Rotation{Reset: true})
 	add("object/rotation+3", encodeObject(reset), reset, func(b []byte) (any, error) { return decodeObject(ObjRotation("v", "p"), b) })
 	add("checkpoint/note", filled(&Checkpoint{}).NoteText(), nil, nil)

@@ -44,7 +44,7 @@ func (r *Round) asSession(account name.Principal, token *fsm.Token) error {
 	case account.Kind != name.KindUser:
 		return errLogin()
 	case r.Store.Level() < 5: // an older leader would take the token at its gRPC port
-		return apierror.New(hizov1.ReasonLevel)
+		return apierror.Newf(hizov1.ReasonLevel, "the web page needs feature level 5: upgrade hizod on all nodes")
 	}
 	token.Method, token.Expires, token.MaxExpires = MethodWeb, r.Now+SessionIdle.Milliseconds(), r.Now+SessionMax.Milliseconds()
 	return nil
