@@ -93,6 +93,7 @@ var shortLists = map[string]string{
 	"the overview has fixed bounds": `NowResponse.items NowResponse.checked NowResponse.unread
 		FindResponse.items FindResponse.closed_vaults`,
 	"16 sinks and 17 changes, with 16 KiB of options each":             "ShowSinksResponse.sinks ShowSinksResponse.changes Sink.options",
+	"a user has at most 8 passkeys":                                    "Passkeys.passkeys",
 	"there are four roles":                                             "LoginResponse.roles WhoAmIResponse.roles Identity.roles RoleResponse.roles",
 	"the claims of one token of 16 KiB, and the checks of one binding": "Lease.claims WhoAmIResponse.claims TestBindingResponse.claims TestBindingResponse.checks",
 	"part of one record of the log, which has at most 1 MiB": "RevealResponse.fields RevealResponse.text Issuer.audiences Issuer.algorithms Binding.match " +
