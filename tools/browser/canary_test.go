@@ -101,7 +101,9 @@ func TestCanaryLeavesPageAndClipboardAfter30Seconds(t *testing.T) {
 	j, canary := newProject(t, "clipboard"), "first-password"
 	p := j.As(t, "SecurityEngineer")
 	p.Go("/secret?name=" + j.secret)
-	var tab struct{ TargetInfo struct{ BrowserContextID string } }
+	var tab struct {
+		TargetInfo struct{ BrowserContextID string }
+	}
 	p.CDP("Target.getTargetInfo", nil, &tab)
 	p.CDP("Browser.grantPermissions", object{"browserContextId": tab.TargetInfo.BrowserContextID, "permissions": []string{"clipboardReadWrite", "clipboardSanitizedWrite"}}, nil)
 	revealCanary(p, canary)
