@@ -388,7 +388,6 @@ bench-audit: ## Search, archive, prune, verify and restore 10,000,000 audit reco
 
 .PHONY: bench-web
 bench-web: build ## Measure the web page with 20,000 secrets and 500 open pages, and fail outside the limits of docs/web.md
-	@tools/install-deps.sh --require chromium
 	HIZO_BIN=$(abspath bin) $(GO) -C tools/browser test -vet=off -run '^$$' -bench . -benchtime 1x
 
 .PHONY: microbench

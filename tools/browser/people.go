@@ -65,9 +65,14 @@ func (p *Page) Login(user, password string) {
 // enrol makes a passkey, with a link from admin.
 func (p *Page) enrol(user string) {
 	p.t.Helper()
-	var link struct{ Code string }
-	must(p.t, json.Unmarshal([]byte(p.c.Hizo(p.t, "user", "link", user, "--format", "json")), &link))
-	p.Go("/link#" + link.Code)
+	p.Go("/link#" + p.c.linkCode(p.t, user))
 	p.Click("Add a passkey")
 	p.Until(`location.pathname == "/account"`)
+}
+
+func (c *Cluster) linkCode(t testing.TB, args ...string) string {
+	t.Helper()
+	var link struct{ Code string }
+	must(t, json.Unmarshal([]byte(c.Hizo(t, append([]string{"user", "link", "--format", "json"}, args...)...)), &link))
+	return link.Code
 }

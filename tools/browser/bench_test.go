@@ -1,0 +1,125 @@
+package browser
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// BenchmarkPage measures the three figures of docs/web.md at the leader of three processes. Run it once: -benchtime 1x.
+func BenchmarkPage(b *testing.B) {
+	const secrets, writers, pages, people = 20_000, 50, 500, 20
+	c := Start(b)
+	leader := c.Leader(b)
+	report := func(value, limit float64, unit string) {
+		b.Logf("%.1f %s; the limit is %.0f", value, unit, limit)
+		if value >= limit {
+			b.Fail()
+		}
+	}
+	get := func(path string, session *http.Cookie, header, value string) io.ReadCloser {
+		r, err := http.NewRequestWithContext(b.Context(), http.MethodGet, c.NodeURL(leader)+path, nil)
+		must(b, err)
+		r.AddCookie(session)
+		r.Header.Set(header, value)
+		got, err := http.DefaultTransport.RoundTrip(r)
+		must(b, err)
+		if got.StatusCode != http.StatusOK {
+			b.Fatalf("%s: %s", path, got.Status)
+		}
+		return got.Body
+	}
+	size := func(body io.ReadCloser) int64 {
+		defer body.Close()
+		n, err := io.Copy(io.Discard, body)
+		must(b, err)
+		return n
+	}
+
+	var sessions []*http.Cookie
+	for i := range people {
+		sessions = append(sessions, benchSession(b, c, fmt.Sprint("reader", i)))
+	}
+	c.Hizo(b, "vault", "create", "ml")
+	c.Hizo(b, "pipeline", "create", "ml/train")
+	var writing sync.WaitGroup
+	for first := range writers {
+		writing.Go(func() {
+			for i := first; i < secrets && !b.Failed(); i += writers {
+				if err := c.Call(leader, "SecretService/Put", object{"vault": "ml", "path": fmt.Sprint("s", i), "text": object{"password": "x"}}, nil); err != nil {
+					b.Error(err)
+				}
+			}
+		})
+	}
+	writing.Wait()
+
+	var times []time.Duration
+	for i := range 101 {
+		begin := time.Now()
+		size(get("/", sessions[i%people], "Accept", "text/html"))
+		times = append(times, time.Since(begin))
+	}
+	slices.Sort(times)
+	report(times[50].Seconds()*1000, 100, "ms for Now (median)")
+
+	files, err := os.ReadDir("../../api/web/assets")
+	must(b, err)
+	sum := size(get("/assets/checker.js", sessions[0], "Accept-Encoding", "gzip"))
+	for _, f := range files {
+		sum += size(get("/assets/"+f.Name(), sessions[0], "Accept-Encoding", "gzip"))
+	}
+	report(float64(sum)/1e3, 60, "KB of assets, as sent")
+
+	before := residentMB(b, c.nodes[leader].pid)
+	var streams []*bufio.Reader
+	event := func(stream *bufio.Reader) {
+		line, err := stream.ReadString('\n')
+		if _, _ = stream.Discard(1); err != nil || strings.Contains(line, `"problem":`) {
+			b.Fatalf("a stream has ended: %s %v", line, err)
+		}
+	}
+	paths := []string{"/", "/pipeline?name=ml/train", "/secret?name=ml/s1", "/identity?name=user/reader0", "/cluster"}
+	for i := range pages {
+		streams = append(streams, bufio.NewReader(get(paths[i/people%len(paths)], sessions[i%people], "Accept", "text/event-stream")))
+		event(streams[i])
+	}
+	most := before
+	for _, stream := range streams { // until each has had a change or a heartbeat
+		event(stream)
+		most = max(most, residentMB(b, c.nodes[leader].pid))
+	}
+	report(most-before, 50, fmt.Sprintf("MB of resident memory for %d open pages, on top of %.0f", pages, before))
+}
+
+// benchSession logs a new user in by a link. Hashing a password would leave free memory behind, which would hide that of the pages.
+func benchSession(b *testing.B, c *Cluster, user string) *http.Cookie {
+	c.Hizo(b, "user", "create", user, "--no-password")
+	for _, role := range allRoles {
+		c.Hizo(b, "role", "grant", role, user)
+	}
+	got, err := http.PostForm(c.URL+"/link", map[string][]string{"code": {c.linkCode(b, user, "--login")}})
+	must(b, err)
+	defer got.Body.Close()
+	if len(got.Cookies()) != 1 {
+		b.Fatalf("login of %s: %s", user, got.Status)
+	}
+	return got.Cookies()[0]
+}
+
+func residentMB(b *testing.B, pid int) float64 {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	must(b, err)
+	kib, err := strconv.ParseFloat(string(regexp.MustCompile(`VmRSS:\s*(\d+)`).FindSubmatch(status)[1]), 64)
+	must(b, err)
+	return kib * 1024 / 1e6
+}

@@ -1,0 +1,87 @@
+package browser
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+)
+
+func TestTheLinkOfHizodDevLogsInOnce(t *testing.T) {
+	c := Shared(t)
+	p := c.Page(t)
+	p.Go(c.Link)
+	p.Wait("You are logged in as admin")
+	p.CDP("Network.clearBrowserCookies", nil, nil)
+	p.Go("/door")
+	p.Go(c.Link)
+	p.Until(`document.querySelector("#link:not([aria-busy]) .result")`)
+	if p.Go("/"); p.URL() != c.URL+"/door" {
+		t.Errorf("the link has logged in again: %s", p.Text())
+	}
+}
+
+// A neighbour on another port of the same host is the harder case: the browser sends the cookie with its requests.
+func TestOtherSitesCanOnlyLink(t *testing.T) {
+	c := Shared(t)
+	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, `<!doctype html><iframe src="%[1]s/cluster"></iframe><img src="%[1]s/cluster"><a href="%[1]s/cluster">Look</a>
+			<form method="post" action="%[1]s/logout"><button>Send</button></form>`, c.URL)
+	}))
+	defer other.Close()
+	p := c.As(t, "Operator")
+	p.Allow("status of 403", "status of 421", "frame-ancestors", "net::ERR_BLOCKED")
+	records := func() string { return c.Hizo(t, "audit", "search", "--principal", "user/"+p.User, "--limit", "1") }
+	for _, site := range []string{other.URL, strings.Replace(other.URL, "127.0.0.1", "localhost", 1)} {
+		p.Until(`document.documentElement.dataset.live == "open"`) // the stream has made its record
+		before := records()
+		p.Go(site)
+		p.Until(`frames.length == 1`)
+		p.Eval(`fetch("`+c.URL+`/cluster/backup", {method: "POST", mode: "no-cors", credentials: "include"}).catch(() => {})`, nil)
+		p.Click("Send")
+		p.Wait("Other sites may only link")
+		if after := records(); after != before {
+			t.Errorf("%s has acted in the person's name:\n%s", site, after)
+		}
+		p.Go(site)
+		p.Click("Look")
+		p.Wait("may fail")
+	}
+	for _, host := range []string{"127.0.0.1", "rebound.localhost"} {
+		p.Go(strings.Replace(c.URL, "localhost", host, 1) + "/door")
+		p.Wait("This is not the name of this page")
+	}
+}
+
+func TestTheLastNodeServesTheDoor(t *testing.T) {
+	Full(t)
+	c := Start(t)
+	p := c.Page(t)
+	p.Allow("net::ERR_")
+	p.Go("/door")
+	p.Wait("Ready")
+	c.KillLeader(t)
+	c.KillLeader(t)
+	p.Wait("electing a leader")
+}
+
+func TestSealedNodesServeTheirOwnDoor(t *testing.T) {
+	Full(t)
+	c := Start(t)
+	must(t, c.Call(c.Leader(t), "ClusterService/Seal", object{}, nil))
+	for name := range c.nodes {
+		must(t, retry(patience, func() error {
+			got, err := http.Get(c.NodeURL(name))
+			if err != nil {
+				return err
+			}
+			defer got.Body.Close()
+			if page, _ := io.ReadAll(got.Body); !strings.Contains(string(page), "Sealed") || !strings.Contains(string(page), "This node</dt><dd>"+name) {
+				return fmt.Errorf("the Door of %s: %s", name, page)
+			}
+			return nil
+		}))
+	}
+}
