@@ -107,7 +107,9 @@ func benchSession(b *testing.B, c *Cluster, user string) *http.Cookie {
 	for _, role := range allRoles {
 		c.Hizo(b, "role", "grant", role, user)
 	}
-	got, err := http.PostForm(c.URL+"/link", map[string][]string{"code": {c.linkCode(b, user, "--login")}})
+	now := time.Now().UnixMilli()
+	id := fmt.Sprintf("%08x-%04x-7000-8000-000000000000", now>>16, now&0xffff) // a UUIDv7
+	got, err := http.PostForm(c.URL+"/link", map[string][]string{"request-id": {id}, "code": {c.linkCode(b, user, "--login")}})
 	must(b, err)
 	defer got.Body.Close()
 	if len(got.Cookies()) != 1 {
