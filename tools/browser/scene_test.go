@@ -47,7 +47,6 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 		t.Fatal("the job gets what nobody has granted")
 	}
 	job := c.Command(t, append(run, "--hold", "--", "cat")...)
-	job.Stderr = t.Output()
 	input, err := job.StdinPipe()
 	must(t, errors.Join(err, job.Start()))
 	t.Cleanup(func() { _, _ = input.Close(), job.Wait() })
@@ -59,7 +58,9 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 	}))
 	c.Hizo(t, "secret", "get", secret, "--field", "password", "--reason", s.reason)
 	c.Hizo(t, "rotation", "run", secret, "--wait")
-	record := regexp.MustCompile(`"sequence":\s*"(\d+)"`).FindStringSubmatch(c.Hizo(t, "audit", "search", "--action", "reveal", "--limit", "1", "--format", "json"))
+	record := func(action string) string {
+		return "/log/record?sequence=" + regexp.MustCompile(`"sequence":\s*"(\d+)"`).FindStringSubmatch(c.Hizo(t, "audit", "search", "--action", action, "--limit", "1", "--format", "json"))[1]
+	}
 	return []sceneScreen{
 		{"door", "/door", ""},
 		{"now", "/", ""},
@@ -69,7 +70,8 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 		{"identity", "/identity?name=workload/" + s.workload, "SecurityEngineer"},
 		{"log", "/log", "Auditor"},
 		{"cluster", "/cluster", "SecurityEngineer Operator"},
-		{"record", "/log/record?sequence=" + record[1], "Auditor"},
+		{"record of a reveal", record("reveal"), "Auditor"},
+		{"record of a run", record("inject"), "Auditor"},
 		{"account", "/account", ""},
 		{"link", "/link", ""},
 	}

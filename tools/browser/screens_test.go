@@ -20,7 +20,7 @@ func TestEveryScreen(t *testing.T) {
 
 	t.Run("hostile text, axe and widths", func(t *testing.T) {
 		p := c.As(t, allRoles...)
-		shows := map[string]string{"pipeline": "run", "secret": "run", "identity": "claim", "record": "reason"}
+		shows := map[string]string{"identity": "claim", "record of a reveal": "reason", "record of a run": "run"}
 		for _, s := range screens {
 			if status := s.visit(p); status != 200 {
 				t.Errorf("%s: status %d", s.name, status)
