@@ -6,10 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os/exec"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	cdppage "github.com/chromedp/cdproto/page"
@@ -26,6 +28,13 @@ var chromium = sync.OnceValues(func() (context.Context, error) {
 		chromedp.Flag("disable-features", "Translate,WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,WebUIReloadButton,"+
 			"PreloadTopChromeWebUI,SpareRendererForSitePerProcess"),
 		chromedp.Flag("process-per-site", true),
+		chromedp.ModifyCmdFunc(func(cmd *exec.Cmd) {
+			cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+			// As root, Chromium raises its own priority. On a busy machine, leaders then miss their heartbeats.
+			if drop := exec.Command("setpriv", "--bounding-set", "-sys_nice", "true"); drop.Run() == nil {
+				cmd.Path, cmd.Args = drop.Path, append(drop.Args[:3], cmd.Args...)
+			}
+		}),
 		chromedp.IgnoreCertErrors, // of identity providers that tests start
 	)...)
 	onExit(end)
@@ -76,7 +85,7 @@ func (c *Cluster) open(parent context.Context, t testing.TB, opts ...chromedp.Co
 		for m := range console {
 			if m.Type == chromedp.ConsoleError || m.Type == chromedp.ConsoleException {
 				p.mu.Lock()
-				p.errors = append(p.errors, fmt.Sprint(m))
+				p.errors = append(p.errors, m.Text+" at "+m.URL)
 				p.mu.Unlock()
 			}
 		}

@@ -32,7 +32,7 @@ func TestOtherSitesCanOnlyLink(t *testing.T) {
 	}))
 	defer other.Close()
 	p := c.As(t, "Operator")
-	p.Allow("status of 403", "status of 421", "frame-ancestors", "net::ERR_BLOCKED")
+	p.Allow("status of 403", "status of 421", "frame-ancestors", "net::ERR_BLOCKED", "/favicon.ico") // a refusal in plain text names no icon
 	records := func() string { return c.Hizo(t, "audit", "search", "--principal", "user/"+p.User, "--limit", "1") }
 	for _, site := range []string{other.URL, strings.Replace(other.URL, "127.0.0.1", "localhost", 1)} {
 		p.Until(`document.documentElement.dataset.live == "open"`) // the stream has made its record
