@@ -83,6 +83,7 @@ type remote struct {
 	failure string    // why the last fetch failed, from reasonOf; empty if it did not
 	flight  chan struct{}
 	waiting int
+	people  endpoints // from the last discovery
 }
 
 func newRemote(c Config, f *Fetcher) (*remote, error) {
@@ -176,6 +177,17 @@ func (r *remote) find(ctx context.Context, kid string) ([]jose.JSONWebKey, error
 			return nil, context.Cause(ctx)
 		}
 	}
+}
+
+// refresh waits for a new fetch, if the limits allow one.
+func (r *remote) refresh(ctx context.Context) {
+	_, _ = r.find(ctx, "\xff") // no key has this id, because it is not UTF-8
+}
+
+func (r *remote) discovered() (_ endpoints, fresh bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.people, r.fetcher.clock().Sub(r.fetched) < freshFor
 }
 
 func (r *remote) done() {
@@ -277,6 +289,11 @@ func (r *remote) load(ctx context.Context) (keySet, error) {
 			return nil, errAnswer
 		}
 		from = doc.Keys
+		var people endpoints
+		_ = json.Unmarshal(data, &people) // an issuer for machines needs none of them
+		r.mu.Lock()
+		r.people = people
+		r.mu.Unlock()
 	}
 	// A Kubernetes API server has its keys only in the media type of RFC 7517, section 8.5.
 	data, err := r.get(ctx, from, "application/jwk-set+json, application/json")

@@ -38,8 +38,10 @@ type Token struct {
 }
 
 // Parse reads a JWT (RFC 7519) in compact serialization. It verifies nothing.
-func Parse(text string) (*Token, error) {
-	if len(text) > MaxToken {
+func Parse(text string) (*Token, error) { return parse(text, MaxToken, parseClaims) }
+
+func parse(text string, maxBytes int, readClaims func([]byte) (Claims, standard, error)) (*Token, error) {
+	if len(text) > maxBytes {
 		return nil, refuse(Oversize)
 	}
 	// Base64 decoders skip line breaks, and then one token could be written in many ways.
@@ -75,7 +77,7 @@ func Parse(text string) (*Token, error) {
 	if t.kid != fields["kid"] || t.algorithm != fields["alg"] {
 		return nil, refuse(Malformed) // the two decoders must read the same header
 	}
-	if t.claims, t.standard, err = parseClaims(jws.UnsafePayloadWithoutVerification()); err != nil {
+	if t.claims, t.standard, err = readClaims(jws.UnsafePayloadWithoutVerification()); err != nil {
 		return nil, err
 	}
 	return t, nil

@@ -1,0 +1,67 @@
+package issuer
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+)
+
+const (
+	maxIDToken    = 64 << 10 // bytes; some providers list all groups of a person unasked
+	maxIDTokenAge = 5 * time.Minute
+	maxSubject    = 255 // bytes (OpenID Connect Core 1.0, section 2)
+)
+
+// verify returns the subject of an ID token (OpenID Connect Core 1.0, section 3.1.3.7). A device code has no nonce.
+func (p *Provider) verify(ctx context.Context, text, nonce string, now time.Time) (string, error) {
+	t, err := parse(text, maxIDToken, parseIDClaims)
+	if err != nil {
+		return "", err
+	}
+	if p.verifier.signature(ctx, t) != nil {
+		p.remote.refresh(ctx) // the provider may have a new key under an old id
+		if err := p.verifier.signature(ctx, t); err != nil {
+			return "", err
+		}
+	}
+	s := &t.standard
+	party, named := t.claims["azp"]
+	switch {
+	case s.issuer != p.conf.URL:
+		return "", refuse(OtherIssuer)
+	case !slices.Contains(s.audience, p.conf.ClientID), (named || len(s.audience) > 1) && party != p.conf.ClientID:
+		return "", refuse(OtherAudience)
+	case t.claims["nonce"] != nonce:
+		return "", refuse(OtherNonce)
+	case s.subject == "":
+		return "", refuse(NoSubject)
+	case s.iat.IsZero() || len(s.subject) > maxSubject:
+		return "", refuse(Malformed)
+	}
+	if err := p.verifier.times(s, now); err != nil {
+		return "", err
+	}
+	return s.subject, nil
+}
+
+// parseIDClaims is parseClaims for the claims that decide. It skips all others, whatever their number and form.
+func parseIDClaims(payload []byte) (Claims, standard, error) {
+	dec := json.NewDecoder(bytes.NewReader(payload))
+	if t, _ := dec.Token(); t != json.Delim('{') || !json.Valid(payload) {
+		return nil, standard{}, refuse(Malformed)
+	}
+	var kept [][]byte
+	for dec.More() {
+		t, err := dec.Token()
+		var value json.RawMessage
+		if err != nil || dec.Decode(&value) != nil {
+			return nil, standard{}, refuse(Malformed)
+		}
+		if name, _ := t.(string); registered(name) || name == "azp" || name == "nonce" {
+			kept = append(kept, append([]byte(quote(name)+":"), value...))
+		}
+	}
+	return parseClaims(slices.Concat([]byte("{"), bytes.Join(kept, []byte(",")), []byte("}")))
+}

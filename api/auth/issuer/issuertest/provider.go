@@ -1,0 +1,75 @@
+package issuertest
+
+import (
+	"fmt"
+	"maps"
+	"net/http"
+	"sync"
+	"testing"
+)
+
+// ClientID is the client that a Provider makes ID tokens for.
+const ClientID = "hizo"
+
+// Provider is an OpenID provider whose answers a test dictates, also those that no real one gives on demand. It checks nothing.
+type Provider struct {
+	*Issuer
+
+	replying sync.Mutex
+	status   int
+	body     string
+	posts    []*http.Request
+}
+
+// NewProvider starts a Provider.
+func NewProvider(t testing.TB) *Provider {
+	p := &Provider{Issuer: New(t), status: http.StatusServiceUnavailable}
+	p.Answer(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.Method == http.MethodPost:
+			_ = r.ParseForm()
+			p.replying.Lock()
+			defer p.replying.Unlock()
+			p.posts = append(p.posts, r)
+			w.Header().Set("Location", "/token") // in case the status is a redirect
+			w.WriteHeader(p.status)
+			fmt.Fprint(w, p.body)
+		case r.URL.Path == "/keys":
+			p.Serve(w, r)
+		default:
+			fmt.Fprintf(w, `{"issuer": "%[1]s", "jwks_uri": "%[1]s/keys", "authorization_endpoint": "%[1]s/auth",
+				"token_endpoint": "%[1]s/token", "device_authorization_endpoint": "%[1]s/device"}`, p.URL)
+		}
+	})
+	return p
+}
+
+// Reply sets the answer to all later POST requests.
+func (p *Provider) Reply(status int, body string) {
+	p.replying.Lock()
+	defer p.replying.Unlock()
+	p.status, p.body = status, body
+}
+
+// ReplyToken sets the answer to an ID token with these claims beside iss, aud, iat and exp. A nil takes a claim away.
+func (p *Provider) ReplyToken(changes map[string]any) {
+	now := p.Now().Unix()
+	claims := map[string]any{"iss": p.URL, "aud": ClientID, "iat": now, "exp": now + 3600}
+	maps.Copy(claims, changes)
+	maps.DeleteFunc(claims, func(_ string, v any) bool { return v == nil })
+	p.Reply(http.StatusOK, fmt.Sprintf(`{"id_token": %q}`, p.Sign(claims)))
+}
+
+// ReplyDeviceCode sets the answer to a device code that lasts some seconds and names no interval.
+func (p *Provider) ReplyDeviceCode(seconds int) {
+	p.Reply(http.StatusOK, fmt.Sprintf(`{"device_code": "the-device-code", "user_code": "BCDF-GHJK", "verification_uri": %q, "expires_in": %d}`, p.URL, seconds))
+}
+
+// Posts returns the POST requests since its last call.
+func (p *Provider) Posts() []*http.Request {
+	p.replying.Lock()
+	defer p.replying.Unlock()
+	posts := p.posts
+	p.posts = nil
+	return posts
+}

@@ -1,0 +1,228 @@
+package issuer
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// Reasons for which the login of a person is refused, beside those of any token.
+const (
+	Unavailable  Why = "the identity provider does not answer"
+	WrongClient  Why = "the identity provider does not accept the client id or secret for this kind of login"
+	Denied       Why = "the identity provider has refused the login"
+	NoDeviceCode Why = "the identity provider offers no device code"
+	OtherNonce   Why = "the ID token belongs to another login"
+	Pending      Why = "the person has not decided yet"
+	SlowDown     Why = "the identity provider wants to be asked less often"
+)
+
+// ProviderConfig describes an OpenID provider at which people log in, and the cluster's client there.
+type ProviderConfig struct {
+	URL          string // iss, exactly
+	ClientID     string
+	ClientSecret secret.Bytes // empty: a public client
+	CA           []byte       // as in Config
+	Local        bool
+}
+
+// Provider asks an OpenID provider who a person is. It keeps no token, and sends no request twice. Errors of the provider
+// become a *Refusal, which quotes nothing of them. It is safe for concurrent use.
+type Provider struct {
+	conf     ProviderConfig
+	verifier *Issuer
+	remote   *remote
+}
+
+// endpoints are the parts of a discovery document for the logins of people.
+type endpoints struct {
+	Authorization string   `json:"authorization_endpoint"`
+	Token         string   `json:"token_endpoint"`
+	Device        string   `json:"device_authorization_endpoint"`
+	AuthMethods   []string `json:"token_endpoint_auth_methods_supported"`
+}
+
+// NewProvider checks a configuration without using the network. The error is a *ConfigError.
+func NewProvider(c ProviderConfig, fetcher *Fetcher) (*Provider, error) {
+	if c.ClientID == "" || len(c.ClientID) > MaxAudience || !printable(c.ClientID) {
+		return nil, wrong("client_id", "is printable text of 1 to %d bytes", MaxAudience)
+	}
+	verifier, err := New(Config{
+		Kind: OIDC, URL: c.URL, Audiences: []string{c.ClientID}, Algorithms: Algorithms(), CA: c.CA, Local: c.Local, MaxAge: maxIDTokenAge,
+	}, fetcher)
+	if err != nil {
+		return nil, err
+	}
+	return &Provider{conf: c, verifier: verifier, remote: verifier.keys.(*remote)}, nil
+}
+
+// Try fetches the provider's discovery document and keys. A *ConfigError says what is missing.
+func (p *Provider) Try(ctx context.Context, deviceCode bool) error {
+	e, err := p.endpoints(ctx)
+	switch why := p.verifier.FetchFailure(); {
+	case why != "":
+		return wrong("url", "the provider's discovery document and keys can't be read: %s. The URL must equal the provider's issuer, a final slash included", why)
+	case err != nil:
+		return wrong("url", "the provider names no https addresses for the logins of people")
+	case deviceCode && checkURL("", e.Device) != nil:
+		return wrong("device_code", "%s: switch it on there, or leave out --device-code", NoDeviceCode)
+	}
+	return nil
+}
+
+func (p *Provider) endpoints(ctx context.Context) (endpoints, error) {
+	e, fresh := p.remote.discovered()
+	if !fresh {
+		p.remote.refresh(ctx)
+		e, _ = p.remote.discovered()
+	}
+	if checkURL("", e.Authorization) != nil || checkURL("", e.Token) != nil {
+		return e, refuse(Unavailable)
+	}
+	return e, nil
+}
+
+// CodeFlow is one login in a browser (OpenID Connect Core 1.0, section 3.1). All but RedirectURL is random and used once.
+type CodeFlow struct {
+	RedirectURL  string
+	State, Nonce string
+	Verifier     string // of PKCE: 43 to 128 characters (RFC 7636, section 4.1)
+}
+
+// AuthorizationURL returns the address at which the person logs in.
+func (p *Provider) AuthorizationURL(ctx context.Context, f CodeFlow) (string, error) {
+	e, err := p.endpoints(ctx)
+	if err != nil {
+		return "", err
+	}
+	challenge := sha256.Sum256([]byte(f.Verifier))
+	query := url.Values{
+		"response_type": {"code"}, "scope": {"openid"}, "client_id": {p.conf.ClientID}, "redirect_uri": {f.RedirectURL},
+		"state": {f.State}, "nonce": {f.Nonce},
+		"code_challenge_method": {"S256"}, "code_challenge": {base64.RawURLEncoding.EncodeToString(challenge[:])},
+	}.Encode()
+	if strings.Contains(e.Authorization, "?") {
+		return e.Authorization + "&" + query, nil
+	}
+	return e.Authorization + "?" + query, nil
+}
+
+// Redeem exchanges an authorization code, and returns the person's subject. now is cluster time.
+func (p *Provider) Redeem(ctx context.Context, f CodeFlow, code string, now time.Time) (string, error) {
+	form := url.Values{"grant_type": {"authorization_code"}, "code": {code}, "redirect_uri": {f.RedirectURL}, "code_verifier": {f.Verifier}}
+	return p.subject(ctx, form, f.Nonce, now)
+}
+
+// DeviceCode is the beginning of a login on another device (RFC 8628, section 3.2).
+type DeviceCode struct {
+	Code     string `json:"device_code"` // at most 2 KiB
+	UserCode string `json:"user_code"`   // printable, like URL
+	URL      string `json:"verification_uri"`
+	Lifetime int64  `json:"expires_in"` // seconds, at least 1
+	Interval int64  `json:"interval"`   // seconds between two polls, 1 to 60
+}
+
+// BeginDevice asks for a device code.
+func (p *Provider) BeginDevice(ctx context.Context) (*DeviceCode, error) {
+	e, err := p.endpoints(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if checkURL("", e.Device) != nil {
+		return nil, refuse(NoDeviceCode)
+	}
+	d := &DeviceCode{Interval: 5}
+	if err := p.post(ctx, e, e.Device, url.Values{"scope": {"openid"}}, d); err != nil {
+		return nil, err
+	}
+	if d.Code == "" || len(d.Code) > 2<<10 || d.Lifetime < 1 || checkURL("", d.URL) != nil ||
+		d.UserCode == "" || len(d.UserCode) > 64 || !printable(strings.ReplaceAll(d.UserCode, " ", "")) {
+		return nil, refuse(Malformed)
+	}
+	d.Interval = min(max(d.Interval, 1), 60)
+	return d, nil
+}
+
+// PollDevice asks once whether the person has approved, and returns the subject (RFC 8628, section 3.4). After Pending,
+// SlowDown and Unavailable, ask again later.
+func (p *Provider) PollDevice(ctx context.Context, code string, now time.Time) (string, error) {
+	return p.subject(ctx, url.Values{"grant_type": {"urn:ietf:params:oauth:grant-type:device_code"}, "device_code": {code}}, "", now)
+}
+
+func (p *Provider) subject(ctx context.Context, grant url.Values, nonce string, now time.Time) (string, error) {
+	e, err := p.endpoints(ctx)
+	if err != nil {
+		return "", err
+	}
+	var answer struct {
+		IDToken string `json:"id_token"`
+	}
+	if err := p.post(ctx, e, e.Token, grant, &answer); err != nil {
+		return "", err
+	}
+	return p.verify(ctx, answer.IDToken, nonce, now)
+}
+
+// post sends a form with the client's credentials (RFC 6749, section 2.3.1). It follows no redirect, which would send the form again.
+func (p *Provider) post(ctx context.Context, e endpoints, to string, form url.Values, out any) error {
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+	defer cancel()
+	password := string(p.conf.ClientSecret.Reveal())
+	inForm := slices.Contains(e.AuthMethods, "client_secret_post") && !slices.Contains(e.AuthMethods, "client_secret_basic")
+	form.Set("client_id", p.conf.ClientID)
+	if password != "" && inForm {
+		form.Set("client_secret", password)
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, to, strings.NewReader(form.Encode()))
+	if err != nil {
+		return refuse(Malformed)
+	}
+	req.Header = http.Header{"Content-Type": {"application/x-www-form-urlencoded"}, "Accept": {"application/json"}}
+	if password != "" && !inForm {
+		req.SetBasicAuth(url.QueryEscape(p.conf.ClientID), url.QueryEscape(password))
+	}
+	resp, err := p.remote.client.Transport.RoundTrip(req)
+	if err != nil {
+		return refuse(Unavailable)
+	}
+	defer resp.Body.Close()
+	data, err := io.ReadAll(io.LimitReader(resp.Body, 4*maxIDToken))
+	defer clear(data)
+	switch {
+	case err != nil || resp.StatusCode >= http.StatusInternalServerError:
+		return refuse(Unavailable)
+	case resp.StatusCode == http.StatusTooManyRequests:
+		return refuse(SlowDown)
+	case resp.StatusCode != http.StatusOK:
+		return refuse(oauthError(data))
+	case json.Unmarshal(data, out) != nil:
+		return refuse(Malformed)
+	}
+	return nil
+}
+
+// oauthError reads an error response (RFC 6749, section 5.2, and RFC 8628, section 3.5).
+func oauthError(data []byte) Why {
+	var answer struct{ Error string }
+	_ = json.Unmarshal(data, &answer) // anything else is a denial too
+	switch answer.Error {
+	case "authorization_pending":
+		return Pending
+	case "slow_down":
+		return SlowDown
+	case "expired_token":
+		return Expired
+	case "invalid_client", "unauthorized_client":
+		return WrongClient
+	}
+	return Denied
+}

@@ -1,0 +1,215 @@
+// Package sso takes people through a login at their company's identity provider: in a browser by an authorization code with PKCE,
+// and on the command line by a device code.
+//
+// Everybody can begin a login, so beginning one stores nothing and starts nothing. The client gets the whole login as an encrypted
+// ticket, and any later leader can finish it. The cluster asks the provider only inside a client's call, at a bounded rate.
+//
+// A leader remembers in memory when it may ask about a ticket again. A new leader does not know that, and may ask once too often.
+// The state machine ensures that a ticket still gives only one token.
+package sso
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"math"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/api/auth/issuer"
+	"github.com/hizo/hizo/cluster/limit"
+)
+
+// Lifetime is the longest time between the beginning of a login and its end.
+const Lifetime = 10 * time.Minute
+
+// Reasons for a refusal, beside those of package issuer.
+const (
+	NotBegun issuer.Why = "the login was not begun here"
+	Changed  issuer.Why = "the settings of the identity provider have changed"
+	TooLate  issuer.Why = "the login took too long"
+	Used     issuer.Why = "the login has ended already"
+	Busy     issuer.Why = "too many logins are under way"
+)
+
+func refuse(why issuer.Why) error { return &issuer.Refusal{Why: why} }
+
+// Rates of requests to the provider.
+var (
+	perAddress = limit.Rate{Every: 500 * time.Millisecond, Burst: 40}
+	total      = limit.Rate{Every: 50 * time.Millisecond, Burst: 200}
+)
+
+const (
+	remembered = 16 << 10 // tickets in one generation of turns: more than the total rate admits in a Lifetime
+	maxCode    = 8 << 10  // bytes of an authorization code
+	slower     = 5000     // ms that slow_down adds to the interval (RFC 8628, section 3.5)
+	lastSecond = 1000     // ms before its end at which a device code is polled once more
+	never      = math.MaxInt64
+)
+
+// Cluster is what one call knows of the cluster and its client.
+type Cluster struct {
+	Provider *issuer.Provider
+	Version  uint64                          // changes with the provider's settings
+	Key      func(id string) ([]byte, error) // derives 32 secret bytes, the same on all nodes
+	Now      int64                           // cluster time in Unix milliseconds
+	From     netip.Addr
+}
+
+// Person is the result of a login at the provider.
+type Person struct {
+	Subject string
+	Link    []byte // as given at the beginning
+	Ticket  []byte // a hash that names this login
+	Expires int64  // end of the ticket in Unix milliseconds
+}
+
+func (t *ticket) person(subject string) *Person {
+	hash := sha256.Sum256([]byte("hizo/sso/login/v1/" + t.ID))
+	return &Person{Subject: subject, Link: t.Link, Ticket: hash[:], Expires: t.Expires}
+}
+
+// Logins is safe for concurrent use. Its methods refuse a login with an *issuer.Refusal.
+type Logins struct {
+	requests *limit.Limiter
+
+	mu           sync.Mutex
+	turns, older map[string]*turn // by the ID of the ticket
+}
+
+// turn says when the provider may be asked about a ticket. Logins.mu guards it.
+type turn struct {
+	next, interval int64 // ms
+	asking         bool
+}
+
+// New makes Logins. Half of the total rate is kept for the regulars.
+func New(regulars *limit.Regulars, clock func() time.Time) *Logins {
+	return &Logins{
+		requests: limit.NewLimiter(limit.LimiterConfig{Address: perAddress, Total: total, Now: clock}, regulars),
+		turns:    make(map[string]*turn),
+	}
+}
+
+// take returns the turn of a ticket if the provider may be asked now. Otherwise it returns the ms to wait, or never.
+func (l *Logins) take(c *Cluster, t *ticket) (*turn, int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	u := l.turns[t.ID]
+	if u == nil {
+		u = l.older[t.ID]
+	}
+	if u == nil {
+		u = &turn{next: t.FirstPoll, interval: t.Interval}
+	}
+	switch {
+	case u.next == never, u.asking && t.DeviceCode == "":
+		return nil, never
+	case c.Now < u.next:
+		return nil, u.next - c.Now
+	case u.asking || !l.requests.Allow(c.From, "").OK:
+		return nil, u.interval
+	}
+	if len(l.turns) >= remembered {
+		l.turns, l.older = make(map[string]*turn), l.turns
+	}
+	u.asking, l.turns[t.ID] = true, u
+	return u, 0
+}
+
+// BeginBrowser returns the provider's address for the browser, the state that comes back from there, and the ticket.
+func (c *Cluster) BeginBrowser(ctx context.Context, redirectURL string, link []byte) (address, state, sealed string, err error) {
+	t := c.newTicket(link)
+	t.Flow = issuer.CodeFlow{RedirectURL: redirectURL, State: rand.Text(), Nonce: rand.Text(), Verifier: rand.Text() + rand.Text()}
+	if address, err = c.Provider.AuthorizationURL(ctx, t.Flow); err != nil {
+		return "", "", "", err
+	}
+	sealed, err = c.seal(browserTicket, t)
+	return address, t.Flow.State, sealed, err
+}
+
+// FinishBrowser redeems the code that the provider has sent back. A ticket has one attempt, even if its answer is lost.
+func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed, state, code string) (*Person, error) {
+	t, err := c.open(browserTicket, sealed)
+	switch {
+	case err != nil:
+		return nil, err
+	case state != t.Flow.State:
+		return nil, refuse(NotBegun)
+	case code == "" || len(code) > maxCode:
+		return nil, refuse(issuer.Denied)
+	}
+	switch u, wait := l.take(c, t); {
+	case wait == never:
+		return nil, refuse(Used)
+	case u == nil:
+		return nil, refuse(Busy)
+	}
+	subject, err := c.Provider.Redeem(ctx, t.Flow, code, time.UnixMilli(c.Now))
+	if err != nil {
+		return nil, err
+	}
+	return t.person(subject), nil
+}
+
+// Device is what the command line gets of a device code. The code itself stays inside the ticket.
+type Device struct {
+	URL, UserCode, Ticket string
+	Expires               int64 // Unix milliseconds
+}
+
+// BeginDevice asks the provider for a device code.
+func (l *Logins) BeginDevice(ctx context.Context, c *Cluster, link []byte) (*Device, error) {
+	if !l.requests.Allow(c.From, "").OK {
+		return nil, refuse(Busy)
+	}
+	d, err := c.Provider.BeginDevice(ctx)
+	if err != nil {
+		return nil, err
+	}
+	t := c.newTicket(link)
+	t.DeviceCode, t.Interval = d.Code, d.Interval*1000
+	t.Expires = c.Now + min(d.Lifetime, int64(Lifetime.Seconds()))*1000
+	t.FirstPoll = t.nextPoll(c.Now, t.Interval)
+	sealed, err := c.seal(deviceTicket, t)
+	return &Device{URL: d.URL, UserCode: d.UserCode, Ticket: sealed, Expires: t.Expires}, err
+}
+
+// nextPoll shortens the last interval, so that a late approval is not lost.
+func (t *ticket) nextPoll(now, interval int64) int64 {
+	if last := t.Expires - lastSecond; now < last {
+		return min(now+interval, last)
+	}
+	return t.Expires
+}
+
+// PollDevice asks the provider if it is time to. It returns the person, or the cluster time at which to call again.
+func (l *Logins) PollDevice(ctx context.Context, c *Cluster, sealed string) (_ *Person, again int64, _ error) {
+	t, err := c.open(deviceTicket, sealed)
+	if err != nil {
+		return nil, 0, err
+	}
+	u, wait := l.take(c, t)
+	if wait == never {
+		return nil, 0, refuse(Used)
+	}
+	if u == nil {
+		return nil, c.Now + wait, nil
+	}
+	subject, err := c.Provider.PollDevice(ctx, t.DeviceCode, time.UnixMilli(c.Now))
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	u.asking, u.next = false, never
+	switch why, _ := issuer.Reason(err); {
+	case err == nil:
+		return t.person(subject), 0, nil
+	case why == issuer.SlowDown:
+		u.interval += slower
+	case why != issuer.Pending && why != issuer.Unavailable:
+		return nil, 0, err
+	}
+	u.next = t.nextPoll(c.Now, u.interval)
+	return nil, u.next, nil
+}

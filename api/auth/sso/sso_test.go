@@ -1,0 +1,270 @@
+package sso
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/api/auth/issuer"
+	"github.com/hizo/hizo/api/auth/issuer/issuertest"
+	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+type claims = map[string]any
+
+// world has one clock, Cluster.Now, which only the test moves.
+type world struct {
+	*testing.T
+	*Cluster
+	*Logins
+	idp      *issuertest.Provider
+	regulars *limit.Regulars
+}
+
+func newWorld(t *testing.T) *world {
+	w := &world{T: t, idp: issuertest.NewProvider(t), regulars: limit.NewRegulars(nil)}
+	w.Cluster = &Cluster{Now: time.Now().UnixMilli(), From: netip.MustParseAddr("192.0.2.1"), Key: func(id string) ([]byte, error) {
+		key := sha256.Sum256([]byte(id))
+		return key[:], nil
+	}}
+	w.idp.Now = func() time.Time { return time.UnixMilli(w.Now) }
+	fetcher := issuer.NewFetcher(w.idp.Now, slog.New(slog.DiscardHandler))
+	t.Cleanup(fetcher.Close)
+	var err error
+	w.Provider, err = issuer.NewProvider(issuer.ProviderConfig{
+		URL: w.idp.URL, ClientID: issuertest.ClientID, ClientSecret: secret.New([]byte("a+b")), CA: w.idp.CA, Local: true,
+	}, fetcher)
+	w.want(err, "")
+	w.Logins = New(w.regulars, w.idp.Now)
+	return w
+}
+
+func (w *world) want(err error, why issuer.Why) {
+	w.Helper()
+	if got, _ := issuer.Reason(err); got != why || why == "" && err != nil {
+		w.Fatalf("got %v, want %q", err, why)
+	}
+}
+
+func (w *world) asked(want int) {
+	w.Helper()
+	if got := len(w.idp.Posts()); got != want {
+		w.Fatalf("the provider was asked %d times, want %d", got, want)
+	}
+}
+
+// begin returns the query for the provider and the ticket. The provider will answer with a good ID token but for the changes.
+func (w *world) begin(changes claims) (url.Values, string) {
+	address, _, sealed, err := w.BeginBrowser(w.Context(), "https://hizo.test/sso/callback", nil)
+	w.want(err, "")
+	u, _ := url.Parse(address)
+	all := claims{"sub": "u1", "nonce": u.Query().Get("nonce")}
+	maps.Copy(all, changes)
+	w.idp.ReplyToken(all)
+	return u.Query(), sealed
+}
+
+func (w *world) finish(q url.Values, sealed string) error {
+	_, err := w.FinishBrowser(w.Context(), w.Cluster, sealed, q.Get("state"), "code")
+	return err
+}
+
+func (w *world) device(seconds int) string {
+	w.idp.ReplyDeviceCode(seconds)
+	d, err := w.BeginDevice(w.Context(), w.Cluster, nil)
+	w.want(err, "")
+	if _, password, _ := w.idp.Posts()[0].BasicAuth(); password != "a%2Bb" {
+		w.Fatalf("the request for a device code has the client secret %q", password)
+	}
+	return d.Ticket
+}
+
+func TestOnlyOpenIDIsAskedForWithPKCE(t *testing.T) {
+	w := newWorld(t)
+	q, sealed := w.begin(nil)
+	w.want(w.finish(q, sealed), "")
+	verifier := w.idp.Posts()[0].PostForm.Get("code_verifier")
+	sum := sha256.Sum256([]byte(verifier))
+	if q.Get("scope") != "openid" || q.Has("prompt") || len(verifier) < 43 || strings.Contains(q.Encode(), verifier) ||
+		q.Get("code_challenge_method") != "S256" || q.Get("code_challenge") != base64.RawURLEncoding.EncodeToString(sum[:]) {
+		t.Errorf("query %v, verifier %q", q, verifier)
+	}
+}
+
+func TestIDTokens(t *testing.T) {
+	w := newWorld(t)
+	for _, tt := range []struct {
+		claims claims
+		want   issuer.Why
+	}{
+		{claims{"aud": []string{"hizo"}}, ""},
+		{claims{"aud": []string{"wiki", "hizo"}, "azp": "hizo"}, ""},
+		{claims{"groups": slices.Repeat([]string{strings.Repeat("g", 60)}, 300), "identities": []claims{{"sub": 1}}}, ""},
+		{claims{"iat": w.Now/1000 - 290}, ""},
+		{claims{"aud": []string{"wiki", "hizo"}}, issuer.OtherAudience},
+		{claims{"azp": "wiki"}, issuer.OtherAudience},
+		{claims{"aud": "wiki", "azp": "hizo"}, issuer.OtherAudience},
+		{claims{"iss": w.idp.URL + "/"}, issuer.OtherIssuer},
+		{claims{"nonce": "other"}, issuer.OtherNonce},
+		{claims{"nonce": nil}, issuer.OtherNonce},
+		{claims{"iat": w.Now/1000 - 340}, issuer.TooOld},
+		{claims{"iat": nil}, issuer.Malformed},
+		{claims{"exp": w.Now/1000 - 40}, issuer.Expired},
+		{claims{"sub": nil, "SUB": "u1", "email": "u1@example.com"}, issuer.NoSubject},
+		{claims{"sub": strings.Repeat("s", 256)}, issuer.Malformed},
+		{claims{"picture": strings.Repeat("p", 64<<10)}, issuer.Oversize},
+	} {
+		if got, _ := issuer.Reason(w.finish(w.begin(tt.claims))); got != tt.want {
+			t.Errorf("%.60v: got %q, want %q", tt.claims, got, tt.want)
+		}
+	}
+	q, sealed := w.begin(nil)
+	w.idp.Reply(200, fmt.Sprintf(`{"id_token": %q}`, w.idp.SignBytes([]byte(`{"sub": "a", "sub": "b"}`))))
+	w.want(w.finish(q, sealed), issuer.Malformed)
+}
+
+func TestNewKeyUnderAnOldID(t *testing.T) {
+	w := newWorld(t)
+	w.idp.Rotate("k", true)
+	w.want(w.finish(w.begin(nil)), "")
+	w.idp.Rotate("k", true)
+	w.want(w.finish(w.begin(nil)), issuer.Signature) // the keys were fetched just now
+	w.Now += 10_000
+	w.want(w.finish(w.begin(nil)), "")
+	if n := w.idp.Fetched.Load(); n != 2 {
+		t.Errorf("%d fetches", n)
+	}
+}
+
+func TestCodeIsRedeemedOnce(t *testing.T) {
+	w := newWorld(t)
+	for _, status := range []int{0, 307, 401, 503} {
+		q, sealed := w.begin(nil)
+		if status != 0 {
+			w.idp.Reply(status, `{"error": "canary", "error_description": "canary"}`)
+		}
+		var reloads sync.WaitGroup
+		for range 8 {
+			reloads.Go(func() {
+				if err := w.finish(q, sealed); strings.Contains(fmt.Sprint(err), "canary") {
+					t.Errorf("the provider is quoted: %v", err)
+				}
+			})
+		}
+		reloads.Wait()
+		w.want(w.finish(q, sealed), Used)
+		w.asked(1)
+	}
+}
+
+func TestOnlyItsTicketFinishesALogin(t *testing.T) {
+	w := newWorld(t)
+	device := w.device(300)
+	_, other := w.begin(nil)
+	q, sealed := w.begin(nil)
+	for _, wrong := range []string{"", other, "A" + sealed, sealed[:len(sealed)-4]} {
+		w.want(w.finish(q, wrong), NotBegun)
+	}
+	w.want(w.finish(nil, device), NotBegun)
+	w.Version++
+	w.want(w.finish(q, sealed), Changed)
+	w.Version--
+	w.Now += Lifetime.Milliseconds()
+	w.want(w.finish(q, sealed), TooLate)
+	w.asked(0)
+}
+
+// The client calls twice a second, and the provider is asked at its own pace all the same.
+func TestDeviceCodePace(t *testing.T) {
+	w := newWorld(t)
+	sealed, start := w.device(40), w.Now
+	var asked []int64
+	for person := (*Person)(nil); person == nil; w.Now += 500 {
+		switch len(asked) {
+		case 1:
+			w.idp.Reply(502, "")
+		case 2:
+			w.idp.Reply(400, `{"error": "slow_down"}`)
+		case 5:
+			w.idp.ReplyToken(claims{"sub": "u1"})
+		default:
+			w.idp.Reply(400, `{"error": "authorization_pending"}`)
+		}
+		var err error
+		person, _, err = w.PollDevice(t.Context(), w.Cluster, sealed)
+		w.want(err, "")
+		for range w.idp.Posts() {
+			asked = append(asked, (w.Now-start)/1000)
+		}
+	}
+	if want := []int64{5, 10, 15, 25, 35, 39}; !slices.Equal(asked, want) {
+		t.Errorf("asked at seconds %v, want %v", asked, want)
+	}
+}
+
+func TestDeviceCodeEnds(t *testing.T) {
+	w := newWorld(t)
+	for answer, why := range map[string]issuer.Why{
+		"expired_token": issuer.Expired, "access_denied": issuer.Denied, "invalid_grant": issuer.Denied, "invalid_client": issuer.WrongClient,
+	} {
+		sealed := w.device(1 << 30)
+		w.idp.Reply(400, fmt.Sprintf(`{"error": %q}`, answer))
+		for _, want := range []issuer.Why{why, Used, TooLate} {
+			w.Now += Lifetime.Milliseconds() / 3
+			_, _, err := w.PollDevice(t.Context(), w.Cluster, sealed)
+			w.want(err, want)
+		}
+		w.asked(1)
+	}
+}
+
+func TestProviderCannotWriteToTheTerminal(t *testing.T) {
+	w := newWorld(t)
+	for _, fields := range []string{`"user_code": "\u001b[2J", "verification_uri": "https://a"`, `"user_code": "A", "verification_uri": "javascript:1"`} {
+		w.idp.Reply(200, `{"device_code": "d", "expires_in": 60, `+fields+`}`)
+		_, err := w.BeginDevice(t.Context(), w.Cluster, nil)
+		w.want(err, issuer.Malformed)
+	}
+}
+
+func TestStrangersAreBounded(t *testing.T) {
+	w := newWorld(t)
+	flood := func(addresses int) {
+		for i := range 1000 {
+			w.From = netip.AddrFrom4([4]byte{10, byte(i % addresses), 0, 1})
+			_, state, sealed, _ := w.BeginBrowser(t.Context(), "", nil)
+			_ = w.finish(url.Values{"state": {state}}, sealed)
+			_, _ = w.BeginDevice(t.Context(), w.Cluster, nil)
+		}
+	}
+	flood(1)
+	w.asked(perAddress.Burst)
+	flood(250)
+	w.asked(total.Burst/2 - perAddress.Burst)
+	if len(w.turns) > total.Burst/2 || w.idp.Fetched.Load() != 1 {
+		t.Errorf("%d tickets remembered, %d fetches", len(w.turns), w.idp.Fetched.Load())
+	}
+	w.From = netip.MustParseAddr("192.0.2.7")
+	w.regulars.Add(w.From)
+	w.want(w.finish(w.begin(nil)), "")
+
+	// At the highest rate, memory stays bounded and no ticket is forgotten while it is valid.
+	valid := int(Lifetime/total.Every) + total.Burst
+	for i := range 3 * remembered {
+		w.Now += 1000
+		w.take(w.Cluster, &ticket{ID: fmt.Sprint(i)})
+		if _, wait := w.take(w.Cluster, &ticket{ID: fmt.Sprint(max(0, i-valid))}); wait != never || len(w.turns)+len(w.older) > 2*remembered {
+			t.Fatalf("after %d tickets: wait %d, %d remembered", i, wait, len(w.turns)+len(w.older))
+		}
+	}
+}

@@ -1,0 +1,81 @@
+package sso
+
+import (
+	"crypto/rand"
+	"encoding/base64"
+	"encoding/json"
+	"strings"
+
+	"github.com/hizo/hizo/api/auth/issuer"
+	"github.com/hizo/hizo/crypto/aesgcm"
+)
+
+// Kinds of tickets. A ticket can't be opened as the other kind.
+const (
+	browserTicket = "browser"
+	deviceTicket  = "device"
+)
+
+const maxTicket = 8 << 10 // bytes
+
+// ticket is a login under way. Its client holds it as ID ‖ "." ‖ base64url(AES-GCM(JSON)).
+type ticket struct {
+	ID       string
+	Provider uint64 // Cluster.Version
+	Expires  int64  // cluster time in Unix milliseconds
+	Link     []byte `json:",omitempty"`
+
+	Flow issuer.CodeFlow `json:",omitzero"`
+
+	DeviceCode string `json:",omitempty"`
+	Interval   int64  `json:",omitempty"` // ms
+	FirstPoll  int64  `json:",omitempty"` // cluster time
+}
+
+func (c *Cluster) newTicket(link []byte) *ticket {
+	return &ticket{ID: rand.Text(), Provider: c.Version, Expires: c.Now + Lifetime.Milliseconds(), Link: link}
+}
+
+// cipher has a key for one ticket alone, so strangers can't wear a key out by beginning logins.
+func (c *Cluster) cipher(id string) (*aesgcm.Cipher, error) {
+	key, err := c.Key(id)
+	if err != nil {
+		return nil, err
+	}
+	defer clear(key)
+	return aesgcm.New(key)
+}
+
+func (c *Cluster) seal(kind string, t *ticket) (string, error) {
+	cipher, err := c.cipher(t.ID)
+	if err != nil {
+		return "", err
+	}
+	plain, err := json.Marshal(t)
+	return t.ID + "." + base64.RawURLEncoding.EncodeToString(cipher.Seal(plain, []byte(kind))), err
+}
+
+func (c *Cluster) open(kind, text string) (*ticket, error) {
+	if len(text) > maxTicket {
+		return nil, refuse(NotBegun)
+	}
+	id, encoded, _ := strings.Cut(text, ".")
+	sealed, err := base64.RawURLEncoding.DecodeString(encoded)
+	if err != nil {
+		return nil, refuse(NotBegun)
+	}
+	cipher, err := c.cipher(id)
+	if err != nil {
+		return nil, err
+	}
+	t := &ticket{}
+	switch plain, err := cipher.Open(sealed, []byte(kind)); {
+	case err != nil || json.Unmarshal(plain, t) != nil:
+		return nil, refuse(NotBegun)
+	case t.Provider != c.Version:
+		return nil, refuse(Changed)
+	case t.Expires <= c.Now:
+		return nil, refuse(TooLate)
+	}
+	return t, nil
+}
