@@ -23,6 +23,7 @@ const (
 	grantCertificate = "certificate"
 	grantJoinToken   = "join-token"
 	grantPassword    = "password"
+	grantAccount     = "account"
 	grantBinding     = "binding"
 	grantIssuer      = "issuer"
 	grantPolicy      = "policy"
@@ -45,6 +46,7 @@ func (s *identityService) ListGrants(ctx context.Context, req *hizov1.ListGrants
 		l := grants{store: a.Store, now: a.Now, person: p.String()}
 		l.credentials()
 		l.passwords()
+		l.accounts()
 		if err := l.rules(); err != nil {
 			return nil, err
 		}
@@ -121,6 +123,17 @@ func (l *grants) passwords() {
 		if object != l.person && len(u.Password) > 0 {
 			l.add(l.maker(object, u.Changed, object, policy.UserCreate, policy.PasswordSet, enrolled), &hizov1.Grant{
 				Name: grantPassword + "/" + u.Name, Allows: object + " logs in with a password that somebody else set", UsedUnix: l.used(object),
+			})
+		}
+	}
+}
+
+// accounts finds accounts for single sign-on that were bound by a link of the person, who could have used the link.
+func (l *grants) accounts() {
+	for user, a := range l.store.SSOAccountsAfter("") {
+		if object := fsm.ObjUser(user); object != l.person {
+			l.add(a.By, &hizov1.Grant{
+				Name: grantAccount + "/" + user, Allows: fmt.Sprintf("the account %q logs in as %s", a.Subject, object), UsedUnix: l.used(fsm.ObjSSOAccount(user)),
 			})
 		}
 	}
@@ -298,6 +311,18 @@ func (s *identityService) EndGrant(ctx context.Context, req *hizov1.EndGrantRequ
 				return nil, none // the user has changed it
 			}
 			return body, err
+		}
+	case grantAccount:
+		p, err := user(id)
+		if err != nil {
+			return nil, err
+		}
+		call.Subjects = onAccount(p)
+		call.Body = func(r *gate.Round) (fsm.Body, error) {
+			if r.Caller.Principal == p {
+				return nil, apierror.Conflict("%s is your own: if it is the wrong one, end it with `hizo sso unbind %s`", req.GetGrant(), p.Name)
+			}
+			return rule(r, fsm.ObjSSOAccount(p.Name), func() string { a, _ := r.Store.SSOAccount(p.Name); return a.By }, &fsm.SSOUnbind{User: p.Name})
 		}
 	case grantBinding:
 		if _, err := name.Binding(id); err != nil {

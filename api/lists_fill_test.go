@@ -116,6 +116,24 @@ func (f *filler) users(n int) {
 	})
 }
 
+// accounts binds users to accounts at an identity provider.
+func (f *filler) accounts() {
+	const n = 1100
+	p := &fsm.SSOProvider{URL: padded(0, 512), ClientID: "hizo"}
+	f.check(f.propose("user/alice", p))
+	store := f.Leader().Store()
+	end, hash := store.Time()+3_600_000, func(i int) []byte { return []byte(padded(i, 32)) }
+	f.users(n)
+	f.apply(n, func(i int) fsm.Body {
+		return &fsm.Link{Hash: hash(i), User: padded(i, name.MaxUser), Uses: fsm.LinkAccount, Expires: end}
+	})
+	f.apply(n, func(i int) fsm.Body {
+		a := fsm.SSOAccount{User: padded(i, name.MaxUser), Issuer: p.URL, Subject: padded(i, 255)}
+		token := fsm.Token{Hash: hash(i), Principal: fsm.ObjUser(a.User), Expires: end, MaxExpires: end, IssuerMade: store.Index(fsm.ObjSSO)}
+		return &fsm.SSOLogin{Token: token, Ticket: hash(i), TicketExpires: end, Link: hash(i), Account: a}
+	})
+}
+
 // policies makes as many and as long policies as there may be. Each statement is about the workload train.
 func (f *filler) policies() {
 	keys, err := f.Leader().Keyring()

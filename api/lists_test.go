@@ -55,6 +55,7 @@ var fullLists = map[string]struct {
 		{"IssuerService.ListBindings", "bindings", "{}", fsm.MaxClaimBindings},
 		{"IdentityService.ListGrants", "grants", `{"user": "alice"}`, fsm.MaxIssuers + fsm.MaxClaimBindings},
 	}},
+	"accounts": {(*filler).accounts, []fullList{{"SSOService.ListAccounts", "accounts", "{}", 1100}}},
 	"vaults": {(*filler).vaults, []fullList{
 		{"VaultService.ListVaults", "vaults", "{}", fsm.MaxKeys - otherKeys},
 		{"KeyService.ListKeyRotations", "vaults", "{}", fsm.MaxKeys - otherKeys},

@@ -180,6 +180,7 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 	hizov1.RegisterLeaseServiceServer(r, newLeaseService(g, node, limits, s.log, c.Leases))
 	hizov1.RegisterWatchServiceServer(r, s.watch)
 	hizov1.RegisterIssuerServiceServer(r, &issuerService{gate: g, limits: limits, federation: s.federation})
+	hizov1.RegisterSSOServiceServer(r, newSSOService(s, c))
 	hizov1.RegisterSinkServiceServer(r, &sinkService{gate: g, engine: sinks})
 	hizov1.RegisterBackupServiceServer(r, &backupService{gate: g, limits: limits, backups: c.Backups})
 	grpc_health_v1.RegisterHealthServer(r, s.health)

@@ -149,6 +149,12 @@ var kinds = []Kind{
 	{Number: 215, Body: &LinkLogin{}, Since: 5, Unremembered: true},
 	{Number: 216, Body: &PasskeysSet{}, Since: 5},
 	{Number: 217, Body: &PasskeyUse{}, Since: 5, Unaudited: true},
+
+	{Number: 223, Body: &SSOProvider{}, Since: 5},
+	{Number: 224, Body: &SSODelete{}, Since: 5},
+	{Number: 225, Body: &SSOLogin{}, Since: 5, Unremembered: true},
+	{Number: 226, Body: &SSOUnbind{}, Since: 5},
+
 	{Number: 235, Body: &PrincipalStop{}, Since: 5},
 }
 

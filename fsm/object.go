@@ -66,6 +66,10 @@ var stored = map[string]storedKind{
 	"issuermark":    {object: &issuerMark{}}, // NAME
 	"assertion":     {object: &assertion{}},  // HASH
 
+	"sso":        {object: &SSOProvider{}, readable: true},
+	"ssoaccount": {object: &SSOAccount{}, readable: true}, // USER
+	"ssosubject": {object: &ssoSubject{}},                 // HASH of issuer and subject
+
 	"vault":       {object: &Vault{}, readable: true},       // NAME
 	"key":         {object: &keyHead{}, readable: true},     // PURPOSE
 	"keygen":      {object: &WrappedKey{}},                  // PURPOSE NUL GENERATION

@@ -13,6 +13,7 @@ type Token struct {
 	MAC        []byte
 
 	// Set for a login by a workload identity. Once the issuer or the binding is deleted or made anew, the token is dead.
+	// Single sign-on uses the two numbers too (sso.go).
 	Issuer      string
 	IssuerMade  uint64
 	Binding     string
@@ -115,7 +116,7 @@ func alive(f finder, o object) bool {
 	switch o := o.(type) {
 	case *storedToken:
 		return revocationsOf(f, o.Token.Principal).Tokens == o.Revocations && bindingStands(f, &o.Token) &&
-			certificateStands(f, &o.Token) && secretIDStands(f, &o.Token)
+			certificateStands(f, &o.Token) && secretIDStands(f, &o.Token) && ssoStands(f, &o.Token)
 	case *Certificate:
 		return revocationsOf(f, o.Principal).Credentials == o.Revocations
 	case *SecretID:

@@ -196,6 +196,9 @@ func (c *Client) Policies() hizov1.PolicyServiceClient { return hizov1.NewPolicy
 // Passkeys returns the stub of the service for one-time links and passkeys.
 func (c *Client) Passkeys() hizov1.PasskeyServiceClient { return hizov1.NewPasskeyServiceClient(c) }
 
+// SSO returns the stub of the service for single sign-on.
+func (c *Client) SSO() hizov1.SSOServiceClient { return hizov1.NewSSOServiceClient(c) }
+
 // Sinks returns the stub of the service for audit sinks and the retention.
 func (c *Client) Sinks() hizov1.SinkServiceClient { return hizov1.NewSinkServiceClient(c) }
 

@@ -17,6 +17,9 @@ var tokenless = []string{
 	hizov1.ClusterService_Init_FullMethodName,
 	hizov1.ClusterService_Unseal_FullMethodName,
 	hizov1.ClusterService_ApproveAccess_FullMethodName,
+	hizov1.SSOService_Offered_FullMethodName,
+	hizov1.SSOService_BeginDevice_FullMethodName,
+	hizov1.SSOService_LoginDevice_FullMethodName,
 }
 
 // tokenOptional reports whether a method also works without a token. Status shows more with one.
@@ -40,6 +43,9 @@ var lasting = []string{
 	hizov1.RotationService_Try_FullMethodName,
 	hizov1.AuditService_Prove_FullMethodName, // it may read the archive
 	hizov1.SinkService_TrySink_FullMethodName,
+	hizov1.SSOService_PutProvider_FullMethodName,
+	hizov1.SSOService_BeginDevice_FullMethodName,
+	hizov1.SSOService_LoginDevice_FullMethodName,
 	hizov1.BackupService_CreateBackup_FullMethodName,
 	hizov1.BackupService_ListBackups_FullMethodName,
 	hizov1.ClusterService_Attest_FullMethodName,

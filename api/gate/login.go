@@ -1,6 +1,7 @@
 package gate
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -30,10 +31,12 @@ const (
 	MethodEnrolment   = "enrolment"
 	MethodOIDC        = "oidc"
 	MethodSPIFFE      = "spiffe"
+	MethodSSO         = "sso"    // a person, at the identity provider, in the web page
+	MethodDevice      = "device" // the same by a device code, which somebody else may have asked for
 	MethodLink        = "link"
 )
 
-var loginMethods = []string{MethodPassword, MethodSecretID, MethodCertificate, MethodEnrolment, MethodOIDC, MethodSPIFFE, MethodLink}
+var loginMethods = []string{MethodPassword, MethodSecretID, MethodCertificate, MethodEnrolment, MethodOIDC, MethodSPIFFE, MethodSSO, MethodDevice, MethodLink}
 
 // Login is one attempt to get a token. For callers without a token it takes the place of a call.
 type Login struct {
@@ -57,9 +60,10 @@ type Login struct {
 	// Body makes the command that stores the token. nil: an fsm.Login.
 	Body func(r *Round, token fsm.Token) (fsm.Body, error)
 
-	// Prove sets these for workload identities.
+	// Prove sets these for logins by an identity provider.
 	Proof   *federation.Proof
 	Refusal string            // why the identity was not accepted, one of a fixed set
+	Refused error             // the answer after a Refusal; nil: that for workloads
 	Claims  map[string]string // further claims in the private part of the record
 }
 
@@ -114,6 +118,11 @@ func (g *Gate) Login(ctx context.Context, l *Login) (*hizov1.LoginResponse, erro
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
+// BeforeLogin gives the leader's view to a login that takes several calls. The round has no caller, and leaves no record.
+func (g *Gate) BeforeLogin(ctx context.Context) (*Round, error) {
+	return g.begin(&Call{}, originOf(ctx))
+}
+
 // limitLogin counts an attempt. Only passwords can be guessed, so only for them the account has a limit. All other proofs
 // have 256 random bits, and a limit would lock out a fleet of machines that share a workload.
 func (g *Gate) limitLogin(r *Round, l *Login) error {
@@ -143,7 +152,7 @@ func (g *Gate) refuseLogin(ctx context.Context, l *Login, r *Round) error {
 	g.meters.login(l.Method, false)
 	refusal := errLogin()
 	if l.Refusal != "" {
-		refusal = errFederated()
+		refusal = cmp.Or(l.Refused, errFederated())
 	}
 	if !g.floods.failures.Allow(r.origin.addr, "").OK {
 		g.floods.count(floodKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.detail()}, r.origin.addr, l.Account.String())

@@ -15,6 +15,7 @@ type linkView struct {
 	*hizov1.Link
 	Code string
 	Mine bool // the browser has a session of the link's user
+	SSO  bool // there is an identity provider
 }
 
 func openLink(r *request) (outcome, error) {
@@ -23,7 +24,7 @@ func openLink(r *request) (outcome, error) {
 	if err != nil {
 		return outcome{}, err
 	}
-	view := linkView{Link: l, Code: req.GetCode(), Mine: true}
+	view := linkView{Link: l, Code: req.GetCode(), Mine: true, SSO: ssoOffered(r)}
 	switch {
 	case l.GetLogin():
 		login, err := links.LoginLink(r.ctx, req)

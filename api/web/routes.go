@@ -5,6 +5,7 @@ func (h *handler) routes() {
 	h.doorRoutes()
 	h.secretRoutes()
 	h.pipelineRoutes()
+	h.ssoRoutes()
 	h.sessionRoutes()
 	h.linkRoutes()
 	h.accountRoutes()

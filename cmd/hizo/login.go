@@ -18,6 +18,9 @@ type loginCmd struct {
 	User          string `xor:"who" placeholder:"NAME" help:"Log in as a person, with a password."`
 	PasswordStdin bool   `help:"Read the password from standard input."`
 
+	SSO  bool `name:"sso" xor:"who" help:"Log in as a person, at your company's identity provider. You get a code to enter in a browser on any machine."`
+	Bind bool `help:"With --sso, the first time: bind your account to your user. The one-time link is asked for, or read from standard input."`
+
 	Enrol    bool   `help:"Create the user that --user names. You need a one-time enrolment code, which somebody gave you. Code and new password are asked for, or read from standard input as two lines."`
 	CodeFile string `type:"path" placeholder:"FILE" help:"Read the enrolment code from a file."`
 
@@ -34,7 +37,7 @@ type loginCmd struct {
 }
 
 func (c *loginCmd) Run(s *session) error {
-	if c.User == "" && c.Workload == "" && c.Cert == "" && !c.given() {
+	if !c.SSO && c.User == "" && c.Workload == "" && c.Cert == "" && !c.given() {
 		c.WorkloadToken = values.Identity(values.WorkloadTokenFile)
 	}
 	if err := c.check(); err != nil {
@@ -100,8 +103,10 @@ func (c *loginCmd) check() error {
 	switch {
 	case c.Enrol && c.User == "":
 		return errors.New("--enrol creates a user: name the user with --user NAME")
-	case c.User == "" && c.Workload == "" && c.Cert == "" && !c.given():
-		return errors.New("say who logs in: --user NAME, --workload NAME, --cert FILE --key FILE, or as a workload --workload-token FILE, --kubernetes, --github, --gitlab VARIABLE, --spiffe")
+	case c.Bind && !c.SSO:
+		return errors.New("--bind binds an account at the identity provider: add --sso")
+	case !c.SSO && c.User == "" && c.Workload == "" && c.Cert == "" && !c.given():
+		return errors.New("say who logs in: --user NAME, --sso, --workload NAME, --cert FILE --key FILE, or as a workload --workload-token FILE, --kubernetes, --github, --gitlab VARIABLE, --spiffe")
 	}
 	return nil
 }
@@ -123,6 +128,8 @@ func (c *loginCmd) login(s *session, cfg client.Config) (*hizov1.LoginResponse, 
 	}
 	defer cl.Close()
 	switch {
+	case c.SSO:
+		return c.bySSO(s, cl)
 	case c.Enrol:
 		return c.enrol(s, cl)
 	case c.User != "":

@@ -41,6 +41,7 @@ type cli struct {
 	Identity   identityCmd      `cmd:"" help:"Show what a person or workload holds, or stop it in an emergency."`
 	Cert       certCmd          `cmd:"" help:"Issue client certificates."`
 	Token      tokenCmd         `cmd:"" help:"Renew your login, or revoke the tokens of an identity."`
+	SSO        ssoCmd           `cmd:"" name:"sso" help:"Let people log in through your company's identity provider."`
 	Issuer     issuerCmd        `cmd:"" help:"Manage the identity providers that the cluster trusts to log in workloads."`
 	Binding    bindingCmd       `cmd:"" help:"Say which tokens of an identity provider log in as which workload."`
 	Policy     policyCmd        `cmd:"" help:"Manage and explain policies."`

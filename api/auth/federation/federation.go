@@ -19,6 +19,7 @@ import (
 	"github.com/hizo/hizo/api/auth/issuer"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/crypto/keyring"
+	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -118,6 +119,11 @@ func (f *Federation) compile(i fsm.Issuer) (*issuer.Issuer, error) {
 		Kind: i.Kind, URL: i.URL, Audiences: i.Audiences, Algorithms: i.Algorithms, Keys: i.Keys, KeysURL: i.KeysURL,
 		CA: i.CA, Local: i.Local, MaxAge: time.Duration(i.MaxAge) * time.Millisecond,
 	}, f.fetcher)
+}
+
+// NewProvider makes the client of the identity provider for people. Close also ends its fetches.
+func (f *Federation) NewProvider(p fsm.SSOProvider, clientSecret secret.Bytes) (*issuer.Provider, error) {
+	return issuer.NewProvider(issuer.ProviderConfig{URL: p.URL, ClientID: p.ClientID, ClientSecret: clientSecret, CA: p.CA, Local: p.Local}, f.fetcher)
 }
 
 // Trust are the issuers and the bindings of a state, by name.

@@ -1,0 +1,195 @@
+package api_test
+
+import (
+	"bytes"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/api"
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/auth/issuer/issuertest"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// ssoWorld logs people in by device codes. The tests in tools/browser have a real provider and a browser.
+type ssoWorld struct {
+	*apitest.Cluster
+	t     *testing.T
+	idp   *issuertest.Provider
+	ahead atomic.Int64 // of the servers' clock, so that nobody waits for a poll
+}
+
+func newSSOWorld(t *testing.T) *ssoWorld {
+	w := &ssoWorld{t: t, idp: issuertest.NewProvider(t)}
+	w.idp.Now = func() time.Time { return time.Now().Add(time.Duration(w.ahead.Load())) }
+	w.Cluster = apitest.Start(t, apitest.Options{Configure: func(c *api.Config) { c.Clock = w.idp.Now }})
+	must(w.Engineer.SSO().PutProvider(t.Context(), w.settings()))
+	return w
+}
+
+func (w *ssoWorld) settings() *hizov1.PutProviderRequest {
+	return &hizov1.PutProviderRequest{ClientSecret: "client-s3cret", Provider: &hizov1.SSOProvider{
+		Url: w.idp.URL, ClientId: issuertest.ClientID, Ca: w.idp.CA, AllowLocal: true, DeviceCodeForEngineers: true,
+	}}
+}
+
+func (w *ssoWorld) link(by *apitest.Session, user string, account bool) string {
+	code := auth.NewToken(auth.LinkCode)
+	hash := code.Hash()
+	must(hizov1.NewPasskeyServiceClient(by).CreateLink(w.t.Context(), &hizov1.CreateLinkRequest{User: user, CodeHash: hash[:], Account: account, Passkey: true}))
+	return code.Reveal()
+}
+
+func (w *ssoWorld) begin(link string) (*hizov1.BeginDeviceResponse, error) {
+	w.idp.ReplyDeviceCode(300)
+	return w.Client().SSO().BeginDevice(w.t.Context(), &hizov1.BeginSSORequest{LinkCode: link})
+}
+
+func (w *ssoWorld) approve(d *hizov1.BeginDeviceResponse, subject string) (*hizov1.LoginResponse, error) {
+	w.ahead.Add(int64(5 * time.Second))
+	w.idp.ReplyToken(map[string]any{"sub": subject, "preferred_username": "alice", "groups": []string{"SecurityEngineer"}})
+	answer, err := w.Client().SSO().LoginDevice(w.t.Context(), &hizov1.LoginDeviceRequest{Ticket: d.GetTicket()})
+	return answer.GetLogin(), err
+}
+
+func (w *ssoWorld) login(subject, link string) (*hizov1.LoginResponse, error) {
+	d, err := w.begin(link)
+	if err != nil {
+		return nil, err
+	}
+	return w.approve(d, subject)
+}
+
+func (w *ssoWorld) refused(text string, err error) {
+	w.t.Helper()
+	if err == nil || !strings.Contains(apitest.Reason(err)+err.Error(), text) {
+		w.t.Fatalf("got %v, want %q", err, text)
+	}
+}
+
+// ends checks that a login works before a change and not after it.
+func (w *ssoWorld) ends(login *hizov1.LoginResponse, change func()) {
+	w.t.Helper()
+	must(w.As(login).Auth().WhoAmI(w.t.Context(), &hizov1.WhoAmIRequest{}))
+	change()
+	w.refused(hizov1.ReasonUnauthenticated, errorOf(w.As(login).Auth().WhoAmI(w.t.Context(), &hizov1.WhoAmIRequest{})))
+}
+
+func TestSSOLogsInBoundUsersOnly(t *testing.T) {
+	t.Parallel()
+	w, ctx := newSSOWorld(t), t.Context()
+	alice, carol := w.Engineer, w.User("carol", "SecurityEngineer")
+	w.User("bob")
+	w.refused("bound to no enabled user", errorOf(w.login("alice", "")))
+	w.refused("the link is", errorOf(w.login("b", w.link(alice, "bob", false))))
+
+	link := w.link(alice, "bob", true)
+	second := must(w.begin(link))
+	login := must(w.login("b", link))
+	if login.GetPrincipal() != "user/bob" || len(login.GetRoles()) > 0 || login.GetMaxExpiresUnix() > w.idp.Now().Add(8*time.Hour).Unix() {
+		t.Fatalf("logged in as %s with %v until %d", login.GetPrincipal(), login.GetRoles(), login.GetMaxExpiresUnix())
+	}
+	w.refused("the link is", errorOf(w.approve(second, "thief")))
+	w.refused("bound to another user", errorOf(w.login("b", w.link(alice, "carol", true))))
+	records := must(w.User("audrey", "Auditor").Audit().Search(ctx, &hizov1.SearchRequest{Action: "login"})).String()
+	for _, want := range []string{"device: the account is bound to no enabled user", "bound_by_link", "claim.sub", w.idp.URL} {
+		if !strings.Contains(records, want) {
+			t.Errorf("no record says %q", want)
+		}
+	}
+
+	w.ends(login, func() { login = must(w.login("b2", w.link(carol, "bob", true))) })
+	w.refused("bound to no enabled user", errorOf(w.login("b", "")))
+	w.ends(login, func() { must(alice.SSO().PutProvider(ctx, w.settings())) })
+	w.ends(must(w.login("b2", "")), func() { must(alice.SSO().DeleteProvider(ctx, &hizov1.DeleteProviderRequest{})) })
+	w.refused("single sign-on is off", errorOf(w.login("b2", "")))
+
+	first := w.idp // the same subject at another issuer is another person
+	w.idp = issuertest.NewProvider(t)
+	must(alice.SSO().PutProvider(ctx, w.settings()))
+	w.refused("bound to no enabled user", errorOf(w.login("b2", "")))
+	w.idp = first
+	must(alice.SSO().PutProvider(ctx, w.settings()))
+
+	w.ends(must(w.login("b2", "")), func() { // carol knew the link
+		made := must(alice.Identities().ListGrants(ctx, &hizov1.ListGrantsRequest{User: "carol"})).GetGrants()
+		must(alice.Identities().EndGrant(ctx, &hizov1.EndGrantRequest{User: "carol", Grant: made[0].GetName()}))
+	})
+	w.ends(must(w.login("b2", w.link(alice, "bob", true))), func() { must(alice.SSO().Unbind(ctx, &hizov1.UnbindRequest{User: "bob"})) })
+	w.refused("bound to no enabled user", errorOf(w.login("b2", "")))
+	w.ends(must(w.login("b2", w.link(alice, "carol", true))), func() {
+		must(alice.Identities().DisableUser(ctx, &hizov1.DisableRequest{Name: "carol"}))
+	})
+	w.refused("bound to no enabled user", errorOf(w.login("b2", "")))
+}
+
+func TestSSOSettings(t *testing.T) {
+	t.Parallel()
+	w, ctx := newSSOWorld(t), t.Context()
+	other, fetched := w.User("olga", "Operator", "Auditor", "PipelineOwner").SSO(), w.idp.Fetched.Load()
+	w.refused(hizov1.ReasonPermissionDenied, errorOf(other.PutProvider(ctx, w.settings())))
+	w.refused(hizov1.ReasonPermissionDenied, errorOf(other.DeleteProvider(ctx, &hizov1.DeleteProviderRequest{})))
+	w.refused(hizov1.ReasonPermissionDenied, errorOf(other.ListAccounts(ctx, &hizov1.ListAccountsRequest{})))
+	w.refused(hizov1.ReasonPermissionDenied, errorOf(other.Unbind(ctx, &hizov1.UnbindRequest{User: "alice"})))
+	w.refused("this port", errorOf(other.BeginBrowser(ctx, &hizov1.BeginSSORequest{})))
+	if stored, _ := w.Leader().Store().SSOProvider(); bytes.Contains(stored.ClientSecret, []byte("s3cret")) || w.idp.Fetched.Load() != fetched {
+		t.Error("the client secret is readable, or a refused caller has caused a fetch")
+	}
+	for text, spoil := range map[string]func(*hizov1.SSOProvider){
+		"final slash":   func(p *hizov1.SSOProvider) { p.Url += "/" },
+		"https://":      func(p *hizov1.SSOProvider) { p.Url = "http://login.example.com" },
+		"--allow-local": func(p *hizov1.SSOProvider) { p.AllowLocal = false },
+		"--ca":          func(p *hizov1.SSOProvider) { p.Ca = nil },
+	} {
+		req := w.settings()
+		spoil(req.GetProvider())
+		w.refused(text, errorOf(w.Engineer.SSO().PutProvider(ctx, req)))
+	}
+	req := w.settings()
+	req.ClientSecret = ""
+	must(w.Engineer.SSO().PutProvider(ctx, req))
+	must(w.begin(""))
+	if _, _, sent := w.idp.Posts()[0].BasicAuth(); sent {
+		t.Error("the old client secret was taken over")
+	}
+	req.Provider.DeviceCodeForEngineers = false
+	must(w.Engineer.SSO().PutProvider(ctx, req))
+	w.refused("--device-code", errorOf(w.begin("")))
+
+	// The policy of docs/single-sign-on.md.
+	must(w.Engineer.SSO().PutProvider(ctx, w.settings()))
+	w.Vault("ml")
+	w.Put("ml", "db", "password", "x")
+	carol, reveal := w.User("carol", "SecurityEngineer"), &hizov1.RevealRequest{Vault: "ml", Path: "db", Reason: "test"}
+	byCode := w.As(must(w.login("c", w.link(w.Engineer, "carol", true))))
+	must(byCode.Secrets().Reveal(ctx, reveal))
+	must(carol.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+		Name: "device", Text: `forbid (principal, action == Hizo::Action::"reveal", resource) when { context.method == "device" };`,
+	}))
+	must(carol.Secrets().Reveal(ctx, reveal))
+	w.refused(hizov1.ReasonPermissionDenied, errorOf(byCode.Secrets().Reveal(ctx, reveal)))
+
+	req.Provider.DeviceCode = true
+	must(w.Engineer.SSO().PutProvider(ctx, req))
+	w.refused("off for SecurityEngineers", errorOf(w.login("c", "")))
+	must(w.login("o", w.link(w.Engineer, "olga", true)))
+}
+
+// The provider of this test gives its token as often as it is asked, as some real ones do.
+func TestSSOTicketOutlivesTheLeaderAndGivesOneToken(t *testing.T) {
+	t.Parallel()
+	w := newSSOWorld(t)
+	w.User("bob")
+	must(w.login("b", w.link(w.Engineer, "bob", true)))
+	used, open := must(w.begin("")), must(w.begin(""))
+	must(w.approve(used, "b"))
+	w.Kill(w.Leader())
+	w.idp.Posts()
+	if who, asked := must(w.approve(open, "b")).GetPrincipal(), len(w.idp.Posts()); who != "user/bob" || asked != 1 {
+		t.Errorf("logged in as %q after %d polls", who, asked)
+	}
+	w.refused(hizov1.ReasonUsed, errorOf(w.approve(used, "b")))
+}

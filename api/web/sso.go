@@ -1,0 +1,101 @@
+package web
+
+import (
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/auth/sso"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+const (
+	ssoCookie     = "__Host-sso-" // and the state: one cookie for each login, because people use several tabs
+	ssoLinkCookie = "__Host-link" // takes the code of a link from the form to the start of the login
+	maxSSOCookies = 5             // more would fill the headers of all requests
+)
+
+func (h *handler) ssoRoutes() {
+	h.raw("GET /sso/start", startSSO)
+	h.raw("GET /sso/callback", finishSSO)
+	h.action("/sso/bind", action{do: bindSSO, public: true})
+	// The content policy stops a form whose redirects lead to another site. This page ends the form's redirects.
+	h.raw("GET /sso/onward", func(_ http.ResponseWriter, r *request) error {
+		if fromElsewhere(r.Request) {
+			return r.onward("/door")
+		}
+		return r.onward("/sso/start")
+	})
+}
+
+// ssoOffered reports whether there is an identity provider. It leaves no record.
+func ssoOffered(r *request) bool {
+	answer, _ := hizov1.NewSSOServiceClient(r.conn).Offered(r.Context(), &hizov1.OfferedRequest{})
+	return answer.GetOffered()
+}
+
+// setLoginCookie sets a cookie that also comes back from the provider's site. An empty value deletes it.
+func setLoginCookie(w http.ResponseWriter, name, value string) {
+	age := int(sso.Lifetime / time.Second)
+	if value == "" {
+		age = -1
+	}
+	http.SetCookie(w, &http.Cookie{Name: name, Value: value, MaxAge: age, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteLaxMode})
+}
+
+func bindSSO(r *request) (outcome, error) {
+	code, err := auth.ParseToken(auth.LinkCode, r.get("code"))
+	if err != nil {
+		return outcome{}, invalid("The link is cut or mistyped. Copy all of it, with the part behind #.")
+	}
+	setLoginCookie(r.w, ssoLinkCookie, code.Reveal())
+	return outcome{Go: "/sso/onward"}, nil
+}
+
+func startSSO(w http.ResponseWriter, r *request) error {
+	if fromElsewhere(r.Request) { // the provider may remember the person, and then another site's link would log in
+		return r.onward("/door")
+	}
+	req := &hizov1.BeginSSORequest{}
+	if c, err := r.Cookie(ssoLinkCookie); err == nil {
+		req.LinkCode = c.Value
+		setLoginCookie(w, c.Name, "")
+	}
+	begun, err := hizov1.NewSSOServiceClient(r.conn).BeginBrowser(r.ctx, req)
+	if err != nil {
+		return err
+	}
+	var open []string // browsers send the oldest first (RFC 6265, section 5.4)
+	for _, c := range r.Cookies() {
+		if strings.HasPrefix(c.Name, ssoCookie) {
+			open = append(open, c.Name)
+		}
+	}
+	for ; len(open) >= maxSSOCookies; open = open[1:] {
+		setLoginCookie(w, open[0], "")
+	}
+	setLoginCookie(w, ssoCookie+begun.GetState(), begun.GetTicket())
+	http.Redirect(w, r.Request, begun.GetUrl(), http.StatusSeeOther)
+	return nil
+}
+
+// finishSSO reads only state and code. Anybody can write the rest of the address: error texts, for example, or where to go next.
+func finishSSO(w http.ResponseWriter, r *request) error {
+	state := r.get("state")
+	c, err := r.Cookie(ssoCookie + state)
+	if err != nil {
+		return invalid("This login was not begun in this browser, or it has ended. Log in again.")
+	}
+	setLoginCookie(w, c.Name, "")
+	login, err := hizov1.NewSSOServiceClient(r.conn).LoginBrowser(r.ctx, &hizov1.LoginBrowserRequest{Ticket: c.Value, State: state, Code: r.get("code")})
+	if passing(err) { // the code may have been redeemed
+		w.Header().Set("Connection", "close")
+		return invalid("The cluster could not finish this login. Log in again.")
+	}
+	if err != nil {
+		return err
+	}
+	r.setSession(login.GetToken())
+	return r.onward("/")
+}

@@ -1,0 +1,104 @@
+package fsm
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"iter"
+)
+
+// People can log in at their company's identity provider (single sign-on). A user has at most one account there, and an account
+// belongs to at most one user. The token of such a login has no Binding. Its IssuerMade is SSOProvider.Changed, and its BindingMade
+// is SSOAccount.ID. So the token is dead once the provider or the account changes.
+
+// SSOProvider is the identity provider for people. As a command, it replaces the one before.
+type SSOProvider struct {
+	URL             string // iss
+	ClientID        string
+	ClientSecret    []byte // encrypted under the audit key
+	CA              []byte // as in Issuer
+	Local           bool
+	DeviceCode      bool // the command line may log in
+	DeviceEngineers bool // SecurityEngineers too
+	By              string
+	MAC             []byte
+	Changed         uint64
+}
+
+// SSOAccount binds a user to an account at an identity provider.
+type SSOAccount struct {
+	User            string
+	Issuer, Subject string
+	ID              uint64 // random
+	By              string // who made the link
+	Created         int64
+	MAC             []byte
+	Changed         uint64
+}
+
+// ssoSubject finds the user of an account.
+type ssoSubject struct{ User string }
+
+// SSODelete removes the provider. Accounts stay bound, and count again if a provider with their issuer is put.
+type SSODelete struct{}
+
+// SSOUnbind takes a user's account away.
+type SSOUnbind struct{ User string }
+
+// SSOLogin stores the token of a login at the provider. With Link, it uses up that link and binds Account first.
+type SSOLogin struct {
+	Token         Token
+	Ticket        []byte // a hash that names the login; it gives one token
+	TicketExpires int64
+	Link          []byte // hash, or empty
+	Account       SSOAccount
+}
+
+// ObjSSO names the provider.
+const ObjSSO = "sso"
+
+// ObjSSOAccount names the account of a user.
+func ObjSSOAccount(user string) string { return "ssoaccount/" + user }
+
+func objSSOSubject(issuer, subject string) string {
+	hash := sha256.Sum256(tuple(nil).text(issuer).text(subject))
+	return "ssosubject/" + hex.EncodeToString(hash[:])
+}
+
+// SSOProvider returns the identity provider for people.
+func (s *Store) SSOProvider() (SSOProvider, bool) { return read[SSOProvider](s, ObjSSO) }
+
+// SSOAccount returns the account of a user.
+func (s *Store) SSOAccount(user string) (SSOAccount, bool) {
+	return read[SSOAccount](s, ObjSSOAccount(user))
+}
+
+// SSOAccountOf finds an account by issuer and subject. The index has no MAC, so only the account itself counts.
+func (s *Store) SSOAccountOf(issuer, subject string) (SSOAccount, bool) {
+	index, _ := read[ssoSubject](s, objSSOSubject(issuer, subject))
+	a, ok := s.SSOAccount(index.User)
+	return a, ok && a.Issuer == issuer && a.Subject == subject
+}
+
+// SSOAccountsAfter yields accounts by the names of their users.
+func (s *Store) SSOAccountsAfter(after string) iter.Seq2[string, SSOAccount] {
+	return listAfter[SSOAccount](s, ObjSSOAccount(""), after)
+}
+
+func (o *SSOProvider) changed() uint64 { return o.Changed }
+func (o *SSOAccount) changed() uint64  { return o.Changed }
+
+// MACDomain of the provider.
+func (SSOProvider) MACDomain() string { return "hizo/mac/sso/1" }
+
+// MACBody covers all settings.
+func (p SSOProvider) MACBody() []byte {
+	return tuple(nil).text(p.URL).text(p.ClientID).bytes(p.ClientSecret).bytes(p.CA).flag(p.Local).flag(p.DeviceCode).flag(p.DeviceEngineers).text(p.By)
+}
+
+// MACDomain of an account.
+func (SSOAccount) MACDomain() string { return "hizo/mac/ssoaccount/1" }
+
+// MACBody covers who logs in as which user.
+func (a SSOAccount) MACBody() []byte {
+	return tuple(nil).text(a.User).text(a.Issuer).text(a.Subject).number(a.ID).text(a.By)
+}
