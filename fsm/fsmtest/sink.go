@@ -4,6 +4,9 @@ import "github.com/hizo/hizo/fsm"
 
 // sink makes a command about sinks or the retention.
 func (r *Random) sink(who string) fsm.Command {
+	if cp, ok := r.store.LatestCheckpoint(); ok && r.rng.IntN(3) == 0 {
+		return r.prune(who, cp.Size)
+	}
 	name := r.name("s", 3)
 	change := fsm.SinkChange{ID: r.name("c", 3), By: who, Keep: int64(r.rng.IntN(3))}
 	if r.rng.IntN(4) > 0 {
@@ -23,12 +26,6 @@ func (r *Random) sink(who string) fsm.Command {
 	if len(r.store.SinkChanges()) == 0 && r.rng.IntN(2) == 0 {
 		return r.Command(who, "sink", name, &fsm.SinkPropose{Change: change})
 	}
-	if cp, ok := r.store.LatestCheckpoint(); ok && r.rng.IntN(4) == 0 {
-		for o := range r.store.ArchiveObjects([8]byte{}, r.store.AuditFirst()) {
-			return r.Command(who, "prune", name, &fsm.AuditPrune{Sink: name, From: o.From, To: o.To})
-		}
-		return fsm.Command{Principal: "node/n1", Body: &fsm.ArchiveObject{From: r.store.AuditFirst(), To: cp.Size, Name: "object"}}
-	}
 	if r.rng.IntN(8) == 0 {
 		return fsm.Command{Principal: "node/n1", Body: &fsm.SinkAdvance{Name: name, Old: r.store.SinkCursor(name), New: fsm.SinkCursor{Next: r.store.AuditSize()}}}
 	}
@@ -42,4 +39,19 @@ func (r *Random) sink(who string) fsm.Command {
 		&fsm.Retention{Keep: change.Keep},
 	}
 	return r.Command(who, "sink", name, bodies[r.rng.IntN(len(bodies))])
+}
+
+// prune makes the next step towards dropping the records below size. Chance alone would rarely take all four steps.
+func (r *Random) prune(who string, size uint64) fsm.Command {
+	archive := fsm.Sink{Name: "archive", Kind: "file", Archive: true}
+	if _, ok := r.store.Sink(archive.Name); !ok {
+		return r.Command(who, "sink", archive.Name, &fsm.SinkAtOnce{Change: fsm.SinkChange{ID: "archive", By: who, Sink: archive}})
+	}
+	if r.rng.IntN(4) == 0 {
+		return r.Command(who, "retention", "", &fsm.SinkAtOnce{Change: fsm.SinkChange{ID: "keep", By: who, Keep: 1}})
+	}
+	for o := range r.store.ArchiveObjects(archive.ID, r.store.AuditFirst()) {
+		return r.Command(who, "prune", archive.Name, &fsm.AuditPrune{Sink: archive.Name, From: o.From, To: o.To})
+	}
+	return fsm.Command{Principal: "node/n1", Body: &fsm.ArchiveObject{From: r.store.AuditFirst(), To: size, Name: "object"}}
 }
