@@ -71,6 +71,9 @@ func (s *passkeyService) CreateLink(ctx context.Context, req *hizov1.CreateLinkR
 		Body: func(r *gate.Round) (fsm.Body, error) {
 			switch {
 			case r.Cluster.Development:
+				if err := r.VerifyMAC(r.Cluster, r.Cluster.MAC, fsm.ObjCluster); err != nil {
+					return nil, err
+				}
 			case req.GetLogin():
 				return nil, gate.Deny("only the links of a development cluster log in")
 			case p == r.Caller.Principal:

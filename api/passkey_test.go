@@ -303,6 +303,7 @@ func TestOneTimeLinks(t *testing.T) {
 	}
 	ends("the user was disabled", passkeyLink(t, bob, "carol"), func() { disable("carol", false); disable("carol", true) })
 	ends("the maker has left", passkeyLink(t, bob, "carol"), func() { disable("bob", false) })
+	ends("the maker is back", passkeyLink(t, c.User("dave", "SecurityEngineer"), "carol"), func() { disable("dave", false); disable("dave", true) })
 	ends("a day", passkeyLink(t, c.Engineer, "carol"), func() { clock.Advance(24 * time.Hour) })
 }
 

@@ -12,7 +12,7 @@ import (
 )
 
 // FindLink returns a one-time link that is still good for one of these uses. Its User is never empty. A link ends when its maker is
-// no enabled SecurityEngineer any more, because the maker knows the code.
+// no enabled SecurityEngineer any more, because the maker knows the code. Any change of the maker's user ends it for good.
 func (r *Round) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error) {
 	r.DependOn(fsm.ObjLink(hash))
 	l, ok := r.Store.Link(hash)
@@ -24,7 +24,7 @@ func (r *Round) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error) {
 		return fsm.Link{}, false, err
 	}
 	if maker, err := name.ParsePrincipal(l.By); err == nil {
-		if ok, err := r.IsEngineer(maker); !ok || err != nil {
+		if ok, err := r.IsEngineer(maker); !ok || err != nil || r.Store.Index(ObjPrincipal(maker)) > l.Changed {
 			return fsm.Link{}, false, err
 		}
 	}

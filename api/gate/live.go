@@ -3,6 +3,7 @@ package gate
 import (
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -12,13 +13,14 @@ import (
 )
 
 // Live is a screen that stays open and asks the same questions again whenever the state changes. Its first call is recorded, with
-// the name of the screen. The gate decides all further calls as usual and records none, not even denials. These calls must have the
-// same token, and can neither change anything nor release a value.
+// the name of the screen. The gate decides all further calls as usual, and records only the first denial of each action. These calls
+// must have the same token, and can neither change anything nor release a value.
 //
 // Only code in this process can make a Live. No header of a request does.
 type Live struct {
 	screen, address string
 	opened          atomic.Pointer[Answer] // of the first call, once its record has committed
+	denied          sync.Map               // the actions whose denial is on record
 }
 
 type liveKey struct{}
@@ -59,7 +61,18 @@ func (g *Gate) tryLive(ctx context.Context, c *Call, r *Round) (*Answer, error) 
 		return nil, err
 	}
 	if v := firstDenied(verdicts); v != nil {
-		return nil, v.denied(r)
+		action := r.Subjects[0].Action
+		if _, recorded := l.denied.Load(action); recorded {
+			return nil, v.denied(r)
+		}
+		_, err := g.try(ctx, c, r)
+		if err == nil { // the right has come just now
+			return nil, ErrSuperseded
+		}
+		if apierror.From(err).Reason == hizov1.ReasonPermissionDenied {
+			l.denied.Store(action, true)
+		}
+		return nil, err
 	}
 	if r.confirmed || r.confirm(ctx, c) != nil {
 		return nil, errNotLive

@@ -116,5 +116,5 @@ func stopIdentity(r *request) (outcome, error) {
 	req := &hizov1.StopIdentityRequest{Principal: r.get("name"), Reason: r.get("reason")}
 	req.Rotate = r.PostForm["rotate"]
 	_, err := hizov1.NewIdentityServiceClient(r.conn).Stop(r.ctx, req)
-	return outcome{Message: req.Principal + " is disabled. The steps show what has ended."}, err
+	return outcome{Message: req.Principal + " is disabled. The steps show what has ended. If it got more values meanwhile, tick them and stop it again."}, err
 }

@@ -92,9 +92,13 @@ func pause(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 
 // changes renders the screen, and returns the parts that the browser does not have.
 func (s *liveScreen) changes(r *request) (parts []any, err error) {
+	places := r.h.renders
+	if s.public {
+		places = r.h.doors
+	}
 	select {
-	case r.h.renders <- struct{}{}:
-		defer func() { <-r.h.renders }()
+	case places <- struct{}{}:
+		defer func() { <-places }()
 	case <-r.ctx.Done():
 		return nil, r.ctx.Err()
 	}

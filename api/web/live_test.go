@@ -99,7 +99,11 @@ func TestALiveScreenLeavesOneRecordAndEnds(t *testing.T) {
 					records = append(records, rec.Action+": "+rec.Detail)
 				}
 			}
-			if len(records) != 1 || !strings.Contains(records[0], "live screen vaults") {
+			want := 2 // the opening, and one denial of the audit log for all updates
+			if end == "role" {
+				want++ // the denial that ends the screen
+			}
+			if len(records) != want || !strings.Contains(records[0], "live screen vaults") || !strings.HasPrefix(records[1], "audit") {
 				t.Errorf("the screen has left the records %q", records)
 			}
 		})

@@ -49,6 +49,7 @@ type handler struct {
 	templates *template.Template
 	screens   map[string]screen // by path
 	renders   chan struct{}     // places for live screens that are being rendered
+	doors     chan struct{}     // the same for strangers, so that nobody with a login waits for them
 }
 
 // New returns the page. conn must call as the client of the request whose context it is given, and keep the values of that context.
@@ -56,7 +57,7 @@ func New(conn grpc.ClientConnInterface, o Options) http.Handler {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	h := &handler{
 		Options: o, conn: conn, mux: http.NewServeMux(), templates: parseTemplates(),
-		screens: map[string]screen{}, renders: make(chan struct{}, maxRenders),
+		screens: map[string]screen{}, renders: make(chan struct{}, maxRenders), doors: make(chan struct{}, 1),
 	}
 	h.assetRoutes()
 	h.routes()
