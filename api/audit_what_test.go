@@ -71,7 +71,7 @@ func TestAnswersNameTheGap(t *testing.T) {
 	}
 	gaps(0, 0)
 	asked := must(c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Action: "audit.releases"})).Records
-	if len(asked) != 2 || asked[1].Detail != `who got ml/db, field "f"` {
+	if len(asked) != 2 || asked[1].Detail != `who got ml/db, one field` {
 		t.Errorf("the questions are on record as %v", asked)
 	}
 	first, term := c.Leader().Store().AuditSize(), c.Leader().Term()

@@ -114,7 +114,7 @@ func (s *auditService) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizo
 	}
 	detail := fmt.Sprint("who got ", of)
 	if req.Field != "" { // the answer can show the names of fields
-		detail += fmt.Sprintf(", field %+.100q", req.Field)
+		detail += ", one field" // not its name, which may be a pasted value
 	}
 	q, err := s.ask(ctx, policy.AuditReleases, detail, req, asked.GetContinuation(), req.Field, req.Principal, strings.Join(req.How, ","))
 	if err == nil && req.Before == 0 {

@@ -187,7 +187,7 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 		"cluster/backup.go":          1, // backup
 		"api/gate/call.go":           2, // serves the calls above
 		"cluster/duty.go":            1, // the same
-		"api/gate/draft.go":          1, // gives only ciphertext and the names of fields
+		"api/gate/draft.go":          2, // gives only ciphertext and the names of fields
 		"api/policy.go":              1, // says only whether a field exists
 		"api/pipeline_seal.go":       2, // seals again
 		"api/pipeline_key.go":        1, // the same

@@ -168,16 +168,16 @@ func (s *secretService) Reveal(ctx context.Context, req *hizov1.RevealRequest) (
 	if err := s.limits.text("reason", req.GetReason()); err != nil {
 		return nil, err
 	}
-	if f := req.GetField(); f != "" {
-		t.Detail = "field " + f
-	}
 	ref := fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: req.GetVersion()}
-	answer, err := s.gate.Do(ctx, &gate.Call{
-		Subjects: []gate.Subject{t}, Reason: req.GetReason(),
-		Body: func(r *gate.Round) (fsm.Body, error) {
-			return releaseBody(r.Store, fsm.Delivery{Injection: fsm.Injection{Refs: []fsm.Ref{ref}}}), nil
-		},
-	})
+	call := &gate.Call{Subjects: []gate.Subject{t}, Reason: req.GetReason()}
+	call.Body = func(r *gate.Round) (fsm.Body, error) {
+		// The record names only a field that exists, because people also paste values into --field.
+		if f := req.GetField(); f != "" && r.HasField(ref, f) {
+			call.Detail = "field " + f
+		}
+		return releaseBody(r.Store, fsm.Delivery{Injection: fsm.Injection{Refs: []fsm.Ref{ref}}}), nil
+	}
+	answer, err := s.gate.Do(ctx, call)
 	if err != nil {
 		return nil, err
 	}

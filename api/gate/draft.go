@@ -49,6 +49,20 @@ func (r *Round) Draft(ref fsm.Ref) (*Draft, error) {
 	return &Draft{From: ref, view: r.View, value: value, asJSON: envelope.TakeJSONMarks(value)}, nil
 }
 
+// HasField reports whether a version can be opened and has a field. The decision does not depend on the answer.
+func (r *Round) HasField(ref fsm.Ref, field string) bool {
+	head, _ := r.Store.Secret(ref.Vault, ref.Path)
+	version := cmp.Or(ref.Version, head.Current)
+	data, ok := r.Store.VersionData(ref.Vault, ref.Path, version)
+	if !ok {
+		return false
+	}
+	value, err := envelope.OpenValue(r.Keys, r.place(ref.Vault, ref.Path, version), envelope.Sealed(data.Data))
+	defer envelope.WipeValue(value)
+	_, ok = value[field]
+	return ok && err == nil
+}
+
 // Fields returns the sorted names of the fields.
 func (d *Draft) Fields() []string { return slices.Sorted(maps.Keys(d.value)) }
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/hizo/hizo/api/hizov1"
 )
@@ -109,9 +110,10 @@ func VerifyRecord(r *hizov1.AuditRecord) (Statement, string, error) {
 	}
 	fits := s.Principal == r.GetPrincipal() && s.Session == r.GetClaims()["token"] && s.RequestID == r.GetRequestId() && s.Reason == r.GetReason()
 	if reveal := s.Method == hizov1.SecretService_Reveal_FullMethodName; reveal || r.GetAction() == "reveal" {
+		field, hasField := strings.CutPrefix(r.GetDetail(), "field ") // records name only fields that exist
 		version, named := s.Names["version"]
 		fits = fits && reveal && r.GetAction() == "reveal" && r.GetResource() == s.Names["vault"]+"/"+s.Names["path"] &&
-			r.GetDetail() == "field "+s.Names["field"] && (!named || r.GetVersion() == 0 || version == strconv.FormatUint(uint64(r.GetVersion()), 10))
+			(!hasField || field == s.Names["field"]) && (!named || r.GetVersion() == 0 || version == strconv.FormatUint(uint64(r.GetVersion()), 10))
 	}
 	if !fits {
 		return Statement{}, "", errRequest
