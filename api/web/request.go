@@ -2,7 +2,6 @@ package web
 
 import (
 	"context"
-	"crypto/sha256"
 	"net/http"
 	"slices"
 	"strings"
@@ -52,15 +51,6 @@ func (r *request) get(name string) string { return strings.TrimSpace(r.Form.Get(
 // has reports whether the person has one of the roles. It chooses what to offer. The gate decides what is allowed.
 func (r *request) has(roles ...string) bool {
 	return slices.ContainsFunc(r.me.GetRoles(), func(role string) bool { return slices.Contains(roles, role) })
-}
-
-// step returns the context for one of several changes of a form. Its request id is the same each time that the form is sent.
-func (r *request) step(name string) context.Context {
-	id, sum := r.id, sha256.Sum256(append(r.id[:], name...))
-	copy(id[9:], sum[:]) // time, version and variant stay: RFC 9562, section 5.7
-	md, _ := metadata.FromOutgoingContext(r.ctx)
-	md.Set(hizov1.MetaRequestID, id.String())
-	return metadata.NewOutgoingContext(r.ctx, md)
 }
 
 // scripted reports whether the script asks, which takes a reply instead of a page.
