@@ -181,6 +181,21 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 		policy.Consume: func(ctx context.Context, _ string) error {
 			return errorOf(hizov1.NewWatchServiceClient(conn).LeaveConsumer(ctx, &hizov1.LeaveConsumerRequest{Id: uuid.NewString()}))
 		},
+		policy.Now: func(ctx context.Context, _ string) error {
+			return errorOf(hizov1.NewOverviewServiceClient(conn).Now(ctx, &hizov1.NowRequest{}))
+		},
+		policy.Find: func(ctx context.Context, _ string) error {
+			return errorOf(hizov1.NewOverviewServiceClient(conn).Find(ctx, &hizov1.FindRequest{}))
+		},
+		policy.PasskeyEnrol: func(ctx context.Context, _ string) error {
+			return errorOf(hizov1.NewPasskeyServiceClient(conn).EnrolPasskey(ctx, &hizov1.EnrolPasskeyRequest{Code: auth.NewToken(auth.LinkCode).Reveal()}))
+		},
+		policy.PasskeyList: func(ctx context.Context, _ string) error {
+			return errorOf(hizov1.NewPasskeyServiceClient(conn).ShowPasskeys(ctx, &hizov1.ShowPasskeysRequest{}))
+		},
+		policy.PasskeyRevoke: func(ctx context.Context, _ string) error {
+			return errorOf(hizov1.NewPasskeyServiceClient(conn).RevokePasskey(ctx, &hizov1.RevokePasskeyRequest{}))
+		},
 		policy.Watch: func(ctx context.Context, _ string) error {
 			stream, err := hizov1.NewWatchServiceClient(conn).Watch(ctx, &hizov1.WatchRequest{Pipeline: true})
 			if err != nil {
@@ -209,7 +224,9 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 			case !free:
 			case !known:
 				t.Errorf("%s may %s without any right: add a call of it", who, action)
-			case action != policy.PasswordSet || who.Kind == name.KindUser: // workloads have no password
+			case who.Kind != name.KindUser && (action == policy.PasswordSet || action == policy.PasskeyList || action == policy.PasskeyRevoke):
+			// These calls name a user, because workloads have neither a password nor passkeys.
+			default:
 				if err := call(bearer(t.Context(), s.Token), s.Principal); reasonOf(err) != hizov1.ReasonRateLimited {
 					t.Errorf("%s by %s: %v", action, who, err)
 				}

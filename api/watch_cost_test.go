@@ -30,7 +30,7 @@ func TestWatchesOfOtherSecretsCostNothing(t *testing.T) {
 		}
 	}
 	cost := func() uint64 {
-		const puts = 100
+		const puts = 256 // as many as a pack of the audit log has records, so that each measurement pays for one
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		for range puts {

@@ -7,7 +7,7 @@ var table = []bug{
 		name: "read-before-commit", promise: "2: reads are linearizable, the record names the version that was released",
 		edits: []edit{
 			{"api/secret.go", "	data, err := answer.Released(1)\n	if err != nil {\n		return nil, err\n	}\n	value, asJSON, err := answer.DecryptTyped(data[0])", "	data, err := answer.Released(1)\n	if err != nil {\n		return nil, err\n	}\n	if early.Ref.Version != 0 && ref.Version == 0 {\n		data[0] = early\n	}\n	value, asJSON, err := answer.DecryptTyped(data[0])"},
-			{"api/secret.go", "		Subjects: []gate.Subject{t}, Reason: req.GetReason(),\n		Body: func(r *gate.Round) (fsm.Body, error) {", "		Subjects: []gate.Subject{t}, Reason: req.GetReason(),\n		Body: func(r *gate.Round) (fsm.Body, error) {\n			if head, ok := r.Store.Secret(ref.Vault, ref.Path); ok {\n				early, _ = r.Store.VersionData(ref.Vault, ref.Path, head.Current)\n			}\n"},
+			{"api/secret.go", "Reason: req.GetReason()}\n	call.Body = func(r *gate.Round) (fsm.Body, error) {", "Reason: req.GetReason()}\n	call.Body = func(r *gate.Round) (fsm.Body, error) {\n			if head, ok := r.Store.Secret(ref.Vault, ref.Path); ok {\n				early, _ = r.Store.VersionData(ref.Vault, ref.Path, head.Current)\n			}\n"},
 			{"api/secret.go", "	ref := fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: req.GetVersion()}\n", "	ref := fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: req.GetVersion()}\n	var early fsm.VersionData\n"},
 		},
 		faults: "kill-leader", seeds: 3, says: `linearizability|audit: call`,
