@@ -15,7 +15,7 @@ import (
 // commands their level (Kind.Since). Ask tx.level before you apply a new rule or write an object in a new form.
 
 // HighestLevel is the highest level that this build knows.
-const HighestLevel = 5
+const HighestLevel = 6
 
 // ObjLevel is the name of the cluster's level. Its form never changes, so that an old build can read it and stop.
 const ObjLevel = "level"
