@@ -48,9 +48,9 @@ func joinDetails(detail, more string) string {
 }
 
 func (t *tx) appendLeaf(r *AuditRecord) {
-	t.leaf = r.appendLeaf(t.leaf[:0])
-	t.hashes = t.edge.hashes(t.hashes, t.size, tlog.RecordHash(t.leaf))
-	t.set(prefixLeaf, t.size, t.leaf)
+	leaf := t.s.packer.leaf(r)
+	t.hashes = t.edge.hashes(t.hashes, t.size, tlog.RecordHash(leaf))
+	t.set(prefixLeaf, t.size, leaf)
 	t.size++
 }
 

@@ -45,9 +45,39 @@ type column struct {
 
 func (c *column) text(row int) []byte { return c.texts[c.of[row]] }
 
-// newPack makes the pack of packSize leaves. It shares their memory.
-func newPack(first uint64, leaves [][]byte) (*pack, error) {
-	p := &pack{first: first, private: make([][]byte, packSize)}
+// packer makes packs, and uses its memory again for each.
+type packer struct {
+	recent [4 * packSize][]byte // the newest leaves, by their number modulo the length; this saves reading them back
+	since  uint64               // recent has no leaf below this number
+	last   pack
+	buffer []byte // for the stored form
+}
+
+// usualLeaf is the most bytes that a place of packer.recent keeps for its next leaf.
+const usualLeaf = 1024
+
+// leaf encodes the newest record, and remembers the result.
+func (k *packer) leaf(r *AuditRecord) []byte {
+	place := &k.recent[r.Seq%uint64(len(k.recent))]
+	if cap(*place) > usualLeaf {
+		*place = nil
+	}
+	*place = r.appendLeaf((*place)[:0])
+	return *place
+}
+
+// remembered returns the leaves of a pack in a log of size records, or nil.
+func (k *packer) remembered(first, size uint64) [][]byte {
+	if first < k.since || size-first > uint64(len(k.recent)) {
+		return nil
+	}
+	return k.recent[first%uint64(len(k.recent)):][:packSize]
+}
+
+// pack makes the pack of packSize leaves. It shares their memory, and is valid until the next call.
+func (k *packer) pack(first uint64, leaves [][]byte) (*pack, error) {
+	p := &k.last
+	p.first, p.private = first, slices.Grow(p.private[:0], packSize)[:packSize]
 	var values [columns][packSize][]byte
 	for i, leaf := range leaves {
 		d := leafReader{rest: leaf}
@@ -75,6 +105,7 @@ func (c *column) fill(values *[packSize][]byte) {
 		rows[i] = byte(i)
 	}
 	slices.SortFunc(rows[:], func(a, b byte) int { return bytes.Compare(values[a], values[b]) })
+	c.texts = c.texts[:0]
 	for i, row := range rows {
 		if i == 0 || !bytes.Equal(values[row], values[rows[i-1]]) {
 			c.texts = append(c.texts, values[row])

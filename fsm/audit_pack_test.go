@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -431,4 +432,18 @@ func TestPackingPilesUpNoSublevels(t *testing.T) {
 			t.Errorf("%d sublevels after 30 flushes", n)
 		}
 	})
+}
+
+// The leaves that a node remembers may be those of another history.
+func TestPackingAfterARestore(t *testing.T) {
+	w, other := newLogWorld(t, 5), newLogWorld(t, 5)
+	other.random = rand.NewChaCha8([32]byte{1})
+	w.fill(8)
+	other.fill(8)
+	e := must(w.s.Export(fsm.ExportOptions{}))
+	must(0, other.s.Restore(io.NopCloser(e)))
+	must(0, e.Close())
+	w.s, other.s = other.s, w.s
+	w.fill(8)
+	w.compare()
 }

@@ -82,31 +82,37 @@ func (t *tx) tidyAudit() {
 // reclaimEvery is after how many records of a log from before level 5 the space of their old form is given back.
 const reclaimEvery = 1 << 20
 
-// pack replaces the leaves from first on by their pack.
-func (t *tx) pack(first uint64) {
-	end, leaves, buffer := first+packSize, make([][]byte, 0, packSize), t.s.packing[:0]
-	t.must(committedLog(t).each(prefixLeaf, first, end, false, func(_ uint64, leaf []byte) error {
-		buffer = append(buffer, leaf...)
-		leaves = append(leaves, buffer[len(buffer)-len(leaf):])
+// leavesOfPack returns the packSize leaves from first on, which earlier entries have written.
+func (t *tx) leavesOfPack(first uint64) [][]byte {
+	leaves := t.s.packer.remembered(first, t.size)
+	if leaves != nil {
+		return leaves
+	}
+	t.must(committedLog(t).each(prefixLeaf, first, first+packSize, false, func(_ uint64, leaf []byte) error {
+		leaves = append(leaves, slices.Clone(leaf))
 		return nil
 	}))
 	if len(leaves) != packSize {
-		t.must(fmt.Errorf("%d of the audit records %d to %d are missing", packSize-len(leaves), first, end-1))
+		t.must(fmt.Errorf("%d of the audit records %d to %d are missing", packSize-len(leaves), first, first+packSize-1))
 	}
-	p, err := newPack(first, leaves)
+	return leaves
+}
+
+// pack replaces the leaves from first on by their pack.
+func (t *tx) pack(first uint64) {
+	end, leaves, k := first+packSize, t.leavesOfPack(first), &t.s.packer
+	p, err := k.pack(first, leaves)
 	t.must(err)
 	t.set(prefixIndex, first, p.filter())
-	used := len(buffer)
-	buffer = p.appendPublic(buffer)
-	kept, err := keptRecords.rows(nil, buffer[used:])
+	k.buffer = p.appendPublic(k.buffer[:0])
+	kept, err := keptRecords.rows(nil, k.buffer)
 	t.must(err)
 	for _, row := range kept {
 		t.set(prefixKept, first+uint64(row), leaves[row])
 	}
-	t.set(prefixPack, first, buffer[used:])
-	buffer = appendTexts(buffer[:used], p.private)
-	t.set(prefixPrivate, first, buffer[used:])
-	t.s.packing = buffer
+	t.set(prefixPack, first, k.buffer)
+	k.buffer = appendTexts(k.buffer[:0], p.private)
+	t.set(prefixPrivate, first, k.buffer)
 	t.deleteRange(prefixLeaf, first, end)
 	// With this key all new tables of leaves overlap, so Pebble merges them. If each overlapped only the one before, they would pile up
 	// as sublevels of level 0, and every read of the state would look at each sublevel.

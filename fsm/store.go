@@ -82,9 +82,9 @@ type Store struct {
 	// position.
 	applying sync.Mutex
 	// Only the holder of applying uses these.
-	edge    edge
-	sweeps  sweeps
-	packing []byte // buffer of tx.pack
+	edge   edge
+	sweeps sweeps
+	packer packer
 }
 
 // Keys of replicated numbers. Each value has 8 bytes, big-endian.
@@ -200,6 +200,7 @@ func (s *Store) adopt(db *database) error {
 		return err
 	}
 	s.db, s.position, s.time, s.size, s.edge = db, position, int64(now), size, edge
+	s.packer.since = size
 	s.history = history
 	s.sweeps = sweeps{}
 	s.cache = newCache(s.cache.limit)

@@ -34,7 +34,6 @@ type tx struct {
 	batch  any    // a *pebble.Batch; see batchOf
 	size   uint64 // of the audit tree
 	edge   edge
-	leaf   []byte     // buffer
 	hashes []byte     // that the leaves of this entry have completed
 	due    sweeps     // the earliest that this entry has added
 	freed  []keyRange // to compact after this entry
