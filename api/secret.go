@@ -172,7 +172,7 @@ func (s *secretService) Reveal(ctx context.Context, req *hizov1.RevealRequest) (
 	call := &gate.Call{Subjects: []gate.Subject{t}, Reason: req.GetReason()}
 	call.Body = func(r *gate.Round) (fsm.Body, error) {
 		// The record names only a field that exists, because people also paste values into --field.
-		if f := req.GetField(); f != "" && r.HasField(ref, f) {
+		if f := req.GetField(); f != "" && r.IsFieldName(ref, f) {
 			call.Detail = "field " + f
 		}
 		return releaseBody(r.Store, fsm.Delivery{Injection: fsm.Injection{Refs: []fsm.Ref{ref}}}), nil

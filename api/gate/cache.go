@@ -9,8 +9,9 @@ import (
 
 // Bounds of the gate's caches in bytes. docs/limits.md lists them.
 const (
-	callersBytes  = 32 << 20
-	verdictsBytes = 32 << 20
+	callersBytes    = 32 << 20
+	verdictsBytes   = 32 << 20
+	fieldNamesBytes = 4 << 20
 )
 
 // cacheAge is how long a cache takes entries before it begins empty again. Entries belong to tokens, and most tokens are used only
@@ -81,6 +82,11 @@ func (v *verdict) size() int {
 	return 640 + cap(v.bind) + readsSize(v.reads) + 3*textsSize(v.audit.Resource) + textsSize(v.audit.Detail) +
 		textsSize(v.decision.Policies...) + textsSize(v.decision.Errors...)
 }
+
+// fieldName is a field that a secret was seen to have.
+type fieldName struct{ vault, path, field string }
+
+func (f fieldName) size() int { return 192 + textsSize(f.vault, f.path, f.field) }
 
 func readsSize(reads []fsm.Read) (n int) {
 	for _, r := range reads {

@@ -59,6 +59,7 @@ func TestTablesAreBoundedInBytes(t *testing.T) {
 			})
 		}
 	}
+	fields := &cache[fieldName, fieldName]{limit: fieldNamesBytes}
 	known := limit.NewRegulars(nil)
 	rates, f, budget := newCallers(), newFloods(limits, known), limit.NewBudget(time.Second, known)
 	attempts := limit.NewLimiter(limit.LimiterConfig{Total: limit.Rate{Every: time.Microsecond, Burst: 1 << 30}}, known)
@@ -71,6 +72,10 @@ func TestTablesAreBoundedInBytes(t *testing.T) {
 		{"large callers", 32, 4000, callers(32)},
 		{"small verdicts", 32, 50_000, verdicts(8, 8)},
 		{"large verdicts", 32, 12_000, verdicts(name.MaxPath, 1024)},
+		{"names of fields", 4, 30_000, func(i int) {
+			f := fieldName{text(i, 8), text(i, 8), text(i, 8)}
+			fields.put(f, f)
+		}},
 		{"rates of principals", 10, 40_000, func(i int) {
 			rates.budget(principal(i), limits)
 			f.worthRecord(&Round{Caller: &Caller{Name: principal(i)}}, fsm.Denied)

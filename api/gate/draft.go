@@ -49,8 +49,13 @@ func (r *Round) Draft(ref fsm.Ref) (*Draft, error) {
 	return &Draft{From: ref, view: r.View, value: value, asJSON: envelope.TakeJSONMarks(value)}, nil
 }
 
-// HasField reports whether a version can be opened and has a field. The decision does not depend on the answer.
-func (r *Round) HasField(ref fsm.Ref, field string) bool {
+// IsFieldName reports whether a text is the name of a field, and so no pasted value. It is true if the version can be opened and
+// has the field, and may be true if another version of the secret has it. The decision does not depend on the answer.
+func (r *Round) IsFieldName(ref fsm.Ref, field string) bool {
+	name := fieldName{ref.Vault, ref.Path, field}
+	if r.gate.fieldNames.get(name) == name { // saves a second decryption
+		return true
+	}
 	head, _ := r.Store.Secret(ref.Vault, ref.Path)
 	version := cmp.Or(ref.Version, head.Current)
 	data, ok := r.Store.VersionData(ref.Vault, ref.Path, version)
@@ -59,8 +64,11 @@ func (r *Round) HasField(ref fsm.Ref, field string) bool {
 	}
 	value, err := envelope.OpenValue(r.Keys, r.place(ref.Vault, ref.Path, version), envelope.Sealed(data.Data))
 	defer envelope.WipeValue(value)
-	_, ok = value[field]
-	return ok && err == nil
+	if _, ok = value[field]; !ok || err != nil {
+		return false
+	}
+	r.gate.fieldNames.put(name, name)
+	return true
 }
 
 // Fields returns the sorted names of the fields.

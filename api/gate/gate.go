@@ -79,6 +79,7 @@ type Gate struct {
 	log        *slog.Logger
 	callers    *callers
 	policies   *policies
+	fieldNames *cache[fieldName, fieldName]
 	federation *federation.Federation
 	floods     *floods
 	regulars   *limit.Regulars
@@ -91,6 +92,7 @@ type Gate struct {
 func New(c Config) *Gate {
 	return &Gate{
 		node: c.Node, limits: c.Limits, clock: c.Clock, log: c.Logger, callers: newCallers(), policies: newPolicies(),
+		fieldNames: &cache[fieldName, fieldName]{limit: fieldNamesBytes},
 		federation: c.Federation, floods: newFloods(c.Limits, c.Regulars), meters: newMeters(), tracer: c.Tracer, vouched: c.Vouched,
 		regulars: c.Regulars,
 	}
