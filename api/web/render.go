@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/google/uuid"
 
@@ -113,12 +114,23 @@ func queryOf(query url.Values) string {
 
 var plainWord = regexp.MustCompile(`^[\w@%+:,./-][\w@%+=:,./-]*$`)
 
-// command returns a command for a POSIX shell. People paste it, so stored text in args must stay one argument each.
+// shellQuotes puts backslashes outside the quotes too, because fish reads them inside.
+var shellQuotes = strings.NewReplacer(`'`, `'\''`, `\`, `'\\'`)
+
+// visible replaces a character that a person can't see. No quote stops a terminal from taking a control character as a key.
+func visible(c rune) rune {
+	if !unicode.IsGraphic(c) && c != '\n' {
+		return unicode.ReplacementChar
+	}
+	return c
+}
+
+// command returns a command for a POSIX shell. People paste it, so stored text and text from a link must stay one argument each.
 func command(start string, args ...string) string {
 	words := []string{start}
 	for _, arg := range args {
 		if !plainWord.MatchString(arg) {
-			arg = "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
+			arg = "'" + shellQuotes.Replace(strings.Map(visible, arg)) + "'"
 		}
 		words = append(words, arg)
 	}

@@ -1,0 +1,28 @@
+package web
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// Anybody can write a link to Find or Log, and its text goes into a command that people paste.
+func TestCommandsHaveNoControlCharacters(t *testing.T) {
+	for text, want := range map[string]string{
+		`a\'b $c ü`: `a\'b $c ü`, "a\x15b\rc\x1bd\u202e": "a\ufffdb\ufffdc\ufffdd\ufffd",
+	} {
+		if got, err := exec.Command("sh", "-c", command("printf %s.", text)).Output(); string(got) != want+"." {
+			t.Errorf("%q arrives as %q: %v", text, got, err)
+		}
+	}
+}
+
+func TestTargetsCannotShowCommandsOnNow(t *testing.T) {
+	line := nowLineOf(&hizov1.NowResponse_Item{Kind: "rotation", Text: "The rotation fails: run `this`"})
+	got, err := (&handler{templates: parseTemplates()}).render("now", nowView{NowResponse: &hizov1.NowResponse{}, Lines: []nowLine{line}})
+	if err != nil || !strings.Contains(string(got), line.Text) {
+		t.Errorf("%s: %v", got, err)
+	}
+}
