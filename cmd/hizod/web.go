@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -67,6 +69,11 @@ func newWeb(ctx context.Context, cfg *Config, s seal.Seal, log *slog.Logger) (*a
 	}}
 	if cfg.Web.Certificate != "" {
 		key, err := webKey(ctx, s, cfg.DataDir)
+		if errors.Is(err, seal.ErrAuth) { // no restart would help, and the cluster needs this node's vote
+			log.Error("the web page has no key; delete the file, and get a new certificate with `hizod web-request`", "error", err)
+			conf.Certificate = func() (*tls.Certificate, error) { return nil, err }
+			return conf, nil
+		}
 		if err != nil {
 			return nil, err
 		}

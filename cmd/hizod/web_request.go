@@ -18,6 +18,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"time"
 
 	"github.com/hizo/hizo/crypto/seal"
 )
@@ -137,6 +138,9 @@ func (w *webCertificate) read() error {
 	}
 	if err := cert.Leaf.VerifyHostname(w.host()); err != nil {
 		return err
+	}
+	if now := time.Now(); w.good != nil && (now.Before(cert.Leaf.NotBefore) || now.After(cert.Leaf.NotAfter)) {
+		return fmt.Errorf("the certificate is valid only from %s to %s", cert.Leaf.NotBefore.Format(time.RFC3339), cert.Leaf.NotAfter.Format(time.RFC3339))
 	}
 	w.text, w.good = text, cert
 	w.log.Info("the web page has a certificate", "name", w.Name, "expires", cert.Leaf.NotAfter)

@@ -3,8 +3,10 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"fmt"
 	"log/slog"
 	"net"
@@ -115,5 +117,44 @@ clients: {listen: '127.0.0.1:%[3]d'}, web: {listen: '127.0.0.1:%[4]d', name: hiz
 	plain.Body.Close()
 	if plain.StatusCode != http.StatusBadRequest {
 		t.Errorf("plain HTTP: %s", plain.Status)
+	}
+}
+
+func TestWebWithUnusableFiles(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	log := slog.New(slog.DiscardHandler)
+	cfg, err := ParseConfig(fmt.Appendf(nil, `{node: n1, data_dir: %[1]s, seal: {type: software}, peers: {listen: 'a:1'}, clients: {listen: 'a:2'},
+web: {listen: ':3', name: hizo.example, certificate: %[1]s/web.pem}}`, t.TempDir()))
+	must(err)
+	s, err := openNodeSeal(cfg, log)
+	must(err)
+	defer s.Close()
+	key, err := webKey(t.Context(), s, cfg.DataDir)
+	must(err)
+	page, err := newWeb(t.Context(), cfg, s, log)
+	must(err)
+	now := time.Now().Truncate(time.Second)
+	for _, from := range []time.Time{now, now.AddDate(0, 0, 1), now.AddDate(0, 0, -1)} {
+		cert := &x509.Certificate{DNSNames: []string{"hizo.example"}, NotBefore: from, NotAfter: from.Add(time.Hour)}
+		der, err := x509.CreateCertificate(rand.Reader, cert, cert, key.Public(), key)
+		must(err)
+		must(os.WriteFile(cfg.Web.Certificate, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600))
+		got, err := page.Certificate()
+		if must(err); !got.Leaf.NotBefore.Equal(now) {
+			t.Errorf("a certificate for %s has replaced the valid one", from)
+		}
+	}
+
+	must(os.Truncate(filepath.Join(cfg.DataDir, webKeyFile), 40))
+	if page, err = newWeb(t.Context(), cfg, s, log); err != nil {
+		t.Fatalf("a damaged key stops the node: %v", err)
+	}
+	if _, err := page.Certificate(); err == nil {
+		t.Error("the page has a certificate without a key")
 	}
 }
