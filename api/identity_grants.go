@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth/passkey"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
@@ -24,6 +25,7 @@ const (
 	grantJoinToken   = "join-token"
 	grantPassword    = "password"
 	grantAccount     = "account"
+	grantPasskey     = "passkey"
 	grantBinding     = "binding"
 	grantIssuer      = "issuer"
 	grantPolicy      = "policy"
@@ -32,7 +34,7 @@ const (
 const enrolled = policy.Action("login") // the record of an enrolment, which sets the first password
 
 // ListGrants lists what a person made that still lets somebody in, or permits something. Who leaves may have kept a copy of each
-// credential, and may have written rules with a way back in.
+// credential, and may have written rules with a way back in. One-time links are not listed, because they end with their maker.
 func (s *identityService) ListGrants(ctx context.Context, req *hizov1.ListGrantsRequest) (*hizov1.ListGrantsResponse, error) {
 	p, err := user(req.GetUser())
 	if err != nil {
@@ -47,6 +49,7 @@ func (s *identityService) ListGrants(ctx context.Context, req *hizov1.ListGrants
 		l.credentials()
 		l.passwords()
 		l.accounts()
+		l.passkeys()
 		if err := l.rules(); err != nil {
 			return nil, err
 		}
@@ -135,6 +138,20 @@ func (l *grants) accounts() {
 			l.add(a.By, &hizov1.Grant{
 				Name: grantAccount + "/" + user, Allows: fmt.Sprintf("the account %q logs in as %s", a.Subject, object), UsedUnix: l.used(fsm.ObjSSOAccount(user)),
 			})
+		}
+	}
+}
+
+// passkeys finds passkeys that were added by a link of the person, who could have logged in as their user and used the link.
+func (l *grants) passkeys() {
+	for _, u := range l.store.Users() {
+		have, _ := l.store.Passkeys(u.Name)
+		for _, k := range have.Keys {
+			if object := fsm.ObjUser(u.Name); object != l.person {
+				l.add(k.LinkBy, &hizov1.Grant{
+					Name: grantPasskey + "/" + u.Name + "/" + passkey.ID(k.Key), Allows: "signs the reveals and changes of " + object + " in the web page",
+				})
+			}
 		}
 	}
 }
@@ -323,6 +340,19 @@ func (s *identityService) EndGrant(ctx context.Context, req *hizov1.EndGrantRequ
 				return nil, apierror.Conflict("%s is your own: if it is the wrong one, end it with `hizo sso unbind %s`", req.GetGrant(), p.Name)
 			}
 			return rule(r, fsm.ObjSSOAccount(p.Name), func() string { a, _ := r.Store.SSOAccount(p.Name); return a.By }, &fsm.SSOUnbind{User: p.Name})
+		}
+	case grantPasskey:
+		owner, key, _ := strings.Cut(id, "/")
+		p, err := user(owner)
+		if err != nil {
+			return nil, err
+		}
+		call.Subjects = []gate.Subject{gate.OnIdentity(policy.PasskeyRevoke, p)}
+		call.Body = func(r *gate.Round) (fsm.Body, error) {
+			if r.Caller.Principal == p {
+				return nil, apierror.Conflict("this passkey is your own: if you did not add it, end it with `hizo passkey revoke ID`")
+			}
+			return dropPasskey(r, call, p.Name, none, func(k fsm.Passkey) bool { return passkey.ID(k.Key) == key && k.LinkBy == maker.String() })
 		}
 	case grantBinding:
 		if _, err := name.Binding(id); err != nil {

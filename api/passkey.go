@@ -122,23 +122,29 @@ func (s *passkeyService) RevokePasskey(ctx context.Context, req *hizov1.RevokePa
 	call.Mutation = req
 	call.Body = func(r *gate.Round) (fsm.Body, error) {
 		owner := cmp.Or(req.GetUser(), r.Caller.Principal.Name)
-		r.DependOn(fsm.ObjPasskeys(owner))
-		keys, err := r.Passkeys(owner)
-		if err != nil {
-			return nil, err
-		}
-		left := slices.DeleteFunc(keys, func(k fsm.Passkey) bool { return passkey.ID(k.Key) == req.GetId() })
-		if len(left) == len(keys) {
-			return nil, apierror.NotFound("user/%s has no passkey with this id: `hizo passkey list` shows the ids", owner)
-		}
-		call.Detail = "passkey=" + req.GetId()
-		return setPasskeys(r, owner, left, nil)
+		none := apierror.NotFound("user/%s has no passkey with this id: `hizo passkey list` shows the ids", owner)
+		return dropPasskey(r, call, owner, none, func(k fsm.Passkey) bool { return passkey.ID(k.Key) == req.GetId() })
 	}
 	a, err := s.gate.Do(ctx, call)
 	if err != nil {
 		return nil, err
 	}
 	return passkeysOut(a, req.GetUser())
+}
+
+// dropPasskey makes the command that removes a passkey, and names the passkey in the call's record. It returns none without a match.
+func dropPasskey(r *gate.Round, call *gate.Call, owner string, none error, match func(fsm.Passkey) bool) (fsm.Body, error) {
+	r.DependOn(fsm.ObjPasskeys(owner))
+	keys, err := r.Passkeys(owner)
+	if err != nil {
+		return nil, err
+	}
+	i := slices.IndexFunc(keys, match)
+	if i < 0 {
+		return nil, none
+	}
+	call.Detail = "passkey=" + passkey.ID(keys[i].Key)
+	return setPasskeys(r, owner, slices.DeleteFunc(keys, match), nil)
 }
 
 func passkeysOut(a *gate.Answer, owner string) (*hizov1.Passkeys, error) {

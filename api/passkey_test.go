@@ -169,7 +169,8 @@ func TestPasskeySignsOneRequest(t *testing.T) {
 	for what, forge := range map[string]func(*hizov1.AuditRecord){
 		"secret": func(r *hizov1.AuditRecord) { r.Resource = "ml/other" }, "version": func(r *hizov1.AuditRecord) { r.Version = 2 },
 		"field": func(r *hizov1.AuditRecord) { r.Detail = "field user" }, "reason": func(r *hizov1.AuditRecord) { r.Reason = "x" },
-		"person": func(r *hizov1.AuditRecord) { r.Principal = "user/alice" },
+		"person":  func(r *hizov1.AuditRecord) { r.Principal = "user/alice" },
+		"session": func(r *hizov1.AuditRecord) { r.Claims["token"] = "x" }, "id": func(r *hizov1.AuditRecord) { r.RequestId = "x" },
 		"statement": func(r *hizov1.AuditRecord) {
 			r.Reason, r.Claims[passkey.Claim] = "x", strings.Replace(r.Claims[passkey.Claim], r.GetReason(), "x", 1)
 		},
@@ -257,6 +258,8 @@ func TestPasskeyIsReplacedAndRevoked(t *testing.T) {
 		endsWith(t, "a spare", enrol(form), "")
 		endsWith(t, "the form again", enrol(form), "")
 		endsWith(t, "reveal by a spare", reveal(bob.touch(key, reveal)), "")
+		key.Signer = first.Signer
+		endsWith(t, "another key under the spare's id", reveal(bob.touch(key, reveal)), "is wrong")
 	}
 	code, err := tryLink(c.Engineer, &hizov1.CreateLinkRequest{User: "bob", Replace: true})
 	endsWith(t, "link", err, "")
@@ -272,6 +275,41 @@ func TestPasskeyIsReplacedAndRevoked(t *testing.T) {
 	signed := bob.touch(last, reveal)
 	endsWith(t, "revoke", revoke(c.Engineer), "")
 	endsWith(t, "signed before", reveal(signed), "you have none")
+}
+
+func TestPasskeyEnrolmentIsChecked(t *testing.T) {
+	c, _ := startWithClock(t)
+	bob, first := webEngineer(c)
+	key, enrol := passkeytest.New(t, pageOrigin), webEnrol(passkeyLink(t, c.Engineer, "bob"))
+	endsWith(t, "another site", enrol(bob.touch(passkeytest.New(t, "https://other.test"), enrol)), "another site")
+	endsWith(t, "a signature", enrol(bob.touch(key, webReveal("db", "password", 0))), "malformed")
+	endsWith(t, "the same passkey", enrol(bob.touch(first, enrol)), "already")
+	form := bob.touch(key, enrol)
+	form.token = webLogin(c, "bob").token
+	endsWith(t, "another session", enrol(form), "another request")
+	carol := c.User("carol")
+	endsWith(t, "the gRPC port", webEnrol(passkeyLink(t, c.Engineer, "carol"))(carol), "only the web page")
+}
+
+func TestPasskeyFromALeaversLinkEnds(t *testing.T) {
+	c, _ := startWithClock(t)
+	bob, own := webEngineer(c)
+	planted := bob.enrol(passkeyLink(t, c.User("mallory", "SecurityEngineer"), "bob"))
+	must(c.Engineer.Identities().Stop(t.Context(), &hizov1.StopIdentityRequest{Principal: "user/mallory"}))
+	made := must(c.Engineer.Identities().ListGrants(t.Context(), &hizov1.ListGrantsRequest{User: "mallory"})).GetGrants()
+	if len(made) != 1 || !strings.HasPrefix(made[0].GetName(), "passkey/bob/") {
+		t.Fatalf("mallory made %v", made)
+	}
+	end := func(maker string) webCall {
+		return webCallOf(hizov1.NewIdentityServiceClient, hizov1.IdentityServiceClient.EndGrant, &hizov1.EndGrantRequest{User: maker, Grant: made[0].GetName()})
+	}
+	endsWith(t, "by an Operator", end("mallory")(c.User("carol", "Operator")), "may not")
+	endsWith(t, "by its user", end("mallory")(bob.touch(own, end("mallory"))), "your own")
+	endsWith(t, "under another maker", end("alice")(c.Engineer), "has made no")
+	endsWith(t, "end", end("mallory")(c.Engineer), "")
+	reveal := webReveal("db", "password", 0)
+	endsWith(t, "the ended passkey", reveal(bob.touch(planted, reveal)), "revoked")
+	endsWith(t, "the other passkey", reveal(bob.touch(own, reveal)), "")
 }
 
 func TestOneTimeLinks(t *testing.T) {
@@ -304,6 +342,19 @@ func TestOneTimeLinks(t *testing.T) {
 	ends("the user was disabled", passkeyLink(t, bob, "carol"), func() { disable("carol", false); disable("carol", true) })
 	ends("the maker has left", passkeyLink(t, bob, "carol"), func() { disable("bob", false) })
 	ends("the maker is back", passkeyLink(t, c.User("dave", "SecurityEngineer"), "carol"), func() { disable("dave", false); disable("dave", true) })
+	stop := func(user string) {
+		must(c.Engineer.Identities().Stop(ctx, &hizov1.StopIdentityRequest{Principal: "user/" + user}))
+		disable(user, true)
+	}
+	erin := c.User("erin", "SecurityEngineer")
+	ends("the user was stopped", passkeyLink(t, erin, "carol"), func() { stop("carol") })
+	ends("the maker was stopped", passkeyLink(t, erin, "carol"), func() { stop("erin") })
+	ends("the user's tokens were revoked", passkeyLink(t, c.Engineer, "carol"), func() {
+		must(c.Engineer.Identities().RevokeTokens(ctx, &hizov1.RevokeTokensRequest{Principal: "user/carol"}))
+	})
+	ends("the maker has lost the role", passkeyLink(t, c.User("fred", "SecurityEngineer"), "carol"), func() {
+		must(c.Engineer.Identities().RevokeRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "fred"}))
+	})
 	ends("a day", passkeyLink(t, c.Engineer, "carol"), func() { clock.Advance(24 * time.Hour) })
 }
 

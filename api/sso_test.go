@@ -175,7 +175,9 @@ func TestSSOSettings(t *testing.T) {
 	req.Provider.DeviceCode = true
 	must(w.Engineer.SSO().PutProvider(ctx, req))
 	w.refused("off for SecurityEngineers", errorOf(w.login("c", "")))
-	must(w.login("o", w.link(w.Engineer, "olga", true)))
+	w.ends(must(w.login("o", w.link(w.Engineer, "olga", true))), func() {
+		must(w.Engineer.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "olga"}))
+	})
 }
 
 // The provider of this test gives its token as often as it is asked, as some real ones do.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/hizo/hizo/api/auth/federation"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/fsm"
@@ -280,6 +282,16 @@ func (g *Gate) identify(ctx context.Context, r *Round) (*Caller, error) {
 	roles, err := r.rolesOf(token.Principal)
 	if err != nil {
 		return nil, err
+	}
+	// The role may be newer than the login. The provider needs no read of its own, because each change of it ends the token.
+	if token.Method == MethodDevice && slices.Contains(roles, policy.SecurityEngineer) {
+		p, _ := r.Store.SSOProvider()
+		if !p.DeviceEngineers {
+			return nil, g.stranger(ctx, r.origin)
+		}
+		if err := r.VerifyMAC(p, p.MAC, fsm.ObjSSO); err != nil {
+			return nil, err
+		}
 	}
 	private := map[string]string{"method": token.Method, "token": auth.TokenID(hash)}
 	var claims map[string]string

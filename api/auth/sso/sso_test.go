@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/http"
 	"net/netip"
 	"net/url"
 	"slices"
@@ -98,6 +99,22 @@ func TestOnlyOpenIDIsAskedForWithPKCE(t *testing.T) {
 	if q.Get("scope") != "openid" || q.Has("prompt") || len(verifier) < 43 || strings.Contains(q.Encode(), verifier) ||
 		q.Get("code_challenge_method") != "S256" || q.Get("code_challenge") != base64.RawURLEncoding.EncodeToString(sum[:]) {
 		t.Errorf("query %v, verifier %q", q, verifier)
+	}
+}
+
+func TestEndpointsNeedHTTPS(t *testing.T) {
+	for _, schemes := range [][2]string{{"http", "https"}, {"https", "http"}} {
+		w := newWorld(t)
+		w.idp.Answer(func(out http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/keys" {
+				w.idp.Serve(out, r)
+				return
+			}
+			fmt.Fprintf(out, `{"issuer": "%[1]s", "jwks_uri": "%[1]s/keys", "authorization_endpoint": "%[2]s://a.test", "token_endpoint": "%[3]s://a.test"}`,
+				w.idp.URL, schemes[0], schemes[1])
+		})
+		_, _, _, err := w.BeginBrowser(t.Context(), "https://hizo.test/sso/callback", nil)
+		w.want(err, issuer.Unavailable)
 	}
 }
 
