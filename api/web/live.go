@@ -56,13 +56,16 @@ func (r *request) keepLive(s *liveScreen) error {
 	var live *gate.Live
 	r.ctx, live = gate.WithLive(r.ctx, s.template, r.URL.RequestURI())
 	if !s.public {
-		if _, err := hizov1.NewAuthServiceClient(r.conn).WhoAmI(r.ctx, &hizov1.WhoAmIRequest{}); err != nil { // the one record
+		_, err := onOwnStack(func() (any, error) { // the one record
+			return hizov1.NewAuthServiceClient(r.conn).WhoAmI(r.ctx, &hizov1.WhoAmIRequest{})
+		})
+		if err != nil {
 			return err
 		}
 	}
 	for {
 		changed, began := live.Changed(), time.Now()
-		parts, err := s.changes(r)
+		parts, err := onOwnStack(func() ([]any, error) { return s.changes(r) })
 		if err == nil && len(parts) > 0 {
 			err = live.Confirm(r.ctx)
 		}
@@ -78,6 +81,19 @@ func (r *request) keepLive(s *liveScreen) error {
 			return r.ctx.Err()
 		}
 	}
+}
+
+// onOwnStack calls f in another goroutine and waits. Policies and templates need a deep stack, which each open screen would keep.
+func onOwnStack[T any](f func() (T, error)) (out T, err error) {
+	panicked := make(chan any)
+	go func() {
+		defer func() { panicked <- recover() }()
+		out, err = f()
+	}()
+	if p := <-panicked; p != nil {
+		panic(p) // in the request's goroutine it ends only the request
+	}
+	return out, err
 }
 
 // pause waits for a time or until wake is closed. It reports whether ctx still lasts.
