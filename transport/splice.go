@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -32,10 +33,15 @@ type SpliceConfig struct {
 	// Browsers sends connections to the leader's Mux.Browsers; Leader must return no port then. A browser can't look for the
 	// leader itself. So connections that have stayed here are closed within a second of Leader naming a node.
 	Browsers bool
+	// Leaderless reports whether this node knows no leader; Browsers needs it. One late heartbeat causes that, and usually the leader
+	// stays the same. So browsers that were passed on keep their connections for leaderlessGrace. Leaderless must not block.
+	Leaderless func() bool
 
 	MaxConns int // connections that are passed on at the same time; default 8192
 	Logger   *slog.Logger
 }
+
+const leaderlessGrace = 2 * time.Second
 
 // Splicer is the listener for clients. While this node is a follower, it passes each connection on to the leader, without
 // looking into it. TLS ends at the leader, so this node sees no value. Accept returns only the connections that stay here.
@@ -50,7 +56,8 @@ type Splicer struct {
 	cancel context.CancelFunc
 
 	mu   sync.Mutex
-	path *path // to the present leader; nil: connections stay here
+	path *path     // to the present leader; nil: connections stay here
+	lost time.Time // since when path is kept without a leader; zero: it is not
 
 	stayed sync.Map // the open *stayingConn, as keys
 }
@@ -171,7 +178,12 @@ func (s *Splicer) present() *path {
 	id, port := s.cfg.Leader()
 	if s.ctx.Err() != nil {
 		id = ""
+	} else if id == "" && s.path != nil && s.cfg.Browsers && s.cfg.Leaderless() {
+		if s.lost = cmp.Or(s.lost, time.Now()); time.Since(s.lost) < leaderlessGrace {
+			return nil
+		}
 	}
+	s.lost = time.Time{}
 	if s.path != nil && s.path.id == id && s.path.port == port {
 		return s.path
 	}

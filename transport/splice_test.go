@@ -395,7 +395,7 @@ func TestBrowsersReachOnlyTheLeadersWebPort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := NewSplicer(ln, SpliceConfig{Mux: n0, Browsers: true, Leader: leader.get, Changed: leader.next})
+	s := NewSplicer(ln, SpliceConfig{Mux: n0, Browsers: true, Leader: leader.get, Leaderless: func() bool { return true }, Changed: leader.next})
 	defer s.Close()
 	serve(s, name("0"))
 
@@ -407,9 +407,25 @@ func TestBrowsersReachOnlyTheLeadersWebPort(t *testing.T) {
 	if _, err := io.ReadAll(stayed); err != nil {
 		t.Errorf("the browser stays at a follower: %v", err)
 	}
-	if got := says(t, tcp(t, s.Addr())); got != "b" {
+	passed := tcp(t, s.Addr())
+	if got := says(t, passed); got != "b" {
 		t.Errorf("%s answers, want the leader's web port", got)
 	}
+
+	leader.set("", "") // a late heartbeat
+	if got := says(t, tcp(t, s.Addr())); got != "0" {
+		t.Errorf("without a leader, %s answers a new connection", got)
+	}
+	leader.set("n1", "")
+	if _, err := passed.Write([]byte("x")); err != nil || says(t, passed) != "x" {
+		t.Errorf("a late heartbeat has cut a browser off: %v", err)
+	}
+	leader.set("", "")
+	if _, err := io.ReadAll(passed); err != nil {
+		t.Errorf("the browser stays with a leader that is gone: %v", err)
+	}
+
+	leader.set("n1", "")
 	_ = n1.Browsers().Close()
 	if got, err := io.ReadAll(tcp(t, s.Addr())); len(got) > 0 || err != nil {
 		t.Errorf("a leader without a web port: %q, %v", got, err)

@@ -99,7 +99,8 @@ func serveWeb(cfg *WebConfig, log *slog.Logger, node *cluster.Node, mux *transpo
 		}
 		return id, ""
 	}
-	l = transport.NewSplicer(l, transport.SpliceConfig{Mux: mux, Browsers: true, Leader: leader, Changed: node.LeaderChanged, Logger: log})
+	leaderless := func() bool { _, known := node.Leader(); return !known }
+	l = transport.NewSplicer(l, transport.SpliceConfig{Mux: mux, Browsers: true, Leader: leader, Leaderless: leaderless, Changed: node.LeaderChanged, Logger: log})
 	go func() { ended(srv.ServeWeb(l)) }()
 	go func() { ended(srv.ServeWeb(mux.Browsers())) }()
 	return nil
