@@ -274,7 +274,8 @@ func (s *clusterService) Seal(ctx context.Context, req *hizov1.SealRequest) (*hi
 	return &hizov1.SealResponse{}, nil
 }
 
-// TransferLeader hands leadership to another voter. Its audit record is that of the attempt.
+// TransferLeader hands leadership to another voter. Its audit record is that of the attempt. A request can only end the term in which
+// it first arrived, so its retries take effect once.
 func (s *clusterService) TransferLeader(ctx context.Context, req *hizov1.TransferLeaderRequest) (*hizov1.TransferLeaderResponse, error) {
 	to := req.GetNode()
 	t := gate.Subject{Action: policy.ClusterTransfer, Resource: policy.System()}
@@ -284,12 +285,22 @@ func (s *clusterService) TransferLeader(ctx context.Context, req *hizov1.Transfe
 		}
 		t = onNode(policy.ClusterTransfer, to)
 	}
-	if _, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{t}}); err != nil {
+	a, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{t}})
+	if err != nil {
 		return nil, err
 	}
+	self := s.node.ID() + " in term "
+	now := fmt.Sprint(self, s.node.Status().Term)
+	first := a.FirstAttempt(ctx, now)
 	if to == s.node.ID() { // also a retry, after the answer of the first try was lost
 		s.node.KeepLeadership()
 		return s.leads(), nil
+	}
+	if first != now {
+		if to == "" && !strings.HasPrefix(first, self) {
+			return s.leads(), nil
+		}
+		return nil, apierror.Newf(hizov1.ReasonRequestReused, "there was an election since this request was first sent, and %s leads now: ask again if another node shall lead", s.node.ID())
 	}
 	if err := s.node.TransferLeadership(ctx, to); err != nil {
 		return nil, apierror.About(err, t.Name)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/fsm"
@@ -223,5 +224,30 @@ func TestMembershipAtTheDoor(t *testing.T) {
 		if m.GetAppliedIndex() == 0 || m.GetSilentMs() != 0 {
 			t.Errorf("a member that answers: %+v", m)
 		}
+	}
+}
+
+func TestAHandOverTakesEffectOnce(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, apitest.Options{})
+	op, first := c.User("bob", "Operator").Cluster(), c.Leader()
+	send := func(what, id, to, problem string) *clustertest.Node {
+		t.Helper()
+		_, err := op.TransferLeader(client.WithRequestID(t.Context(), id), &hizov1.TransferLeaderRequest{Node: to})
+		endsWith(t, what, err, problem)
+		return c.Leader()
+	}
+	away, back, failing := client.NewRequestID(), client.NewRequestID(), client.NewRequestID()
+	send("to no member", failing, "n9", "n9")
+	send("its retry", failing, "n9", "n9")
+	second := send("to any node", away, "", "")
+	if got := send("its retry", away, "", ""); got != second || got == first {
+		t.Fatalf("the lead went from %s to %s, and with the retry to %s", first.ID, second.ID, got.ID)
+	}
+	send("back", back, first.ID, "")
+	send("its retry", back, first.ID, "")
+	c.Transfer(first, second)
+	if got := send("its late retry", back, first.ID, "ask again"); got != second {
+		t.Errorf("a late retry has moved the lead to %s", got.ID)
 	}
 }

@@ -136,7 +136,6 @@ func (r *request) withoutMajority() string {
 	return text + " The command “hizo cluster status” asks every node."
 }
 
-// handOverLead needs the node's name. Without one, a form that is sent again would move the lead a second time.
 func handOverLead(r *request) (outcome, error) {
 	node := r.get("node")
 	if node == "" {
