@@ -62,6 +62,7 @@ func (r *request) writeReply(out reply) {
 // action adds the address of a form.
 func (h *handler) action(path string, a action) {
 	h.raw("POST "+path, func(_ http.ResponseWriter, r *request) error {
+		r.unattended = a.public
 		if err := r.identify(); err != nil && !a.public {
 			return err
 		}

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -26,45 +27,114 @@ func loadVaults(r *request) (page, error) {
 	return page{Data: "audit " + reasonOf(refused) + list.String()}, err
 }
 
-// openVaults opens that screen as the SecurityEngineer bob. The function waits for an event with a text.
-func openVaults(t *testing.T, clock *clustertest.Clock) (*apitest.Cluster, func(string)) {
-	check := func(err error) {
-		if t.Helper(); err != nil {
-			t.Fatal(err)
-		}
+// site is a node whose page also has that screen, with a session of the SecurityEngineer bob.
+type site struct {
+	*apitest.Cluster
+	h       *handler
+	origin  string
+	browser http.Client
+	session *http.Cookie
+}
+
+func (s *site) check(err error) {
+	if s.T.Helper(); err != nil {
+		s.T.Fatal(err)
 	}
+}
+
+func startSite(t *testing.T, clock *clustertest.Clock) *site {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	check(err)
-	origin := strings.Replace(l.Addr().String(), "127.0.0.1", "http://localhost", 1)
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock}, Configure: func(c *api.Config) {
-		c.Web = &api.WebConfig{Origin: origin, Handler: func(conn grpc.ClientConnInterface) http.Handler {
-			h := New(conn, Options{Name: "localhost"}).(*handler)
-			_, err := h.templates.New("vaults").Parse(`<p id="vaults" data-live>{{.}}</p>`)
-			check(err)
-			h.screen("/vaults", screen{template: "vaults", load: loadVaults, live: true})
-			return h
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &site{
+		origin:  strings.Replace(l.Addr().String(), "127.0.0.1", "http://localhost", 1),
+		browser: http.Client{Timeout: time.Minute, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }},
+	}
+	s.Cluster = apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock}, Configure: func(c *api.Config) {
+		c.Web = &api.WebConfig{Origin: s.origin, Handler: func(conn grpc.ClientConnInterface) http.Handler {
+			s.h = New(conn, Options{Name: "localhost"}).(*handler)
+			return s.h
 		}}
 	}})
-	server := c.Server(c.Leader().ID)
+	_, err = s.h.templates.New("vaults").Parse(`<p id="vaults" data-live>{{.}}</p>`)
+	s.check(err)
+	s.h.screen("/vaults", screen{template: "vaults", load: loadVaults, live: true})
+	server := s.Server(s.Leader().ID)
 	go func() { _ = server.ServeWeb(l) }()
-	c.User("bob", "SecurityEngineer")
-	browser := http.Client{Timeout: time.Minute, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
-	login, err := browser.PostForm(origin+"/login", url.Values{"user": {"bob"}, "password": {apitest.Password}, requestField: {client.NewRequestID()}})
-	check(err)
+	s.User("bob", "SecurityEngineer")
+	login, err := s.browser.PostForm(s.origin+"/login", url.Values{"user": {"bob"}, "password": {apitest.Password}, requestField: {client.NewRequestID()}})
+	s.check(err)
 	login.Body.Close()
-	req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, origin+"/vaults", nil)
-	req.AddCookie(login.Cookies()[0])
-	req.Header.Set("Accept", "text/event-stream")
-	stream, err := browser.Do(req)
-	check(err)
-	lines := bufio.NewScanner(stream.Body)
-	return c, func(want string) {
-		for t.Helper(); lines.Scan(); t.Log(lines.Text()) {
+	s.session = login.Cookies()[0]
+	return s
+}
+
+// ask sends a request as bob. header has names and values.
+func (s *site) ask(method, path string, header ...string) *http.Response {
+	req, _ := http.NewRequestWithContext(s.T.Context(), method, s.origin+path, nil)
+	req.AddCookie(s.session)
+	for pair := range slices.Chunk(header, 2) {
+		req.Header.Set(pair[0], pair[1])
+	}
+	got, err := s.browser.Do(req)
+	s.check(err)
+	return got
+}
+
+// open opens the stream of a screen. The function waits for an event with a text.
+func (s *site) open(path string) func(string) {
+	lines := bufio.NewScanner(s.ask("GET", path, "Accept", "text/event-stream").Body)
+	return func(want string) {
+		for s.T.Helper(); lines.Scan(); s.T.Log(lines.Text()) {
 			if strings.Contains(lines.Text(), want) {
 				return
 			}
 		}
-		t.Fatalf("no event has %q: %v", want, lines.Err())
+		s.T.Fatalf("no event has %q: %v", want, lines.Err())
+	}
+}
+
+func TestStrangersAndPeopleRenderInPlacesOfTheirOwn(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, nil)
+	s.browser.Timeout = 10 * time.Second
+	for path, others := range map[string]chan struct{}{"/vaults": s.h.doors, "/door": s.h.renders} {
+		for range cap(others) {
+			others <- struct{}{}
+		}
+		s.open(path)(`"tree"`)
+		for range cap(others) {
+			<-others
+		}
+	}
+}
+
+func TestALinkOfAnotherSiteDoesNotExtendTheSession(t *testing.T) {
+	t.Parallel()
+	clock := &clustertest.Clock{}
+	s := startSite(t, clock)
+	for range 2 {
+		clock.Advance(10 * time.Minute)
+		if got := s.ask("GET", "/"); got.StatusCode != http.StatusOK {
+			t.Fatalf("a person who is at work: %s", got.Status)
+		}
+	}
+	clock.Advance(10 * time.Minute)
+	for _, from := range []string{"same-site", "cross-site"} {
+		for path := range s.h.screens {
+			got := s.ask("GET", path, "Sec-Fetch-Site", from, "Sec-Fetch-Mode", "navigate", "Sec-Fetch-Dest", "document")
+			if got.StatusCode != http.StatusOK || got.Header.Get("Refresh") != "" {
+				t.Errorf("%s, %s: %s, %v", path, from, got.Status, got.Header)
+			}
+		}
+	}
+	s.ask("GET", "/door")  // /sso/start goes on to it
+	s.ask("POST", "/link") // the script sends a link's code by itself
+	clock.Advance(6 * time.Minute)
+	s.Vault("later")
+	if got := s.ask("GET", "/"); got.StatusCode != http.StatusSeeOther {
+		t.Errorf("after 16 idle minutes: %s", got.Status)
 	}
 }
 
@@ -73,7 +143,8 @@ func TestALiveScreenLeavesOneRecordAndEnds(t *testing.T) {
 		t.Run(end, func(t *testing.T) {
 			t.Parallel()
 			clock := &clustertest.Clock{}
-			c, await := openVaults(t, clock)
+			c := startSite(t, clock)
+			await := c.open("/vaults")
 			await("audit PERMISSION_DENIED")
 			clock.Advance(10 * time.Minute) // an update must not extend the session
 			c.Vault("news")

@@ -26,6 +26,9 @@ type request struct {
 	id   uuid.UUID              // the form's request id; zero without one
 	me   *hizov1.WhoAmIResponse // nil without a login
 	live bool                   // an open screen is being brought up to date; no person has done anything
+
+	// unattended requests do not extend the session. They include those that need no login, which another site's link can set off.
+	unattended bool
 }
 
 // newRequest returns a request even with an error, so that the error can be shown.

@@ -32,6 +32,10 @@ func (h *handler) screen(path string, s screen) {
 		pattern += "{$}"
 	}
 	h.raw(pattern, func(_ http.ResponseWriter, r *request) error {
+		if fromElsewhere(r.Request) && !s.public { // a screen is on record in the person's name, so the person decides
+			return r.writePage(http.StatusOK, "linked", page{Title: "Open this screen?", Data: path + queryOf(r.URL.Query())})
+		}
+		r.unattended = r.live || s.public && !r.scripted()
 		if r.live {
 			return r.stream(s)
 		}
@@ -57,8 +61,6 @@ func (h *handler) screen(path string, s screen) {
 func (r *request) turnAway(err error) error {
 	switch reason := reasonOf(err); {
 	case r.scripted():
-	case reason == hizov1.ReasonUnauthenticated && r.Header.Get("Sec-Fetch-Site") == "cross-site":
-		return r.onward(r.URL.Path + queryOf(r.URL.Query())) // a link from a chat arrives without the cookie
 	case reason == hizov1.ReasonUnauthenticated, reason == hizov1.ReasonSealed, reason == hizov1.ReasonNotInitialised:
 		http.Redirect(r.w, r.Request, "/door", http.StatusSeeOther)
 		return nil

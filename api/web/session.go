@@ -16,11 +16,20 @@ func (h *handler) sessionRoutes() {
 	h.action("/logout", action{do: logOut, public: true})
 }
 
+// session returns the cookie's token, or "". SameSite lets a neighbour in the company's domain send the cookie, but it does not count.
+func (r *request) session() string {
+	c, err := r.Cookie(sessionCookie)
+	if err != nil || fromElsewhere(r.Request) {
+		return ""
+	}
+	return c.Value
+}
+
 // credentials returns what the browser has sent to prove who asks.
 func (r *request) credentials() metadata.MD {
 	md := metadata.MD{}
-	if c, err := r.Cookie(sessionCookie); err == nil {
-		md.Set(hizov1.MetaAuthorization, "Bearer "+c.Value)
+	if token := r.session(); token != "" {
+		md.Set(hizov1.MetaAuthorization, "Bearer "+token)
 	}
 	for field, key := range map[string]string{"reason": hizov1.MetaReason, "passkey": hizov1.MetaPasskey} {
 		if text := r.PostForm.Get(field); text != "" {
@@ -32,10 +41,10 @@ func (r *request) credentials() metadata.MD {
 
 // identify sets r.me. What a person does extends the session; a live screen does not.
 func (r *request) identify() (err error) {
-	if _, err := r.Cookie(sessionCookie); err != nil {
+	if r.session() == "" {
 		return errNoSession
 	}
-	r.me, err = hizov1.NewPasskeyServiceClient(r.conn).Session(r.ctx, &hizov1.SessionRequest{Active: !r.live})
+	r.me, err = hizov1.NewPasskeyServiceClient(r.conn).Session(r.ctx, &hizov1.SessionRequest{Active: !r.unattended})
 	return err
 }
 

@@ -42,11 +42,17 @@ func TestOtherSitesCanOnlyLink(t *testing.T) {
 		p.Eval(`fetch("`+c.URL+`/cluster/backup", {method: "POST", mode: "no-cors", credentials: "include"}).catch(() => {})`, nil)
 		p.Click("Send")
 		p.Wait("Other sites may only link")
+		for path, text := range map[string]string{"/log/export": "You are not logged in", "/cluster": "Another site has sent you here"} {
+			p.Go(site)
+			p.Eval(`setTimeout(() => location = "`+c.URL+path+`")`, nil)
+			p.Wait(text)
+		}
 		if after := records(); after != before {
 			t.Errorf("%s has acted in the person's name:\n%s", site, after)
 		}
 		p.Go(site)
 		p.Click("Look")
+		p.Click("Open it")
 		p.Wait("may fail")
 	}
 	for _, host := range []string{"127.0.0.1", "rebound.localhost"} {
