@@ -2,6 +2,7 @@ package browser
 
 import (
 	"bufio"
+	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -15,11 +16,21 @@ import (
 	"time"
 )
 
+var browsers = flag.Int("browsers", 100, "connections that the open pages of the benchmark share")
+
 // BenchmarkPage measures the three figures of docs/web.md at the leader of three processes. Run it once: -benchtime 1x.
 func BenchmarkPage(b *testing.B) {
 	const secrets, writers, pages, people = 20_000, 50, 500, 20
 	c := Start(b)
-	leader := c.Leader(b)
+	var sessions []*http.Cookie
+	for i := range people {
+		sessions = append(sessions, benchSession(b, c, fmt.Sprint("reader", i)))
+	}
+	trust := turnOnHTTPS(b, c)
+	connect := func() *http.Transport {
+		return &http.Transport{TLSClientConfig: trust.Clone(), ForceAttemptHTTP2: true}
+	}
+	leader, browser := c.Leader(b), connect()
 	report := func(value, limit float64, unit string) {
 		b.Logf("%.1f %s; the limit is %.0f", value, unit, limit)
 		if value >= limit {
@@ -31,7 +42,7 @@ func BenchmarkPage(b *testing.B) {
 		must(b, err)
 		r.AddCookie(session)
 		r.Header.Set(header, value)
-		got, err := http.DefaultTransport.RoundTrip(r)
+		got, err := browser.RoundTrip(r)
 		must(b, err)
 		if got.StatusCode != http.StatusOK {
 			b.Fatalf("%s: %s", path, got.Status)
@@ -45,10 +56,6 @@ func BenchmarkPage(b *testing.B) {
 		return n
 	}
 
-	var sessions []*http.Cookie
-	for i := range people {
-		sessions = append(sessions, benchSession(b, c, fmt.Sprint("reader", i)))
-	}
 	c.Hizo(b, "vault", "create", "ml")
 	c.Hizo(b, "pipeline", "create", "ml/train")
 	var writing sync.WaitGroup
@@ -90,15 +97,19 @@ func BenchmarkPage(b *testing.B) {
 	}
 	paths := []string{"/", "/pipeline?name=ml/train", "/secret?name=ml/s1", "/identity?name=user/reader0", "/cluster"}
 	for i := range pages {
+		if i%(pages / *browsers) == 0 {
+			browser = connect()
+		}
 		streams = append(streams, bufio.NewReader(get(paths[i/people%len(paths)], sessions[i%people], "Accept", "text/event-stream")))
 		event(streams[i])
 	}
 	most := before
-	for _, stream := range streams { // until each has had a change or a heartbeat
+	c.Hizo(b, "cluster", "quarantine", map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[leader]) // news for Now and Cluster
+	for _, stream := range slices.Repeat(streams, 2) {                                                // changes or heartbeats
 		event(stream)
 		most = max(most, residentMB(b, c.nodes[leader].pid))
 	}
-	report(most-before, 50, fmt.Sprintf("MB of resident memory for %d open pages, on top of %.0f", pages, before))
+	report(most-before, 50, fmt.Sprintf("MB of resident memory for %d open pages in %d browsers, on top of %.0f", pages, *browsers, before))
 }
 
 // benchSession logs a new user in by a link. Hashing a password would leave free memory behind, which would hide that of the pages.

@@ -298,7 +298,8 @@ func (c *Cluster) Leader(t testing.TB) (name string) {
 
 // NodeURL is the address of one node's own web port.
 func (c *Cluster) NodeURL(name string) string {
-	return fmt.Sprintf("http://localhost:%d", c.webPort+c.nodes[name].Number)
+	scheme, _, _ := strings.Cut(c.URL, ":")
+	return fmt.Sprintf("%s://localhost:%d", scheme, c.webPort+c.nodes[name].Number)
 }
 
 // KillLeader kills the leader and returns its name.
@@ -318,20 +319,26 @@ func (c *Cluster) Kill(t testing.TB, name string) {
 	}
 	must(t, syscall.Kill(n.pid, syscall.SIGKILL))
 	n.pid = 0
-	if !c.shared {
-		return
+	if c.shared {
+		t.Cleanup(func() { c.restart(t, name) })
 	}
-	t.Cleanup(func() {
-		home := filepath.Join(c.Dir, "nodes", strconv.Itoa(n.Number))
-		var err error
-		n.pid, err = c.hizod(home+"/log", "server", "--config", home+"/config.yaml")
-		must(t, err)
-		must(t, retry(patience, func() error {
-			st, err := c.status(name)
-			if st.Sealed || st.Leader == "" {
-				return errors.Join(fmt.Errorf("%s has not come back", name), err)
-			}
-			return nil
-		}))
-	})
+}
+
+// home is the directory of a node.
+func (c *Cluster) home(name string) string {
+	return filepath.Join(c.Dir, "nodes", strconv.Itoa(c.nodes[name].Number))
+}
+
+// restart starts a killed node, and waits until it is unsealed.
+func (c *Cluster) restart(t testing.TB, name string) {
+	var err error
+	c.nodes[name].pid, err = c.hizod(c.home(name)+"/log", "server", "--config", c.home(name)+"/config.yaml")
+	must(t, err)
+	must(t, retry(patience, func() error {
+		st, err := c.status(name)
+		if st.Sealed || st.Leader == "" {
+			return errors.Join(fmt.Errorf("%s has not come back", name), err)
+		}
+		return nil
+	}))
 }

@@ -32,6 +32,9 @@ func (p *Page) Shot(name string) {
 	}
 	for format, dir := range dirs {
 		must(p.t, os.MkdirAll(dir, 0o755))
+		// The cluster's directory has a random name, which would tell the reader nothing.
+		p.Eval(`for (const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT); texts.nextNode(); )
+			texts.currentNode.data = texts.currentNode.data.replaceAll(`+jsString(p.c.Dir)+`, "hizo-dev")`, nil)
 		for _, width := range []int{360, 1280} {
 			for _, scheme := range []string{"dark", "light"} {
 				p.Look(width, scheme)

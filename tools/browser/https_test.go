@@ -1,0 +1,66 @@
+package browser
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+)
+
+// turnOnHTTPS gives one node after the other a certificate, as docs/web.md says. The result trusts them.
+func turnOnHTTPS(t testing.TB, c *Cluster) *tls.Config {
+	company, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	must(t, err)
+	trusted := x509.NewCertPool()
+	for name := range c.nodes {
+		c.Kill(t, name)
+		home := c.home(name)
+		config, err := os.ReadFile(home + "/config.yaml")
+		must(t, err)
+		config = regexp.MustCompile(`(?m)^( +)(name: localhost:\d+)(\s+certificate:.*)?`).ReplaceAll(config, []byte("$1$2\n${1}certificate: "+home+"/web.pem"))
+		must(t, os.WriteFile(home+"/config.yaml", config, 0o600))
+		var text []byte
+		must(t, retry(patience, func() error { // until the killed node has let go of its seal
+			text, err = exec.Command(c.bin+"/hizod", "web-request", "--config", home+"/config.yaml").Output()
+			return err
+		}))
+		block, _ := pem.Decode(text)
+		request, err := x509.ParseCertificateRequest(block.Bytes)
+		must(t, err)
+		cert := &x509.Certificate{Subject: request.Subject, DNSNames: request.DNSNames, NotBefore: time.Now(), NotAfter: time.Now().Add(time.Hour)}
+		der, err := x509.CreateCertificate(rand.Reader, cert, cert, request.PublicKey, company)
+		must(t, err)
+		text = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+		trusted.AppendCertsFromPEM(text)
+		must(t, os.WriteFile(home+"/web.pem", text, 0o600))
+		c.restart(t, name)
+	}
+	c.URL = strings.Replace(c.URL, "http:", "https:", 1)
+	return &tls.Config{RootCAs: trusted}
+}
+
+// All other tests use the plain HTTP of `hizod dev`.
+func TestThePageOverHTTPS(t *testing.T) {
+	Full(t)
+	c := Start(t)
+	turnOnHTTPS(t, c)
+	c.Hizo(t, "vault", "create", "ml")
+	c.HizoIn(t, "first-password", "secret", "put", "ml/db", "password=-")
+	p := c.As(t, "SecurityEngineer")
+	p.Go("/secret?name=ml/db")
+	p.Until(streamIsOpen + ` && performance.getEntriesByType("navigation")[0].nextHopProtocol == "h2"`)
+	revealCanary(p, "first-password")
+	p.Allow("net::ERR_", "status of 503")
+	c.KillLeader(t)
+	c.HizoIn(t, "second-password", "secret", "put", "ml/db", "password=-")
+	p.Until(`document.querySelector('#versions [data-key="2"]')`)
+	revealCanary(p, "second-password")
+}
