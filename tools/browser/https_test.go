@@ -16,16 +16,17 @@ import (
 )
 
 // turnOnHTTPS gives one node after the other a certificate, as docs/web.md says. The result trusts them.
+// The balancer of `hizod dev` ends with its last node, so the page gets the address of n1.
 func turnOnHTTPS(t testing.TB, c *Cluster) *tls.Config {
 	company, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)
-	trusted := x509.NewCertPool()
+	trusted, address := x509.NewCertPool(), strings.TrimPrefix(c.NodeURL("n1"), "http://")
 	for name := range c.nodes {
 		c.Kill(t, name)
 		home := c.home(name)
 		config, err := os.ReadFile(home + "/config.yaml")
 		must(t, err)
-		config = regexp.MustCompile(`(?m)^( +)(name: localhost:\d+)(\s+certificate:.*)?`).ReplaceAll(config, []byte("$1$2\n${1}certificate: "+home+"/web.pem"))
+		config = regexp.MustCompile(`(?m)^( +)name: localhost:\d+(\s+certificate:.*)?`).ReplaceAll(config, []byte("${1}name: "+address+"\n${1}certificate: "+home+"/web.pem"))
 		must(t, os.WriteFile(home+"/config.yaml", config, 0o600))
 		var text []byte
 		must(t, retry(patience, func() error { // until the killed node has let go of its seal
@@ -43,7 +44,7 @@ func turnOnHTTPS(t testing.TB, c *Cluster) *tls.Config {
 		must(t, os.WriteFile(home+"/web.pem", text, 0o600))
 		c.restart(t, name)
 	}
-	c.URL = strings.Replace(c.URL, "http:", "https:", 1)
+	c.URL = "https://" + address
 	return &tls.Config{RootCAs: trusted}
 }
 
@@ -52,6 +53,7 @@ func TestThePageOverHTTPS(t *testing.T) {
 	Full(t)
 	c := Start(t)
 	turnOnHTTPS(t, c)
+	c.Hizo(t, "cluster", "transfer-leader", "n2")
 	c.Hizo(t, "vault", "create", "ml")
 	c.HizoIn(t, "first-password", "secret", "put", "ml/db", "password=-")
 	p := c.As(t, "SecurityEngineer")
@@ -59,7 +61,7 @@ func TestThePageOverHTTPS(t *testing.T) {
 	p.Until(streamIsOpen + ` && performance.getEntriesByType("navigation")[0].nextHopProtocol == "h2"`)
 	revealCanary(p, "first-password")
 	p.Allow("net::ERR_", "status of 503")
-	c.KillLeader(t)
+	c.Kill(t, "n2")
 	c.HizoIn(t, "second-password", "secret", "put", "ml/db", "password=-")
 	p.Until(`document.querySelector('#versions [data-key="2"]')`)
 	revealCanary(p, "second-password")
