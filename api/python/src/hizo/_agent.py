@@ -1,0 +1,147 @@
+"""The way through the socket of `hizo agent` (docs/agent.md)."""
+
+import json
+import os
+import socket
+import sys
+import threading
+from base64 import b64decode
+from collections.abc import Generator, Mapping, Sequence
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from ._errors import Denied, Error, Invalid, NotFound, Unavailable, from_reason
+from ._http import Endpoint, Stream
+from ._reference import Reference
+from ._secret import Fields, Secret
+
+
+class Agent(Endpoint):
+    def __init__(self, path: str, timeout: float) -> None:
+        super().__init__(timeout)
+        self._path = path
+
+    def address(self) -> str:
+        return self._path
+
+    def connect(self, address: str, timeout: float) -> socket.socket:
+        connection = socket.socket(socket.AF_UNIX)
+        connection.settimeout(timeout)
+        try:
+            connection.connect(address)
+        except OSError as error:
+            connection.close()
+            if isinstance(error, PermissionError):
+                raise Denied("PERMISSION_DENIED", f"this user may not open {address}", "add the user to socket.allow") from error
+            raise
+        return connection
+
+    def refused(self, address: str, status: int, answer: Any) -> Error:
+        if "error" not in answer:
+            return Invalid(
+                "UNSUPPORTED", f"the agent at {address} does not know this request", "check the name, and upgrade hizo"
+            )
+        if status == 503:
+            return Unavailable(answer.get("reason") or "UNREACHABLE", answer["error"], "try again, and read the agent's log")
+        return from_reason(answer.get("reason") or ("NOT_FOUND" if status == 404 else "INTERNAL"), answer["error"])
+
+    def unreachable(self, address: str, why: str) -> Error:
+        return Unavailable("UNREACHABLE", f"no agent answers at {address}: {why}", "start `hizo agent`, or correct HIZO_AGENT")
+
+    def get(self, references: Sequence[Reference]) -> list[Secret]:
+        secrets = {which: self.fields(*which) for which in {(r.secret, r.version) for r in references}}
+        return [secrets[r.secret, r.version][r.field] for r in references]
+
+    def fields(self, secret: str, version: int) -> Fields:
+        return self.read(secret, f"?version={version}" if version else "")
+
+    def read(self, secret: str, query: str) -> Fields:
+        answer = self.request("GET", f"/v1/secrets/{quote(secret)}{query}")
+        return Fields(secret, answer["version"], {name: _decode(field) for name, field in answer["fields"].items()})
+
+    def available(self) -> dict[str, int]:
+        return {item["secret"]: item["version"] for item in self.request("GET", "/v1/secrets")["secrets"] or ()}
+
+    def variables(self) -> dict[str, Secret]:
+        while True:  # until no change comes in between, so that a user name fits its password
+            names = self.request("GET", "/v1/values")
+            if not names.get("values"):
+                next_step = "set `pipeline: true` in its configuration, and `variables` in socket.allow"
+                raise NotFound("NOT_FOUND", "the agent has no variables for this user", next_step)
+            values = [self.request("GET", f"/v1/values/{item['name']}") for item in names["values"]]
+            if all(value["generation"] == names["generation"] for value in values):
+                return {value["name"]: Secret(value["name"], value.get("version", 0), _decode(value)) for value in values}
+
+    def decrypt(self, sealed: Mapping[str, str]) -> dict[str, Secret]:
+        next_step = f"move {', '.join(sealed)} to `variables` in the agent's configuration, and call hizo.env()"
+        raise Invalid("UNSUPPORTED", "the agent's socket takes no sealed values", next_step)
+
+    def subscribe(self, secret: str) -> "_Subscription":
+        return _Subscription(self, secret)
+
+
+def _decode(value: Mapping[str, str]) -> bytes:
+    return b64decode(value["value"]) if value["encoding"] == "base64" else value["value"].encode()
+
+
+class _Subscription:
+    """The agent counts the use for as long as the stream is open, so a killed process holds nothing."""
+
+    def __init__(self, agent: Agent, secret: str) -> None:
+        self._agent = agent
+        self._secret = secret
+        self._closed = False
+        self._lock = threading.Lock()  # keeps reports in order
+        self._stream: Stream | None = None
+        self._id = ""
+        self._use: dict[str, object] = {}
+
+    def _open(self) -> Stream:
+        self._id = os.urandom(16).hex()
+        program = os.fsencode(os.path.basename(sys.argv[0]) or "python")
+        self._stream = self._agent.stream(f"/v1/processes/{self._id}?{urlencode({'name': program})}", None)
+        return self._stream
+
+    def start(self) -> Fields:
+        stream = self._open()
+        try:
+            fields = self._agent.read(self._secret, f"?process={self._id}")
+        except BaseException:
+            stream.close()
+            raise
+        self._use = {"version": fields.version}
+        return fields
+
+    def fetch(self, fresh: bool) -> Fields:
+        return self._agent.read(self._secret, "?fresh=1" if fresh else "")
+
+    def changes(self) -> Generator[int, None, None]:
+        again = self._stream is None
+        stream = self._stream or self._open()
+        try:
+            if self._closed:
+                return
+            if again:
+                self._put()
+            for line in stream.lines():
+                if self._secret in (versions := json.loads(line)["versions"]):
+                    yield versions[self._secret]
+        finally:
+            self._stream = None
+            stream.close()
+
+    def report(self, version: int, note: str) -> None:
+        self._use = {"version": version, "note": note}
+        self._put()
+
+    def _put(self) -> None:
+        with self._lock:
+            self._agent.request("PUT", f"/v1/processes/{self._id}/uses/{quote(self._secret)}", self._use)
+
+    def heartbeat(self) -> None:
+        pass  # the open stream says it
+
+    def close(self) -> None:
+        self._closed = True
+        if stream := self._stream:
+            stream.interrupt()

@@ -1,0 +1,193 @@
+"""One API in front of both ways to the cluster."""
+
+from __future__ import annotations
+
+import functools
+import os
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from . import _fork
+from ._errors import Invalid
+from ._follow import Follower
+from ._reference import parse, parse_field
+from ._secret import Fields, Secret
+
+if TYPE_CHECKING:
+    from ._tracker import Trackers
+    from ._transport import Transport
+
+FilePath = str | os.PathLike[str]
+
+
+class Client:
+    """Gets values from the agent, or else from the cluster. It is safe for threads, and it can be forked and pickled.
+
+    It connects at its first use. Settings that are left out come from the environment at that time.
+
+    Args:
+        agent: The socket of `hizo agent` (HIZO_AGENT, unless addrs is given). The next four settings are then not used.
+        addrs: HOST:PORT of the nodes, as a list or with commas (HIZO_ADDRS).
+        cacert: The file with the cluster's CA (HIZO_CACERT).
+        token_file: The file of `hizo login` (HIZO_TOKEN_FILE, or the default of that command).
+        pipeline: VAULT/NAME of the pipeline that a person runs (HIZO_PIPELINE). A workload needs none.
+        timeout: Seconds for one request with all its retries. Then the request raises Unavailable.
+    """
+
+    def __init__(
+        self,
+        *,
+        agent: FilePath | None = None,
+        addrs: str | Sequence[str] | None = None,
+        cacert: FilePath | None = None,
+        token_file: FilePath | None = None,
+        pipeline: str | None = None,
+        timeout: float = 30,
+    ) -> None:
+        addrs = addrs if isinstance(addrs, str) else ",".join(addrs or ())
+        given = {"agent": agent, "addrs": addrs, "cacert": cacert, "token_file": token_file, "pipeline": pipeline}
+        self._given = {name: os.fspath(value) for name, value in given.items() if value}
+        self._timeout = timeout
+        self._chosen: Transport | None = None
+        self._trackers = _fork.PerProcess(self._new_trackers)
+        self._follows = False
+
+    def get(self, reference: str) -> Secret:
+        """Returns one value: "VAULT/PATH#FIELD", or with "@VERSION" at the end. Rotations do not wait for it; see follow().
+
+        Raises Denied, NotFound, Unavailable or Invalid, as all methods do.
+        """
+        return self._transport().get([parse_field(reference)])[0]
+
+    def fields(self, secret: str) -> Fields:
+        """Returns all granted fields of one version of "VAULT/PATH[@VERSION]", so that a user name fits its password."""
+        name, field, version = parse(secret)
+        if field:
+            raise Invalid("INVALID", "the reference names a field", "leave #FIELD out, or use hizo.get()")
+        return self._transport().fields(name, version)
+
+    def available(self) -> dict[str, int]:
+        """Returns the current version of each secret that the caller may have, by "VAULT/PATH". It fetches no value."""
+        return self._transport().available()
+
+    def variables(self) -> dict[str, Secret]:
+        """Returns the variables of the pipeline or of the agent."""
+        return self._transport().variables()
+
+    def env(self) -> dict[str, Secret]:
+        """Sets variables() in os.environ, all or none, and returns them. They replace variables of the same name."""
+        return _export(self.variables())
+
+    def load_env(self, path: FilePath = ".env") -> dict[str, Secret]:
+        """Sets the variables of a file in os.environ, all or none, and returns them.
+
+        References and sealed values are replaced by their values, as in `hizo run --env-file`. Leases are refused, and so are
+        sealed values at the agent. Raises OSError if the file can't be read.
+        """
+        with _fork.importing:
+            from . import _dotenv
+        return self._set_env(_dotenv.read(path))
+
+    def _set_env(self, texts: Mapping[str, str]) -> dict[str, Secret]:
+        with _fork.importing:
+            from . import _composition
+        wanted = {found: parse_field(found) for text in texts.values() for found in _composition.references(text)}
+        values = dict(zip(wanted, self._transport().get(list(wanted.values())), strict=True)) if wanted else {}
+        variables = {name: _composition.fill(name, text, values.__getitem__) for name, text in texts.items()}
+        if sealed := {name: text for name, text in texts.items() if text.startswith("hizo:v1:")}:
+            variables |= self._transport().decrypt(sealed)
+        return _export(variables)
+
+    def follow(self, reference: str) -> Follower:
+        """Fetches "VAULT/PATH" or "VAULT/PATH#FIELD", and keeps it current. Rotations can wait for this process from now on."""
+        follower = Follower(self, reference)
+        fields = follower.current()
+        if field := parse(reference).field:
+            fields[field]  # raises now if the field is missing
+        return follower
+
+    def close(self) -> None:
+        """Ends this client's followers, holds and connections in this process."""
+        if self._follows:
+            self._trackers().stop()
+        if self._chosen:
+            self._chosen.close()
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _unpickle, (self._given, self._timeout)
+
+    # The following imports are late, so that `import hizo` costs little.
+
+    def _new_trackers(self) -> Trackers:
+        with _fork.importing:
+            from ._tracker import Trackers
+        trackers = Trackers(self._transport().subscribe)
+        self._follows = True
+        return trackers
+
+    def _transport(self) -> Transport:
+        if not self._chosen:
+            with _fork.importing:
+                self._chosen = self._chosen or self._choose()
+        return self._chosen
+
+    def _choose(self) -> Transport:
+        def setting(name: str) -> str:
+            return self._given.get(name) or os.environ.get(f"HIZO_{name.upper()}", "")
+
+        # Paths become absolute, because a job may change its directory.
+        if "agent" in self._given or (setting("agent") and "addrs" not in self._given):
+            from ._agent import Agent
+
+            return Agent(os.path.abspath(setting("agent")), self._timeout)
+        if not setting("addrs") or not setting("cacert"):
+            next_step = "set HIZO_AGENT to the agent's socket, or HIZO_ADDRS and HIZO_CACERT (with `hizod dev`: . hizo-dev/env)"
+            raise Invalid("NOT_CONFIGURED", "neither an agent nor a cluster is named", next_step)
+        from ._cluster import Cluster, default_token_file
+        from ._direct import Direct
+
+        addrs = [address.strip() for address in setting("addrs").split(",")]
+        cacert, token_file = os.path.abspath(setting("cacert")), os.path.abspath(setting("token_file") or default_token_file())
+        return Direct(Cluster(addrs, cacert, token_file, setting("pipeline"), self._timeout))
+
+
+def _export(variables: dict[str, Secret]) -> dict[str, Secret]:
+    for name, value in variables.items():
+        if b"\0" in value.reveal_bytes():
+            raise Invalid("INVALID", f"{name} has a NUL byte, which no variable can hold", "fetch this value with hizo.get()")
+    os.environ.update({name: os.fsdecode(value.reveal_bytes()) for name, value in variables.items()})
+    return variables
+
+
+_default = Client()
+
+
+def default_client() -> Client:
+    """Returns the client behind the functions of this package."""
+    return _default
+
+
+def replace_default(client: Client) -> Client:
+    """Returns the earlier default client."""
+    global _default
+    earlier, _default = _default, client
+    return earlier
+
+
+def configure(**settings: Any) -> None:
+    """Closes the default client, and replaces it with Client(**settings)."""
+    replace_default(Client(**settings)).close()
+
+
+_shared = functools.cache(Client)
+
+
+def _unpickle(given: dict[str, str], timeout: float) -> Client:
+    """A worker that gets the same client with each task connects only once."""
+    return _default if (given, timeout) == (_default._given, _default._timeout) else _shared(timeout=timeout, **given)

@@ -1,0 +1,109 @@
+"""Calls to the cluster (docs/http.md): TLS, the token, and the search for the leader."""
+
+import encodings.idna  # noqa: F401  socket would import it later, when a fork does not wait for that
+import os
+import re
+import socket
+import ssl
+import sys
+import time
+from typing import Any
+
+from ._errors import Denied, Error, Invalid, Unavailable, from_reason
+from ._http import Endpoint
+
+_SERVER_NAME = "cluster.hizo.internal"
+_CONNECT_TIMEOUT = 3  # seconds
+_RENEW_BEFORE = 600  # seconds before the login's end
+
+
+def default_token_file() -> str:
+    """Returns where `hizo login` keeps the token."""
+    folders = {"win32": os.environ.get("APPDATA"), "darwin": "~/Library/Application Support"}
+    folder = folders.get(sys.platform) or os.environ.get("XDG_CONFIG_HOME") or "~/.config"
+    return os.path.join(os.path.expanduser(folder), "hizo", "token")
+
+
+class Cluster(Endpoint):
+    attempt_timeout = 10
+
+    def __init__(self, addrs: list[str], cacert: str, token_file: str, pipeline: str, timeout: float) -> None:
+        super().__init__(timeout)
+        if not all(re.fullmatch(r"[^/\s]+:\d{1,5}", address) for address in addrs):
+            raise Invalid("INVALID", "an address of the cluster is not HOST:PORT", "correct HIZO_ADDRS")
+        self._addrs = addrs
+        self._next = addrs[0]
+        self._turn = 0
+        self._cacert = cacert
+        self._token_file = token_file
+        self._pipeline = pipeline
+        self._renew_at = "", 0.0  # for which token, and when
+
+    def call(self, method: str, body: object, timeout: float | None = None) -> Any:
+        return self.request("POST", f"/hizo.v1.{method}", body, timeout)
+
+    def keep_login(self) -> None:
+        """Renews the login if it ends soon."""
+        token = self._token()
+        if self._renew_at[0] == token and time.time() < self._renew_at[1]:
+            return
+        login = self.call("AuthService/WhoAmI", {})
+        if int(login["expiresUnix"]) < min(time.time() + _RENEW_BEFORE, int(login["maxExpiresUnix"])):
+            login = self.call("AuthService/Renew", {})
+        self._renew_at = token, int(login["expiresUnix"]) - _RENEW_BEFORE
+
+    def _token(self) -> str:
+        """Reads the file each time, so that a new `hizo login` reaches a running process."""
+        next_step = "run `hizo login`, or set HIZO_TOKEN_FILE"
+        try:
+            with open(self._token_file, "rb") as file:
+                token = file.read(4096).strip()
+        except OSError as error:
+            raise Denied("UNAUTHENTICATED", f"the token file can't be read: {error}", next_step) from None
+        if not re.fullmatch(rb"hizo_[!-~]+", token):
+            raise Denied("UNAUTHENTICATED", f"{self._token_file} holds no token", next_step)
+        return token.decode()
+
+    def headers(self) -> dict[str, str]:
+        pipeline = {"Hizo-Pipeline": self._pipeline} if self._pipeline else {}
+        return super().headers() | pipeline | {"Authorization": f"Bearer {self._token()}"}
+
+    def address(self) -> str:
+        return self._next
+
+    def connect(self, address: str, timeout: float) -> socket.socket:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # it trusts none of the system's CAs
+        tls.minimum_version = ssl.TLSVersion.TLSv1_3
+        tls.set_alpn_protocols(["http/1.1"])
+        try:
+            tls.load_verify_locations(self._cacert)
+        except OSError as error:
+            raise Invalid("INVALID", f"the CA in {self._cacert} can't be read: {error}", "correct HIZO_CACERT") from None
+        host, _, port = address.rpartition(":")
+        with socket.create_connection((host.strip("[]"), int(port)), min(timeout, _CONNECT_TIMEOUT)) as plain:
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            return tls.wrap_socket(plain, server_hostname=_SERVER_NAME)
+
+    def refused(self, address: str, status: int, answer: Any) -> Error:
+        info = (answer.get("details") or [{}])[0].get("debug", {})
+        reason = info.get("reason") or {404: "UNSUPPORTED", 501: "UNSUPPORTED", 503: "UNREACHABLE"}.get(status, "INTERNAL")
+        error = from_reason(reason, answer.get("message", f"{address} answers with the status {status}"))
+        if leader := info.get("metadata", {}).get("leader_addr"):
+            self._next = leader
+            if leader not in self._addrs:
+                self._addrs.append(leader)
+        elif isinstance(error, Unavailable) and reason not in ("RATE_LIMITED", "OVERLOADED"):
+            self._leave(address)
+        return error
+
+    def unreachable(self, address: str, why: str) -> Error:
+        self._leave(address)
+        next_step = "check that the nodes run, and that HIZO_ADDRS and HIZO_CACERT are those of the cluster"
+        return Unavailable("UNREACHABLE", f"no node answers; the last attempt went to {address}: {why}", next_step)
+
+    def _leave(self, address: str) -> None:
+        """Takes the nodes in turn, so that a follower that names a dead leader can't keep us from the others."""
+        for _ in self._addrs:
+            if self._next == address:
+                self._turn += 1
+                self._next = self._addrs[self._turn % len(self._addrs)]

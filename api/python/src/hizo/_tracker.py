@@ -1,0 +1,260 @@
+"""Keeps one secret current in one process, and reports the oldest version that the process uses.
+
+One thread waits for changes and fetches them. Another runs the callbacks and reports. So a slow callback does not keep the new
+version from new connections.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import logging
+import multiprocessing.util
+import os
+import queue
+import re
+import threading
+import time
+import weakref
+from collections.abc import Callable
+
+from ._errors import Error, Invalid, NotFound
+from ._follow import Callback, Follower, Hold
+from ._http import pauses
+from ._secret import Fields
+from ._transport import Subscription
+
+_log = logging.getLogger("hizo")
+
+# In seconds.
+_HEARTBEAT = 30
+_NOTE_AFTER = 2  # most connections drain sooner, and then cost no report
+_LONGEST_PAUSE = 10
+_STOP_TIMEOUT = 5
+
+_MAX_NOTE = 200  # bytes
+
+
+class Tracker:
+    """All followers of a secret share it. It ends when it has neither followers nor holds."""
+
+    def __init__(self, name: str, subscription: Subscription) -> None:
+        self._name = name
+        self._subscription = subscription
+        self._pid = os.getpid()
+        self._stopped = threading.Event()
+        self._wakes: queue.SimpleQueue[None] = queue.SimpleQueue()  # put() is safe in finalizers
+        self._calling = threading.Lock()  # held while callbacks run
+        self._fetching = threading.Lock()  # keeps answers in order
+        self._refreshed = float("-inf")  # when the last successful refresh began
+
+        # A hold and a report exclude each other, so that nobody gets a version after it was reported as unused. Removing
+        # from the dictionaries needs no lock.
+        self._lock = threading.RLock()
+        self._followers: dict[weakref.ref[object], list[Callback]] = {}
+        self._holds: dict[weakref.ref[Hold], int] = {}  # with their versions
+        self._fields = subscription.start()
+        self._changed = time.monotonic()
+        self._refusal: Error | None = None
+
+        self._reporter = threading.Thread(
+            target=self._report, args=[self._fields.version], name=f"hizo report {name}", daemon=True
+        )
+
+    def start(self) -> None:
+        self._reporter.start()
+        threading.Thread(target=self._watch, name=f"hizo watch {self._name}", daemon=True).start()
+
+    def attach(self, follower: object, callbacks: list[Callback]) -> bool:
+        """Returns False if the tracker has ended."""
+        with self._lock:
+            self._followers[weakref.ref(follower, self.detach)] = callbacks
+            self._wakes.put(None)
+            return not self._stopped.is_set()
+
+    def detach(self, follower: weakref.ref[object]) -> None:
+        self._followers.pop(follower, None)
+        if os.getpid() == self._pid:
+            self._wakes.put(None)
+
+    def needed(self) -> bool:
+        return bool(self._followers or self._holds) and not self._stopped.is_set()
+
+    def current(self) -> Fields:
+        if self._stopped.is_set():
+            raise Invalid("CLOSED", f"the client that followed {self._name} is closed", "call follow() again")
+        if refusal := self._refusal:
+            raise type(refusal)(*refusal.args)
+        return self._fields
+
+    def hold(self, follower: Follower, label: str) -> Hold:
+        with self._lock:
+            hold = Hold(follower, self, self.current(), label)
+            self._holds[weakref.ref(hold, self.release)] = hold.version
+        return hold
+
+    def release(self, hold: weakref.ref[Hold]) -> None:
+        version = self._holds.pop(hold, None)
+        if version and os.getpid() == self._pid and (self.outdated(version) or not self._followers):
+            self._wakes.put(None)
+
+    def outdated(self, version: int) -> bool:
+        return version != self._fields.version
+
+    def refresh(self) -> Fields:
+        asked = time.monotonic()
+        with self._fetching:
+            if self._refreshed <= asked:  # otherwise another thread has fetched for us
+                began = time.monotonic()
+                self._fetch(fresh=True)
+                self._refreshed = began
+        return self.current()
+
+    def stop(self) -> None:
+        if os.getpid() == self._pid:
+            self._stopped.set()
+            self._wakes.put(None)
+            if threading.current_thread() is not self._reporter:
+                self._reporter.join(_STOP_TIMEOUT)
+
+    def _fetch(self, fresh: bool) -> None:
+        try:
+            fields = self._subscription.fetch(fresh)
+        except Error as error:
+            self._remember(error)
+            raise
+        with self._lock:
+            if fields.version != self._fields.version:
+                self._changed = time.monotonic()
+            self._fields, self._refusal = fields, None
+        self._wakes.put(None)
+
+    def _remember(self, error: Exception) -> None:
+        """A refusal ends the use of the value. An outage or the end of a login does not."""
+        if isinstance(error, Error) and (isinstance(error, NotFound) or error.reason == "PERMISSION_DENIED"):
+            self._refusal = error
+
+    def _watch(self) -> None:
+        pause = pauses(_LONGEST_PAUSE)
+        while True:
+            try:
+                with contextlib.closing(self._subscription.changes()) as changes:
+                    for version in changes:
+                        self._catch_up(version)
+                        pause = pauses(_LONGEST_PAUSE)
+            except Exception as error:
+                self._remember(error)
+                self._warn("changes can't be followed", error)
+            if self._stopped.wait(next(pause)):
+                return
+
+    def _catch_up(self, version: int) -> None:
+        """Fetches until it succeeds. The stream stays open meanwhile, because at the agent its end would end our holds."""
+        for pause in pauses(_LONGEST_PAUSE):
+            try:
+                with self._fetching:
+                    if version != self._fields.version or self._refusal:
+                        self._fetch(fresh=False)
+                return
+            except Error as error:
+                self._warn("the current version can't be fetched", error)
+            if self._stopped.wait(pause):
+                return
+
+    def _report(self, version: int) -> None:
+        reported, beat, wait = (version, ""), time.monotonic(), 0.0
+        pause = pauses(_LONGEST_PAUSE)
+        while self._wait(wait):
+            self.run_callbacks()
+            use = self.oldest()
+            wait = _NOTE_AFTER / 2 if self.outdated(use[0]) else _HEARTBEAT / 3
+            try:
+                if use != reported:
+                    self._subscription.report(*use)
+                    reported = use
+                if time.monotonic() - beat >= _HEARTBEAT:
+                    self._subscription.heartbeat()
+                    beat = time.monotonic()
+                pause = pauses(_LONGEST_PAUSE)
+            except Exception as error:
+                self._warn("the version in use can't be reported", error)
+                wait = next(pause)
+        self._subscription.close()
+
+    def _wait(self, seconds: float) -> bool:
+        """Returns whether the tracker goes on."""
+        with contextlib.suppress(queue.Empty):
+            self._wakes.get(timeout=seconds)
+        with self._lock:
+            if not self.needed():
+                self._stopped.set()
+        return not self._stopped.is_set()
+
+    def _callbacks(self) -> list[Callback]:
+        return [callback for callbacks in self._followers.copy().values() for callback in callbacks.copy()]
+
+    def listen(self, callbacks: list[Callback], function: Callable[[Fields], object]) -> Callback:
+        with self._lock:
+            callbacks.append(callback := Callback(function, self._fields.version))
+        return callback
+
+    def run_callbacks(self) -> None:
+        with self._calling:
+            for callback in self._callbacks():
+                if callback.version != (fields := self._fields).version:
+                    try:
+                        callback.function(fields)
+                        callback.version = fields.version
+                    except Exception as error:
+                        self._warn(f"the {callback.label} has failed", error)
+
+    def oldest(self) -> tuple[int, str]:
+        """Returns the oldest version in use, and a note that names its users if they lag."""
+        with self._lock:
+            uses = [(hold.version, hold.label) for ref in self._holds.copy() if (hold := ref())]
+            uses += [(callback.version, callback.label) for callback in self._callbacks()]
+            current, changed = self._fields.version, self._changed
+        oldest = min([current, *(version for version, _ in uses)])
+        if oldest == current or time.monotonic() - changed < _NOTE_AFTER:
+            return oldest, ""
+        labels = collections.Counter(label for version, label in uses if version == oldest)
+        note = "; ".join(label if count == 1 else f"{count} x {label}" for label, count in labels.most_common())
+        return oldest, re.sub("[^ -~]", "?", note)[:_MAX_NOTE]
+
+    def _warn(self, what: str, error: Exception) -> None:
+        if not self._stopped.is_set():
+            # The text of another library's error may hold a password.
+            _log.warning(
+                "%s: %s, trying again: %s", self._name, what, error if isinstance(error, Error) else type(error).__name__
+            )
+
+
+class Trackers:
+    """The trackers of one client in one process."""
+
+    def __init__(self, subscribe: Callable[[str], Subscription]) -> None:
+        self._subscribe = subscribe
+        self._lock = threading.Lock()
+        self._by_name: dict[str, Tracker] = {}
+
+    def attach(self, name: str, follower: object, callbacks: list[Callback]) -> Tracker:
+        with self._lock:
+            tracker = self._by_name.get(name)
+            if tracker and tracker.attach(follower, callbacks):
+                return tracker
+            tracker = Tracker(name, self._subscribe(name))
+            tracker.attach(follower, callbacks)
+            tracker.start()
+            if not self._by_name:
+                # Unlike atexit, this also runs at the end of multiprocessing's workers.
+                multiprocessing.util.Finalize(None, self.stop, exitpriority=0)
+            self._by_name[name] = tracker
+            return tracker
+
+    def get(self, name: str) -> Tracker | None:
+        tracker = self._by_name.get(name)
+        return tracker if tracker and tracker.needed() else None
+
+    def stop(self) -> None:
+        for tracker in self._by_name.copy().values():
+            tracker.stop()

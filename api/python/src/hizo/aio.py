@@ -1,0 +1,133 @@
+"""The functions of hizo for asyncio. Requests run in the loop's default executor, so they never block the loop.
+
+A cancelled request goes on in its thread until the client's timeout at most.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator
+
+import hizo
+
+from ._client import FilePath
+
+__all__ = ["Client", "Follower", "available", "env", "fields", "follow", "get", "load_env", "variables"]
+
+
+class Follower:
+    """A hizo.Follower, which is in `sync`. `async for` yields the current version, and then each new one."""
+
+    def __init__(self, sync: hizo.Follower) -> None:
+        self.sync = sync
+        self.name = sync.name
+
+    def current(self) -> hizo.Fields:
+        """Returns the current version from memory. Only the first use in another process waits for a request."""
+        return self.sync.current()
+
+    def hold(self, label: str = "connection") -> hizo.Hold:
+        """Keeps the current version in use until the result is released."""
+        return self.sync.hold(label)
+
+    async def __call__(self) -> str:
+        """Returns the current text of the reference's field."""
+        return await asyncio.to_thread(self.sync)
+
+    async def refresh(self) -> hizo.Fields:
+        """Asks the cluster now."""
+        return await asyncio.to_thread(self.sync.refresh)
+
+    async def __aiter__(self) -> AsyncGenerator[hizo.Fields, None]:
+        """A version stays in use until the loop's body has dealt with the next one."""
+        loop, changed, label = asyncio.get_running_loop(), asyncio.Event(), "async for"
+
+        def wake(_: hizo.Fields) -> None:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(changed.set)
+
+        held = await asyncio.to_thread(self.hold, label)
+        cancel = self.sync.on_change(wake)
+        try:
+            yield held.fields
+            while True:
+                while not held.outdated:
+                    await changed.wait()
+                    changed.clear()
+                with held:
+                    held = self.hold(label)
+                    yield held.fields
+        finally:
+            cancel()
+            held.release()
+
+    def close(self) -> None:
+        """Stops following, and never blocks."""
+        self.sync.close()
+
+    async def __aenter__(self) -> Follower:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+
+class Client:
+    """Makes the methods of a hizo.Client awaitable. Without an argument, it uses the default client."""
+
+    def __init__(self, sync: hizo.Client | None = None) -> None:
+        self._own = sync
+
+    @property
+    def sync(self) -> hizo.Client:
+        return self._own or hizo.default_client()
+
+    async def get(self, reference: str) -> hizo.Secret:
+        """Returns one value, such as "ml/db#password"."""
+        return await asyncio.to_thread(self.sync.get, reference)
+
+    async def fields(self, secret: str) -> hizo.Fields:
+        """Returns all granted fields of one version of a secret."""
+        return await asyncio.to_thread(self.sync.fields, secret)
+
+    async def available(self) -> dict[str, int]:
+        """Returns the names and versions of the secrets that the caller may have."""
+        return await asyncio.to_thread(self.sync.available)
+
+    async def variables(self) -> dict[str, hizo.Secret]:
+        """Returns the pipeline's variables."""
+        return await asyncio.to_thread(self.sync.variables)
+
+    async def env(self) -> dict[str, hizo.Secret]:
+        """Sets the pipeline's variables in os.environ, and returns them."""
+        return await asyncio.to_thread(self.sync.env)
+
+    async def load_env(self, path: FilePath = ".env") -> dict[str, hizo.Secret]:
+        """Sets the variables of a file in os.environ, and returns them."""
+        return await asyncio.to_thread(self.sync.load_env, path)
+
+    async def follow(self, reference: str) -> Follower:
+        """Keeps a secret or one field current."""
+        return Follower(await asyncio.to_thread(self.sync.follow, reference))
+
+    async def close(self) -> None:
+        """Closes the client that was given. The default client stays open, because others use it."""
+        if self._own:
+            await asyncio.to_thread(self._own.close)
+
+    async def __aenter__(self) -> Client:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+_default = Client()
+get = _default.get
+fields = _default.fields
+available = _default.available
+variables = _default.variables
+env = _default.env
+load_env = _default.load_env
+follow = _default.follow
