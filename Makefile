@@ -113,6 +113,14 @@ test-guides: ## Run the commands of all guides, also with Jupyter and podman (ro
 test-clients: build ## Run stock clients of Vault against three nodes and kill the leader (tools/clients/README.md); CLIENTS=hvac
 	GO='$(GO)' tools/clients/run.sh $(CLIENTS)
 
+.PHONY: test-python
+test-python: build $(TOOLS)/versitygw ## Lint and test the Python package against three nodes, with the newest libraries
+	api/python/test.sh -e lint,newest
+
+.PHONY: test-python-all
+test-python-all: build $(TOOLS)/versitygw ## The same on every Python found, and all adapters at their oldest and newest versions (some GB)
+	api/python/test.sh
+
 WEBFLAGS ?= -full
 .PHONY: test-web
 test-web: build ## Test the web page in Chromium against three nodes; WEBFLAGS= runs the short tests, WEBFLAGS=-pictures writes docs/web

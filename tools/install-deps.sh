@@ -24,6 +24,7 @@ present() {
     swtpm | openssl | npm) command -v "$1" >/dev/null ;;
     swtpm-tools) command -v swtpm_setup >/dev/null ;;
     python3) command -v python3 >/dev/null ;;
+    python3-venv) python3 -c 'import ensurepip' 2>/dev/null ;;
     python3-pip) python3 -c 'import pip' 2>/dev/null ;;
     gcc) command -v "${CC:-gcc}" >/dev/null ;;
     postgresql) compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null ;;
