@@ -57,12 +57,12 @@ func startLiveReceiver(t *testing.T, kind string) liveReceiver {
 	t.Helper()
 	var server *servertest.Receiver
 	scheme := "https"
-	switch kind {
-	case "https", "elastic":
+	switch {
+	case kind == "elastic", kind == "https" && *collectorBin == "":
 		s := &formatServer{bulk: kind == "elastic", address: servertest.Host + ":0", ids: map[string]bool{}}
 		s.Start(t)
 		return liveReceiver{s, kind, "s3cret", map[string]string{"url": s.server.URL, "ca": authorityOf(s.server)}}
-	case "syslog", "relp":
+	case kind == "syslog", kind == "relp":
 		// The page's settings have three paragraphs: for both kinds, for RELP, for syslog.
 		parts := strings.Split(receiversBlock(t, "rsyslog"), "\n\n")
 		scheme, server = "tls", servertest.StartRsyslog(t, func(dir string, port int) string {
@@ -148,6 +148,9 @@ func TestConformance(t *testing.T) {
 				head, text, _ := strings.Cut(line, "{")
 				if sortedJSON(t, "{"+text) != sortedJSON(t, string(want[i].Text)) {
 					t.Fatalf("line %d is %.500s, want %.500s", i, line, want[i].Text)
+				}
+				if kind == "https" && *collectorBin != "" {
+					continue // plain lines have no time beside the one in their JSON
 				}
 				stamp, _, _ := strings.Cut(strings.TrimPrefix(head, "<110>1 "), " ")
 				if at, _ := time.Parse(time.RFC3339, stamp); !at.Round(time.Millisecond).Equal(want[i].Time) {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/open-telemetry/opentelemetry-collector-contrib/receiver/lokireceiver"
 	"github.com/open-telemetry/opentelemetry-collector-contrib/receiver/splunkhecreceiver"
+	"github.com/open-telemetry/opentelemetry-collector-contrib/receiver/webhookeventreceiver"
 	"go.opentelemetry.io/collector/component"
 	"go.opentelemetry.io/collector/confmap"
 	"go.opentelemetry.io/collector/consumer"
@@ -32,6 +33,7 @@ func (host) GetExtensions() map[component.ID]component.Component { return nil }
 
 func main() {
 	factories := map[string]receiver.Factory{
+		"https":  webhookeventreceiver.NewFactory(),
 		"loki":   lokireceiver.NewFactory(),
 		"otlp":   otlpreceiver.NewFactory(),
 		"splunk": splunkhecreceiver.NewFactory(),
@@ -43,6 +45,10 @@ func main() {
 	var settings map[string]any
 	check(json.Unmarshal([]byte(os.Args[2]), &settings))
 	config := factory.CreateDefaultConfig()
+	if c, ok := config.(*webhookeventreceiver.Config); ok {
+		// This receiver is older than its HTTP library here. In that mix only the settings of the HTTP server are read.
+		c.Path, c.SplitLogsAtJSONBoundary, c.ReadTimeout, c.WriteTimeout = "/", true, "10s", "10s"
+	}
 	check(confmap.NewFromStringMap(settings).Unmarshal(config))
 
 	file, err := os.OpenFile(os.Args[3], os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)

@@ -30,7 +30,8 @@ func StartRsyslog(t testing.TB, config func(dir string, port int) string) *Recei
 	})
 }
 
-// StartCollector starts a receiver of the OpenTelemetry collector: otlp, splunk or loki. bin is the build of tools/collector.
+// StartCollector starts a receiver of the OpenTelemetry collector: otlp, splunk, loki, or for https its webhook receiver. bin is the
+// build of tools/collector.
 func StartCollector(t testing.TB, bin, kind string) *Receiver {
 	t.Helper()
 	tpl, err := newTemplate("collector", account{os.Getuid(), os.Getgid()}, func(*template) error { return nil })
@@ -40,6 +41,8 @@ func StartCollector(t testing.TB, bin, kind string) *Receiver {
 		settings := fmt.Sprintf(`{"endpoint":"%s:%d","tls":{"cert_file":%q,"key_file":%q,"client_ca_file":%q}}`,
 			Host, port, in(dir, "server.crt"), in(dir, "server.key"), in(dir, "ca.crt"))
 		switch kind {
+		case "https":
+			settings = `{"max_request_body_size":2097152,` + settings[1:]
 		case "loki":
 			settings = `{"use_incoming_timestamp":true,"protocols":{"http":` + settings + `}}`
 		case "otlp":
