@@ -29,15 +29,22 @@ var auditSynonyms = map[string][]string{
 	"ok": {"allowed"}, "granted": {"allowed"}, "permitted": {"allowed"}, "success": {"allowed"}, "error": {"failed"},
 }
 
-// unknownName is the refusal of a word, with the nearest known ones.
+// maxTypos is by how many bytes a mistyped name differs from a known one at most.
+const maxTypos = 2
+
+// unknownName is the refusal of a word, with the nearest known ones. It quotes only a synonym or a mistyped name, because any other
+// word may be a pasted value.
 func unknownName(filter, word string, known []string) *apierror.Error {
-	meant := auditSynonyms[strings.ToLower(word)]
+	meant, typos := auditSynonyms[strings.ToLower(word)], 0
 	if len(meant) == 0 || !slices.Contains(known, meant[0]) {
-		meant, _ = name.Nearest(word, slices.Compact(slices.Sorted(slices.Values(known))))
+		meant, typos = name.Nearest(word, slices.Compact(slices.Sorted(slices.Values(known))))
 	}
 	next := "check its spelling"
 	if len(meant) > 0 {
 		next = name.DidYouMean(meant)
+	}
+	if typos > maxTypos {
+		return apierror.Invalid(filter, "no record has the %s that you named: %s", filter, next)
 	}
 	return apierror.Invalid(filter, "no record has the %s %q: %s", filter, word, next)
 }
@@ -144,7 +151,11 @@ func (q *question) hasValues(resource string) bool {
 func (q *question) resourcesNear(resource string) (all []string) {
 	if _, rest, ok := strings.Cut(resource, "://"); ok || strings.ContainsAny(resource, "#@*") { // a reference or a pattern
 		rest = cmp.Or(rest, resource)
-		return []string{rest[:strings.IndexAny(rest+"#", "#@*")]}
+		rest = rest[:strings.IndexAny(rest+"#", "#@*")]
+		_, isVault := q.Store.Vault(strings.TrimSuffix(rest, "/"))
+		if _, err := name.ParseResource(strings.TrimSuffix(rest, "/")); err == nil || isVault { // and not a part of a pasted value
+			return []string{rest}
+		}
 	}
 	var vaults []string
 	for _, v := range q.Store.Vaults() {

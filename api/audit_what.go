@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -30,7 +31,11 @@ func (s *auditService) What(ctx context.Context, asked *hizov1.WhatRequest) (*hi
 	if req.Claim != "" { // claims are in the private part of records
 		action = policy.AuditRead
 	}
-	q, err := s.ask(ctx, action, fmt.Sprintf("what %+.100q got", req.Principal), req, asked.GetContinuation(), req.Principal, req.Claim)
+	detail := "what somebody got" // without a text that may be a pasted value
+	if kind, _, _ := strings.Cut(req.Principal, "/"); kind == "user" || kind == "workload" || kind == "node" {
+		detail = fmt.Sprintf("what %+.100q got", req.Principal)
+	}
+	q, err := s.ask(ctx, action, detail, req, asked.GetContinuation(), req.Principal, req.Claim)
 	if err == nil && req.Before == 0 {
 		err = q.checkPrincipal(req.Principal)
 	}
@@ -45,8 +50,9 @@ func (s *auditService) What(ctx context.Context, asked *hizov1.WhatRequest) (*hi
 		Principals: []string{req.Principal}, Where: released, Distinct: tokens == nil,
 		Actions: releaseActions(howReveal, howInject, howOpen, howLease, howAdmin, howRotation),
 	}
+	since, until := q.timeOfLogins(tokens)
 	seen, out := map[string]bool{}, &hizov1.WhatResponse{}
-	out.Values, out.NextBefore, err = answerPage(s.limits, asked.GetLimit(), q.records(query), func(rec fsm.AuditRecord) (*hizov1.ReceivedValue, error) {
+	out.Values, out.NextBefore, err = answerPage(s.limits, asked.GetLimit(), q.recordsOf(query, since, until, req.Before), func(rec fsm.AuditRecord) (*hizov1.ReceivedValue, error) {
 		r := releaseOf(rec)
 		if r == nil || r.How == howCompare {
 			return nil, nil
@@ -56,7 +62,7 @@ func (s *auditService) What(ctx context.Context, asked *hizov1.WhatRequest) (*hi
 			return nil, nil
 		}
 		if tokens != nil {
-			if part, err := q.ReadPrivate(rec); err == nil && !tokens[part.Claims["token"]] { // in doubt, the job got it
+			if part, err := q.ReadPrivate(rec); err == nil && tokens[part.Claims["token"]] == 0 { // in doubt, the job got it
 				return nil, nil
 			}
 		}
@@ -85,12 +91,23 @@ func (s *auditService) What(ctx context.Context, asked *hizov1.WhatRequest) (*hi
 	return out, nil
 }
 
-// tokensWithClaim finds the logins that a request selects; nil: all. Only the record of a login has its claims.
-func (q *question) tokensWithClaim(req *hizov1.WhatRequest) (map[string]bool, error) {
+// timeOfLogins narrows the time of the question to that in which some tokens can have been used. It saves decrypting the other records.
+func (q *question) timeOfLogins(tokens map[string]int64) (since, until int64) {
+	since, until = q.req.GetSinceUnixMs(), q.req.GetUntilUnixMs()
+	if tokens == nil || q.Store.Index(fsm.ObjClock) != 0 { // after a correction, times do not tell the order
+		return since, until
+	}
+	times := slices.Collect(maps.Values(tokens))
+	end := slices.Max(times) + (longestLogin + time.Hour).Milliseconds() // the hour is for requests that outlast their token
+	return max(since, slices.Min(times)), min(cmp.Or(until, end), end)
+}
+
+// tokensWithClaim finds the logins that a request selects, with their times; nil: all. Only the record of a login has its claims.
+func (q *question) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int64, error) {
 	if req.Claim == "" {
 		return nil, nil
 	}
-	tokens, others := map[string]bool{}, map[string]bool{}
+	tokens, others := map[string]int64{}, map[string]bool{}
 	logins := fsm.AuditQuery{Principals: []string{req.Principal}, Actions: []string{"login"}, Where: succeeded}
 	for rec, err := range q.recordsOf(logins, max(0, req.SinceUnixMs-longestLogin.Milliseconds()), req.UntilUnixMs, 0) {
 		if err != nil {
@@ -99,7 +116,7 @@ func (q *question) tokensWithClaim(req *hizov1.WhatRequest) (map[string]bool, er
 		part, _ := q.ReadPrivate(rec) // an unreadable part has no claims
 		for key, value := range part.Claims {
 			if claim, ok := strings.CutPrefix(key+"="+value, "claim."); ok && claim == req.Claim {
-				tokens[part.Claims["token"]] = true
+				tokens[part.Claims["token"]] = rec.Time
 			} else if ok && len(others) < maxCandidates {
 				others[claim] = true
 			}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/fsm"
@@ -17,7 +18,8 @@ import (
 
 var jobReads = flag.Int("job-reads", 52_000, "audit records of the job in TestWhatSkipsRepeatedReads")
 
-// A job reads the same few values for months. The answer takes one page, and has the last read of each value.
+// A job reads the same values for months. They are too few to fill a page, so the question reads the whole log. The answer has the
+// last read of each value.
 func TestWhatSkipsRepeatedReads(t *testing.T) {
 	t.Parallel()
 	c := oneSigningNode(t)
@@ -25,7 +27,7 @@ func TestWhatSkipsRepeatedReads(t *testing.T) {
 	audits := make([]fsm.Audit, 100)
 	for batch := range *jobReads / len(audits) {
 		for i := range audits {
-			audits[i] = fsm.Audit{Action: "inject", Resource: fmt.Sprint("ml/", i%3), Detail: "field a", Decision: fsm.Allowed}
+			audits[i] = fsm.Audit{Action: "inject", Resource: fmt.Sprintf("ml/service-%d/password", (batch+i)%97), Detail: "field a", Decision: fsm.Allowed}
 		}
 		if batch == 7 {
 			audits[1].Resource, audits[2].Detail = "ml/once", "field once"
@@ -40,13 +42,19 @@ func TestWhatSkipsRepeatedReads(t *testing.T) {
 				want[r.Resource+r.Detail] = r.Seq
 			}
 		}
-		began := time.Now()
-		page := must(c.Engineer.Audit().What(t.Context(), &hizov1.WhatRequest{Principal: "workload/gone", Before: before}))
-		t.Logf("%d records in %v", before, time.Since(began))
+		var page *hizov1.WhatResponse
+		var times [5]time.Duration
+		for i := range times {
+			began := time.Now()
+			page = must(c.Engineer.Audit().What(t.Context(), &hizov1.WhatRequest{Principal: "workload/gone", Before: before}))
+			times[i] = time.Since(began)
+		}
+		slices.Sort(times[:])
+		t.Logf("%d records in %v (median)", before, times[len(times)/2])
 		for _, v := range page.Values {
 			got[v.Last.Resource+v.Last.Detail] = v.Last.Sequence
 		}
-		if len(page.Values) != 5 || !maps.Equal(got, want) || page.NextBefore != 0 {
+		if len(page.Values) != 99 || !maps.Equal(got, want) || page.NextBefore != 0 {
 			t.Errorf("below %d: got %v and a next page at %d, want %v", before, got, page.NextBefore, want)
 		}
 	}
@@ -74,20 +82,66 @@ func TestAnswersNameTheGap(t *testing.T) {
 	if len(asked) != 2 || asked[1].Detail != `who got ml/db, one field` {
 		t.Errorf("the questions are on record as %v", asked)
 	}
-	first, term := c.Leader().Store().AuditSize(), c.Leader().Term()
-	c.FillLog(t, 1, "")
-	clock.Advance(10 * time.Millisecond)
-	record := fsm.Audit{Action: "fill", Decision: fsm.Allowed}
-	for _, change := range []fsm.SinkChange{{Keep: 1}, {Sink: fsm.Sink{Name: "a", Kind: "file", Archive: true}}} {
-		change.ID, change.By = "x", "user/alice"
-		must(term.Propose(ctx, &fsm.SinkAtOnce{Change: change}, record))
-	}
-	must(term.Propose(ctx, &fsm.ArchiveObject{To: first, Name: "o"}))
-	must(term.Propose(ctx, &fsm.AuditPrune{Sink: "a", To: first}, record))
+	first := c.PruneLog(t, clock)
 	begins := gaps(0, first)
 	gaps(begins, first) // a pruned record may have the same time
 	gaps(begins+1, 0)
 	if _, err := c.Engineer.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "ml/old"}); err == nil || !strings.Contains(err.Error(), "only in the archive") {
 		t.Errorf("a name that the archive may know: %v", err)
+	}
+}
+
+// A value that was pasted in place of a name gets neither into the refusal nor into the audit log.
+func TestQuestionsRepeatNoPastedValue(t *testing.T) {
+	t.Parallel()
+	c, ctx := oneSigningNode(t), t.Context()
+	c.Vault("ml")
+	c.Put("ml", "db", "f", "v")
+	const pasted = "canary7Hq2"
+	audit := c.Engineer.Audit()
+	refused := func(_ any, err error) {
+		t.Helper()
+		if err == nil || strings.Contains(err.Error(), pasted) {
+			t.Errorf("the refusal is %v", err)
+		}
+	}
+	refused(audit.Who(ctx, &hizov1.WhoRequest{Resource: "ml/db", Field: pasted}))
+	refused(audit.Who(ctx, &hizov1.WhoRequest{Resource: "ml/db", Principal: pasted}))
+	refused(audit.Who(ctx, &hizov1.WhoRequest{Resource: "ml/db", How: []string{pasted}}))
+	refused(audit.What(ctx, &hizov1.WhatRequest{Principal: pasted}))
+	refused(audit.What(ctx, &hizov1.WhatRequest{Principal: "user/alice", Claim: "a=" + pasted}))
+	for _, req := range []*hizov1.SearchRequest{
+		{Action: pasted}, {Decision: pasted}, {AsPipeline: pasted}, {Resource: pasted}, {Resource: pasted + "#1"},
+		{Resource: "postgres://app:" + pasted + "@db/app"},
+	} {
+		refused(audit.Search(ctx, req))
+	}
+	if log := must(audit.Search(ctx, &hizov1.SearchRequest{})).String(); strings.Contains(log, pasted) || !strings.Contains(log, `user/alice\" got`) {
+		t.Errorf("the log is %s", log)
+	}
+}
+
+// A record with an unreadable private part counts for every job that looks at it.
+func TestWhatOfAJobBeginsAtItsLogin(t *testing.T) {
+	t.Parallel()
+	clock := &clustertest.Clock{}
+	c := &ci{Cluster: apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock}}), Issuer: issuertest.New(t), t: t}
+	c.audience = fmt.Sprintf("%s%x", hizov1.AudiencePrefix, c.Cluster.ID)
+	c.Workload("train", fmt.Sprintf(mayInject, "train", "key"))
+	c.issuer(&hizov1.Issuer{Name: "ci", Url: c.URL, Keys: c.JWKS()})
+	c.bind(&hizov1.Binding{Name: "jobs", Issuer: "ci", Workload: "train", Match: match("repository", "org/model"), Carry: []string{"job"}})
+	read := func(resource string) {
+		clock.Advance(time.Second)
+		c.Must(fsm.Command{Principal: "workload/train", Audits: []fsm.Audit{{Action: "inject", Resource: resource, Decision: fsm.Allowed, Private: []byte("?")}}})
+		clock.Advance(time.Second)
+	}
+	read("ml/before")
+	for _, resource := range []string{"ml/first", "ml/second"} {
+		c.login(map[string]any{"job": "1", "jti": resource})
+		read(resource)
+	}
+	got := must(c.Engineer.Audit().What(t.Context(), &hizov1.WhatRequest{Principal: "workload/train", Claim: "job=1"})).Values
+	if len(got) != 2 || got[1].Last.Resource != "ml/first" {
+		t.Errorf("the job got %v", got)
 	}
 }

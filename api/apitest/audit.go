@@ -3,7 +3,9 @@ package apitest
 import (
 	"slices"
 	"testing"
+	"time"
 
+	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -22,4 +24,25 @@ func (c *Cluster) FillLog(t testing.TB, n int, detail string) {
 		_, ok := leader.Store().CheckpointFrom(size)
 		return ok
 	})
+}
+
+// PruneLog drops the audit records so far, and returns their number. It needs a cluster for development with this clock.
+func (c *Cluster) PruneLog(t testing.TB, clock *clustertest.Clock) uint64 {
+	t.Helper()
+	size := c.Leader().Store().AuditSize()
+	c.FillLog(t, 1, "")
+	clock.Advance(10 * time.Millisecond)
+	propose := func(body fsm.Body, audits ...fsm.Audit) {
+		if _, err := c.Leader().Term().Propose(t.Context(), body, audits...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	record := fsm.Audit{Action: "fill", Decision: fsm.Allowed}
+	for _, change := range []fsm.SinkChange{{Keep: 1}, {Sink: fsm.Sink{Name: "a", Kind: "file", Archive: true}}} {
+		change.ID, change.By = "x", "user/alice"
+		propose(&fsm.SinkAtOnce{Change: change}, record)
+	}
+	propose(&fsm.ArchiveObject{To: size, Name: "o"})
+	propose(&fsm.AuditPrune{Sink: "a", To: size}, record)
+	return size
 }

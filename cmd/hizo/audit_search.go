@@ -91,7 +91,7 @@ func (c *auditSearchCmd) searchByClaim(s *session, cl *client.Client, question *
 			_, err = s.searchAudit(cl, question, 1, nil)
 		}
 		if err == nil {
-			s.note("no login of that time has the claim %s", c.Claim)
+			s.note("no login of that time has this claim")
 		}
 		return logins, err
 	}

@@ -42,7 +42,7 @@ func (c *auditWhatCmd) Run(s *session, cl *client.Client) error {
 		return err
 	}
 	if c.Rotate {
-		return endValues(s, cl, found.Values)
+		return endValues(s, cl, found.Values, found.Gap)
 	}
 	if s.g.Format == "table" && slices.ContainsFunc(found.Values, func(v *hizov1.ReceivedValue) bool { return v.Remedy == "rotate" || v.Remedy == "revoke" }) {
 		s.note("to rotate and revoke all of that, first end the access of %s, then repeat this command with --rotate", c.Principal)
@@ -51,7 +51,7 @@ func (c *auditWhatCmd) Run(s *session, cl *client.Client) error {
 }
 
 // endValues carries out the remedies, each once. One that fails does not stop the others.
-func endValues(s *session, cl *client.Client, values []*hizov1.ReceivedValue) error {
+func endValues(s *session, cl *client.Client, values []*hizov1.ReceivedValue, gap *hizov1.AuditGap) error {
 	done, code := map[[3]string]bool{}, 0
 	for _, v := range values {
 		r := v.GetLast()
@@ -82,10 +82,19 @@ func endValues(s *session, cl *client.Client, values []*hizov1.ReceivedValue) er
 		}
 		s.note("%s", printable(r.GetResource()+": "+did))
 	}
+	if gap != nil {
+		s.note("left to do: %s", leftInArchive(gap))
+		code = max(code, exitRefused)
+	}
 	if code != 0 {
 		return &exitError{code}
 	}
 	return nil
+}
+
+// leftInArchive is the work that remains if pruned records may name further values.
+func leftInArchive(gap *hizov1.AuditGap) string {
+	return fmt.Sprintf("search the archive for values that were released up to %s, or leave that time out with --since", clockMilli(gap.FirstUnixMs))
 }
 
 func startRotation(s *session, cl *client.Client, secret string) (string, error) {

@@ -99,7 +99,9 @@ func (c *identityStopCmd) values(s *session, cl *client.Client, principal string
 			}
 		}
 		if question.Before, question.Continuation = page.NextBefore, page.Continuation; question.Before == 0 {
-			s.noteIncomplete(0, page.Gap)
+			if page.Gap != nil {
+				left = append(left, leftInArchive(page.Gap))
+			}
 			slices.Sort(rotate)
 			slices.Sort(left)
 			return slices.Compact(rotate), slices.Compact(left), nil
