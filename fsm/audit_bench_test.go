@@ -15,7 +15,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-var indexRecords = flag.Uint64("index-records", 1<<20, "audit records of BenchmarkAuditIndex")
+var indexRecords = flag.Uint64("index-records", 1<<20, "audit records of BenchmarkAuditIndex and BenchmarkAuditDistinct")
 
 // BenchmarkAuditIndex compares the replicated index with two that a node could build beside the state, in a second database: the
 // same filters, and keys sorted by name. One operation indexes the whole log, so run it with -benchtime 1x.
@@ -121,20 +121,22 @@ func processorTime() time.Duration {
 	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
 }
 
-// One operation finds the 97 values that a job has read in a million records.
+// One operation finds the 97 values that a job has read again and again.
 func BenchmarkAuditDistinct(b *testing.B) {
 	s, build := benchStore(b, nil, b.TempDir())
 	audits := make([]fsm.Audit, 97)
 	for i := range audits {
 		audits[i] = fsm.Audit{Action: "inject", Resource: fmt.Sprintf("ml/service-%d/password", i), Decision: fsm.Allowed}
 	}
-	for s.AuditSize() < 1e6 {
+	for s.AuditSize() < *indexRecords {
 		s.Apply(build.Entry(fsm.Command{Principal: "workload/train", Audits: audits}))
 	}
 	query := fsm.AuditQuery{Principals: []string{"workload/train"}, Actions: []string{"inject"}, Distinct: true}
+	began := processorTime()
 	for b.Loop() {
 		for r, err := range s.AuditFind(b.Context(), fsm.AuditSpan{To: s.AuditSize()}, query) {
 			must(r, err)
 		}
 	}
+	b.ReportMetric((processorTime()-began).Seconds()*1000/float64(b.N), "cpu-ms/op")
 }

@@ -1,13 +1,18 @@
 package fsm
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"fmt"
 	"hash/maphash"
+	"io"
 	"iter"
 	"slices"
 	"strings"
+
+	"github.com/cockroachdb/pebble/v2"
 )
 
 // AuditQuery selects audit records. A record has to match one name of each list that is not empty. A name that ends with a slash
@@ -51,21 +56,31 @@ type yielded struct {
 	seed   maphash.Seed
 	hashes map[uint64]bool
 	recent [1024]uint64 // some of hashes, by their low bits; faster than the map
+	last   [columns]hashedTexts
+}
+
+// hashedTexts is a column's texts in the pack before. If a job repeats its reads, the next pack has the same.
+type hashedTexts struct {
+	stored []byte
+	hashes [packSize]uint64
 }
 
 // keepNew returns the newest row of each kind of record that is not known yet. rows are oldest first, and so is the result.
 func (y *yielded) keepNew(public []byte, rows []int) (kept []int, _ error) {
 	d := leafReader{rest: public[1:]}
 	var ofRow [packSize]uint64
-	for range columns {
+	for c := range columns {
 		var of [packSize]byte
-		var ofText [packSize]uint64
-		texts := d.column(&of)
-		if texts.eachText(func(i int, text []byte) { ofText[i] = maphash.Bytes(y.seed, text) }); texts.failed {
+		texts, last := d.column(&of), &y.last[c]
+		if !bytes.Equal(texts.rest, last.stored) {
+			last.stored = append(last.stored[:0], texts.rest...)
+			texts.eachText(func(i int, text []byte) { last.hashes[i] = maphash.Bytes(y.seed, text) })
+		}
+		if texts.failed {
 			return nil, ErrMalformed
 		}
 		for _, row := range rows {
-			ofRow[row] = 31*ofRow[row] + ofText[of[row]]
+			ofRow[row] = 31*ofRow[row] + last.hashes[of[row]]
 		}
 	}
 	for _, row := range slices.Backward(rows) {
@@ -134,17 +149,41 @@ func (q *AuditQuery) rows(rows []int, public []byte) ([]int, error) {
 	return rows, nil
 }
 
+// publicParts returns a function that reads the public part of a pack, which is valid until the next call. For the pack before the
+// last one, that costs a fraction of get.
+func (l *logReader) publicParts() (read func(first uint64) ([]byte, error), _ io.Closer, _ error) {
+	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: numberedKey(prefixPack, 0), UpperBound: numberedKey(prefixPack, l.Packed)})
+	at := func(first uint64) bool {
+		return it.Valid() && binary.BigEndian.Uint64(it.Key()[len(prefixPack):]) == first
+	}
+	return func(first uint64) ([]byte, error) {
+		if at(first + packSize) {
+			it.Prev()
+		} else {
+			it.SeekGE(numberedKey(prefixPack, first))
+		}
+		if !at(first) {
+			return nil, cmp.Or(it.Error(), pebble.ErrNotFound)
+		}
+		return it.ValueAndErr()
+	}, it, err
+}
+
 // matching lists the records of a pack that match, oldest first. If there are any, it returns the whole pack too. known may be nil.
-func (l *logReader) matching(first uint64, q *AuditQuery, known *yielded, buffer []int) (p *pack, rows []int, err error) {
-	err = l.get(prefixPack, first, func(public []byte) error {
-		if rows, err = q.rows(buffer, public); len(rows) > 0 && known != nil {
-			rows, err = known.keepNew(public, rows)
-		}
-		if len(rows) > 0 {
-			p, err = decodePack(first, public)
-		}
-		return err
-	})
+func (l *logReader) matching(first uint64, read func(uint64) ([]byte, error), q *AuditQuery, known *yielded, buffer []int) (p *pack, rows []int, _ error) {
+	public, err := read(first)
+	if err == nil {
+		rows, err = q.rows(buffer, public)
+	}
+	if len(rows) > 0 && known != nil {
+		rows, err = known.keepNew(public, rows)
+	}
+	if len(rows) > 0 {
+		p, err = decodePack(first, public)
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("audit log: %s%d: %w", prefixPack, first, err)
+	}
 	if p != nil {
 		err = l.readPrivate(p)
 	}
@@ -243,9 +282,14 @@ func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.
 			}
 			return cmp.Or(err, ctx.Err())
 		})
+		if err != nil || packStart(from) >= l.Packed {
+			return err
+		}
+		read, parts, err := l.publicParts()
 		if err != nil {
 			return err
 		}
+		defer parts.Close()
 		possible, buffer := q.byFilter(), make([]int, 0, packSize)
 		q.answers = map[string]bool{}
 		var leaf []byte
@@ -260,7 +304,7 @@ func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.
 			if q.Distinct && known == nil && first+packSize <= in.To { // records above the span must not count
 				known = &yielded{seed: maphash.MakeSeed(), hashes: map[uint64]bool{}}
 			}
-			p, rows, err := l.matching(first, &q, known, buffer)
+			p, rows, err := l.matching(first, read, &q, known, buffer)
 			if err != nil {
 				return err
 			}
