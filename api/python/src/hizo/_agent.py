@@ -32,7 +32,7 @@ class Agent(Endpoint):
         except OSError as error:
             connection.close()
             if isinstance(error, PermissionError):
-                raise Denied("PERMISSION_DENIED", f"this user may not open {address}", "add the user to socket.allow") from error
+                raise Denied("SOCKET_DENIED", f"this user may not open {address}", "add the user to socket.allow") from error
             raise
         return connection
 

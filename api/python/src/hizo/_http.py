@@ -17,6 +17,7 @@ from ._errors import Error, Unavailable
 
 _BROKEN = (OSError, http.client.HTTPException, ValueError)
 _MAX_IDLE = 4
+_SHORTEST_ATTEMPT = 1  # seconds; otherwise the last attempt would report a timeout instead of the cause
 
 
 def pauses(longest: float) -> Iterator[float]:
@@ -84,7 +85,9 @@ class Endpoint(ABC):
         data = None if body is None else json.dumps(body).encode()
         while True:
             try:
-                return self._attempt(method, path, data, min(max(end - time.monotonic(), 0.01), self.attempt_timeout), stream)
+                return self._attempt(
+                    method, path, data, min(max(end - time.monotonic(), _SHORTEST_ATTEMPT), self.attempt_timeout), stream
+                )
             except Unavailable:
                 self.close()  # idle connections lead to the same place
                 wait = next(pause)

@@ -1,0 +1,122 @@
+"""Variables have the same values as under `hizo run`."""
+
+import json
+import os
+import re
+import sys
+
+import pytest
+
+import hizo
+from harness import BIN, PACKAGE, run
+from hizo.testing import Fake
+
+AWKWARD = "p@ss w'o\"r\\d:/?#%\tä"
+FILE = r"""
+# a comment
+PLAIN = two words   # a comment
+export EMPTY=
+COMMENT=#nothing
+export=a#b
+SINGLE='$a \n
+b' # a comment
+DOUBLE="\n\t\"\\\$\q
+b"
+REFERENCE=@@
+URL=postgres://app:{@@}@{@@}/db?x={@@}
+JSON={"a": "x{@@}", "b": {@@}}
+LIBPQ=host=db password={@@} user='{@@}' dbname=x{@@}
+NAMED=a {@@} {@@|raw} {@@|url} {@@|json} {@@|libpq} {@@|pgpass} {@@|shell}
+"""
+
+
+def under_hizo_run(login, *flags):
+    dump = "import json, os; print(json.dumps(dict(os.environ)))"
+    return json.loads(run(BIN / "hizo", "run", *flags, "--", sys.executable, "-c", dump, env=login))
+
+
+@pytest.mark.parametrize("through_agent", [True, False])
+def test_same_values_as_hizo_run(cluster, secret, use, tmp_path, through_agent):
+    cluster.put(secret, password=AWKWARD)
+    job = cluster.job(secret, "DSN=postgres://{@@#username}:{@@#password}@db".replace("@@", f"hizo://{secret}"))
+    login, file = job.direct(), tmp_path / ".env"
+    file.write_text(FILE.replace("@@", f"hizo://{secret}#password"))
+    expected = under_hizo_run(login, "--pipeline", job.pipeline, "--env-file", file)
+    use(job.agent(pipeline=True).env if through_agent else login)
+
+    assert hizo.variables()["password"].version == 2
+    assert "password" not in os.environ
+    variables = hizo.env() | hizo.load_env(file)
+    assert len(variables) == 14
+    assert {name: os.environ[name] for name in variables} == {name: expected[name] for name in variables}
+    assert os.environ["REFERENCE"] == AWKWARD
+
+
+def test_sealed_values(cluster, use, tmp_path):
+    job = cluster.job("KEY=sealed")
+    (tmp_path / "key").write_text(cluster.hizo(f"pipeline key {job.pipeline}"))
+    sealed = cluster.hizo(f"seal --pipeline {job.pipeline} --name KEY --key {tmp_path}/key", "hunter2")
+    use(job.direct())
+    with pytest.raises(hizo.Invalid, match="expects sealed values in KEY"):
+        hizo.env()
+    (tmp_path / ".env").write_text(f"KEY={sealed}")
+    assert hizo.load_env(tmp_path / ".env")["KEY"].reveal() == "hunter2"
+    os.environ["KEY"] = sealed
+    for _ in range(2):
+        hizo.env()
+        assert os.environ["KEY"] == "hunter2"
+
+
+@pytest.mark.parametrize(
+    ("line", "says"),
+    [
+        ("hunter2", "line 2"),
+        ("A='hunter2", "line 2"),
+        ("A='a' hunter2", "line 2"),
+        ("A=hunter2\xff", "UTF-8"),
+        ("A=hunter2\0", "NUL"),
+        ("FIRST=hunter2", "second time"),
+        ("A=hunter2 hizo://ml/db#password", "unresolved"),
+        ("A=${hizo://ml/db#password}", "unresolved"),
+        ("A={hizo://ml/db#password|hunter2}", "quoting"),
+        ("A=hizo-lease://ml/role#password", "lease"),
+        ("A=hizo://ml/db#other", "no field"),
+    ],
+)
+def test_a_mistake_sets_nothing_and_shows_no_value(tmp_path, line, says):
+    (tmp_path / ".env").write_text(f"FIRST=1\n{line}\n", encoding="latin-1")
+    with Fake({"ml/db": {"password": "hunter2"}}), pytest.raises(hizo.Error, match=says) as caught:
+        hizo.load_env(tmp_path / ".env")
+    assert "hunter2" not in str(caught.value)
+    assert "FIRST" not in os.environ
+
+
+def test_reserved_names_are_those_of_hizo_run(tmp_path):
+    function = re.search(r"(?s)func ReservedVariable.*?\n}", (PACKAGE.parent / "name/pipeline.go").read_text())[0]
+    names = re.findall(r'"(\w+)"', function)
+    assert "PATH" in names
+    for name in names:
+        (tmp_path / ".env").write_text(f"{name}=x")
+        with pytest.raises(hizo.Invalid, match="decides"):
+            hizo.load_env(tmp_path / ".env")
+
+
+def test_notebook_shows_names_and_versions(cluster, secret, job, tmp_path):
+    cluster.put(secret, password="hunter2")
+    (tmp_path / ".env").write_text(f"A=hizo://{secret}#password")
+    cells = ["%load_ext hizo", "%hizo", "%hizo env", "%hizo load_env", f"%hizo B={secret}#password", "import hizo, os"]
+    cells += [
+        "assert os.environ['A'] == os.environ['B'] == os.environ['password'] == 'hunter2'",
+        f"display(hizo.fields('{secret}'))",
+    ]
+    env = job.direct() | {"IPYTHONDIR": str(tmp_path)}
+    assert run(
+        sys.executable, "-m", "IPython", "--no-term-title", "-c", "\n".join(cells), env=env, cwd=tmp_path
+    ).splitlines() == [
+        f"{secret}@2",
+        "password = <secret password@2>",
+        "username = <secret username@2>",
+        f"A = <secret {secret}#password@2>",
+        f"B = <secret {secret}#password@2>",
+        f"<secret {secret}@2: password, username>",
+    ]
