@@ -24,7 +24,7 @@ func (p *Page) Look(width int, scheme string) {
 func (p *Page) Shot(name string) {
 	p.t.Helper()
 	dirs := map[string]string{}
-	if *pictures {
+	if *pictures && p.t.Name() == "TestPictures" { // the docs keep only the screens
 		dirs["webp"] = "../../docs/web"
 	}
 	if dir := os.Getenv("SHOTS"); dir != "" {
