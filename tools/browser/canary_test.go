@@ -118,3 +118,14 @@ func TestCanaryLeavesPageAndClipboardAfter30Seconds(t *testing.T) {
 	}
 	canaryIn(p, "after 30 seconds", canary)
 }
+
+func TestAReplayedRevealShowsNoValue(t *testing.T) {
+	j := newProject(t, "replay")
+	p := j.As(t, "SecurityEngineer")
+	p.Go("/secret?name=" + j.secret)
+	p.Eval(`{ const send = fetch; fetch = (...a) => (window.again = () => send(...a))() }`, nil)
+	revealCanary(p, "first-password")
+	if got := p.read(`again().then(r => r.text())`); strings.Contains(got, "first-password") || !strings.Contains(got, "was used before") {
+		t.Errorf("the same request again: %s", got)
+	}
+}

@@ -116,7 +116,7 @@ func TestPictures(t *testing.T) {
 		if s.name == "door" {
 			p = c.Page(t)
 		}
-		if s.name == "cluster" { // before this, Now asks for a backup
+		if s.name == "cluster" {
 			c.Hizo(t, "backup", "create")
 		}
 		if status := s.visit(p); status != 200 {
