@@ -4,10 +4,10 @@ set -euo pipefail
 cd "$(dirname "$0")"
 tox=../../build/python/tox
 
-../../tools/install-deps.sh --require python3 python3-venv postgresql redis-server
+../../tools/install-deps.sh --require python3 python3-pip python3-venv openssl postgresql redis-server
 if ! cmp -s requirements/tox.txt "$tox/installed.txt"; then
-  python3 -m venv --clear "$tox"
-  "$tox/bin/pip" install --quiet --disable-pip-version-check --no-compile -r requirements/tox.txt
+  python3 -m venv --clear --without-pip "$tox"
+  python3 -m pip --python "$tox" install --no-deps --quiet --disable-pip-version-check --no-compile -r requirements/tox.txt
   cp requirements/tox.txt "$tox/installed.txt"
 fi
 for pythons in "${PYENV_ROOT:-$HOME/.pyenv}"/versions/*/bin; do
