@@ -2,7 +2,8 @@
 # Installs tox into build/python, and runs it with these arguments. See tox.ini.
 set -euo pipefail
 cd "$(dirname "$0")"
-tox=../../build/python/tox
+out=$(cd ../.. && pwd)/build/python
+tox=$out/tox
 
 ../../tools/install-deps.sh --require python3 python3-pip python3-venv openssl postgresql redis-server
 if ! cmp -s requirements/tox.txt "$tox/installed.txt"; then
@@ -13,4 +14,4 @@ fi
 for pythons in "${PYENV_ROOT:-$HOME/.pyenv}"/versions/*/bin; do
   PATH+=:$pythons
 done
-UV_PYTHON_DOWNLOADS=never exec "$tox/bin/tox" run "$@"
+UV_PYTHON_DOWNLOADS=never exec "$tox/bin/tox" run --quiet --workdir "$out" "$@"
