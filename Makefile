@@ -177,6 +177,10 @@ generate: tools ## Regenerate Go code from api/**/*.proto (installs protoc when 
 	@tools/install-deps.sh --require protobuf-compiler
 	tools/generate.sh $(TOOLS)
 
+.PHONY: test-agent-crowd
+test-agent-crowd: ## Count the records of 10,000 processes at one agent, and of 1,000 agents (needs 20,000 file descriptors)
+	$(GO) test ./cmd/hizo/internal/agent -v -run 'TestOnDemand/(crowd|fleet)' -processes 10000 -hosts 1000
+
 .PHONY: tools
 tools: ## Build the pinned development tools into build/tools
 	@mkdir -p $(TOOLS)

@@ -85,7 +85,7 @@ func TestEveryReleaseShowsInWho(t *testing.T) {
 	}
 	must(fetch(ctx, train, inject.Request{Pipeline: true}))
 	must(fetch(ctx, train, sealed("GIVEN", p.seal("job", "GIVEN", "y"))))
-	must(inject.FetchWhole(ctx, train.Secrets(), "test", name.Resource{Vault: "ml", Path: "app"}, 0))
+	must(inject.FetchWhole(ctx, train.Secrets(), inject.WholeRequest{Execution: "test", Secret: name.Resource{Vault: "ml", Path: "app"}}))
 	leased := must(l.issue(ctx, train, "db"))
 	must(train.Leases().Renew(ctx, &hizov1.RenewLeaseRequest{Id: leased.Id}))
 	for as, req := range map[*apitest.Session]*hizov1.RevealRequest{

@@ -63,6 +63,7 @@ var fullLists = map[string]struct {
 	}},
 	"secrets": {fillSecrets, []fullList{
 		{"SecretService.List", "items", inML, 2500 + 1},
+		{"SecretService.ListInjectable", "secrets", "{}", 2500 + 1},
 		{"SecretService.Versions", "items", ofDB, fsm.MaxVersions},
 	}},
 	"pipelines": {fillPipelines, []fullList{
@@ -215,9 +216,13 @@ func (f *filler) read(l fullList) (items []string, err error) {
 	m := methodNamed(f.t, l.method)
 	request := f.message(m.Input())
 	f.check(protojson.Unmarshal([]byte(l.request), request))
+	caller := f.Engineer
+	if m.Name() == "ListInjectable" {
+		caller = f.Workload("train", `permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`)
+	}
 	for len(items) <= l.want {
 		page := f.message(m.Output())
-		if err := f.Engineer.Invoke(f.t.Context(), path.Join("/", string(m.Parent().FullName()), string(m.Name())), request, page); err != nil {
+		if err := caller.Invoke(f.t.Context(), path.Join("/", string(m.Parent().FullName()), string(m.Name())), request, page); err != nil {
 			return items, err
 		}
 		list := page.ProtoReflect().Get(m.Output().Fields().ByName(protoreflect.Name(l.field))).List()
@@ -250,7 +255,7 @@ func turnPage(request, page proto.Message) bool {
 	case *hizov1.SearchResponse:
 		request.(*hizov1.SearchRequest).Before = p.NextBefore
 		return p.NextBefore > 0
-	case *hizov1.ListLeasesResponse, *hizov1.ListConsumersResponse:
+	case *hizov1.ListLeasesResponse, *hizov1.ListConsumersResponse, *hizov1.ListInjectableResponse:
 		r, next := request.ProtoReflect(), p.(interface{ GetNext() string }).GetNext()
 		r.Set(r.Descriptor().Fields().ByName("after"), protoreflect.ValueOfString(next))
 		return next != ""

@@ -18,7 +18,7 @@ import (
 
 // injectWhole answers a caller that names a secret and no fields, as the clients of Vault do at the agent.
 func (s *secretService) injectWhole(ctx context.Context, req *hizov1.InjectRequest) (*hizov1.InjectResponse, error) {
-	if len(req.GetRefs())+len(req.GetSealed()) > 0 || req.GetPipeline() || req.GetConsumer() || req.GetLifetimeSeconds() > 0 {
+	if len(req.GetRefs())+len(req.GetSealed()) > 0 || req.GetPipeline() || req.GetLifetimeSeconds() > 0 {
 		return nil, apierror.Invalid("whole", "a request for a whole secret asks for nothing else: split the request")
 	}
 	if err := s.limits.text("execution", req.GetExecution()); err != nil {
@@ -50,7 +50,7 @@ func (s *secretService) injectWhole(ctx context.Context, req *hizov1.InjectReque
 			for i, ref := range refs {
 				reads[i] = reference{Reference: ref}.read()
 			}
-			return releaseBody(r.Store, fsm.Delivery{Injection: fsm.Injection{Refs: reads}}), nil
+			return releaseBody(r.Store, fsm.Delivery{Injection: fsm.Injection{Refs: reads}, Consumer: req.GetConsumer()}), nil
 		},
 	})
 	if err != nil {

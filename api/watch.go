@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -32,6 +33,7 @@ type watchService struct {
 	streams *streams
 	hub     *hub
 	beats   beats
+	notes   notes
 	led     atomic.Pointer[time.Time] // when this node last knew a leader; nil: never
 }
 
@@ -39,6 +41,7 @@ func newWatchService(ctx context.Context, g *gate.Gate, node Node, limits *Limit
 	return &watchService{
 		gate: g, node: node, limits: limits, log: log, ctx: ctx,
 		streams: newStreams(limits.Watchers, limits.WatchersEach), hub: newHub(node.Store()),
+		notes: notes{of: map[fsm.ConsumerName][]note{}},
 	}
 }
 
@@ -90,10 +93,11 @@ func (s *watchService) lone() bool {
 
 // watched says what one stream is about.
 type watched struct {
-	exact    map[string]bool // VAULT/PATH
-	prefixes []watchedPrefix
-	pipeline bool // of the caller
-	subjects []gate.Subject
+	exact      map[string]bool // VAULT/PATH
+	prefixes   []watchedPrefix
+	pipeline   bool // of the caller
+	injectable bool // all secrets that the caller may have injected
+	subjects   []gate.Subject
 }
 
 type watchedPrefix struct{ vault, path string }
@@ -109,6 +113,9 @@ func (w *watched) topics() (topics []topic) {
 	if w.pipeline {
 		topics = append(topics, topic{kind: topicPipelines})
 	}
+	if w.injectable {
+		topics = append(topics, topic{kind: topicAll})
+	}
 	return topics
 }
 
@@ -121,7 +128,10 @@ func watchSecret(vault, path string) gate.Subject {
 
 // watched checks what a client wants to watch.
 func (s *watchService) watched(req *hizov1.WatchRequest) (*watched, error) {
-	w := &watched{exact: make(map[string]bool), pipeline: req.GetPipeline()}
+	w := &watched{exact: make(map[string]bool), pipeline: req.GetPipeline(), injectable: req.GetInjectable()}
+	if w.injectable && (w.pipeline || len(req.GetFilters()) > 0) {
+		return nil, apierror.Invalid("injectable", "watch the injectable secrets on a stream of their own")
+	}
 	if len(req.GetFilters()) > s.limits.Refs {
 		return nil, apierror.Invalid("filters", "a watch has at most %d filters: use a prefix", s.limits.Refs)
 	}
@@ -147,7 +157,7 @@ func (s *watchService) watched(req *hizov1.WatchRequest) (*watched, error) {
 		w.prefixes = append(w.prefixes, watchedPrefix{vault: f.GetVault(), path: f.GetPath()})
 		w.subjects = append(w.subjects, t)
 	}
-	if len(w.subjects) == 0 && !w.pipeline {
+	if len(w.subjects) == 0 && !w.pipeline && !w.injectable {
 		return nil, apierror.Invalid("filters", "say what to watch: secrets, vaults, or the caller's pipeline")
 	}
 	return w, nil
@@ -163,6 +173,7 @@ type watch struct {
 	out    *sender
 	alarm  alarm
 	basis  []fsm.Read // what the last check of the rights depends on
+	placed []fsm.Read // the basis of the last position
 	roused time.Time  // when a change to the basis last woke the stream
 	own    string     // VAULT/NAME of the caller's pipeline, as it was at the last look
 }
@@ -200,6 +211,9 @@ func (s *watchService) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreami
 			return err
 		}
 	}
+	if w.injectable {
+		open.Self, open.Detail, open.Prepare = policy.Watch, "injectable secrets", new(injectable).prepare
+	}
 	a, err := s.gate.Do(ctx, open)
 	if err != nil {
 		return err
@@ -215,9 +229,9 @@ func (s *watchService) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreami
 
 // begin finds the place that the stream starts from.
 func (k *watch) begin(ctx context.Context, cursor string) error {
-	if cursor == "" {
+	if cursor == "" || k.injectable { // a cursor does not tell whether the rights have changed
 		k.at = k.a.Store.EventsEnd()
-		return k.position(ctx, false)
+		return k.position(ctx, cursor != "")
 	}
 	at, err := parseCursor(k.a.Cluster.ID, cursor)
 	if err != nil {
@@ -261,6 +275,12 @@ func (k *watch) run(ctx context.Context) error {
 			return err
 		}
 		k.at = next
+		if k.injectable && !slices.Equal(k.basis, k.placed) {
+			if err := k.position(ctx, true); err != nil {
+				return err
+			}
+			continue
+		}
 		if len(told) > 0 || k.alarm.beatDue(time.Now(), count) {
 			if err := k.send(&hizov1.WatchResponse{Events: told}); err != nil {
 				return err
@@ -319,6 +339,7 @@ func (k *watch) position(ctx context.Context, startOver bool) error {
 	if _, err := k.permitted(ctx, nil); err != nil { // after reading, as for events
 		return err
 	}
+	k.placed = k.basis
 	return k.send(&hizov1.WatchResponse{Position: p})
 }
 
@@ -361,6 +382,9 @@ func (k *watch) about(r *gate.Round, e *fsm.Event) (bool, error) {
 		return changed == before || changed == k.own, nil
 	}
 	secret := e.Kind != fsm.EventPipelineChanged && e.Kind != fsm.EventLeaseRevoked
+	if secret && k.injectable {
+		return mayInject(r, e.Vault, e.Path)
+	}
 	if secret && len(k.exact) > 0 && k.exact[e.Vault+"/"+e.Path] {
 		return true, nil // permitted has decided about it
 	}

@@ -50,6 +50,9 @@ func (s *watchService) uses(list []*hizov1.ConsumerUse) ([]fsm.Use, []gate.Subje
 		if err != nil {
 			return nil, nil, err
 		}
+		if err := checkNote(u.GetNote()); err != nil {
+			return nil, nil, err
+		}
 		if seen[t.Name] {
 			return nil, nil, apierror.Invalid("uses", "%s is named twice", t.Name)
 		}
@@ -88,6 +91,7 @@ func (s *watchService) RegisterConsumer(ctx context.Context, req *hizov1.Registe
 	if err != nil {
 		return nil, err
 	}
+	s.notes.set(a.Caller.Name, req.GetId(), req.GetUses())
 	outdated := slices.ContainsFunc(uses, func(u fsm.Use) bool {
 		head, _ := a.Store.Secret(u.Vault, u.Path)
 		return u.Version != 0 && u.Version < head.Current
@@ -100,12 +104,12 @@ func (s *watchService) AckConsumer(ctx context.Context, req *hizov1.AckConsumerR
 	if err := consumerID(req.GetId()); err != nil {
 		return nil, err
 	}
-	if len(req.GetUses()) == 0 {
-		return s.beat(ctx, req.GetId())
-	}
 	uses, subjects, err := s.uses(req.GetUses())
 	if err != nil {
 		return nil, err
+	}
+	if len(uses) == 0 || req.GetHeartbeat() {
+		return s.beat(ctx, req.GetId(), req.GetUses())
 	}
 	a, err := s.gate.Do(ctx, &gate.Call{
 		Prepare: func(r *gate.Round) error { return r.SetSubjects(subjects) }, Detail: "use " + req.GetId(),
@@ -114,6 +118,7 @@ func (s *watchService) AckConsumer(ctx context.Context, req *hizov1.AckConsumerR
 	if err != nil {
 		return nil, err
 	}
+	s.notes.set(a.Caller.Name, req.GetId(), req.GetUses())
 	out := &hizov1.AckConsumerResponse{ExpiresUnixMs: a.Time}
 	if have, ok := a.Store.Consumer(a.Caller.Name, req.GetId()); ok {
 		out.ExpiresUnixMs = have[0].Expires
@@ -124,7 +129,7 @@ func (s *watchService) AckConsumer(ctx context.Context, req *hizov1.AckConsumerR
 // beat takes a heartbeat. The caller needs the same rights as for any other call, but there is one audit record for all heartbeats
 // of the last seconds. If the leader changes in between, they are lost. That does no harm, because a consumer sends several
 // heartbeats before it would go stale.
-func (s *watchService) beat(ctx context.Context, id string) (*hizov1.AckConsumerResponse, error) {
+func (s *watchService) beat(ctx context.Context, id string, noted []*hizov1.ConsumerUse) (*hizov1.AckConsumerResponse, error) {
 	var have []fsm.Consumer
 	a, err := s.gate.Do(ctx, &gate.Call{
 		Unrecorded: true, Detail: "beat " + id,
@@ -148,6 +153,7 @@ func (s *watchService) beat(ctx context.Context, id string) (*hizov1.AckConsumer
 	if err != nil {
 		return nil, err
 	}
+	s.notes.set(a.Caller.Name, id, noted)
 	if ttl := have[0].Expires - have[0].Seen; a.Now-have[0].Seen >= ttl/5 { // a more frequent record would be of no use
 		s.beats.add(fsm.ConsumerName{Principal: a.Caller.Name, ID: id})
 	}
@@ -194,6 +200,7 @@ func (s *watchService) recordBeats(ctx context.Context) {
 		select {
 		case <-tick.C:
 			s.flushBeats(ctx)
+			s.notes.prune(s.hub.store)
 		case <-ctx.Done():
 			return
 		}
@@ -278,7 +285,7 @@ func (s *watchService) ListConsumers(ctx context.Context, req *hizov1.ListConsum
 			head, _ := a.Store.Secret(vault, c.Path)
 			return &hizov1.ListConsumersResponse_Consumer{
 				Principal: c.Principal, Id: c.ID, Vault: vault, Path: c.Path, Version: c.Version, Current: head.Current,
-				Stale: c.Expires <= now, SinceUnixMs: c.Since, SeenUnixMs: c.Seen, ExpiresUnixMs: c.Expires,
+				Stale: c.Expires <= now, SinceUnixMs: c.Since, SeenUnixMs: c.Seen, ExpiresUnixMs: c.Expires, Note: s.notes.get(c),
 			}
 		})
 		return &hizov1.ListConsumersResponse{Consumers: items, Next: base64.RawURLEncoding.EncodeToString([]byte(next))}, nil

@@ -18,6 +18,7 @@ const (
 	topicPath topicKind = iota
 	topicPrefix
 	topicPipelines // changes of all pipelines: any of them may become that of the caller
+	topicAll
 )
 
 // subscriber is a watch as the hub knows it. hub.mu guards asleep, at and alarm.
@@ -116,6 +117,7 @@ func (h *hub) wakeFor(e *fsm.Event) {
 	for n := range len(e.Path) + 1 {
 		h.wakeEach(h.byTopic[topic{topicPrefix, e.Vault, e.Path[:n]}])
 	}
+	h.wakeEach(h.byTopic[topic{kind: topicAll}])
 	if e.Kind == fsm.EventPipelineChanged {
 		h.wakeEach(h.byTopic[topic{kind: topicPipelines}])
 	}

@@ -39,6 +39,9 @@ type WatchConfig struct {
 	Prefixes []string // everything below, such as "ml/" or "ml/train/"; needs the right to watch the vault
 	Pipeline bool     // instead of these: all secrets of the caller's pipeline
 	Cursor   string   // cursor of a Change after which to continue; "": from now on
+	// Injectable watches all secrets that the caller may have injected, and nothing else. ChangeReset comes whenever the caller's
+	// rights may have changed, and after each interruption.
+	Injectable bool
 	// Retry, if set, gets the reason each time the stream is opened again.
 	Retry func(error)
 }
@@ -75,7 +78,7 @@ func (c *Client) Watch(ctx context.Context, cfg WatchConfig) iter.Seq2[Change, e
 func (c *Client) Watches() hizov1.WatchServiceClient { return hizov1.NewWatchServiceClient(c) }
 
 func (cfg *WatchConfig) request() (*hizov1.WatchRequest, error) {
-	req := &hizov1.WatchRequest{Pipeline: cfg.Pipeline, Cursor: cfg.Cursor}
+	req := &hizov1.WatchRequest{Pipeline: cfg.Pipeline, Injectable: cfg.Injectable, Cursor: cfg.Cursor}
 	for _, s := range cfg.Secrets {
 		vault, path, ok := strings.Cut(s, "/")
 		if !ok {

@@ -1766,6 +1766,110 @@ func (x *InjectResponse) GetWhole() *InjectResponse_Whole {
 	return nil
 }
 
+type ListInjectableRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         string                 `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"` // next of the page before
+	Limit         uint32                 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListInjectableRequest) Reset() {
+	*x = ListInjectableRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListInjectableRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListInjectableRequest) ProtoMessage() {}
+
+func (x *ListInjectableRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListInjectableRequest.ProtoReflect.Descriptor instead.
+func (*ListInjectableRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *ListInjectableRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+func (x *ListInjectableRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+type ListInjectableResponse struct {
+	state         protoimpl.MessageState           `protogen:"open.v1"`
+	Secrets       []*ListInjectableResponse_Secret `protobuf:"bytes,1,rep,name=secrets,proto3" json:"secrets,omitempty"` // by vault, then by path
+	Next          string                           `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`       // empty: there are no more
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListInjectableResponse) Reset() {
+	*x = ListInjectableResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListInjectableResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListInjectableResponse) ProtoMessage() {}
+
+func (x *ListInjectableResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListInjectableResponse.ProtoReflect.Descriptor instead.
+func (*ListInjectableResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *ListInjectableResponse) GetSecrets() []*ListInjectableResponse_Secret {
+	if x != nil {
+		return x.Secrets
+	}
+	return nil
+}
+
+func (x *ListInjectableResponse) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
+}
+
 type ListSecretsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
@@ -1779,7 +1883,7 @@ type ListSecretsRequest struct {
 
 func (x *ListSecretsRequest) Reset() {
 	*x = ListSecretsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1791,7 +1895,7 @@ func (x *ListSecretsRequest) String() string {
 func (*ListSecretsRequest) ProtoMessage() {}
 
 func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1804,7 +1908,7 @@ func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsRequest.ProtoReflect.Descriptor instead.
 func (*ListSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListSecretsRequest) GetVault() string {
@@ -1852,7 +1956,7 @@ type ListSecretsResponse struct {
 
 func (x *ListSecretsResponse) Reset() {
 	*x = ListSecretsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1864,7 +1968,7 @@ func (x *ListSecretsResponse) String() string {
 func (*ListSecretsResponse) ProtoMessage() {}
 
 func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1877,7 +1981,7 @@ func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListSecretsResponse) GetItems() []*ListSecretsResponse_Item {
@@ -1905,7 +2009,7 @@ type VersionsRequest struct {
 
 func (x *VersionsRequest) Reset() {
 	*x = VersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1917,7 +2021,7 @@ func (x *VersionsRequest) String() string {
 func (*VersionsRequest) ProtoMessage() {}
 
 func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1930,7 +2034,7 @@ func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsRequest.ProtoReflect.Descriptor instead.
 func (*VersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *VersionsRequest) GetVault() string {
@@ -1965,7 +2069,7 @@ type VersionsResponse struct {
 
 func (x *VersionsResponse) Reset() {
 	*x = VersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1977,7 +2081,7 @@ func (x *VersionsResponse) String() string {
 func (*VersionsResponse) ProtoMessage() {}
 
 func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1990,7 +2094,7 @@ func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse.ProtoReflect.Descriptor instead.
 func (*VersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *VersionsResponse) GetItems() []*VersionsResponse_Item {
@@ -2026,7 +2130,7 @@ type ChangeVersionsRequest struct {
 
 func (x *ChangeVersionsRequest) Reset() {
 	*x = ChangeVersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2038,7 +2142,7 @@ func (x *ChangeVersionsRequest) String() string {
 func (*ChangeVersionsRequest) ProtoMessage() {}
 
 func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2051,7 +2155,7 @@ func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ChangeVersionsRequest) GetVault() string {
@@ -2092,7 +2196,7 @@ type PurgeRequest struct {
 
 func (x *PurgeRequest) Reset() {
 	*x = PurgeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2104,7 +2208,7 @@ func (x *PurgeRequest) String() string {
 func (*PurgeRequest) ProtoMessage() {}
 
 func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2117,7 +2221,7 @@ func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PurgeRequest) GetVault() string {
@@ -2142,7 +2246,7 @@ type PurgeResponse struct {
 
 func (x *PurgeResponse) Reset() {
 	*x = PurgeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2154,7 +2258,7 @@ func (x *PurgeResponse) String() string {
 func (*PurgeResponse) ProtoMessage() {}
 
 func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2167,7 +2271,7 @@ func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
 func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
 }
 
 // SecretMetadata is stored in the clear, like the name of its secret.
@@ -2182,7 +2286,7 @@ type SecretMetadata struct {
 
 func (x *SecretMetadata) Reset() {
 	*x = SecretMetadata{}
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2194,7 +2298,7 @@ func (x *SecretMetadata) String() string {
 func (*SecretMetadata) ProtoMessage() {}
 
 func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2207,7 +2311,7 @@ func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretMetadata.ProtoReflect.Descriptor instead.
 func (*SecretMetadata) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SecretMetadata) GetCustom() map[string]string {
@@ -2246,7 +2350,7 @@ type PutMetadataRequest struct {
 
 func (x *PutMetadataRequest) Reset() {
 	*x = PutMetadataRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2258,7 +2362,7 @@ func (x *PutMetadataRequest) String() string {
 func (*PutMetadataRequest) ProtoMessage() {}
 
 func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2271,7 +2375,7 @@ func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMetadataRequest.ProtoReflect.Descriptor instead.
 func (*PutMetadataRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PutMetadataRequest) GetVault() string {
@@ -2331,7 +2435,7 @@ type PutMetadataResponse struct {
 
 func (x *PutMetadataResponse) Reset() {
 	*x = PutMetadataResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2343,7 +2447,7 @@ func (x *PutMetadataResponse) String() string {
 func (*PutMetadataResponse) ProtoMessage() {}
 
 func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2356,7 +2460,7 @@ func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMetadataResponse.ProtoReflect.Descriptor instead.
 func (*PutMetadataResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
 }
 
 type ChangeVersionsResponse struct {
@@ -2368,7 +2472,7 @@ type ChangeVersionsResponse struct {
 
 func (x *ChangeVersionsResponse) Reset() {
 	*x = ChangeVersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2380,7 +2484,7 @@ func (x *ChangeVersionsResponse) String() string {
 func (*ChangeVersionsResponse) ProtoMessage() {}
 
 func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2393,7 +2497,7 @@ func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ChangeVersionsResponse) GetVersions() []uint32 {
@@ -2412,7 +2516,7 @@ type ShowIdentityRequest struct {
 
 func (x *ShowIdentityRequest) Reset() {
 	*x = ShowIdentityRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2424,7 +2528,7 @@ func (x *ShowIdentityRequest) String() string {
 func (*ShowIdentityRequest) ProtoMessage() {}
 
 func (x *ShowIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2437,7 +2541,7 @@ func (x *ShowIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowIdentityRequest.ProtoReflect.Descriptor instead.
 func (*ShowIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ShowIdentityRequest) GetPrincipal() string {
@@ -2462,7 +2566,7 @@ type ShowIdentityResponse struct {
 
 func (x *ShowIdentityResponse) Reset() {
 	*x = ShowIdentityResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2474,7 +2578,7 @@ func (x *ShowIdentityResponse) String() string {
 func (*ShowIdentityResponse) ProtoMessage() {}
 
 func (x *ShowIdentityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2487,7 +2591,7 @@ func (x *ShowIdentityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowIdentityResponse.ProtoReflect.Descriptor instead.
 func (*ShowIdentityResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ShowIdentityResponse) GetIdentity() *Identity {
@@ -2550,7 +2654,7 @@ type StopIdentityRequest struct {
 
 func (x *StopIdentityRequest) Reset() {
 	*x = StopIdentityRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2562,7 +2666,7 @@ func (x *StopIdentityRequest) String() string {
 func (*StopIdentityRequest) ProtoMessage() {}
 
 func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2575,7 +2679,7 @@ func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopIdentityRequest.ProtoReflect.Descriptor instead.
 func (*StopIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *StopIdentityRequest) GetPrincipal() string {
@@ -2609,7 +2713,7 @@ type ListGrantsRequest struct {
 
 func (x *ListGrantsRequest) Reset() {
 	*x = ListGrantsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2621,7 +2725,7 @@ func (x *ListGrantsRequest) String() string {
 func (*ListGrantsRequest) ProtoMessage() {}
 
 func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2634,7 +2738,7 @@ func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListGrantsRequest) GetUser() string {
@@ -2665,7 +2769,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2677,7 +2781,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2690,7 +2794,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Grant) GetName() string {
@@ -2739,7 +2843,7 @@ type ListGrantsResponse struct {
 
 func (x *ListGrantsResponse) Reset() {
 	*x = ListGrantsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2751,7 +2855,7 @@ func (x *ListGrantsResponse) String() string {
 func (*ListGrantsResponse) ProtoMessage() {}
 
 func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2764,7 +2868,7 @@ func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListGrantsResponse) GetGrants() []*Grant {
@@ -2798,7 +2902,7 @@ type EndGrantRequest struct {
 
 func (x *EndGrantRequest) Reset() {
 	*x = EndGrantRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2810,7 +2914,7 @@ func (x *EndGrantRequest) String() string {
 func (*EndGrantRequest) ProtoMessage() {}
 
 func (x *EndGrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2823,7 +2927,7 @@ func (x *EndGrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndGrantRequest.ProtoReflect.Descriptor instead.
 func (*EndGrantRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *EndGrantRequest) GetUser() string {
@@ -2848,7 +2952,7 @@ type EndGrantResponse struct {
 
 func (x *EndGrantResponse) Reset() {
 	*x = EndGrantResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2860,7 +2964,7 @@ func (x *EndGrantResponse) String() string {
 func (*EndGrantResponse) ProtoMessage() {}
 
 func (x *EndGrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2873,7 +2977,7 @@ func (x *EndGrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndGrantResponse.ProtoReflect.Descriptor instead.
 func (*EndGrantResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
 }
 
 type CreateUserRequest struct {
@@ -2887,7 +2991,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2899,7 +3003,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2912,7 +3016,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -2949,7 +3053,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2961,7 +3065,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2974,7 +3078,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SetPasswordRequest) GetName() string {
@@ -3024,7 +3128,7 @@ type Identity struct {
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3036,7 +3140,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3049,7 +3153,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Identity) GetPrincipal() string {
@@ -3089,7 +3193,7 @@ type ListIdentitiesRequest struct {
 
 func (x *ListIdentitiesRequest) Reset() {
 	*x = ListIdentitiesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3101,7 +3205,7 @@ func (x *ListIdentitiesRequest) String() string {
 func (*ListIdentitiesRequest) ProtoMessage() {}
 
 func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3114,7 +3218,7 @@ func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesRequest.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListIdentitiesRequest) GetAfter() string {
@@ -3134,7 +3238,7 @@ type ListIdentitiesResponse struct {
 
 func (x *ListIdentitiesResponse) Reset() {
 	*x = ListIdentitiesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3146,7 +3250,7 @@ func (x *ListIdentitiesResponse) String() string {
 func (*ListIdentitiesResponse) ProtoMessage() {}
 
 func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3159,7 +3263,7 @@ func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesResponse.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListIdentitiesResponse) GetIdentities() []*Identity {
@@ -3186,7 +3290,7 @@ type DisableRequest struct {
 
 func (x *DisableRequest) Reset() {
 	*x = DisableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3198,7 +3302,7 @@ func (x *DisableRequest) String() string {
 func (*DisableRequest) ProtoMessage() {}
 
 func (x *DisableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3211,7 +3315,7 @@ func (x *DisableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableRequest.ProtoReflect.Descriptor instead.
 func (*DisableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DisableRequest) GetName() string {
@@ -3238,7 +3342,7 @@ type RoleRequest struct {
 
 func (x *RoleRequest) Reset() {
 	*x = RoleRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3250,7 +3354,7 @@ func (x *RoleRequest) String() string {
 func (*RoleRequest) ProtoMessage() {}
 
 func (x *RoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3263,7 +3367,7 @@ func (x *RoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleRequest.ProtoReflect.Descriptor instead.
 func (*RoleRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RoleRequest) GetRole() string {
@@ -3289,7 +3393,7 @@ type RoleResponse struct {
 
 func (x *RoleResponse) Reset() {
 	*x = RoleResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3301,7 +3405,7 @@ func (x *RoleResponse) String() string {
 func (*RoleResponse) ProtoMessage() {}
 
 func (x *RoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3314,7 +3418,7 @@ func (x *RoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleResponse.ProtoReflect.Descriptor instead.
 func (*RoleResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RoleResponse) GetRoles() []string {
@@ -3333,7 +3437,7 @@ type ListRolesRequest struct {
 
 func (x *ListRolesRequest) Reset() {
 	*x = ListRolesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3345,7 +3449,7 @@ func (x *ListRolesRequest) String() string {
 func (*ListRolesRequest) ProtoMessage() {}
 
 func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3358,7 +3462,7 @@ func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesRequest.ProtoReflect.Descriptor instead.
 func (*ListRolesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListRolesRequest) GetAfter() string {
@@ -3378,7 +3482,7 @@ type ListRolesResponse struct {
 
 func (x *ListRolesResponse) Reset() {
 	*x = ListRolesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3390,7 +3494,7 @@ func (x *ListRolesResponse) String() string {
 func (*ListRolesResponse) ProtoMessage() {}
 
 func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3403,7 +3507,7 @@ func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListRolesResponse) GetBindings() []*ListRolesResponse_Binding {
@@ -3429,7 +3533,7 @@ type CreateWorkloadRequest struct {
 
 func (x *CreateWorkloadRequest) Reset() {
 	*x = CreateWorkloadRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3441,7 +3545,7 @@ func (x *CreateWorkloadRequest) String() string {
 func (*CreateWorkloadRequest) ProtoMessage() {}
 
 func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3454,7 +3558,7 @@ func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWorkloadRequest.ProtoReflect.Descriptor instead.
 func (*CreateWorkloadRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CreateWorkloadRequest) GetName() string {
@@ -3475,7 +3579,7 @@ type CreateSecretIDRequest struct {
 
 func (x *CreateSecretIDRequest) Reset() {
 	*x = CreateSecretIDRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3487,7 +3591,7 @@ func (x *CreateSecretIDRequest) String() string {
 func (*CreateSecretIDRequest) ProtoMessage() {}
 
 func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3500,7 +3604,7 @@ func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDRequest.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CreateSecretIDRequest) GetWorkload() string {
@@ -3534,7 +3638,7 @@ type CreateSecretIDResponse struct {
 
 func (x *CreateSecretIDResponse) Reset() {
 	*x = CreateSecretIDResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3546,7 +3650,7 @@ func (x *CreateSecretIDResponse) String() string {
 func (*CreateSecretIDResponse) ProtoMessage() {}
 
 func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3559,7 +3663,7 @@ func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDResponse.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *CreateSecretIDResponse) GetSecretId() string {
@@ -3587,7 +3691,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3599,7 +3703,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3612,7 +3716,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *IssueCertificateRequest) GetPrincipal() string {
@@ -3646,7 +3750,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3658,7 +3762,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3671,7 +3775,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *IssueCertificateResponse) GetChainPem() []byte {
@@ -3697,7 +3801,7 @@ type RevokeTokensRequest struct {
 
 func (x *RevokeTokensRequest) Reset() {
 	*x = RevokeTokensRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3709,7 +3813,7 @@ func (x *RevokeTokensRequest) String() string {
 func (*RevokeTokensRequest) ProtoMessage() {}
 
 func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3722,7 +3826,7 @@ func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RevokeTokensRequest) GetPrincipal() string {
@@ -3740,7 +3844,7 @@ type RevokeTokensResponse struct {
 
 func (x *RevokeTokensResponse) Reset() {
 	*x = RevokeTokensResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3752,7 +3856,7 @@ func (x *RevokeTokensResponse) String() string {
 func (*RevokeTokensResponse) ProtoMessage() {}
 
 func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3765,7 +3869,7 @@ func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
 }
 
 type PutPolicyRequest struct {
@@ -3778,7 +3882,7 @@ type PutPolicyRequest struct {
 
 func (x *PutPolicyRequest) Reset() {
 	*x = PutPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3790,7 +3894,7 @@ func (x *PutPolicyRequest) String() string {
 func (*PutPolicyRequest) ProtoMessage() {}
 
 func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3803,7 +3907,7 @@ func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicyRequest.ProtoReflect.Descriptor instead.
 func (*PutPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PutPolicyRequest) GetName() string {
@@ -3833,7 +3937,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3845,7 +3949,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3858,7 +3962,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Policy) GetName() string {
@@ -3905,7 +4009,7 @@ type ListPoliciesRequest struct {
 
 func (x *ListPoliciesRequest) Reset() {
 	*x = ListPoliciesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3917,7 +4021,7 @@ func (x *ListPoliciesRequest) String() string {
 func (*ListPoliciesRequest) ProtoMessage() {}
 
 func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3930,7 +4034,7 @@ func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*ListPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListPoliciesRequest) GetAfter() string {
@@ -3950,7 +4054,7 @@ type ListPoliciesResponse struct {
 
 func (x *ListPoliciesResponse) Reset() {
 	*x = ListPoliciesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3962,7 +4066,7 @@ func (x *ListPoliciesResponse) String() string {
 func (*ListPoliciesResponse) ProtoMessage() {}
 
 func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3975,7 +4079,7 @@ func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*ListPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListPoliciesResponse) GetPolicies() []*Policy {
@@ -4001,7 +4105,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4013,7 +4117,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4026,7 +4130,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GetPolicyRequest) GetName() string {
@@ -4045,7 +4149,7 @@ type DeletePolicyRequest struct {
 
 func (x *DeletePolicyRequest) Reset() {
 	*x = DeletePolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4057,7 +4161,7 @@ func (x *DeletePolicyRequest) String() string {
 func (*DeletePolicyRequest) ProtoMessage() {}
 
 func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4070,7 +4174,7 @@ func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyRequest.ProtoReflect.Descriptor instead.
 func (*DeletePolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DeletePolicyRequest) GetName() string {
@@ -4088,7 +4192,7 @@ type DeletePolicyResponse struct {
 
 func (x *DeletePolicyResponse) Reset() {
 	*x = DeletePolicyResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4100,7 +4204,7 @@ func (x *DeletePolicyResponse) String() string {
 func (*DeletePolicyResponse) ProtoMessage() {}
 
 func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4113,7 +4217,7 @@ func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyResponse.ProtoReflect.Descriptor instead.
 func (*DeletePolicyResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
 }
 
 type ExplainRequest struct {
@@ -4128,7 +4232,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4140,7 +4244,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4153,7 +4257,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ExplainRequest) GetPrincipal() string {
@@ -4193,7 +4297,7 @@ type RightsRequest struct {
 
 func (x *RightsRequest) Reset() {
 	*x = RightsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4205,7 +4309,7 @@ func (x *RightsRequest) String() string {
 func (*RightsRequest) ProtoMessage() {}
 
 func (x *RightsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4218,7 +4322,7 @@ func (x *RightsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RightsRequest.ProtoReflect.Descriptor instead.
 func (*RightsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RightsRequest) GetResources() []string {
@@ -4237,7 +4341,7 @@ type RightsResponse struct {
 
 func (x *RightsResponse) Reset() {
 	*x = RightsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4249,7 +4353,7 @@ func (x *RightsResponse) String() string {
 func (*RightsResponse) ProtoMessage() {}
 
 func (x *RightsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4262,7 +4366,7 @@ func (x *RightsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RightsResponse.ProtoReflect.Descriptor instead.
 func (*RightsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RightsResponse) GetItems() []*RightsResponse_Item {
@@ -4285,7 +4389,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4297,7 +4401,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4310,7 +4414,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ExplainResponse) GetAllowed() bool {
@@ -4373,7 +4477,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4385,7 +4489,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4398,7 +4502,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *AuditRecord) GetSequence() uint64 {
@@ -4524,7 +4628,7 @@ type TailRequest struct {
 
 func (x *TailRequest) Reset() {
 	*x = TailRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4536,7 +4640,7 @@ func (x *TailRequest) String() string {
 func (*TailRequest) ProtoMessage() {}
 
 func (x *TailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4549,7 +4653,7 @@ func (x *TailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TailRequest.ProtoReflect.Descriptor instead.
 func (*TailRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *TailRequest) GetFrom() uint64 {
@@ -4594,7 +4698,7 @@ type SearchRequest struct {
 
 func (x *SearchRequest) Reset() {
 	*x = SearchRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4606,7 +4710,7 @@ func (x *SearchRequest) String() string {
 func (*SearchRequest) ProtoMessage() {}
 
 func (x *SearchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4619,7 +4723,7 @@ func (x *SearchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchRequest.ProtoReflect.Descriptor instead.
 func (*SearchRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SearchRequest) GetAsPipeline() string {
@@ -4720,7 +4824,7 @@ type SearchResponse struct {
 
 func (x *SearchResponse) Reset() {
 	*x = SearchResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4732,7 +4836,7 @@ func (x *SearchResponse) String() string {
 func (*SearchResponse) ProtoMessage() {}
 
 func (x *SearchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4745,7 +4849,7 @@ func (x *SearchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchResponse.ProtoReflect.Descriptor instead.
 func (*SearchResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SearchResponse) GetRecords() []*AuditRecord {
@@ -4801,7 +4905,7 @@ type AuditGap struct {
 
 func (x *AuditGap) Reset() {
 	*x = AuditGap{}
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4813,7 +4917,7 @@ func (x *AuditGap) String() string {
 func (*AuditGap) ProtoMessage() {}
 
 func (x *AuditGap) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4826,7 +4930,7 @@ func (x *AuditGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditGap.ProtoReflect.Descriptor instead.
 func (*AuditGap) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *AuditGap) GetFirstSequence() uint64 {
@@ -4861,7 +4965,7 @@ type WhoRequest struct {
 
 func (x *WhoRequest) Reset() {
 	*x = WhoRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4873,7 +4977,7 @@ func (x *WhoRequest) String() string {
 func (*WhoRequest) ProtoMessage() {}
 
 func (x *WhoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4886,7 +4990,7 @@ func (x *WhoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
 func (*WhoRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *WhoRequest) GetResource() string {
@@ -4971,7 +5075,7 @@ type WhoResponse struct {
 
 func (x *WhoResponse) Reset() {
 	*x = WhoResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4983,7 +5087,7 @@ func (x *WhoResponse) String() string {
 func (*WhoResponse) ProtoMessage() {}
 
 func (x *WhoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4996,7 +5100,7 @@ func (x *WhoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoResponse.ProtoReflect.Descriptor instead.
 func (*WhoResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *WhoResponse) GetReleases() []*Release {
@@ -5049,7 +5153,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5061,7 +5165,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5074,7 +5178,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Release) GetSequence() uint64 {
@@ -5176,7 +5280,7 @@ type WhatRequest struct {
 
 func (x *WhatRequest) Reset() {
 	*x = WhatRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5188,7 +5292,7 @@ func (x *WhatRequest) String() string {
 func (*WhatRequest) ProtoMessage() {}
 
 func (x *WhatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5201,7 +5305,7 @@ func (x *WhatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatRequest.ProtoReflect.Descriptor instead.
 func (*WhatRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *WhatRequest) GetPrincipal() string {
@@ -5265,7 +5369,7 @@ type WhatResponse struct {
 
 func (x *WhatResponse) Reset() {
 	*x = WhatResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5277,7 +5381,7 @@ func (x *WhatResponse) String() string {
 func (*WhatResponse) ProtoMessage() {}
 
 func (x *WhatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5290,7 +5394,7 @@ func (x *WhatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatResponse.ProtoReflect.Descriptor instead.
 func (*WhatResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *WhatResponse) GetValues() []*ReceivedValue {
@@ -5337,7 +5441,7 @@ type ReceivedValue struct {
 
 func (x *ReceivedValue) Reset() {
 	*x = ReceivedValue{}
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5349,7 +5453,7 @@ func (x *ReceivedValue) String() string {
 func (*ReceivedValue) ProtoMessage() {}
 
 func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5362,7 +5466,7 @@ func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceivedValue.ProtoReflect.Descriptor instead.
 func (*ReceivedValue) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ReceivedValue) GetKey() string {
@@ -5410,7 +5514,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5422,7 +5526,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5435,7 +5539,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ExportRequest) GetFrom() uint64 {
@@ -5461,7 +5565,7 @@ type ExportChunk struct {
 
 func (x *ExportChunk) Reset() {
 	*x = ExportChunk{}
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5473,7 +5577,7 @@ func (x *ExportChunk) String() string {
 func (*ExportChunk) ProtoMessage() {}
 
 func (x *ExportChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5486,7 +5590,7 @@ func (x *ExportChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunk.ProtoReflect.Descriptor instead.
 func (*ExportChunk) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ExportChunk) GetData() []byte {
@@ -5505,7 +5609,7 @@ type ProveRequest struct {
 
 func (x *ProveRequest) Reset() {
 	*x = ProveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5517,7 +5621,7 @@ func (x *ProveRequest) String() string {
 func (*ProveRequest) ProtoMessage() {}
 
 func (x *ProveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5530,7 +5634,7 @@ func (x *ProveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveRequest.ProtoReflect.Descriptor instead.
 func (*ProveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ProveRequest) GetSequence() uint64 {
@@ -5552,7 +5656,7 @@ type ProveResponse struct {
 
 func (x *ProveResponse) Reset() {
 	*x = ProveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5564,7 +5668,7 @@ func (x *ProveResponse) String() string {
 func (*ProveResponse) ProtoMessage() {}
 
 func (x *ProveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5577,7 +5681,7 @@ func (x *ProveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveResponse.ProtoReflect.Descriptor instead.
 func (*ProveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ProveResponse) GetRecord() *AuditRecord {
@@ -5616,7 +5720,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5628,7 +5732,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5641,7 +5745,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
 }
 
 type CheckpointResponse struct {
@@ -5655,7 +5759,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5667,7 +5771,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5680,7 +5784,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *CheckpointResponse) GetCheckpoint() string {
@@ -5718,7 +5822,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5730,7 +5834,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5743,7 +5847,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *InitRequest) GetBootstrapToken() string {
@@ -5803,7 +5907,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5815,7 +5919,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5828,7 +5932,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *InitResponse) GetClusterId() string {
@@ -5888,7 +5992,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5900,7 +6004,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5913,7 +6017,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
 }
 
 type StatusResponse struct {
@@ -5945,7 +6049,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5957,7 +6061,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5970,7 +6074,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *StatusResponse) GetNodeId() string {
@@ -6128,7 +6232,7 @@ type MembersRequest struct {
 
 func (x *MembersRequest) Reset() {
 	*x = MembersRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6140,7 +6244,7 @@ func (x *MembersRequest) String() string {
 func (*MembersRequest) ProtoMessage() {}
 
 func (x *MembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6153,7 +6257,7 @@ func (x *MembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersRequest.ProtoReflect.Descriptor instead.
 func (*MembersRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
 }
 
 type MembersResponse struct {
@@ -6166,7 +6270,7 @@ type MembersResponse struct {
 
 func (x *MembersResponse) Reset() {
 	*x = MembersResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6178,7 +6282,7 @@ func (x *MembersResponse) String() string {
 func (*MembersResponse) ProtoMessage() {}
 
 func (x *MembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6191,7 +6295,7 @@ func (x *MembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersResponse.ProtoReflect.Descriptor instead.
 func (*MembersResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *MembersResponse) GetMembers() []*Member {
@@ -6231,7 +6335,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6243,7 +6347,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6256,7 +6360,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Member) GetId() string {
@@ -6373,7 +6477,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6385,7 +6489,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6398,7 +6502,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *PromoteRequest) GetNode() string {
@@ -6417,7 +6521,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6429,7 +6533,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6442,7 +6546,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *DemoteRequest) GetNode() string {
@@ -6462,7 +6566,7 @@ type AttestRequest struct {
 
 func (x *AttestRequest) Reset() {
 	*x = AttestRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6474,7 +6578,7 @@ func (x *AttestRequest) String() string {
 func (*AttestRequest) ProtoMessage() {}
 
 func (x *AttestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6487,7 +6591,7 @@ func (x *AttestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestRequest.ProtoReflect.Descriptor instead.
 func (*AttestRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *AttestRequest) GetNode() string {
@@ -6520,7 +6624,7 @@ type AttestResponse struct {
 
 func (x *AttestResponse) Reset() {
 	*x = AttestResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6532,7 +6636,7 @@ func (x *AttestResponse) String() string {
 func (*AttestResponse) ProtoMessage() {}
 
 func (x *AttestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6545,7 +6649,7 @@ func (x *AttestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestResponse.ProtoReflect.Descriptor instead.
 func (*AttestResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *AttestResponse) GetKeyFingerprint() string {
@@ -6613,7 +6717,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6625,7 +6729,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6638,7 +6742,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *TransferLeaderRequest) GetNode() string {
@@ -6658,7 +6762,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6670,7 +6774,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6683,7 +6787,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *TransferLeaderResponse) GetLeaderId() string {
@@ -6709,7 +6813,7 @@ type CorrectTimeRequest struct {
 
 func (x *CorrectTimeRequest) Reset() {
 	*x = CorrectTimeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6721,7 +6825,7 @@ func (x *CorrectTimeRequest) String() string {
 func (*CorrectTimeRequest) ProtoMessage() {}
 
 func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6734,7 +6838,7 @@ func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeRequest.ProtoReflect.Descriptor instead.
 func (*CorrectTimeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *CorrectTimeRequest) GetReason() string {
@@ -6754,7 +6858,7 @@ type CorrectTimeResponse struct {
 
 func (x *CorrectTimeResponse) Reset() {
 	*x = CorrectTimeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6766,7 +6870,7 @@ func (x *CorrectTimeResponse) String() string {
 func (*CorrectTimeResponse) ProtoMessage() {}
 
 func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6779,7 +6883,7 @@ func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeResponse.ProtoReflect.Descriptor instead.
 func (*CorrectTimeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *CorrectTimeResponse) GetBeforeUnixMs() int64 {
@@ -6804,7 +6908,7 @@ type GetMembershipRequest struct {
 
 func (x *GetMembershipRequest) Reset() {
 	*x = GetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6816,7 +6920,7 @@ func (x *GetMembershipRequest) String() string {
 func (*GetMembershipRequest) ProtoMessage() {}
 
 func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6829,7 +6933,7 @@ func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
 }
 
 type MembershipSettings struct {
@@ -6843,7 +6947,7 @@ type MembershipSettings struct {
 
 func (x *MembershipSettings) Reset() {
 	*x = MembershipSettings{}
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6855,7 +6959,7 @@ func (x *MembershipSettings) String() string {
 func (*MembershipSettings) ProtoMessage() {}
 
 func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6868,7 +6972,7 @@ func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipSettings.ProtoReflect.Descriptor instead.
 func (*MembershipSettings) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *MembershipSettings) GetStabiliseMs() int64 {
@@ -6902,7 +7006,7 @@ type SetMembershipRequest struct {
 
 func (x *SetMembershipRequest) Reset() {
 	*x = SetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6914,7 +7018,7 @@ func (x *SetMembershipRequest) String() string {
 func (*SetMembershipRequest) ProtoMessage() {}
 
 func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6927,7 +7031,7 @@ func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*SetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *SetMembershipRequest) GetStabiliseMs() int64 {
@@ -6953,7 +7057,7 @@ type UnsealRequest struct {
 
 func (x *UnsealRequest) Reset() {
 	*x = UnsealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6965,7 +7069,7 @@ func (x *UnsealRequest) String() string {
 func (*UnsealRequest) ProtoMessage() {}
 
 func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6978,7 +7082,7 @@ func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealRequest.ProtoReflect.Descriptor instead.
 func (*UnsealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *UnsealRequest) GetShare() string {
@@ -6999,7 +7103,7 @@ type UnsealResponse struct {
 
 func (x *UnsealResponse) Reset() {
 	*x = UnsealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7011,7 +7115,7 @@ func (x *UnsealResponse) String() string {
 func (*UnsealResponse) ProtoMessage() {}
 
 func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7024,7 +7128,7 @@ func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealResponse.ProtoReflect.Descriptor instead.
 func (*UnsealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *UnsealResponse) GetSealed() bool {
@@ -7059,7 +7163,7 @@ type ApproveAccessRequest struct {
 
 func (x *ApproveAccessRequest) Reset() {
 	*x = ApproveAccessRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7071,7 +7175,7 @@ func (x *ApproveAccessRequest) String() string {
 func (*ApproveAccessRequest) ProtoMessage() {}
 
 func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7084,7 +7188,7 @@ func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessRequest.ProtoReflect.Descriptor instead.
 func (*ApproveAccessRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ApproveAccessRequest) GetCodeHash() []byte {
@@ -7120,7 +7224,7 @@ type ApproveAccessResponse struct {
 
 func (x *ApproveAccessResponse) Reset() {
 	*x = ApproveAccessResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7132,7 +7236,7 @@ func (x *ApproveAccessResponse) String() string {
 func (*ApproveAccessResponse) ProtoMessage() {}
 
 func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7145,7 +7249,7 @@ func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessResponse.ProtoReflect.Descriptor instead.
 func (*ApproveAccessResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ApproveAccessResponse) GetHave() uint32 {
@@ -7184,7 +7288,7 @@ type SealRequest struct {
 
 func (x *SealRequest) Reset() {
 	*x = SealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7196,7 +7300,7 @@ func (x *SealRequest) String() string {
 func (*SealRequest) ProtoMessage() {}
 
 func (x *SealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7209,7 +7313,7 @@ func (x *SealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealRequest.ProtoReflect.Descriptor instead.
 func (*SealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
 }
 
 type SealResponse struct {
@@ -7220,7 +7324,7 @@ type SealResponse struct {
 
 func (x *SealResponse) Reset() {
 	*x = SealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7232,7 +7336,7 @@ func (x *SealResponse) String() string {
 func (*SealResponse) ProtoMessage() {}
 
 func (x *SealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7245,7 +7349,7 @@ func (x *SealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealResponse.ProtoReflect.Descriptor instead.
 func (*SealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
 }
 
 type JoinTokenRequest struct {
@@ -7260,7 +7364,7 @@ type JoinTokenRequest struct {
 
 func (x *JoinTokenRequest) Reset() {
 	*x = JoinTokenRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7272,7 +7376,7 @@ func (x *JoinTokenRequest) String() string {
 func (*JoinTokenRequest) ProtoMessage() {}
 
 func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7285,7 +7389,7 @@ func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*JoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *JoinTokenRequest) GetNode() string {
@@ -7326,7 +7430,7 @@ type JoinTokenResponse struct {
 
 func (x *JoinTokenResponse) Reset() {
 	*x = JoinTokenResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7338,7 +7442,7 @@ func (x *JoinTokenResponse) String() string {
 func (*JoinTokenResponse) ProtoMessage() {}
 
 func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7351,7 +7455,7 @@ func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*JoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *JoinTokenResponse) GetToken() string {
@@ -7378,7 +7482,7 @@ type ApproveRequest struct {
 
 func (x *ApproveRequest) Reset() {
 	*x = ApproveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7390,7 +7494,7 @@ func (x *ApproveRequest) String() string {
 func (*ApproveRequest) ProtoMessage() {}
 
 func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7403,7 +7507,7 @@ func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveRequest.ProtoReflect.Descriptor instead.
 func (*ApproveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ApproveRequest) GetNode() string {
@@ -7430,7 +7534,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7442,7 +7546,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7455,7 +7559,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *QuarantineRequest) GetNode() string {
@@ -7481,7 +7585,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7493,7 +7597,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7506,7 +7610,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RemoveRequest) GetNode() string {
@@ -7524,7 +7628,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7536,7 +7640,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7549,7 +7653,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{120}
 }
 
 type FieldsRequest_Ref struct {
@@ -7563,7 +7667,7 @@ type FieldsRequest_Ref struct {
 
 func (x *FieldsRequest_Ref) Reset() {
 	*x = FieldsRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[124]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7575,7 +7679,7 @@ func (x *FieldsRequest_Ref) String() string {
 func (*FieldsRequest_Ref) ProtoMessage() {}
 
 func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[124]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7623,7 +7727,7 @@ type FieldsResponse_Field struct {
 
 func (x *FieldsResponse_Field) Reset() {
 	*x = FieldsResponse_Field{}
-	mi := &file_hizov1_hizo_proto_msgTypes[125]
+	mi := &file_hizov1_hizo_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7635,7 +7739,7 @@ func (x *FieldsResponse_Field) String() string {
 func (*FieldsResponse_Field) ProtoMessage() {}
 
 func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[125]
+	mi := &file_hizov1_hizo_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7677,7 +7781,7 @@ type InjectRequest_Ref struct {
 
 func (x *InjectRequest_Ref) Reset() {
 	*x = InjectRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[128]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7689,7 +7793,7 @@ func (x *InjectRequest_Ref) String() string {
 func (*InjectRequest_Ref) ProtoMessage() {}
 
 func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[128]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7743,7 +7847,7 @@ type InjectRequest_Sealed struct {
 
 func (x *InjectRequest_Sealed) Reset() {
 	*x = InjectRequest_Sealed{}
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7755,7 +7859,7 @@ func (x *InjectRequest_Sealed) String() string {
 func (*InjectRequest_Sealed) ProtoMessage() {}
 
 func (x *InjectRequest_Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7798,7 +7902,7 @@ type InjectRequest_Whole struct {
 
 func (x *InjectRequest_Whole) Reset() {
 	*x = InjectRequest_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7810,7 +7914,7 @@ func (x *InjectRequest_Whole) String() string {
 func (*InjectRequest_Whole) ProtoMessage() {}
 
 func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7865,7 +7969,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[131]
+	mi := &file_hizov1_hizo_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7877,7 +7981,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[131]
+	mi := &file_hizov1_hizo_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7929,7 +8033,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[132]
+	mi := &file_hizov1_hizo_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7941,7 +8045,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[132]
+	mi := &file_hizov1_hizo_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8007,7 +8111,7 @@ type InjectResponse_Whole struct {
 
 func (x *InjectResponse_Whole) Reset() {
 	*x = InjectResponse_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[133]
+	mi := &file_hizov1_hizo_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8019,7 +8123,7 @@ func (x *InjectResponse_Whole) String() string {
 func (*InjectResponse_Whole) ProtoMessage() {}
 
 func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[133]
+	mi := &file_hizov1_hizo_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8084,6 +8188,66 @@ func (x *InjectResponse_Whole) GetMetadata() *SecretMetadata {
 	return nil
 }
 
+type ListInjectableResponse_Secret struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // current
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListInjectableResponse_Secret) Reset() {
+	*x = ListInjectableResponse_Secret{}
+	mi := &file_hizov1_hizo_proto_msgTypes[137]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListInjectableResponse_Secret) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListInjectableResponse_Secret) ProtoMessage() {}
+
+func (x *ListInjectableResponse_Secret) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[137]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListInjectableResponse_Secret.ProtoReflect.Descriptor instead.
+func (*ListInjectableResponse_Secret) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26, 0}
+}
+
+func (x *ListInjectableResponse_Secret) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+func (x *ListInjectableResponse_Secret) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *ListInjectableResponse_Secret) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
 type ListSecretsResponse_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
@@ -8095,7 +8259,7 @@ type ListSecretsResponse_Item struct {
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[135]
+	mi := &file_hizov1_hizo_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8107,7 +8271,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[135]
+	mi := &file_hizov1_hizo_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8120,7 +8284,7 @@ func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse_Item.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28, 0}
 }
 
 func (x *ListSecretsResponse_Item) GetPath() string {
@@ -8157,7 +8321,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[136]
+	mi := &file_hizov1_hizo_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8169,7 +8333,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[136]
+	mi := &file_hizov1_hizo_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8182,7 +8346,7 @@ func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse_Item.ProtoReflect.Descriptor instead.
 func (*VersionsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30, 0}
 }
 
 func (x *VersionsResponse_Item) GetVersion() uint32 {
@@ -8231,7 +8395,7 @@ type ShowIdentityResponse_Credential struct {
 
 func (x *ShowIdentityResponse_Credential) Reset() {
 	*x = ShowIdentityResponse_Credential{}
-	mi := &file_hizov1_hizo_proto_msgTypes[139]
+	mi := &file_hizov1_hizo_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8243,7 +8407,7 @@ func (x *ShowIdentityResponse_Credential) String() string {
 func (*ShowIdentityResponse_Credential) ProtoMessage() {}
 
 func (x *ShowIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[139]
+	mi := &file_hizov1_hizo_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8256,7 +8420,7 @@ func (x *ShowIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowIdentityResponse_Credential.ProtoReflect.Descriptor instead.
 func (*ShowIdentityResponse_Credential) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39, 0}
 }
 
 func (x *ShowIdentityResponse_Credential) GetKind() string {
@@ -8292,7 +8456,7 @@ type ShowIdentityResponse_Consumer struct {
 
 func (x *ShowIdentityResponse_Consumer) Reset() {
 	*x = ShowIdentityResponse_Consumer{}
-	mi := &file_hizov1_hizo_proto_msgTypes[140]
+	mi := &file_hizov1_hizo_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8304,7 +8468,7 @@ func (x *ShowIdentityResponse_Consumer) String() string {
 func (*ShowIdentityResponse_Consumer) ProtoMessage() {}
 
 func (x *ShowIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[140]
+	mi := &file_hizov1_hizo_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8317,7 +8481,7 @@ func (x *ShowIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowIdentityResponse_Consumer.ProtoReflect.Descriptor instead.
 func (*ShowIdentityResponse_Consumer) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39, 1}
 }
 
 func (x *ShowIdentityResponse_Consumer) GetId() string {
@@ -8360,7 +8524,7 @@ type ListRolesResponse_Binding struct {
 
 func (x *ListRolesResponse_Binding) Reset() {
 	*x = ListRolesResponse_Binding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[141]
+	mi := &file_hizov1_hizo_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8372,7 +8536,7 @@ func (x *ListRolesResponse_Binding) String() string {
 func (*ListRolesResponse_Binding) ProtoMessage() {}
 
 func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[141]
+	mi := &file_hizov1_hizo_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8385,7 +8549,7 @@ func (x *ListRolesResponse_Binding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse_Binding.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse_Binding) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55, 0}
 }
 
 func (x *ListRolesResponse_Binding) GetRole() string {
@@ -8426,7 +8590,7 @@ type RightsResponse_Item struct {
 
 func (x *RightsResponse_Item) Reset() {
 	*x = RightsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[142]
+	mi := &file_hizov1_hizo_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8438,7 +8602,7 @@ func (x *RightsResponse_Item) String() string {
 func (*RightsResponse_Item) ProtoMessage() {}
 
 func (x *RightsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[142]
+	mi := &file_hizov1_hizo_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8451,7 +8615,7 @@ func (x *RightsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RightsResponse_Item.ProtoReflect.Descriptor instead.
 func (*RightsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72, 0}
 }
 
 func (x *RightsResponse_Item) GetActions() []string {
@@ -8682,7 +8846,17 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\bmetadata\x18\a \x01(\v2\x17.hizo.v1.SecretMetadataR\bmetadata\x1a9\n" +
 	"\vSealedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\x86\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"C\n" +
+	"\x15ListInjectableRequest\x12\x14\n" +
+	"\x05after\x18\x01 \x01(\tR\x05after\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\"\xbc\x01\n" +
+	"\x16ListInjectableResponse\x12@\n" +
+	"\asecrets\x18\x01 \x03(\v2&.hizo.v1.ListInjectableResponse.SecretR\asecrets\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\x1aL\n" +
+	"\x06Secret\x12\x14\n" +
+	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\"\x86\x01\n" +
 	"\x12ListSecretsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
@@ -9182,13 +9356,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fVaultService\x12:\n" +
 	"\vCreateVault\x12\x1b.hizo.v1.CreateVaultRequest\x1a\x0e.hizo.v1.Vault\x12J\n" +
 	"\n" +
-	"ListVaults\x12\x1a.hizo.v1.ListVaultsRequest\x1a\x1b.hizo.v1.ListVaultsResponse\"\x03\x90\x02\x012\xad\x06\n" +
+	"ListVaults\x12\x1a.hizo.v1.ListVaultsRequest\x1a\x1b.hizo.v1.ListVaultsResponse\"\x03\x90\x02\x012\x85\a\n" +
 	"\rSecretService\x120\n" +
 	"\x03Put\x12\x13.hizo.v1.PutRequest\x1a\x14.hizo.v1.PutResponse\x126\n" +
 	"\x06Update\x12\x16.hizo.v1.UpdateRequest\x1a\x14.hizo.v1.PutResponse\x12>\n" +
 	"\x06Fields\x12\x16.hizo.v1.FieldsRequest\x1a\x17.hizo.v1.FieldsResponse\"\x03\x90\x02\x01\x12>\n" +
 	"\x06Reveal\x12\x16.hizo.v1.RevealRequest\x1a\x17.hizo.v1.RevealResponse\"\x03\x90\x02\x01\x12>\n" +
-	"\x06Inject\x12\x16.hizo.v1.InjectRequest\x1a\x17.hizo.v1.InjectResponse\"\x03\x90\x02\x01\x12F\n" +
+	"\x06Inject\x12\x16.hizo.v1.InjectRequest\x1a\x17.hizo.v1.InjectResponse\"\x03\x90\x02\x01\x12V\n" +
+	"\x0eListInjectable\x12\x1e.hizo.v1.ListInjectableRequest\x1a\x1f.hizo.v1.ListInjectableResponse\"\x03\x90\x02\x01\x12F\n" +
 	"\x04List\x12\x1b.hizo.v1.ListSecretsRequest\x1a\x1c.hizo.v1.ListSecretsResponse\"\x03\x90\x02\x01\x12D\n" +
 	"\bVersions\x12\x18.hizo.v1.VersionsRequest\x1a\x19.hizo.v1.VersionsResponse\"\x03\x90\x02\x01\x12I\n" +
 	"\x06Delete\x12\x1e.hizo.v1.ChangeVersionsRequest\x1a\x1f.hizo.v1.ChangeVersionsResponse\x12K\n" +
@@ -9265,7 +9440,7 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 144)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 147)
 var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginRequest)(nil),                    // 0: hizo.v1.LoginRequest
 	(*LoginWorkloadRequest)(nil),            // 1: hizo.v1.LoginWorkloadRequest
@@ -9292,319 +9467,325 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*RevealResponse)(nil),                  // 22: hizo.v1.RevealResponse
 	(*InjectRequest)(nil),                   // 23: hizo.v1.InjectRequest
 	(*InjectResponse)(nil),                  // 24: hizo.v1.InjectResponse
-	(*ListSecretsRequest)(nil),              // 25: hizo.v1.ListSecretsRequest
-	(*ListSecretsResponse)(nil),             // 26: hizo.v1.ListSecretsResponse
-	(*VersionsRequest)(nil),                 // 27: hizo.v1.VersionsRequest
-	(*VersionsResponse)(nil),                // 28: hizo.v1.VersionsResponse
-	(*ChangeVersionsRequest)(nil),           // 29: hizo.v1.ChangeVersionsRequest
-	(*PurgeRequest)(nil),                    // 30: hizo.v1.PurgeRequest
-	(*PurgeResponse)(nil),                   // 31: hizo.v1.PurgeResponse
-	(*SecretMetadata)(nil),                  // 32: hizo.v1.SecretMetadata
-	(*PutMetadataRequest)(nil),              // 33: hizo.v1.PutMetadataRequest
-	(*PutMetadataResponse)(nil),             // 34: hizo.v1.PutMetadataResponse
-	(*ChangeVersionsResponse)(nil),          // 35: hizo.v1.ChangeVersionsResponse
-	(*ShowIdentityRequest)(nil),             // 36: hizo.v1.ShowIdentityRequest
-	(*ShowIdentityResponse)(nil),            // 37: hizo.v1.ShowIdentityResponse
-	(*StopIdentityRequest)(nil),             // 38: hizo.v1.StopIdentityRequest
-	(*ListGrantsRequest)(nil),               // 39: hizo.v1.ListGrantsRequest
-	(*Grant)(nil),                           // 40: hizo.v1.Grant
-	(*ListGrantsResponse)(nil),              // 41: hizo.v1.ListGrantsResponse
-	(*EndGrantRequest)(nil),                 // 42: hizo.v1.EndGrantRequest
-	(*EndGrantResponse)(nil),                // 43: hizo.v1.EndGrantResponse
-	(*CreateUserRequest)(nil),               // 44: hizo.v1.CreateUserRequest
-	(*SetPasswordRequest)(nil),              // 45: hizo.v1.SetPasswordRequest
-	(*Identity)(nil),                        // 46: hizo.v1.Identity
-	(*ListIdentitiesRequest)(nil),           // 47: hizo.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil),          // 48: hizo.v1.ListIdentitiesResponse
-	(*DisableRequest)(nil),                  // 49: hizo.v1.DisableRequest
-	(*RoleRequest)(nil),                     // 50: hizo.v1.RoleRequest
-	(*RoleResponse)(nil),                    // 51: hizo.v1.RoleResponse
-	(*ListRolesRequest)(nil),                // 52: hizo.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),               // 53: hizo.v1.ListRolesResponse
-	(*CreateWorkloadRequest)(nil),           // 54: hizo.v1.CreateWorkloadRequest
-	(*CreateSecretIDRequest)(nil),           // 55: hizo.v1.CreateSecretIDRequest
-	(*CreateSecretIDResponse)(nil),          // 56: hizo.v1.CreateSecretIDResponse
-	(*IssueCertificateRequest)(nil),         // 57: hizo.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),        // 58: hizo.v1.IssueCertificateResponse
-	(*RevokeTokensRequest)(nil),             // 59: hizo.v1.RevokeTokensRequest
-	(*RevokeTokensResponse)(nil),            // 60: hizo.v1.RevokeTokensResponse
-	(*PutPolicyRequest)(nil),                // 61: hizo.v1.PutPolicyRequest
-	(*Policy)(nil),                          // 62: hizo.v1.Policy
-	(*ListPoliciesRequest)(nil),             // 63: hizo.v1.ListPoliciesRequest
-	(*ListPoliciesResponse)(nil),            // 64: hizo.v1.ListPoliciesResponse
-	(*GetPolicyRequest)(nil),                // 65: hizo.v1.GetPolicyRequest
-	(*DeletePolicyRequest)(nil),             // 66: hizo.v1.DeletePolicyRequest
-	(*DeletePolicyResponse)(nil),            // 67: hizo.v1.DeletePolicyResponse
-	(*ExplainRequest)(nil),                  // 68: hizo.v1.ExplainRequest
-	(*RightsRequest)(nil),                   // 69: hizo.v1.RightsRequest
-	(*RightsResponse)(nil),                  // 70: hizo.v1.RightsResponse
-	(*ExplainResponse)(nil),                 // 71: hizo.v1.ExplainResponse
-	(*AuditRecord)(nil),                     // 72: hizo.v1.AuditRecord
-	(*TailRequest)(nil),                     // 73: hizo.v1.TailRequest
-	(*SearchRequest)(nil),                   // 74: hizo.v1.SearchRequest
-	(*SearchResponse)(nil),                  // 75: hizo.v1.SearchResponse
-	(*AuditGap)(nil),                        // 76: hizo.v1.AuditGap
-	(*WhoRequest)(nil),                      // 77: hizo.v1.WhoRequest
-	(*WhoResponse)(nil),                     // 78: hizo.v1.WhoResponse
-	(*Release)(nil),                         // 79: hizo.v1.Release
-	(*WhatRequest)(nil),                     // 80: hizo.v1.WhatRequest
-	(*WhatResponse)(nil),                    // 81: hizo.v1.WhatResponse
-	(*ReceivedValue)(nil),                   // 82: hizo.v1.ReceivedValue
-	(*ExportRequest)(nil),                   // 83: hizo.v1.ExportRequest
-	(*ExportChunk)(nil),                     // 84: hizo.v1.ExportChunk
-	(*ProveRequest)(nil),                    // 85: hizo.v1.ProveRequest
-	(*ProveResponse)(nil),                   // 86: hizo.v1.ProveResponse
-	(*CheckpointRequest)(nil),               // 87: hizo.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),              // 88: hizo.v1.CheckpointResponse
-	(*InitRequest)(nil),                     // 89: hizo.v1.InitRequest
-	(*InitResponse)(nil),                    // 90: hizo.v1.InitResponse
-	(*StatusRequest)(nil),                   // 91: hizo.v1.StatusRequest
-	(*StatusResponse)(nil),                  // 92: hizo.v1.StatusResponse
-	(*MembersRequest)(nil),                  // 93: hizo.v1.MembersRequest
-	(*MembersResponse)(nil),                 // 94: hizo.v1.MembersResponse
-	(*Member)(nil),                          // 95: hizo.v1.Member
-	(*PromoteRequest)(nil),                  // 96: hizo.v1.PromoteRequest
-	(*DemoteRequest)(nil),                   // 97: hizo.v1.DemoteRequest
-	(*AttestRequest)(nil),                   // 98: hizo.v1.AttestRequest
-	(*AttestResponse)(nil),                  // 99: hizo.v1.AttestResponse
-	(*TransferLeaderRequest)(nil),           // 100: hizo.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),          // 101: hizo.v1.TransferLeaderResponse
-	(*CorrectTimeRequest)(nil),              // 102: hizo.v1.CorrectTimeRequest
-	(*CorrectTimeResponse)(nil),             // 103: hizo.v1.CorrectTimeResponse
-	(*GetMembershipRequest)(nil),            // 104: hizo.v1.GetMembershipRequest
-	(*MembershipSettings)(nil),              // 105: hizo.v1.MembershipSettings
-	(*SetMembershipRequest)(nil),            // 106: hizo.v1.SetMembershipRequest
-	(*UnsealRequest)(nil),                   // 107: hizo.v1.UnsealRequest
-	(*UnsealResponse)(nil),                  // 108: hizo.v1.UnsealResponse
-	(*ApproveAccessRequest)(nil),            // 109: hizo.v1.ApproveAccessRequest
-	(*ApproveAccessResponse)(nil),           // 110: hizo.v1.ApproveAccessResponse
-	(*SealRequest)(nil),                     // 111: hizo.v1.SealRequest
-	(*SealResponse)(nil),                    // 112: hizo.v1.SealResponse
-	(*JoinTokenRequest)(nil),                // 113: hizo.v1.JoinTokenRequest
-	(*JoinTokenResponse)(nil),               // 114: hizo.v1.JoinTokenResponse
-	(*ApproveRequest)(nil),                  // 115: hizo.v1.ApproveRequest
-	(*QuarantineRequest)(nil),               // 116: hizo.v1.QuarantineRequest
-	(*RemoveRequest)(nil),                   // 117: hizo.v1.RemoveRequest
-	(*RemoveResponse)(nil),                  // 118: hizo.v1.RemoveResponse
-	nil,                                     // 119: hizo.v1.WhoAmIResponse.ClaimsEntry
-	nil,                                     // 120: hizo.v1.PutRequest.FieldsEntry
-	nil,                                     // 121: hizo.v1.PutRequest.TextEntry
-	nil,                                     // 122: hizo.v1.UpdateRequest.SetEntry
-	nil,                                     // 123: hizo.v1.UpdateRequest.TextEntry
-	(*FieldsRequest_Ref)(nil),               // 124: hizo.v1.FieldsRequest.Ref
-	(*FieldsResponse_Field)(nil),            // 125: hizo.v1.FieldsResponse.Field
-	nil,                                     // 126: hizo.v1.RevealResponse.FieldsEntry
-	nil,                                     // 127: hizo.v1.RevealResponse.TextEntry
-	(*InjectRequest_Ref)(nil),               // 128: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_Sealed)(nil),            // 129: hizo.v1.InjectRequest.Sealed
-	(*InjectRequest_Whole)(nil),             // 130: hizo.v1.InjectRequest.Whole
-	(*InjectResponse_Value)(nil),            // 131: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),         // 132: hizo.v1.InjectResponse.Variable
-	(*InjectResponse_Whole)(nil),            // 133: hizo.v1.InjectResponse.Whole
-	nil,                                     // 134: hizo.v1.InjectResponse.Whole.SealedEntry
-	(*ListSecretsResponse_Item)(nil),        // 135: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),           // 136: hizo.v1.VersionsResponse.Item
-	nil,                                     // 137: hizo.v1.SecretMetadata.CustomEntry
-	nil,                                     // 138: hizo.v1.PutMetadataRequest.CustomEntry
-	(*ShowIdentityResponse_Credential)(nil), // 139: hizo.v1.ShowIdentityResponse.Credential
-	(*ShowIdentityResponse_Consumer)(nil),   // 140: hizo.v1.ShowIdentityResponse.Consumer
-	(*ListRolesResponse_Binding)(nil),       // 141: hizo.v1.ListRolesResponse.Binding
-	(*RightsResponse_Item)(nil),             // 142: hizo.v1.RightsResponse.Item
-	nil,                                     // 143: hizo.v1.AuditRecord.ClaimsEntry
-	(*WhoCanRequest)(nil),                   // 144: hizo.v1.WhoCanRequest
-	(*WhoCanResponse)(nil),                  // 145: hizo.v1.WhoCanResponse
+	(*ListInjectableRequest)(nil),           // 25: hizo.v1.ListInjectableRequest
+	(*ListInjectableResponse)(nil),          // 26: hizo.v1.ListInjectableResponse
+	(*ListSecretsRequest)(nil),              // 27: hizo.v1.ListSecretsRequest
+	(*ListSecretsResponse)(nil),             // 28: hizo.v1.ListSecretsResponse
+	(*VersionsRequest)(nil),                 // 29: hizo.v1.VersionsRequest
+	(*VersionsResponse)(nil),                // 30: hizo.v1.VersionsResponse
+	(*ChangeVersionsRequest)(nil),           // 31: hizo.v1.ChangeVersionsRequest
+	(*PurgeRequest)(nil),                    // 32: hizo.v1.PurgeRequest
+	(*PurgeResponse)(nil),                   // 33: hizo.v1.PurgeResponse
+	(*SecretMetadata)(nil),                  // 34: hizo.v1.SecretMetadata
+	(*PutMetadataRequest)(nil),              // 35: hizo.v1.PutMetadataRequest
+	(*PutMetadataResponse)(nil),             // 36: hizo.v1.PutMetadataResponse
+	(*ChangeVersionsResponse)(nil),          // 37: hizo.v1.ChangeVersionsResponse
+	(*ShowIdentityRequest)(nil),             // 38: hizo.v1.ShowIdentityRequest
+	(*ShowIdentityResponse)(nil),            // 39: hizo.v1.ShowIdentityResponse
+	(*StopIdentityRequest)(nil),             // 40: hizo.v1.StopIdentityRequest
+	(*ListGrantsRequest)(nil),               // 41: hizo.v1.ListGrantsRequest
+	(*Grant)(nil),                           // 42: hizo.v1.Grant
+	(*ListGrantsResponse)(nil),              // 43: hizo.v1.ListGrantsResponse
+	(*EndGrantRequest)(nil),                 // 44: hizo.v1.EndGrantRequest
+	(*EndGrantResponse)(nil),                // 45: hizo.v1.EndGrantResponse
+	(*CreateUserRequest)(nil),               // 46: hizo.v1.CreateUserRequest
+	(*SetPasswordRequest)(nil),              // 47: hizo.v1.SetPasswordRequest
+	(*Identity)(nil),                        // 48: hizo.v1.Identity
+	(*ListIdentitiesRequest)(nil),           // 49: hizo.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),          // 50: hizo.v1.ListIdentitiesResponse
+	(*DisableRequest)(nil),                  // 51: hizo.v1.DisableRequest
+	(*RoleRequest)(nil),                     // 52: hizo.v1.RoleRequest
+	(*RoleResponse)(nil),                    // 53: hizo.v1.RoleResponse
+	(*ListRolesRequest)(nil),                // 54: hizo.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),               // 55: hizo.v1.ListRolesResponse
+	(*CreateWorkloadRequest)(nil),           // 56: hizo.v1.CreateWorkloadRequest
+	(*CreateSecretIDRequest)(nil),           // 57: hizo.v1.CreateSecretIDRequest
+	(*CreateSecretIDResponse)(nil),          // 58: hizo.v1.CreateSecretIDResponse
+	(*IssueCertificateRequest)(nil),         // 59: hizo.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 60: hizo.v1.IssueCertificateResponse
+	(*RevokeTokensRequest)(nil),             // 61: hizo.v1.RevokeTokensRequest
+	(*RevokeTokensResponse)(nil),            // 62: hizo.v1.RevokeTokensResponse
+	(*PutPolicyRequest)(nil),                // 63: hizo.v1.PutPolicyRequest
+	(*Policy)(nil),                          // 64: hizo.v1.Policy
+	(*ListPoliciesRequest)(nil),             // 65: hizo.v1.ListPoliciesRequest
+	(*ListPoliciesResponse)(nil),            // 66: hizo.v1.ListPoliciesResponse
+	(*GetPolicyRequest)(nil),                // 67: hizo.v1.GetPolicyRequest
+	(*DeletePolicyRequest)(nil),             // 68: hizo.v1.DeletePolicyRequest
+	(*DeletePolicyResponse)(nil),            // 69: hizo.v1.DeletePolicyResponse
+	(*ExplainRequest)(nil),                  // 70: hizo.v1.ExplainRequest
+	(*RightsRequest)(nil),                   // 71: hizo.v1.RightsRequest
+	(*RightsResponse)(nil),                  // 72: hizo.v1.RightsResponse
+	(*ExplainResponse)(nil),                 // 73: hizo.v1.ExplainResponse
+	(*AuditRecord)(nil),                     // 74: hizo.v1.AuditRecord
+	(*TailRequest)(nil),                     // 75: hizo.v1.TailRequest
+	(*SearchRequest)(nil),                   // 76: hizo.v1.SearchRequest
+	(*SearchResponse)(nil),                  // 77: hizo.v1.SearchResponse
+	(*AuditGap)(nil),                        // 78: hizo.v1.AuditGap
+	(*WhoRequest)(nil),                      // 79: hizo.v1.WhoRequest
+	(*WhoResponse)(nil),                     // 80: hizo.v1.WhoResponse
+	(*Release)(nil),                         // 81: hizo.v1.Release
+	(*WhatRequest)(nil),                     // 82: hizo.v1.WhatRequest
+	(*WhatResponse)(nil),                    // 83: hizo.v1.WhatResponse
+	(*ReceivedValue)(nil),                   // 84: hizo.v1.ReceivedValue
+	(*ExportRequest)(nil),                   // 85: hizo.v1.ExportRequest
+	(*ExportChunk)(nil),                     // 86: hizo.v1.ExportChunk
+	(*ProveRequest)(nil),                    // 87: hizo.v1.ProveRequest
+	(*ProveResponse)(nil),                   // 88: hizo.v1.ProveResponse
+	(*CheckpointRequest)(nil),               // 89: hizo.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),              // 90: hizo.v1.CheckpointResponse
+	(*InitRequest)(nil),                     // 91: hizo.v1.InitRequest
+	(*InitResponse)(nil),                    // 92: hizo.v1.InitResponse
+	(*StatusRequest)(nil),                   // 93: hizo.v1.StatusRequest
+	(*StatusResponse)(nil),                  // 94: hizo.v1.StatusResponse
+	(*MembersRequest)(nil),                  // 95: hizo.v1.MembersRequest
+	(*MembersResponse)(nil),                 // 96: hizo.v1.MembersResponse
+	(*Member)(nil),                          // 97: hizo.v1.Member
+	(*PromoteRequest)(nil),                  // 98: hizo.v1.PromoteRequest
+	(*DemoteRequest)(nil),                   // 99: hizo.v1.DemoteRequest
+	(*AttestRequest)(nil),                   // 100: hizo.v1.AttestRequest
+	(*AttestResponse)(nil),                  // 101: hizo.v1.AttestResponse
+	(*TransferLeaderRequest)(nil),           // 102: hizo.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),          // 103: hizo.v1.TransferLeaderResponse
+	(*CorrectTimeRequest)(nil),              // 104: hizo.v1.CorrectTimeRequest
+	(*CorrectTimeResponse)(nil),             // 105: hizo.v1.CorrectTimeResponse
+	(*GetMembershipRequest)(nil),            // 106: hizo.v1.GetMembershipRequest
+	(*MembershipSettings)(nil),              // 107: hizo.v1.MembershipSettings
+	(*SetMembershipRequest)(nil),            // 108: hizo.v1.SetMembershipRequest
+	(*UnsealRequest)(nil),                   // 109: hizo.v1.UnsealRequest
+	(*UnsealResponse)(nil),                  // 110: hizo.v1.UnsealResponse
+	(*ApproveAccessRequest)(nil),            // 111: hizo.v1.ApproveAccessRequest
+	(*ApproveAccessResponse)(nil),           // 112: hizo.v1.ApproveAccessResponse
+	(*SealRequest)(nil),                     // 113: hizo.v1.SealRequest
+	(*SealResponse)(nil),                    // 114: hizo.v1.SealResponse
+	(*JoinTokenRequest)(nil),                // 115: hizo.v1.JoinTokenRequest
+	(*JoinTokenResponse)(nil),               // 116: hizo.v1.JoinTokenResponse
+	(*ApproveRequest)(nil),                  // 117: hizo.v1.ApproveRequest
+	(*QuarantineRequest)(nil),               // 118: hizo.v1.QuarantineRequest
+	(*RemoveRequest)(nil),                   // 119: hizo.v1.RemoveRequest
+	(*RemoveResponse)(nil),                  // 120: hizo.v1.RemoveResponse
+	nil,                                     // 121: hizo.v1.WhoAmIResponse.ClaimsEntry
+	nil,                                     // 122: hizo.v1.PutRequest.FieldsEntry
+	nil,                                     // 123: hizo.v1.PutRequest.TextEntry
+	nil,                                     // 124: hizo.v1.UpdateRequest.SetEntry
+	nil,                                     // 125: hizo.v1.UpdateRequest.TextEntry
+	(*FieldsRequest_Ref)(nil),               // 126: hizo.v1.FieldsRequest.Ref
+	(*FieldsResponse_Field)(nil),            // 127: hizo.v1.FieldsResponse.Field
+	nil,                                     // 128: hizo.v1.RevealResponse.FieldsEntry
+	nil,                                     // 129: hizo.v1.RevealResponse.TextEntry
+	(*InjectRequest_Ref)(nil),               // 130: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_Sealed)(nil),            // 131: hizo.v1.InjectRequest.Sealed
+	(*InjectRequest_Whole)(nil),             // 132: hizo.v1.InjectRequest.Whole
+	(*InjectResponse_Value)(nil),            // 133: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),         // 134: hizo.v1.InjectResponse.Variable
+	(*InjectResponse_Whole)(nil),            // 135: hizo.v1.InjectResponse.Whole
+	nil,                                     // 136: hizo.v1.InjectResponse.Whole.SealedEntry
+	(*ListInjectableResponse_Secret)(nil),   // 137: hizo.v1.ListInjectableResponse.Secret
+	(*ListSecretsResponse_Item)(nil),        // 138: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),           // 139: hizo.v1.VersionsResponse.Item
+	nil,                                     // 140: hizo.v1.SecretMetadata.CustomEntry
+	nil,                                     // 141: hizo.v1.PutMetadataRequest.CustomEntry
+	(*ShowIdentityResponse_Credential)(nil), // 142: hizo.v1.ShowIdentityResponse.Credential
+	(*ShowIdentityResponse_Consumer)(nil),   // 143: hizo.v1.ShowIdentityResponse.Consumer
+	(*ListRolesResponse_Binding)(nil),       // 144: hizo.v1.ListRolesResponse.Binding
+	(*RightsResponse_Item)(nil),             // 145: hizo.v1.RightsResponse.Item
+	nil,                                     // 146: hizo.v1.AuditRecord.ClaimsEntry
+	(*WhoCanRequest)(nil),                   // 147: hizo.v1.WhoCanRequest
+	(*WhoCanResponse)(nil),                  // 148: hizo.v1.WhoCanResponse
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
-	119, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
+	121, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
 	13,  // 1: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
-	120, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
-	121, // 3: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
-	122, // 4: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
-	123, // 5: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
-	124, // 6: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
-	125, // 7: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
-	126, // 8: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
-	127, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
-	32,  // 10: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	128, // 11: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	129, // 12: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
-	130, // 13: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
-	131, // 14: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	132, // 15: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	133, // 16: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
-	135, // 17: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	136, // 18: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
-	32,  // 19: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	137, // 20: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
-	138, // 21: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
-	46,  // 22: hizo.v1.ShowIdentityResponse.identity:type_name -> hizo.v1.Identity
-	139, // 23: hizo.v1.ShowIdentityResponse.credentials:type_name -> hizo.v1.ShowIdentityResponse.Credential
-	140, // 24: hizo.v1.ShowIdentityResponse.consumers:type_name -> hizo.v1.ShowIdentityResponse.Consumer
-	40,  // 25: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
-	46,  // 26: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	141, // 27: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
-	62,  // 28: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	142, // 29: hizo.v1.RightsResponse.items:type_name -> hizo.v1.RightsResponse.Item
-	143, // 30: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
-	72,  // 31: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
-	76,  // 32: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
-	79,  // 33: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
-	76,  // 34: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
-	82,  // 35: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
-	76,  // 36: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
-	79,  // 37: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
-	72,  // 38: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	95,  // 39: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	134, // 40: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
-	28,  // 41: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
-	32,  // 42: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
-	0,   // 43: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
-	1,   // 44: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
-	2,   // 45: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
-	3,   // 46: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
-	4,   // 47: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 48: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
-	7,   // 49: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
-	9,   // 50: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
-	10,  // 51: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
-	12,  // 52: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	14,  // 53: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	16,  // 54: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	17,  // 55: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
-	18,  // 56: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
-	21,  // 57: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	23,  // 58: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	25,  // 59: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	27,  // 60: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	29,  // 61: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	29,  // 62: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	29,  // 63: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	30,  // 64: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
-	33,  // 65: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
-	44,  // 66: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	47,  // 67: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	49,  // 68: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	45,  // 69: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	50,  // 70: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	50,  // 71: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	52,  // 72: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	54,  // 73: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	47,  // 74: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	49,  // 75: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	55,  // 76: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	57,  // 77: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	59,  // 78: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	39,  // 79: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	42,  // 80: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
-	36,  // 81: hizo.v1.IdentityService.Show:input_type -> hizo.v1.ShowIdentityRequest
-	38,  // 82: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
-	61,  // 83: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	63,  // 84: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	65,  // 85: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	66,  // 86: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	68,  // 87: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	144, // 88: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
-	69,  // 89: hizo.v1.PolicyService.Rights:input_type -> hizo.v1.RightsRequest
-	73,  // 90: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	74,  // 91: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	77,  // 92: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
-	80,  // 93: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
-	83,  // 94: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	85,  // 95: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	87,  // 96: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	89,  // 97: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	91,  // 98: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	93,  // 99: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	107, // 100: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	109, // 101: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	111, // 102: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	113, // 103: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	98,  // 104: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	115, // 105: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	116, // 106: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	117, // 107: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	96,  // 108: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	97,  // 109: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	100, // 110: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	102, // 111: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	104, // 112: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	106, // 113: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 114: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 115: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 116: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 117: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 118: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 119: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
-	8,   // 120: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 121: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 122: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 123: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	15,  // 124: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	20,  // 125: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	20,  // 126: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	19,  // 127: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	22,  // 128: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	24,  // 129: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	26,  // 130: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	28,  // 131: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	35,  // 132: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	35,  // 133: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	35,  // 134: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	31,  // 135: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
-	34,  // 136: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
-	46,  // 137: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	48,  // 138: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	46,  // 139: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	46,  // 140: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	51,  // 141: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	51,  // 142: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	53,  // 143: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	46,  // 144: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	48,  // 145: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	46,  // 146: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	56,  // 147: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	58,  // 148: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	60,  // 149: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	41,  // 150: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	43,  // 151: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
-	37,  // 152: hizo.v1.IdentityService.Show:output_type -> hizo.v1.ShowIdentityResponse
-	46,  // 153: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
-	62,  // 154: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	64,  // 155: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	62,  // 156: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	67,  // 157: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	71,  // 158: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	145, // 159: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
-	70,  // 160: hizo.v1.PolicyService.Rights:output_type -> hizo.v1.RightsResponse
-	72,  // 161: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	75,  // 162: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	78,  // 163: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
-	81,  // 164: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
-	84,  // 165: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	86,  // 166: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	88,  // 167: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	90,  // 168: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	92,  // 169: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	94,  // 170: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	108, // 171: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	110, // 172: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	112, // 173: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	114, // 174: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	99,  // 175: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	95,  // 176: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	95,  // 177: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	118, // 178: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	95,  // 179: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	95,  // 180: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	101, // 181: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	103, // 182: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	105, // 183: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	105, // 184: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	114, // [114:185] is the sub-list for method output_type
-	43,  // [43:114] is the sub-list for method input_type
-	43,  // [43:43] is the sub-list for extension type_name
-	43,  // [43:43] is the sub-list for extension extendee
-	0,   // [0:43] is the sub-list for field type_name
+	122, // 2: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
+	123, // 3: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
+	124, // 4: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
+	125, // 5: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
+	126, // 6: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
+	127, // 7: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
+	128, // 8: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
+	129, // 9: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
+	34,  // 10: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	130, // 11: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
+	131, // 12: hizo.v1.InjectRequest.sealed:type_name -> hizo.v1.InjectRequest.Sealed
+	132, // 13: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
+	133, // 14: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	134, // 15: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	135, // 16: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
+	137, // 17: hizo.v1.ListInjectableResponse.secrets:type_name -> hizo.v1.ListInjectableResponse.Secret
+	138, // 18: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	139, // 19: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	34,  // 20: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	140, // 21: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
+	141, // 22: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
+	48,  // 23: hizo.v1.ShowIdentityResponse.identity:type_name -> hizo.v1.Identity
+	142, // 24: hizo.v1.ShowIdentityResponse.credentials:type_name -> hizo.v1.ShowIdentityResponse.Credential
+	143, // 25: hizo.v1.ShowIdentityResponse.consumers:type_name -> hizo.v1.ShowIdentityResponse.Consumer
+	42,  // 26: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
+	48,  // 27: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
+	144, // 28: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.ListRolesResponse.Binding
+	64,  // 29: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
+	145, // 30: hizo.v1.RightsResponse.items:type_name -> hizo.v1.RightsResponse.Item
+	146, // 31: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	74,  // 32: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
+	78,  // 33: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
+	81,  // 34: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
+	78,  // 35: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
+	84,  // 36: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
+	78,  // 37: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
+	81,  // 38: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
+	74,  // 39: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
+	97,  // 40: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	136, // 41: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
+	30,  // 42: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
+	34,  // 43: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
+	0,   // 44: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
+	1,   // 45: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
+	2,   // 46: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
+	3,   // 47: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
+	4,   // 48: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
+	5,   // 49: hizo.v1.AuthService.Enrol:input_type -> hizo.v1.EnrolRequest
+	7,   // 50: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
+	9,   // 51: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
+	10,  // 52: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
+	12,  // 53: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
+	14,  // 54: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	16,  // 55: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	17,  // 56: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	18,  // 57: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	21,  // 58: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	23,  // 59: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	25,  // 60: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
+	27,  // 61: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	29,  // 62: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	31,  // 63: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	31,  // 64: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	31,  // 65: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	32,  // 66: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
+	35,  // 67: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
+	46,  // 68: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	49,  // 69: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	51,  // 70: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	47,  // 71: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	52,  // 72: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	52,  // 73: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	54,  // 74: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	56,  // 75: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	49,  // 76: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	51,  // 77: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	57,  // 78: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	59,  // 79: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	61,  // 80: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	41,  // 81: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	44,  // 82: hizo.v1.IdentityService.EndGrant:input_type -> hizo.v1.EndGrantRequest
+	38,  // 83: hizo.v1.IdentityService.Show:input_type -> hizo.v1.ShowIdentityRequest
+	40,  // 84: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
+	63,  // 85: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	65,  // 86: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	67,  // 87: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	68,  // 88: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	70,  // 89: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	147, // 90: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
+	71,  // 91: hizo.v1.PolicyService.Rights:input_type -> hizo.v1.RightsRequest
+	75,  // 92: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	76,  // 93: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	79,  // 94: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
+	82,  // 95: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
+	85,  // 96: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	87,  // 97: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	89,  // 98: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	91,  // 99: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	93,  // 100: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	95,  // 101: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	109, // 102: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	111, // 103: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	113, // 104: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	115, // 105: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	100, // 106: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	117, // 107: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	118, // 108: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	119, // 109: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	98,  // 110: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	99,  // 111: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	102, // 112: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	104, // 113: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	106, // 114: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	108, // 115: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 116: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 117: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 118: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 119: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 120: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 121: hizo.v1.AuthService.Enrol:output_type -> hizo.v1.LoginResponse
+	8,   // 122: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 123: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 124: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	13,  // 125: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	15,  // 126: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	20,  // 127: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	20,  // 128: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	19,  // 129: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	22,  // 130: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	24,  // 131: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	26,  // 132: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
+	28,  // 133: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	30,  // 134: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	37,  // 135: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	37,  // 136: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	37,  // 137: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	33,  // 138: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
+	36,  // 139: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
+	48,  // 140: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	50,  // 141: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	48,  // 142: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	48,  // 143: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	53,  // 144: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	53,  // 145: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	55,  // 146: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	48,  // 147: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	50,  // 148: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	48,  // 149: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	58,  // 150: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	60,  // 151: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	62,  // 152: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	43,  // 153: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	45,  // 154: hizo.v1.IdentityService.EndGrant:output_type -> hizo.v1.EndGrantResponse
+	39,  // 155: hizo.v1.IdentityService.Show:output_type -> hizo.v1.ShowIdentityResponse
+	48,  // 156: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
+	64,  // 157: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	66,  // 158: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	64,  // 159: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	69,  // 160: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	73,  // 161: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	148, // 162: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
+	72,  // 163: hizo.v1.PolicyService.Rights:output_type -> hizo.v1.RightsResponse
+	74,  // 164: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	77,  // 165: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	80,  // 166: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
+	83,  // 167: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
+	86,  // 168: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	88,  // 169: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	90,  // 170: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	92,  // 171: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	94,  // 172: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	96,  // 173: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	110, // 174: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	112, // 175: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	114, // 176: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	116, // 177: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	101, // 178: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	97,  // 179: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	97,  // 180: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	120, // 181: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	97,  // 182: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	97,  // 183: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	103, // 184: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	105, // 185: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	107, // 186: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	107, // 187: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	116, // [116:188] is the sub-list for method output_type
+	44,  // [44:116] is the sub-list for method input_type
+	44,  // [44:44] is the sub-list for extension type_name
+	44,  // [44:44] is the sub-list for extension extendee
+	0,   // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_hizo_proto_init() }
@@ -9617,27 +9798,27 @@ func file_hizov1_hizo_proto_init() {
 	file_hizov1_hizo_proto_msgTypes[15].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[16].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[17].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[39].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[41].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[47].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[48].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[52].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[53].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[63].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[64].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[75].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[78].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[81].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[92].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[43].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[49].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[50].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[54].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[55].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[65].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[66].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[77].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[80].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[83].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[94].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[106].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[96].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[108].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   144,
+			NumMessages:   147,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

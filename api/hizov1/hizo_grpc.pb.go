@@ -593,18 +593,19 @@ var VaultService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	SecretService_Put_FullMethodName         = "/hizo.v1.SecretService/Put"
-	SecretService_Update_FullMethodName      = "/hizo.v1.SecretService/Update"
-	SecretService_Fields_FullMethodName      = "/hizo.v1.SecretService/Fields"
-	SecretService_Reveal_FullMethodName      = "/hizo.v1.SecretService/Reveal"
-	SecretService_Inject_FullMethodName      = "/hizo.v1.SecretService/Inject"
-	SecretService_List_FullMethodName        = "/hizo.v1.SecretService/List"
-	SecretService_Versions_FullMethodName    = "/hizo.v1.SecretService/Versions"
-	SecretService_Delete_FullMethodName      = "/hizo.v1.SecretService/Delete"
-	SecretService_Undelete_FullMethodName    = "/hizo.v1.SecretService/Undelete"
-	SecretService_Destroy_FullMethodName     = "/hizo.v1.SecretService/Destroy"
-	SecretService_Purge_FullMethodName       = "/hizo.v1.SecretService/Purge"
-	SecretService_PutMetadata_FullMethodName = "/hizo.v1.SecretService/PutMetadata"
+	SecretService_Put_FullMethodName            = "/hizo.v1.SecretService/Put"
+	SecretService_Update_FullMethodName         = "/hizo.v1.SecretService/Update"
+	SecretService_Fields_FullMethodName         = "/hizo.v1.SecretService/Fields"
+	SecretService_Reveal_FullMethodName         = "/hizo.v1.SecretService/Reveal"
+	SecretService_Inject_FullMethodName         = "/hizo.v1.SecretService/Inject"
+	SecretService_ListInjectable_FullMethodName = "/hizo.v1.SecretService/ListInjectable"
+	SecretService_List_FullMethodName           = "/hizo.v1.SecretService/List"
+	SecretService_Versions_FullMethodName       = "/hizo.v1.SecretService/Versions"
+	SecretService_Delete_FullMethodName         = "/hizo.v1.SecretService/Delete"
+	SecretService_Undelete_FullMethodName       = "/hizo.v1.SecretService/Undelete"
+	SecretService_Destroy_FullMethodName        = "/hizo.v1.SecretService/Destroy"
+	SecretService_Purge_FullMethodName          = "/hizo.v1.SecretService/Purge"
+	SecretService_PutMetadata_FullMethodName    = "/hizo.v1.SecretService/PutMetadata"
 )
 
 // SecretServiceClient is the client API for SecretService service.
@@ -622,6 +623,8 @@ type SecretServiceClient interface {
 	// Inject returns values, encrypted to the public key of one execution. Users must run a pipeline for it. One call gets them all:
 	// references, sealed values, and the variables of the pipeline that the caller runs.
 	Inject(ctx context.Context, in *InjectRequest, opts ...grpc.CallOption) (*InjectResponse, error)
+	// ListInjectable names the secrets of which the caller may have a field injected, by its pipeline or by a policy.
+	ListInjectable(ctx context.Context, in *ListInjectableRequest, opts ...grpc.CallOption) (*ListInjectableResponse, error)
 	List(ctx context.Context, in *ListSecretsRequest, opts ...grpc.CallOption) (*ListSecretsResponse, error)
 	Versions(ctx context.Context, in *VersionsRequest, opts ...grpc.CallOption) (*VersionsResponse, error)
 	Delete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
@@ -687,6 +690,16 @@ func (c *secretServiceClient) Inject(ctx context.Context, in *InjectRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(InjectResponse)
 	err := c.cc.Invoke(ctx, SecretService_Inject_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *secretServiceClient) ListInjectable(ctx context.Context, in *ListInjectableRequest, opts ...grpc.CallOption) (*ListInjectableResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListInjectableResponse)
+	err := c.cc.Invoke(ctx, SecretService_ListInjectable_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -778,6 +791,8 @@ type SecretServiceServer interface {
 	// Inject returns values, encrypted to the public key of one execution. Users must run a pipeline for it. One call gets them all:
 	// references, sealed values, and the variables of the pipeline that the caller runs.
 	Inject(context.Context, *InjectRequest) (*InjectResponse, error)
+	// ListInjectable names the secrets of which the caller may have a field injected, by its pipeline or by a policy.
+	ListInjectable(context.Context, *ListInjectableRequest) (*ListInjectableResponse, error)
 	List(context.Context, *ListSecretsRequest) (*ListSecretsResponse, error)
 	Versions(context.Context, *VersionsRequest) (*VersionsResponse, error)
 	Delete(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
@@ -813,6 +828,9 @@ func (UnimplementedSecretServiceServer) Reveal(context.Context, *RevealRequest) 
 }
 func (UnimplementedSecretServiceServer) Inject(context.Context, *InjectRequest) (*InjectResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Inject not implemented")
+}
+func (UnimplementedSecretServiceServer) ListInjectable(context.Context, *ListInjectableRequest) (*ListInjectableResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListInjectable not implemented")
 }
 func (UnimplementedSecretServiceServer) List(context.Context, *ListSecretsRequest) (*ListSecretsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method List not implemented")
@@ -942,6 +960,24 @@ func _SecretService_Inject_Handler(srv interface{}, ctx context.Context, dec fun
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(SecretServiceServer).Inject(ctx, req.(*InjectRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SecretService_ListInjectable_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListInjectableRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SecretServiceServer).ListInjectable(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SecretService_ListInjectable_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SecretServiceServer).ListInjectable(ctx, req.(*ListInjectableRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1098,6 +1134,10 @@ var SecretService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Inject",
 			Handler:    _SecretService_Inject_Handler,
+		},
+		{
+			MethodName: "ListInjectable",
+			Handler:    _SecretService_ListInjectable_Handler,
 		},
 		{
 			MethodName: "List",

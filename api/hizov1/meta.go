@@ -94,3 +94,6 @@ const (
 
 // SealedByCommand is the value of InfoSealedBy after `hizo cluster seal`.
 const SealedByCommand = "command"
+
+// MaxNote bounds ConsumerUse.note, in bytes.
+const MaxNote = 200

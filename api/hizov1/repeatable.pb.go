@@ -12,6 +12,7 @@ var repeatable = map[string]bool{
 	SecretService_Fields_FullMethodName:           true,
 	SecretService_Reveal_FullMethodName:           true,
 	SecretService_Inject_FullMethodName:           true,
+	SecretService_ListInjectable_FullMethodName:   true,
 	SecretService_List_FullMethodName:             true,
 	SecretService_Versions_FullMethodName:         true,
 	IdentityService_ListUsers_FullMethodName:      true,

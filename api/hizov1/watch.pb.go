@@ -24,10 +24,13 @@ const (
 )
 
 type WatchRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Filters       []*WatchRequest_Filter `protobuf:"bytes,1,rep,name=filters,proto3" json:"filters,omitempty"`
-	Pipeline      bool                   `protobuf:"varint,2,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // changes of the caller's own pipeline
-	Cursor        string                 `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`      // the last cursor of an earlier stream; empty: begin now
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Filters  []*WatchRequest_Filter `protobuf:"bytes,1,rep,name=filters,proto3" json:"filters,omitempty"`
+	Pipeline bool                   `protobuf:"varint,2,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // changes of the caller's own pipeline
+	Cursor   string                 `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`      // the last cursor of an earlier stream; empty: begin now
+	// Changes of all secrets that the caller may have injected. The stream starts over whenever the caller's rights may have changed,
+	// and instead of continuing from a cursor.
+	Injectable    bool `protobuf:"varint,4,opt,name=injectable,proto3" json:"injectable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -81,6 +84,13 @@ func (x *WatchRequest) GetCursor() string {
 		return x.Cursor
 	}
 	return ""
+}
+
+func (x *WatchRequest) GetInjectable() bool {
+	if x != nil {
+		return x.Injectable
+	}
+	return false
 }
 
 type WatchResponse struct {
@@ -144,10 +154,13 @@ func (x *WatchResponse) GetPosition() *WatchResponse_Position {
 }
 
 type ConsumerUse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0: none yet
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Vault   string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path    string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Version uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0: none yet
+	// What keeps this version in use, for people: at most 200 printable ASCII characters. The leader keeps the first 8 notes of a
+	// consumer in its memory, until a call brings others. Repeat them with heartbeats, so that a new leader learns them.
+	Note          string `protobuf:"bytes,4,opt,name=note,proto3" json:"note,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -201,6 +214,13 @@ func (x *ConsumerUse) GetVersion() uint32 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *ConsumerUse) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
 }
 
 type RegisterConsumerRequest struct {
@@ -318,7 +338,8 @@ func (x *RegisterConsumerResponse) GetOutdated() bool {
 type AckConsumerRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Uses          []*ConsumerUse         `protobuf:"bytes,2,rep,name=uses,proto3" json:"uses,omitempty"` // of secrets that it has registered; none: a heartbeat
+	Uses          []*ConsumerUse         `protobuf:"bytes,2,rep,name=uses,proto3" json:"uses,omitempty"`            // of secrets that it has registered; none: a heartbeat
+	Heartbeat     bool                   `protobuf:"varint,3,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"` // uses change no version and only carry notes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -365,6 +386,13 @@ func (x *AckConsumerRequest) GetUses() []*ConsumerUse {
 		return x.Uses
 	}
 	return nil
+}
+
+func (x *AckConsumerRequest) GetHeartbeat() bool {
+	if x != nil {
+		return x.Heartbeat
+	}
+	return false
 }
 
 type AckConsumerResponse struct {
@@ -880,6 +908,7 @@ type ListConsumersResponse_Consumer struct {
 	SinceUnixMs   int64                  `protobuf:"varint,8,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`
 	SeenUnixMs    int64                  `protobuf:"varint,9,opt,name=seen_unix_ms,json=seenUnixMs,proto3" json:"seen_unix_ms,omitempty"`
 	ExpiresUnixMs int64                  `protobuf:"varint,10,opt,name=expires_unix_ms,json=expiresUnixMs,proto3" json:"expires_unix_ms,omitempty"`
+	Note          string                 `protobuf:"bytes,11,opt,name=note,proto3" json:"note,omitempty"` // what keeps the version in use, in the consumer's own words
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -984,15 +1013,25 @@ func (x *ListConsumersResponse_Consumer) GetExpiresUnixMs() int64 {
 	return 0
 }
 
+func (x *ListConsumersResponse_Consumer) GetNote() string {
+	if x != nil {
+		return x.Note
+	}
+	return ""
+}
+
 var File_hizov1_watch_proto protoreflect.FileDescriptor
 
 const file_hizov1_watch_proto_rawDesc = "" +
 	"\n" +
-	"\x12hizov1/watch.proto\x12\ahizo.v1\"\xc6\x01\n" +
+	"\x12hizov1/watch.proto\x12\ahizo.v1\"\xe6\x01\n" +
 	"\fWatchRequest\x126\n" +
 	"\afilters\x18\x01 \x03(\v2\x1c.hizo.v1.WatchRequest.FilterR\afilters\x12\x1a\n" +
 	"\bpipeline\x18\x02 \x01(\bR\bpipeline\x12\x16\n" +
-	"\x06cursor\x18\x03 \x01(\tR\x06cursor\x1aJ\n" +
+	"\x06cursor\x18\x03 \x01(\tR\x06cursor\x12\x1e\n" +
+	"\n" +
+	"injectable\x18\x04 \x01(\bR\n" +
+	"injectable\x1aJ\n" +
 	"\x06Filter\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
@@ -1015,11 +1054,12 @@ const file_hizov1_watch_proto_rawDesc = "" +
 	"\x06Secret\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\rR\aversion\"Q\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\"e\n" +
 	"\vConsumerUse\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\rR\aversion\"t\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\x12\x12\n" +
+	"\x04note\x18\x04 \x01(\tR\x04note\"t\n" +
 	"\x17RegisterConsumerRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vttl_seconds\x18\x02 \x01(\x03R\n" +
@@ -1027,10 +1067,11 @@ const file_hizov1_watch_proto_rawDesc = "" +
 	"\x04uses\x18\x03 \x03(\v2\x14.hizo.v1.ConsumerUseR\x04uses\"^\n" +
 	"\x18RegisterConsumerResponse\x12&\n" +
 	"\x0fexpires_unix_ms\x18\x01 \x01(\x03R\rexpiresUnixMs\x12\x1a\n" +
-	"\boutdated\x18\x02 \x01(\bR\boutdated\"N\n" +
+	"\boutdated\x18\x02 \x01(\bR\boutdated\"l\n" +
 	"\x12AckConsumerRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12(\n" +
-	"\x04uses\x18\x02 \x03(\v2\x14.hizo.v1.ConsumerUseR\x04uses\"=\n" +
+	"\x04uses\x18\x02 \x03(\v2\x14.hizo.v1.ConsumerUseR\x04uses\x12\x1c\n" +
+	"\theartbeat\x18\x03 \x01(\bR\theartbeat\"=\n" +
 	"\x13AckConsumerResponse\x12&\n" +
 	"\x0fexpires_unix_ms\x18\x01 \x01(\x03R\rexpiresUnixMs\"&\n" +
 	"\x14LeaveConsumerRequest\x12\x0e\n" +
@@ -1041,10 +1082,10 @@ const file_hizov1_watch_proto_rawDesc = "" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
 	"\x06prefix\x18\x03 \x01(\bR\x06prefix\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x14\n" +
-	"\x05after\x18\x05 \x01(\tR\x05after\"\x8f\x03\n" +
+	"\x05after\x18\x05 \x01(\tR\x05after\"\xa3\x03\n" +
 	"\x15ListConsumersResponse\x12E\n" +
 	"\tconsumers\x18\x01 \x03(\v2'.hizo.v1.ListConsumersResponse.ConsumerR\tconsumers\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\x1a\x9a\x02\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\x1a\xae\x02\n" +
 	"\bConsumer\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
@@ -1057,7 +1098,8 @@ const file_hizov1_watch_proto_rawDesc = "" +
 	"\fseen_unix_ms\x18\t \x01(\x03R\n" +
 	"seenUnixMs\x12&\n" +
 	"\x0fexpires_unix_ms\x18\n" +
-	" \x01(\x03R\rexpiresUnixMs2\xa4\x03\n" +
+	" \x01(\x03R\rexpiresUnixMs\x12\x12\n" +
+	"\x04note\x18\v \x01(\tR\x04note2\xa4\x03\n" +
 	"\fWatchService\x12=\n" +
 	"\x05Watch\x12\x15.hizo.v1.WatchRequest\x1a\x16.hizo.v1.WatchResponse\"\x03\x90\x02\x010\x01\x12\\\n" +
 	"\x10RegisterConsumer\x12 .hizo.v1.RegisterConsumerRequest\x1a!.hizo.v1.RegisterConsumerResponse\"\x03\x90\x02\x02\x12M\n" +

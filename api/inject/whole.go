@@ -9,15 +9,24 @@ import (
 	"github.com/hizo/hizo/crypto/hybrid"
 )
 
-// FetchWhole gets all fields of one version (0: the current one) that the caller may have injected, and decrypts them as
+// WholeRequest names one version of a secret. Execution and Consumer are as in Request.
+type WholeRequest struct {
+	Execution string
+	Secret    name.Resource
+	Version   uint32 // 0: the current one
+	Consumer  bool
+}
+
+// FetchWhole gets all fields of one version that the caller may have injected, and decrypts them as
 // Fetch does. The result has the form of a reveal. Clear its fields after use.
-func FetchWhole(ctx context.Context, cluster Injector, execution string, secret name.Resource, version uint32) (*hizov1.RevealResponse, error) {
+func FetchWhole(ctx context.Context, cluster Injector, r WholeRequest) (*hizov1.RevealResponse, error) {
+	secret, version := r.Secret, r.Version
 	key, err := hybrid.NewKey()
 	if err != nil {
 		return nil, err
 	}
 	answer, err := cluster.Inject(ctx, &hizov1.InjectRequest{
-		ExecutionKey: key.Public(), Execution: execution,
+		ExecutionKey: key.Public(), Execution: r.Execution, Consumer: r.Consumer,
 		Whole: &hizov1.InjectRequest_Whole{Vault: secret.Vault, Path: secret.Path, Version: version},
 	})
 	if err != nil {

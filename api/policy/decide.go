@@ -95,6 +95,23 @@ func newWorld(r Request) *world {
 // mayMatch returns false if the scope of a rule certainly does not match. That only saves time, because Cedar checks the scope
 // again. Entities have at most one level of parents, so comparing with them is enough.
 func (w *world) mayMatch(r *rule) bool {
+	if !w.mayMatchPrincipal(r) {
+		return false
+	}
+	resource := w.request.Resource
+	switch scope := r.tree.Resource.(type) {
+	case ast.ScopeTypeEq:
+		return scope.Entity == resource.uid
+	case ast.ScopeTypeIn:
+		return scope.Entity == resource.uid ||
+			scope.Entity.Type == typeVault && resource.vault != "" && string(scope.Entity.ID) == resource.vault
+	case ast.ScopeTypeIs:
+		return scope.Type == resource.uid.Type
+	}
+	return true
+}
+
+func (w *world) mayMatchPrincipal(r *rule) bool {
 	switch scope := r.tree.Principal.(type) {
 	case ast.ScopeTypeEq:
 		if scope.Entity != w.principal {
@@ -108,16 +125,6 @@ func (w *world) mayMatch(r *rule) bool {
 		if scope.Type != w.principal.Type {
 			return false
 		}
-	}
-	resource := w.request.Resource
-	switch scope := r.tree.Resource.(type) {
-	case ast.ScopeTypeEq:
-		return scope.Entity == resource.uid
-	case ast.ScopeTypeIn:
-		return scope.Entity == resource.uid ||
-			scope.Entity.Type == typeVault && resource.vault != "" && string(scope.Entity.ID) == resource.vault
-	case ast.ScopeTypeIs:
-		return scope.Type == resource.uid.Type
 	}
 	return true
 }

@@ -38,7 +38,7 @@ func (c *agentCmd) Run(s *session) error {
 		return fmt.Errorf("configuration %s: %w", c.Config, err)
 	}
 	if c.Check {
-		return c.show(s, job, cfg.VaultAPI != nil)
+		return c.show(s, job, cfg)
 	}
 	harden()
 	s.sweep()
@@ -57,10 +57,10 @@ func (c *agentCmd) Run(s *session) error {
 		return err
 	}
 	log := slog.New(slog.NewTextHandler(s.stderr, nil))
-	job.Consumer = true
+	job.Consumer, job.ConsumerID = true, agent.ConsumerID()
 	source := values.NewCluster(job, cl, s.note)
 	defer s.closeSource(source)
-	a, err := agent.New(agent.Options{Config: cfg, Source: source, Secrets: cl.Secrets(), Away: away, CA: conf.CA, Log: log, Environ: c.inherited()})
+	a, err := agent.New(agent.Options{Config: cfg, Source: source, Cluster: cl, ID: job.ConsumerID, Away: away, CA: conf.CA, Log: log, Environ: c.inherited()})
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (c *agentCmd) Run(s *session) error {
 }
 
 // show lists the values that the configuration asks the cluster for.
-func (c *agentCmd) show(s *session, job values.Job, vaultAPI bool) error {
+func (c *agentCmd) show(s *session, job values.Job, cfg *agent.Config) error {
 	t := table{head: []string{"VARIABLE", "SOURCE"}}
 	for _, w := range job.Wants {
 		switch {
@@ -93,7 +93,10 @@ func (c *agentCmd) show(s *session, job values.Job, vaultAPI bool) error {
 	if job.Pipeline {
 		t.add("*", "the pipeline's variables")
 	}
-	if vaultAPI {
+	for _, pattern := range cfg.OnDemand() {
+		t.add("(on demand)", pattern)
+	}
+	if cfg.VaultAPI != nil {
 		t.add("(vault_api)", "whatever this identity may have injected")
 	}
 	return s.showTable(t)

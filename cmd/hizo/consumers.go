@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
@@ -47,9 +48,13 @@ func (c *consumersCmd) Run(s *session, cl *client.Client) error {
 		}
 	}
 	t := table{head: []string{"SECRET", "VERSION", "CURRENT", "STATE", "PRINCIPAL", "CONSUMER", "SINCE", "SEEN"}}
+	if slices.ContainsFunc(found.GetConsumers(), func(k *hizov1.ListConsumersResponse_Consumer) bool { return k.GetNote() != "" }) {
+		t.head = append(t.head, "HELD BY")
+	}
 	for _, k := range found.GetConsumers() {
-		t.add(k.GetVault()+"/"+k.GetPath(), number(k.GetVersion()), fmt.Sprint(k.GetCurrent()), consumerState(k), k.GetPrincipal(), k.GetId(),
-			clock(k.GetSinceUnixMs()/1000), clock(k.GetSeenUnixMs()/1000))
+		row := []string{k.GetVault() + "/" + k.GetPath(), number(k.GetVersion()), fmt.Sprint(k.GetCurrent()), consumerState(k), k.GetPrincipal(), k.GetId(),
+			clock(k.GetSinceUnixMs() / 1000), clock(k.GetSeenUnixMs() / 1000), k.GetNote()}
+		t.add(row[:len(t.head)]...)
 	}
 	return s.show(found, t)
 }

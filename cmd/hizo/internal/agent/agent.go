@@ -5,7 +5,8 @@
 //
 // Failure model: when the agent ends, its files stay as they are, and its consumer leaves or goes stale. After a crash,
 // each file has its old or its new content. While the cluster can't be reached, everything continues with the values that
-// the agent has. The socket and the cache stop giving them out after the time that the pipeline allows.
+// the agent has. The socket and the cache stop giving them out after the time that the pipeline allows. Secrets that are
+// fetched on demand are given out only while the cluster can be reached.
 package agent
 
 import (
@@ -13,13 +14,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"net/http"
 	"os"
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
-	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/supervise"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
@@ -30,24 +34,31 @@ type Agent struct {
 	environ []string // what commands inherit
 	cfg     *Config
 	source  values.Source
-	secrets hizov1.SecretServiceClient
+	cluster *client.Client
+	id      string           // as a consumer
 	away    func(error) bool // reports whether an error means that the cluster can't answer now
 	log     *slog.Logger
 	cache   *cache // nil: nothing is kept on disk
 
 	files  []*file
 	socket *socket
-	news   chan *values.Set             // for the command
-	used   chan map[string]uint32       // versions that the command uses; only the newest map waits here
-	inUse  map[string]map[string]uint32 // versions by user (a file, the command, the socket) and secret
-	acks   *values.Acknowledger
+	news   chan *values.Set       // for the command
+	used   chan map[string]uint32 // versions that the command uses; only the newest map waits here
+
+	servers   []*http.Server
+	processes *processes // nil: nothing is fetched on demand
+
+	mu    sync.Mutex
+	inUse map[string]map[string]uint32 // versions by user (a file, the command, the socket, its processes) and secret
+	acks  *values.Acknowledger
 }
 
 // Options of an agent.
 type Options struct {
 	Config  *Config
 	Source  values.Source
-	Secrets hizov1.SecretServiceClient // for Config.VaultAPI
+	Cluster *client.Client // for Config.VaultAPI and Config.OnDemand
+	ID      string         // under which Source registers as a consumer
 	Away    func(error) bool
 	CA      []byte // of the cluster; the cache belongs to it
 	Log     *slog.Logger
@@ -61,7 +72,7 @@ func New(opts Options) (*Agent, error) {
 		opts.Environ = values.WithoutCredentials(os.Environ(), false)
 	}
 	a := &Agent{
-		environ: opts.Environ, secrets: opts.Secrets,
+		environ: opts.Environ, cluster: opts.Cluster, id: opts.ID,
 		cfg: opts.Config, source: opts.Source, away: opts.Away, log: opts.Log,
 		used: make(chan map[string]uint32, 1), inUse: map[string]map[string]uint32{},
 	}
@@ -89,18 +100,13 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	cached := !until.IsZero()
-	if a.cfg.Socket != nil {
-		if a.socket, err = listen(*a.cfg.Socket, a.log); err != nil {
-			return 0, err
-		}
-		defer a.socket.close()
+	if len(a.cfg.OnDemand()) > 0 {
+		a.processes = newProcesses(watchSecrets(ctx, a.cluster, a.cfg.Execution, a.log))
+		a.source = confirming{a.source, a.processes}
 	}
-	if a.cfg.VaultAPI != nil {
-		server, err := (&vaultAPI{a.cfg.VaultAPI, a.secrets, a.cfg.Execution}).listen(a.log)
-		if err != nil {
-			return 0, err
-		}
-		defer server.Close()
+	defer a.closeServers()
+	if err := a.listen(); err != nil {
+		return 0, err
 	}
 	// Register as a consumer before anything gets the values. If the cluster can't be reached, this is tried again later.
 	said := set.Versions()
@@ -115,6 +121,10 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 	a.acks = values.NewAcknowledger(ctx, a.source, said, a.note)
 	if err := a.update(ctx, set, until); err != nil {
 		return 0, err // a file that can't be written ends the agent at its start, and is only logged later
+	}
+	if a.processes != nil {
+		go a.processes.sum(ctx, func(versions map[string]uint32) { a.uses("processes", versions) })
+		go a.processes.sendNotes(ctx, a.id)
 	}
 	ended := make(chan result, 1)
 	if a.cfg.Command != nil {
@@ -153,6 +163,48 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 		case versions := <-a.used:
 			a.uses("command", versions)
 		}
+	}
+}
+
+// listen starts the configured servers, and tells the command where they are.
+func (a *Agent) listen() (err error) {
+	if a.cfg.VaultAPI != nil {
+		server, err := (&vaultAPI{a.cfg.VaultAPI, a.cluster.Secrets(), a.cfg.Execution}).listen(a.log)
+		if err != nil {
+			return err
+		}
+		a.servers = append(a.servers, server)
+	}
+	if a.cfg.AWS != nil {
+		server, environ, err := a.cfg.AWS.listen(a.processes.secrets, a.log)
+		if err != nil {
+			return err
+		}
+		a.servers = append(a.servers, server)
+		a.setenv(environ...)
+	}
+	if a.cfg.Socket != nil {
+		a.setenv("HIZO_AGENT=" + a.cfg.Socket.Path)
+		a.socket, err = listen(*a.cfg.Socket, a.processes, a.log)
+	}
+	return err
+}
+
+func (a *Agent) closeServers() {
+	for _, server := range a.servers {
+		_ = server.Close()
+	}
+	if a.socket != nil {
+		a.socket.close()
+	}
+}
+
+// setenv sets variables of the command, each given as NAME=VALUE.
+func (a *Agent) setenv(entries ...string) {
+	for _, entry := range entries {
+		key, _, _ := strings.Cut(entry, "=")
+		others := slices.DeleteFunc(slices.Clone(a.environ), func(e string) bool { return strings.HasPrefix(e, key+"=") })
+		a.environ = append(others, entry)
 	}
 }
 
@@ -241,11 +293,16 @@ func (a *Agent) allowed(set *values.Set) *values.Set {
 
 // uses notes which versions a file, the command or the socket has now.
 func (a *Agent) uses(by string, versions map[string]uint32) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if before, ok := a.inUse[by]; ok && maps.Equal(before, versions) {
+		return
+	}
 	a.inUse[by] = versions
 	a.acks.Uses(a.oldest())
 }
 
-// oldest returns for each secret the oldest version in use.
+// oldest returns for each secret the oldest version in use. a.mu is held.
 func (a *Agent) oldest() map[string]uint32 {
 	out := map[string]uint32{}
 	for _, versions := range a.inUse {

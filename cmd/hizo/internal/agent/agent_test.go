@@ -449,7 +449,7 @@ func TestSocket(t *testing.T) {
 	if code, _ := ask(t, path, "/v1/values/PW?after=x"); code != 400 {
 		t.Errorf("code %d", code)
 	}
-	if _, err := listen(*cfg.Socket, slog.New(slog.DiscardHandler)); err == nil {
+	if _, err := listen(*cfg.Socket, nil, slog.New(slog.DiscardHandler)); err == nil {
 		t.Error("a second agent took the socket")
 	}
 	r.stop()
@@ -464,7 +464,7 @@ func TestSocketMode(t *testing.T) {
 	dir := t.TempDir()
 	for user, mode := range map[int]os.FileMode{os.Getuid(): 0o600, os.Getuid() + 1: 0o666} {
 		cfg := configure(t, dir, fmt.Sprintf("%s\nsocket: {path: s%d, allow: [{user: %q, variables: [PW]}]}\n", variables, user, strconv.Itoa(user)))
-		s, err := listen(*cfg.Socket, slog.New(slog.DiscardHandler))
+		s, err := listen(*cfg.Socket, nil, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -494,7 +494,7 @@ func TestSocketMode(t *testing.T) {
 // Who asks and does not read holds up nobody else, and not the agent.
 func TestSocketSlowReader(t *testing.T) {
 	cfg := configure(t, t.TempDir(), fmt.Sprintf("%s\nsocket: {path: s, allow: [{user: %q, variables: [PW]}]}\n", variables, strconv.Itoa(os.Getuid())))
-	s, err := listen(*cfg.Socket, slog.New(slog.DiscardHandler))
+	s, err := listen(*cfg.Socket, nil, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -529,7 +529,7 @@ func TestSocketSlowReader(t *testing.T) {
 // One user can't shut the others out: beyond that user's part connections are closed, and as many are left.
 func TestSocketOneUserOfMany(t *testing.T) {
 	cfg := configure(t, t.TempDir(), fmt.Sprintf("%s\nsocket: {path: s, allow: [{user: %q, variables: [PW]}]}\n", variables, strconv.Itoa(os.Getuid())))
-	s, err := listen(*cfg.Socket, slog.New(slog.DiscardHandler))
+	s, err := listen(*cfg.Socket, nil, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -544,7 +544,7 @@ func TestSocketOneUserOfMany(t *testing.T) {
 		defer c.Close()
 		held = append(held, c)
 	}
-	for range maxConnections { // more than would fit, if they counted
+	for range 2 * maxOfUser {
 		c, err := net.Dial("unix", cfg.Socket.Path)
 		if err != nil {
 			t.Fatal(err)

@@ -33,6 +33,7 @@ type Config struct {
 	Command   *CommandConfig    `yaml:"command"`
 	Socket    *SocketConfig     `yaml:"socket"`
 	VaultAPI  *VaultConfig      `yaml:"vault_api"`
+	AWS       *AWSConfig        `yaml:"aws"`
 	Cache     *CacheConfig      `yaml:"cache"`
 }
 
@@ -84,6 +85,7 @@ type SocketConfig struct {
 type AllowConfig struct {
 	User      string   `yaml:"user"` // name or number
 	Variables []string `yaml:"variables"`
+	Secrets   []string `yaml:"secrets"` // fetched on demand: "ml/db", all below "ml/", or "*"
 
 	uid uint32
 }
@@ -127,8 +129,8 @@ func ParseConfig(data []byte, dir string) (*Config, error) {
 	if err := yaml.NewDecoder(bytes.NewReader(data), yaml.Strict()).Decode(c); err != nil && !errors.Is(err, io.EOF) {
 		return nil, errors.New(yaml.FormatError(err, false, false))
 	}
-	if len(c.Files) == 0 && c.Command == nil && c.Socket == nil && c.VaultAPI == nil {
-		return nil, errors.New("the configuration has nothing to do: add files, a command, a socket or vault_api")
+	if len(c.Files) == 0 && c.Command == nil && c.Socket == nil && c.VaultAPI == nil && c.AWS == nil {
+		return nil, errors.New("the configuration has nothing to do: add files, a command, a socket, vault_api or aws")
 	}
 	for key, text := range c.Variables {
 		if _, err := values.ParseWant(key, text); err != nil {
@@ -169,6 +171,12 @@ func ParseConfig(data []byte, dir string) (*Config, error) {
 		abs(&c.VaultAPI.Socket)
 		if err := c.VaultAPI.check(); err != nil {
 			return nil, fmt.Errorf("vault_api: %w", err)
+		}
+	}
+	if c.AWS != nil {
+		abs(&c.AWS.TokenFile)
+		if err := c.AWS.check(); err != nil {
+			return nil, fmt.Errorf("aws: %w", err)
 		}
 	}
 	if c.Cache != nil {
@@ -262,8 +270,17 @@ func (s *SocketConfig) check() error {
 		if err != nil {
 			return err
 		}
-		if uid < 0 || len(a.Variables) == 0 {
-			return errors.New("each entry of allow names a user and variables")
+		if uid < 0 || len(a.Variables)+len(a.Secrets) == 0 {
+			return errors.New("each entry of allow names a user and variables or secrets")
+		}
+		for _, pattern := range a.Secrets {
+			example := pattern
+			if strings.HasSuffix(pattern, "/") {
+				example += "a"
+			}
+			if _, err := name.ParseResource(example); pattern != "*" && (err != nil || strings.Contains(pattern, "*")) {
+				return fmt.Errorf(`secrets: %s: write a secret as ml/db, all below a folder as ml/, or all as "*"`, pattern)
+			}
 		}
 		a.uid = uint32(uid)
 	}
@@ -278,6 +295,20 @@ func (c *CacheConfig) check() error {
 		return errors.New("key_file is in the same directory as the file that it decrypts: put it elsewhere, best in memory (/run) or on another device")
 	}
 	return nil
+}
+
+// OnDemand returns the patterns of the secrets that the agent fetches when a process asks for them.
+func (c *Config) OnDemand() (patterns []string) {
+	if c.Socket != nil {
+		for _, a := range c.Socket.Allow {
+			patterns = append(patterns, a.Secrets...)
+		}
+	}
+	if c.AWS != nil {
+		patterns = append(patterns, c.AWS.Secret)
+	}
+	slices.Sort(patterns)
+	return slices.Compact(patterns)
 }
 
 // everyVariable in a list of variables stands for all of them.

@@ -18,6 +18,8 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/cmd/internal/timespan"
 )
@@ -28,24 +30,26 @@ import (
 //	GET /v1/values/NAME                     {"generation": 3, "name": "PW", "value": "…", "encoding": "utf-8", "secret": …}
 //	GET /v1/values/NAME?after=3&wait=60s    the same, when the generation is newer or the time is over
 //
-// Encoding is "base64" for bytes that are not UTF-8. Errors are {"error": "…"}. The kernel names the user of the process at
+// Encoding is "base64" for bytes that are not UTF-8. Errors are {"error": "…", "reason": "…"}. The kernel names the user of the process at
 // the other end (SO_PEERCRED). Values that the configuration does not allow this user are answered as not found.
 
 // Limits of the socket.
 const (
-	maxWait        = 5 * time.Minute
-	maxHeader      = 8 << 10
-	headerTimeout  = 10 * time.Second
-	writeTimeout   = 10 * time.Second // for a client that does not read its answer
-	maxConnections = 64
-	maxOfUser      = 32 // of these connections, so that one user can't take them all
+	maxWait       = 5 * time.Minute
+	maxHeader     = 8 << 10
+	headerTimeout = 10 * time.Second
+	writeTimeout  = 10 * time.Second // for a client that does not read its answer
+	maxBody       = 64 << 10
+	maxOfUser     = 32       // connections of an allowed user, and of all other users together
+	maxOfCrowd    = 32 << 10 // connections of a user who gets secrets on demand: two for each process
 )
 
 // socket is the listening socket and the values that it gives out.
 type socket struct {
 	SocketConfig
-	server   *http.Server
-	listener net.Listener
+	server    *http.Server
+	listener  net.Listener
+	processes *processes // nil if no user gets secrets on demand
 
 	mu         sync.Mutex
 	set        *values.Set
@@ -54,27 +58,45 @@ type socket struct {
 	until      time.Time     // the values are given out until this time; zero: without limit
 }
 
-// peerKey is the context key of a connection's user.
+// peerKey is the context key of a request's connection.
 type peerKey struct{}
 
+// peerOf returns the connection of a request, or nil if its user is not allowed.
+func peerOf(r *http.Request) *counted {
+	peer, _ := r.Context().Value(peerKey{}).(*counted)
+	return peer
+}
+
 // listen starts to answer at the socket.
-func listen(cfg SocketConfig, log *slog.Logger) (*socket, error) {
+func listen(cfg SocketConfig, ps *processes, log *slog.Logger) (*socket, error) {
 	l, err := openSocket(cfg.Path, slices.ContainsFunc(cfg.Allow, func(a AllowConfig) bool { return int(a.uid) != os.Getuid() }))
 	if err != nil {
 		return nil, err
 	}
-	s := &socket{SocketConfig: cfg, listener: l, changed: make(chan struct{})}
+	s := &socket{SocketConfig: cfg, listener: l, processes: ps, changed: make(chan struct{})}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /v1/values", s.list)
 	mux.HandleFunc("GET /v1/values/{name}", s.get)
+	s.routeSecrets(mux)
 	s.server = newServer(mux, log)
-	go serve(s.server, newBounded(l, maxConnections, maxOfUser, func(conn net.Conn) uint32 {
-		if uid, err := peerUID(conn); err == nil {
-			return uid
-		}
-		return nobody
-	}), log)
+	go serve(s.server, newBounded(l, s.user, s.connections), log)
 	return s, nil
+}
+
+// user returns the user at the other end of a connection, or nobody for all who are not allowed.
+func (s *SocketConfig) user(conn net.Conn) uint32 {
+	if uid, err := peerUID(conn); err == nil && slices.ContainsFunc(s.Allow, func(a AllowConfig) bool { return a.uid == uid }) {
+		return uid
+	}
+	return nobody
+}
+
+// connections returns how many connections a user may have open.
+func (s *SocketConfig) connections(uid uint32) int {
+	if len(s.secretsOf(uid)) > 0 {
+		return maxOfCrowd
+	}
+	return maxOfUser
 }
 
 // openSocket replaces the socket of an agent that has ended, but not one where a process still listens.
@@ -110,7 +132,7 @@ func newServer(handler http.Handler, log *slog.Logger) *http.Server {
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
 		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
 			if c, ok := conn.(*counted); ok && c.uid != nobody {
-				return context.WithValue(ctx, peerKey{}, c.uid)
+				return context.WithValue(ctx, peerKey{}, c)
 			}
 			return ctx // an unknown user gets nothing
 		},
@@ -143,10 +165,10 @@ func (s *socket) update(set *values.Set, until time.Time) {
 
 // allowed returns the variables that the user of a request may get.
 func (s *socket) allowed(r *http.Request) []string {
-	uid, ok := r.Context().Value(peerKey{}).(uint32)
+	peer := peerOf(r)
 	var out []string
 	for _, a := range s.Allow {
-		if ok && a.uid == uid {
+		if peer != nil && a.uid == peer.uid {
 			out = append(out, a.Variables...)
 		}
 	}
@@ -173,8 +195,8 @@ func reply(w http.ResponseWriter, code int, a any) {
 	_ = json.NewEncoder(w).Encode(a) // fails if the client has gone
 }
 
-func refuse(w http.ResponseWriter, code int, text string) {
-	reply(w, code, map[string]string{"error": text})
+func refuse(w http.ResponseWriter, reason, text string) {
+	fail(w, &client.Error{Reason: reason, Message: text})
 }
 
 func (s *socket) list(w http.ResponseWriter, r *http.Request) {
@@ -195,14 +217,14 @@ func (s *socket) list(w http.ResponseWriter, r *http.Request) {
 func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	variable := r.PathValue("name")
 	if !selects(s.allowed(r), variable) {
-		refuse(w, http.StatusNotFound, "there is no such value for this user")
+		refuse(w, hizov1.ReasonNotFound, "there is no such value for this user")
 		return
 	}
 	if text := r.URL.Query().Get("after"); text != "" {
 		after, err := strconv.ParseUint(text, 10, 64)
 		wait, err2 := timespan.Parse(r.URL.Query().Get("wait"))
 		if err != nil || err2 != nil || wait < 0 || wait > maxWait {
-			refuse(w, http.StatusBadRequest, "after must be a generation, and wait a time up to 5m: ?after=3&wait=60s")
+			refuse(w, hizov1.ReasonInvalid, "after must be a generation, and wait a time up to 5m: ?after=3&wait=60s")
 			return
 		}
 		s.await(r.Context(), after, wait)
@@ -211,21 +233,29 @@ func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	set, generation, until := s.set, s.generation, s.until
 	s.mu.Unlock()
 	if set == nil || !until.IsZero() && time.Now().After(until) {
-		refuse(w, http.StatusServiceUnavailable, "the cluster has not answered for too long, so the values must not be used any more: ask again later")
+		refuse(w, client.ReasonUnreachable, "the cluster has not answered for too long, so the values must not be used any more: ask again later")
 		return
 	}
 	v, ok := set.Get(variable)
 	if !ok {
-		refuse(w, http.StatusNotFound, "there is no such value for this user")
+		refuse(w, hizov1.ReasonNotFound, "there is no such value for this user")
 		return
 	}
-	a := answer{Generation: generation, Name: v.Name, Secret: v.Secret, Version: v.Version, Encoding: "utf-8"}
-	text := string(v.Bytes.Reveal())
-	if !utf8.ValidString(text) {
-		a.Encoding, text = "base64", base64.StdEncoding.EncodeToString(v.Bytes.Reveal())
+	e := encode(v.Bytes.Reveal())
+	reply(w, http.StatusOK, answer{Generation: generation, Name: v.Name, Secret: v.Secret, Version: v.Version, Value: &e.Value, Encoding: e.Encoding})
+}
+
+// encoded is a value as JSON can carry it.
+type encoded struct {
+	Value    string `json:"value"`
+	Encoding string `json:"encoding"`
+}
+
+func encode(value []byte) encoded {
+	if utf8.Valid(value) {
+		return encoded{string(value), "utf-8"}
 	}
-	a.Value = &text
-	reply(w, http.StatusOK, a)
+	return encoded{base64.StdEncoding.EncodeToString(value), "base64"}
 }
 
 // await returns when there is a newer generation, when the time is over, or when the client has gone.
@@ -249,27 +279,24 @@ func (s *socket) await(ctx context.Context, after uint64, most time.Duration) {
 	}
 }
 
-// bounded is a listener that limits the open connections, in all and of each user.
+// bounded is a listener that limits the open connections of each user.
 type bounded struct {
 	net.Listener
-	free chan struct{}
-	each int
+	each func(uid uint32) int
 	user func(net.Conn) uint32
 
 	mu sync.Mutex
 	of map[uint32]int // open connections by user
 }
 
-func newBounded(l net.Listener, all, each int, user func(net.Conn) uint32) *bounded {
-	return &bounded{Listener: l, free: make(chan struct{}, all), each: each, user: user, of: map[uint32]int{}}
+func newBounded(l net.Listener, user func(net.Conn) uint32, each func(uid uint32) int) *bounded {
+	return &bounded{Listener: l, each: each, user: user, of: map[uint32]int{}}
 }
 
 func (b *bounded) Accept() (net.Conn, error) {
 	for {
-		b.free <- struct{}{}
 		conn, err := b.Listener.Accept()
 		if err != nil {
-			<-b.free
 			return nil, err
 		}
 		uid := b.user(conn)
@@ -277,14 +304,13 @@ func (b *bounded) Accept() (net.Conn, error) {
 			return &counted{Conn: conn, uid: uid, done: sync.OnceFunc(func() { b.release(uid) })}, nil
 		}
 		_ = conn.Close()
-		<-b.free
 	}
 }
 
 func (b *bounded) take(uid uint32) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.of[uid] >= b.each {
+	if b.of[uid] >= b.each(uid) {
 		return false
 	}
 	b.of[uid]++
@@ -297,10 +323,9 @@ func (b *bounded) release(uid uint32) {
 		delete(b.of, uid)
 	}
 	b.mu.Unlock()
-	<-b.free
 }
 
-// nobody stands for a user whom the kernel did not name. No user has this id, because setuid(2) reads it as "no change".
+// nobody stands for all users who are unknown or not allowed. No user has this id, because setuid(2) reads it as "no change".
 const nobody = math.MaxUint32
 
 // counted is a connection that tells its listener when it is closed.

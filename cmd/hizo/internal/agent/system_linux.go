@@ -16,25 +16,39 @@ func peerUID(conn net.Conn) (uint32, error) {
 	if c, ok := conn.(*net.TCPConn); ok {
 		return loopbackUID(c)
 	}
+	cred, err := peerCredentials(conn)
+	if err != nil {
+		return 0, err
+	}
+	return cred.Uid, nil
+}
+
+// peerPID is the process that connected to a Unix socket, or 0 if the agent can't see it.
+func peerPID(conn net.Conn) int {
+	cred, err := peerCredentials(conn)
+	if err != nil {
+		return 0
+	}
+	return int(cred.Pid)
+}
+
+func peerCredentials(conn net.Conn) (*unix.Ucred, error) {
 	c, ok := conn.(*net.UnixConn)
 	if !ok {
-		return 0, errors.New("no Unix socket")
+		return nil, errors.New("no Unix socket")
 	}
 	raw, err := c.SyscallConn()
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	var cred *unix.Ucred
 	var failed error
 	if err := raw.Control(func(fd uintptr) {
 		cred, failed = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
 	}); err != nil {
-		return 0, err
+		return nil, err
 	}
-	if failed != nil {
-		return 0, failed
-	}
-	return cred.Uid, nil
+	return cred, failed
 }
 
 // socketID, diagRequest and diagAnswer are inet_diag_sockid, inet_diag_req_v2 and inet_diag_msg of sock_diag(7).

@@ -11,3 +11,5 @@ import (
 func peerUID(net.Conn) (uint32, error) {
 	return 0, errors.New("only Linux names the user of a socket's client")
 }
+
+func peerPID(net.Conn) int { return 0 }

@@ -104,7 +104,7 @@ func (v *vaultAPI) read(ctx context.Context, req wire.Request, secret name.Resou
 	if err != nil {
 		return nil, err
 	}
-	got, err := inject.FetchWhole(ctx, v.secrets, v.execution, secret, number)
+	got, err := inject.FetchWhole(ctx, v.secrets, inject.WholeRequest{Execution: v.execution, Secret: secret, Version: number})
 	if client.IsReason(err, hizov1.ReasonDeleted) || client.IsReason(err, hizov1.ReasonDestroyed) {
 		known, _ := v.describe(ctx, secret.Vault, secret.Path) // without it, the answer is a plain 404
 		if gone := wire.Gone(known.GetVersions(), number); gone != nil {

@@ -8,9 +8,6 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
-	"os"
-	"runtime"
-	"slices"
 	"strings"
 	"time"
 
@@ -28,56 +25,24 @@ type VaultConfig struct {
 	// DeniedAsMissing answers 404 instead of 403 for what the identity may not have, for clients that try one path after another.
 	DeniedAsMissing bool `yaml:"denied_as_missing"`
 
-	uids      []uint32
-	everybody bool
+	allowed localUsers
 }
 
 // maxVaultOfUser bounds the connections of each allowed user, and those of all others together.
 const maxVaultOfUser = 256
 
-func (c *VaultConfig) check() error {
+func (c *VaultConfig) check() (err error) {
 	if c.Socket == "" && c.Listen == "" {
 		return errors.New("set socket to a path, or listen to an address such as 127.0.0.1:8100")
 	}
-	if addr, err := netip.ParseAddrPort(c.Listen); c.Listen != "" && (err != nil || !addr.Addr().IsLoopback()) {
-		return errors.New("listen must be a loopback address such as 127.0.0.1:8100, because the answers are not encrypted")
+	if err := checkLoopback(c.Listen); c.Listen != "" && err != nil {
+		return err
 	}
 	if c.Refresh.or(time.Minute) < time.Second {
 		return errors.New("refresh is at least 1s")
 	}
-	if len(c.Users) == 0 {
-		c.uids = []uint32{uint32(os.Getuid())}
-	}
-	for _, user := range c.Users {
-		if user == "*" {
-			c.everybody = true
-			continue
-		}
-		uid, err := lookUser(user)
-		if err != nil {
-			return err
-		}
-		if uid < 0 {
-			return errors.New("users has an empty name")
-		}
-		c.uids = append(c.uids, uint32(uid))
-	}
-	if runtime.GOOS != "linux" && !c.everybody && (c.Listen != "" || len(c.Users) > 0) {
-		return errors.New(`only Linux names the user of a connection: set socket alone, or let everybody on this machine read with users: ["*"]`)
-	}
-	return nil
-}
-
-// user returns the user at the other end of a connection, or nobody for all who are not allowed.
-func (c *VaultConfig) user(conn net.Conn) uint32 {
-	uid, err := peerUID(conn)
-	if err == nil && slices.Contains(c.uids, uid) {
-		return uid
-	}
-	if c.everybody || runtime.GOOS != "linux" { // check has left only a socket of mode 0600 there
-		return uint32(os.Getuid())
-	}
-	return nobody
+	c.allowed, err = lookUsers(c.Users, c.Listen != "")
+	return err
 }
 
 // listen starts to answer. Closing the server closes its listeners.
@@ -90,7 +55,7 @@ func (v *vaultAPI) listen(log *slog.Logger) (*http.Server, error) {
 			return fmt.Errorf("vault_api: %w", err)
 		}
 		log.Info("Vault's API is ready", slog.String("address", l.Addr().String()))
-		go serve(server, newBounded(l, (len(v.uids)+2)*maxVaultOfUser, maxVaultOfUser, v.user), log)
+		go serve(server, newBounded(l, v.allowed.user, func(uint32) int { return maxVaultOfUser }), log)
 		return nil
 	}
 	var err error
@@ -105,7 +70,7 @@ func (v *vaultAPI) listen(log *slog.Logger) (*http.Server, error) {
 
 // admit refuses other users, and requests that an allowed user's browser or web server makes for a stranger.
 func (c *VaultConfig) admit(r *http.Request) error {
-	if r.Context().Value(peerKey{}) == nil {
+	if peerOf(r) == nil {
 		return wire.Denied("this user of the machine is not in vault_api.users of the agent")
 	}
 	if _, unix := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr); unix {

@@ -92,6 +92,8 @@ type Job struct {
 	Wants     []Want
 	Pipeline  bool // also all variables of the workload's pipeline that are not among Wants
 	Consumer  bool // the run reports which versions it uses (Source.Uses)
+
+	ConsumerID string `json:"-"` // "": a random one
 }
 
 // Empty reports whether the run gets no values.

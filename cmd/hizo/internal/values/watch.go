@@ -128,7 +128,7 @@ func (c *Cluster) Uses(ctx context.Context, versions map[string]uint32) error {
 		if len(versions) == 0 {
 			return nil
 		}
-		c.consumer = c.cluster.Consumer(client.ConsumerConfig{})
+		c.consumer = c.cluster.Consumer(client.ConsumerConfig{ID: c.job.ConsumerID})
 	}
 	if err := c.consumer.Use(ctx, versions); err != nil {
 		return err

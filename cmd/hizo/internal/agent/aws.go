@@ -1,0 +1,130 @@
+package agent
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
+)
+
+// AWSConfig says where the SDKs of AWS get an access key from the agent.
+type AWSConfig struct {
+	Listen    string   `yaml:"listen"`     // a loopback address with its port
+	Secret    string   `yaml:"secret"`     // VAULT/PATH, with the fields access_key_id and secret_access_key
+	TokenFile string   `yaml:"token_file"` // what SDKs send as Authorization; made if it is missing
+	Users     []string `yaml:"users"`      // names, numbers, or "*" for all who have the token; default: the agent's user
+	Lifetime  Duration `yaml:"lifetime"`   // until the key's end date; default 30m
+
+	secret   name.Resource
+	lifetime time.Duration
+	allowed  localUsers
+}
+
+const (
+	// minKeyLeft is the least time until the end date of a key. In the last 15 minutes, boto3 asks again before every request.
+	minKeyLeft = 16 * time.Minute
+	minToken   = 16 // characters
+)
+
+func (c *AWSConfig) check() (err error) {
+	if err := checkLoopback(c.Listen); err != nil {
+		return err
+	}
+	if c.secret, err = name.ParseResource(c.Secret); err != nil {
+		return fmt.Errorf("secret: %w", err)
+	}
+	if c.TokenFile == "" {
+		return errors.New("token_file is missing")
+	}
+	if c.lifetime = c.Lifetime.or(30 * time.Minute); c.lifetime < minKeyLeft+time.Minute || c.lifetime > time.Hour {
+		return errors.New("lifetime is from 17m to 1h: SDKs ask for the next key up to 15 minutes early, and a rotation has to wait for the end date")
+	}
+	c.allowed, err = lookUsers(c.Users, true)
+	return err
+}
+
+// awsCredentials is the answer that SDKs expect (AWS SDKs and Tools Reference Guide, "Container credential provider").
+type awsCredentials struct {
+	AccessKeyID     string `json:"AccessKeyId"`
+	SecretAccessKey string `json:"SecretAccessKey"`
+	Token           string `json:"Token"` // always empty; boto3 fails without it
+	Expiration      string `json:"Expiration"`
+
+	version uint32
+}
+
+// accessKey returns a key with an end date. The cluster has recorded the date, so no rotation ends the key earlier.
+func (s *secrets) accessKey(ctx context.Context, secret name.Resource, lifetime time.Duration) (*entry[awsCredentials], error) {
+	<-s.tried
+	return s.keys.get(ctx, secret, func() (awsCredentials, time.Duration, error) {
+		got, err := inject.Fetch(s.life, s.cluster.Secrets(), inject.Request{
+			Execution: s.execution, Lifetime: lifetime,
+			References: []name.Reference{{Resource: secret, Field: "access_key_id"}, {Resource: secret, Field: "secret_access_key"}},
+		})
+		if err != nil {
+			return awsCredentials{}, s.keep(err), err
+		}
+		defer got.Wipe()
+		return awsCredentials{
+			AccessKeyID: string(got.Values[0].Value.Reveal()), SecretAccessKey: string(got.Values[1].Value.Reveal()),
+			Expiration: got.Until.UTC().Format(time.RFC3339), version: got.Values[0].Version,
+		}, max(keepAtLeast, min(s.keep(nil), time.Until(got.Until)-minKeyLeft)), nil
+	})
+}
+
+// listen starts to answer. environ has the variables that lead an SDK to the server.
+func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, environ []string, err error) {
+	token, err := c.token()
+	if err != nil {
+		return nil, nil, fmt.Errorf("aws: token_file: %w", err)
+	}
+	l, err := net.Listen("tcp", c.Listen)
+	if err != nil {
+		return nil, nil, fmt.Errorf("aws: %w", err)
+	}
+	server = newServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if peerOf(r) == nil || subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte(token)) != 1 {
+			w.Header().Set("Connection", "close")
+			fail(w, denied("run as one of aws.users of the agent, and set AWS_CONTAINER_AUTHORIZATION_TOKEN to the content of aws.token_file"))
+		} else if key, err := s.accessKey(r.Context(), c.secret, c.lifetime); err != nil {
+			fail(w, err)
+		} else {
+			reply(w, http.StatusOK, key.value)
+		}
+	}), log)
+	server.ReadTimeout = headerTimeout
+	log.Info("the endpoint for AWS SDKs is ready", slog.String("address", l.Addr().String()))
+	go serve(server, newBounded(l, c.allowed.user, func(uid uint32) int {
+		if uid == nobody {
+			return maxOfUser
+		}
+		return maxOfCrowd
+	}), log)
+	return server, []string{"AWS_CONTAINER_CREDENTIALS_FULL_URI=http://" + l.Addr().String() + "/", "AWS_CONTAINER_AUTHORIZATION_TOKEN=" + token}, nil
+}
+
+// token stays the same when the agent restarts, because running jobs have it.
+func (c *AWSConfig) token() (string, error) {
+	text, err := os.ReadFile(c.TokenFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		text = []byte(rand.Text()) // boto3 refuses a file that ends with a newline
+		err = atomicfile.Write(c.TokenFile, text)
+	}
+	token := strings.TrimSpace(string(text))
+	if err == nil && len(token) < minToken {
+		err = fmt.Errorf("the token has fewer than %d characters: delete the file to get a new one", minToken)
+	}
+	return token, err
+}

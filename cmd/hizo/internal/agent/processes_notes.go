@@ -1,0 +1,85 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// ConsumerID returns a new id for an agent in the list of consumers. It begins with the name of the host.
+func ConsumerID() string {
+	host, _ := os.Hostname()
+	host = regexp.MustCompile(`^[\w.-]{0,64}`).FindString(host)
+	return cmp.Or(host, "agent") + "-" + strings.ToLower(rand.Text()[:10])
+}
+
+// sendNotes tells the leader which processes keep old versions in use, until ctx ends. It repeats that for a new leader.
+func (ps *processes) sendNotes(ctx context.Context, consumer string) {
+	var last *hizov1.AckConsumerRequest
+	var sent time.Time
+	for values.Sleep(ctx, time.Second) {
+		req := &hizov1.AckConsumerRequest{Id: consumer, Heartbeat: true, Uses: ps.notes()}
+		if len(req.Uses) > 0 && (!proto.Equal(req, last) || time.Since(sent) > noteEvery) {
+			_, _ = ps.secrets.cluster.Watches().AckConsumer(ctx, req) // repeated in any case
+			last, sent = req, time.Now()
+		}
+	}
+}
+
+// notes names a process for each old version that the cluster knows as in use.
+func (ps *processes) notes() (uses []*hizov1.ConsumerUse) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	for secret, f := range ps.followed {
+		version := ps.known[secret.String()]
+		if version == 0 || version >= f.current || time.Since(f.since) < noteAfter {
+			continue
+		}
+		if note := ps.holders(secret, version); note != "" {
+			uses = append(uses, &hizov1.ConsumerUse{Vault: secret.Vault, Path: secret.Path, Version: version, Note: note})
+		}
+	}
+	slices.SortFunc(uses, func(a, b *hizov1.ConsumerUse) int { return strings.Compare(a.Vault+"/"+a.Path, b.Vault+"/"+b.Path) })
+	return uses
+}
+
+// holders names one of the processes that hold a version, and counts the others. ps.mu is held.
+func (ps *processes) holders(secret name.Resource, version uint32) string {
+	var all []string
+	for _, p := range ps.all {
+		if h := p.holds[secret]; h.Version == version {
+			all = append(all, strings.TrimSuffix(fmt.Sprintf("%s (pid %d): %s", p.name, p.pid, h.Note), ": "))
+		}
+	}
+	if len(all) == 0 {
+		return ""
+	}
+	others := ""
+	if len(all) > 1 {
+		others = fmt.Sprintf("; %d processes in all", len(all))
+	}
+	return printable(slices.Min(all), hizov1.MaxNote-len(others)) + others
+}
+
+// printable returns at most n characters of a text, with "?" for all that are not printable ASCII.
+func printable(text string, n int) string {
+	text = strings.Map(func(r rune) rune {
+		if r < ' ' || r > '~' {
+			return '?'
+		}
+		return r
+	}, text)
+	return strings.Clone(text[:min(len(text), n)])
+}

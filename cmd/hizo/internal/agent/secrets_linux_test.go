@@ -1,0 +1,255 @@
+package agent
+
+import (
+	"bytes"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+var (
+	crowdSize = flag.Int("processes", 64, "processes of one host in TestOnDemand/crowd")
+	fleetSize = flag.Int("hosts", 20, "agents in TestOnDemand/fleet, at most 1000")
+)
+
+func TestOnDemand(t *testing.T) {
+	c := apitest.Start(t, apitest.Options{})
+	for _, tt := range []struct {
+		name string
+		test func(*site)
+	}{
+		{"changes", testChanges}, {"access", testAccess}, {"revoked", testRevoked}, {"crowd", testCrowd}, {"fleet", testFleet},
+		{"dead", testDead}, {"aws", testAWS}, {"stuck", testStuck},
+	} {
+		t.Run(tt.name, func(t *testing.T) { tt.test(newSite(t, c, tt.name)) })
+	}
+}
+
+func testChanges(s *site) {
+	h, get := s.host(s.workload.Client, ""), "GET /v1/secrets/"
+	s.costs("inject:3", func() {
+		for range 3 {
+			h.answers(get+s.db, "", `"version":1,"fields":{"password":{"value":"one","encoding":"utf-8"}}`)
+			h.answers(get+"changes/new", "", "NOT_FOUND")
+			h.answers(get+"other/db", "", "PERMISSION_DENIED")
+			h.answers("GET /v1/secrets", "", `[{"secret":"changes/db","version":1}]`)
+		}
+	})
+	s.costs("inject:1", func() { h.answers(get+s.db+"?fresh=1", "", `"one"`) })
+	s.put("db", "\xff\x00")
+	s.put("new", "two")
+	h.soon(get+s.db, `{"value":"/wA=","encoding":"base64"}`)
+	h.soon(get+"changes/new", `"two"`)
+	h.soon("GET /v1/secrets", `[{"secret":"changes/db","version":2},{"secret":"changes/new","version":1}]`)
+	h.answers(get+s.db+"?version=1", "", `"one"`)
+}
+
+func testAccess(s *site) {
+	for _, path := range []string{"db2", "team/a", "teams"} {
+		s.put(path, "x")
+	}
+	other := fmt.Sprintf("allow: [{user: '%d', secrets: ['*']}", os.Getuid()+1)
+	h := s.host(s.workload.Client, strings.Replace(allowing("access/db, access/team/"), "allow: [", other+", ", 1))
+	stranger := s.host(s.workload.Client, "socket: {path: s, "+other+"]}")
+	for _, path := range []string{"secrets", "secrets/access/db", "processes/a"} {
+		stranger.answers("GET /v1/"+path, "", "403 Forbidden")
+	}
+	h.worker("a")
+	h.answers("GET /v1/secrets", "", `[{"secret":"access/db","version":1},{"secret":"access/team/a","version":1}]`)
+	for request, want := range map[string]string{
+		"GET /v1/secrets/access/team/a":          "200 OK",
+		"GET /v1/secrets/access/db2":             "403 Forbidden",
+		"GET /v1/secrets/access/teams?process=a": "403 Forbidden",
+		"GET /v1/secrets/access/team/..%2Fdb2":   "400 Bad",
+		"GET /v1/secrets/access/db?process=b":    "409 Conflict",
+		"PUT /v1/processes/a/uses/access/db2":    "403 Forbidden",
+		"PUT /v1/processes/a/uses/access/db":     "has no version 2",
+	} {
+		h.answers(request, `{"version": 2}`, want)
+	}
+}
+
+// A revocation reaches the agent's memory, and the host goes on reporting its other secrets.
+func testRevoked(s *site) {
+	s.put("other", "x")
+	w := s.host(s.workload.Client, "").worker("a")
+	w.answers("GET /v1/secrets/revoked/other?process=a", "", "200 OK")
+	s.permit(`== Hizo::Secret::"revoked/db"`)
+	w.soon("GET /v1/secrets/revoked/other", "PERMISSION_DENIED")
+	w.hears("revoked/other", 0)
+	w.soon("GET /v1/secrets", `[{"secret":"revoked/db","version":1}]`)
+	await(s.t, "a consumer whose heartbeats are allowed", func() bool { return len(s.Leader().Store().Consumers(s.vault, "other")) == 0 })
+	s.put("db", "two")
+	w.hears(s.db, 2)
+	w.uses(2, "")
+	s.shows(2, "")
+}
+
+// fork returns when n real processes have got db.
+func (h *host) fork(n int, mode string) (end func()) {
+	cmd := exec.Command("perl", "testdata/crowd.pl", h.cfg.Socket.Path, h.db, strconv.Itoa(n), mode)
+	cmd.Stderr = os.Stderr
+	in, err := cmd.StdinPipe()
+	h.must(nil, err)
+	out, err := cmd.StdoutPipe()
+	h.must(nil, err)
+	h.must(nil, cmd.Start())
+	end = func() {
+		in.Close()
+		_ = cmd.Wait()
+	}
+	h.t.Cleanup(end)
+	results := make([]byte, n)
+	h.must(io.ReadFull(out, results))
+	if failed := bytes.Count(results, []byte("-")); failed > 0 {
+		h.t.Fatalf("%d of %d processes got no value", failed, n)
+	}
+	return end
+}
+
+func testCrowd(s *site) {
+	h := s.host(s.workload.Client, "")
+	s.costs("inject:1", func() { h.fork(*crowdSize, "get")() })
+	s.costs("consume:1", func() {
+		h.fork(*crowdSize, "follow")()
+		h.fork(8, "follow")() // the workers of the next epoch
+		s.shows(1, "")
+	})
+}
+
+// Each host is one consumer, which moves when the last of its 8 workers has.
+func testFleet(s *site) {
+	var hosts []*host
+	var cluster *client.Client
+	for i := range *fleetSize {
+		if i%10 == 0 { // all hosts share the file descriptors of one process
+			cluster = s.As(&hizov1.LoginResponse{Token: s.workload.Token}).Client
+		}
+		hosts = append(hosts, s.host(cluster, ""))
+	}
+	var workers []*worker
+	each := fmt.Sprintf("consume:%d inject:%[1]d", len(hosts))
+	s.costs(each, func() {
+		for i := range 8 * len(hosts) {
+			workers = append(workers, hosts[i%len(hosts)].worker(strconv.Itoa(i)))
+		}
+	})
+	old := func() int { return len(s.Leader().Store().Lagging(s.vault, "db", 2)) }
+	s.costs(each, func() {
+		s.put("db", "two")
+		for i, w := range workers {
+			if i == 7*len(hosts) && old() != len(hosts) {
+				s.t.Errorf("%d of %d hosts wait for their last worker", old(), len(hosts))
+			}
+			w.hears(s.db, 2)
+			w.uses(2, "")
+		}
+		await(s.t, "all hosts at version 2", func() bool { return old() == 0 })
+	})
+	if got := len(s.consumers()); got != len(hosts) {
+		s.t.Errorf("%d hosts are %d consumers", len(hosts), got)
+	}
+}
+
+func testDead(s *site) {
+	h := s.host(s.workload.Client, "")
+	end := h.fork(1, "follow")
+	s.put("db", "two")
+	s.shows(1, "")
+	end()
+	s.shows(2, "")
+	h.fork(1, "orphan")
+	s.put("db", "three")
+	s.shows(3, "")
+}
+
+// A connection that never drains is named, also by the next leader. A variable of the same secret makes no second consumer.
+func testStuck(s *site) {
+	h := s.host(s.workload.Client, allowing("'*'")+"variables: {PW: 'hizo://stuck/db#password'}\nfiles: [{path: f, template: '{{variable \"PW\"}}'}]")
+	train, loader := h.worker("train.py"), h.worker("worker")
+	train.uses(1, "opened at\ntrain.py:12")
+	s.put("db", "two")
+	train.hears(s.db, 2)
+	h.answers("GET /v1/secrets/stuck/db?process=train.py", "", `"two"`)
+	note := fmt.Sprintf("train.py (pid %d): opened at?train.py:12", os.Getpid())
+	s.shows(1, note+"; 2 processes in all")
+	s.Kill(s.Leader())
+	loader.stream.Close()
+	s.shows(1, note)
+	h.answers("DELETE /v1/processes/train.py/uses/"+s.db, "", "200 OK")
+	s.shows(2, "")
+}
+
+func testAWS(s *site) {
+	putKey := func(id string) {
+		fields := map[string][]byte{"access_key_id": []byte(id), "secret_access_key": []byte("of " + id)}
+		s.must(s.Engineer.Secrets().Put(s.t.Context(), &hizov1.PutRequest{Vault: s.vault, Path: "s3", Fields: fields}))
+	}
+	start := func(user int) (addr, token string) {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		s.must(nil, err)
+		l.Close()
+		h := s.host(s.workload.Client, allowing("'*'")+fmt.Sprintf("aws: {listen: '%s', secret: aws/s3, token_file: t, users: ['%d']}", l.Addr(), user))
+		if st, err := os.Stat(h.cfg.AWS.TokenFile); err != nil || st.Mode() != 0o600 {
+			s.t.Errorf("the token file: %v, %v", st, err)
+		}
+		text, err := os.ReadFile(h.cfg.AWS.TokenFile)
+		s.must(nil, err)
+		return h.cfg.AWS.Listen, string(text)
+	}
+	get := func(addr, token string) (key map[string]string) {
+		req, err := http.NewRequest(http.MethodGet, "http://"+addr, nil)
+		s.must(nil, err)
+		req.Header.Set("Authorization", token)
+		answer, err := http.DefaultClient.Do(req)
+		s.must(nil, err)
+		defer answer.Body.Close()
+		s.must(nil, json.NewDecoder(answer.Body).Decode(&key))
+		return key
+	}
+	putKey("A")
+	addr, token := start(os.Getuid())
+	for _, got := range []map[string]string{get(addr, ""), get(addr, token+"x"), get(start(os.Getuid() + 1))} {
+		if got["reason"] != hizov1.ReasonPermissionDenied {
+			s.t.Errorf("a stranger got %v", got)
+		}
+	}
+	s.costs("inject:2", func() { // the two fields
+		for range 64 {
+			key := get(addr, token)
+			end, _ := time.Parse(time.RFC3339, key["Expiration"])
+			if _, ok := key["Token"]; !ok || key["SecretAccessKey"] != "of A" || time.Until(end).Round(5*time.Minute) != 30*time.Minute {
+				s.t.Fatalf("got %v", key)
+			}
+		}
+	})
+	putKey("B")
+	await(s.t, "the new key", func() bool { return get(addr, token)["AccessKeyId"] == "B" })
+}
+
+func TestOnDemandMistakes(t *testing.T) {
+	for config, want := range map[string]string{
+		allowing("'ml/*'"): "all below a folder",
+		allowing("ml"):     "all below a folder",
+		"aws: {listen: '0.0.0.0:1', secret: ml/s3, token_file: t}":                  "loopback",
+		"aws: {listen: '127.0.0.1:1', secret: ml/s3}":                               "token_file",
+		"aws: {listen: '127.0.0.1:1', secret: ml/s3, token_file: t, lifetime: 16m}": "from 17m",
+	} {
+		if _, err := ParseConfig([]byte(config), "."); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %q", config, err, want)
+		}
+	}
+}

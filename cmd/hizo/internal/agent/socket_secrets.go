@@ -1,0 +1,220 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+)
+
+// maxProcessName bounds the id and the name of a process, in bytes.
+const maxProcessName = 64
+
+// routeSecrets adds the calls that docs/agent.md describes under "Secrets on demand". They are for users whom allow gives secrets.
+func (s *socket) routeSecrets(mux *http.ServeMux) {
+	for pattern, call := range map[string]func(http.ResponseWriter, *http.Request, *counted) error{
+		"GET /v1/secrets":                            s.listSecrets,
+		"GET /v1/secrets/{secret...}":                s.getSecret,
+		"GET /v1/processes/{id}":                     s.stream,
+		"PUT /v1/processes/{id}/uses/{secret...}":    s.use,
+		"DELETE /v1/processes/{id}/uses/{secret...}": s.done,
+	} {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+			if peer := peerOf(r); peer == nil || len(s.secretsOf(peer.uid)) == 0 {
+				fail(w, denied("the agent gives this user no secrets: add the user with secrets to socket.allow of the agent"))
+			} else if err := call(w, r, peer); err != nil {
+				fail(w, err)
+			}
+		})
+	}
+}
+
+// secretsOf returns the patterns of the secrets that a user may get.
+func (s *SocketConfig) secretsOf(uid uint32) (patterns []string) {
+	for _, a := range s.Allow {
+		if a.uid == uid {
+			patterns = append(patterns, a.Secrets...)
+		}
+	}
+	return patterns
+}
+
+func matches(patterns []string, secret string) bool {
+	return slices.ContainsFunc(patterns, func(p string) bool {
+		return p == "*" || p == secret || strings.HasSuffix(p, "/") && strings.HasPrefix(secret, p)
+	})
+}
+
+// secret returns the secret that a request names, if its user may get it.
+func (s *socket) secret(r *http.Request, peer *counted) (name.Resource, error) {
+	secret, err := name.ParseResource(r.PathValue("secret"))
+	if err != nil {
+		return secret, invalid("%v", err)
+	}
+	if !matches(s.secretsOf(peer.uid), secret.String()) {
+		return secret, denied("the agent does not give %s to this user: add it to secrets in socket.allow of the agent", secret)
+	}
+	return secret, nil
+}
+
+func (s *socket) listSecrets(w http.ResponseWriter, r *http.Request, peer *counted) error {
+	all, err := s.processes.secrets.list(r.Context())
+	if err != nil {
+		return err
+	}
+	patterns, list := s.secretsOf(peer.uid), []listed{}
+	for _, item := range all.value {
+		if matches(patterns, item.Secret) {
+			list = append(list, item)
+		}
+	}
+	reply(w, http.StatusOK, map[string][]listed{"secrets": list})
+	return nil
+}
+
+type secretAnswer struct {
+	listed
+	Fields map[string]encoded `json:"fields"`
+}
+
+func (s *socket) getSecret(w http.ResponseWriter, r *http.Request, peer *counted) error {
+	secret, err := s.secret(r, peer)
+	if err != nil {
+		return err
+	}
+	query, ref := r.URL.Query(), name.Reference{Resource: secret}
+	id := processID{peer.uid, query.Get("process")}
+	if ref.Version, err = strconv.ParseUint(cmp.Or(query.Get("version"), "0"), 10, 32); err != nil || ref.Version != 0 && id.id != "" {
+		return invalid("version must be a number, and a process follows only the current version")
+	}
+	if query.Get("fresh") == "1" {
+		s.processes.secrets.refresh(r.Context(), ref, id.id != "")
+	}
+	got, err := s.fetch(r.Context(), ref, id)
+	if err != nil {
+		return err
+	}
+	a := secretAnswer{listed{secret.String(), got.GetVersion()}, map[string]encoded{}}
+	for field, value := range got.GetFields() {
+		a.Fields[field] = encode(value)
+	}
+	reply(w, http.StatusOK, a)
+	return nil
+}
+
+func (s *socket) fetch(ctx context.Context, ref name.Reference, id processID) (*hizov1.RevealResponse, error) {
+	if id.id != "" {
+		return s.processes.use(ctx, id, ref.Resource, hold{})
+	}
+	e, err := s.processes.secrets.get(ctx, ref, false)
+	if err != nil {
+		return nil, err
+	}
+	return e.value, nil
+}
+
+// stream tells a process the current versions of what it holds. Its holds end with the stream.
+func (s *socket) stream(w http.ResponseWriter, r *http.Request, peer *counted) error {
+	if len(r.PathValue("id")) > maxProcessName || r.ContentLength != 0 { // behind an unread body, the server would not see the end
+		return invalid("the id of a process has at most %d bytes, and this request has no body", maxProcessName)
+	}
+	ctx, end := context.WithCancel(r.Context())
+	defer end()
+	p := &process{pid: peerPID(peer.Conn), name: printable(cmp.Or(r.URL.Query().Get("name"), "process"), maxProcessName), end: end}
+	leave := s.processes.enter(processID{peer.uid, r.PathValue("id")}, p)
+	defer leave()
+	w.Header().Set("Content-Type", "application/x-ndjson")
+	w.Header().Set("Connection", "close")
+	out := http.NewResponseController(w)
+	var told map[string]uint32
+	for {
+		if versions := s.processes.current(p); told == nil || !maps.Equal(versions, told) {
+			_ = out.SetWriteDeadline(time.Now().Add(writeTimeout))
+			if json.NewEncoder(w).Encode(map[string]any{"versions": versions}) != nil || out.Flush() != nil {
+				end()
+			}
+			told = versions
+		}
+		select {
+		case <-p.news:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+func (s *socket) use(w http.ResponseWriter, r *http.Request, peer *counted) error {
+	secret, err := s.secret(r, peer)
+	if err != nil {
+		return err
+	}
+	var h hold
+	if json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBody)).Decode(&h) != nil || h.Version == 0 {
+		return invalid(`name the oldest version in use, in at most %d bytes: {"version": 7, "note": "1 connection"}`, maxBody)
+	}
+	h.Note = printable(h.Note, hizov1.MaxNote)
+	if _, err := s.processes.use(r.Context(), processID{peer.uid, r.PathValue("id")}, secret, h); err != nil {
+		return err
+	}
+	reply(w, http.StatusOK, struct{}{})
+	return nil
+}
+
+func (s *socket) done(w http.ResponseWriter, r *http.Request, peer *counted) error {
+	secret, err := s.secret(r, peer)
+	if err != nil {
+		return err
+	}
+	if err := s.processes.done(processID{peer.uid, r.PathValue("id")}, secret); err != nil {
+		return err
+	}
+	reply(w, http.StatusOK, struct{}{})
+	return nil
+}
+
+func invalid(format string, args ...any) error {
+	return &client.Error{Reason: hizov1.ReasonInvalid, Message: fmt.Sprintf(format, args...)}
+}
+
+func denied(format string, args ...any) error {
+	return &client.Error{Reason: hizov1.ReasonPermissionDenied, Message: fmt.Sprintf(format, args...)}
+}
+
+// fail answers with an error and its reason.
+func fail(w http.ResponseWriter, err error) {
+	reason := client.ReasonUnreachable
+	if e, ok := errors.AsType[*client.Error](err); ok {
+		reason = cmp.Or(e.Reason, reason)
+	}
+	reply(w, statusOf(err), map[string]string{"error": err.Error(), "reason": reason})
+}
+
+// statusOf returns the HTTP status for an error. After 503, a later request may succeed.
+func statusOf(err error) int {
+	e, ok := errors.AsType[*client.Error](err)
+	if !ok {
+		return http.StatusServiceUnavailable
+	}
+	switch e.Reason {
+	case hizov1.ReasonInvalid, hizov1.ReasonLimit, hizov1.ReasonTooLarge:
+		return http.StatusBadRequest
+	case hizov1.ReasonPermissionDenied, hizov1.ReasonUnauthenticated:
+		return http.StatusForbidden
+	case hizov1.ReasonNotFound, hizov1.ReasonDeleted, hizov1.ReasonDestroyed:
+		return http.StatusNotFound
+	case hizov1.ReasonConflict:
+		return http.StatusConflict
+	}
+	return http.StatusServiceUnavailable
+}

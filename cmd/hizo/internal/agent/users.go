@@ -1,0 +1,60 @@
+package agent
+
+import (
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"runtime"
+	"slices"
+)
+
+// localUsers are the users of this machine whom a listener answers.
+type localUsers struct {
+	uids      []uint32
+	everybody bool
+}
+
+// lookUsers reads names, numbers and "*". Without any, it returns the agent's user. tcp says that they connect to a port.
+func lookUsers(names []string, tcp bool) (u localUsers, err error) {
+	if len(names) == 0 {
+		u.uids = []uint32{uint32(os.Getuid())}
+	}
+	for _, user := range names {
+		if user == "*" {
+			u.everybody = true
+			continue
+		}
+		uid, err := lookUser(user)
+		if err != nil {
+			return u, err
+		}
+		if uid < 0 {
+			return u, errors.New("users has an empty name")
+		}
+		u.uids = append(u.uids, uint32(uid))
+	}
+	if runtime.GOOS != "linux" && !u.everybody && (tcp || len(names) > 0) {
+		return u, errors.New(`only Linux names the user of a connection: use a socket alone, or admit everybody on this machine with users: ["*"]`)
+	}
+	return u, nil
+}
+
+// user returns the user at the other end of a connection, or nobody for all who are not allowed.
+func (u localUsers) user(conn net.Conn) uint32 {
+	uid, err := peerUID(conn)
+	if err == nil && slices.Contains(u.uids, uid) {
+		return uid
+	}
+	if u.everybody || runtime.GOOS != "linux" { // lookUsers has left only a socket of mode 0600 there
+		return uint32(os.Getuid())
+	}
+	return nobody
+}
+
+func checkLoopback(listen string) error {
+	if addr, err := netip.ParseAddrPort(listen); err != nil || !addr.Addr().IsLoopback() {
+		return errors.New("listen must be a loopback address such as 127.0.0.1:8100, because the answers are not encrypted")
+	}
+	return nil
+}
