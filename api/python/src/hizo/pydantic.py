@@ -1,0 +1,35 @@
+"""A source for pydantic-settings. See docs/python-settings.md."""
+
+from collections.abc import Mapping
+
+from pydantic_settings import BaseSettings, EnvSettingsSource
+
+import hizo
+
+
+class HizoSettingsSource(EnvSettingsSource):
+    """Fills settings from one version of `secret` ("ml/db"), or without it from the pipeline's variables.
+
+    Names are matched like those of environment variables: case, aliases, nested models and JSON work the same. `env_prefix`
+    applies to variables only. A refusal or an outage raises hizo.Error, so no default takes the place of a secret.
+
+    Raises TypeError unless the class sets `hide_input_in_errors`: pydantic's errors would quote the values, even for a SecretStr.
+    """
+
+    def __init__(self, settings_cls: type[BaseSettings], secret: str | None = None, *, client: hizo.Client | None = None) -> None:
+        if not settings_cls.model_config.get("hide_input_in_errors"):
+            name = settings_cls.__name__
+            raise TypeError(
+                f"a validation error of {name} would print secrets: set hide_input_in_errors=True in its model_config"
+            )
+        self._secret = secret
+        self._client = client or hizo.default_client()
+        super().__init__(settings_cls, env_prefix=None if secret is None else "")
+
+    def _load_env_vars(self) -> Mapping[str, str]:
+        values = self._client.variables() if self._secret is None else self._client.fields(self._secret)
+        # Decoded like os.environ, so that a binary field does no harm unless a setting needs it.
+        return {
+            name if self.case_sensitive else name.lower(): value.reveal_bytes().decode(errors="surrogateescape")
+            for name, value in values.items()
+        }
