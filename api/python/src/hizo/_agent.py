@@ -5,13 +5,14 @@ import os
 import socket
 import sys
 import threading
+import time
 from base64 import b64decode
 from collections.abc import Generator, Mapping, Sequence
 from typing import Any
 from urllib.parse import quote, urlencode
 
 from ._errors import Denied, Error, Invalid, NotFound, Unavailable, from_reason
-from ._http import Endpoint, Stream
+from ._http import Endpoint, Stream, pauses
 from ._reference import Reference
 from ._secret import Fields, Secret
 
@@ -63,14 +64,17 @@ class Agent(Endpoint):
         return {item["secret"]: item["version"] for item in self.request("GET", "/v1/secrets")["secrets"] or ()}
 
     def variables(self) -> dict[str, Secret]:
-        while True:  # until no change comes in between, so that a user name fits its password
+        end, pause = time.monotonic() + self._timeout, pauses(1)
+        next_step = "read the agent's log; it needs `pipeline: true` in its configuration, and `variables` in socket.allow"
+        while time.monotonic() < end:
             names = self.request("GET", "/v1/values")
-            if not names.get("values"):
-                next_step = "set `pipeline: true` in its configuration, and `variables` in socket.allow"
+            values = [self.request("GET", f"/v1/values/{item['name']}") for item in names.get("values", ())]
+            if names["generation"] and not values:  # an agent that is still starting has the generation 0
                 raise NotFound("NOT_FOUND", "the agent has no variables for this user", next_step)
-            values = [self.request("GET", f"/v1/values/{item['name']}") for item in names["values"]]
-            if all(value["generation"] == names["generation"] for value in values):
+            if {value["generation"] for value in values} == {names["generation"]}:  # so a user name fits its password
                 return {value["name"]: Secret(value["name"], value.get("version", 0), _decode(value)) for value in values}
+            time.sleep(next(pause))
+        raise Unavailable("TIMEOUT", "the agent has not got its variables", next_step)
 
     def decrypt(self, sealed: Mapping[str, str]) -> dict[str, Secret]:
         next_step = f"move {', '.join(sealed)} to `variables` in the agent's configuration, and call hizo.env()"

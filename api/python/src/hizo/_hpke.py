@@ -6,7 +6,7 @@ from ._errors import Error, Invalid
 
 
 def _unsupported() -> Invalid:
-    message = "without an agent, this package needs cryptography 47 or later, built with ML-KEM"
+    message = "without an agent, this package needs cryptography 48 or later, built with ML-KEM"
     return Invalid("UNSUPPORTED", message, "install the extra hizo[direct], or set HIZO_AGENT to the socket of `hizo agent`")
 
 
