@@ -121,6 +121,11 @@ test-python: build $(TOOLS)/versitygw ## Lint and test the Python package agains
 test-python-all: build $(TOOLS)/versitygw ## The same on every Python found, and all adapters at their oldest and newest versions (some GB)
 	api/python/test.sh
 
+PROOFFLAGS ?= --seconds 600 --kills 2
+.PHONY: test-python-long
+test-python-long: build ## Train for ten minutes while passwords rotate and leaders die; PROOFFLAGS='--seconds 60 --kills 1'
+	api/python/test.sh -e proof -- $(PROOFFLAGS)
+
 WEBFLAGS ?= -full
 .PHONY: test-web
 test-web: build ## Test the web page in Chromium against three nodes; WEBFLAGS= runs the short tests, WEBFLAGS=-pictures writes docs/web

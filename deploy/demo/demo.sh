@@ -6,7 +6,7 @@ umask 077
 here=$(cd "$(dirname "$0")" && pwd)
 top=$(cd "$here/../.." && pwd)
 dir=$top/build/demo
-limit=${HIZO_DEMO_SECONDS:-170} # time limit, in case something hangs
+limit=${HIZO_DEMO_SECONDS:-230} # time limit, in case something hangs
 
 for program in hizo hizod; do
   if [ ! -x "$top/bin/$program" ]; then
@@ -28,6 +28,11 @@ if ! flock --nonblock 9; then
 fi
 rm -rf "$dir"
 mkdir -p "$dir/home" "$dir/tmp"
+
+# The last step needs libraries from PyPI. Without them, story.sh says that it skips the step.
+if (umask 022 && "$top/api/python/test.sh" -e proof --notest) >"$dir/python.log" 2>&1; then
+  export DEMO_VENV=$top/build/python/proof
+fi
 
 # Normally hizod stops its nodes. This is for the case that it can't. The process number in the file may belong to another program by now, so
 # check the process's arguments first. (/proc/PID/exe of a node is not readable.)

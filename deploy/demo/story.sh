@@ -150,3 +150,13 @@ step "Every access is in the replicated audit log, refusals too, and a check sho
 run hizo audit search --resource ml/iris/source
 if postgres_installed; then run hizo audit search --resource ml/pg/train; fi
 run hizo audit verify
+
+step "A Python job follows a rotation by itself, with pools for PostgreSQL and Redis (15 seconds, on a second cluster)"
+if [ -n "${DEMO_VENV:-}" ]; then
+  cd "$here/../../api/python"
+  say 'engine = hizo.sqlalchemy.follow(sqlalchemy.create_engine(URL), SECRET)      (api/python/tests/proof/train.py)'
+  # The user postgres can't enter the demo's own TMPDIR.
+  PATH=$DEMO_VENV/bin:$PATH PYTHONPATH=src:tests TMPDIR=/tmp run python -m proof --seconds 15 --kills 1
+else
+  say "Skipped: Redis or the Python libraries could not be installed; see $DEMO_DIR/python.log."
+fi

@@ -113,6 +113,17 @@ class Cluster(contextlib.ExitStack):
         os.kill(int((node / "pid").read_text()), signal.SIGKILL)
         self._killed.append(node)
 
+    def reconfigure(self, old, new):
+        """Replaces a text in the configuration of each node of a new cluster, and restarts the nodes one by one."""
+        for node in (self._dev / "nodes").iterdir():
+            config, pid = node / "config.yaml", int((node / "pid").read_text())
+            assert old in config.read_text()
+            config.write_text(config.read_text().replace(old, new))
+            os.kill(pid, signal.SIGKILL)
+            until(lambda pid=pid: not Path(f"/proc/{pid}").exists())
+            self._killed.append(node)
+            self.revive()
+
     def revive(self):
         """Starts the killed nodes again, and waits until they are unsealed."""
         while self._killed:
