@@ -168,7 +168,11 @@ class Agent(contextlib.AbstractContextManager):
 
     def start(self):
         self.process = Process(BIN / "hizo", "agent", "--config", self._config, env=self._login)
-        self.process.until(self._listens)
+        try:
+            self.process.until(self._listens)
+        except BaseException:
+            self.stop()
+            raise
 
     def _listens(self):
         with socket.socket(socket.AF_UNIX) as probe:

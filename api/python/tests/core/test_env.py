@@ -8,7 +8,7 @@ import sys
 import pytest
 
 import hizo
-from harness import BIN, PACKAGE, free_port, run
+from harness import BIN, PACKAGE, run
 from hizo.testing import Fake
 
 AWKWARD = "p@ss w'o\"r\\d:/?#%\tä"
@@ -52,10 +52,8 @@ def test_same_values_as_hizo_run(cluster, secret, use, tmp_path, through_agent):
     assert os.environ["REFERENCE"] == AWKWARD
 
 
-def test_env_waits_for_an_agent_that_is_starting(job, monkeypatch):
-    login = job.direct() | {"HIZO_ADDRS": f"127.0.0.1:{free_port()}"}
-    monkeypatch.setattr(job, "direct", lambda: login)
-    with job.agent(pipeline=True) as agent, pytest.raises(hizo.Unavailable, match="has not got its variables"):
+def test_an_agent_without_variables_is_an_error(agent):
+    with pytest.raises(hizo.Error, match="pipeline: true"):
         hizo.Client(agent=agent.socket, timeout=0.2).env()
 
 
