@@ -69,7 +69,7 @@ def hvac_readers(stack, program):
             return kv.create_or_update_secret("db", {"password": VALUE})
 
     server.until(store)
-    name = f"hvac {version('hvac')} from " + " ".join(run(program, "version").split()[:2])
+    name = f"hvac {version('hvac')} from " + " ".join(run(program, "version").split()[:2]).rstrip(",")
     return {name: lambda: kv.read_secret_version("db", raise_on_deleted_version=True)["data"]["data"]["password"]}
 
 

@@ -81,14 +81,15 @@ def test_configuration(sdk):
 
 
 def test_misses_and_other_processes_leave_no_record(cluster, job, sdk):
-    assert sdk.Variable.get("key") == "one"
+    assert (sdk.Variable.get("key"), sdk.Connection.get("db").login) == ("one", "a")
     before = records(cluster, job)
     assert sdk.Variable.get("plain") == "from Airflow"
     for number in range(50):
         assert sdk.Variable.get(f"plain {number}#?", "default") == "default"
     assert '"connections/unknown" to "optional"' in refusal(lambda: sdk.Connection.get("unknown"))
-    # The scheduler and the API server search with this class.
-    assert run(sys.executable, "-c", "from airflow.models import Variable; print(Variable.get('key'))").endswith("one")
+    # The scheduler and the API server search with these classes.
+    script = "import airflow.models as m; print(m.Variable.get('key'), m.Connection.get_connection_from_secrets('db').login)"
+    assert run(sys.executable, "-c", script).endswith("one a")
     assert records(cluster, job) == before != []
 
 

@@ -4,9 +4,16 @@ import time
 
 import pytest
 
-from harness import PATIENCE, free_port
+from harness import PATIENCE, Cluster, free_port, until
 
 pytestmark = pytest.mark.heavy
+
+
+@pytest.fixture
+def cluster():
+    with Cluster() as cluster:
+        cluster.reconfigure("rotation: {}", "rotation: {webhook_allow: [127.0.0.1/32]}")
+        yield cluster
 
 
 def test_unchanged_client_moves_to_the_new_key(cluster, tmp_path, monkeypatch):
@@ -30,6 +37,7 @@ def test_unchanged_client_moves_to_the_new_key(cluster, tmp_path, monkeypatch):
         client.create_bucket(Bucket=account.name)
         old = account.field("access_key_id")
         account.rotate()
+        until(lambda: account.field("access_key_id") != old, "the rotation has made a key")
         new, end = account.field("access_key_id"), time.monotonic() + 120 + PATIENCE
         while new not in signatures[-1]:
             assert time.monotonic() < end

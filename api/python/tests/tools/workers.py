@@ -90,7 +90,7 @@ def celery(role="client"):
     queue = MARKS / "queue"
     queue.mkdir(exist_ok=True)
     app.conf.broker_transport_options = {"data_folder_in": queue, "data_folder_out": queue, "control_folder": MARKS}
-    task = app.task(name="work")(lambda number: work(number))
+    task = app.task(name="work")(work)
     if role == "worker":
         return app.worker_main(["worker", "--pool=prefork", "--concurrency=2"])
     results = [task.delay(number) for number in range(2)]

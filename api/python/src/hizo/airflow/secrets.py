@@ -25,6 +25,7 @@ class HizoBackend(BaseSecretsBackend):  # type: ignore[misc]
     look for elsewhere. Any other name has to be granted, because a withdrawn grant looks like a secret that never existed.
 
     Lookups raise AirflowSecretsBackendAccessDenied for a refusal, an outage and a malformed secret.
+    They ignore `team_name`, which Airflow 3.2 passes to every backend.
     """
 
     def __init__(self, prefix: str = "airflow", optional: Sequence[str] = ()) -> None:
@@ -32,7 +33,7 @@ class HizoBackend(BaseSecretsBackend):  # type: ignore[misc]
         self._prefix = prefix.rstrip("/")
         self._optional = [optional] if isinstance(optional, str) else optional
 
-    def get_connection(self, conn_id: str) -> Any:
+    def get_connection(self, conn_id: str, team_name: str | None = None) -> Any:
         """Returns an Airflow Connection made from the fields of one version, or None for a missing optional name."""
 
         def connection(fields: hizo.Fields) -> Any:
@@ -42,7 +43,7 @@ class HizoBackend(BaseSecretsBackend):  # type: ignore[misc]
 
         return self._look_up(f"connections/{conn_id}", connection)
 
-    def get_variable(self, key: str) -> str | None:
+    def get_variable(self, key: str, team_name: str | None = None) -> str | None:
         """Returns the field `value`, or None for a missing optional name."""
         return self._look_up(f"variables/{key}", _value)
 
