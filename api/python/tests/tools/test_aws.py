@@ -20,6 +20,7 @@ def test_unchanged_client_moves_to_the_new_key(cluster, tmp_path, monkeypatch):
     """Takes two minutes: the key's end date is 17 minutes away, and boto3 asks again 15 minutes before it."""
     import boto3
     from botocore.exceptions import CredentialRetrievalError
+
     from servers import S3
 
     with S3(cluster) as s3:
