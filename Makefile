@@ -184,7 +184,7 @@ generate: tools ## Regenerate Go code from api/**/*.proto (installs protoc when 
 
 .PHONY: test-agent-crowd
 test-agent-crowd: ## Count the records of 10,000 processes at one agent, and of 1,000 agents (needs 20,000 file descriptors)
-	$(GO) test ./cmd/hizo/internal/agent -v -run 'TestOnDemand/(crowd|fleet)' -processes 10000 -hosts 1000
+	$(GO) test ./cmd/hizo/internal/agent -v -timeout 30m -run 'TestOnDemand/(crowd|fleet)' -processes 10000 -hosts 1000
 
 .PHONY: tools
 tools: ## Build the pinned development tools into build/tools

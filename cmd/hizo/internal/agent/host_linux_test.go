@@ -124,7 +124,7 @@ func (s *site) host(cluster *client.Client, config string) *host {
 func (h *host) open(request, body string) (*net.UnixConn, *http.Response) {
 	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: h.cfg.Socket.Path})
 	h.must(nil, err)
-	h.must(nil, conn.SetDeadline(time.Now().Add(5*time.Minute)))
+	h.must(nil, conn.SetDeadline(time.Now().Add(20*time.Minute)))
 	h.must(fmt.Fprintf(conn, "%s HTTP/1.0\r\nContent-Length: %d\r\n\r\n%s", request, len(body), body))
 	answer, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	h.must(nil, err)

@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -102,6 +103,7 @@ func testRevoked(s *site) {
 func (h *host) fork(n int, mode string) (end func()) {
 	cmd := exec.Command("perl", "testdata/crowd.pl", h.cfg.Socket.Path, h.db, strconv.Itoa(n), mode)
 	cmd.Stderr = os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // Linux shares processors by session, so the crowd does not starve the cluster
 	in, err := cmd.StdinPipe()
 	h.must(nil, err)
 	out, err := cmd.StdoutPipe()
