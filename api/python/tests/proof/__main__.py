@@ -66,7 +66,7 @@ class Proof:
         while not condition():
             self.check()
             assert time.monotonic() < end, f"waited in vain until {what}:\n{self.cluster.hizo('consumers')}"
-            time.sleep(0.5)
+            time.sleep(1)
 
     def steps(self):
         return self.job.out.read_text().splitlines()
@@ -76,6 +76,9 @@ class Proof:
         wanted, earlier = {f"SQLAlchemy {role}", f"psycopg {role}", f"redis-py {password}"}, len(self.steps())
         self.until("each library uses the current login", lambda: wanted <= set(self.steps()[earlier:]))
 
+    def rotations_are_idle(self):
+        return [rotation["stage"] for rotation in self.cluster.json("rotation list")["rotations"]] == ["idle", "idle"]
+
     def rotate(self, kill):
         """Returns the seconds until both old passwords were retired."""
         began = time.monotonic()
@@ -83,11 +86,11 @@ class Proof:
             account.rotate()
         if kill:
             self.cluster.kill_leader()
-        self.until("the old passwords are retired", lambda: all(account.stage() == "idle" for account in self.accounts))
+        self.until("the old passwords are retired", self.rotations_are_idle)
         took = time.monotonic() - began
+        assert len({use["id"] for use in self.cluster.json("consumers")["consumers"]}) == 1, "the job is not one consumer"
         for account in self.accounts:
             assert not account.server.accepts(*self.logins[account]), f"the old password of {account.secret} still logs in"
-            assert len(account.consumers()) == 1, "the processes of the job are not one consumer"
             self.logins[account] = account.login()
         self.until_job_uses_current_logins()
         self.cluster.revive()
