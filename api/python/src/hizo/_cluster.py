@@ -37,14 +37,14 @@ class Cluster(Endpoint):
         self._cacert = cacert
         self._token_file = token_file
         self._pipeline = pipeline
-        self._renew_at = "", 0.0  # for which token, and when
+        self._renew_at = 0, 0.0  # for the token with which hash, and when
 
     def call(self, method: str, body: object, timeout: float | None = None) -> Any:
         return self.request("POST", f"/hizo.v1.{method}", body, timeout)
 
     def keep_login(self) -> None:
         """Renews the login if it ends soon."""
-        token = self._token()
+        token = hash(self._token())  # error reporters print variables
         if self._renew_at[0] == token and time.time() < self._renew_at[1]:
             return
         login = self.call("AuthService/WhoAmI", {})
@@ -74,6 +74,7 @@ class Cluster(Endpoint):
     def connect(self, address: str, timeout: float) -> socket.socket:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # it trusts none of the system's CAs
         tls.minimum_version = ssl.TLSVersion.TLSv1_3
+        tls.hostname_checks_common_name = False  # as in the Go client
         tls.set_alpn_protocols(["http/1.1"])
         try:
             tls.load_verify_locations(self._cacert)

@@ -96,14 +96,14 @@ class Endpoint(ABC):
             time.sleep(wait)
 
     def _attempt(self, method: str, path: str, data: bytes | None, timeout: float, stream: bool) -> tuple[_Connection, Any]:
-        headers, connection = self.headers(), self._take_idle()
+        connection = self._take_idle()
         address = connection.address if connection else self.address()
         with contextlib.ExitStack() as on_failure:
             try:
                 connection = connection or _Connection(address, self.connect(address, timeout))
                 on_failure.callback(connection.close)
                 connection.socket.settimeout(timeout)
-                connection.request(method, path, data, headers)
+                connection.request(method, path, data, self.headers())  # in no variable: error reporters would print the token
                 response = connection.getresponse()
                 if response.status == 200:
                     answer = response if stream else json.loads(response.read())

@@ -155,8 +155,8 @@ class Logins:
         while self._sweeper is threading.current_thread() and self._sweep() and self._any_outdated():
             try:
                 self._sweep_once()
-            except Exception as error:
-                _log.warning("can't close the old connections of %s: %r", self._follower.name, error)
+            except Exception as error:  # Its text may hold a password.
+                _log.warning("can't close the old connections of %s: %s", self._follower.name, type(error).__name__)
             time.sleep(_SWEEP_INTERVAL)
 
     def _any_outdated(self) -> bool:

@@ -43,6 +43,7 @@ class Tracker:
         self._subscription = subscription
         self._pid = os.getpid()
         self._stopped = threading.Event()
+        self._exiting = False
         self._wakes: queue.SimpleQueue[None] = queue.SimpleQueue()  # put() is safe in finalizers
         self._calling = threading.Lock()  # held while callbacks run
         self._fetching = threading.Lock()  # keeps answers in order
@@ -81,7 +82,7 @@ class Tracker:
         return bool(self._followers or self._holds) and not self._stopped.is_set()
 
     def current(self) -> Fields:
-        if self._stopped.is_set():
+        if self._stopped.is_set() and not self._exiting:  # other exit handlers may still save their work
             raise Invalid("CLOSED", f"the client that followed {self._name} is closed", "call follow() again")
         if refusal := self._refusal:
             raise type(refusal)(*refusal.args)
@@ -110,8 +111,9 @@ class Tracker:
                 self._refreshed = began
         return self.current()
 
-    def stop(self) -> None:
+    def stop(self, exiting: bool) -> None:
         if os.getpid() == self._pid:
+            self._exiting = exiting
             self._stopped.set()
             self._wakes.put(None)
             if threading.current_thread() is not self._reporter:
@@ -132,7 +134,7 @@ class Tracker:
     def _remember(self, error: Exception) -> None:
         """A refusal ends the use of the value. An outage or the end of a login does not."""
         if isinstance(error, Error) and (isinstance(error, NotFound) or error.reason == "PERMISSION_DENIED"):
-            self._refusal = error
+            self._refusal = type(error)(*error.args)  # a traceback would keep the caller's holds alive
 
     def _watch(self) -> None:
         pause = pauses(_LONGEST_PAUSE)
@@ -185,6 +187,8 @@ class Tracker:
         """Returns whether the tracker goes on."""
         with contextlib.suppress(queue.Empty):
             self._wakes.get(timeout=seconds)
+            for _ in range(self._wakes.qsize()):  # they pile up during an outage, and one round serves them all
+                self._wakes.get_nowait()
         with self._lock:
             if not self.needed():
                 self._stopped.set()
@@ -205,7 +209,7 @@ class Tracker:
                     try:
                         callback.function(fields)
                         callback.version = fields.version
-                    except Exception as error:
+                    except BaseException as error:  # sys.exit() would end only this thread, and with it all reports
                         self._warn(f"the {callback.label} has failed", error)
 
     def oldest(self) -> tuple[int, str]:
@@ -221,7 +225,7 @@ class Tracker:
         note = "; ".join(label if count == 1 else f"{count} x {label}" for label, count in labels.most_common())
         return oldest, re.sub("[^ -~]", "?", note)[:_MAX_NOTE]
 
-    def _warn(self, what: str, error: Exception) -> None:
+    def _warn(self, what: str, error: BaseException) -> None:
         if not self._stopped.is_set():
             # The text of another library's error may hold a password.
             _log.warning(
@@ -247,7 +251,7 @@ class Trackers:
             tracker.start()
             if not self._by_name:
                 # Unlike atexit, this also runs at the end of multiprocessing's workers.
-                multiprocessing.util.Finalize(None, self.stop, exitpriority=0)
+                multiprocessing.util.Finalize(None, self._at_exit, exitpriority=0)
             self._by_name[name] = tracker
             return tracker
 
@@ -255,6 +259,11 @@ class Trackers:
         tracker = self._by_name.get(name)
         return tracker if tracker and tracker.needed() else None
 
-    def stop(self) -> None:
+    def stop(self, exiting: bool = False) -> None:
         for tracker in self._by_name.copy().values():
-            tracker.stop()
+            tracker.stop(exiting)
+
+    def _at_exit(self) -> None:
+        # In older Pythons, a worker comes here before it waits for its threads. Their holds have to count on.
+        if all(thread.daemon or thread is threading.current_thread() for thread in threading.enumerate()):
+            self.stop(exiting=True)

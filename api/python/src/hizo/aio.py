@@ -15,6 +15,8 @@ from ._client import FilePath
 
 __all__ = ["Client", "Follower", "available", "env", "fields", "follow", "get", "load_env", "variables"]
 
+_CHECK_EVERY = 0.5  # seconds; no callback tells of a refusal or of close()
+
 
 class Follower:
     """A hizo.Follower, which is in `sync`. `async for` yields the current version, and then each new one."""
@@ -40,7 +42,7 @@ class Follower:
         return await asyncio.to_thread(self.sync.refresh)
 
     async def __aiter__(self) -> AsyncGenerator[hizo.Fields, None]:
-        """A version stays in use until the loop's body has dealt with the next one."""
+        """A version stays in use until the loop's body has dealt with the next one. close() ends the loop; a refusal raises."""
         loop, changed, label = asyncio.get_running_loop(), asyncio.Event(), "async for"
 
         def wake(_: hizo.Fields) -> None:
@@ -51,10 +53,13 @@ class Follower:
         cancel = self.sync.on_change(wake)
         try:
             yield held.fields
-            while True:
-                while not held.outdated:
+            while not self.sync._closed:
+                if self.current().version == held.version:
+                    timer = loop.call_later(_CHECK_EVERY, changed.set)
                     await changed.wait()
+                    timer.cancel()
                     changed.clear()
+                    continue
                 with held:
                     held = self.hold(label)
                     yield held.fields

@@ -2,7 +2,12 @@
 
 import json
 import shutil
+import socket
+import ssl
 import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -49,6 +54,28 @@ def test_a_node_of_another_ca_gets_nothing(cluster, use, tmp_path):
     use(cluster.admin_env)
     with pytest.raises(hizo.Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
         hizo.Client(cacert=tmp_path / "ca.pem", timeout=1).available()
+
+
+def test_a_common_name_does_not_make_a_node(cluster, use, tmp_path):
+    command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=cluster.hizo.internal -keyout key -out ca.pem"
+    run(*command.split(), cwd=tmp_path)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "ca.pem", tmp_path / "key")
+    use(cluster.admin_env)
+    with tls.wrap_socket(socket.create_server(("127.0.0.1", 0)), server_side=True) as server, ThreadPoolExecutor() as threads:
+        threads.submit(lambda: server.accept()[0].close())
+        with pytest.raises(hizo.Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
+            hizo.Client(addrs=f"127.0.0.1:{server.getsockname()[1]}", cacert=tmp_path / "ca.pem", timeout=0.001).available()
+
+
+@pytest.mark.parametrize("call", [hizo.fields, hizo.follow])
+def test_local_variables_in_a_traceback_have_no_token(cluster, use, call):
+    use(cluster.admin_env | {"HIZO_ADDRS": "127.0.0.1:1"})
+    hizo.configure(timeout=0.01)
+    with pytest.raises(hizo.Unavailable) as caught:
+        call("ml/db")
+    report = "".join(traceback.TracebackException.from_exception(caught.value, capture_locals=True).format())
+    assert Path(cluster.admin_env["HIZO_TOKEN_FILE"]).read_text().strip() not in report
 
 
 def test_exchanged_values_do_not_decrypt(secret, job, use, monkeypatch):

@@ -4,13 +4,14 @@ import asyncio
 import multiprocessing
 import pickle
 import signal
+import sys
 import threading
 
 import pytest
 
 import hizo
 import hizo.aio
-from harness import PATIENCE, until
+from harness import PATIENCE, run, until
 from hizo.testing import Fake
 
 
@@ -108,12 +109,38 @@ def test_a_pickle_has_the_settings_and_no_value(cluster, secret, agent, use):
         assert password() == "hunter2"
 
 
-def test_a_failing_callback_keeps_the_old_version(caplog):
+def test_an_exit_handler_still_gets_the_value(cluster, secret, transport):
+    program = f"import atexit, hizo; atexit.register(lambda: print(password())); password = hizo.follow('{secret}#password')"
+    assert run(sys.executable, "-c", program).strip() == "one"
+    assert transport == "agent" or uses(cluster, secret) == []
+
+
+@pytest.mark.filterwarnings("ignore:.*multi-threaded")
+def test_a_thread_follows_after_its_workers_function_has_returned(cluster, secret, agent):
+    fork = multiprocessing.get_context("fork")
+    returned, followed = fork.Event(), fork.Event()
+
+    def serve(password):
+        threading.main_thread().join()
+        returned.set()
+        until(lambda: password() == "two")
+        followed.set()
+
+    child = fork.Process(target=lambda: threading.Thread(target=serve, args=[hizo.follow(f"{secret}#password")]).start())
+    child.start()
+    assert returned.wait(PATIENCE)
+    cluster.put(secret, password="two")
+    child.join(PATIENCE)
+    assert followed.is_set()
+
+
+@pytest.mark.parametrize("failure", [ValueError, SystemExit])
+def test_a_failing_callback_keeps_the_old_version(caplog, failure):
     mended = threading.Event()
 
     def reload(fields):
         if not mended.is_set():
-            raise ValueError(fields["password"].reveal())
+            raise failure(fields["password"].reveal())
 
     with Fake({"ml/db": {"password": "one"}}) as fake:
         cancel = hizo.follow("ml/db").on_change(reload)
@@ -152,6 +179,19 @@ def test_async_for_acknowledges_after_its_body():
 
     with Fake({"ml/db": {"password": "1"}}) as fake:
         assert asyncio.run(asyncio.wait_for(follow(), PATIENCE)) == [(1, "1", 1), (2, "2", 1), (3, "3", 2)]
+
+
+@pytest.mark.parametrize("ending", [hizo.Denied, StopAsyncIteration])
+def test_async_for_ends_at_a_refusal_and_at_close(ending):
+    async def follow():
+        db = await hizo.aio.follow("ml/db")
+        await anext(versions := aiter(db))
+        asyncio.get_running_loop().call_soon((lambda: fake.deny("ml/db")) if ending is hizo.Denied else db.close)
+        with pytest.raises(ending):
+            await anext(versions)
+
+    with Fake({"ml/db": {"password": "one"}}) as fake:
+        asyncio.run(asyncio.wait_for(follow(), PATIENCE))
 
 
 def test_the_fake_refuses():
