@@ -182,7 +182,7 @@ func (q *question) checkResource(resource string) error {
 	vault, path, _ := strings.Cut(resource, "/")
 	_, isVault := q.Store.Vault(vault)
 	isFolder := isVault && (path == "" || strings.HasSuffix(path, "/") && len(q.Store.Secrets(vault, path, "", 1)) > 0)
-	if resource == "" || resource == "cluster" || isFolder || q.hasValues(resource) || q.isPrincipal(resource) {
+	if resource == "" || resource == "cluster" || isFolder || q.Store.Index(fsm.ObjUpstream(vault, path)) != 0 || q.hasValues(resource) || q.isPrincipal(resource) {
 		return nil
 	}
 	return q.checkInLog("resource", resource, fsm.AuditQuery{Resources: []string{resource}}, func() []string {
@@ -212,6 +212,10 @@ func (q *question) checkPipeline(pipeline string) error {
 
 func (q *question) checkWho(req *hizov1.WhoRequest) error {
 	if !q.hasValues(req.Resource) {
+		vault, upstream, _ := strings.Cut(req.Resource, "/")
+		if u, ok := q.Store.Upstream(vault, upstream); ok {
+			return apierror.Invalid("resource", "%s is an upstream: ask about its credential, %s/%s", req.Resource, vault, cmp.Or(u.LeaseRole, u.Secret))
+		}
 		// A request that failed with the same typing mistake does not make the name valid.
 		existed := fsm.AuditQuery{Resources: []string{req.Resource}, Where: succeeded, Actions: append(releaseActions(),
 			string(policy.Put), string(policy.Destroy), string(policy.PipelineDelete), string(policy.LeaseRoleDelete))}

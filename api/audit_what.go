@@ -48,7 +48,7 @@ func (s *auditService) What(ctx context.Context, asked *hizov1.WhatRequest) (*hi
 	}
 	query := fsm.AuditQuery{
 		Principals: []string{req.Principal}, Where: released, Distinct: tokens == nil,
-		Actions: releaseActions(howReveal, howInject, howOpen, howLease, howAdmin, howRotation),
+		Actions: releaseActions(howReveal, howInject, howOpen, howLease, howConnect, howCheck, howAdmin, howRotation),
 	}
 	since, until := q.timeOfLogins(tokens)
 	seen, out := map[string]bool{}, &hizov1.WhatResponse{}
@@ -68,10 +68,10 @@ func (s *auditService) What(ctx context.Context, asked *hizov1.WhatRequest) (*hi
 		}
 		seen[key] = true
 		v := &hizov1.ReceivedValue{Key: key, Last: r}
-		switch r.How {
-		case howLease:
+		switch {
+		case isLease(r):
 			v.State, v.Remedy, v.Why = leaseValidity(q.Store, r)
-		case howOpen:
+		case r.How == howOpen:
 			v.State, v.Remedy, v.Why = "unknown", "replace", "a sealed value works until it is changed where it is checked"
 		default:
 			v.State, v.Remedy, v.Why = versionValidity(q.Store, r, nil)
@@ -135,7 +135,7 @@ func (q *question) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int64, e
 func (q *question) markRetired(values []*hizov1.ReceivedValue) error {
 	open, retired := []*hizov1.ReceivedValue{}, map[string][]uint32{}
 	for _, v := range values {
-		if v.State == "unknown" && v.Last.How != howLease && v.Last.How != howOpen {
+		if v.State == "unknown" && !isLease(v.Last) && v.Last.How != howOpen {
 			open, retired[v.Last.Resource] = append(open, v), nil
 		}
 	}
@@ -178,6 +178,11 @@ func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (sta
 		return "unknown", "replace", "replaced by hand, and rotated later: that has ended it only if the account stayed the same"
 	}
 	return "unknown", remedy, "replaced or deleted by hand: its server or a newer version may still have the value"
+}
+
+// isLease reports whether a release is that of a lease, directly or through an upstream.
+func isLease(r *hizov1.Release) bool {
+	return r.How == howLease || (r.How == howConnect || r.How == howCheck) && r.Id != ""
 }
 
 func leaseValidity(store *fsm.Store, r *hizov1.Release) (state, remedy, why string) {

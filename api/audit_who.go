@@ -25,6 +25,8 @@ const (
 	howInject   = "inject"
 	howOpen     = "open"
 	howLease    = "lease"
+	howConnect  = "connect" // a broker got it
+	howCheck    = "upstream.check"
 	howAdmin    = "lease.admin"
 	howRotation = "rotation"
 	howBackup   = "backup"
@@ -35,6 +37,7 @@ const (
 var releaseWays = map[string]string{
 	string(policy.Reveal): howReveal, string(policy.Inject): howInject, string(policy.Open): howOpen, string(policy.Lease): howLease,
 	lease.ActionAdmin: howAdmin, string(policy.RotationUse): howRotation, fsm.ActionBackup: howBackup,
+	string(policy.Connect): howConnect, string(policy.UpstreamCheck): howCheck,
 }
 
 // Details of records that have one of those actions, and give out no value. Logs contain these texts, so they can't change.
@@ -44,6 +47,9 @@ const (
 	detailRenew    = "renew"
 	detailMaking   = "making the user"
 )
+
+// detailThrough and the name of an upstream begin the detail of a release to its broker. Logs contain this text too.
+const detailThrough = "through the upstream "
 
 // releaseActions returns the actions of some ways; without any, those of all.
 func releaseActions(ways ...string) []string {
@@ -59,14 +65,26 @@ func succeeded(rec fsm.AuditRecord) bool {
 
 // released reports whether a record with an action of releaseWays has released something.
 func released(rec fsm.AuditRecord) bool {
+	if how := releaseWays[rec.Action]; (how == howConnect || how == howCheck) && throughUpstream(rec.Detail) == "" {
+		return false // counts of connections, or an address alone
+	}
 	detail := ownDetail(rec.Detail)
 	return succeeded(rec) && detail != detailNoValues && detail != detailRenew && detail != detailMaking
 }
 
-// ownDetail is the first part of a detail, behind the pipeline as which a person acted.
+// throughUpstream returns the upstream that the detail of a record with the action connect or upstream.check names, or "".
+func throughUpstream(detail string) string {
+	_, rest, _ := strings.Cut(detail, detailThrough)
+	return rest[:strings.IndexAny(rest+" ", ":; ")]
+}
+
+// ownDetail is the first part of a detail, behind the pipeline as which a person acted and behind the upstream.
 func ownDetail(detail string) string {
 	if gate.ActedAs(detail) != "" {
 		detail = strings.TrimLeft(detail[strings.IndexAny(detail+":", ":;"):], ":; ")
+	}
+	if rest, ok := strings.CutPrefix(detail, detailThrough+throughUpstream(detail)); ok {
+		detail = strings.TrimLeft(rest, ":; ")
 	}
 	detail, _, _ = strings.Cut(detail, ";")
 	return detail

@@ -181,6 +181,7 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 		"api/secret_fields.go":       1, // compare
 		"api/secret_inject.go":       2, // inject, open
 		"api/secret_inject_whole.go": 1, // inject
+		"api/upstream_broker.go":     1, // connect, upstream.check
 		"api/lease.go":               1, // lease
 		"cluster/lease/lease.go":     1, // lease.admin
 		"cluster/rotate/values.go":   2, // rotation

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -87,12 +88,17 @@ func (s *leaseService) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest)
 		return nil, err
 	}
 	wish := &leaseWish{leaseService: s, subject: t}
+	if req.GetUpstream() != "" {
+		if wish.upstream, err = useUpstream(req.GetVault(), req.GetUpstream(), req.GetCheck()); err != nil {
+			return nil, err
+		}
+	}
 	m := &making{}
 	defer func() { m.wipe() }()
 	if _, err := s.gate.Do(ctx, &gate.Call{
 		Afresh: true, Prepare: wish.prepare, Mutation: req, Reason: req.GetExecution(), Detail: detailMaking,
 		Body: func(r *gate.Round) (fsm.Body, error) {
-			if err := hybrid.CheckPublic(req.GetExecutionKey()); err != nil {
+			if err := cmp.Or(wish.upstream.coversLease(r, req.GetRole()), hybrid.CheckPublic(req.GetExecutionKey())); err != nil {
 				return nil, err
 			}
 			m.wipe()
@@ -111,7 +117,9 @@ func (s *leaseService) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest)
 	// This decides again: a caller who has lost the right while the user was made gets nothing.
 	answer, err := s.gate.Do(ctx, &gate.Call{
 		Prepare: wish.prepare, Reason: req.GetExecution(),
-		Body: func(*gate.Round) (fsm.Body, error) { return &fsm.LeaseActivate{ID: m.lease.ID}, nil },
+		Body: func(r *gate.Round) (fsm.Body, error) {
+			return &fsm.LeaseActivate{ID: m.lease.ID}, wish.upstream.coversLease(r, req.GetRole())
+		},
 	})
 	if err != nil {
 		return nil, s.abandon(ctx, m, overtaken(err))
@@ -133,11 +141,17 @@ func overtaken(err error) error {
 type leaseWish struct {
 	*leaseService
 	subject  gate.Subject
-	pipeline string // of the caller: VAULT/NAME, or none
+	upstream *upstreamUse // if set, it decides instead of subject
+	pipeline string       // of the caller: VAULT/NAME, or none
 }
 
-func (w *leaseWish) prepare(r *gate.Round) error {
-	if err := r.SetSubjects([]gate.Subject{w.subject}); err != nil {
+func (w *leaseWish) prepare(r *gate.Round) (err error) {
+	if w.upstream != nil {
+		err = w.upstream.prepareLease(r)
+	} else {
+		err = r.SetSubjects([]gate.Subject{w.subject})
+	}
+	if err != nil {
 		return err
 	}
 	w.pipeline = r.PipelineName()
@@ -274,12 +288,19 @@ func (s *leaseService) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest)
 	if err := leaseTTL(req.GetTtlSeconds()); err != nil {
 		return nil, err
 	}
+	var upstream *upstreamUse
 	answer, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, ForLeaseHolders: true,
 		Prepare: func(r *gate.Round) error {
 			l, ok := r.Store.Lease(id)
 			if !ok {
 				return onLease(r, policy.LeaseList, id)
+			}
+			if req.GetUpstream() != "" {
+				if upstream, err = useUpstream(l.Vault, req.GetUpstream(), false); err != nil {
+					return err
+				}
+				return upstream.prepareRenewal(r)
 			}
 			t, err := onLeaseRole(policy.Lease, l.Vault, l.Role)
 			if err != nil {
@@ -295,6 +316,9 @@ func (s *leaseService) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest)
 			}
 			if have.Principal != r.Caller.Name {
 				return nil, gate.Deny("only its owner can renew the lease %s", req.GetId())
+			}
+			if err := upstream.coversLease(r, have.Role); err != nil {
+				return nil, err
 			}
 			if err := r.VerifyMAC(have, have.MAC, fsm.ObjLease(id)); err != nil {
 				return nil, err

@@ -235,3 +235,9 @@ func (f *filler) deadLeases(roles, leases int) {
 		})
 	}
 }
+
+func fillUpstreams(f *filler) {
+	f.apply(fsm.MaxUpstreams, func(i int) fsm.Body {
+		return &fsm.Upstream{Vault: "ml", Name: padded(i, name.MaxUpstream), Kind: "http", Secret: "db", Options: fsm.TargetOptions{{Name: "a", Value: padded(0, 16383)}}}
+	})
+}

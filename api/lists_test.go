@@ -86,8 +86,9 @@ var fullLists = map[string]struct {
 		{"LeaseService.List", "leases", `{"identity": "user/alice"}`, 2500},
 		{"LeaseService.ListDead", "leases", "{}", 2500},
 	}},
-	"backups": {fillBackups, []fullList{{"BackupService.ListBackups", "backups", "{}", 2500}}},
-	"audit":   {fillAudit, []fullList{{"AuditService.Search", "records", `{"action": "long"}`, 1100}}},
+	"upstreams": {fillUpstreams, []fullList{{"UpstreamService.ListUpstreams", "upstreams", inML, fsm.MaxUpstreams}}},
+	"backups":   {fillBackups, []fullList{{"BackupService.ListBackups", "backups", "{}", 2500}}},
+	"audit":     {fillAudit, []fullList{{"AuditService.Search", "records", `{"action": "long"}`, 1100}}},
 }
 
 // shortLists are all other lists in answers, by the reason why they need no pages.
@@ -99,7 +100,7 @@ var shortLists = map[string]string{
 	"there are four roles":                                             "LoginResponse.roles WhoAmIResponse.roles Identity.roles RoleResponse.roles",
 	"the claims of one token of 16 KiB, and the checks of one binding": "Lease.claims WhoAmIResponse.claims TestBindingResponse.claims TestBindingResponse.checks",
 	"part of one record of the log, which has at most 1 MiB": "RevealResponse.fields RevealResponse.text Issuer.audiences Issuer.algorithms Binding.match " +
-		"Binding.carry LeaseRole.config Rotation.options AuditRecord.policies AuditRecord.claims ChangeVersionsResponse.versions",
+		"Binding.carry LeaseRole.config Upstream.options Rotation.options AuditRecord.policies AuditRecord.claims ChangeVersionsResponse.versions",
 	"as many as the request or the pipeline names": "InjectResponse.values InjectResponse.variables InjectResponse.missing InjectResponse.warnings " +
 		"ResealResponse.items WatchResponse.Position.secrets InjectResponse.Whole.paths",
 	"cut by mostUrgent or abridge, or 10": "WhoCanResponse.paths AccessPath.variables AccessPath.references AccessPath.depends_on " +

@@ -71,6 +71,7 @@ type pipelineCheck struct {
 	run      injection        // expands references to all fields as a run does
 	runners  []string         // also the disabled ones
 	requests []policy.Request // one for each runner that is enabled
+	brokered []name.Reference // the secrets of its upstreams
 	decided  map[policy.Resource]*checkedVariable
 	out      *hizov1.CheckPipelineResponse
 }
@@ -142,6 +143,8 @@ func (c *pipelineCheck) variable(v fsm.PipelineVariable) error {
 		check := c.secret
 		if name.IsLeaseReference(text) {
 			check = c.lease
+		} else if name.IsConnectReference(text) {
+			check = c.connect
 		}
 		if err := check(shownName(v.Name), text); err != nil {
 			return err
@@ -181,6 +184,29 @@ func (c *pipelineCheck) lease(variable, text string) error {
 		out.Verdict, out.Why = verdictRefused, fmt.Sprintf("there is no lease role %s: ask a SecurityEngineer for `hizo lease role put`", ref.LeaseRole)
 	}
 	c.add(out, policy.Lease, policy.LeaseRole(ref.Vault, ref.Role))
+	return nil
+}
+
+func (c *pipelineCheck) connect(variable, text string) error {
+	ref, err := name.ParseConnectReference(text)
+	if err != nil {
+		return err
+	}
+	u := upstreamUse{name: ref.Upstream}
+	if u.stored, u.found, err = findUpstream(c.Round, u.name); err != nil {
+		return err
+	}
+	out := &checkedVariable{Name: variable, Kind: "connect", Source: text, Verdict: verdictGets, Why: "the broker gets the credential, and the job a way to the broker"}
+	state, err := u.state(c.Round)
+	if out.Version = state.GetVersion(); err != nil {
+		out.Verdict, out.Why = verdictRefused, apierror.From(err).Message
+	} else if rotation, ok := c.Store.Rotation(ref.Vault, u.stored.Secret); ok && rotation.Attempt.State != fsm.RotationIdle {
+		out.Verdict, out.UntilUnix = verdictRotating, retiresUnix(c.Store, &rotation)
+	}
+	if u.stored.Secret != "" {
+		c.brokered = append(c.brokered, name.Reference{Resource: name.Resource{Vault: ref.Vault, Path: u.stored.Secret}})
+	}
+	c.add(out, policy.Connect, policy.Upstream(ref.Vault, ref.Name))
 	return nil
 }
 
@@ -241,7 +267,7 @@ func (c *pipelineCheck) secret(variable, text string) error {
 // consumers returns the processes of the runners that use a secret of the pipeline.
 func (c *pipelineCheck) consumers() (list []*hizov1.CheckPipelineResponse_Consumer) {
 	seen := map[name.Resource]bool{}
-	for _, ref := range grantsOf(c.run.Run) {
+	for _, ref := range append(grantsOf(c.run.Run), c.brokered...) {
 		if seen[ref.Resource] {
 			continue
 		}

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -42,7 +43,7 @@ func (c *pipelineCheck) addRuns(ctx context.Context, a *gate.Answer) (err error)
 
 // newest makes runs of records. describe may add to a run, and returns a key. A principal has one run for each key.
 func (c *pipelineCheck) newest(q *question, query fsm.AuditQuery, describe func(fsm.AuditRecord, *checkedRun) string) (runs []*checkedRun, _ error) {
-	query.Principals, query.Actions = append(slices.Clone(c.runners), c.Caller.Name), releaseActions(howInject, howOpen, howLease)
+	query.Principals, query.Actions = append(slices.Clone(c.runners), c.Caller.Name), releaseActions(howInject, howOpen, howLease, howConnect)
 	seen, budget := map[[2]string]bool{}, searchBudget
 	for rec, err := range q.recordsOf(query, max(c.run.Pipeline.Created, c.Now-checkedSpan.Milliseconds()), 0, 0) {
 		if err != nil {
@@ -78,6 +79,9 @@ func (c *pipelineCheck) explain(rec fsm.AuditRecord, run *checkedRun) {
 		_, has = c.run.Pipeline.Variable(part)
 	case rec.Action == string(policy.Lease):
 		run.Asked = name.LeaseScheme + rec.Resource
+	case rec.Action == string(policy.Connect):
+		run.Asked = name.ConnectScheme + cmp.Or(throughUpstream(rec.Detail), rec.Resource)
+		has = slices.ContainsFunc(refs, func(ref string) bool { return strings.HasPrefix(ref+"#", run.Asked+"#") })
 	case what == detailNoValues:
 		run.Asked = c.run.Name
 	}

@@ -120,6 +120,10 @@ func checkReference(variable, text string) error {
 		_, err := name.ParseComposition(text)
 		return err
 	}
+	if name.IsConnectReference(text) {
+		_, err := name.ParseConnectReference(text)
+		return err
+	}
 	if name.IsLeaseReference(text) {
 		_, err := name.ParseLeaseReference(text)
 		return err
@@ -197,6 +201,9 @@ func (s *pipelineService) setVariables(r *gate.Round, next *fsm.Pipeline, req *h
 		}
 		if name.IsAllFields(v.GetReference()) && r.Store.Level() < 4 { // an older leader would refuse every run
 			return apierror.Conflict("a reference to all fields needs feature level 4: upgrade hizod on all nodes")
+		}
+		if name.IsConnectReference(v.GetReference()) && r.Store.Level() < fsm.UpstreamLevel {
+			return apierror.Conflict("a reference to an upstream needs feature level %d: upgrade hizod on all nodes", fsm.UpstreamLevel)
 		}
 		if v.GetSeal() == "" {
 			continue

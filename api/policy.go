@@ -59,6 +59,9 @@ func (s *policyService) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequ
 			if r.Store.Level() < 5 && policy.ReadsConfirmed(policy.Source{Name: req.GetName(), Text: req.GetText()}) {
 				return nil, apierror.Newf(hizov1.ReasonLevel, "context.confirmed needs feature level 5: upgrade hizod on all nodes")
 			}
+			if r.Store.Level() < fsm.UpstreamLevel && policy.NamesUpstreams(policy.Source{Name: req.GetName(), Text: req.GetText()}) {
+				return nil, apierror.Newf(hizov1.ReasonLevel, "a policy about upstreams needs feature level %d: upgrade hizod on all nodes", fsm.UpstreamLevel)
+			}
 			// Every decision depends on the policies. If another policy changes now, Apply refuses this one.
 			sources := append(policiesBeside(r.Store, req.GetName()), policy.Source{Name: req.GetName(), Text: req.GetText()})
 			if _, err := policy.Compile(sources); err != nil {
@@ -200,6 +203,14 @@ func fieldExists(a *gate.Answer, ref name.Reference) error {
 func subjectOf(action policy.Action, text string) (t gate.Subject, err error) {
 	t = gate.Subject{Action: action, Name: text}
 	switch field := strings.Contains(text, "#"); {
+	case name.IsConnectReference(text) || field && action == policy.Connect:
+		ref, err := name.ParseConnectReference(name.ConnectScheme + strings.TrimPrefix(text, name.ConnectScheme))
+		if err != nil {
+			return t, err
+		}
+		if t.Name = ref.Upstream.String(); action == policy.Inject {
+			t.Action = policy.Connect // as in a run
+		}
 	case name.IsLeaseReference(text) || field && action == policy.Lease:
 		ref, err := name.ParseLeaseReference(name.LeaseScheme + strings.TrimPrefix(text, name.LeaseScheme))
 		if err != nil {
@@ -257,6 +268,9 @@ func resourceOf(action policy.Action, text string) (policy.Resource, error) {
 	case policy.Lease, policy.LeaseRolePut, policy.LeaseRoleList, policy.LeaseRoleDelete:
 		r, err := name.ParseLeaseRole(text)
 		return policy.LeaseRole(r.Vault, r.Role), err
+	case policy.Connect, policy.UpstreamPut, policy.UpstreamCheck, policy.UpstreamList, policy.UpstreamDelete:
+		u, err := name.ParseUpstream(text)
+		return policy.Upstream(u.Vault, u.Name), err
 	case policy.RoleGrant, policy.RoleRevoke:
 		if !policy.IsRole(text) {
 			return policy.Resource{}, apierror.Invalid("resource", "there is no such role; the roles are %s", strings.Join(policy.Roles(), ", "))

@@ -28,8 +28,8 @@ func (s *policyService) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hi
 	if err != nil {
 		return nil, err
 	}
-	if !slices.Contains([]policy.Action{"", policy.Reveal, policy.Inject}, policy.Action(req.GetAction())) {
-		return nil, apierror.Invalid("action", "the actions that give a value are reveal and inject: name one of them, or none")
+	if !slices.Contains([]policy.Action{"", policy.Reveal, policy.Inject, policy.Connect}, policy.Action(req.GetAction())) {
+		return nil, apierror.Invalid("action", "the actions that give a value are reveal, inject and connect: name one of them, or none")
 	}
 	if len(req.GetDraftText()) > s.limits.Policy {
 		return nil, apierror.Invalid("draft_text", "a policy has at most %d bytes: split it", s.limits.Policy)
@@ -52,7 +52,7 @@ func (s *policyService) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hi
 			return nil, err
 		}
 		var paths []*hizov1.AccessPath
-		grants := pipelinePaths(r.Store, of, field)
+		routes := routesTo(r.Store, of, field)
 		for _, principal := range everybody(r.Store) {
 			q, enabled, err := r.RequestBy(principal)
 			if err := cmp.Or(err, ctx.Err()); err != nil {
@@ -62,9 +62,9 @@ func (s *policyService) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hi
 				continue
 			}
 			q.Resource, q.Action = policy.Secret(of.Vault, of.Path), policy.Action(req.GetAction())
-			own := pathsOf(now, q, grants[principal])
+			own := pathsOf(now, q, routes)
 			if draft != nil {
-				own = comparePaths(own, pathsOf(draft, q, grants[principal]), draftName)
+				own = comparePaths(own, pathsOf(draft, q, routes), draftName)
 			}
 			paths = append(paths, own...)
 		}
@@ -154,17 +154,37 @@ func runnersOf(store *fsm.Store, p *fsm.Pipeline) []string {
 	return runners
 }
 
-// pipelinePaths returns what pipelines grant of a secret, by principal. The runners of a pipeline share one path.
-func pipelinePaths(store *fsm.Store, of name.Resource, field string) map[string][]*hizov1.AccessPath {
+// accessRoute is one way in which a run gets a secret: by injection, or through one upstream.
+type accessRoute struct {
+	action     policy.Action
+	resource   policy.Resource
+	references []string // that a policy gives; none: all
+	grants     map[string][]*hizov1.AccessPath
+}
+
+func routesTo(store *fsm.Store, of name.Resource, field string) []accessRoute {
+	routes := []accessRoute{{policy.Inject, policy.Secret(of.Vault, of.Path), nil, pipelinePaths(store, func(text string) bool {
+		ref, err := name.ParseGrant(text)
+		return err == nil && ref.Resource == of && (field == "" || ref.Field == field || ref.Field == name.AllFields)
+	})}}
+	for _, u := range upstreamsWith(store, of, field) {
+		grants := pipelinePaths(store, func(text string) bool {
+			ref, err := name.ParseConnectReference(text)
+			return err == nil && ref.Upstream == u
+		})
+		routes = append(routes, accessRoute{policy.Connect, policy.Upstream(u.Vault, u.Name), []string{name.ConnectScheme + u.String()}, grants})
+	}
+	return routes
+}
+
+// pipelinePaths returns the matching references that pipelines grant, by principal. The runners of a pipeline share one path.
+func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[string][]*hizov1.AccessPath {
 	paths := map[string][]*hizov1.AccessPath{}
 	for _, p := range store.Pipelines("", "", math.MaxInt) {
 		path := &hizov1.AccessPath{Kind: "pipeline", Name: p.Vault + "/" + p.Name}
 		path.End = "hizo pipeline env unset " + path.Name
 		for _, v := range p.Variables {
-			refs := slices.DeleteFunc(name.References(v.Reference), func(text string) bool {
-				ref, err := name.ParseGrant(text)
-				return err != nil || ref.Resource != of || field != "" && ref.Field != field && ref.Field != name.AllFields
-			})
+			refs := slices.DeleteFunc(name.References(v.Reference), func(text string) bool { return !matches(text) })
 			if len(refs) == 0 {
 				continue
 			}
@@ -183,8 +203,8 @@ func pipelinePaths(store *fsm.Store, of name.Resource, field string) map[string]
 	return paths
 }
 
-// pathsOf returns the paths of one principal, for the action of the request or, without one, for both.
-func pathsOf(set *policy.Set, q policy.Request, grants []*hizov1.AccessPath) (paths []*hizov1.AccessPath) {
+// pathsOf returns the paths of one principal, for the action of the request or, without one, for all.
+func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*hizov1.AccessPath) {
 	asked := q.Action
 	reach := func(action policy.Action, granted bool) (policy.Reach, bool) {
 		q.Action, q.Granted = action, granted
@@ -198,18 +218,21 @@ func pathsOf(set *policy.Set, q policy.Request, grants []*hizov1.AccessPath) (pa
 	if r, ok := reach(policy.Reveal, false); ok { // no permit gives this without the role
 		add(&hizov1.AccessPath{Kind: "role", Name: policy.SecurityEngineer, End: "hizo role revoke " + policy.SecurityEngineer + " " + q.Principal.Name}, r.MaybeForbids)
 	}
-	for _, grant := range grants {
-		if r, ok := reach(policy.Inject, true); ok {
-			add(proto.CloneOf(grant), r.MaybeForbids)
-		}
-	}
-	if r, ok := reach(policy.Inject, false); ok {
-		for _, n := range policiesOf(slices.Concat(r.Permits, r.MaybePermits)) {
-			dependsOn := r.MaybeForbids
-			if !slices.Contains(policiesOf(r.Permits), n) {
-				dependsOn = append(slices.Clone(dependsOn), n)
+	for _, route := range routes {
+		q.Resource = route.resource
+		for _, grant := range route.grants[q.Principal.String()] {
+			if r, ok := reach(route.action, true); ok {
+				add(proto.CloneOf(grant), r.MaybeForbids)
 			}
-			add(&hizov1.AccessPath{Kind: "policy", Name: n, End: "hizo policy delete " + n}, dependsOn)
+		}
+		if r, ok := reach(route.action, false); ok {
+			for _, n := range policiesOf(slices.Concat(r.Permits, r.MaybePermits)) {
+				dependsOn := r.MaybeForbids
+				if !slices.Contains(policiesOf(r.Permits), n) {
+					dependsOn = append(slices.Clone(dependsOn), n)
+				}
+				add(&hizov1.AccessPath{Kind: "policy", Name: n, References: route.references, End: "hizo policy delete " + n}, dependsOn)
+			}
 		}
 	}
 	return paths
@@ -231,7 +254,9 @@ func comparePaths(before, after []*hizov1.AccessPath, draft string) []*hizov1.Ac
 		gained, lost = "gains", "loses"
 	}
 	for _, p := range after {
-		i := slices.IndexFunc(before, func(old *hizov1.AccessPath) bool { return old.Kind == p.Kind && old.Name == p.Name })
+		i := slices.IndexFunc(before, func(old *hizov1.AccessPath) bool {
+			return old.Kind == p.Kind && old.Name == p.Name && slices.Equal(old.References, p.References)
+		})
 		if i < 0 {
 			p.Change = gained
 			continue

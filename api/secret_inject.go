@@ -52,7 +52,7 @@ type injection struct {
 	*gate.Run
 	refs    []reference // those of the request, then those of the pipeline
 	seals   []sealedVariable
-	leases  []fsm.PipelineVariable // and composed variables: the client makes their values
+	leases  []fsm.PipelineVariable // and upstreams and composed variables: the client makes their values
 	missing []string
 	values  []*opened // of seals
 

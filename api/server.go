@@ -178,6 +178,7 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 		bootstrapToken: c.BootstrapToken, development: c.Development, version: c.Version,
 	})
 	hizov1.RegisterLeaseServiceServer(r, newLeaseService(g, node, limits, s.log, c.Leases))
+	hizov1.RegisterUpstreamServiceServer(r, &upstreamService{gate: g, limits: limits, node: node, ctx: s.ctx})
 	hizov1.RegisterWatchServiceServer(r, s.watch)
 	hizov1.RegisterIssuerServiceServer(r, &issuerService{gate: g, limits: limits, federation: s.federation})
 	hizov1.RegisterSSOServiceServer(r, newSSOService(s, c))

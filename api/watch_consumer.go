@@ -83,7 +83,7 @@ func (s *watchService) RegisterConsumer(ctx context.Context, req *hizov1.Registe
 		return nil, apierror.Invalid("uses", "a consumer uses at least one secret")
 	}
 	a, err := s.gate.Do(ctx, &gate.Call{
-		Prepare: func(r *gate.Round) error { return r.SetSubjects(subjects) }, Detail: "register " + req.GetId(),
+		Prepare: func(r *gate.Round) error { return setConsumed(r, subjects) }, Detail: "register " + req.GetId(),
 		Body: func(*gate.Round) (fsm.Body, error) {
 			return &fsm.ConsumerPut{ID: req.GetId(), TTL: ttl.Milliseconds(), Uses: uses}, nil
 		},
@@ -112,7 +112,7 @@ func (s *watchService) AckConsumer(ctx context.Context, req *hizov1.AckConsumerR
 		return s.beat(ctx, req.GetId(), req.GetUses())
 	}
 	a, err := s.gate.Do(ctx, &gate.Call{
-		Prepare: func(r *gate.Round) error { return r.SetSubjects(subjects) }, Detail: "use " + req.GetId(),
+		Prepare: func(r *gate.Round) error { return setConsumed(r, subjects) }, Detail: "use " + req.GetId(),
 		Body: func(*gate.Round) (fsm.Body, error) { return &fsm.ConsumerAck{ID: req.GetId(), Uses: uses}, nil },
 	})
 	if err != nil {
@@ -147,7 +147,7 @@ func (s *watchService) beat(ctx context.Context, id string, noted []*hizov1.Cons
 				t.Fallback = policy.Inject
 				subjects = append(subjects, t)
 			}
-			return r.SetSubjects(subjects)
+			return setConsumed(r, subjects)
 		},
 	})
 	if err != nil {

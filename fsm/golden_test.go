@@ -163,7 +163,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 	add("object/secretid+5", encodeObject(shared), shared, func(b []byte) (any, error) { return decodeObject(ObjSecretID(nil), b) })
 	add("mac/hizo-mac-secretid-1+5", shared.MACBody(), nil, nil)
 	add("object/version+5", encodeObject(once), once, func(b []byte) (any, error) { return decodeObject("version/x", b) })
-	for _, o := range []MACed{filled(&Link{}), filled(&Passkeys{})} {
+	for _, o := range []MACed{filled(&Link{}), filled(&Passkeys{}), filled(&Upstream{})} {
 		kind := strings.Split(o.MACDomain(), "/")[2]
 		add("object/"+kind, encodeObject(o), o, func(b []byte) (any, error) { return decodeObject(kind+"/x", b) })
 		add("mac/"+kind, o.MACBody(), nil, nil)
@@ -239,7 +239,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		"Pipeline": "Created MAC Changed", "PipelineUser": "MAC Changed", "SealedValueRevocation": "Created MAC Changed",
 		"Issuer": "Created MAC Made Changed", "ClaimBinding": "Created MAC Made Changed", "SSOProvider": "MAC Changed", "SSOAccount": "Created MAC Changed",
 		"LeaseRole": "MAC Created Changed", "Lease": "MAC State Created Deadline Confirmed Drops Tries NextTry LastError Changed",
-		"OperatorSet": "Confirmed Proposed MAC Changed", "Access": "MAC Enrolled Operators Changed",
+		"Upstream": "MAC Changed", "OperatorSet": "Confirmed Proposed MAC Changed", "Access": "MAC Enrolled Operators Changed",
 		"Sink": "MAC Changed", "Retention": "MAC Changed", "SinkChange": "MAC Confirmation Changed", "SinkConfirm": "MAC",
 		"Rotation": "MAC Paused Requested NextRun Number Attempt Tries RetryAt Failure FailedAt Created Changed Reset",
 	}
@@ -248,7 +248,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		Cluster{}, Member{}, Vault{}, User{}, Workload{}, RoleBinding{}, Token{}, SecretID{}, Enrolment{}, Policy{}, JoinToken{}, Certificate{},
 		Pipeline{}, PipelineUser{}, SealedValueRevocation{},
 		Issuer{}, ClaimBinding{}, SSOProvider{}, SSOAccount{},
-		LeaseRole{}, Lease{},
+		LeaseRole{}, Lease{}, Upstream{},
 		Rotation{},
 		OperatorSet{}, Access{},
 		Sink{}, Retention{}, SinkChange{}, SinkConfirm{},

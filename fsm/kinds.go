@@ -156,6 +156,9 @@ var kinds = []Kind{
 	{Number: 226, Body: &SSOUnbind{}, Since: 5},
 
 	{Number: 235, Body: &PrincipalStop{}, Since: 5},
+
+	{Number: 240, Body: &Upstream{}, Since: UpstreamLevel},
+	{Number: 241, Body: &UpstreamDelete{}, Since: UpstreamLevel},
 }
 
 var kindByNumber, kindByBody = func() (map[uint16]*Kind, map[reflect.Type]*Kind) {

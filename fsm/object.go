@@ -98,6 +98,8 @@ var stored = map[string]storedKind{
 	"leasedead":  {object: &marker{}, uncached: true},                // ID
 	"leaseof":    {object: &marker{}, uncached: true},                // SCOPE NUL INDEX ID
 
+	"upstream": {object: &Upstream{}, readable: true}, // VAULT / NAME
+
 	"consumer":  {object: &consumer{}},               // PRINCIPAL / ID
 	"consumers": {object: &consumerCount{}},          // of all; PRINCIPAL: of one
 	"using":     {object: &marker{}, uncached: true}, // VAULT / PATH NUL PRINCIPAL / ID

@@ -220,5 +220,8 @@ func (c *Client) Audit() hizov1.AuditServiceClient { return hizov1.NewAuditServi
 // Leases returns the stub of the service for leases.
 func (c *Client) Leases() hizov1.LeaseServiceClient { return hizov1.NewLeaseServiceClient(c) }
 
+// Upstreams returns the stub of the service for upstreams. Brokers use package upstreams.
+func (c *Client) Upstreams() hizov1.UpstreamServiceClient { return hizov1.NewUpstreamServiceClient(c) }
+
 // Cluster returns the stub of the service for nodes.
 func (c *Client) Cluster() hizov1.ClusterServiceClient { return hizov1.NewClusterServiceClient(c) }

@@ -136,6 +136,8 @@ func (run *Run) grants(t *Subject) bool {
 	switch t.Action {
 	case policy.Open:
 		return run.Name != "" && t.Name == run.Name
+	case policy.Connect:
+		return len(run.refs[name.ConnectScheme+t.Name]) > 0
 	case policy.Lease:
 		return len(run.refs[name.LeaseScheme+t.Name]) > 0
 	case policy.Inject, policy.Watch, policy.Consume:
@@ -154,7 +156,7 @@ func (run *Run) grants(t *Subject) bool {
 func (run *Run) hint(t *Subject) string {
 	person := run.who.Kind == name.KindUser
 	switch {
-	case !slices.Contains([]policy.Action{policy.Inject, policy.Open, policy.Lease, policy.Consume}, t.Action) && (t.Action != policy.Watch || run.named == ""):
+	case !slices.Contains([]policy.Action{policy.Inject, policy.Open, policy.Lease, policy.Connect, policy.Consume}, t.Action) && (t.Action != policy.Watch || run.named == ""):
 		return ""
 	case run.Name != "" && t.Ref != nil:
 		variable := "NAME="

@@ -24,6 +24,7 @@ func webRuleOf(method string) webRule {
 	// These would give many values, or a credential for a port at which no passkey is asked for.
 	case "", hizov1.SecretService_Inject_FullMethodName,
 		hizov1.LeaseService_Issue_FullMethodName,
+		hizov1.UpstreamService_ReleaseUpstream_FullMethodName,
 		hizov1.PipelineService_Reseal_FullMethodName,
 		hizov1.IdentityService_CreateSecretID_FullMethodName,
 		hizov1.IdentityService_IssueCertificate_FullMethodName,
@@ -33,6 +34,8 @@ func webRuleOf(method string) webRule {
 		// These are for programs. A web session is extended by PasskeyService/Session.
 		hizov1.AuthService_Renew_FullMethodName,
 		hizov1.ClusterService_Attest_FullMethodName,
+		hizov1.UpstreamService_AwaitUpstream_FullMethodName,
+		hizov1.UpstreamService_RecordConnections_FullMethodName,
 		hizov1.WatchService_RegisterConsumer_FullMethodName,
 		hizov1.WatchService_AckConsumer_FullMethodName,
 		hizov1.WatchService_LeaveConsumer_FullMethodName:
@@ -59,5 +62,6 @@ func webRuleOf(method string) webRule {
 // releases reports whether a subject gives the caller a value, or tells something about one. A web session has such a subject in
 // SecretService/Reveal only, whatever the rule of another method says.
 func releases(t Subject) bool {
-	return t.Action == policy.Reveal || t.Action == policy.Inject || t.Action == policy.Open || t.Action == policy.Lease
+	return t.Action == policy.Reveal || t.Action == policy.Inject || t.Action == policy.Open || t.Action == policy.Lease ||
+		t.Action == policy.Connect || t.Action == policy.UpstreamCheck
 }

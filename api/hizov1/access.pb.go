@@ -26,7 +26,7 @@ const (
 type WhoCanRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Resource      string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`                    // VAULT/PATH or VAULT/PATH#FIELD
-	Action        string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`                        // "reveal" or "inject"; empty: both
+	Action        string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`                        // "reveal", "inject" or "connect"; empty: all
 	DraftName     string                 `protobuf:"bytes,3,opt,name=draft_name,json=draftName,proto3" json:"draft_name,omitempty"` // the draft takes the place of the policy of this name; without a text, that policy is left out
 	DraftText     string                 `protobuf:"bytes,4,opt,name=draft_text,json=draftText,proto3" json:"draft_text,omitempty"` // Cedar. It is not stored
 	unknownFields protoimpl.UnknownFields
@@ -147,11 +147,11 @@ func (x *WhoCanResponse) GetOmitted() uint32 {
 type AccessPath struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Principal  string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	Action     string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`                        // "reveal" or "inject"
+	Action     string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`                        // "reveal", "inject" or "connect"
 	Kind       string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`                            // "role", "pipeline" or "policy"
 	Name       string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`                            // of the role, pipeline or policy
 	Variables  []string               `protobuf:"bytes,5,rep,name=variables,proto3" json:"variables,omitempty"`                  // of the pipeline, as SetVariablesRequest.unset takes them
-	References []string               `protobuf:"bytes,6,rep,name=references,proto3" json:"references,omitempty"`                // that the pipeline grants. A role or a policy gives all fields and versions
+	References []string               `protobuf:"bytes,6,rep,name=references,proto3" json:"references,omitempty"`                // that the pipeline grants. A role or a policy gives all fields and versions, or the upstream named here
 	DependsOn  []string               `protobuf:"bytes,7,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"` // policies that decide by the time, the address or the login. Empty: the access is certain
 	End        string                 `protobuf:"bytes,8,opt,name=end,proto3" json:"end,omitempty"`                              // the command that ends this path
 	// What the draft does. "gains" and "loses": the principal has no path before, or after. "added" and "removed": it has another
@@ -417,7 +417,7 @@ func (x *CheckPipelineResponse) GetReady() bool {
 type CheckPipelineResponse_Variable struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Kind    string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`        // "secret", "lease" or "sealed". A composed variable has an item for each of its references
+	Kind    string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`        // "secret", "lease", "connect" or "sealed". A composed variable has an item for each of its references
 	Source  string                 `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`    // the reference; empty for a sealed value
 	Version uint32                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"` // of the secret
 	// "refused": for at least one runner; "depends": on the time, the address, the login, or the value that the job brings;

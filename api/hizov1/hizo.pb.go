@@ -5137,7 +5137,7 @@ type Release struct {
 	Sequence   uint64                 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	TimeUnixMs int64                  `protobuf:"varint,2,opt,name=time_unix_ms,json=timeUnixMs,proto3" json:"time_unix_ms,omitempty"`
 	Principal  string                 `protobuf:"bytes,3,opt,name=principal,proto3" json:"principal,omitempty"`
-	How        string                 `protobuf:"bytes,4,opt,name=how,proto3" json:"how,omitempty"` // "reveal", "compare", "inject", "open", "lease", "lease.admin", "rotation", "backup"
+	How        string                 `protobuf:"bytes,4,opt,name=how,proto3" json:"how,omitempty"` // "reveal", "compare", "inject", "open", "lease", "connect", "upstream.check", "lease.admin", "rotation", "backup"
 	Resource   string                 `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
 	Field      string                 `protobuf:"bytes,6,opt,name=field,proto3" json:"field,omitempty"`                             // or variable; empty: all fields
 	Version    uint32                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`                        // of a secret; 0 for a backup, which has all versions

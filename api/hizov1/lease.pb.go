@@ -446,6 +446,8 @@ type IssueLeaseRequest struct {
 	TtlSeconds    int64                  `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`      // 0: the role's
 	ExecutionKey  []byte                 `protobuf:"bytes,4,opt,name=execution_key,json=executionKey,proto3" json:"execution_key,omitempty"` // HPKE public key of this execution
 	Execution     string                 `protobuf:"bytes,5,opt,name=execution,proto3" json:"execution,omitempty"`                           // free text for the audit record
+	Upstream      string                 `protobuf:"bytes,6,opt,name=upstream,proto3" json:"upstream,omitempty"`                             // NAME of an upstream in the same vault that has this role: the action is connect instead of lease
+	Check         bool                   `protobuf:"varint,7,opt,name=check,proto3" json:"check,omitempty"`                                  // with upstream: as in ReleaseUpstreamRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -513,6 +515,20 @@ func (x *IssueLeaseRequest) GetExecution() string {
 		return x.Execution
 	}
 	return ""
+}
+
+func (x *IssueLeaseRequest) GetUpstream() string {
+	if x != nil {
+		return x.Upstream
+	}
+	return ""
+}
+
+func (x *IssueLeaseRequest) GetCheck() bool {
+	if x != nil {
+		return x.Check
+	}
+	return false
 }
 
 type IssueLeaseResponse struct {
@@ -603,6 +619,7 @@ type RenewLeaseRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // from now on; 0: the role's
+	Upstream      string                 `protobuf:"bytes,3,opt,name=upstream,proto3" json:"upstream,omitempty"`                        // as in IssueLeaseRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -649,6 +666,13 @@ func (x *RenewLeaseRequest) GetTtlSeconds() int64 {
 		return x.TtlSeconds
 	}
 	return 0
+}
+
+func (x *RenewLeaseRequest) GetUpstream() string {
+	if x != nil {
+		return x.Upstream
+	}
+	return ""
 }
 
 type ShowLeaseRequest struct {
@@ -1328,14 +1352,16 @@ const file_hizov1_lease_proto_rawDesc = "" +
 	"\x05roles\x18\x01 \x03(\v2\x12.hizo.v1.LeaseRoleR\x05roles\x12\x17\n" +
 	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
 	"\x05_next\"\x19\n" +
-	"\x17DeleteLeaseRoleResponse\"\xa1\x01\n" +
+	"\x17DeleteLeaseRoleResponse\"\xd3\x01\n" +
 	"\x11IssueLeaseRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\x12\x1f\n" +
 	"\vttl_seconds\x18\x03 \x01(\x03R\n" +
 	"ttlSeconds\x12#\n" +
 	"\rexecution_key\x18\x04 \x01(\fR\fexecutionKey\x12\x1c\n" +
-	"\texecution\x18\x05 \x01(\tR\texecution\"\xf9\x01\n" +
+	"\texecution\x18\x05 \x01(\tR\texecution\x12\x1a\n" +
+	"\bupstream\x18\x06 \x01(\tR\bupstream\x12\x14\n" +
+	"\x05check\x18\a \x01(\bR\x05check\"\xf9\x01\n" +
 	"\x12IssueLeaseResponse\x12$\n" +
 	"\x05lease\x18\x01 \x01(\v2\x0e.hizo.v1.LeaseR\x05lease\x12\x1d\n" +
 	"\n" +
@@ -1343,11 +1369,12 @@ const file_hizov1_lease_proto_rawDesc = "" +
 	"\x0fsealed_username\x18\x03 \x01(\fR\x0esealedUsername\x12'\n" +
 	"\x0fsealed_password\x18\x04 \x01(\fR\x0esealedPassword\x12%\n" +
 	"\x0eaudit_sequence\x18\x05 \x01(\x04R\rauditSequence\x12%\n" +
-	"\x0erenewable_unix\x18\x06 \x01(\x03R\rrenewableUnix\"D\n" +
+	"\x0erenewable_unix\x18\x06 \x01(\x03R\rrenewableUnix\"`\n" +
 	"\x11RenewLeaseRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vttl_seconds\x18\x02 \x01(\x03R\n" +
-	"ttlSeconds\"\"\n" +
+	"ttlSeconds\x12\x1a\n" +
+	"\bupstream\x18\x03 \x01(\tR\bupstream\"\"\n" +
 	"\x10ShowLeaseRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\xb6\x04\n" +
 	"\x05Lease\x12\x0e\n" +

@@ -61,10 +61,11 @@ type Value struct {
 // Variable is the value of one variable.
 type Variable struct {
 	Name    string
-	Value   secret.Bytes // empty for a lease
+	Value   secret.Bytes // empty for a lease and for an upstream
 	Source  string       // a reference as declared, or "seal:" and a digest
 	Version uint32       // of a reference
 	Lease   bool         // Source refers to a lease, which the caller has to request
+	Connect bool         // Source refers to an upstream, for which the caller has to be the broker
 
 	// Composition is set if Source is one. Value is empty then, and Parts has the values of its references to secrets, in their order.
 	Composition *name.Composition
@@ -170,7 +171,8 @@ func open(key *hybrid.Key, r Request, answer *hizov1.InjectResponse) (*Values, e
 		variable := Variable{Name: v.GetName(), Source: v.GetSource(), Version: v.GetVersion()}
 		if len(v.GetSealed()) == 0 {
 			c := composed[i]
-			variable.Lease, variable.Composition, variable.Parts = c.text == nil, c.text, out.Values[c.from:c.to]
+			variable.Connect = name.IsConnectReference(v.GetSource())
+			variable.Lease, variable.Composition, variable.Parts = c.text == nil && !variable.Connect, c.text, out.Values[c.from:c.to]
 			out.Variables = append(out.Variables, variable)
 			continue
 		}

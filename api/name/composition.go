@@ -35,15 +35,19 @@ func (p Part) String() string {
 
 // HasReference reports whether a reference begins anywhere in a text. The reference may be invalid.
 func HasReference(s string) bool {
-	return strings.Contains(s, Scheme) || strings.Contains(s, LeaseScheme)
+	return strings.Contains(s, Scheme) || strings.Contains(s, LeaseScheme) || strings.Contains(s, ConnectScheme)
 }
 
 // IsComposition reports whether a text has a reference and is more than that. The text may still be invalid.
-func IsComposition(s string) bool { return HasReference(s) && !IsReference(s) && !IsLeaseReference(s) }
+func IsComposition(s string) bool { return HasReference(s) && !beginsAsReference(s) }
+
+func beginsAsReference(s string) bool {
+	return IsReference(s) || IsLeaseReference(s) || IsConnectReference(s)
+}
 
 // References returns the references in a reference or a composition, each in its one spelling.
 func References(s string) (list []string) {
-	if IsReference(s) || IsLeaseReference(s) {
+	if beginsAsReference(s) {
 		return []string{s}
 	}
 	for _, m := range braced.FindAllStringSubmatch(s, -1) {
@@ -57,6 +61,9 @@ var braced = regexp.MustCompile(`\{(hizo(?:-lease)?://[^{}|]*)(\|[^{}]*)?\}`)
 // ParseComposition reads a composition. A reference outside of braces is an error, because a program would take it for the value. Errors
 // match ErrNotCanonical. They repeat references but no other text, which may be a secret.
 func ParseComposition(s string) (Composition, error) {
+	if strings.Contains(s, ConnectScheme) {
+		return Composition{}, errComposedConnect
+	}
 	outline := func(s string) string { return braced.ReplaceAllLiteralString(s, "x") }
 	if HasReference(outline(s)) || !HasReference(s) || strings.Contains(s, "${hizo") {
 		return Composition{}, errUnresolved

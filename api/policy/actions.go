@@ -199,6 +199,7 @@ func Actions() []Action {
 		ClusterRemove, ClusterQuarantine, ClusterLift, ClusterSeal,
 		ClusterPromote, ClusterDemote, ClusterTransfer, ClusterTime, ClusterConfigure,
 		BackupCreate, BackupList,
+		UpstreamPut, UpstreamCheck, UpstreamList, UpstreamDelete,
 		SinkTry, SinkPut, SinkDelete, RetentionSet, SinkConfirm, SinkCancel, SinkList, SinkResend,
 		PipelineCreate, PipelineList, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete,
 		PipelineKey, PipelineRotateKey, PipelineRevokeSeal, PipelineReseal,
@@ -213,11 +214,11 @@ func IsAction(a Action) bool { return slices.Contains(Actions(), a) }
 func secretActions() []Action {
 	return []Action{
 		Reveal, Inject, Put, List, Versions, Delete, Undelete, Destroy, Open, Lease,
-		Watch, Consume, ConsumerList,
+		Watch, Consume, ConsumerList, Connect,
 	}
 }
 
 // grantableActions are the actions that a put policy can permit to principals to whom the shipped policies do not permit them.
 func grantableActions() []Action {
-	return []Action{Inject, List, Versions, Lease, Watch, Consume, ConsumerList}
+	return []Action{Inject, List, Versions, Lease, Watch, Consume, ConsumerList, Connect}
 }

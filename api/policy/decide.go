@@ -195,7 +195,7 @@ func (w *world) resource() *types.Entity {
 	switch r.uid.Type {
 	case typeSecret:
 		e.Attributes = types.NewRecord(types.RecordMap{"vault": types.String(r.vault), "path": types.String(r.path)})
-	case typePipeline, typeLease:
+	case typePipeline, typeLease, typeUpstream:
 		e.Attributes = types.NewRecord(types.RecordMap{"vault": types.String(r.vault), "name": types.String(r.path)})
 	case typeVault, typeUser, typeWorkload, typeNode:
 		e.Attributes = named(string(r.uid.ID))

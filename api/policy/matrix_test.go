@@ -41,6 +41,8 @@ func resourceOf(a Action) Resource {
 		return Pipeline("ml", "train")
 	case Lease, LeaseRolePut, LeaseRoleDelete:
 		return LeaseRole("ml", "db")
+	case Connect, UpstreamPut, UpstreamCheck, UpstreamDelete:
+		return Upstream("ml", "db")
 	case List, VaultCreate, ConsumerList, VaultRotateKey:
 		return Vault("ml")
 	case RoleGrant, RoleRevoke:
@@ -123,7 +125,7 @@ func TestMatrix(t *testing.T) {
 					default:
 						// A principal is no secret and no vault: policies
 						// about those need not match it.
-						if action != List && action != Inject && action != Versions && action != Open && action != Lease && action != ConsumerList {
+						if action != List && action != Inject && action != Versions && action != Open && action != Lease && action != Connect && action != ConsumerList {
 							t.Errorf("%s by %s differs on oneself", action, w.column)
 						}
 					}
@@ -169,7 +171,7 @@ func golden(t *testing.T, file, got string) {
 func TestPutPoliciesNeverWiden(t *testing.T) {
 	bare := compile(t)
 	put := compile(t, Source{"widest", widest}, Source{"more", `permit(principal, action, resource) when { true };`})
-	grantable := map[Action]bool{Inject: true, List: true, Versions: true, Lease: true, Watch: true, Consume: true, ConsumerList: true}
+	grantable := map[Action]bool{Inject: true, List: true, Versions: true, Lease: true, Connect: true, Watch: true, Consume: true, ConsumerList: true}
 	for _, principal := range []name.Principal{alice, train, n1} {
 		for mask := range 1 << len(Roles()) {
 			var roles []string
@@ -209,7 +211,7 @@ func TestShippedForbidsStandAlone(t *testing.T) {
 			for _, role := range append(Roles(), "") {
 				r := Request{Principal: principal, Roles: []string{role}, Action: action, Resource: resourceOf(action)}
 				d := set.Decide(r)
-				canBeGranted := (action == Inject || action == Lease || action == Consume) && principal == train ||
+				canBeGranted := (action == Inject || action == Lease || action == Connect || action == Consume) && principal == train ||
 					(action == List || action == Versions || action == Watch || action == ConsumerList) && (principal == train || principal == alice && role == PipelineOwner)
 				if !d.Allowed && len(d.Policies) == 0 && !canBeGranted {
 					t.Errorf("%s by %s with %q is not permitted, and not forbidden either", action, principal, role)

@@ -164,7 +164,7 @@ var unknownType = regexp.MustCompile("^unrecognized entity type `([A-Za-z]+)`$")
 // clearer adds what to write instead.
 func clearer(message string) string {
 	if message == noAction {
-		return "no action fits such a principal and resource: inject is on a Secret, reveal for a User on a Secret, list is on a Vault, lease is on a LeaseRole"
+		return "no action fits such a principal and resource: inject is on a Secret, reveal for a User on a Secret, list is on a Vault, lease is on a LeaseRole, connect is on an Upstream"
 	}
 	return unknownType.ReplaceAllString(message, "$0: write Hizo::$1 if you mean ours")
 }
@@ -220,6 +220,8 @@ func checkEntity(uid types.EntityUID) string {
 		_, err = name.ParseResource(id)
 	case typePipeline:
 		_, err = name.ParsePipeline(id)
+	case typeUpstream:
+		_, err = name.ParseUpstream(id)
 	case typeLease:
 		_, err = name.ParseLeaseRole(id)
 	case typeRole:

@@ -51,6 +51,8 @@ func loadPipeline(r *request) (page, error) {
 	ask := r.get("ask")
 	if ref, err := name.ParseGrant(ask); err == nil {
 		v.Asked.Reference, v.Asked.Variable = ask, strings.ToUpper(strings.NewReplacer("-", "_", ".", "_").Replace(ref.Field))
+	} else if ref, err := name.ParseConnectReference(ask); err == nil {
+		v.Asked.Reference, v.Asked.Variable = ask, strings.ToUpper(strings.NewReplacer("-", "_", ".", "_").Replace(ref.Name+"_"+ref.Field))
 	} else if _, err := name.Variable(ask); err == nil {
 		v.Asked.Variable = ask
 	} else if who, err := name.ParsePrincipal(ask); err == nil && who.Kind == name.KindUser {

@@ -164,7 +164,7 @@ func secretPreview(r *request, of name.Resource) (outcome, error) {
 	if !slices.ContainsFunc(versions.Items, func(v *hizov1.VersionsResponse_Item) bool { return v.Version == version }) {
 		return outcome{}, invalid("There is no such version. Take a number from the table.")
 	}
-	who, err := hizov1.NewPolicyServiceClient(r.conn).Who(r.ctx, &hizov1.WhoCanRequest{Resource: of.String(), Action: "inject"})
+	who, err := hizov1.NewPolicyServiceClient(r.conn).Who(r.ctx, &hizov1.WhoCanRequest{Resource: of.String()})
 	if err != nil {
 		return outcome{}, err
 	}
@@ -175,7 +175,7 @@ func secretPreview(r *request, of name.Resource) (outcome, error) {
 	hits := secretHits{Name: of.String(), Change: r.get("change"), Version: version, Current: version == versions.Current, More: who.Omitted > 0 || users.Next != ""}
 	hits.Consumers = slices.DeleteFunc(users.Consumers, func(c *hizov1.ListConsumersResponse_Consumer) bool { return c.Version != version })
 	hits.Paths = slices.DeleteFunc(who.Paths, func(p *hizov1.AccessPath) bool {
-		return p.Kind == "pipeline" && !slices.ContainsFunc(p.References, func(text string) bool {
+		return p.Kind == "role" || len(p.References) > 0 && !slices.ContainsFunc(p.References, func(text string) bool {
 			ref, _ := name.ParseGrant(text)
 			return cmp.Or(uint32(ref.Version), versions.Current) == version
 		})

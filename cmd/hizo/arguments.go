@@ -40,6 +40,15 @@ func (n *leaseRoleName) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
+// upstreamName is an argument VAULT/NAME.
+type upstreamName struct{ name.Upstream }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (n *upstreamName) UnmarshalText(text []byte) (err error) {
+	n.Upstream, err = name.ParseUpstream(string(text))
+	return err
+}
+
 // vaultPrefix is an argument VAULT or VAULT/PREFIX.
 type vaultPrefix struct{ text, vault, prefix string }
 

@@ -14,7 +14,7 @@ type auditWhoCmd struct {
 	Field     string     `placeholder:"F" help:"Only releases that included this field, or this sealed variable."`
 	Version   uint32     `placeholder:"N" help:"Only this version."`
 	Principal string     `placeholder:"P" help:"Only releases to this identity."`
-	How       []string   `placeholder:"WAY" help:"Only these ways: reveal, compare, inject, open, lease, lease.admin, rotation, backup."`
+	How       []string   `placeholder:"WAY" help:"Only these ways: reveal, compare, inject, open, lease, connect, upstream.check, lease.admin, rotation, backup."`
 	period
 	Limit int `default:"100" help:"Show at most this many releases; 0: all."`
 }

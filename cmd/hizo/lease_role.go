@@ -40,17 +40,22 @@ func (c *leaseRolePutCmd) Run(s *session, cl *client.Client) error {
 	return s.showResult(put, err, leaseRoleTable(put))
 }
 
-func leaseRoleTable(r *hizov1.LeaseRole) table {
-	t := table{}
-	t.add("role", r.GetVault()+"/"+r.GetName())
-	t.add("kind", r.GetKind())
-	for _, key := range slices.Sorted(maps.Keys(r.GetConfig())) {
-		value := r.GetConfig()[key]
+// addOptions adds a row for each option of a server, with the first line of its value.
+func (t *table) addOptions(options map[string]string) {
+	for _, key := range slices.Sorted(maps.Keys(options)) {
+		value := options[key]
 		if line, _, more := strings.Cut(value, "\n"); more {
 			value = fmt.Sprintf("%s … (%d bytes)", line, len(value))
 		}
 		t.add("option "+key, value)
 	}
+}
+
+func leaseRoleTable(r *hizov1.LeaseRole) table {
+	t := table{}
+	t.add("role", r.GetVault()+"/"+r.GetName())
+	t.add("kind", r.GetKind())
+	t.addOptions(r.GetConfig())
 	t.add("admin", r.GetAdmin())
 	t.add("lasts", lasting(r.GetTtlSeconds())+", with renewals "+lasting(r.GetMaxTtlSeconds()))
 	t.add("leases", fmt.Sprintf("%d of at most %d", r.GetLeases(), r.GetLimit()))

@@ -46,6 +46,7 @@ type cli struct {
 	Binding    bindingCmd       `cmd:"" help:"Say which tokens of an identity provider log in as which workload."`
 	Policy     policyCmd        `cmd:"" help:"Manage and explain policies."`
 	Lease      leaseCmd         `cmd:"" help:"Manage database users that are created for one run and dropped after it."`
+	Upstream   upstreamCmd      `cmd:"" help:"Say to which servers jobs may connect with credentials that they never hold."`
 	Pipeline   pipelineCmd      `cmd:"" help:"Manage pipelines: which workloads run them, and which variables a run gets."`
 	Seal       sealCmd          `cmd:"" help:"Encrypt a value for one variable of a pipeline, offline."`
 	Reseal     resealCmd        `cmd:"" help:"Encrypt the sealed values in files again, to the newest keys of their pipelines."`

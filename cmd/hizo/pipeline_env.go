@@ -56,7 +56,7 @@ func (pipelineEnvListCmd) Run(s *session, cl *client.Client) error {
 
 type pipelineEnvSetCmd struct {
 	pipelineOf
-	Variable []string `arg:"" sep:"none" name:"variable" help:"NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, which only SecurityEngineers may grant. So does a text with such references in braces. NAME=sealed expects a sealed value in the job's own configuration. NAME=hizo:v1:... stores this sealed value in the pipeline. NAME=@FILE reads one of these from a file. 'hizo://VAULT/PATH#*' without a name gives all fields under their names, also those added later."`
+	Variable []string `arg:"" sep:"none" name:"variable" help:"NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, which only SecurityEngineers may grant. So does a text with such references in braces. NAME=hizo-connect://VAULT/NAME grants an upstream. NAME=sealed expects a sealed value in the job's own configuration. NAME=hizo:v1:... stores this sealed value in the pipeline. NAME=@FILE reads one of these from a file. 'hizo://VAULT/PATH#*' without a name gives all fields under their names, also those added later."`
 
 	AllowReserved bool `help:"Allow the references named here to set PATH, HOME, LD_* and other variables that decide what runs. It does not hold for the fields of #*."`
 }

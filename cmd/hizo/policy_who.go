@@ -11,7 +11,7 @@ import (
 
 type policyWhoCmd struct {
 	Secret  string `arg:"" name:"vault/path" help:"The secret, or one field as VAULT/PATH#FIELD."`
-	Action  string `placeholder:"ACTION" help:"Only reveal, or only inject."`
+	Action  string `placeholder:"ACTION" help:"Only one of reveal, inject and connect."`
 	With    string `placeholder:"FILE" help:"Try a draft policy without storing it, and show who gains and who loses; - for standard input."`
 	Without string `placeholder:"POLICY" help:"Try without this stored policy. With --with, the draft takes its place."`
 }

@@ -172,6 +172,9 @@ func (r *Random) make() fsm.Command {
 	if r.store.Level() >= 5 && r.rng.IntN(30) == 0 {
 		return r.link(who)
 	}
+	if r.store.Level() >= fsm.UpstreamLevel && r.rng.IntN(50) == 0 {
+		return r.upstream(who, vault)
+	}
 	if r.store.Level() >= 5 && r.rng.IntN(30) == 0 {
 		return r.sso(who)
 	}

@@ -170,6 +170,20 @@ forbid (
 )
 unless { principal in Hizo::Role::"PipelineOwner" || principal in Hizo::Role::"SecurityEngineer" };
 
+@id("shipped/only-runs-connect")
+@reason("a person connects only as a pipeline, where a SecurityEngineer allowed it")
+forbid (principal, action == Hizo::Action::"connect", resource)
+unless { principal is Hizo::Workload || principal is Hizo::User && context.granted };
+
+@id("shipped/only-security-engineers-manage-upstreams")
+@reason("only the role SecurityEngineer says where a credential may go")
+forbid (
+  principal,
+  action in [Hizo::Action::"upstream.put", Hizo::Action::"upstream.check", Hizo::Action::"upstream.list", Hizo::Action::"upstream.delete"],
+  resource
+)
+unless { principal in Hizo::Role::"SecurityEngineer" };
+
 @id("shipped/only-runs-lease")
 @reason("a person gets leases only as a pipeline, where a SecurityEngineer allowed it")
 forbid (principal, action == Hizo::Action::"lease", resource)

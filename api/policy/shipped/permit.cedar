@@ -155,7 +155,7 @@ when { resource == principal };
 permit (
   principal,
   action in [
-    Hizo::Action::"inject", Hizo::Action::"open", Hizo::Action::"lease",
+    Hizo::Action::"inject", Hizo::Action::"open", Hizo::Action::"lease", Hizo::Action::"connect",
     Hizo::Action::"watch", Hizo::Action::"consume"
   ],
   resource
@@ -188,6 +188,13 @@ permit (
     Hizo::Action::"lease.role.put", Hizo::Action::"lease.role.list", Hizo::Action::"lease.role.delete",
     Hizo::Action::"lease.list", Hizo::Action::"lease.revoke"
   ],
+  resource
+);
+
+@id("shipped/security-engineer-upstreams")
+permit (
+  principal in Hizo::Role::"SecurityEngineer",
+  action in [Hizo::Action::"upstream.put", Hizo::Action::"upstream.check", Hizo::Action::"upstream.list", Hizo::Action::"upstream.delete"],
   resource
 );
 

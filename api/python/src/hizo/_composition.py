@@ -14,7 +14,7 @@ _BRACED = re.compile(r"\{(hizo(?:-lease)?://[^{}|]*)(?:\|([^{}]*))?\}")
 
 
 def _has_reference(text: str) -> bool:
-    return "hizo://" in text or "hizo-lease://" in text
+    return "hizo://" in text or "hizo-lease://" in text or "hizo-connect://" in text
 
 
 def references(text: str) -> list[str]:
@@ -27,6 +27,8 @@ def fill(variable: str, text: str, get: Callable[[str], Secret]) -> Secret:
     """Replaces the references from left to right, and quotes each value for its place."""
     if "hizo-lease://" in text:
         raise Invalid("UNSUPPORTED", f"{variable} refers to a lease", "get it from `hizo run`, or as a variable of `hizo agent`")
+    if "hizo-connect://" in text:
+        raise Invalid("UNSUPPORTED", f"{variable} refers to an upstream", "start the program with `hizo run`, which is its broker")
     if text.startswith("hizo://"):
         return get(text)
     if _has_reference(_outline(text)) or (_has_reference(text) and "${hizo" in text):

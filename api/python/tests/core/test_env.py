@@ -85,6 +85,7 @@ def test_sealed_values(cluster, use, tmp_path):
         ("A=${hizo://ml/db#password}", "unresolved"),
         ("A={hizo://ml/db#password|hunter2}", "quoting"),
         ("A=hizo-lease://ml/role#password", "lease"),
+        ("A=hizo-connect://ml/warehouse", "upstream"),
         ("A=hizo://ml/db#other", "no field"),
     ],
 )

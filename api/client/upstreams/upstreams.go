@@ -1,0 +1,193 @@
+// Package upstreams is a broker's side of the cluster: it gets an upstream with its credential, learns of changes and of the end
+// of its grant, and puts connections on record.
+//
+// Counts are in memory between two records. A broker that is killed loses those since the last one.
+package upstreams
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/crypto/hybrid"
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+const (
+	reportEvery = 10 * time.Second
+	lastReport  = 5 * time.Second // how long the end of Run waits for the cluster
+)
+
+// Handle is one upstream for one broker. It is safe for concurrent use.
+type Handle struct {
+	cluster   *client.Client
+	name      name.Upstream
+	execution string
+	check     bool
+
+	connections, refused atomic.Uint64 // since New
+	unrecorded           atomic.Bool
+}
+
+// New makes a handle without calling the cluster. execution names the run in the audit log.
+func New(cluster *client.Client, n name.Upstream, execution string) *Handle {
+	return &Handle{cluster: cluster, name: n, execution: execution}
+}
+
+// NewCheck is New for a SecurityEngineer who tries an upstream. Only Fetch and Leases work.
+func NewCheck(cluster *client.Client, n name.Upstream) *Handle {
+	return &Handle{cluster: cluster, name: n, execution: "hizo upstream check", check: true}
+}
+
+// Release is an upstream with its credential. Never use the Fields of one release with the Options of another.
+type Release struct {
+	Kind        string
+	Options     map[string]string
+	Fields      map[string]secret.Bytes // of Secret, as far as the upstream uses them
+	Secret      string                  // VAULT/PATH, or empty
+	Version     uint32                  // of Secret
+	LeaseRole   string                  // VAULT/ROLE, or empty; see Handle.Leases
+	Revision    uint64                  // differs after each change of the upstream
+	RecordEach  bool
+	Disconnects bool // the rotation of Secret ends sessions when it retires a value
+}
+
+// State tells releases apart.
+type State struct {
+	Revision uint64
+	Version  uint32
+}
+
+// State returns what Await compares.
+func (r *Release) State() State { return State{r.Revision, r.Version} }
+
+// Wipe overwrites the credential.
+func (r *Release) Wipe() {
+	for _, value := range r.Fields {
+		value.Wipe()
+	}
+}
+
+// Fetch gets the upstream and the current value from the leader. Each call is a record. Wipe the result after use.
+func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
+	key, err := hybrid.NewKey()
+	if err != nil {
+		return nil, err
+	}
+	answer, err := h.cluster.Upstreams().ReleaseUpstream(ctx, &hizov1.ReleaseUpstreamRequest{
+		Vault: h.name.Vault, Name: h.name.Name, ExecutionKey: key.Public(), Execution: h.execution, Check: h.check,
+	})
+	if err != nil {
+		return nil, err
+	}
+	to := inject.UpstreamTarget{Cluster: answer.GetClusterId(), Principal: answer.GetPrincipal(), Upstream: h.name}
+	opened, err := inject.OpenUpstream(key, to, answer.GetSealed())
+	if err != nil {
+		return nil, err
+	}
+	u := opened.GetUpstream()
+	r := &Release{
+		Kind: u.GetKind(), Options: u.GetOptions(), Fields: map[string]secret.Bytes{}, Secret: u.GetSecret(), Version: opened.GetVersion(),
+		LeaseRole: u.GetLeaseRole(), Revision: u.GetRevision(), RecordEach: u.GetRecordEach(), Disconnects: opened.GetDisconnects(),
+	}
+	for field, value := range opened.GetFields() {
+		r.Fields[field] = secret.New(value)
+	}
+	return r, nil
+}
+
+// Await returns as soon as the state differs from have, and otherwise after two seconds. Without an error, a majority of the nodes
+// has confirmed the grant. An error for which Withdrawn is false says nothing about the grant.
+func (h *Handle) Await(ctx context.Context, have State) (State, error) {
+	now, err := h.cluster.Upstreams().AwaitUpstream(ctx, &hizov1.AwaitUpstreamRequest{
+		Vault: h.name.Vault, Name: h.name.Name, Have: &hizov1.UpstreamState{Revision: have.Revision, Version: have.Version},
+	})
+	return State{now.GetRevision(), now.GetVersion()}, err
+}
+
+// Withdrawn reports whether an error means that the grant, the login, the upstream or its credential is gone.
+func Withdrawn(err error) bool {
+	return slices.ContainsFunc([]string{
+		hizov1.ReasonPermissionDenied, hizov1.ReasonUnauthenticated, hizov1.ReasonNotFound, hizov1.ReasonDeleted, hizov1.ReasonDestroyed,
+	}, func(reason string) bool { return client.IsReason(err, reason) })
+}
+
+// Connection counts a connection that is about to open. With r.RecordEach it returns after the record has committed. The connection
+// must not open after an error.
+func (h *Handle) Connection(ctx context.Context, r *Release) error {
+	n := h.connections.Add(1)
+	if r.RecordEach {
+		return h.record(ctx, n, true)
+	}
+	h.unrecorded.Store(true)
+	return nil
+}
+
+// LoginRefused counts a login that the server refused although the value was fresh.
+func (h *Handle) LoginRefused() {
+	h.refused.Add(1)
+	h.unrecorded.Store(true)
+}
+
+// Run records the counts every ten seconds if they have changed, and once more when ctx ends. It returns an error if the last counts
+// are not on record.
+func (h *Handle) Run(ctx context.Context) error {
+	for {
+		select {
+		case <-time.After(reportEvery):
+			_ = h.report(ctx) // the next report has these counts too
+		case <-ctx.Done():
+			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastReport)
+			defer cancel()
+			return h.report(last)
+		}
+	}
+}
+
+func (h *Handle) report(ctx context.Context) error {
+	if !h.unrecorded.Swap(false) {
+		return nil
+	}
+	err := h.record(ctx, h.connections.Load(), false)
+	if err == nil || client.IsReason(err, hizov1.ReasonPermissionDenied) || client.IsReason(err, hizov1.ReasonNotFound) {
+		return nil // the record of a refusal has the counts too
+	}
+	h.unrecorded.Store(true)
+	return fmt.Errorf("record the connections to %s: %w", h.name, err)
+}
+
+func (h *Handle) record(ctx context.Context, connections uint64, opening bool) error {
+	_, err := h.cluster.Upstreams().RecordConnections(ctx, &hizov1.RecordConnectionsRequest{
+		Vault: h.name.Vault, Name: h.name.Name, Execution: h.execution, Connections: connections, RefusedLogins: h.refused.Load(), Opening: opening,
+	})
+	return err
+}
+
+// Leases returns a stub that gets and renews leases of Release.LeaseRole by the right to connect.
+func (h *Handle) Leases() hizov1.LeaseServiceClient { return leasesOf{h.cluster.Leases(), h} }
+
+type leasesOf struct {
+	hizov1.LeaseServiceClient
+	h *Handle
+}
+
+func (l leasesOf) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest, opts ...grpc.CallOption) (*hizov1.IssueLeaseResponse, error) {
+	req = proto.CloneOf(req)
+	req.Upstream, req.Check = l.h.name.Name, l.h.check
+	return l.LeaseServiceClient.Issue(ctx, req, opts...)
+}
+
+func (l leasesOf) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest, opts ...grpc.CallOption) (*hizov1.Lease, error) {
+	req = proto.CloneOf(req)
+	req.Upstream = l.h.name.Name
+	return l.LeaseServiceClient.Renew(ctx, req, opts...)
+}

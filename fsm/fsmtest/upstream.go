@@ -1,0 +1,12 @@
+package fsmtest
+
+import "github.com/hizo/hizo/fsm"
+
+// upstream makes a command about upstreams.
+func (r *Random) upstream(who, vault string) fsm.Command {
+	bodies := []fsm.Body{
+		&fsm.Upstream{Vault: vault, Name: "api", Kind: "http", Secret: "key", By: who},
+		&fsm.UpstreamDelete{Vault: vault, Name: "api"},
+	}
+	return r.Command(who, "upstream", vault+"/api", bodies[r.rng.IntN(len(bodies))])
+}

@@ -1,0 +1,96 @@
+package fsm
+
+import (
+	"iter"
+	"slices"
+	"strings"
+)
+
+// UpstreamLevel is the feature level from which on there are upstreams.
+const UpstreamLevel = 6
+
+// Limits of upstreams. They are replicated behaviour, as those in limits.go.
+const (
+	MaxUpstreams       = 256 // of one vault
+	MaxUpstreamOptions = 64
+)
+
+// Upstream says to which server a broker may send a credential. As a command it creates or replaces the upstream.
+type Upstream struct {
+	Vault, Name string
+	Kind        string // the protocol
+	Options     TargetOptions
+	Secret      string // path in the same vault, or empty
+	LeaseRole   string // name in the same vault, or empty
+	RecordEach  bool   // each connection is an audit record
+	By          string
+	MAC         []byte
+	Changed     uint64 // set by Apply
+}
+
+// UpstreamDelete removes an upstream.
+type UpstreamDelete struct{ Vault, Name string }
+
+// ObjUpstream names an upstream.
+func ObjUpstream(vault, name string) string { return "upstream/" + vault + "/" + name }
+
+func (u *Upstream) changed() uint64 { return u.Changed }
+
+// MACDomain of an upstream.
+func (Upstream) MACDomain() string { return "hizo/mac/upstream/1" }
+
+// MACBody covers everything that Apply does not set.
+func (u Upstream) MACBody() []byte {
+	return tuple(nil).text(u.Vault).text(u.Name).text(u.Kind).options(u.Options).text(u.Secret).text(u.LeaseRole).flag(u.RecordEach).text(u.By)
+}
+
+// Upstream returns an upstream.
+func (s *Store) Upstream(vault, name string) (Upstream, bool) {
+	return read[Upstream](s, ObjUpstream(vault, name))
+}
+
+// UpstreamsAfter yields the upstreams of a vault by name.
+func (s *Store) UpstreamsAfter(vault, after string) iter.Seq2[string, Upstream] {
+	return listAfter[Upstream](s, ObjUpstream(vault, ""), after)
+}
+
+// UpstreamVersion returns the current version of an upstream's secret, or 0 without a secret. It is false if that version can't be
+// released, or if the upstream's lease role is gone.
+func (s *Store) UpstreamVersion(u Upstream) (uint32, bool) {
+	if u.LeaseRole != "" && s.Index(ObjLeaseRole(u.Vault, u.LeaseRole)) == 0 {
+		return 0, false
+	}
+	if u.Secret == "" {
+		return 0, true
+	}
+	head, _ := s.Secret(u.Vault, u.Secret)
+	v, ok := read[storedVersion](s, objVersion(u.Vault, u.Secret, head.Current))
+	return head.Current, ok && !v.Destroyed && v.Deleted == 0
+}
+
+func (u *Upstream) apply(t *tx) outcome {
+	name := ObjUpstream(u.Vault, u.Name)
+	switch {
+	case !isSegment(u.Vault), !isSegment(u.Name), !isSegment(u.Kind), len(u.Options) > MaxUpstreamOptions,
+		u.Secret == "" && u.LeaseRole == "", u.Secret != "" && !isPath(u.Secret), u.LeaseRole != "" && !isSegment(u.LeaseRole),
+		!slices.IsSortedFunc(u.Options, func(a, b TargetOption) int { return strings.Compare(a.Name, b.Name) }):
+		return refuse(CodeInvalid)
+	case t.lookup(ObjVault(u.Vault)) == nil:
+		return refuse(CodeNotFound)
+	case t.lookup(name) == nil && t.count(ObjUpstream(u.Vault, "")) >= MaxUpstreams:
+		return refuse(CodeLimit)
+	}
+	next := *u
+	next.Changed = t.index
+	t.put(name, &next)
+	return done()
+}
+
+func (b *UpstreamDelete) apply(t *tx) outcome {
+	name := ObjUpstream(b.Vault, b.Name)
+	if t.lookup(name) == nil {
+		return refuse(CodeNotFound)
+	}
+	t.del(name)
+	return done()
+}
