@@ -43,7 +43,7 @@ RACE_CLUSTER = TestSim$$|TestConcurrentRecords|TestGroupCommit|TestProposalOutco
 RACE_FSM     = TestReadersDuringSwap|TestUnderRaft
 # The slowest packages come first, so that they don't run alone at the end.
 PLAIN_PKG = ./chaos/... ./cmd/... ./cluster ./cluster/rotate/... ./cluster/schedule ./cluster/sink/... ./cluster/target/... ./api ./api/apierror ./api/apitest ./api/audit ./api/auth/... ./api/bootstrap ./api/gate ./api/hizov1 ./api/inject \
-	./api/name ./api/observe ./api/policy ./api/seal ./api/vaultapi/... ./api/web ./cluster/backup/... ./fsm/... ./deploy/...
+	./api/name ./api/observe ./api/policy ./api/protocol ./api/seal ./api/vaultapi/... ./api/web ./cluster/backup/... ./fsm/... ./deploy/...
 
 .PHONY: test
 test: ## Run all tests (installs missing programs if possible); RACE=1: some with the race detector

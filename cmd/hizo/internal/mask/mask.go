@@ -7,25 +7,15 @@
 package mask
 
 import (
-	"bytes"
-	"encoding/base64"
-	"encoding/hex"
-	"encoding/json"
 	"io"
-	"net/url"
 	"slices"
-	"strconv"
 	"sync"
 
-	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/name/spelling"
 )
 
 // Replacement is written for one value, or for several without a gap between them.
 const Replacement = "****"
-
-// minDerived is the least length in bytes of lines and encodings of a value that are hidden. Otherwise the line "}" of a
-// key file would hide every brace.
-const minDerived = 4
 
 // piece is the greatest length of a pattern, in bytes, and so of the output that is held back. Longer values are hidden in
 // pieces.
@@ -55,8 +45,8 @@ func New(values ...[]byte) *Patterns {
 			continue
 		}
 		p.add(v)
-		for _, d := range derived(v) {
-			if len(d) >= minDerived {
+		for _, d := range spelling.Of(v) {
+			if len(d) >= spelling.MinLen {
 				p.add(d)
 			}
 			clear(d)
@@ -64,70 +54,6 @@ func New(values ...[]byte) *Patterns {
 	}
 	p.link()
 	return p
-}
-
-// derived returns other forms of a value that are hidden as well.
-func derived(v []byte) [][]byte {
-	out := [][]byte{
-		bytes.ReplaceAll(v, []byte("\n"), []byte("\r\n")),
-		[]byte(url.QueryEscape(string(v))),
-		[]byte(url.PathEscape(string(v))),
-		[]byte(hex.EncodeToString(v)),
-		bytes.ToUpper([]byte(hex.EncodeToString(v))),
-	}
-	out = append(out, base64Forms(v)...)
-	for _, quoting := range []string{"url", "pgpass"} { // as composed variables have it
-		if quoted, err := name.Quotings[quoting](nil, v); err == nil {
-			out = append(out, quoted)
-		}
-	}
-	for _, quoting := range []string{"libpq", "shell", "json"} {
-		if quoted, err := name.Quotings[quoting](nil, v); err == nil {
-			out = append(out, quoted[1:len(quoted)-1])
-		}
-	}
-	if quoted, err := json.Marshal(string(v)); err == nil { // never fails for a string
-		out = append(out, quoted[1:len(quoted)-1])
-	}
-	plain := bytes.NewBuffer(nil)
-	e := json.NewEncoder(plain)
-	e.SetEscapeHTML(false)
-	if err := e.Encode(string(v)); err == nil {
-		quoted := bytes.TrimSuffix(plain.Bytes(), []byte("\n"))
-		out = append(out, quoted[1:len(quoted)-1])
-	}
-	quoted := strconv.AppendQuote(nil, string(v))
-	out = append(out, quoted[1:len(quoted)-1])
-	if bytes.ContainsAny(v, "\r\n") {
-		for line := range bytes.FieldsFuncSeq(v, func(r rune) bool { return r == '\n' || r == '\r' }) {
-			out = append(out, bytes.Clone(bytes.TrimSpace(line)))
-			if line := bytes.TrimSpace(line); len(line) >= minDerived {
-				out = append(out, base64Forms(line)...)
-			}
-		}
-	}
-	return out
-}
-
-// base64Forms returns v in base64, in both alphabets, with and without padding. It also returns the characters that v has
-// inside the base64 of a longer text, such as "user:password", for each of the three positions where it can start.
-func base64Forms(v []byte) [][]byte {
-	var out [][]byte
-	for _, e := range []*base64.Encoding{base64.StdEncoding, base64.URLEncoding} {
-		out = append(out, e.AppendEncode(nil, v))
-		for shift := range 3 {
-			padded := append(make([]byte, shift), v...)
-			text := e.WithPadding(base64.NoPadding).AppendEncode(nil, padded)
-			clear(padded)
-			// A character has 6 bits: leave out the first and last one if they have bits of the text around v.
-			first, last := (shift*8+5)/6, (shift+len(v))*8/6
-			if first < last {
-				out = append(out, bytes.Clone(text[first:last]))
-			}
-			clear(text)
-		}
-	}
-	return out
 }
 
 func (p *Patterns) add(pattern []byte) {

@@ -1,0 +1,82 @@
+// Package spelling lists the encodings in which a value may appear in output.
+package spelling
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/json"
+	"net/url"
+	"strconv"
+
+	"github.com/hizo/hizo/api/name"
+)
+
+// MinLen is the least length in bytes of lines and encodings of a value that are worth hiding. Otherwise the line "}" of a
+// key file would hide every brace.
+const MinLen = 4
+
+// Of returns other forms of a value: its lines, and its base64, URL, hexadecimal, JSON and Go encodings. Forms may repeat or be
+// shorter than MinLen. The caller clears them.
+func Of(v []byte) [][]byte {
+	out := [][]byte{
+		bytes.ReplaceAll(v, []byte("\n"), []byte("\r\n")),
+		[]byte(url.QueryEscape(string(v))),
+		[]byte(url.PathEscape(string(v))),
+		[]byte(hex.EncodeToString(v)),
+		bytes.ToUpper([]byte(hex.EncodeToString(v))),
+	}
+	out = append(out, base64Forms(v)...)
+	for _, quoting := range []string{"url", "pgpass"} { // as composed variables have it
+		if quoted, err := name.Quotings[quoting](nil, v); err == nil {
+			out = append(out, quoted)
+		}
+	}
+	for _, quoting := range []string{"libpq", "shell", "json"} {
+		if quoted, err := name.Quotings[quoting](nil, v); err == nil {
+			out = append(out, quoted[1:len(quoted)-1])
+		}
+	}
+	if quoted, err := json.Marshal(string(v)); err == nil { // never fails for a string
+		out = append(out, quoted[1:len(quoted)-1])
+	}
+	plain := bytes.NewBuffer(nil)
+	e := json.NewEncoder(plain)
+	e.SetEscapeHTML(false)
+	if err := e.Encode(string(v)); err == nil {
+		quoted := bytes.TrimSuffix(plain.Bytes(), []byte("\n"))
+		out = append(out, quoted[1:len(quoted)-1])
+	}
+	quoted := strconv.AppendQuote(nil, string(v))
+	out = append(out, quoted[1:len(quoted)-1])
+	if bytes.ContainsAny(v, "\r\n") {
+		for line := range bytes.FieldsFuncSeq(v, func(r rune) bool { return r == '\n' || r == '\r' }) {
+			out = append(out, bytes.Clone(bytes.TrimSpace(line)))
+			if line := bytes.TrimSpace(line); len(line) >= MinLen {
+				out = append(out, base64Forms(line)...)
+			}
+		}
+	}
+	return out
+}
+
+// base64Forms returns v in base64, in both alphabets, with and without padding. It also returns the characters that v has
+// inside the base64 of a longer text, such as "user:password", for each of the three positions where it can start.
+func base64Forms(v []byte) [][]byte {
+	var out [][]byte
+	for _, e := range []*base64.Encoding{base64.StdEncoding, base64.URLEncoding} {
+		out = append(out, e.AppendEncode(nil, v))
+		for shift := range 3 {
+			padded := append(make([]byte, shift), v...)
+			text := e.WithPadding(base64.NoPadding).AppendEncode(nil, padded)
+			clear(padded)
+			// A character has 6 bits: leave out the first and last one if they have bits of the text around v.
+			first, last := (shift*8+5)/6, (shift+len(v))*8/6
+			if first < last {
+				out = append(out, bytes.Clone(text[first:last]))
+			}
+			clear(text)
+		}
+	}
+	return out
+}
