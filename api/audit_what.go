@@ -73,6 +73,9 @@ func (s *auditService) What(ctx context.Context, asked *hizov1.WhatRequest) (*hi
 			v.State, v.Remedy, v.Why = leaseValidity(q.Store, r)
 		case r.How == howOpen:
 			v.State, v.Remedy, v.Why = "unknown", "replace", "a sealed value works until it is changed where it is checked"
+			if strings.HasPrefix(r.Field, idTokenPart) {
+				v.State, v.Remedy, v.Why = idTokenValidity(r, q.Now)
+			}
 		default:
 			v.State, v.Remedy, v.Why = versionValidity(q.Store, r, nil)
 		}

@@ -90,9 +90,12 @@ func ownDetail(detail string) string {
 	return detail
 }
 
-// releasedPart reads "field F …", "variable V seal:DIGEST" and "lease ID …". Any other detail means all fields.
+// releasedPart reads "field F …", "variable V seal:DIGEST", "id-token:AUDIENCE" and "lease ID …". Any other detail means all fields.
 func releasedPart(detail string) (field, id string) {
 	kind, rest, _ := strings.Cut(ownDetail(detail), " ")
+	if strings.HasPrefix(kind, idTokenPart) {
+		return kind, ""
+	}
 	word, rest, _ := strings.Cut(rest, " ")
 	switch kind {
 	case "field":

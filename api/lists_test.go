@@ -93,6 +93,8 @@ var fullLists = map[string]struct {
 
 // shortLists are all other lists in answers, by the reason why they need no pages.
 var shortLists = map[string]string{
+	"fsm.MaxIDKeys and fsm.MaxIDAudiences": "IDProvider.keys Pipeline.audiences",
+
 	"the overview has fixed bounds": `NowResponse.items NowResponse.checked NowResponse.unread
 		FindResponse.items FindResponse.closed_vaults`,
 	"16 sinks and 17 changes, with 16 KiB of options each":             "ShowSinksResponse.sinks ShowSinksResponse.changes Sink.options",

@@ -310,6 +310,11 @@ func pipelineNow(a *gate.Answer, n name.PipelineName) (*hizov1.Pipeline, error) 
 			Name: shownName(v.Name), Reference: v.Reference, Seal: string(v.SealedValue), Unconfirmed: !p.IsConfirmed(v.Name),
 		})
 	}
+	allowed, _ := a.Store.IDAudiences(n.Vault, n.Name)
+	out.Audiences = map[string]uint32{}
+	for _, audience := range allowed.Audiences {
+		out.Audiences[audience.Name] = audience.Seconds
+	}
 	for _, k := range p.Keys {
 		out.Keys = append(out.Keys, keyOut(k))
 	}

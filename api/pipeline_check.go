@@ -51,6 +51,9 @@ func (s *pipelineService) Check(ctx context.Context, req *hizov1.CheckPipelineRe
 				return nil, err
 			}
 		}
+		if err := c.idTokens(); err != nil {
+			return nil, err
+		}
 		out, refused := c.out, func(v *checkedVariable) bool { return v.Verdict == verdictRefused }
 		out.Ready = len(out.Runners) > 0 && !slices.ContainsFunc(out.Variables, refused)
 		var variables, consumers uint32

@@ -74,6 +74,8 @@ func (c *pipelineCheck) explain(rec fsm.AuditRecord, run *checkedRun) {
 	case rec.Action == string(policy.Inject) && part != "":
 		run.Asked = name.Scheme + rec.Resource + "#" + part
 		has = slices.Contains(refs, run.Asked) || slices.Contains(refs, name.Scheme+rec.Resource+"#"+name.AllFields)
+	case strings.HasPrefix(part, idTokenPart):
+		run.Asked = part
 	case rec.Action == string(policy.Open) && part != "":
 		run.Asked = part
 		_, has = c.run.Pipeline.Variable(part)

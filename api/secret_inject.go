@@ -153,7 +153,7 @@ func (in *injection) prepare(r *gate.Round) error {
 		r.Subjects = append(r.Subjects, in.opening(r, v))
 	}
 	if len(r.Subjects) == 0 || in.req.GetPipeline() && in.Name == "" {
-		r.Subjects = append(r.Subjects, in.onOwn(r, detailNoValues))
+		r.Subjects = append(r.Subjects, onOwn(r, in.Run, detailNoValues))
 	}
 	return nil
 }
@@ -198,20 +198,20 @@ func (in *injection) declared() error {
 }
 
 // onOwn is the action "open" on the pipeline that the caller runs.
-func (in *injection) onOwn(r *gate.Round, detail string) gate.Subject {
-	if in.Name == "" {
+func onOwn(r *gate.Round, run *gate.Run, detail string) gate.Subject {
+	if run.Name == "" {
 		t := gate.OnIdentity(policy.Open, r.Caller.Principal)
 		t.Detail = detail
-		in.Mark(&t)
+		run.Mark(&t)
 		return t
 	}
-	return gate.Subject{Action: policy.Open, Resource: policy.Pipeline(in.Pipeline.Vault, in.Pipeline.Name), Name: in.Name, Detail: detail, Granted: true}
+	return gate.Subject{Action: policy.Open, Resource: policy.Pipeline(run.Pipeline.Vault, run.Pipeline.Name), Name: run.Name, Detail: detail, Granted: true}
 }
 
 // opening is the subject for one sealed value. The digest in the audit record tells which value it was.
 func (in *injection) opening(r *gate.Round, v sealedVariable) gate.Subject {
 	digest := sha256.Sum256([]byte(v.text))
-	t := in.onOwn(r, "variable "+v.variable+" "+sealSource(digest[:]))
+	t := onOwn(r, in.Run, "variable "+v.variable+" "+sealSource(digest[:]))
 	if in.Name == "" {
 		return t
 	}

@@ -163,7 +163,7 @@ func (s *secretService) grantedPaths(ctx context.Context, vault string) (*hizov1
 	in := &injection{}
 	call := &gate.Call{Prepare: func(r *gate.Round) (err error) {
 		if in.Run, err = r.CallerRun(); err == nil {
-			r.Subjects = []gate.Subject{in.onOwn(r, detailNoValues)}
+			r.Subjects = []gate.Subject{onOwn(r, in.Run, detailNoValues)}
 		}
 		return err
 	}}

@@ -167,6 +167,7 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 	hizov1.RegisterVaultServiceServer(r, &vaultService{gate: g, limits: limits})
 	hizov1.RegisterSecretServiceServer(r, &secretService{gate: g, limits: limits, versions: newReservations()})
 	hizov1.RegisterIdentityServiceServer(r, &identityService{gate: g, limits: limits, passwords: p, certificates: node.Keys()})
+	hizov1.RegisterIDTokenServiceServer(r, &idtokenService{gate: g, limits: limits})
 	hizov1.RegisterPolicyServiceServer(r, &policyService{gate: g, limits: limits})
 	hizov1.RegisterKeyServiceServer(r, &keyService{gate: g, limits: limits, keys: node.Keys()})
 	hizov1.RegisterOverviewServiceServer(r, &overviewService{gate: g, node: node, log: s.log})

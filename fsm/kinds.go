@@ -159,6 +159,10 @@ var kinds = []Kind{
 
 	{Number: 240, Body: &Upstream{}, Since: UpstreamLevel},
 	{Number: 241, Body: &UpstreamDelete{}, Since: UpstreamLevel},
+
+	{Number: 250, Body: &IDProvider{}, Since: 6},
+	{Number: 251, Body: &IDProviderDelete{}, Since: 6},
+	{Number: 252, Body: &IDAudiences{}, Since: 6},
 }
 
 var kindByNumber, kindByBody = func() (map[uint16]*Kind, map[reflect.Type]*Kind) {

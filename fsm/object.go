@@ -66,6 +66,9 @@ var stored = map[string]storedKind{
 	"issuermark":    {object: &issuerMark{}}, // NAME
 	"assertion":     {object: &assertion{}},  // HASH
 
+	"idprovider":  {object: &IDProvider{}, readable: true},
+	"idaudiences": {object: &IDAudiences{}, readable: true}, // VAULT/PIPELINE
+
 	"sso":        {object: &SSOProvider{}, readable: true},
 	"ssoaccount": {object: &SSOAccount{}, readable: true}, // USER
 	"ssosubject": {object: &ssoSubject{}},                 // HASH of issuer and subject

@@ -99,6 +99,9 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 		}
 		t.del(name)
 	}
+	if name := ObjIDAudiences(b.Vault, b.Name); t.lookup(name) != nil {
+		t.del(name)
+	}
 	t.del(ObjPipeline(b.Vault, b.Name))
 	t.del(objPipelineMark(b.Vault, b.Name))
 	t.emit(Event{Kind: EventPipelineChanged, Vault: b.Vault, Path: b.Name})

@@ -196,6 +196,9 @@ func (c *Client) Policies() hizov1.PolicyServiceClient { return hizov1.NewPolicy
 // Passkeys returns the stub of the service for one-time links and passkeys.
 func (c *Client) Passkeys() hizov1.PasskeyServiceClient { return hizov1.NewPasskeyServiceClient(c) }
 
+// IDTokens is the cluster as an identity provider for its jobs.
+func (c *Client) IDTokens() hizov1.IDTokenServiceClient { return hizov1.NewIDTokenServiceClient(c) }
+
 // SSO returns the stub of the service for single sign-on.
 func (c *Client) SSO() hizov1.SSOServiceClient { return hizov1.NewSSOServiceClient(c) }
 

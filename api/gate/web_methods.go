@@ -28,6 +28,7 @@ func webRuleOf(method string) webRule {
 		hizov1.PipelineService_Reseal_FullMethodName,
 		hizov1.IdentityService_CreateSecretID_FullMethodName,
 		hizov1.IdentityService_IssueCertificate_FullMethodName,
+		hizov1.IDTokenService_IssueIDToken_FullMethodName,
 		hizov1.IdentityService_SetPassword_FullMethodName,
 		hizov1.KeyService_OperatorShares_FullMethodName,
 		hizov1.KeyService_ConfirmOperatorShare_FullMethodName,

@@ -31,7 +31,8 @@ type Pipeline struct {
 	CreatedUnix    int64                  `protobuf:"varint,6,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
 	RevokedSeals   uint32                 `protobuf:"varint,7,opt,name=revoked_seals,json=revokedSeals,proto3" json:"revoked_seals,omitempty"` // GetPipeline only
 	OfflineSeconds uint32                 `protobuf:"varint,8,opt,name=offline_seconds,json=offlineSeconds,proto3" json:"offline_seconds,omitempty"`
-	Users          []string               `protobuf:"bytes,9,rep,name=users,proto3" json:"users,omitempty"` // "user/alice"
+	Users          []string               `protobuf:"bytes,9,rep,name=users,proto3" json:"users,omitempty"`                                                                                     // "user/alice"
+	Audiences      map[string]uint32      `protobuf:"bytes,10,rep,name=audiences,proto3" json:"audiences,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // of ID tokens, each with the lifetime in seconds
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -125,6 +126,13 @@ func (x *Pipeline) GetOfflineSeconds() uint32 {
 func (x *Pipeline) GetUsers() []string {
 	if x != nil {
 		return x.Users
+	}
+	return nil
+}
+
+func (x *Pipeline) GetAudiences() map[string]uint32 {
+	if x != nil {
+		return x.Audiences
 	}
 	return nil
 }
@@ -1267,7 +1275,7 @@ type ListPipelinesResponse_Item struct {
 
 func (x *ListPipelinesResponse_Item) Reset() {
 	*x = ListPipelinesResponse_Item{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[20]
+	mi := &file_hizov1_pipeline_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1279,7 +1287,7 @@ func (x *ListPipelinesResponse_Item) String() string {
 func (*ListPipelinesResponse_Item) ProtoMessage() {}
 
 func (x *ListPipelinesResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[20]
+	mi := &file_hizov1_pipeline_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1347,7 +1355,7 @@ type ResealRequest_Item struct {
 
 func (x *ResealRequest_Item) Reset() {
 	*x = ResealRequest_Item{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[21]
+	mi := &file_hizov1_pipeline_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1359,7 +1367,7 @@ func (x *ResealRequest_Item) String() string {
 func (*ResealRequest_Item) ProtoMessage() {}
 
 func (x *ResealRequest_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[21]
+	mi := &file_hizov1_pipeline_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1402,7 +1410,7 @@ type ResealResponse_Item struct {
 
 func (x *ResealResponse_Item) Reset() {
 	*x = ResealResponse_Item{}
-	mi := &file_hizov1_pipeline_proto_msgTypes[22]
+	mi := &file_hizov1_pipeline_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1414,7 +1422,7 @@ func (x *ResealResponse_Item) String() string {
 func (*ResealResponse_Item) ProtoMessage() {}
 
 func (x *ResealResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_pipeline_proto_msgTypes[22]
+	mi := &file_hizov1_pipeline_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1469,7 +1477,7 @@ var File_hizov1_pipeline_proto protoreflect.FileDescriptor
 
 const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\n" +
-	"\x15hizov1/pipeline.proto\x12\ahizo.v1\x1a\x13hizov1/access.proto\"\xbe\x02\n" +
+	"\x15hizov1/pipeline.proto\x12\ahizo.v1\x1a\x13hizov1/access.proto\"\xbc\x03\n" +
 	"\bPipeline\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1e\n" +
@@ -1481,7 +1489,12 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\fcreated_unix\x18\x06 \x01(\x03R\vcreatedUnix\x12#\n" +
 	"\rrevoked_seals\x18\a \x01(\rR\frevokedSeals\x12'\n" +
 	"\x0foffline_seconds\x18\b \x01(\rR\x0eofflineSeconds\x12\x14\n" +
-	"\x05users\x18\t \x03(\tR\x05users\"z\n" +
+	"\x05users\x18\t \x03(\tR\x05users\x12>\n" +
+	"\taudiences\x18\n" +
+	" \x03(\v2 .hizo.v1.Pipeline.AudiencesEntryR\taudiences\x1a<\n" +
+	"\x0eAudiencesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"z\n" +
 	"\x10PipelineVariable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\treference\x18\x02 \x01(\tR\treference\x12\x12\n" +
@@ -1606,7 +1619,7 @@ func file_hizov1_pipeline_proto_rawDescGZIP() []byte {
 	return file_hizov1_pipeline_proto_rawDescData
 }
 
-var file_hizov1_pipeline_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_hizov1_pipeline_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_hizov1_pipeline_proto_goTypes = []any{
 	(*Pipeline)(nil),                   // 0: hizo.v1.Pipeline
 	(*PipelineVariable)(nil),           // 1: hizo.v1.PipelineVariable
@@ -1628,51 +1641,53 @@ var file_hizov1_pipeline_proto_goTypes = []any{
 	(*RevokeSealResponse)(nil),         // 17: hizo.v1.RevokeSealResponse
 	(*ResealRequest)(nil),              // 18: hizo.v1.ResealRequest
 	(*ResealResponse)(nil),             // 19: hizo.v1.ResealResponse
-	(*ListPipelinesResponse_Item)(nil), // 20: hizo.v1.ListPipelinesResponse.Item
-	(*ResealRequest_Item)(nil),         // 21: hizo.v1.ResealRequest.Item
-	(*ResealResponse_Item)(nil),        // 22: hizo.v1.ResealResponse.Item
-	(*CheckPipelineRequest)(nil),       // 23: hizo.v1.CheckPipelineRequest
-	(*CheckPipelineResponse)(nil),      // 24: hizo.v1.CheckPipelineResponse
+	nil,                                // 20: hizo.v1.Pipeline.AudiencesEntry
+	(*ListPipelinesResponse_Item)(nil), // 21: hizo.v1.ListPipelinesResponse.Item
+	(*ResealRequest_Item)(nil),         // 22: hizo.v1.ResealRequest.Item
+	(*ResealResponse_Item)(nil),        // 23: hizo.v1.ResealResponse.Item
+	(*CheckPipelineRequest)(nil),       // 24: hizo.v1.CheckPipelineRequest
+	(*CheckPipelineResponse)(nil),      // 25: hizo.v1.CheckPipelineResponse
 }
 var file_hizov1_pipeline_proto_depIdxs = []int32{
 	1,  // 0: hizo.v1.Pipeline.variables:type_name -> hizo.v1.PipelineVariable
 	2,  // 1: hizo.v1.Pipeline.keys:type_name -> hizo.v1.PipelineKey
-	20, // 2: hizo.v1.ListPipelinesResponse.items:type_name -> hizo.v1.ListPipelinesResponse.Item
-	1,  // 3: hizo.v1.SetVariablesRequest.set:type_name -> hizo.v1.PipelineVariable
-	2,  // 4: hizo.v1.PipelineKeyResponse.key:type_name -> hizo.v1.PipelineKey
-	21, // 5: hizo.v1.ResealRequest.items:type_name -> hizo.v1.ResealRequest.Item
-	22, // 6: hizo.v1.ResealResponse.items:type_name -> hizo.v1.ResealResponse.Item
-	3,  // 7: hizo.v1.PipelineService.CreatePipeline:input_type -> hizo.v1.CreatePipelineRequest
-	4,  // 8: hizo.v1.PipelineService.ListPipelines:input_type -> hizo.v1.ListPipelinesRequest
-	6,  // 9: hizo.v1.PipelineService.GetPipeline:input_type -> hizo.v1.GetPipelineRequest
-	23, // 10: hizo.v1.PipelineService.Check:input_type -> hizo.v1.CheckPipelineRequest
-	7,  // 11: hizo.v1.PipelineService.DeletePipeline:input_type -> hizo.v1.DeletePipelineRequest
-	9,  // 12: hizo.v1.PipelineService.SetIdentities:input_type -> hizo.v1.SetIdentitiesRequest
-	10, // 13: hizo.v1.PipelineService.SetUsers:input_type -> hizo.v1.SetUsersRequest
-	11, // 14: hizo.v1.PipelineService.SetVariables:input_type -> hizo.v1.SetVariablesRequest
-	12, // 15: hizo.v1.PipelineService.SetOffline:input_type -> hizo.v1.SetOfflineRequest
-	13, // 16: hizo.v1.PipelineService.GetPipelineKey:input_type -> hizo.v1.GetPipelineKeyRequest
-	14, // 17: hizo.v1.PipelineService.RotatePipelineKey:input_type -> hizo.v1.RotatePipelineKeyRequest
-	16, // 18: hizo.v1.PipelineService.RevokeSeal:input_type -> hizo.v1.RevokeSealRequest
-	18, // 19: hizo.v1.PipelineService.Reseal:input_type -> hizo.v1.ResealRequest
-	0,  // 20: hizo.v1.PipelineService.CreatePipeline:output_type -> hizo.v1.Pipeline
-	5,  // 21: hizo.v1.PipelineService.ListPipelines:output_type -> hizo.v1.ListPipelinesResponse
-	0,  // 22: hizo.v1.PipelineService.GetPipeline:output_type -> hizo.v1.Pipeline
-	24, // 23: hizo.v1.PipelineService.Check:output_type -> hizo.v1.CheckPipelineResponse
-	8,  // 24: hizo.v1.PipelineService.DeletePipeline:output_type -> hizo.v1.DeletePipelineResponse
-	0,  // 25: hizo.v1.PipelineService.SetIdentities:output_type -> hizo.v1.Pipeline
-	0,  // 26: hizo.v1.PipelineService.SetUsers:output_type -> hizo.v1.Pipeline
-	0,  // 27: hizo.v1.PipelineService.SetVariables:output_type -> hizo.v1.Pipeline
-	0,  // 28: hizo.v1.PipelineService.SetOffline:output_type -> hizo.v1.Pipeline
-	15, // 29: hizo.v1.PipelineService.GetPipelineKey:output_type -> hizo.v1.PipelineKeyResponse
-	15, // 30: hizo.v1.PipelineService.RotatePipelineKey:output_type -> hizo.v1.PipelineKeyResponse
-	17, // 31: hizo.v1.PipelineService.RevokeSeal:output_type -> hizo.v1.RevokeSealResponse
-	19, // 32: hizo.v1.PipelineService.Reseal:output_type -> hizo.v1.ResealResponse
-	20, // [20:33] is the sub-list for method output_type
-	7,  // [7:20] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	20, // 2: hizo.v1.Pipeline.audiences:type_name -> hizo.v1.Pipeline.AudiencesEntry
+	21, // 3: hizo.v1.ListPipelinesResponse.items:type_name -> hizo.v1.ListPipelinesResponse.Item
+	1,  // 4: hizo.v1.SetVariablesRequest.set:type_name -> hizo.v1.PipelineVariable
+	2,  // 5: hizo.v1.PipelineKeyResponse.key:type_name -> hizo.v1.PipelineKey
+	22, // 6: hizo.v1.ResealRequest.items:type_name -> hizo.v1.ResealRequest.Item
+	23, // 7: hizo.v1.ResealResponse.items:type_name -> hizo.v1.ResealResponse.Item
+	3,  // 8: hizo.v1.PipelineService.CreatePipeline:input_type -> hizo.v1.CreatePipelineRequest
+	4,  // 9: hizo.v1.PipelineService.ListPipelines:input_type -> hizo.v1.ListPipelinesRequest
+	6,  // 10: hizo.v1.PipelineService.GetPipeline:input_type -> hizo.v1.GetPipelineRequest
+	24, // 11: hizo.v1.PipelineService.Check:input_type -> hizo.v1.CheckPipelineRequest
+	7,  // 12: hizo.v1.PipelineService.DeletePipeline:input_type -> hizo.v1.DeletePipelineRequest
+	9,  // 13: hizo.v1.PipelineService.SetIdentities:input_type -> hizo.v1.SetIdentitiesRequest
+	10, // 14: hizo.v1.PipelineService.SetUsers:input_type -> hizo.v1.SetUsersRequest
+	11, // 15: hizo.v1.PipelineService.SetVariables:input_type -> hizo.v1.SetVariablesRequest
+	12, // 16: hizo.v1.PipelineService.SetOffline:input_type -> hizo.v1.SetOfflineRequest
+	13, // 17: hizo.v1.PipelineService.GetPipelineKey:input_type -> hizo.v1.GetPipelineKeyRequest
+	14, // 18: hizo.v1.PipelineService.RotatePipelineKey:input_type -> hizo.v1.RotatePipelineKeyRequest
+	16, // 19: hizo.v1.PipelineService.RevokeSeal:input_type -> hizo.v1.RevokeSealRequest
+	18, // 20: hizo.v1.PipelineService.Reseal:input_type -> hizo.v1.ResealRequest
+	0,  // 21: hizo.v1.PipelineService.CreatePipeline:output_type -> hizo.v1.Pipeline
+	5,  // 22: hizo.v1.PipelineService.ListPipelines:output_type -> hizo.v1.ListPipelinesResponse
+	0,  // 23: hizo.v1.PipelineService.GetPipeline:output_type -> hizo.v1.Pipeline
+	25, // 24: hizo.v1.PipelineService.Check:output_type -> hizo.v1.CheckPipelineResponse
+	8,  // 25: hizo.v1.PipelineService.DeletePipeline:output_type -> hizo.v1.DeletePipelineResponse
+	0,  // 26: hizo.v1.PipelineService.SetIdentities:output_type -> hizo.v1.Pipeline
+	0,  // 27: hizo.v1.PipelineService.SetUsers:output_type -> hizo.v1.Pipeline
+	0,  // 28: hizo.v1.PipelineService.SetVariables:output_type -> hizo.v1.Pipeline
+	0,  // 29: hizo.v1.PipelineService.SetOffline:output_type -> hizo.v1.Pipeline
+	15, // 30: hizo.v1.PipelineService.GetPipelineKey:output_type -> hizo.v1.PipelineKeyResponse
+	15, // 31: hizo.v1.PipelineService.RotatePipelineKey:output_type -> hizo.v1.PipelineKeyResponse
+	17, // 32: hizo.v1.PipelineService.RevokeSeal:output_type -> hizo.v1.RevokeSealResponse
+	19, // 33: hizo.v1.PipelineService.Reseal:output_type -> hizo.v1.ResealResponse
+	21, // [21:34] is the sub-list for method output_type
+	8,  // [8:21] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_pipeline_proto_init() }
@@ -1687,7 +1702,7 @@ func file_hizov1_pipeline_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_pipeline_proto_rawDesc), len(file_hizov1_pipeline_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -38,6 +38,8 @@ var repeatable = map[string]bool{
 	ClusterService_ApproveAccess_FullMethodName:      true,
 	ClusterService_Attest_FullMethodName:             true,
 	ClusterService_GetMembership_FullMethodName:      true,
+	IDTokenService_GetIDProvider_FullMethodName:      true,
+	IDTokenService_IssueIDToken_FullMethodName:       true,
 	IssuerService_ListIssuers_FullMethodName:         true,
 	IssuerService_GetIssuer_FullMethodName:           true,
 	IssuerService_ListBindings_FullMethodName:        true,

@@ -16,7 +16,7 @@ const (
 	Delete   Action = "delete"   // on a Secret
 	Undelete Action = "undelete" // on a Secret
 	Destroy  Action = "destroy"  // on a Secret
-	Open     Action = "open"     // on a Pipeline: one of its sealed values, encrypted to an execution key
+	Open     Action = "open"     // on a Pipeline: one of its sealed values or ID tokens, encrypted to an execution key
 )
 
 // Actions on watches and consumers. Put policies decide about them too. If no policy mentions Watch or Consume, Inject decides:
@@ -170,6 +170,9 @@ const (
 	BackupList   Action = "backup.list"
 )
 
+// IDTokenPublish reports the keys for ID tokens as published. It is an action on the System.
+const IDTokenPublish Action = "id-token.publish"
+
 // AuditReleases asks the audit log who got which value. It is an action on the System.
 const AuditReleases Action = "audit.releases"
 
@@ -198,8 +201,8 @@ func Actions() []Action {
 		ClusterStatus, ClusterMembers, ClusterJoinToken, ClusterAttest, ClusterApprove,
 		ClusterRemove, ClusterQuarantine, ClusterLift, ClusterSeal,
 		ClusterPromote, ClusterDemote, ClusterTransfer, ClusterTime, ClusterConfigure,
-		BackupCreate, BackupList,
 		UpstreamPut, UpstreamCheck, UpstreamList, UpstreamDelete,
+		BackupCreate, BackupList, IDTokenPublish,
 		SinkTry, SinkPut, SinkDelete, RetentionSet, SinkConfirm, SinkCancel, SinkList, SinkResend,
 		PipelineCreate, PipelineList, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete,
 		PipelineKey, PipelineRotateKey, PipelineRevokeSeal, PipelineReseal,

@@ -41,6 +41,7 @@ type cli struct {
 	Identity   identityCmd      `cmd:"" help:"Show what a person or workload holds, or stop it in an emergency."`
 	Cert       certCmd          `cmd:"" help:"Issue client certificates."`
 	Token      tokenCmd         `cmd:"" help:"Renew your login, or revoke the tokens of an identity."`
+	IDToken    idTokenCmd       `cmd:"" name:"id-token" help:"Let jobs prove their identity to clouds by signed tokens, without stored keys."`
 	SSO        ssoCmd           `cmd:"" name:"sso" help:"Let people log in through your company's identity provider."`
 	Issuer     issuerCmd        `cmd:"" help:"Manage the identity providers that the cluster trusts to log in workloads."`
 	Binding    bindingCmd       `cmd:"" help:"Say which tokens of an identity provider log in as which workload."`

@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -55,6 +56,9 @@ func pipelineTable(p *hizov1.Pipeline) table {
 			text += " (not confirmed)"
 		}
 		t.add("variable", text)
+	}
+	for _, a := range slices.Sorted(maps.Keys(p.GetAudiences())) {
+		t.add("ID tokens for", a+", lasting "+lasting(int64(p.GetAudiences()[a])))
 	}
 	for i, k := range p.GetKeys() {
 		until := "current"

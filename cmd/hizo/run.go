@@ -32,6 +32,7 @@ type runCmd struct {
 	NoPipeline bool         `xor:"pipeline" help:"Set no variables of the workload's pipeline."`
 	SecretFile []string     `sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value into a file in memory (tmpfs), and its path into the variable. The file is removed when the command ends. On macOS and Windows it is on the disk."`
 	SecretFD   []string     `name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an open file without a name, and its path (/proc/self/fd/N) in the variable."`
+	IDToken    []string     `name:"id-token" sep:"none" placeholder:"[NAME=]AUDIENCE" help:"Keep a fresh ID token of the pipeline in a file in memory, and its path in the variable (default: HIZO_ID_TOKEN_FILE)."`
 	SecretDir  string       `type:"path" placeholder:"DIR" help:"Directory in memory (tmpfs) for --secret-file (default: XDG_RUNTIME_DIR, /run/user/UID or /dev/shm)."`
 	SecretMode string       `default:"0400" placeholder:"MODE" help:"File mode for --secret-file and --secret-fd."`
 
@@ -124,13 +125,18 @@ func (c *runCmd) supervise(s *session, job *runJob, source *values.Cluster, set 
 			}
 		}()
 		job.dir = dir
+		stop, err := job.keepIDTokens(s, dir)
+		defer stop()
+		if err != nil {
+			return child.Status{}, err
+		}
 	}
 	if c.Mask {
 		job.masks = &maskings{note: s.note}
 	}
 	cfg.Job, cfg.First, cfg.Note, cfg.Output = job, set, s.note, s.stderr
 	cfg.Splay, cfg.Grace = c.Splay, c.KillAfter
-	if !job.wants.Empty() && (job.wants.Consumer || source.Leased()) {
+	if len(job.idTokens) > 0 || !job.wants.Empty() && (job.wants.Consumer || source.Leased()) {
 		<-c.keep(ctx, s, s.note)
 	}
 	if job.wants.Consumer {
@@ -177,6 +183,9 @@ func (c *runCmd) job(argv []string) (*runJob, error) {
 		return nil, err
 	}
 	job := &runJob{argv: argv, vars: vars, pristine: c.Pristine, inherited: c.inherited(), mode: os.FileMode(mode)}
+	if job.idTokens, err = c.idTokenFiles(vars); err != nil {
+		return nil, err
+	}
 	job.wants.Consumer = c.Hold || c.Watch
 	job.wants.Execution = c.Execution
 	if job.wants.Execution == "" {
@@ -196,7 +205,7 @@ func (c *runCmd) job(argv []string) (*runJob, error) {
 
 // source returns where the values come from. It logs in only if there are any.
 func (c *runCmd) source(s *session, wants values.Job) (*values.Cluster, error) {
-	if wants.Empty() {
+	if wants.Empty() && len(c.IDToken) == 0 {
 		return values.NewCluster(wants, nil, s.note), nil
 	}
 	cl, err := c.connect(s)

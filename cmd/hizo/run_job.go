@@ -18,6 +18,7 @@ type runJob struct {
 	path      string
 	argv      []string
 	vars      []variable // from environment, files and flags; those of the pipeline are added later
+	idTokens  []idTokenFile
 	wants     values.Job
 	pristine  bool
 	inherited []string    // variables of this process, without credentials
@@ -27,7 +28,7 @@ type runJob struct {
 }
 
 func (j *runJob) hasFiles() bool {
-	return slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asFile })
+	return len(j.idTokens) > 0 || slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asFile })
 }
 
 // warnOfReferences warns of references that reach the command as text.

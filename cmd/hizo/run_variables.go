@@ -65,10 +65,14 @@ func (c *runCmd) variables(environ []string) ([]variable, error) {
 	}
 	for _, v := range out {
 		if !c.AllowReserved && name.ReservedVariable(v.name) {
-			return nil, fmt.Errorf("the variable %s decides what runs and how: use another name, or allow it with --allow-reserved", v.name)
+			return nil, errReserved(v.name)
 		}
 	}
 	return out, nil
+}
+
+func errReserved(variable string) error {
+	return fmt.Errorf("the variable %s decides what runs and how: use another name, or allow it with --allow-reserved", variable)
 }
 
 // fromEnvironment finds sealed values in the environment, where the configuration of a job puts them. It ignores

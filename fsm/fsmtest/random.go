@@ -166,6 +166,9 @@ func (r *Random) make() fsm.Command {
 	if r.rng.IntN(8) == 0 {
 		return r.keys(who, vault)
 	}
+	if r.store.Level() >= 6 && r.rng.IntN(40) == 0 {
+		return r.idToken(who)
+	}
 	if r.store.Level() >= 5 && r.rng.IntN(7) == 0 {
 		return r.sink(who)
 	}

@@ -69,6 +69,11 @@ permit (
   resource
 );
 
+// Granted is the workload that a SecurityEngineer has named as the publisher.
+@id("shipped/publish-id-keys")
+permit (principal, action == Hizo::Action::"id-token.publish", resource)
+when { principal in Hizo::Role::"SecurityEngineer" || principal is Hizo::Workload && context.granted };
+
 // A backup opens with the operators' shares only: making one releases nothing.
 @id("shipped/operator-backups")
 permit (

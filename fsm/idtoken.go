@@ -1,0 +1,125 @@
+package fsm
+
+import "slices"
+
+// The cluster signs ID tokens for its jobs. The state has the keys and the allowed audiences. A token leaves only an audit record.
+
+// IDProvider is the cluster as an identity provider. As a command, it replaces the one before.
+type IDProvider struct {
+	URL       string  // iss
+	Publisher string  // the workload that may publish the keys, or empty
+	Keys      []IDKey // oldest first
+	MAC       []byte
+	Changed   uint64
+}
+
+// IDKey signs ID tokens.
+type IDKey struct {
+	ID         string // kid
+	Public     []byte // PKCS #1
+	Private    []byte // PKCS #1, encrypted under the audit key
+	Generation uint32 // of the audit key
+	SignsFrom  int64  // Unix milliseconds; 0: not published yet
+}
+
+// IDProviderDelete removes the provider with its keys. The audiences stay.
+type IDProviderDelete struct{}
+
+// IDAudiences are the audiences for which the runs of a pipeline get tokens. As a command, it replaces those before.
+type IDAudiences struct {
+	Vault, Pipeline string
+	Audiences       []IDAudience
+	MAC             []byte
+	Changed         uint64
+}
+
+// IDAudience is one allowed audience.
+type IDAudience struct {
+	Name    string // aud
+	Seconds uint32 // lifetime of a token
+}
+
+// Limits of ID tokens.
+const (
+	MaxIDKeys      = 8
+	MaxIDAudiences = 32 // of one pipeline
+)
+
+// ObjIDProvider names the provider.
+const ObjIDProvider = "idprovider"
+
+// ObjIDAudiences names the audiences of a pipeline.
+func ObjIDAudiences(vault, pipeline string) string { return "idaudiences/" + vault + "/" + pipeline }
+
+// IDProvider returns the provider. The caller may change the list of keys.
+func (s *Store) IDProvider() (IDProvider, bool) {
+	p, ok := read[IDProvider](s, ObjIDProvider)
+	p.Keys = slices.Clone(p.Keys)
+	return p, ok
+}
+
+// IDAudiences returns the audiences of a pipeline. The caller may change the list. The result has the names that were asked for, so
+// the MAC of an object that was copied from another pipeline does not fit.
+func (s *Store) IDAudiences(vault, pipeline string) (IDAudiences, bool) {
+	a, ok := read[IDAudiences](s, ObjIDAudiences(vault, pipeline))
+	a.Vault, a.Pipeline, a.Audiences = vault, pipeline, slices.Clone(a.Audiences)
+	return a, ok
+}
+
+func (b *IDProvider) apply(t *tx) outcome {
+	if b.URL == "" || len(b.Keys) == 0 || len(b.Keys) > MaxIDKeys {
+		return refuse(CodeInvalid)
+	}
+	next := *b
+	next.Changed = t.index
+	t.put(ObjIDProvider, &next)
+	return done()
+}
+
+func (b *IDProviderDelete) apply(t *tx) outcome {
+	if t.lookup(ObjIDProvider) == nil {
+		return refuse(CodeNotFound)
+	}
+	t.del(ObjIDProvider)
+	return done()
+}
+
+func (b *IDAudiences) apply(t *tx) outcome {
+	switch {
+	case len(b.Audiences) > MaxIDAudiences:
+		return refuse(CodeLimit)
+	case t.lookup(ObjPipeline(b.Vault, b.Pipeline)) == nil:
+		return refuse(CodeNotFound)
+	}
+	next := *b
+	next.Changed = t.index
+	t.put(ObjIDAudiences(b.Vault, b.Pipeline), &next)
+	return done()
+}
+
+func (b *IDProvider) changed() uint64  { return b.Changed }
+func (b *IDAudiences) changed() uint64 { return b.Changed }
+
+// MACDomain of the provider.
+func (IDProvider) MACDomain() string { return "hizo/mac/idprovider/1" }
+
+// MACBody covers the settings and all keys.
+func (b IDProvider) MACBody() []byte {
+	t := tuple(nil).text(b.URL).text(b.Publisher).number(uint64(len(b.Keys)))
+	for _, k := range b.Keys {
+		t = t.text(k.ID).bytes(k.Public).bytes(k.Private).number(uint64(k.Generation)).number(uint64(k.SignsFrom))
+	}
+	return t
+}
+
+// MACDomain of a pipeline's audiences.
+func (IDAudiences) MACDomain() string { return "hizo/mac/idaudiences/1" }
+
+// MACBody covers the pipeline and all audiences.
+func (b IDAudiences) MACBody() []byte {
+	t := tuple(nil).text(b.Vault).text(b.Pipeline).number(uint64(len(b.Audiences)))
+	for _, a := range b.Audiences {
+		t = t.text(a.Name).number(uint64(a.Seconds))
+	}
+	return t
+}
