@@ -46,6 +46,8 @@ const (
 	detailNoValues = "no values"
 	detailRenew    = "renew"
 	detailMaking   = "making the user"
+	detailCount    = "connections so far " // a number follows
+	detailOpens    = "opens connection "   // the same
 )
 
 // detailThrough and the name of an upstream begin the detail of a release to its broker. Logs contain this text too.
@@ -65,11 +67,9 @@ func succeeded(rec fsm.AuditRecord) bool {
 
 // released reports whether a record with an action of releaseWays has released something.
 func released(rec fsm.AuditRecord) bool {
-	if how := releaseWays[rec.Action]; (how == howConnect || how == howCheck) && throughUpstream(rec.Detail) == "" {
-		return false // counts of connections, or an address alone
-	}
 	detail := ownDetail(rec.Detail)
-	return succeeded(rec) && detail != detailNoValues && detail != detailRenew && detail != detailMaking
+	return succeeded(rec) && detail != detailNoValues && detail != detailRenew && detail != detailMaking &&
+		!strings.HasPrefix(detail, detailCount) && !strings.HasPrefix(detail, detailOpens)
 }
 
 // throughUpstream returns the upstream that the detail of a record with the action connect or upstream.check names, or "".

@@ -92,6 +92,8 @@ func TestStolenCookie(t *testing.T) {
 				&hizov1.CreateLinkRequest{User: "alice", CodeHash: make([]byte, 32), Account: true}),
 		},
 		"a web session can't": {
+			"upstream": webCallOf(hizov1.NewUpstreamServiceClient, hizov1.UpstreamServiceClient.ReleaseUpstream,
+				&hizov1.ReleaseUpstreamRequest{Vault: "ml", Name: "db", Check: true}),
 			"compare":   webCallOf(secrets, S.Fields, &hizov1.FieldsRequest{Refs: refs, Compare: true}),
 			"password":  webCallOf(people, I.SetPassword, &hizov1.SetPasswordRequest{Name: "alice", Password: []byte("a password of the thief")}),
 			"secret id": webCallOf(people, I.CreateSecretID, &hizov1.CreateSecretIDRequest{Workload: "train"}),

@@ -12,6 +12,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/api/protocol"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -138,18 +139,33 @@ func mayUseCredentials(r *gate.Round, u fsm.Upstream) error {
 
 // checkUpstream refuses an upstream that no broker could use.
 func checkUpstream(r *gate.Round, u fsm.Upstream) error {
-	if u.Kind != "postgresql" && u.Kind != "http" {
-		return apierror.Invalid("kind", "the kinds of upstreams are postgresql and http")
+	if _, err := protocol.New(u.Kind, u.Options.Map()); err != nil {
+		return apierror.Invalid("options", "%v", err)
 	}
-	if _, ok := r.Store.UpstreamVersion(u); !ok {
-		return apierror.NotFound("the secret %s/%s does not exist or is deleted: store it with `hizo secret put`", u.Vault, u.Secret)
+	if u.Secret == "" {
+		return nil
+	}
+	current, err := r.Draft(fsm.Ref{Vault: u.Vault, Path: u.Secret})
+	if err != nil {
+		return apierror.About(err, u.Vault+"/"+u.Secret)
+	}
+	defer current.Wipe()
+	used := usedFields(u)
+	if !slices.ContainsFunc(current.Fields(), func(field string) bool { return slices.Contains(used, field) }) {
+		return apierror.Invalid("secret", "%s/%s has none of the fields that this upstream logs in with: store one of %s", u.Vault, u.Secret, strings.Join(used, ", "))
 	}
 	return nil
 }
 
-// usesField reports whether a broker needs a field of the upstream's secret.
-func usesField(u fsm.Upstream, field string) bool {
-	return slices.Contains([]string{"username", "password", "client_cert", "client_key", cmp.Or(u.Options.Map()["field"], "key")}, field)
+// usedFields names the fields of an upstream's secret that a broker gets. There are none if this build can't read the options.
+func usedFields(u fsm.Upstream) []string {
+	p, err := protocol.New(u.Kind, u.Options.Map())
+	if err != nil {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(p.Fields()), func(field string) bool {
+		return u.LeaseRole != "" && (field == name.LeaseUsername || field == name.LeasePassword)
+	})
 }
 
 func shownUpstream(store *fsm.Store, n name.Upstream) (*hizov1.Upstream, error) {

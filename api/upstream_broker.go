@@ -57,6 +57,8 @@ func (u *upstreamUse) prepare(r *gate.Round) error {
 func (u *upstreamUse) releases(r *gate.Round, what string) {
 	if what != "" {
 		r.Subjects[0].Name, r.Subjects[0].Detail = u.name.Vault+"/"+what, detailThrough+u.name.String()
+	} else if u.found {
+		r.Subjects[0].Detail = detailNoValues
 	}
 }
 
@@ -136,8 +138,8 @@ func (s *upstreamService) ReleaseUpstream(ctx context.Context, req *hizov1.Relea
 			return nil, err
 		}
 		defer envelope.WipeValue(value)
-		for field, b := range value {
-			if usesField(u.stored, field) {
+		for _, field := range usedFields(u.stored) {
+			if b, ok := value[field]; ok {
 				release.Fields[field] = b.Reveal()
 			}
 		}
@@ -216,9 +218,9 @@ func (s *upstreamService) RecordConnections(ctx context.Context, req *hizov1.Rec
 	if err := cmp.Or(err, s.limits.text("execution", req.GetExecution())); err != nil {
 		return nil, err
 	}
-	detail := fmt.Sprint("connections so far ", req.GetConnections())
+	detail := fmt.Sprint(detailCount, req.GetConnections())
 	if req.GetOpening() {
-		detail = fmt.Sprint("opens connection ", req.GetConnections())
+		detail = fmt.Sprint(detailOpens, req.GetConnections())
 	}
 	if req.GetRefusedLogins() > 0 {
 		detail += fmt.Sprint(", logins that the server refused ", req.GetRefusedLogins())
@@ -268,7 +270,7 @@ func setConsumed(r *gate.Round, subjects []gate.Subject) error {
 // upstreamsWith names the upstreams that release a secret, or one field of it.
 func upstreamsWith(store *fsm.Store, of name.Resource, field string) (list []name.Upstream) {
 	for _, u := range store.UpstreamsAfter(of.Vault, "") {
-		if u.Secret == of.Path && (field == "" || usesField(u, field)) {
+		if u.Secret == of.Path && (field == "" || slices.Contains(usedFields(u), field)) {
 			list = append(list, name.Upstream{Vault: u.Vault, Name: u.Name})
 		}
 	}

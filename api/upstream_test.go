@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/metadata"
+
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/client/upstreams"
@@ -117,6 +119,9 @@ func testUpstreamRights(ctx context.Context, b *brokered) {
 	owner := b.User("olga", "PipelineOwner")
 	b.refused(denied, errorOf(owner.Upstreams().PutUpstream(ctx, b.put)))
 	b.refused(denied, b.set(owner, "rights", "DB=hizo-connect://ml/release"))
+	must(b.Engineer.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "ml", Name: "rights", Users: []string{"olga"}}))
+	must(upstreams.New(owner.Client, b.name, "").Fetch(metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline, "ml/rights")))
+	b.equal(must(b.audit.Audit().Who(ctx, &hizov1.WhoRequest{Resource: b.put.Secret})).Releases[0].AsPipeline, "ml/rights")
 	must(0, b.withdraw())
 	for _, as := range []*apitest.Session{b.job, owner, b.Engineer} {
 		_, err := upstreams.New(as.Client, b.name, "").Fetch(ctx)
@@ -141,6 +146,8 @@ func testUpstreamPut(_ context.Context, b *brokered) {
 	for _, b.put.Secret = range []string{"", "other/login", "ml"} {
 		b.refused(hizov1.ReasonInvalid, b.store())
 	}
+	b.put.Secret, b.put.LeaseRole = "ml/put-login", "ml/db" // a password beside a lease would never be used
+	b.refused(hizov1.ReasonInvalid, b.store())
 	b.put.Secret = "ml/mistyped"
 	b.refused(hizov1.ReasonNotFound, b.store())
 }
@@ -159,6 +166,8 @@ func testUpstreamQuestions(ctx context.Context, b *brokered) {
 	must(0, b.policy(`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"connect", resource == Hizo::Upstream::"%s");`))
 	b.equal(who("#password"), "[workload/questions pipeline[hizo-connect://ml/questions] workload/train policy[hizo-connect://ml/questions]]")
 	b.equal(who("#pin"), "[]")
+	why := must(b.Engineer.Policies().Explain(ctx, &hizov1.ExplainRequest{Principal: b.job.Principal, Action: "connect", Resource: "hizo-connect://ml/questions#pass"}))
+	b.equal(why.Policies, "[shipped/granted-to-pipeline]")
 	must(b.Fetch(ctx))
 	must(0, b.job.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{b.put.Secret: 1}))
 	b.equal(check(), "gets runs 1 refusals 0 consumers 1")
@@ -295,7 +304,7 @@ func TestUpstreamsNeedTheirLevel(t *testing.T) {
 	c.Vault("ml")
 	c.Put("ml", "key", "key", "x")
 	b := &brokered{pipelines: &pipelines{Cluster: c, t: t}, name: name.Upstream{Vault: "ml", Name: "api"}}
-	b.put = &hizov1.PutUpstreamRequest{Vault: "ml", Name: "api", Kind: "http", Secret: "ml/key", Options: map[string]string{"url": "https://api.example"}}
+	b.put = &hizov1.PutUpstreamRequest{Vault: "ml", Name: "api", Kind: "http", Secret: "ml/key", Options: map[string]string{"url": "https://api.example", "allow": "GET /**"}}
 	b.create("train")
 	b.refused(hizov1.ReasonLevel, b.store())
 	b.refused(hizov1.ReasonLevel, b.policy(`forbid(principal, action, resource == Hizo::Upstream::"%s");`))

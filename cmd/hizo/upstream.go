@@ -12,6 +12,7 @@ import (
 
 type upstreamCmd struct {
 	Put    upstreamPutCmd    `cmd:"" help:"Create or replace an upstream. Running brokers follow the change."`
+	Check  upstreamCheckCmd  `cmd:"" help:"Log in from this machine, and say what a job could do to learn or replace the credential."`
 	List   upstreamListCmd   `cmd:"" help:"List the upstreams of a vault."`
 	Show   upstreamShowCmd   `cmd:"" help:"Show an upstream."`
 	Delete upstreamDeleteCmd `cmd:"" help:"Delete an upstream. Its brokers stop making connections."`
