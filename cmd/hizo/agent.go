@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"os/signal"
 	"path/filepath"
 	"syscall"
@@ -21,6 +22,7 @@ type agentCmd struct {
 	Config string `required:"" type:"path" placeholder:"FILE" help:"Configuration in YAML: which files, command or socket get which secrets."`
 	Check  bool   `help:"Only check the configuration and list the secrets that it asks for."`
 
+	brokerFlags
 	jobLogin
 }
 
@@ -37,10 +39,14 @@ func (c *agentCmd) Run(s *session) error {
 	if err != nil {
 		return fmt.Errorf("configuration %s: %w", c.Config, err)
 	}
+	harden()
+	exposed := c.exposed(s, cfg)
+	if c.Untrusted && exposed != nil {
+		return fmt.Errorf("--untrusted: %w", exposed)
+	}
 	if c.Check {
 		return c.show(s, job, cfg)
 	}
-	harden()
 	s.sweep()
 	ctx := s.ctx
 	if cfg.Command == nil { // otherwise the command gets the signals, and the agent ends with the command
@@ -60,19 +66,43 @@ func (c *agentCmd) Run(s *session) error {
 	job.Consumer, job.ConsumerID = true, agent.ConsumerID()
 	source := values.NewCluster(job, cl, s.note)
 	defer s.closeSource(source)
-	a, err := agent.New(agent.Options{Config: cfg, Source: source, Cluster: cl, ID: job.ConsumerID, Away: away, CA: conf.CA, Log: log, Environ: c.inherited()})
+	warn := func(format string, args ...any) { log.Warn(fmt.Sprintf(format, args...)) }
+	b, closeBroker := c.broker(s, cl, cfg.Execution, "", warn)
+	defer closeBroker()
+	source.Broker = b.Resolve
+	if len(cfg.Connect) > 0 && exposed != nil {
+		warn("hostile code could get the credentials of the upstreams: %v", exposed)
+	}
+	a, err := agent.New(agent.Options{Broker: b, Config: cfg, Source: source, Cluster: cl, ID: job.ConsumerID, Away: away, CA: conf.CA, Log: log, Environ: c.inherited()})
 	if err != nil {
 		return err
 	}
 	keep, cancel := context.WithCancel(ctx)
 	defer cancel()
-	c.keep(keep, s, func(format string, args ...any) { log.Warn(fmt.Sprintf(format, args...)) })
+	c.keep(keep, s, warn)
 	code, err := a.Run(ctx)
 	if err != nil {
 		return s.cannotStart("the command", err)
 	}
 	if cfg.Command != nil {
 		return &exitError{code}
+	}
+	return nil
+}
+
+// exposed says how one of the configured users could get the agent's login, or returns nil.
+func (c *agentCmd) exposed(s *session, cfg *agent.Config) error {
+	uids, shared := cfg.Untrusted()
+	if shared != nil {
+		if err := c.exposure(s, os.Geteuid()); err != nil {
+			return fmt.Errorf("%w; %w", err, shared)
+		}
+		return shared
+	}
+	for _, uid := range uids {
+		if err := c.exposure(s, int(uid)); err != nil {
+			return fmt.Errorf("as user %d, %w: give jobs a user without privileges, and the agent a file of mode 0600", uid, err)
+		}
 	}
 	return nil
 }
@@ -86,6 +116,8 @@ func (c *agentCmd) show(s *session, job values.Job, cfg *agent.Config) error {
 			t.add(w.Name, w.Ref.String())
 		case w.Lease != nil:
 			t.add(w.Name, w.Lease.String())
+		case w.Connect != nil:
+			t.add(w.Name, w.Connect.String())
 		default:
 			t.add(w.Name, "sealed value")
 		}
@@ -95,6 +127,9 @@ func (c *agentCmd) show(s *session, job values.Job, cfg *agent.Config) error {
 	}
 	for _, pattern := range cfg.OnDemand() {
 		t.add("(on demand)", pattern)
+	}
+	for _, l := range cfg.Connect {
+		t.add("(connect)", l.Upstream)
 	}
 	if cfg.VaultAPI != nil {
 		t.add("(vault_api)", "whatever this identity may have injected")

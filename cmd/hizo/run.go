@@ -26,7 +26,7 @@ const (
 )
 
 type runCmd struct {
-	Env        []string     `short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also takes a lease (hizo-lease://VAULT/ROLE#username), a sealed value (hizo:v1:…), or a text with references in braces."`
+	Env        []string     `short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also takes a lease (hizo-lease://VAULT/ROLE#username), an upstream (hizo-connect://VAULT/NAME), a sealed value (hizo:v1:…), or a text with references in braces."`
 	EnvFile    []string     `type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in a file, whose references and sealed values are replaced by their values. A later file wins over an earlier one, --env wins over files, and all of them win over the pipeline's variables."`
 	Pipeline   pipelineFlag `xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. A person needs \"hizo pipeline allow\" for it. A workload may leave out the name, and gets its pipeline by default if there is no --env, --env-file, --secret-file or --secret-fd."`
 	NoPipeline bool         `xor:"pipeline" help:"Set no variables of the workload's pipeline."`
@@ -47,6 +47,7 @@ type runCmd struct {
 	StopSignal string        `default:"TERM" placeholder:"NAME" help:"With --on-change restart: signal that asks the command to end."`
 	KillAfter  time.Duration `default:"30s" help:"With --on-change restart: kill the command if it has not ended after this time. With exec: the same for the reload command."`
 
+	brokerFlags
 	jobLogin
 	Execution string `placeholder:"TEXT" help:"Name of this run in the audit log (default: the command's name)."`
 
@@ -78,6 +79,10 @@ func (c *runCmd) Run(s *session) error {
 		return err
 	}
 	harden()
+	exposed := c.exposure(s, os.Geteuid())
+	if c.Untrusted && exposed != nil {
+		return fmt.Errorf("--untrusted: %w: use `hizo agent` under a user of its own, or log in from a pipe as a user without privileges", exposed)
+	}
 	s.sweep(c.SecretDir)
 	source, err := c.source(s, job.wants)
 	if err != nil {
@@ -86,6 +91,9 @@ func (c *runCmd) Run(s *session) error {
 	var status child.Status
 	defer func() { status.Raise() }() // after the consumer has left
 	defer s.closeSource(source)
+	b, closeBroker := c.broker(s, source.Client(), job.wants.Execution, c.SecretDir, s.note)
+	defer closeBroker()
+	source.Broker = b.Resolve
 	set, err := source.Fetch(s.ctx)
 	if err == nil {
 		err = c.checkSpelling(job, set.Values)
@@ -94,6 +102,9 @@ func (c *runCmd) Run(s *session) error {
 		return err
 	}
 	job.warnOfReferences(set, s.note)
+	if b.Active() && exposed != nil {
+		s.note("hizo: this guards against accidents, not against hostile code (see --untrusted): %v", exposed)
+	}
 	if !c.Mask && !job.wants.Consumer && !job.hasFiles() && !source.Leased() {
 		cmd, err := job.Command(set)
 		if err != nil {

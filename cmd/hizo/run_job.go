@@ -150,7 +150,7 @@ func (m *maskings) with(set *values.Set) *mask.Patterns {
 	grown := m.made == nil
 	for _, v := range set.WithParts() {
 		b := v.Bytes.Reveal()
-		if slices.ContainsFunc(m.values, func(old []byte) bool { return bytes.Equal(old, b) }) {
+		if v.Brokered || slices.ContainsFunc(m.values, func(old []byte) bool { return bytes.Equal(old, b) }) {
 			continue
 		}
 		if len(b) > 0 && len(b) < 4 {

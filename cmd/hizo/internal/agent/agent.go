@@ -24,6 +24,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/cmd/hizo/internal/broker"
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/supervise"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
@@ -58,6 +59,7 @@ type Options struct {
 	Config  *Config
 	Source  values.Source
 	Cluster *client.Client // for Config.VaultAPI and Config.OnDemand
+	Broker  *broker.Broker // for Config.Connect
 	ID      string         // under which Source registers as a consumer
 	Away    func(error) bool
 	CA      []byte // of the cluster; the cache belongs to it
@@ -76,6 +78,7 @@ func New(opts Options) (*Agent, error) {
 		cfg: opts.Config, source: opts.Source, away: opts.Away, log: opts.Log,
 		used: make(chan map[string]uint32, 1), inUse: map[string]map[string]uint32{},
 	}
+	a.source = &connecting{opts.Source, opts.Broker, opts.Log, opts.Config.Connect}
 	for _, f := range opts.Config.Files {
 		a.files = append(a.files, &file{FileConfig: f, environ: opts.Environ})
 	}

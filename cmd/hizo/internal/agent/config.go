@@ -34,6 +34,7 @@ type Config struct {
 	Socket    *SocketConfig     `yaml:"socket"`
 	VaultAPI  *VaultConfig      `yaml:"vault_api"`
 	AWS       *AWSConfig        `yaml:"aws"`
+	Connect   []ConnectConfig   `yaml:"connect"`
 	Cache     *CacheConfig      `yaml:"cache"`
 }
 
@@ -129,8 +130,8 @@ func ParseConfig(data []byte, dir string) (*Config, error) {
 	if err := yaml.NewDecoder(bytes.NewReader(data), yaml.Strict()).Decode(c); err != nil && !errors.Is(err, io.EOF) {
 		return nil, errors.New(yaml.FormatError(err, false, false))
 	}
-	if len(c.Files) == 0 && c.Command == nil && c.Socket == nil && c.VaultAPI == nil && c.AWS == nil {
-		return nil, errors.New("the configuration has nothing to do: add files, a command, a socket, vault_api or aws")
+	if len(c.Files)+len(c.Connect) == 0 && c.Command == nil && c.Socket == nil && c.VaultAPI == nil && c.AWS == nil {
+		return nil, errors.New("the configuration has nothing to do: add files, a command, a socket, connect, vault_api or aws")
 	}
 	for key, text := range c.Variables {
 		if _, err := values.ParseWant(key, text); err != nil {
@@ -177,6 +178,15 @@ func ParseConfig(data []byte, dir string) (*Config, error) {
 		abs(&c.AWS.TokenFile)
 		if err := c.AWS.check(); err != nil {
 			return nil, fmt.Errorf("aws: %w", err)
+		}
+	}
+	for i := range c.Connect {
+		l := &c.Connect[i]
+		if err := l.check(abs); err != nil {
+			return nil, fmt.Errorf("connect: %s: %w", l.Upstream, err)
+		}
+		if l.EnvFile != "" && slices.ContainsFunc(c.Connect[:i], func(other ConnectConfig) bool { return other.EnvFile == l.EnvFile }) {
+			return nil, fmt.Errorf("connect: %s is configured twice", l.EnvFile)
 		}
 	}
 	if c.Cache != nil {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/cmd/internal/timespan"
 )
@@ -85,7 +86,7 @@ func listen(cfg SocketConfig, ps *processes, log *slog.Logger) (*socket, error) 
 
 // user returns the user at the other end of a connection, or nobody for all who are not allowed.
 func (s *SocketConfig) user(conn net.Conn) uint32 {
-	if uid, err := peerUID(conn); err == nil && slices.ContainsFunc(s.Allow, func(a AllowConfig) bool { return a.uid == uid }) {
+	if uid, err := sockpeer.UID(conn); err == nil && slices.ContainsFunc(s.Allow, func(a AllowConfig) bool { return a.uid == uid }) {
 		return uid
 	}
 	return nobody

@@ -16,6 +16,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
 )
 
 // maxProcessName bounds the id and the name of a process, in bytes.
@@ -131,7 +132,7 @@ func (s *socket) stream(w http.ResponseWriter, r *http.Request, peer *counted) e
 	}
 	ctx, end := context.WithCancel(r.Context())
 	defer end()
-	p := &process{pid: peerPID(peer.Conn), name: printable(cmp.Or(r.URL.Query().Get("name"), "process"), maxProcessName), end: end}
+	p := &process{pid: sockpeer.PID(peer.Conn), name: printable(cmp.Or(r.URL.Query().Get("name"), "process"), maxProcessName), end: end}
 	leave := s.processes.enter(processID{peer.uid, r.PathValue("id")}, p)
 	defer leave()
 	w.Header().Set("Content-Type", "application/x-ndjson")

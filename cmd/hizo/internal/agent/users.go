@@ -7,6 +7,8 @@ import (
 	"os"
 	"runtime"
 	"slices"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
 )
 
 // localUsers are the users of this machine whom a listener answers.
@@ -42,7 +44,7 @@ func lookUsers(names []string, tcp bool) (u localUsers, err error) {
 
 // user returns the user at the other end of a connection, or nobody for all who are not allowed.
 func (u localUsers) user(conn net.Conn) uint32 {
-	uid, err := peerUID(conn)
+	uid, err := sockpeer.UID(conn)
 	if err == nil && slices.Contains(u.uids, uid) {
 		return uid
 	}

@@ -14,9 +14,12 @@ import (
 
 // Cluster is a Source that gets its values from a cluster.
 type Cluster struct {
+	// Broker resolves references to upstreams. Set it before the first Fetch.
+	Broker func(context.Context, name.ConnectReference) (string, error)
+
 	job     Job
 	cluster *client.Client
-	leases  *leased
+	leases  *Leases
 	note    func(format string, args ...any)
 	life    context.Context // of the watches
 	end     context.CancelFunc
@@ -39,13 +42,16 @@ type Cluster struct {
 func NewCluster(job Job, cluster *client.Client, note func(format string, args ...any)) *Cluster {
 	c := &Cluster{job: job, cluster: cluster, note: note}
 	if cluster != nil {
-		c.leases = newLeased(cluster, job.Execution, note)
+		c.leases = NewLeases(cluster, cluster.Leases(), job.Execution, note)
 	}
 	c.life, c.end = context.WithCancel(context.Background())
 	return c
 }
 
-// Leased reports whether the last Fetch got a lease.
+// Client returns the client that NewCluster got.
+func (c *Cluster) Client() *client.Client { return c.cluster }
+
+// Leased reports whether the last Fetch got something that ends with this process: a lease, or the address of its broker.
 func (c *Cluster) Leased() bool { return c.leased }
 
 // MissingError names the variables for which the pipeline expects a sealed value that the job does not have.
@@ -93,6 +99,8 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 			c.add(set, w.Name, *w.Ref, v.Value, v.Version)
 		case w.Composed != nil:
 			err = c.compose(ctx, set, w.Name, w.Composed, got.Values[at[i]:])
+		case w.Connect != nil:
+			err = c.connect(ctx, set, w.Name, *w.Connect)
 		case w.Sealed != "":
 			v := got.Variables[at[i]]
 			set.Values = append(set.Values, Value{Name: w.Name, Bytes: v.Value.Clone(), Text: v.Source})
@@ -133,6 +141,11 @@ func (c *Cluster) addPipeline(ctx context.Context, set *Set, variables []inject.
 		switch {
 		case v.Composition != nil:
 			err = c.compose(ctx, set, v.Name, v.Composition, v.Parts)
+		case v.Connect:
+			var ref name.ConnectReference
+			if ref, err = name.ParseConnectReference(v.Source); err == nil {
+				err = c.connect(ctx, set, v.Name, ref)
+			}
 		case v.Lease:
 			var ref name.LeaseReference
 			if ref, err = name.ParseLeaseReference(v.Source); err == nil {
@@ -184,6 +197,15 @@ func (c *Cluster) compose(ctx context.Context, set *Set, variable string, text *
 	}
 	set.Values = append(set.Values, Value{Name: variable, Bytes: secret.New(filled), Leased: leased, Parts: parts.Values})
 	return nil
+}
+
+func (c *Cluster) connect(ctx context.Context, set *Set, variable string, ref name.ConnectReference) error {
+	text, err := c.Broker(ctx, ref)
+	if err == nil {
+		set.Values = append(set.Values, Value{Name: variable, Bytes: secret.New([]byte(text)), Text: ref.String(), Leased: true, Brokered: true})
+		c.leased = true
+	}
+	return err
 }
 
 func (c *Cluster) lease(ctx context.Context, set *Set, variable string, ref name.LeaseReference) error {

@@ -8,15 +8,17 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/client/leases"
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// leased holds the leases of this run. It renews one lease for each role. When that lease is lost, or comes near the longest
+// Leases holds the leases of this run. It renews one lease for each role. When that lease is lost, or comes near the longest
 // time that its role allows, the next Fetch gets a new one. All leases are revoked at the end and not before, because the
 // command may still use old ones.
-type leased struct {
+type Leases struct {
 	cluster   *client.Client
+	service   hizov1.LeaseServiceClient
 	execution string
 	note      func(format string, args ...any)
 	life      context.Context // ends the renewals
@@ -29,33 +31,20 @@ type leased struct {
 	all  []*leases.Set                  // also the dropped ones
 }
 
-func newLeased(cluster *client.Client, execution string, note func(format string, args ...any)) *leased {
-	l := &leased{
-		cluster: cluster, execution: execution, note: note, ended: make(chan struct{}, 1), held: map[name.LeaseRole]*leases.Set{},
+// NewLeases makes a holder without leases. It gets them through service, a stub of cluster.
+func NewLeases(cluster *client.Client, service hizov1.LeaseServiceClient, execution string, note func(format string, args ...any)) *Leases {
+	l := &Leases{
+		cluster: cluster, service: service, execution: execution, note: note, ended: make(chan struct{}, 1), held: map[name.LeaseRole]*leases.Set{},
 	}
 	l.life, l.end = context.WithCancel(context.Background())
 	return l
 }
 
 // credential returns a field of the lease of a role, and gets the lease if there is none. The caller owns the bytes.
-func (l *leased) credential(ctx context.Context, ref name.LeaseReference) (secret.Bytes, error) {
-	l.mu.Lock()
-	set := l.held[ref.LeaseRole]
-	l.mu.Unlock()
-	if set == nil {
-		var err error
-		h := &holder{LeaseServiceClient: l.cluster.Leases(), cluster: l.cluster}
-		if set, err = leases.Issue(ctx, h, l.execution, []name.LeaseReference{ref}); err != nil {
-			return secret.Bytes{}, err
-		}
-		l.mu.Lock()
-		l.held[ref.LeaseRole] = set
-		l.all = append(l.all, set)
-		l.mu.Unlock()
-		if h.until != 0 {
-			l.note("hizo: the lease of %s is renewed until %s", ref.LeaseRole, time.Unix(h.until, 0).UTC().Format(time.RFC3339))
-		}
-		l.keep(ref.LeaseRole, set)
+func (l *Leases) credential(ctx context.Context, ref name.LeaseReference) (secret.Bytes, error) {
+	set, err := l.Get(ctx, ref.LeaseRole)
+	if err != nil {
+		return secret.Bytes{}, err
 	}
 	v, ok := set.Value(ref)
 	if !ok {
@@ -64,25 +53,55 @@ func (l *leased) credential(ctx context.Context, ref name.LeaseReference) (secre
 	return v.Clone(), nil
 }
 
+// Get returns the current lease of a role, and gets one if there is none. Calls must not overlap.
+func (l *Leases) Get(ctx context.Context, role name.LeaseRole) (*leases.Set, error) {
+	l.mu.Lock()
+	set := l.held[role]
+	l.mu.Unlock()
+	if set == nil {
+		var err error
+		h := &holder{LeaseServiceClient: l.service, cluster: l.cluster}
+		if set, err = leases.Issue(ctx, h, l.execution, []name.LeaseReference{{LeaseRole: role}}); err != nil {
+			return nil, err
+		}
+		l.mu.Lock()
+		l.held[role] = set
+		l.all = append(l.all, set)
+		l.mu.Unlock()
+		if h.until != 0 {
+			l.note("hizo: the lease of %s is renewed until %s", role, time.Unix(h.until, 0).UTC().Format(time.RFC3339))
+		}
+		l.keep(role, set)
+	}
+	return set, nil
+}
+
+// Holds reports whether a lease is still the current one of its role.
+func (l *Leases) Holds(role name.LeaseRole, set *leases.Set) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.held[role] == set
+}
+
 // keep renews a lease in the background, and drops it before its longest time is over.
-func (l *leased) keep(role name.LeaseRole, set *leases.Set) {
+func (l *Leases) keep(role name.LeaseRole, set *leases.Set) {
 	l.keeping.Go(func() {
 		set.Keep(l.life, func(role name.LeaseRole, why error) {
 			l.note("hizo: the lease of %s can't be renewed: %v", role, why)
-			l.drop(role, set)
+			l.Drop(role, set)
 		})
 	})
 	longest := time.Unix(set.Leases()[0].GetMaxExpiresUnix(), 0)
 	l.keeping.Go(func() {
 		// The last tenth of the time is for getting a new lease and restarting the command.
 		if Sleep(l.life, time.Until(longest)*9/10) {
-			l.drop(role, set)
+			l.Drop(role, set)
 		}
 	})
 }
 
-// drop makes the next call of credential get a new lease for a role.
-func (l *leased) drop(role name.LeaseRole, set *leases.Set) {
+// Drop makes the next call of Get get a new lease for a role.
+func (l *Leases) Drop(role name.LeaseRole, set *leases.Set) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.held[role] != set {
@@ -95,8 +114,8 @@ func (l *leased) drop(role name.LeaseRole, set *leases.Set) {
 	}
 }
 
-// close revokes all leases.
-func (l *leased) close(ctx context.Context) error {
+// Close revokes all leases.
+func (l *Leases) Close(ctx context.Context) error {
 	l.end()
 	l.keeping.Wait()
 	l.mu.Lock()

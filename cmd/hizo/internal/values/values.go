@@ -22,6 +22,8 @@ type Value struct {
 	Pinned bool
 	// Leased: the value was made for this run and ends with it.
 	Leased bool
+	// Brokered: the value says how to reach a broker. It is no secret.
+	Brokered bool
 	// Text is the reference or sealed value that the variable was set to. It is no secret.
 	Text string
 	// Parts are the values that a composed variable is made of.

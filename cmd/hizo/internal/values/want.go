@@ -15,11 +15,12 @@ import (
 // Want says which value a variable gets.
 type Want struct {
 	Name   string
-	Ref    *name.Reference // exactly one of Ref, Lease, Sealed and Composed is set
+	Ref    *name.Reference // exactly one of Ref, Lease, Sealed, Composed and Connect is set
 	Lease  *name.LeaseReference
 	Sealed string // hizo:v1:…
 
-	Composed *name.Composition `json:",omitempty"` // the agent binds its cache to the JSON of a Job
+	Composed *name.Composition      `json:",omitempty"` // the agent binds its cache to the JSON of a Job
+	Connect  *name.ConnectReference `json:",omitempty"`
 }
 
 // Wanted reports whether a text has a reference or is a sealed value. Any other text is a plain value.
@@ -48,6 +49,10 @@ func ParseWant(variable, text string) (Want, error) {
 		ref, err := name.ParseLeaseReference(text)
 		w.Lease = &ref
 		return w, err
+	case name.IsConnectReference(text):
+		ref, err := name.ParseConnectReference(text)
+		w.Connect = &ref
+		return w, err
 	case name.IsComposition(text):
 		c, err := name.ParseComposition(text)
 		w.Composed = &c
@@ -64,7 +69,7 @@ func ParseWant(variable, text string) (Want, error) {
 
 // Resolved returns an error if the value of a variable still has a reference. The program would take that for a password.
 func Resolved(variable string, value []byte) error {
-	if bytes.Contains(value, []byte(name.Scheme)) || bytes.Contains(value, []byte(name.LeaseScheme)) {
+	if bytes.Contains(value, []byte(name.Scheme)) || bytes.Contains(value, []byte(name.LeaseScheme)) || bytes.Contains(value, []byte(name.ConnectScheme)) {
 		return fmt.Errorf("the value of %s has an unresolved reference: references count where the variable is declared, not inside of stored or sealed values", variable)
 	}
 	return nil

@@ -166,7 +166,7 @@ func (c *Cluster) Close(ctx context.Context) error {
 	c.end()
 	var errs []error
 	if c.leases != nil {
-		errs = append(errs, c.leases.close(ctx))
+		errs = append(errs, c.leases.Close(ctx))
 	}
 	if c.leave != nil {
 		c.leave()

@@ -1,4 +1,4 @@
-package agent
+package sockpeer
 
 import (
 	"encoding/binary"
@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// peerUID is the user of the process that connected (SO_PEERCRED, unix(7)).
-func peerUID(conn net.Conn) (uint32, error) {
+// UID is the user of the process that connected (SO_PEERCRED, unix(7)).
+func UID(conn net.Conn) (uint32, error) {
 	if c, ok := conn.(*net.TCPConn); ok {
 		return loopbackUID(c)
 	}
@@ -23,8 +23,8 @@ func peerUID(conn net.Conn) (uint32, error) {
 	return cred.Uid, nil
 }
 
-// peerPID is the process that connected to a Unix socket, or 0 if the agent can't see it.
-func peerPID(conn net.Conn) int {
+// PID is the process that connected to a Unix socket, or 0 if this process can't see it.
+func PID(conn net.Conn) int {
 	cred, err := peerCredentials(conn)
 	if err != nil {
 		return 0

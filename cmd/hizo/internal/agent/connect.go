@@ -1,0 +1,178 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/broker"
+	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
+)
+
+// ConnectConfig is a listener at which jobs use an upstream.
+type ConnectConfig struct {
+	Upstream string   `yaml:"upstream"` // VAULT/NAME
+	Listen   string   `yaml:"listen"`   // a directory for a Unix socket, or a loopback address with its port
+	Users    []string `yaml:"users"`    // names, numbers, or "*" for all who have the pass; default: the agent's user
+	EnvFile  string   `yaml:"env_file"` // gets the fields of the listener: URL, PASS and so on
+
+	upstream name.Upstream
+	tcp      bool
+	allowed  localUsers
+}
+
+func (c *ConnectConfig) check(abs func(*string)) (err error) {
+	if c.upstream, err = name.ParseUpstream(c.Upstream); err != nil {
+		return err
+	}
+	c.tcp = strings.Contains(c.Listen, ":")
+	if c.allowed, err = lookUsers(c.Users, c.tcp); err != nil {
+		return err
+	}
+	abs(&c.EnvFile)
+	switch {
+	case c.Listen == "":
+		return errors.New("set listen to a directory, or to an address such as 127.0.0.1:6432")
+	case c.tcp && c.EnvFile == "":
+		return errors.New("env_file is missing: jobs find the pass for a port there")
+	case c.tcp:
+		return checkLoopback(c.Listen)
+	case c.allowed.everybody:
+		return errors.New(`a socket asks for no pass, so users can't be "*": name them`)
+	}
+	abs(&c.Listen)
+	return nil
+}
+
+// Untrusted returns the users of the jobs. It refuses a configuration in which a job may run as the agent's user.
+func (c *Config) Untrusted() (uids []uint32, err error) {
+	if c.Command != nil {
+		return nil, errors.New("the command runs as the agent's user: start it as another user, and list that one under connect")
+	}
+	var all []localUsers
+	for _, l := range c.Connect {
+		all = append(all, l.allowed)
+	}
+	if c.VaultAPI != nil {
+		all = append(all, c.VaultAPI.allowed)
+	}
+	if c.AWS != nil {
+		all = append(all, c.AWS.allowed)
+	}
+	if c.Socket != nil {
+		for _, a := range c.Socket.Allow {
+			uids = append(uids, a.uid)
+		}
+	}
+	for _, users := range all {
+		uids = append(uids, users.uids...)
+	}
+	if len(uids) == 0 || slices.Contains(uids, uint32(os.Getuid())) || slices.ContainsFunc(all, func(u localUsers) bool { return u.everybody }) {
+		err = errors.New("jobs may run as the agent's user: name other users at each listener")
+	}
+	return uids, err
+}
+
+// connecting is a source that opens the configured listeners with its first values. So the listeners wait for a cluster that can't
+// be reached, and do not hold up a start from the cache.
+type connecting struct {
+	values.Source
+	broker  *broker.Broker
+	log     *slog.Logger
+	pending []ConnectConfig
+}
+
+func (s *connecting) Fetch(ctx context.Context) (*values.Set, error) {
+	for len(s.pending) > 0 {
+		c := s.pending[0]
+		at, err := s.broker.Listen(ctx, c.upstream, broker.Listener{Open: c.open, Admit: c.admit, Pass: c.earlierPass()})
+		if err != nil {
+			return nil, err
+		}
+		s.pending = s.pending[1:]
+		if err := c.publish(at); err != nil {
+			return nil, fmt.Errorf("connect: env_file: %w", err)
+		}
+		s.log.Info("the broker is ready", slog.String("upstream", c.Upstream), slog.String("listen", c.Listen))
+	}
+	return s.Source.Fetch(ctx)
+}
+
+func (c *ConnectConfig) open(socket string) (net.Listener, error) {
+	if c.tcp {
+		return net.Listen("tcp", c.Listen)
+	}
+	if err := makeOpenDir(c.Listen); err != nil {
+		return nil, err
+	}
+	return openSocket(filepath.Join(c.Listen, socket), len(c.Users) > 0)
+}
+
+// makeOpenDir makes missing directories that every user can enter, whatever the umask is.
+func makeOpenDir(path string) error {
+	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := makeOpenDir(filepath.Dir(path)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(path, 0o755); err != nil {
+		return err
+	}
+	return os.Chmod(path, 0o755)
+}
+
+func (c *ConnectConfig) admit(conn net.Conn) (uint32, bool) {
+	uid := c.allowed.user(conn)
+	return uid, uid != nobody
+}
+
+// mode is that of the env_file. An agent can't give a file to another user, so the file is open wherever the user check protects.
+func (c *ConnectConfig) mode() os.FileMode {
+	if c.allowed.everybody {
+		return 0o640
+	}
+	return 0o644
+}
+
+// earlierPass returns the pass from before a restart, unless more users could read it than may have it now.
+func (c *ConnectConfig) earlierPass() string {
+	if st, err := os.Stat(c.EnvFile); err != nil || st.Mode().Perm() != c.mode() {
+		return ""
+	}
+	text, _ := os.ReadFile(c.EnvFile)
+	variables, _ := dotenv.Parse(string(text))
+	for _, v := range variables {
+		if v.Name == strings.ToUpper(name.ConnectPass) {
+			return v.Value
+		}
+	}
+	return ""
+}
+
+func (c *ConnectConfig) publish(at broker.Endpoint) error {
+	if c.EnvFile == "" {
+		return nil
+	}
+	if err := makeOpenDir(filepath.Dir(c.EnvFile)); err != nil {
+		return err
+	}
+	return atomicfile.Replace(c.EnvFile, func(f *os.File) error {
+		for _, field := range sortedKeys(at) {
+			if _, err := fmt.Fprintf(f, "%s='%s'\n", strings.ToUpper(field), strings.ReplaceAll(at[field], "'", `'\''`)); err != nil {
+				return err
+			}
+		}
+		return f.Chmod(c.mode())
+	})
+}

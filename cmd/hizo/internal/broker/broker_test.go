@@ -1,0 +1,275 @@
+package broker
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/client/upstreams"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/lease"
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/fsm"
+)
+
+func TestBroker(t *testing.T) {
+	pg := servertest.StartPostgres(t)
+	c := apitest.Start(t, apitest.Options{Leases: func(string) *lease.Engine {
+		return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": target.NewPostgresUsers()}})
+	}})
+	c.Await("the feature level", func() bool { return c.Leader().Store().Level() >= fsm.UpstreamLevel })
+	c.Vault("ml")
+	var all sync.WaitGroup // most of their time is waiting, so they all run at once
+	var staging sync.Mutex
+	for n, test := range map[string]func(*stage){
+		"versions": testVersions, "drain": testDrain, "fresh": testFresh, "refused": testRefused, "withdrawn": testWithdrawn,
+		"tokens": testTokens, "records": testRecords, "leased": testLeased, "moved": testMoved, "narrowed": testNarrowed, "ports": testPorts,
+	} {
+		all.Go(func() {
+			t.Run(n, func(t *testing.T) {
+				test(func() *stage {
+					staging.Lock()
+					defer staging.Unlock()
+					return newStage(t, c, pg, n)
+				}())
+			})
+		})
+	}
+	all.Wait()
+	t.Run("silence", func(t *testing.T) { testSilence(newStage(t, c, pg, "silence")) })
+}
+
+// The old version is in use until its last connection has closed.
+func testVersions(s *stage) {
+	first, second := must(s.connect()), must(s.connect())
+	s.equal(s.inUse(), "[1]")
+	old := s.upstreams[s.upstream()].current
+	password := old.Fields["password"].Reveal()
+	s.alter("password-2")
+	s.store("password-2")
+	third := must(s.connect())
+	first.Close(s.Context())
+	s.awaitState(func(*upstream) bool { return old.sessions == 1 })
+	s.equal(s.report(s.Context()), nil)
+	s.equal(s.inUse(), "[1]")
+	s.equal(s.ask(second, "select user"), "versions")
+	second.Close(s.Context())
+	s.awaitUse("[2]")
+	s.equal(strings.Trim(string(password), "\x00"), "")
+	s.equal(s.Close(s.Context()), nil)
+	s.equal(s.inUse(), "[]")
+	s.awaitEnd(third)
+}
+
+func testDrain(s *stage) {
+	s.cfg.Drain = time.Millisecond
+	idle, busy := must(s.connect()), must(s.connect())
+	s.ask(busy, "begin")
+	s.store("password-2")
+	s.has(idle.WaitForNotification(s.Context()), "57P01")
+	s.equal(s.ask(busy, "select 1"), "1")
+	s.equal(s.inUse(), "[1]")
+	s.equal(s.ask(busy, "commit"), "<nil>")
+	s.awaitUse("[2]")
+}
+
+// The server has the new password before the cluster releases it.
+func testFresh(s *stage) {
+	s.field("url")
+	s.alter("password-2")
+	tried := make(chan error)
+	go func() { tried <- s.try() }()
+	s.c.Await("a refused login", func() bool { return strings.Contains(s.pg.Log(s), `failed for user "fresh"`) })
+	s.store("password-2")
+	s.equal(<-tried, nil)
+}
+
+func testRefused(s *stage) {
+	s.alter("changed")
+	s.equal(s.try() != nil, true)
+	s.equal(s.Close(s.Context()), nil)
+	s.has(s.records(), "connections so far 1, logins that the server refused 1")
+	s.equal(strings.Count(s.records(), "through"), 1) // a job can't cause releases
+}
+
+func testWithdrawn(s *stage) {
+	open := must(s.connect())
+	must(s.c.Engineer.Policies().DeletePolicy(s.Context(), &hizov1.DeletePolicyRequest{Name: s.name}))
+	began := time.Now()
+	s.awaitState(func(u *upstream) bool { return u.withdrawn })
+	if took := time.Since(began); took > time.Second {
+		s.Errorf("new connections were possible for %v", took)
+	}
+	s.has(s.try(), "withdrawn")
+	s.awaitEnd(open)
+	s.awaitUse("[]")
+	s.grant()
+	s.awaitUse("[1]")
+	s.equal(s.try(), nil)
+}
+
+// A token that is replaced ends nothing. The end of the last one does.
+func testTokens(s *stage) {
+	open := must(s.connect())
+	s.awaitState(func(u *upstream) bool { return u.latest.Version == 1 })
+	id := must(s.c.Engineer.Identities().CreateSecretID(s.Context(), &hizov1.CreateSecretIDRequest{Workload: s.name}))
+	auth := s.cfg.Cluster.Auth()
+	next := must(auth.LoginWorkload(s.Context(), &hizov1.LoginWorkloadRequest{Workload: s.name, SecretId: id.SecretId, ClientKey: apitest.ClientKey()}))
+	old, replaced := s.token.Swap(next.Token).(string), time.Now()
+	must(auth.Logout(client.WithToken(s.Context(), old), &hizov1.LogoutRequest{}))
+	s.awaitState(func(u *upstream) bool { return u.confirmed.After(replaced) })
+	s.equal(s.ask(open, "select 1"), "1")
+	must(auth.Logout(s.Context(), &hizov1.LogoutRequest{}))
+	s.awaitEnd(open)
+	s.has(s.try(), "login has ended")
+}
+
+func testRecords(s *stage) {
+	s.has(s.ask(must(s.connect()), "show application_name"), "hizo "+s.id)
+	s.equal(strings.Contains(s.records(), "opens"), false)
+	s.put.RecordEach = true
+	s.putUpstream()
+	s.awaitState(func(u *upstream) bool { return u.current.RecordEach })
+	must(s.connect())
+	s.has(s.records(), "opens connection 2")
+}
+
+func testLeased(s *stage) {
+	must(s.c.Engineer.Secrets().Put(s.Context(), &hizov1.PutRequest{Vault: "ml", Path: "admin", Fields: map[string][]byte{
+		"username": []byte(s.pg.User), "password": []byte(s.pg.Password),
+	}}))
+	must(s.c.Engineer.Leases().PutRole(s.Context(), &hizov1.PutLeaseRoleRequest{
+		Vault: "ml", Name: "db", Kind: "postgresql", Config: s.pg.Config(), Admin: "ml/admin", TtlSeconds: 600, MaxTtlSeconds: 1200,
+	}))
+	s.put.Secret, s.put.LeaseRole = "", "ml/db"
+	s.putUpstream()
+	user := func() string { return s.ask(must(s.connect()), "select session_user") }
+	first := user()
+	s.equal(user(), first)
+	s.pg.Exec(s, `ALTER USER "`+first+`" PASSWORD 'changed'`)
+	second := user()
+	s.equal(second != first, true)
+	s.equal(s.Close(s.Context()), nil)
+	s.c.Await("the end of both users", func() bool {
+		return len(s.pg.Query(s, "select rolname from pg_roles where rolname in ($1, $2)", first, second)) == 0
+	})
+}
+
+// A client that keeps its connection follows to the new server, and the old server never sees the new value.
+func testMoved(s *stage) {
+	var seen [2]atomic.Value
+	move := func(i int) {
+		server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { seen[i].Store(r.Header.Get("Authorization")) }))
+		s.Cleanup(server.Close)
+		s.put.Kind, s.put.Options = "http", map[string]string{"url": server.URL, "tls": "disable", "allow": "GET /**", "pass_prefix": "sk-"}
+		s.putUpstream()
+	}
+	get := func() {
+		answer := must(http.Get(s.field("url") + "/models"))
+		must(io.Copy(io.Discard, answer.Body))
+		answer.Body.Close()
+		s.equal(answer.StatusCode, http.StatusOK)
+	}
+	move(0)
+	get()
+	s.equal(s.field("pass")[:3], "sk-")
+	u := s.upstreams[s.upstream()]
+	late := &connection{u: u, route: u.route}
+	move(1)
+	s.store("password-2")
+	s.awaitUse("[2]")
+	get()
+	s.equal(seen[0].Load(), "Bearer password-1")
+	s.equal(seen[1].Load(), "Bearer password-2")
+	_, err := late.Acquire(s.Context(), nil)
+	s.has(err, "has changed")
+}
+
+// A session that is never idle does not outlast the right to its database.
+func testNarrowed(s *stage) {
+	busy := must(s.connect())
+	s.ask(busy, "begin")
+	old := s.upstreams[s.upstream()].current
+	s.put.Options["database"] = "template1"
+	s.putUpstream()
+	s.awaitState(func(*upstream) bool { return old.end.planned })
+	s.equal(s.try() != nil, true)
+	old.end.fire()
+	s.awaitEnd(busy)
+}
+
+func testPorts(s *stage) {
+	s.cfg.maxOfUser = 1
+	connect := func(port, pass string) (*pgconn.PgConn, error) {
+		return pgconn.Connect(s.Context(), fmt.Sprintf("host=%s port=%s password=%s dbname=postgres sslmode=disable", s.field("host"), port, pass))
+	}
+	port, pass := s.field("port"), s.field("pass")
+	open := must(connect(port, pass))
+	_, err := connect(port, pass)
+	s.equal(err != nil, true)
+	open.Close(s.Context())
+	s.c.Await("a free place, and a refusal of the real password", func() bool {
+		_, err := connect(port, "password-1")
+		return strings.Contains(fmt.Sprint(err), "SQLSTATE 28")
+	})
+	closed := must(s.Listen(s.Context(), s.upstream(), Listener{Open: freePort, Admit: func(net.Conn) (uint32, bool) { return 7, false }}))
+	s.equal(closed["pass"] != pass, true)
+	_, err = connect(closed["port"], closed["pass"])
+	s.equal(err != nil, true)
+}
+
+func testSilence(s *stage) {
+	open := must(s.connect())
+	s.awaitState(func(u *upstream) bool { return u.latest.Version == 1 })
+	for _, n := range s.c.Nodes[1:] {
+		s.c.Kill(n)
+	}
+	pass := func(d time.Duration) {
+		s.awaitState(func(u *upstream) bool {
+			u.confirmed = time.Time{}
+			u.confirm(time.Now().Add(-d))
+			return true
+		})
+	}
+	pass(50 * time.Second)
+	s.equal(s.try(), nil)
+	pass(time.Minute)
+	s.has(s.try(), "has not confirmed")
+	pass(9 * time.Minute)
+	s.equal(s.ask(open, "select 1"), "1")
+	pass(10 * time.Minute)
+	s.awaitEnd(open)
+	s.c.Restart(s.c.Nodes[1])
+	s.c.Await("new connections", func() bool { return s.try() == nil })
+}
+
+func TestIdleSessionsAreEndedOnlyWhereNeeded(t *testing.T) {
+	for _, tc := range []struct {
+		next  upstreams.Release
+		drain time.Duration
+		want  bool
+	}{
+		{upstreams.Release{Version: 2}, 0, false},
+		{upstreams.Release{Version: 2}, time.Hour, true},
+		{upstreams.Release{Version: 2, Disconnects: true}, 0, true},
+		{upstreams.Release{Version: 1, Disconnects: true, RecordEach: true}, time.Hour, false},
+		{upstreams.Release{Version: 1, Secret: "ml/other"}, 0, true},
+	} {
+		old := newCredential(&upstreams.Release{Version: 1}, nil)
+		if old.replacedBy(newCredential(&tc.next, nil), tc.drain); old.drain.planned != tc.want {
+			t.Errorf("%+v: got %t", tc, old.drain.planned)
+		}
+	}
+}

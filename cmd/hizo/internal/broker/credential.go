@@ -1,0 +1,78 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/api/client/leases"
+	"github.com/hizo/hizo/api/client/upstreams"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// credential is one release of an upstream. A session is a database connection or an HTTP request, from before its login on.
+type credential struct {
+	*upstreams.Release
+	route *route
+	role  name.LeaseRole
+	lease *leases.Set // nil without a role
+
+	// Guarded by Broker.mu.
+	sessions int
+	drain    event // sessions end when they are idle
+	end      event // sessions end now
+}
+
+func newCredential(r *upstreams.Release, to *route) *credential {
+	return &credential{Release: r, route: to, drain: newEvent(), end: newEvent()}
+}
+
+// addLease adds the user of this run's lease to the fields.
+func (c *credential) addLease(ctx context.Context, from *values.Leases) (err error) {
+	if c.role, err = name.ParseLeaseRole(c.LeaseRole); err != nil {
+		return err
+	}
+	if c.lease, err = from.Get(ctx, c.role); err != nil {
+		return err
+	}
+	for _, field := range []string{name.LeaseUsername, name.LeasePassword} {
+		value, _ := c.lease.Value(name.LeaseReference{LeaseRole: c.role, Field: field})
+		c.Fields[field].Wipe()
+		c.Fields[field] = value.Clone()
+	}
+	return nil
+}
+
+// replacedBy plans the end of the sessions. drain is Config.Drain.
+func (c *credential) replacedBy(next *credential, drain time.Duration) {
+	// A changed upstream may allow less than before, so the old sessions must not last.
+	moved := c.route != next.route || c.Secret != next.Secret || c.LeaseRole != next.LeaseRole
+	if moved {
+		c.end.after(closeAfter)
+	}
+	if moved || c.lease != next.lease || c.Version != next.Version && (next.Disconnects || drain > 0) {
+		c.drain.after(cmp.Or(drain, defaultDrain))
+	}
+}
+
+// event happens once.
+type event struct {
+	done    <-chan struct{}
+	fire    func()
+	planned bool
+}
+
+func newEvent() event {
+	done := make(chan struct{})
+	return event{done: done, fire: sync.OnceFunc(func() { close(done) })}
+}
+
+// after plans the event, unless it is planned already.
+func (e *event) after(d time.Duration) {
+	if !e.planned {
+		e.planned = true
+		time.AfterFunc(d, e.fire)
+	}
+}

@@ -1,0 +1,163 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/protocol"
+	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// Listener says where jobs reach an upstream, and which jobs.
+type Listener struct {
+	// Open opens a loopback port, or a Unix socket with the given file name, which clients expect.
+	Open func(socket string) (net.Listener, error)
+	// Admit names the user of a connection, and reports whether that user is allowed.
+	Admit func(net.Conn) (uid uint32, ok bool)
+	// Pass of an earlier listener at the same port, which running jobs still have. It is kept if it has the right form.
+	Pass string
+}
+
+// Endpoint describes a listener by the fields of a reference, such as name.ConnectURL.
+type Endpoint map[string]string
+
+// passLength is that of a pass without its prefix. Clients that check the length of a key, as GitHub's do, expect 36 characters.
+const passLength = 36
+
+// Listen serves an upstream until Close. Resolve then leads to this listener.
+func (b *Broker) Listen(ctx context.Context, n name.Upstream, l Listener) (Endpoint, error) {
+	b.opening.Lock()
+	defer b.opening.Unlock()
+	u, err := b.open(ctx, n)
+	if err != nil {
+		return nil, err
+	}
+	return u.listen(l)
+}
+
+// Resolve returns the text for a reference, which stays the same until Close. If no listener has that field, it opens one for the
+// user of this process.
+func (b *Broker) Resolve(ctx context.Context, ref name.ConnectReference) (string, error) {
+	b.opening.Lock()
+	defer b.opening.Unlock()
+	u, err := b.open(ctx, ref.Upstream)
+	if err != nil {
+		return "", err
+	}
+	text := cmp.Or(b.resolved[ref], u.unix[ref.Field], u.tcp[ref.Field])
+	if text == "" {
+		var at Endpoint
+		if ref.Field == name.ConnectSocket || ref.Field == name.ConnectURL && runtime.GOOS == "linux" && u.protocol().Local().Socket != "" {
+			at, err = u.listen(Listener{Open: b.privateSocket, Admit: ownUser(runtime.GOOS == "linux")})
+		}
+		if at == nil && ref.Field != name.ConnectSocket { // a URL works without a directory too
+			at, err = u.listen(Listener{Open: freePort, Admit: ownUser(sockpeer.KnowsLoopback())})
+		}
+		text = at[ref.Field]
+	}
+	b.resolved[ref] = text
+	return text, err
+}
+
+func freePort(string) (net.Listener, error) { return net.Listen("tcp", "127.0.0.1:0") }
+
+func (b *Broker) privateSocket(socket string) (net.Listener, error) {
+	dir, err := b.cfg.Dir()
+	if err == nil {
+		dir, err = os.MkdirTemp(dir, "") // the upstream's name may be too long for the path of a socket
+	}
+	if err != nil {
+		return nil, err
+	}
+	return net.Listen("unix", filepath.Join(dir, socket))
+}
+
+// ownUser admits the user of this process. Where the kernel does not name users, the pass or the directory keeps others out.
+func ownUser(named bool) func(net.Conn) (uint32, bool) {
+	return func(conn net.Conn) (uint32, bool) {
+		uid, err := sockpeer.UID(conn)
+		return uid, !named || err == nil && int(uid) == os.Geteuid()
+	}
+}
+
+func (u *upstream) protocol() protocol.Protocol {
+	u.b.mu.Lock()
+	defer u.b.mu.Unlock()
+	return u.route
+}
+
+// listen starts a listener. b.opening is held.
+func (u *upstream) listen(cfg Listener) (at Endpoint, err error) {
+	p := u.protocol()
+	local := p.Local()
+	l, err := cfg.Open(cmp.Or(local.Socket, "socket"))
+	if err != nil {
+		return nil, fmt.Errorf("listen for %s: %w", u.name, err)
+	}
+	address := l.Addr().String()
+	if tcp, ok := l.Addr().(*net.TCPAddr); ok {
+		pass := cfg.Pass
+		if rest, ok := strings.CutPrefix(pass, local.PassPrefix); !ok || len(rest) != passLength {
+			pass = local.PassPrefix + (rand.Text() + rand.Text())[:passLength]
+		}
+		at = Endpoint{
+			name.ConnectURL:  p.URL(protocol.Endpoint{Address: address, Pass: pass}),
+			name.ConnectHost: tcp.IP.String(), name.ConnectPort: fmt.Sprint(tcp.Port), name.ConnectPass: pass,
+		}
+		u.tcp = at
+	} else {
+		at = Endpoint{name.ConnectSocket: address}
+		if dir := filepath.Dir(address); local.Socket != "" { // clients add the file name themselves
+			at = Endpoint{name.ConnectSocket: dir, name.ConnectURL: p.URL(protocol.Endpoint{Dir: dir})}
+		}
+		u.unix = at
+	}
+	u.b.working.Go(func() { u.accept(l, cfg, at[name.ConnectPass]) })
+	return at, nil
+}
+
+func (u *upstream) accept(l net.Listener, cfg Listener, pass string) {
+	defer l.Close()
+	context.AfterFunc(u.b.life, func() { l.Close() })
+	var mu sync.Mutex
+	open := map[uint32]int{} // connections by user
+	count := func(uid uint32, n int) int {
+		mu.Lock()
+		defer mu.Unlock()
+		open[uid] += n
+		return open[uid]
+	}
+	for u.b.life.Err() == nil {
+		conn, err := l.Accept()
+		if err != nil {
+			u.complain(err) // for example, this process has too many open files
+			values.Sleep(u.b.life, retryFirst)
+			continue
+		}
+		switch uid, ok := cfg.Admit(conn); {
+		case !ok:
+			conn.Close()
+			u.complain(errors.New("its user is not allowed at this listener"))
+		case count(uid, 0) >= u.b.cfg.maxOfUser:
+			conn.Close()
+			u.complain(fmt.Errorf("user %d has %d connections already", uid, u.b.cfg.maxOfUser))
+		default:
+			count(uid, 1)
+			u.b.working.Go(func() {
+				defer count(uid, -1)
+				u.serve(conn, pass)
+			})
+		}
+	}
+}

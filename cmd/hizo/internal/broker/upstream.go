@@ -1,0 +1,211 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/client/upstreams"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/protocol"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// upstream follows one upstream of the cluster. One goroutine watches the grant and another one loads credentials, so that a slow
+// lease does not delay a withdrawal.
+type upstream struct {
+	b      *Broker
+	name   name.Upstream
+	handle *upstreams.Handle
+	leases *values.Leases
+	due    chan struct{} // the credential may be outdated
+
+	// Guarded by b.opening. nil: there is no such listener yet.
+	unix, tcp Endpoint
+
+	// Guarded by b.mu.
+	route       *route
+	current     *credential          // nil after stop
+	credentials map[*credential]bool // the current one, and older ones with sessions
+	connections map[*connection]bool
+	latest      upstreams.State // as the cluster told it last
+	confirmed   time.Time       // start of the last call that confirmed grant and credential
+	cutoff      *time.Timer     // closes all sessions if no confirmation follows
+	doubted     bool            // the cluster refused a token that may just have been replaced
+	withdrawn   bool
+	news        chan struct{} // closed and replaced when one of the above changes
+	leaseTried  time.Time     // when a refused lease was last replaced
+	complained  time.Time
+}
+
+// route is where credentials go, and what jobs may ask there. A credential is never used with another route than its own.
+type route struct {
+	protocol.Protocol
+	kind    string
+	options map[string]string
+}
+
+func newUpstream(b *Broker, n name.Upstream) *upstream {
+	execution := b.cfg.Execution + " " + b.id
+	handle := upstreams.New(b.cfg.Cluster, n, execution)
+	return &upstream{
+		b: b, name: n, handle: handle, leases: values.NewLeases(b.cfg.Cluster, handle.Leases(), execution, b.cfg.Note),
+		due: make(chan struct{}, 1), news: make(chan struct{}), credentials: map[*credential]bool{}, connections: map[*connection]bool{},
+	}
+}
+
+// watch has the cluster confirm the grant again and again.
+func (u *upstream) watch() {
+	var have upstreams.State // the zero state is answered at once
+	for pause := retryFirst; u.b.life.Err() == nil; {
+		asked := time.Now()
+		state, err := u.handle.Await(u.b.life, have)
+		have = state
+		switch {
+		case err == nil:
+			u.granted(state, asked)
+			pause = retryFirst
+		case !upstreams.Withdrawn(err) && !errors.Is(err, client.ErrNoToken):
+			values.Sleep(u.b.life, retryFirst)
+		case u.denied(err):
+			values.Sleep(u.b.life, pause)
+			pause = min(2*pause, retryMax)
+		}
+	}
+}
+
+func (u *upstream) granted(state upstreams.State, asked time.Time) {
+	u.b.mu.Lock()
+	defer u.b.mu.Unlock()
+	u.latest, u.doubted, u.withdrawn = state, false, false
+	if u.current != nil && u.current.State() == state {
+		u.confirm(asked)
+	}
+	if u.outdated() {
+		signal(u.due)
+	}
+	u.announce()
+}
+
+// denied reports whether a refusal is final. A call that waits is also refused when a new login replaces its token.
+func (u *upstream) denied(why error) bool {
+	u.b.mu.Lock()
+	known := u.withdrawn
+	final := known || u.doubted || !client.IsReason(why, hizov1.ReasonUnauthenticated)
+	u.withdrawn, u.doubted = final, !final
+	if final {
+		u.stop()
+	}
+	u.b.mu.Unlock()
+	if final && !known {
+		u.b.cfg.Note("hizo: the connections to %s are closed, and new ones are refused: %v", u.name, why)
+	}
+	return final
+}
+
+// load fetches a credential unless the current one is up to date. Calls must not overlap.
+func (u *upstream) load(ctx context.Context) error {
+	u.b.mu.Lock()
+	needed, known := !u.withdrawn && u.outdated(), u.route
+	u.b.mu.Unlock()
+	if !needed {
+		return nil
+	}
+	asked := time.Now()
+	r, err := u.handle.Fetch(ctx)
+	if err != nil {
+		return err
+	}
+	c := newCredential(r, known)
+	if known == nil || known.kind != r.Kind || !maps.Equal(known.options, r.Options) {
+		c.route = &route{kind: r.Kind, options: r.Options}
+		c.route.Protocol, err = protocol.New(r.Kind, r.Options)
+	}
+	if err == nil && r.LeaseRole != "" {
+		err = c.addLease(ctx, u.leases)
+	}
+	if err != nil {
+		r.Wipe()
+		return fmt.Errorf("upstream %s: %w", u.name, err)
+	}
+	u.b.mu.Lock()
+	defer u.b.mu.Unlock()
+	if u.withdrawn {
+		r.Wipe()
+		return nil
+	}
+	u.install(c)
+	u.confirm(asked)
+	return nil
+}
+
+// The methods below need b.mu.
+
+func (u *upstream) outdated() bool {
+	c := u.current
+	return c == nil || c.State() != u.latest || c.lease != nil && !u.leases.Holds(c.role, c.lease)
+}
+
+func (u *upstream) announce() {
+	close(u.news)
+	u.news = make(chan struct{})
+}
+
+func (u *upstream) confirm(asked time.Time) {
+	if asked.After(u.confirmed) {
+		u.confirmed = asked
+	}
+	if u.cutoff != nil {
+		u.cutoff.Stop()
+	}
+	u.cutoff = time.AfterFunc(closeAfter-time.Since(u.confirmed), func() {
+		u.b.mu.Lock()
+		defer u.b.mu.Unlock()
+		if u.silence() >= closeAfter {
+			u.stop()
+		}
+	})
+}
+
+// silence is the time since the last confirmation. Only the wall clock counts the time for which the machine was suspended.
+func (u *upstream) silence() time.Duration {
+	return max(time.Since(u.confirmed), time.Since(u.confirmed.Round(0)))
+}
+
+// install makes a credential the current one, and plans the end of the older ones' sessions.
+func (u *upstream) install(c *credential) {
+	u.current, u.route = c, c.route
+	for old := range u.credentials {
+		old.replacedBy(c, u.b.cfg.Drain)
+		u.dropUnused(old)
+	}
+	u.credentials[c] = true
+	for conn := range u.connections {
+		conn.closeIfOutdated()
+	}
+	signal(u.b.changed)
+	u.announce()
+}
+
+// stop ends all sessions, and wipes each credential after its last one.
+func (u *upstream) stop() {
+	u.current = nil
+	for c := range u.credentials {
+		c.end.fire()
+		u.dropUnused(c)
+	}
+	signal(u.b.changed)
+	u.announce()
+}
+
+func (u *upstream) dropUnused(c *credential) {
+	if c.sessions == 0 && c != u.current {
+		delete(u.credentials, c)
+		c.Wipe()
+		signal(u.b.changed)
+	}
+}

@@ -1,0 +1,16 @@
+//go:build !linux
+
+package sockpeer
+
+import (
+	"errors"
+	"net"
+)
+
+// UID works on Linux only.
+func UID(net.Conn) (uint32, error) {
+	return 0, errors.New("only Linux names the user of a socket's client")
+}
+
+// PID is 0 on other systems than Linux.
+func PID(net.Conn) int { return 0 }
