@@ -6,6 +6,7 @@ import (
 	"compress/gzip"
 	"context"
 	"crypto/rand"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -255,7 +256,7 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 			return errors.New("the credential has just changed: send the request again")
 		}
 		defer context.AfterFunc(ctx, func() { _ = conn.Close() })() // also ends a job that has stopped reading
-		scrub := newScrubber(key.Reveal())
+		scrub := h.scrubber(c.Fields["username"], key)
 		defer scrub.wipe()
 		status = http.StatusBadGateway
 		answer, err := h.send(ctx, out, c.Fields["username"], key, scrub)
@@ -308,6 +309,19 @@ func (h *httpAPI) key(fields map[string]secret.Bytes) (secret.Bytes, error) {
 	return secret.Bytes{}, fmt.Errorf("the secret has no field %s: name the field with the option field", strings.Join(h.keyFields, " or "))
 }
 
+// basic returns the credentials of RFC 7617.
+func (h *httpAPI) basic(user, key secret.Bytes) []byte {
+	return base64.StdEncoding.AppendEncode(nil, fmt.Appendf(nil, "%.1024s:%s", cmp.Or(h.user, string(user.Reveal()), "hizo"), key.Reveal()))
+}
+
+// scrubber hides the key, and also the form in which it was sent, because a server may encode that form again.
+func (h *httpAPI) scrubber(user, key secret.Bytes) scrubber {
+	if h.auth == "basic" {
+		return newScrubber(key.Reveal(), h.basic(user, key))
+	}
+	return newScrubber(key.Reveal())
+}
+
 // send sends a copy of the request with the key. It follows no redirect.
 func (h *httpAPI) send(ctx context.Context, r *http.Request, user, key secret.Bytes, scrub scrubber) (*http.Response, error) {
 	r = r.Clone(ctx)
@@ -317,7 +331,7 @@ func (h *httpAPI) send(ctx context.Context, r *http.Request, user, key secret.By
 	r.Close = r.Method == http.MethodHead // net/http would log a body that a careless server sends after the answer
 	switch value := string(key.Reveal()); h.auth {
 	case "basic":
-		r.SetBasicAuth(cmp.Or(h.user, string(user.Reveal()), "hizo"), value)
+		r.Header.Set(h.header, "Basic "+string(h.basic(user, key)))
 	case "bearer":
 		r.Header.Set(h.header, "Bearer "+value)
 	default:
@@ -432,7 +446,7 @@ func (h *httpAPI) probe(ctx context.Context, path string, user, key secret.Bytes
 	if err != nil {
 		return 0, false, errors.New("the option check is no valid path")
 	}
-	scrub := newScrubber(key.Reveal())
+	scrub := h.scrubber(user, key)
 	defer scrub.wipe()
 	answer, err := h.send(ctx, r, user, key, scrub)
 	if err != nil {

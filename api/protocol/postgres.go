@@ -347,12 +347,13 @@ type pgSession struct {
 
 	mu       sync.Mutex
 	up, down pgFrames
-	awaited  int  // ReadyForQuery messages that the server owes
-	unsynced bool // the job has begun an extended query and sent no Sync yet
-	status   byte // of the last ReadyForQuery; 'I' outside a transaction
-	active   bool // a request or its answer has passed since the last call of retire
-	writing  bool // bytes are on their way to the job
-	retired  bool // nothing passes any more
+	recent   [2]byte // the types of the job's last requests
+	awaited  int     // ReadyForQuery messages that the server owes
+	unsynced bool    // the job has begun an extended query and sent no Sync yet
+	status   byte    // of the last ReadyForQuery; 'I' outside a transaction
+	active   bool    // a request or its answer has passed since the last call of retire
+	writing  bool    // bytes are on their way to the job
+	retired  bool    // nothing passes any more
 }
 
 // pgFrames follows the borders of messages in one direction.
@@ -393,7 +394,14 @@ func (s *pgSession) toServer(b []byte) (more bool, err error) {
 			s.awaited, s.unsynced = s.awaited+1, false
 		case 'P', 'B', 'E', 'D', 'C':
 			s.unsynced = true
+		case 'c', 'f': // CopyDone, CopyFail: the server has ignored a Sync right after the Execute of a COPY
+			if s.recent == [2]byte{'E', 'S'} {
+				s.awaited, s.unsynced = max(0, s.awaited-1), true
+			}
+		default:
+			return
 		}
+		s.recent = [2]byte{s.recent[1], kind}
 	})
 	s.mu.Unlock()
 	_, _ = s.server.Conn.Write(b) // the other direction ends the session, after it has passed on the server's last words
@@ -408,7 +416,7 @@ func (s *pgSession) toJob(conn net.Conn, b []byte) (more bool, err error) {
 	}
 	s.down.scan(b, func(kind, last byte) {
 		if kind == 'Z' {
-			s.awaited, s.status, s.active = s.awaited-1, last, true
+			s.awaited, s.status, s.active = max(0, s.awaited-1), last, true
 		}
 	})
 	s.writing = true

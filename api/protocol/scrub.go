@@ -14,9 +14,12 @@ const minScrubbed = 8
 // scrubber holds the forms of a value, longest first. It overwrites them with as many asterisks, so lengths stay true.
 type scrubber [][]byte
 
-func newScrubber(value []byte) scrubber {
-	var s scrubber
-	for _, form := range append(spelling.Of(value), bytes.Clone(value), bytes.ReplaceAll(value, []byte("/"), []byte(`\/`))) {
+func newScrubber(values ...[]byte) scrubber {
+	var s, all scrubber
+	for _, value := range values {
+		all = append(append(all, spelling.Of(value)...), bytes.Clone(value), bytes.ReplaceAll(value, []byte("/"), []byte(`\/`)))
+	}
+	for _, form := range all {
 		if len(form) < minScrubbed || slices.ContainsFunc(s, func(have []byte) bool { return bytes.Equal(have, form) }) {
 			clear(form)
 			continue
