@@ -218,6 +218,8 @@ func testUpstreamLease(ctx context.Context, b *brokered) {
 	b.equal(must(whoGot(ctx, b.audit, &hizov1.WhoRequest{Resource: "ml/db"})), "workload/lease connect 0")
 	got := must(b.audit.Audit().What(ctx, &hizov1.WhatRequest{Principal: b.job.Principal})).Values
 	b.equal([]any{len(got), got[0].Last.Id, got[0].Remedy}, "[1 "+renew.Id+" revoke]")
+	got[0].Remedy = "wait" // as while its user is dropped
+	b.equal(got[0].EndsByRotation(), "false")
 	b.put.Secret, b.put.LeaseRole = "ml/lease-login", ""
 	must(0, b.store())
 	b.refused(denied, errorOf(b.Leases().Renew(ctx, renew)))
@@ -295,6 +297,30 @@ func TestUpstreamsNeedAMajority(t *testing.T) {
 			t.Errorf("got %v", err)
 		}
 		cancel()
+	}
+}
+
+// The broker waits at a leader that is cut off, and the next leader takes the grant away.
+func TestUpstreamsAreWithdrawnAcrossLeaders(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, apitest.Options{})
+	c.Vault("ml")
+	b := newBrokered(t, c, "cut")
+	have, told := must(b.Fetch(t.Context())).State(), make(chan error, 1)
+	go func() {
+		var err error
+		for err == nil {
+			_, err = b.Await(t.Context(), have)
+		}
+		told <- err
+	}()
+	c.Cut(c.Leader())
+	must(0, b.withdraw())
+	select {
+	case err := <-told:
+		b.refused(hizov1.ReasonPermissionDenied, err)
+	case <-time.After(time.Second):
+		t.Error("the broker was not told within a second")
 	}
 }
 

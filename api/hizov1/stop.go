@@ -5,5 +5,5 @@ const MaxStopRotations = 100
 
 // EndsByRotation reports whether the value may still be valid, and a rotation of its secret ends it.
 func (v *ReceivedValue) EndsByRotation() bool {
-	return v.GetRemedy() == "rotate" || v.GetRemedy() == "wait" && v.GetLast().GetHow() != "lease"
+	return v.GetRemedy() == "rotate" || v.GetRemedy() == "wait" && v.GetLast().GetId() == "" // a lease has an id, also through an upstream
 }

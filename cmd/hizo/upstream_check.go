@@ -60,7 +60,7 @@ func (c *upstreamCheckCmd) Run(s *session, cl *client.Client) error {
 		return fmt.Errorf("this machine could not log in at the upstream %s: %s", c.Upstream, printable(err.Error()))
 	}
 	if r.LeaseRole != "" {
-		found = append(found, protocol.Finding{Text: "each broker gets a user of its own, so a password that a job sets ends with the lease"})
+		found = append(found, protocol.Finding{Text: "Each broker gets a user of its own, so a password that a job sets ends with the lease."})
 	}
 	list, t := []upstreamFinding{}, table{head: []string{"RESULT", "CHECK"}}
 	for _, f := range found {
