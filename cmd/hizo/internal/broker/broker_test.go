@@ -112,7 +112,7 @@ func testWithdrawn(s *stage) {
 	if took := time.Since(began); took > time.Second {
 		s.Errorf("new connections were possible for %v", took)
 	}
-	s.has(s.try(), "withdrawn")
+	s.has(s.try(), "was withdrawn")
 	s.awaitEnd(open)
 	s.awaitUse("[]")
 	s.grant()
