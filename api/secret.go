@@ -199,7 +199,7 @@ func (s *secretService) Reveal(ctx context.Context, req *hizov1.RevealRequest) (
 		b, ok := value[f]
 		if !ok {
 			envelope.WipeValue(value)
-			return nil, noField(t.Name, f)
+			return nil, apierror.NotFound("%s has no field of that name: check its spelling", t.Name)
 		}
 		out.Fields = map[string][]byte{f: b.Reveal()}
 		return out, nil
