@@ -20,8 +20,10 @@ import (
 	"strings"
 	"time"
 	"unicode"
+	"unicode/utf8"
 
 	"golang.org/x/net/http/httpguts"
+	"golang.org/x/text/unicode/norm"
 
 	"github.com/hizo/hizo/crypto/secret"
 )
@@ -42,9 +44,13 @@ var (
 		"Private-Token", "Job-Token", "X-Auth-Token", "X-Vault-Token", "X-Amz-Security-Token",
 	}
 	// steeringHeaders are the beginnings of headers that make some servers use another host, path, method or character set.
-	steeringHeaders = []string{"Forwarded", "X-Forwarded-", "X-Original-", "X-Rewrite-", "X-Http-", "X-Method-", "X-Host", "X-Real-Ip", "Accept-Charset", "Request-Range"}
+	steeringHeaders = []string{
+		"Forwarded", "X-Forwarded-", "X-Original-", "X-Rewrite-", "X-Http-", "X-Method-", "X-Host", "X-Real-Ip", "Accept-Charset", "Request-Range",
+		"Proxy", "Script-Name", "X-Script-Name", "Path-Info", "X-Envoy-",
+	}
 
 	passPrefix     = regexp.MustCompile(`^[A-Za-z0-9_-]{0,32}$`)
+	methodName     = regexp.MustCompile(`(?i)^([\W_]+(http)?method|x.(http.)?method(.override)?)\b`)
 	credentialPath = regexp.MustCompile(`(?i)(\b|_)(tokens?|(api)?keys?|oauth2?|credentials?|secrets?|password|sessions?|login|sts|iam|admin)(\b|_)`)
 )
 
@@ -114,8 +120,24 @@ func (*httpAPI) URL(e Endpoint) string {
 
 // plainPath reports whether servers agree on what a decoded path means.
 func plainPath(path string) bool {
-	return strings.HasPrefix(path, "/") && !strings.Contains(path, "//") && !strings.ContainsAny(path, `\;%?#`) && !strings.ContainsFunc(path, unicode.IsControl) &&
+	if !strings.HasPrefix(path, "/") || !utf8.ValidString(path) {
+		return false
+	}
+	slashes := strings.Count(path, "/")
+	path = norm.NFKC.String(path) // a server may fold wide dots and slashes into ASCII
+	return strings.Count(path, "/") == slashes && !strings.Contains(path, "//") && !strings.ContainsAny(path, `\;%?#`) && !strings.ContainsFunc(path, unicode.IsControl) &&
 		!slices.ContainsFunc(strings.Split(path, "/"), func(s string) bool { return s != "" && strings.Trim(s, ". ") == "" })
+}
+
+// namesMethod reports whether a query may make a server use another method. url.ParseQuery would skip pairs that servers read.
+func namesMethod(query string) bool {
+	for pair := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' || r == ';' }) {
+		escaped, _, _ := strings.Cut(pair, "=")
+		if name, err := url.QueryUnescape(escaped); err != nil || methodName.MatchString(name) {
+			return true
+		}
+	}
+	return false
 }
 
 func (r httpRule) allows(method, escapedPath string) bool {
@@ -218,7 +240,9 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 		return http.StatusBadRequest, errors.New("the broker is no proxy: use its URL as the base URL")
 	case strings.EqualFold(r.Header.Get("Upgrade"), "websocket"):
 		return http.StatusNotImplemented, errors.New("the broker does not carry WebSockets")
-	case !h.allows(r.Method, cmp.Or(path, "/")) || r.URL.Query().Has("_method"):
+	case namesMethod(r.URL.RawQuery):
+		return http.StatusForbidden, errors.New("the query is malformed, or has a parameter such as _method that overrides the method")
+	case !h.allows(r.Method, cmp.Or(path, "/")):
 		return http.StatusForbidden, fmt.Errorf("the upstream does not allow %.10s %.200q: see its option allow with `hizo upstream show`", r.Method, path)
 	}
 	target, err := url.Parse(h.base.String() + path)
@@ -229,6 +253,10 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 	out := &http.Request{Method: r.Method, URL: target, Header: h.requestHeader(r.Header, job), ContentLength: r.ContentLength}
 	streamed := r.ContentLength < 0 || r.ContentLength > maxReplay
 	if streamed {
+		// The answer may begin, or end, while the transport still reads the body. So net/http must neither discard the rest
+		// nor read another request.
+		_ = http.NewResponseController(w).EnableFullDuplex() // never fails for HTTP/1
+		w.Header().Set("Connection", "close")
 		out.Body = io.NopCloser(r.Body)
 	} else if r.ContentLength > 0 {
 		body, err := io.ReadAll(r.Body)
@@ -279,7 +307,12 @@ func (h *httpAPI) strip(header http.Header) {
 		header.Del(strings.TrimSpace(name))
 	}
 	maps.DeleteFunc(header, func(name string, _ []string) bool {
-		plain := http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-")) // CGI and WSGI do not tell _ from -
+		plain := http.CanonicalHeaderKey(strings.Map(func(r rune) rune {
+			if unicode.IsLetter(r) || unicode.IsDigit(r) {
+				return r
+			}
+			return '-' // CGI and WSGI do not tell other characters apart
+		}, name))
 		return name == h.header || plain == h.header || slices.Contains(hopHeaders, plain) || slices.Contains(credentialHeaders, plain) ||
 			!h.ranges && (plain == "Range" || plain == "Accept-Ranges") ||
 			slices.ContainsFunc(steeringHeaders, func(prefix string) bool { return strings.HasPrefix(plain, prefix) })
@@ -328,7 +361,12 @@ func (h *httpAPI) send(ctx context.Context, r *http.Request, user, key secret.By
 	if r.GetBody != nil {
 		r.Body, _ = r.GetBody() // from memory
 	}
-	r.Close = r.Method == http.MethodHead // net/http would log a body that a careless server sends after the answer
+	switch r.Method {
+	case http.MethodHead: // net/http would log a body that a careless server sends after the answer
+		r.Close = true
+	case http.MethodGet, http.MethodDelete, http.MethodOptions: // a body that stays unread would get the key of the next request
+		r.Close = r.ContentLength != 0
+	}
 	switch value := string(key.Reveal()); h.auth {
 	case "basic":
 		r.Header.Set(h.header, "Basic "+string(h.basic(user, key)))
@@ -361,6 +399,9 @@ func (h *httpAPI) answer(w http.ResponseWriter, answer *http.Response, scrub scr
 	h.strip(header)
 	w.Header()["Content-Type"] = nil // no guessing
 	for name, values := range header {
+		if scrub.inName(name) {
+			continue
+		}
 		for _, value := range values {
 			switch value = scrub.text(value); name {
 			case "Location":

@@ -1,6 +1,7 @@
 package protocol
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -28,8 +29,9 @@ const (
 	pgCancelRequest = 80877102
 	pgSSLRequest    = 80877103
 	pgGSSRequest    = 80877104
-	pgMaxPacket     = 10000 // bytes of a packet before the login, as in the server
-	pgMaxName       = 63    // bytes; the server cuts longer names
+	pgMaxPacket     = 10000   // bytes of a packet before the login, as in the server
+	pgMaxLogin      = 1 << 20 // bytes that a server may send during a login or a check; the driver keeps them
+	pgMaxName       = 63      // bytes; the server cuts longer names
 )
 
 type postgres struct {
@@ -215,6 +217,8 @@ func (p *postgres) admit(conn io.ReadWriter, job Job, version uint32, body []byt
 			return nil, errPgPacket
 		case strings.HasPrefix(pair[0], "_pq_."):
 			extensions = append(extensions, pair[0])
+		case slices.Contains([]string{"user", "database", "replication", "application_name"}, strings.ToLower(pair[0])):
+			params[strings.ToLower(pair[0])] = pair[1] // a server may ignore the case of what the broker decides
 		default:
 			params[pair[0]] = pair[1]
 		}
@@ -278,7 +282,10 @@ func (p *postgres) config(fields map[string]secret.Bytes, params map[string]stri
 		return nil, errors.New("the broker's environment has a PostgreSQL setting that can't be read: unset PGSERVICE")
 	}
 	c.Host, c.Port, c.TLSConfig, c.Fallbacks = p.host, p.port, p.tls.Clone(), nil
-	c.Database, c.RuntimeParams, c.MaxProtocolMessageBodyLen = params["database"], params, 1<<20
+	c.Database, c.RuntimeParams, c.MaxProtocolMessageBodyLen = params["database"], params, pgMaxLogin
+	c.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
+		return pgproto3.NewFrontend(&limited{R: r, N: pgMaxLogin}, w)
+	}
 	c.User, c.Password = cmp.Or(p.user, string(fields["username"].Reveal())), string(fields["password"].Reveal())
 	if c.User == "" || strings.ContainsRune(c.User, 0) {
 		return nil, errors.New("the secret needs the field username, or the upstream the option user")
@@ -424,7 +431,7 @@ func (s *pgSession) toJob(conn net.Conn, b []byte) (more bool, err error) {
 	_, err = conn.Write(b)
 	s.mu.Lock()
 	s.writing = false
-	return s.down.head[0] != 'Z', err
+	return s.down.have > 0 || s.down.head[0] == 'D' || s.down.head[0] == 'd', err
 }
 
 // retire stops both directions if the session has been idle since the last call.
@@ -460,7 +467,8 @@ func (s *pgSession) join(ctx context.Context, conn net.Conn, drain <-chan struct
 		case <-look:
 			if look = time.After(idleAfter); s.retire() {
 				pgFatal(conn, "57P01", "terminating connection because its credential is being retired: connect again")
-				_ = pgSend(s.server.Conn, &pgproto3.Terminate{}) // spares the server's log a complaint
+				_ = s.server.Conn.SetWriteDeadline(time.Now().Add(time.Second)) // the server may have stopped reading
+				_ = pgSend(s.server.Conn, &pgproto3.Terminate{})                // spares the server's log a complaint
 				end()
 			}
 		}
@@ -530,7 +538,7 @@ func (p *postgres) Check(ctx context.Context, fields map[string]secret.Bytes) ([
 			continue
 		}
 		for _, row := range results[1].Rows {
-			if f := warning("A job can %s. Use a user without this right.", row[0]); !slices.Contains(found, f) {
+			if f := warning("A job can %s. Use a user without this right.", bytes.Join(row, nil)); !slices.Contains(found, f) {
 				found = append(found, f)
 			}
 		}

@@ -123,9 +123,10 @@ func TestPostgres(t *testing.T) {
 		says(t, talk(t, b.address, startup(), startup()), "08P01")
 		says(t, talk(t, b.address, startup("", "x")), "08P01")
 		says(t, talk(t, b.address, startup("database", "postgres2"), showPass), "42501")
+		says(t, talk(t, b.address, startup("Database", "template1"), showPass), "42501")
 		says(t, talk(t, b.address, startup("replication", "database"), showPass), "does not allow replication")
 		equal(t, "credentials", b.acquired.Load(), 0)
-		for _, s := range []*pgproto3.StartupMessage{startup("options", "template1"), startup("Database", "template1"), startup("role", "postgres")} {
+		for _, s := range []*pgproto3.StartupMessage{startup("options", "template1"), startup("role", "postgres")} {
 			says(t, talk(t, b.address, s, showPass), "the server refuses")
 		}
 	})

@@ -1,6 +1,7 @@
 package protocol
 
 import (
+	"errors"
 	"io"
 	"net"
 	"os"
@@ -13,6 +14,16 @@ const smallBuffer = 4 << 10
 type bulkBuffer [128 << 10]byte
 
 var bulkBuffers = sync.Pool{New: func() any { return new(bulkBuffer) }}
+
+// limited is an io.LimitedReader that says why it ends.
+type limited io.LimitedReader
+
+func (l *limited) Read(b []byte) (int, error) {
+	if l.N <= 0 {
+		return 0, errors.New("the server sends too much")
+	}
+	return (*io.LimitedReader)(l).Read(b)
+}
 
 // readAhead lies below TLS. crypto/tls returns one record for each Read, and databases write records of 8 KiB. With readAhead, one
 // system call reads many records and one writes them. Only the reading goroutine touches the fields.

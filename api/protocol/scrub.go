@@ -54,6 +54,18 @@ func (s scrubber) hide(b []byte) []byte {
 
 func (s scrubber) text(t string) string { return string(s.hide([]byte(t))) }
 
+// inName reports whether the name of a header holds the value. HTTP changes the case of names.
+func (s scrubber) inName(name string) bool {
+	for _, form := range s {
+		for at := range len(name) - len(form) + 1 {
+			if bytes.EqualFold([]byte(name[at:at+len(form)]), form) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // copy hides the value in a stream. The value must have no line end and at most maxKey bytes.
 //
 // The end of an unfinished line is always held back, whether it resembles the value or not. Otherwise a job could have the server
