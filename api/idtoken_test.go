@@ -237,3 +237,45 @@ func TestIDTokenKeyIsPublishedADayBeforeItSigns(t *testing.T) {
 	}
 	expect(0, 0, "signing")
 }
+
+// A signing key stays under the generation of the audit key with which it was made. So that generation must never be dropped.
+func TestIDTokenKeyOutlivesRenewalAndRestore(t *testing.T) {
+	t.Parallel()
+	s, ctx := startIDSite(t, 1), t.Context()
+	s.publish()
+	awaitRoot := func(c *clustertest.Cluster, generation uint32) {
+		c.Await("a new root key", func() bool {
+			cl, _ := c.Nodes[0].Store().Cluster()
+			return cl.RootGeneration == generation && cl.AuditGeneration == generation && !c.Nodes[0].Status().Sealed
+		})
+	}
+	must(s.Engineer.Keys().Rotate(ctx, &hizov1.RotateRequest{Subject: fsm.RenewRoot}))
+	awaitRoot(s.Cluster.Cluster, 2)
+	s.AwaitReady()
+	must(s.verify(must(s.token(s.job, "cloud")), "cloud", 0))
+
+	file, trust := backedUp(t, s.Cluster.Cluster)
+	report := must(verifyBackup(file, trust))
+	fresh := clustertest.New(t, clustertest.Options{Nodes: 1})
+	n := fresh.Nodes[0]
+	fresh.Stop(n)
+	must(restoreInto(t, n, file, report, seedOf(t, report.Header, s.Shares[:2]...), nil))
+	fresh.ID, fresh.Shares = s.ID, s.Shares
+	fresh.Restart(n)
+	for _, share := range s.Shares[:2] {
+		must(fresh.Leader().Keys().SubmitShare(ctx, must(share.Text())))
+	}
+	awaitRoot(fresh, 3)
+	p, _ := n.Store().IDProvider()
+	fresh.Await("a token of the restored key", func() bool { // the node may still be changing its keyring
+		ring, err := n.Keyring()
+		if err != nil {
+			return false
+		}
+		token, err := idtoken.Sign(ring, p.Keys[0], idtoken.Claims{Issuer: p.URL, Audience: "cloud", Expires: time.Now().Add(time.Hour).Unix()})
+		if err == nil {
+			must(s.verify(string(token.Reveal()), "cloud", 0))
+		}
+		return err == nil && ring.VerifyMAC(1, p.MACDomain(), p.MACBody(), p.MAC) == nil
+	})
+}
