@@ -263,7 +263,9 @@ func (t *turn) due(r *fsm.Rotation) (at time.Time, ever bool) {
 		if r.Wait && r.Attempt.Old != 0 && ms <= t.Now().UnixMilli() {
 			behind := len(t.Store().Lagging(r.Vault, r.Path, r.Attempt.Version))
 			if _, over := fsm.CanRetire(r, t.Now().UnixMilli(), behind); !over {
-				return t.Now().Add(look), true
+				// Brokers move within milliseconds, so the first looks come soon.
+				waited := t.Now().Sub(time.UnixMilli(r.Attempt.Promoted))
+				return t.Now().Add(min(look, look/50+waited/4)), true
 			}
 		}
 	}

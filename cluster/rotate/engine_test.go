@@ -75,6 +75,27 @@ func TestOneRotation(t *testing.T) {
 	})
 }
 
+func TestRetiresSoonAfterTheLastConsumer(t *testing.T) {
+	for moves, limit := range map[time.Duration]time.Duration{10 * time.Millisecond: 50 * time.Millisecond, time.Minute: time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newWorld(t)
+			w.put("db", "password", "first")
+			w.set("db", "account", func(r *fsm.Rotation) { r.Wait, r.Deadline, r.NextRun = true, 600_000, time.Now().UnixMilli() })
+			w.must(w.do(&fsm.ConsumerPut{ID: "job", TTL: 120_000, Uses: []fsm.Use{{Vault: "ml", Path: "db", Version: 1}}}))
+			defer w.elect(engine(map[string]target.Target{"account": newAccount("first")}))()
+			sleepUntil(time.Now().Add(moves))
+			if state := w.rotation("db").Attempt.State; state != fsm.RotationPromoted {
+				t.Fatalf("while the consumer uses the old value, the state is %v", state)
+			}
+			w.must(w.do(&fsm.ConsumerLeave{ID: "job"}))
+			sleepUntil(time.Now().Add(limit))
+			if len(w.history("db")) != 1 {
+				t.Errorf("the consumer left after %v, and %v later the rotation still waits", moves, limit)
+			}
+		})
+	}
+}
+
 // The leader crashes or is cut off between any two steps of a rotation. The next leader finishes the same rotation. It repeats
 // no step that was recorded, and leaves none out.
 func TestEveryGap(t *testing.T) {
