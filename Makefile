@@ -126,6 +126,12 @@ PROOFFLAGS ?= --seconds 600 --kills 2
 test-python-long: build ## Train for ten minutes while passwords rotate and leaders die; PROOFFLAGS='--seconds 60 --kills 1'
 	api/python/test.sh -e proof -- $(PROOFFLAGS)
 
+CONNECTFLAGS ?=
+.PHONY: test-connect
+test-connect: build ## Test the broker with stock clients, a hostile job and a rotation every second (root); CONNECTFLAGS='--rotations 60'
+	@tools/install-deps.sh --require git
+	api/python/test.sh -e connect -- -m pytest -q $(CONNECTFLAGS)
+
 WEBFLAGS ?= -full
 .PHONY: test-web
 test-web: build ## Test the web page in Chromium against three nodes; WEBFLAGS= runs the short tests, WEBFLAGS=-pictures writes docs/web
@@ -353,6 +359,10 @@ profile: ## Profile each node under the load of the benchmark into build/profile
 	@$(GO) -C tools/bench build -o ../../$(TOOLS)/bench .
 	PROFILES=$(abspath build/profiles) $(TOOLS)/bench -hizod $(TOOLS)/hizod-profile -rounds 1 -duration 6s $(BENCHFLAGS)
 	$(GO) -C tools/bench run ./merge $(abspath build/profiles)/*.cpu >cmd/hizod/bench.pgo
+
+.PHONY: bench-connect
+bench-connect: build ## Measure PostgreSQL directly and through the broker, and fail outside the limits of docs/connect-tests.md
+	api/python/test.sh -e connect -- bench.py $(BENCHFLAGS)
 
 .PHONY: bench-tokens
 bench-tokens: ## Measure new client connections on fast and slow tokens (docs/crowds.md; 5 minutes)

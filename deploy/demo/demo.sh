@@ -29,7 +29,7 @@ fi
 rm -rf "$dir"
 mkdir -p "$dir/home" "$dir/tmp"
 
-# The last step needs libraries from PyPI. Without them, story.sh says that it skips the step.
+# Some steps need libraries from PyPI. Without them, story.sh says that it skips these steps.
 if (umask 022 && "$top/api/python/test.sh" -e proof --notest) >"$dir/python.log" 2>&1; then
   export DEMO_VENV=$top/build/python/proof
 fi

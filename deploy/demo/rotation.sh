@@ -98,4 +98,3 @@ for port in "$PGPORT" "$standby_port" "$pgbouncer_port"; do
   grep -q 'authentication failed' "$files/old.out" || fail "the login at port $port failed for another reason"
 done
 unset first
-postgres_stop

@@ -137,6 +137,8 @@ if postgres_installed; then
   echo $! >"$node/pid"
   disown
   . "$here/rotation.sh"
+  . "$here/connect.sh"
+  postgres_stop
 else
   say "Skipped: rotation while a job trains; it needs Debian's packages postgresql and pgbouncer, which could not be installed."
 fi

@@ -2,9 +2,10 @@
 """Trains a softmax regression on the iris data of a server that demands a password.
 
     DATA_PASSWORD=... train.py URL
+    DATABASE_URL=... train.py
 
 The same data gives the same model, down to its digest. Exits 1 when the server refuses or the model is worse than
-ACCURACY on rows it never saw. Standard library only.
+ACCURACY on rows it never saw. DATABASE_URL needs psycopg, and the rest only the standard library.
 """
 
 import base64
@@ -99,13 +100,28 @@ def accuracy(weights, samples):
     return hits / len(samples)
 
 
-def main():
+def query(url):
+    import psycopg
+
+    with psycopg.connect(url) as database:
+        print("connected as", *database.execute("SELECT current_user").fetchone())
+        rows = database.execute("SELECT sepal_length, sepal_width, petal_length, petal_width, class FROM iris ORDER BY id")
+        return [(row[:4], row[4]) for row in rows], ["setosa", "versicolor", "virginica"]
+
+
+def load():
+    if len(sys.argv) == 1 and "DATABASE_URL" in os.environ:
+        return query(os.environ["DATABASE_URL"])
     if len(sys.argv) != 2:
         sys.exit("usage: DATA_PASSWORD=... train.py URL")
     password = os.environ.get("DATA_PASSWORD", "")
     if not password:
         sys.exit("train: DATA_PASSWORD is not set; run me by: hizo run --env DATA_PASSWORD=hizo://... -- train.py URL")
-    samples, classes = parse(fetch(sys.argv[1], password))
+    return parse(fetch(sys.argv[1], password))
+
+
+def main():
+    samples, classes = load()
     train, test = split(samples, classes)
     standard = standardiser(train)
     train = [(standard(x), label) for x, label in train]
