@@ -22,7 +22,7 @@ import pytest
 from harness import BIN, PATIENCE, Process, run, until
 from search import holds
 from wire import Listener, relay
-from world import HOST, PROGRAMS, Certificate, Run, pipeline
+from world import HOST, PROGRAMS, Certificate, Run, pipeline, user_at
 
 
 def request(url, method, target, headers=None):
@@ -35,11 +35,6 @@ def request(url, method, target, headers=None):
         return answer.status, gzip.decompress(answer.read()) if answer.getheader("Content-Encoding") else answer.read()
     finally:
         connection.close()
-
-
-def user_at(url, **other):
-    with psycopg.connect(url, **other) as database:
-        return database.execute("SELECT current_user").fetchone()[0]
 
 
 def as_user(user, *argv, env=None, stdin=""):

@@ -15,7 +15,7 @@ from psycopg.conninfo import conninfo_to_dict
 from harness import until
 from search import holds
 from wire import Listener, relay
-from world import Run, pipeline
+from world import Run, pipeline, user_at
 
 CLIENTS = 50
 
@@ -48,13 +48,31 @@ def rotate(cluster, secret, count):
     return took
 
 
-@pytest.mark.parametrize("roles", ["two", "one"])
-def test_no_connection_fails(cluster, postgres, request, capsys, roles):
-    count, pause = request.config.option.rotations, request.config.option.pause
+def rotated_account(cluster, postgres, roles):
     (admin, _), (first, password), (second, _) = postgres.account("SUPERUSER"), postgres.account(), postgres.account()
     mode = {"roles": f"{first},{second}", "disconnect": "yes"} if roles == "two" else {"mode": "single"}
     secret, target = f"ml/{first}", postgres.options(admin=f"ml/{admin}", **mode)
     cluster.hizo(f"rotation set {secret} --every 720h --grace 0s --wait-for-consumers --target postgresql {target}")
+    return secret, first, second, password
+
+
+def test_an_open_session_keeps_the_old_password(cluster, postgres):
+    secret, first, second, password = rotated_account(cluster, postgres, "two")
+    with Run(pipeline(cluster, URL=postgres.upstream(first))) as job:
+        with psycopg.connect(job["URL"]) as old:
+            cluster.hizo(f"rotation run {secret} --wait")
+            until(lambda: user_at(job["URL"]) == second)
+            assert user_at(postgres.url(first, password)) == first
+            assert cluster.json(f"rotation status {secret}")["stage"] == "promoted"
+            assert [each["version"] for each in cluster.json(f"consumers {secret}")["consumers"]] == [1]
+            assert old.execute("SELECT current_user").fetchone() == (first,)
+        until(lambda: cluster.json(f"rotation status {secret}")["stage"] == "idle")
+
+
+@pytest.mark.parametrize("roles", ["two", "one"])
+def test_no_connection_fails(cluster, postgres, request, capsys, roles):
+    count, pause = request.config.option.rotations, request.config.option.pause
+    secret, first, second, password = rotated_account(cluster, postgres, roles)
     request.addfinalizer(cluster.revive)
 
     ended, streams = threading.Event(), []

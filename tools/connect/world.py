@@ -104,6 +104,11 @@ class Postgres(contextlib.ExitStack):
         return f"postgresql://{role}:{password}@{HOST}:{self.port}/train?sslmode={sslmode}&sslrootcert={self.ca.pem}"
 
 
+def user_at(url, **other):
+    with psycopg.connect(url, **other) as database:
+        return database.execute("SELECT current_user").fetchone()[0]
+
+
 def pipeline(cluster, **variables):
     """Returns a job whose variables have the form VAULT/UPSTREAM#FIELD."""
     return cluster.job(*(f"{name}=hizo-connect://{reference}" for name, reference in variables.items()))
