@@ -28,7 +28,9 @@ def fill(variable: str, text: str, get: Callable[[str], Secret]) -> Secret:
     if "hizo-lease://" in text:
         raise Invalid("UNSUPPORTED", f"{variable} refers to a lease", "get it from `hizo run`, or as a variable of `hizo agent`")
     if "hizo-connect://" in text:
-        raise Invalid("UNSUPPORTED", f"{variable} refers to an upstream", "start the program with `hizo run`, which is its broker")
+        raise Invalid(
+            "UNSUPPORTED", f"{variable} refers to an upstream", "start the program with `hizo run`, which is its broker"
+        )
     if text.startswith("hizo://"):
         return get(text)
     if _has_reference(_outline(text)) or (_has_reference(text) and "${hizo" in text):
