@@ -209,7 +209,7 @@ func (c *pipelineCheck) connect(variable, text string) error {
 	if u.stored.Secret != "" {
 		c.brokered = append(c.brokered, name.Reference{Resource: name.Resource{Vault: ref.Vault, Path: u.stored.Secret}})
 	}
-	c.add(out, policy.Connect, policy.Upstream(ref.Vault, ref.Name))
+	c.add(out, policy.Connect, upstreamResource(u.stored))
 	return nil
 }
 

@@ -159,6 +159,13 @@ func (s *policyService) Explain(ctx context.Context, req *hizov1.ExplainRequest)
 	var e gate.Explanation
 	var looks bool // a run also fails if the field does not exist. Only the value tells that, so it is read on this record
 	answer, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{t}, Body: func(r *gate.Round) (_ fsm.Body, err error) {
+		if n, err := name.ParseUpstream(asked.Name); err == nil && asked.Action == policy.Connect {
+			u, _, err := findUpstream(r, n)
+			if err != nil {
+				return nil, err
+			}
+			asked.Resource = upstreamResource(u)
+		}
 		e, err = r.Explain(p, req.GetPipeline(), asked)
 		if looks = err == nil && e.Allowed && asked.Ref != nil; !looks {
 			return nil, err

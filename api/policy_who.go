@@ -167,12 +167,13 @@ func routesTo(store *fsm.Store, of name.Resource, field string) []accessRoute {
 		ref, err := name.ParseGrant(text)
 		return err == nil && ref.Resource == of && (field == "" || ref.Field == field || ref.Field == name.AllFields)
 	})}}
-	for _, u := range upstreamsWith(store, of, field) {
+	for _, stored := range upstreamsWith(store, of, field) {
+		u := name.Upstream{Vault: stored.Vault, Name: stored.Name}
 		grants := pipelinePaths(store, func(text string) bool {
 			ref, err := name.ParseConnectReference(text)
 			return err == nil && ref.Upstream == u
 		})
-		routes = append(routes, accessRoute{policy.Connect, policy.Upstream(u.Vault, u.Name), []string{name.ConnectScheme + u.String()}, grants})
+		routes = append(routes, accessRoute{policy.Connect, upstreamResource(stored), []string{name.ConnectScheme + u.String()}, grants})
 	}
 	return routes
 }

@@ -36,6 +36,11 @@ func onUpstream(action policy.Action, n name.Upstream) gate.Subject {
 	return gate.Subject{Action: action, Resource: policy.Upstream(n.Vault, n.Name), Name: n.String()}
 }
 
+// upstreamResource is a stored upstream as the policies see it.
+func upstreamResource(u fsm.Upstream) policy.Resource {
+	return policy.Upstream(u.Vault, u.Name).Releasing(u.Secret, u.LeaseRole)
+}
+
 func noUpstream(n name.Upstream) error {
 	return apierror.NotFound("there is no upstream %s: check the spelling, or ask a SecurityEngineer for `hizo upstream put`", n)
 }
@@ -45,10 +50,10 @@ func findUpstream(r *gate.Round, n name.Upstream) (fsm.Upstream, bool, error) {
 	object := fsm.ObjUpstream(n.Vault, n.Name)
 	r.DependOn(object)
 	u, ok := r.Store.Upstream(n.Vault, n.Name)
+	u.Vault, u.Name = n.Vault, n.Name // somebody may have copied another upstream to this place
 	if !ok {
 		return u, false, nil
 	}
-	u.Vault, u.Name = n.Vault, n.Name // somebody may have copied another upstream to this place
 	return u, true, r.VerifyMAC(u, u.MAC, object)
 }
 

@@ -45,9 +45,17 @@ func (u *upstreamUse) prepare(r *gate.Round) error {
 	if err := r.SetSubjects([]gate.Subject{t}); err != nil {
 		return err
 	}
-	allowed, err := r.Allows(t)
+	if allowed, err := r.Allows(t); !allowed {
+		return err
+	}
+	stored, found, err := findUpstream(r, u.name)
+	if err != nil {
+		return err
+	}
+	r.Subjects[0].Resource = upstreamResource(stored)
+	allowed, err := r.Allows(r.Subjects[0])
 	if allowed {
-		u.stored, u.found, err = findUpstream(r, u.name)
+		u.stored, u.found = stored, found
 	}
 	return err
 }
@@ -251,14 +259,15 @@ func setConsumed(r *gate.Round, subjects []gate.Subject) error {
 			return err
 		}
 		list := upstreamsWith(r.Store, of, "")
-		at := slices.IndexFunc(list, func(n name.Upstream) bool {
-			allowed, _ := r.Allows(onUpstream(policy.Connect, n)) // the gate reports an error of the policies
+		at := slices.IndexFunc(list, func(u fsm.Upstream) bool {
+			connect := gate.Subject{Action: policy.Connect, Resource: upstreamResource(u), Name: u.Vault + "/" + u.Name}
+			allowed, _ := r.Allows(connect) // the gate reports an error of the policies
 			return allowed
 		})
 		if at < 0 {
 			return nil // the call is denied, whatever the other secrets are
 		}
-		u, _, err := findUpstream(r, list[at])
+		u, _, err := findUpstream(r, name.Upstream{Vault: list[at].Vault, Name: list[at].Name})
 		if err != nil {
 			return err
 		}
@@ -267,11 +276,11 @@ func setConsumed(r *gate.Round, subjects []gate.Subject) error {
 	return nil
 }
 
-// upstreamsWith names the upstreams that release a secret, or one field of it.
-func upstreamsWith(store *fsm.Store, of name.Resource, field string) (list []name.Upstream) {
+// upstreamsWith returns the upstreams that release a secret, or one field of it.
+func upstreamsWith(store *fsm.Store, of name.Resource, field string) (list []fsm.Upstream) {
 	for _, u := range store.UpstreamsAfter(of.Vault, "") {
 		if u.Secret == of.Path && (field == "" || slices.Contains(usedFields(u), field)) {
-			list = append(list, name.Upstream{Vault: u.Vault, Name: u.Name})
+			list = append(list, u)
 		}
 	}
 	return list

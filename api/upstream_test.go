@@ -79,6 +79,7 @@ func TestUpstreams(t *testing.T) {
 	for n, test := range map[string]func(context.Context, *brokered){
 		"release": testUpstreamRelease, "rights": testUpstreamRights, "questions": testUpstreamQuestions, "records": testUpstreamRecords,
 		"lease": testUpstreamLease, "forged": testUpstreamForged, "await": testUpstreamAwait, "put": testUpstreamPut,
+		"guarded": testUpstreamGuarded, "excepted": testUpstreamExcepted,
 	} {
 		t.Run(n, func(t *testing.T) {
 			b := newBrokered(t, l.Cluster, n)
@@ -137,6 +138,41 @@ func testUpstreamRights(ctx context.Context, b *brokered) {
 	must(b.job.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: "broker"}))
 	b.refused(denied, b.store())
 	b.refused(denied, errorOf(upstreams.NewCheck(b.Engineer.Client, b.name).Fetch(ctx)))
+}
+
+// An upstream is no way around a policy about its secret or its lease role.
+func testUpstreamGuarded(ctx context.Context, b *brokered) {
+	const denied = hizov1.ReasonPermissionDenied
+	stopped := func() {
+		b.refused(denied, errorOf(b.Fetch(ctx)))
+		b.refused(denied, errorOf(b.Await(ctx, upstreams.State{})))
+		why := must(b.Engineer.Policies().Explain(ctx, &hizov1.ExplainRequest{Principal: b.job.Principal, Action: "connect", Resource: "ml/guarded"}))
+		b.equal([]any{why.Allowed, strings.Contains(fmt.Sprint(why.Missing), "forbidden by policy of-guarded")}, "[false true]")
+		b.equal(must(b.Engineer.Pipelines().Check(ctx, &hizov1.CheckPipelineRequest{Vault: "ml", Name: "guarded"})).Variables[0].Verdict, "refused")
+	}
+	must(0, b.policy(`forbid(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"%s-login") when { context.method == "web" };`))
+	must(b.Fetch(ctx))
+	must(0, b.policy(`forbid(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"%s-login");`))
+	stopped()
+	b.equal(must(b.Engineer.Policies().Who(ctx, &hizov1.WhoCanRequest{Resource: b.put.Secret, Action: "connect"})).Paths, "[]")
+	b.refused(denied, b.job.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{b.put.Secret: 1}))
+
+	b.put.Secret, b.put.LeaseRole = "", "ml/db"
+	must(0, b.store())
+	must(b.Fetch(ctx))
+	must(0, b.policy(`forbid(principal == Hizo::Workload::"guarded", action, resource == Hizo::LeaseRole::"ml/db"); // of %s`))
+	stopped()
+	b.refused(denied, errorOf(b.Leases().Issue(ctx, &hizov1.IssueLeaseRequest{Vault: "ml", Role: "db", ExecutionKey: must(hybrid.NewKey()).Public()})))
+}
+
+// A permit of everything but one secret does not give that secret through its upstream.
+func testUpstreamExcepted(ctx context.Context, b *brokered) {
+	must(0, b.withdraw())
+	must(0, b.policy(`permit(principal == Hizo::Workload::"excepted", action, resource) when { resource == Hizo::Upstream::"%s" };`))
+	must(b.Fetch(ctx))
+	must(0, b.policy(`permit(principal == Hizo::Workload::"excepted", action, resource) unless { resource == Hizo::Secret::"%s-login" };`))
+	b.refused(hizov1.ReasonPermissionDenied, errorOf(b.Fetch(ctx)))
+	must(b.Engineer.Policies().DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "of-excepted"}))
 }
 
 func testUpstreamPut(_ context.Context, b *brokered) {

@@ -227,7 +227,7 @@ func (s *Set) add(r *rule, actions []Action) {
 		case ast.ScopeTypeInSet:
 			may = slices.Contains(scope.Entities, uid)
 		default:
-			may = true
+			may = action != Connect || r.coversConnect()
 		}
 		if may {
 			s.byAction[action] = append(s.byAction[action], r)

@@ -35,6 +35,13 @@ func (s *Set) Decide(r Request) Decision {
 	}
 	d := w.authorize(rules, facts, fields)
 	d.Cacheable, d.ReadsTime = !varies, timed
+	for _, q := range r.direct() {
+		other := s.Decide(q)
+		d.Cacheable, d.ReadsTime = d.Cacheable && other.Cacheable, d.ReadsTime || other.ReadsTime
+		if d.Allowed && !other.Allowed && len(other.Policies) > 0 {
+			d.Allowed, d.Policies, d.Errors = false, other.Policies, other.Errors
+		}
+	}
 	return d
 }
 

@@ -46,6 +46,14 @@ func (s *Set) Explain(r Request) Explanation {
 	for _, rule := range s.byAction[r.Action] {
 		e.Verdicts = append(e.Verdicts, w.verdict(rule))
 	}
+	for _, q := range r.direct() {
+		for _, v := range s.Explain(q).Verdicts {
+			if v.Forbid && slices.Contains(e.Policies, v.ID) && !slices.Contains(e.Verdicts, v) {
+				v.Detail = fmt.Sprintf("it forbids %s on the credential of the upstream", q.Action)
+				e.Verdicts = append(e.Verdicts, v)
+			}
+		}
+	}
 	if !e.Allowed {
 		e.Missing = s.missing(r, e)
 	}

@@ -45,6 +45,10 @@ func (s *Set) Reach(r Request) (out Reach) {
 			*maybe = append(*maybe, one.id)
 		}
 	}
+	for _, q := range r.direct() {
+		other := s.Reach(q)
+		out.Forbids, out.MaybeForbids = append(out.Forbids, other.Forbids...), append(out.MaybeForbids, other.MaybeForbids...)
+	}
 	return out
 }
 

@@ -29,6 +29,8 @@ type Resource struct {
 	uid   types.EntityUID
 	vault string // of a secret, a pipeline or a lease role
 	path  string // of a secret; the name of a pipeline or a lease role
+
+	secret, leaseRole string // of an upstream; see Releasing
 }
 
 // System is the cluster as a whole.

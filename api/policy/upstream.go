@@ -24,6 +24,36 @@ func Upstream(vault, upstream string) Resource {
 	return Resource{uid: types.NewEntityUID(typeUpstream, types.String(vault+"/"+upstream)), vault: vault, path: upstream}
 }
 
+// Releasing returns the upstream r with its secret and its lease role, which are in the same vault. Either may be empty.
+func (r Resource) Releasing(secret, leaseRole string) Resource {
+	r.secret, r.leaseRole = secret, leaseRole
+	return r
+}
+
+// direct returns the requests that would get the same credentials without an upstream. Whoever may connect can have the credentials,
+// so a forbid of these requests holds for Connect too. They need no permit.
+func (r Request) direct() (list []Request) {
+	if r.Action != Connect {
+		return nil
+	}
+	u := r.Resource
+	if u.secret != "" {
+		r.Action, r.Resource = Inject, Secret(u.vault, u.secret)
+		list = append(list, r)
+	}
+	if u.leaseRole != "" {
+		r.Action, r.Resource = Lease, LeaseRole(u.vault, u.leaseRole)
+		list = append(list, r)
+	}
+	return list
+}
+
+// coversConnect reports whether a rule for all actions counts for Connect. A permit's condition may leave out a secret, and would
+// still match the upstream of that secret. So such a permit has to speak of upstreams.
+func (r *rule) coversConnect() bool {
+	return r.forbid || len(r.tree.Conditions) == 0 || upstreamWords.Match(r.policy.MarshalCedar())
+}
+
 var upstreamWords = regexp.MustCompile(`Hizo::Upstream\b|Hizo::Action::"connect"`)
 
 // NamesUpstreams reports whether a valid policy speaks of upstreams, which builds below feature level 6 do not know.
