@@ -161,10 +161,18 @@ func testLeased(s *stage) {
 	s.pg.Exec(s, `ALTER USER "`+first+`" PASSWORD 'changed'`)
 	second := user()
 	s.equal(second != first, true)
+	awaitGone := func(users ...string) {
+		s.c.Await(fmt.Sprint("the end of the users ", users), func() bool {
+			return len(s.pg.Query(s, "select rolname from pg_roles where rolname = any(string_to_array($1, ','))", strings.Join(users, ","))) == 0
+		})
+	}
+	must(s.c.Engineer.Policies().DeletePolicy(s.Context(), &hizov1.DeletePolicyRequest{Name: s.name}))
+	awaitGone(first, second) // the job knows the password of the first one
+	s.grant()
+	s.awaitState(func(u *upstream) bool { return u.current != nil })
+	third := user()
 	s.equal(s.Close(s.Context()), nil)
-	s.c.Await("the end of both users", func() bool {
-		return len(s.pg.Query(s, "select rolname from pg_roles where rolname in ($1, $2)", first, second)) == 0
-	})
+	awaitGone(third)
 }
 
 // A client that keeps its connection follows to the new server, and the old server never sees the new value.

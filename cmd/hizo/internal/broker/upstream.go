@@ -21,13 +21,13 @@ type upstream struct {
 	b      *Broker
 	name   name.Upstream
 	handle *upstreams.Handle
-	leases *values.Leases
 	due    chan struct{} // the credential may be outdated
 
 	// Guarded by b.opening. nil: there is no such listener yet.
 	unix, tcp Endpoint
 
 	// Guarded by b.mu.
+	leases      *values.Leases // only load replaces it
 	route       *route
 	current     *credential          // nil after stop
 	credentials map[*credential]bool // the current one, and older ones with sessions
@@ -50,12 +50,17 @@ type route struct {
 }
 
 func newUpstream(b *Broker, n name.Upstream) *upstream {
-	execution := b.cfg.Execution + " " + b.id
-	handle := upstreams.New(b.cfg.Cluster, n, execution)
+	handle := upstreams.New(b.cfg.Cluster, n, b.execution())
 	return &upstream{
-		b: b, name: n, handle: handle, leases: values.NewLeases(b.cfg.Cluster, handle.Leases(), execution, b.cfg.Note),
+		b: b, name: n, handle: handle, leases: b.newLeases(handle),
 		due: make(chan struct{}, 1), news: make(chan struct{}), credentials: map[*credential]bool{}, connections: map[*connection]bool{},
 	}
+}
+
+func (b *Broker) execution() string { return b.cfg.Execution + " " + b.id }
+
+func (b *Broker) newLeases(h *upstreams.Handle) *values.Leases {
+	return values.NewLeases(b.cfg.Cluster, h.Leases(), b.execution(), b.cfg.Note)
 }
 
 // watch has the cluster confirm the grant again and again.
@@ -99,6 +104,7 @@ func (u *upstream) denied(why error) bool {
 	u.withdrawn, u.doubted = final, !final
 	if final {
 		u.stop()
+		signal(u.due)
 	}
 	u.b.mu.Unlock()
 	if final && !known {
@@ -107,8 +113,27 @@ func (u *upstream) denied(why error) bool {
 	return final
 }
 
+// giveBack revokes the leases after a withdrawal. A job may have set their passwords, and would need no broker until they expire.
+func (u *upstream) giveBack(ctx context.Context) {
+	u.b.mu.Lock()
+	old := u.leases
+	if u.withdrawn {
+		u.leases = u.b.newLeases(u.handle)
+	}
+	u.b.mu.Unlock()
+	if old == u.leases {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience) // the job often ends with its connections
+	defer cancel()
+	if err := old.Close(ctx); err != nil {
+		u.b.cfg.Note("hizo: the leases for %s may stay until they expire: %v", u.name, err)
+	}
+}
+
 // load fetches a credential unless the current one is up to date. Calls must not overlap.
 func (u *upstream) load(ctx context.Context) error {
+	u.giveBack(ctx)
 	u.b.mu.Lock()
 	needed, known := !u.withdrawn && u.outdated(), u.route
 	u.b.mu.Unlock()
