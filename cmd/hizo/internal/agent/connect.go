@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/broker"
@@ -129,7 +131,7 @@ func makeOpenDir(path string) error {
 	if err := os.Mkdir(path, 0o755); err != nil {
 		return err
 	}
-	return os.Chmod(path, 0o755)
+	return chmodMade(path, 0o755)
 }
 
 func (c *ConnectConfig) admit(conn net.Conn) (uint32, bool) {
@@ -145,12 +147,17 @@ func (c *ConnectConfig) mode() os.FileMode {
 	return 0o644
 }
 
-// earlierPass returns the pass from before a restart, unless more users could read it than may have it now.
+// earlierPass returns the pass from before a restart, unless another user wrote it, or more users could read it than may have it now.
 func (c *ConnectConfig) earlierPass() string {
-	if st, err := os.Stat(c.EnvFile); err != nil || st.Mode().Perm() != c.mode() {
+	f, err := os.OpenFile(c.EnvFile, os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
+	if err != nil {
 		return ""
 	}
-	text, _ := os.ReadFile(c.EnvFile)
+	defer f.Close()
+	if st, err := f.Stat(); err != nil || st.Mode() != c.mode() || int(st.Sys().(*syscall.Stat_t).Uid) != os.Geteuid() {
+		return ""
+	}
+	text, _ := io.ReadAll(f)
 	variables, _ := dotenv.Parse(string(text))
 	for _, v := range variables {
 		if v.Name == strings.ToUpper(name.ConnectPass) {

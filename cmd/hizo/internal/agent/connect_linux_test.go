@@ -1,7 +1,10 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -24,6 +27,26 @@ func TestConnectConfigIsChecked(t *testing.T) {
 		}
 		if !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: got %v, want %s", rest, err, want)
+		}
+	}
+}
+
+// Jobs may be able to write to the directory of a socket or an env_file.
+func TestPlantedFilesAreNotTrusted(t *testing.T) {
+	file, link := filepath.Join(t.TempDir(), "file"), filepath.Join(t.TempDir(), "link")
+	if err := errors.Join(os.WriteFile(file, []byte("PASS='known'\n"), 0o600), os.Chmod(file, 0o644), os.Symlink(file, link)); err != nil {
+		t.Fatal(err)
+	}
+	pass := func(path string) string { return (&ConnectConfig{EnvFile: path}).earlierPass() }
+	if pass(file) != "known" || pass(link) != "" {
+		t.Errorf("got the pass %q from the file and %q from the link", pass(file), pass(link))
+	}
+	if os.Chown(file, os.Geteuid()+1, -1) == nil && pass(file) != "" { // only root can do that
+		t.Error("the pass of another user is kept")
+	}
+	for _, path := range []string{link, file} {
+		if chmodMade(path, 0o666) == nil {
+			t.Errorf("%s was opened to everybody", path)
 		}
 	}
 }

@@ -120,7 +120,7 @@ func openSocket(path string, otherUsers bool) (net.Listener, error) {
 	if otherUsers {
 		mode = 0o666
 	}
-	if err := os.Chmod(path, mode); err != nil {
+	if err := chmodMade(path, mode); err != nil {
 		l.Close()
 		return nil, err
 	}
