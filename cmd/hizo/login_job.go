@@ -30,6 +30,9 @@ var errSpent = errors.New("the credential of this job gives no further login")
 // bySecretID logs in with a secret id. Until the secret id expires, this process can replace its token: only it knows the client key.
 func (c *jobLogin) bySecretID(s *session, cfg client.Config) (*client.Client, error) {
 	request, err := secretIDRequest(s, c.LoginWorkload, c.SecretIDFile, 0)
+	if err == nil {
+		err = c.checkNoCopy(request.GetSecretId())
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -41,6 +41,8 @@ type workloadLogin struct {
 
 	Audience string `placeholder:"TEXT" help:"Audience that --github and --spiffe-jwt ask a token for (default: this cluster, as its CA names it)."`
 	As       string `placeholder:"WORKLOAD" help:"Which workload to log in as, if bindings give this identity several."`
+
+	refuseCopies bool // see checkNoCopy
 }
 
 // kubernetesToken is the path at which the guides in docs/guides mount the projected token.
@@ -86,6 +88,9 @@ func (w *workloadLogin) login(ctx context.Context, s *session, cfg client.Config
 // loginToken logs in with a JWT.
 func (w *workloadLogin) loginToken(ctx context.Context, s *session, cfg client.Config, cl *client.Client, ttl int64) (*hizov1.LoginResponse, error) {
 	token, err := w.token(ctx, s, cfg)
+	if err == nil {
+		err = w.checkNoCopy(token)
+	}
 	if err != nil {
 		return nil, err
 	}

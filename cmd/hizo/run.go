@@ -83,6 +83,7 @@ func (c *runCmd) Run(s *session) error {
 	if c.Untrusted && exposed != nil {
 		return fmt.Errorf("--untrusted: %w: use `hizo agent` under a user of its own, or log in from a pipe as a user without privileges", exposed)
 	}
+	c.refuseCopies = c.Untrusted
 	s.sweep(c.SecretDir)
 	source, err := c.source(s, job.wants)
 	if err != nil {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"strings"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
@@ -25,6 +27,12 @@ func (c *jobLogin) exposure(s *session, uid int) error {
 	case c.loginFile(s) != "":
 		if path := readableBy(uid, c.loginFile(s)); path != "" {
 			found = fmt.Errorf("the job could read %s, which hizo logs in with", path)
+		}
+	}
+	if found == nil && own {
+		path, _ := s.tokenPath() // without a path there is no such login
+		if st, err := os.Stat(path); err == nil && st.Mode().IsRegular() {
+			found = fmt.Errorf("the job could read %s, which holds another login", path)
 		}
 	}
 	memory := memoryExposure(uid)
@@ -48,4 +56,31 @@ func (c *jobLogin) loginFile(s *session) string {
 	}
 	path, _ := s.tokenPath() // connect reports the error
 	return path
+}
+
+// checkNoCopy refuses a credential that a job of this user finds among the variables or arguments of a process. A pipe is often
+// filled from there. Only the first call checks, which is before the job starts.
+func (w *workloadLogin) checkNoCopy(credential string) error {
+	if !w.refuseCopies {
+		return nil
+	}
+	w.refuseCopies = false
+	refuse := func(where string) error {
+		return fmt.Errorf("--untrusted: the job could read %s, which holds what hizo logs in with: pass it through the pipe only", where)
+	}
+	credential = strings.TrimSpace(credential)
+	for _, entry := range os.Environ() { // harden has closed the file of this process
+		if variable, value, _ := strings.Cut(entry, "="); strings.Contains(value, credential) {
+			return refuse("the variable " + variable)
+		}
+	}
+	processes, _ := filepath.Glob("/proc/[0-9]*") // the pattern is valid
+	for _, dir := range processes {
+		for _, path := range []string{dir + "/environ", dir + "/cmdline"} {
+			if text, _ := os.ReadFile(path); strings.Contains(string(text), credential) { // the job would get the same error
+				return refuse(path)
+			}
+		}
+	}
+	return nil
 }

@@ -1,12 +1,16 @@
 package main
 
 import (
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/hizo/hizo/api/client"
 )
 
 func TestUntrustedNamesTheFile(t *testing.T) {
@@ -54,5 +58,37 @@ func TestUntrustedNamesTheFile(t *testing.T) {
 		if err := (&jobLogin{workloadLogin: login}).exposure(nil, me); !strings.Contains(fmt.Sprint(err), "the identity") {
 			t.Errorf("%+v: %v", login, err)
 		}
+	}
+}
+
+func TestUntrustedFindsCopiesOfTheLogin(t *testing.T) {
+	own, variable, argument := "a.b."+rand.Text(), "a.b."+rand.Text(), "a.b."+rand.Text()
+	shell := exec.Command("sh", "-c", "echo; read line", argument)
+	shell.Env = []string{"ID=" + variable}
+	in, inErr := shell.StdinPipe()
+	out, outErr := shell.StdoutPipe()
+	if err := errors.Join(inErr, outErr, shell.Start()); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _, _ = in.Close(), shell.Wait() }()
+	if _, err := out.Read(make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("COPY", own)
+	dir, file := fmt.Sprint("/proc/", shell.Process.Pid), filepath.Join(t.TempDir(), "login")
+	login := workloadLogin{WorkloadToken: file, refuseCopies: true}
+	for credential, want := range map[string]string{own: "the variable COPY", variable: dir + "/environ", argument: dir + "/cmdline"} {
+		if err := os.WriteFile(file, []byte(credential), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		s := &session{g: &Globals{}}
+		_, byID := (&jobLogin{workloadLogin: login, SecretIDFile: file}).bySecretID(s, client.Config{})
+		_, byToken := (&jobLogin{workloadLogin: login}).loginToken(t.Context(), s, client.Config{}, nil, 0)
+		if got := fmt.Sprint(byID, byToken); strings.Count(got, want) != 2 || strings.Contains(got, credential) {
+			t.Errorf("got %s, want %s twice", got, want)
+		}
+	}
+	if err := login.checkNoCopy(rand.Text()); err != nil {
+		t.Error(err)
 	}
 }
