@@ -85,7 +85,12 @@ def ask(pool):
 
 
 def held_by(account):
-    return until(lambda: "".join(consumer.get("note", "") for consumer in account.consumers("--old")), "a holder is named")
+    """The agent may name the process a second before the process names its connection. This waits for both."""
+
+    def connection():
+        return "".join(consumer.get("note", "") for consumer in account.consumers("--old")).partition("): ")[2]
+
+    return until(connection, "a connection is named")
 
 
 @pytest.mark.parametrize("way", ["agent", pytest.param("direct", marks=pytest.mark.heavy)])
