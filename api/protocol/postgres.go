@@ -330,7 +330,7 @@ func (p *postgres) open(ctx context.Context, fields map[string]secret.Bytes, par
 		if err != nil {
 			return nil, err
 		}
-		return &readAhead{Conn: conn}, nil
+		return &readAhead{joinedWrites: joinedWrites{Conn: conn}}, nil
 	}
 	conn, err := pgConnect(ctx, c)
 	if err != nil {
@@ -388,7 +388,7 @@ func (f *pgFrames) scan(b []byte, done func(kind, last byte)) {
 	}
 }
 
-func (s *pgSession) toServer(b []byte) (more bool, err error) {
+func (s *pgSession) toServer(write func([]byte) (int, error), b []byte) (more bool, err error) {
 	s.mu.Lock()
 	if s.retired {
 		s.mu.Unlock()
@@ -411,7 +411,7 @@ func (s *pgSession) toServer(b []byte) (more bool, err error) {
 		s.recent = [2]byte{s.recent[1], kind}
 	})
 	s.mu.Unlock()
-	_, _ = s.server.Conn.Write(b) // the other direction ends the session, after it has passed on the server's last words
+	_, _ = write(b) // the other direction ends the session, after it has passed on the server's last words
 	return s.up.have > 0 || s.up.head[0] == 'd', nil
 }
 
@@ -444,17 +444,18 @@ func (s *pgSession) retire() bool {
 }
 
 func (s *pgSession) join(ctx context.Context, conn net.Conn, drain <-chan struct{}, idleAfter time.Duration) {
-	read := s.server.Conn.Read
+	read, write := s.server.Conn.Read, s.server.Conn.Write
 	if above, ok := s.server.Conn.(*tls.Conn); ok {
 		if below, ok := above.NetConn().(*readAhead); ok {
 			read = func(b []byte) (int, error) { return below.gather(above, b) }
+			write = func(b []byte) (int, error) { return below.writeThrough(above, b) }
 		}
 	}
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	var both sync.WaitGroup
-	both.Go(func() { defer end(); relay(conn.Read, s.toServer) })
-	both.Go(func() { defer end(); relay(read, func(b []byte) (bool, error) { return s.toJob(conn, b) }) })
+	both.Go(func() { defer end(); relay(conn.Read, func(b []byte) (bool, error) { return s.toServer(write, b) }) })
+	both.Go(func() { defer end(); relay(read, gathering(func(b []byte) (bool, error) { return s.toJob(conn, b) })) })
 	var look <-chan time.Time
 	for ctx.Err() == nil {
 		select {

@@ -6,11 +6,11 @@ import os
 import re
 import resource
 import signal
-import statistics
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from statistics import median
 
 from psycopg import pq
 
@@ -32,7 +32,7 @@ def query(connection):
 
 
 def in_turn(action, ways, rounds, calls=1):
-    """Returns the median seconds of action(way) for both ways. The order changes each round, and round 0 only warms up."""
+    """Returns the seconds of each action(way) for both ways. The order changes each round, and round 0 only warms up."""
     times = [], []
     for number in range(rounds + 1):
         for side in (0, 1) if number % 2 else (1, 0):
@@ -40,16 +40,16 @@ def in_turn(action, ways, rounds, calls=1):
                 start = time.perf_counter()
                 action(ways[side])
                 times[side].append(time.perf_counter() - start)
-    return [statistics.median(each[calls:]) for each in times]
+    return [each[calls:] for each in times]
 
 
 def speed(urls, data):
     """Yields what was measured, both figures, the result, its limit, and whether the limit holds."""
-    direct, broker = (t * 1e3 for t in in_turn(lambda url: connect(url).finish(), urls, 200))
+    direct, broker = (median(t) * 1e3 for t in in_turn(lambda url: connect(url).finish(), urls, 200))
     more = broker - direct
     yield "connect", f"{direct:.1f} ms", f"{broker:.1f} ms", f"{more:+.1f} ms", f"+{CONNECT_MS} ms", more <= CONNECT_MS
 
-    direct, broker = (t * 1e6 for t in in_turn(query, [connect(url) for url in urls], 40, 250))
+    direct, broker = (median(t) * 1e6 for t in in_turn(query, [connect(url) for url in urls], 40, 250))
     more = broker - direct
     yield "`SELECT 1`", f"{direct:.0f} µs", f"{broker:.0f} µs", f"{more:+.0f} µs", f"+{QUERY_US} µs", more <= QUERY_US
 
@@ -58,8 +58,8 @@ def speed(urls, data):
         ("COPY in", ["-c", "CREATE TEMPORARY TABLE sink (LIKE samples)", "-c", rf"\copy sink FROM {data}"]),
     ]:
         times = in_turn(lambda url, commands=commands: run(PROGRAMS / "psql", "-X", *commands, url), urls, arguments.copies)
-        direct, broker = (data.stat().st_size / 1e6 / t for t in times)
-        share = 100 * broker / direct
+        direct, broker = (data.stat().st_size / 1e6 / median(t) for t in times)
+        share = 100 * median(d / b for d, b in zip(*times, strict=True))  # in each round, because a machine's speed drifts
         yield name, f"{direct:.0f} MB/s", f"{broker:.0f} MB/s", f"{share:.0f} %", f"{COPY_PERCENT} %", share >= COPY_PERCENT
 
 
@@ -96,8 +96,8 @@ def measure(stack):
 
 
 parser = argparse.ArgumentParser(description=__doc__)
-parser.add_argument("--rows", type=int, default=1_000_000, help="rows of a COPY, about 110 bytes each")
-parser.add_argument("--copies", type=int, default=7, help="rounds of each COPY")
+parser.add_argument("--rows", type=int, default=400_000, help="rows of a COPY, about 110 bytes each")
+parser.add_argument("--copies", type=int, default=21, help="rounds of each COPY")
 parser.add_argument("--idle", type=int, default=2000, help="idle connections")
 arguments = parser.parse_args()
 signal.signal(signal.SIGTERM, signal.default_int_handler)  # The servers are stopped then, too.
