@@ -35,7 +35,7 @@ func PID(conn net.Conn) int {
 func peerCredentials(conn net.Conn) (*unix.Ucred, error) {
 	c, ok := conn.(*net.UnixConn)
 	if !ok {
-		return nil, errors.New("no Unix socket")
+		return nil, errors.New("the connection is not a Unix socket, so the kernel does not name its process")
 	}
 	raw, err := c.SyscallConn()
 	if err != nil {
