@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Names of the systems in the report.
@@ -73,16 +75,12 @@ func versionOf(program string) (string, error) {
 	return strings.Replace(line, " Version:", "", 1), err
 }
 
-// processorTime returns the user and system time of a process, in steps of 10 ms (proc_pid_stat(5), fields 14 and 15).
+// processorTime returns the user and system time of a process. /proc has it only in steps of 10 ms, which is a tenth of what a
+// follower uses in a short round.
 func processorTime(pid int) (time.Duration, error) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return 0, err
-	}
-	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	var user, kernel time.Duration
-	_, err = fmt.Sscan(fields[11]+" "+fields[12], &user, &kernel)
-	return (user + kernel) * 10 * time.Millisecond, err
+	var used unix.Timespec
+	err := unix.ClockGettime(int32(^pid<<3|2), &used) // the clock that clock_getcpuclockid(3) names on Linux
+	return time.Duration(used.Nano()), err
 }
 
 // memory returns the resident memory of a process in MB, without mapped files: the kernel takes their pages back when it needs them.
