@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 	"time"
 
@@ -365,6 +366,7 @@ func (p *proposer) run() {
 			case <-p.stop:
 				return
 			}
+			runtime.Gosched() // on a busy node, calls that only wait for a processor join this entry
 			f, at := p.take()
 			if f == nil {
 				<-p.slots

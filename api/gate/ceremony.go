@@ -54,11 +54,11 @@ func (g *Gate) Ceremony(ctx context.Context, body func(r *Round) (fsm.Body, []fs
 // notify tells everybody with a role that operators have let a SecurityEngineer in. If the operators did that without a good reason,
 // somebody will notice. Clients show the notice once.
 func notify(ctx context.Context, store *fsm.Store, who name.Principal, roles []string) {
-	if len(roles) == 0 {
+	a, _ := store.Access()
+	if len(roles) == 0 || a.Enrolled == 0 {
 		return
 	}
-	a, _ := store.Access()
-	if u, _ := store.User(who.Name); a.Enrolled == 0 || u.Created > a.Enrolled { // who came later may be that engineer
+	if u, _ := store.User(who.Name); u.Created > a.Enrolled { // who came later may be that engineer
 		return
 	}
 	text := fmt.Sprintf("%s: %s let a new SecurityEngineer in. If you don't know why, ask them, and look at `hizo role list`",

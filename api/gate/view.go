@@ -21,23 +21,19 @@ type View struct {
 // leaderView is the view of a node that leads. It is an error unless the node leads, is unsealed, and has applied all that
 // was committed before its term. A node that has lost its lead without knowing has a view, but Propose refuses its records.
 func (g *Gate) leaderView() (View, error) {
-	if !g.node.Initialised() {
-		return View{}, cluster.ErrNotInitialised
+	if g.node.TermBegun() {
+		return g.localView()
 	}
-	if c, ok := g.node.Store().Cluster(); ok && c.Sealed {
+	if c, ok := g.node.Store().Cluster(); !ok {
+		return View{}, cluster.ErrNotInitialised
+	} else if c.Sealed {
 		return View{}, apierror.SealedByCommand()
 	}
 	leader, known := g.node.Leader()
-	if known && !g.node.IsLeader() {
-		return View{}, &cluster.NotLeaderError{Leader: leader}
-	}
-	if _, err := g.node.Keyring(); err != nil {
+	if _, err := g.node.Keyring(); err != nil && (!known || g.node.IsLeader()) {
 		return View{}, err // tells clients more than "no leader"
 	}
-	if !g.node.TermBegun() {
-		return View{}, &cluster.NotLeaderError{Leader: leader} // names this node, whose term may be about to begin
-	}
-	return g.localView()
+	return View{}, &cluster.NotLeaderError{Leader: leader} // may name this node, whose term is about to begin
 }
 
 // localView is the view of any unsealed node. The state of a follower may be old. A decision on it counts only if the
