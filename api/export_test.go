@@ -30,7 +30,7 @@ func (s *Server) Incoming() int { return s.incoming.Used() }
 
 // Begin admits a call without a login from an address. If whole is set, its message has arrived too.
 func (s *Server) Begin(ctx context.Context, from net.IP, method string, whole bool) (context.Context, error) {
-	ctx, err := s.admit(peer.NewContext(ctx, &peer.Peer{Addr: &net.TCPAddr{IP: from}}), &tap.Info{FullMethodName: method})
+	ctx, err := s.admitGRPC(peer.NewContext(ctx, &peer.Peer{Addr: &net.TCPAddr{IP: from}}), &tap.Info{FullMethodName: method})
 	if err == nil && whole {
 		s.arrived(ctx.Value(admissionKey{}).(*admission))
 	}

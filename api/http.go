@@ -9,10 +9,10 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/tap"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
@@ -49,6 +49,7 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) { s.serveRout
 
 func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 	x := &exchange{w: w, s: s, conn: r.Context().Value(connKey{}).(*clientConn)}
+	defer x.leave()
 	w.Header()["Cache-Control"] = []string{"no-store"}
 	if r.ProtoMajor == 1 && (len(r.TransferEncoding) > 0 || r.ProtoMinor == 0) {
 		// net/http hides whether the request also had another length. A proxy may have believed that one, so nothing may follow
@@ -70,8 +71,12 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 	if unread {
 		w.Header().Set("Connection", "close") // or net/http would wait for the body before it answers
 	}
-	if !x.begun && len(x.pending) > 0 {
+	if !x.begun && len(x.pending) > 0 && (r.ProtoMajor == 1 || len(x.pending) > smallAnswer) { // HTTP/2 measures small answers itself
 		w.Header()["Content-Length"] = []string{strconv.Itoa(len(x.pending))}
+	}
+	if r.ProtoMajor == 2 {
+		x.endStream()
+		return
 	}
 	x.Flush()
 	if unread { // many clients read no answer before they have sent everything
@@ -83,14 +88,17 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 // maxDiscarded is how many bytes of a refused request are read and dropped. Strangers are charged for them like for any others.
 const maxDiscarded = 32 << 20
 
-// exchange is one HTTP request with its answer. As an http.ResponseWriter it collects the answer until Flush. So only Flush waits
-// for the client, and counts what the client does not read.
+// exchange is one HTTP request with its answer. As an http.ResponseWriter it collects the answer until Flush or endStream. So
+// only these wait for the client, and count what the client does not read.
 type exchange struct {
 	w       http.ResponseWriter
 	s       *Server
 	conn    *clientConn
 	call    *admission // nil: not admitted
 	arrived bool       // the whole body was read
+
+	mu      sync.Mutex
+	reading bool // readBody runs, so interrupt may use w
 
 	status  int
 	pending []byte
@@ -115,11 +123,11 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 	if to.web {
 		md = sessionOf(r)
 	}
-	ctx, err := s.admit(metadata.NewIncomingContext(r.Context(), md), &tap.Info{FullMethodName: to.method, Header: md})
+	ctx, call, err := s.admit(metadata.NewIncomingContext(r.Context(), md), to.method, md, func() { go x.interrupt() })
 	if err != nil {
 		return err
 	}
-	x.call = ctx.Value(admissionKey{}).(*admission)
+	x.call = call
 	r = r.WithContext(ctx)
 	if r.ContentLength != 0 {
 		body, err := x.readBody(r, s.limits.request(to.method)*3/2) // base64 is a third longer
@@ -180,36 +188,71 @@ func (x *exchange) readBody(r *http.Request, most int) (body []byte, err error) 
 	if r.ContentLength > int64(most) {
 		return nil, tooLarge(most)
 	}
-	ctx, interrupted := r.Context(), make(chan struct{})
-	stop := context.AfterFunc(ctx, func() {
-		defer close(interrupted)
-		_ = http.NewResponseController(x.w).SetReadDeadline(time.Unix(1, 0))
-	})
+	ctx := r.Context()
+	x.setReading(true)
 	defer func() {
-		if !stop() {
-			<-interrupted // nobody may use the ResponseWriter after the handler
+		if x.setReading(false); ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
 	}()
+	if ctx.Err() != nil { // interrupt has come too early
+		return nil, nil
+	}
 	size := most
 	if r.ContentLength > 0 {
 		size = int(r.ContentLength)
 	}
-	var b bytes.Buffer // grows with what arrives
-	b.Grow(min(size, 4<<10) + bytes.MinRead)
-	_, err = b.ReadFrom(io.LimitReader(r.Body, callSize+1))
-	if err == nil && b.Len() > callSize {
+	body, err = appendAtMost(make([]byte, 0, min(size, 4<<10)+1), r.Body, callSize+1)
+	if err == nil && len(body) > callSize {
 		if err := x.call.reserve(ctx, size); err != nil {
-			return b.Bytes(), err
+			return body, err
 		}
-		_, err = b.ReadFrom(io.LimitReader(r.Body, int64(most+1-b.Len())))
+		body, err = appendAtMost(body, r.Body, most+1)
 	}
 	if err != nil {
 		err = apierror.Newf(hizov1.ReasonInvalid, "the body is incomplete, or its chunks are malformed: send the request again")
-	} else if b.Len() > most {
+	} else if len(body) > most {
 		err = tooLarge(most)
 	}
-	return b.Bytes(), err
+	return body, err
+}
+
+func (x *exchange) setReading(reading bool) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.reading = reading
+}
+
+// interrupt runs when the admission has ended the call. It ends readBody.
+func (x *exchange) interrupt() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.reading {
+		_ = http.NewResponseController(x.w).SetReadDeadline(time.Unix(1, 0))
+	}
+}
+
+func (x *exchange) leave() {
+	if x.call != nil {
+		x.call.leave()
+	}
+}
+
+// appendAtMost reads until r ends or b has most bytes. b grows with what arrives, and leaves no copy behind.
+func appendAtMost(b []byte, r io.Reader, most int) ([]byte, error) {
+	for len(b) < most {
+		if full := b; len(b) == cap(b) {
+			b = append(make([]byte, 0, min(2*len(b)+1, most)), full...)
+			clear(full)
+		}
+		n, err := r.Read(b[len(b):min(cap(b), most)])
+		if b = b[:len(b)+n]; err == io.EOF {
+			break
+		} else if err != nil {
+			return b, err
+		}
+	}
+	return b, nil
 }
 
 // Header implements http.ResponseWriter.
@@ -229,16 +272,27 @@ func (x *exchange) Write(b []byte) (int, error) {
 
 // Flush implements http.Flusher. It returns when the connection has taken everything, or has ended.
 func (x *exchange) Flush() {
-	sent, size := make(chan struct{}), callSize+cap(x.pending)
-	defer close(sent)
-	defer time.AfterFunc(unreadAfter, func() {
-		call := x.call
-		if call == nil { // the refusal is counted already, but it takes memory too
-			addr := limit.AddrOf(x.conn.RemoteAddr())
-			call = &admission{client: limit.Network(addr), unread: x.s.strangersUnread, stop: func(string) func() { return func() {} }}
-		}
-		(&outgoing{call: call, conn: x.conn, sent: sent}).hold(size)
-	}).Stop()
+	defer x.countUnread()()
+	if x.handOver(); x.err == nil {
+		x.err = http.NewResponseController(x.w).Flush()
+	}
+}
+
+// endStream leaves the rest of an HTTP/2 answer to net/http, which sends it after the handler has returned. After a Flush, the end
+// of the stream would need a frame of its own.
+func (x *exchange) endStream() {
+	//lint:ignore SA1019 The request's context ends with the handler. Only this channel tells when the stream has ended.
+	ended := x.w.(http.CloseNotifier).CloseNotify()
+	sent := x.countUnread()
+	x.handOver()
+	go func() {
+		<-ended
+		sent()
+	}()
+}
+
+// handOver gives net/http what was collected. It waits for the client if that is more than net/http's buffer holds.
+func (x *exchange) handOver() {
 	if !x.begun {
 		x.begun = true
 		x.w.WriteHeader(cmp.Or(x.status, http.StatusOK))
@@ -247,10 +301,20 @@ func (x *exchange) Flush() {
 		_, x.err = x.w.Write(x.pending)
 	}
 	if x.err == nil { // after an error, HTTP/2 may still read the buffer
-		x.err = http.NewResponseController(x.w).Flush()
 		clear(x.pending) // may hold a value
 	}
 	x.pending = nil
+}
+
+// countUnread counts what was collected as an unread answer, from unreadAfter on and until sent is called.
+func (x *exchange) countUnread() (sent func()) {
+	o := &outgoing{call: x.call, conn: x.conn, sent: make(chan struct{})}
+	if o.call == nil { // the refusal is counted already, but it takes memory too
+		addr := limit.AddrOf(x.conn.RemoteAddr())
+		o.call = &admission{client: limit.Network(addr), unread: x.s.strangersUnread, stop: func(string) func() { return func() {} }}
+	}
+	o.begin(cap(x.pending))
+	return o.end
 }
 
 // FlushError is Flush for http.ResponseController.

@@ -64,6 +64,9 @@ func (c timedConn) Write(b []byte) (int, error) {
 //
 //go:noinline
 func growStack(i int) byte {
+	if i == 0 { // always; the frame is reserved, but not zeroed
+		return 0
+	}
 	var frame [12 << 10]byte
 	return frame[i]
 }

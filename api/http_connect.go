@@ -52,6 +52,9 @@ func (s *Server) connectRoute(m *rpc) route {
 			r = r.WithContext(metadata.NewIncomingContext(r.Context(), metadataOf(r.Header, false)))
 		}
 		handler().ServeHTTP(x, r)
+		if x.status == 0 {
+			delete(x.Header(), "Accept-Encoding") // empty; only the refusal of a compressed request needs it
+		}
 	}}
 }
 

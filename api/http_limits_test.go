@@ -85,7 +85,7 @@ func httpRefusesSmuggling(w web) {
 }
 
 // deaf sends n requests in HTTP/2, and gives the node no window for their answers. further are headers in HPACK.
-func (w web) deaf(n int, further ...byte) *bufio.Reader {
+func (w web) deaf(n int, further ...byte) (*tls.Conn, *bufio.Reader) {
 	out := []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x04\x00\x00\x00\x00")
 	headers := []byte{0x82, 0x87, 0x84}                                                       // GET, https, / (RFC 7541, appendix A)
 	headers = append(append(headers, 0x0f, 0x08, byte(7+len(w.token))), "Bearer "+w.token...) // authorization
@@ -93,8 +93,23 @@ func (w web) deaf(n int, further ...byte) *bufio.Reader {
 	for i := range n {
 		out = append(append(out, 0, 0, byte(len(headers)), 1, 5, 0, 0, 0, byte(2*i+1)), headers...)
 	}
-	_, frames := w.raw(string(out), "h2", "http/1.1")
-	return frames
+	return w.raw(string(out), "h2", "http/1.1")
+}
+
+// Types of frames in HTTP/2 (RFC 9113, section 6).
+const dataFrame, headersFrame, resetFrame, windowFrame = 0, 1, 3, 8
+
+// frame reads up to the next frame of a type, and returns its flags.
+func (w web) frame(frames *bufio.Reader, kind byte) (flags byte) {
+	w.t.Helper()
+	for header := make([]byte, 9); ; {
+		_, err := io.ReadFull(frames, header)
+		w.must(err)
+		_, _ = frames.Discard(int(header[1])<<8 | int(header[2]))
+		if header[3] == kind {
+			return header[4]
+		}
+	}
 }
 
 func TestHTTPHasTheLimitsOfGRPC(t *testing.T) {
@@ -105,7 +120,7 @@ func TestHTTPHasTheLimitsOfGRPC(t *testing.T) {
 	c.Vault("ml")
 	server, regular := c.Server(c.Leader().ID), web{t: t, c: c, token: c.Engineer.Token}
 	watches := []func(string) string{regular.events("prefix=ml"), web{t: t, c: c, token: regular.token, h2: true}.events("prefix=ml")}
-	malformed := regular.deaf(1, []byte("\x00\x02te\x04gzip")...)
+	_, malformed := regular.deaf(1, []byte("\x00\x02te\x04gzip")...)
 	refusal := func(why string) string { return why + ": try again later" }
 
 	t.Run("slow senders", func(t *testing.T) {
@@ -130,6 +145,11 @@ func TestHTTPHasTheLimitsOfGRPC(t *testing.T) {
 		}
 		w.rest(headers)
 	})
+	t.Run("a call gives its place back", func(t *testing.T) {
+		for range 5 { // one more than strangers have
+			web{t: t, c: c, from: "127.0.1.5", h2: true}.post(whoPath, "{}").is(401)
+		}
+	})
 	t.Run("memory for bodies", func(t *testing.T) {
 		w := web{t: t, c: c, from: "127.0.1.2"}
 		conn, answers := w.raw(w.head(putPath, 1<<20, "") + strings.Repeat(" ", 20<<10))
@@ -141,22 +161,31 @@ func TestHTTPHasTheLimitsOfGRPC(t *testing.T) {
 		c.Await("the memory to be free", func() bool { return server.Incoming() == 0 })
 	})
 	t.Run("unread answers", func(t *testing.T) {
-		web{t: t, c: c, token: regular.token}.deaf(10)
 		w := web{t: t, c: c, from: "127.0.1.3"}
-		if frames := w.rest(w.deaf(100)); !strings.Contains(frames, "\x00\x03\x00\x00\x00\x80") {
+		if _, frames := w.deaf(100); !strings.Contains(w.rest(frames), "\x00\x03\x00\x00\x00\x80") {
 			t.Error("SETTINGS_MAX_CONCURRENT_STREAMS is not 128")
 		}
-		c.Await("the answers of a login to count", func() bool { return server.Unread() >= 10*16<<10 })
 	})
-	t.Run("unread answers to malformed requests", func(t *testing.T) {
-		const resetStream = 3
-		for header := make([]byte, 9); header[3] != resetStream; {
-			if _, err := io.ReadFull(malformed, header); err != nil {
-				t.Fatal(err)
-			}
-			_, _ = malformed.Discard(int(header[1])<<8 | int(header[2]))
+	t.Run("an answer counts until it is gone", func(t *testing.T) {
+		w := web{t: t, c: c, token: regular.token}
+		await := func(n int) {
+			c.Await(fmt.Sprint(n, " unread answers"), func() bool { return server.Unread()/(16<<10) == n })
 		}
+		conn, frames := w.deaf(10)
+		await(10)
+		_, err := conn.Write([]byte{0, 0, 4, windowFrame, 0, 0, 0, 0, 1, 0, 0, 16, 0})
+		w.must(err)
+		if endStream := byte(1); w.frame(frames, dataFrame) != endStream {
+			t.Error("the end of a small answer takes a frame of its own")
+		}
+		await(9)
+		_, err = conn.Write([]byte{0, 0, 4, resetFrame, 0, 0, 0, 0, 3, 0, 0, 0, 0})
+		w.must(err)
+		await(8)
+		w.must(conn.Close())
+		await(0)
 	})
+	t.Run("unread answers to malformed requests", func(t *testing.T) { web{t: t}.frame(malformed, resetFrame) })
 	t.Run("budget", func(t *testing.T) {
 		w := web{t: t, c: c, from: "127.0.1.4"}
 		conn, answers := w.raw("")
@@ -192,14 +221,10 @@ func httpAwaitsNoEmptyBody(w web) {
 	for _, h := range [][2]string{{":path", hizov1.ClusterService_Status_FullMethodName}, {"content-type", "application/json"}, {"content-length", "0"}} {
 		headers = fmt.Appendf(headers, "\x00%c%s%c%s", len(h[0]), h[0], len(h[1]), h[1])
 	}
-	const headersFrame, endHeaders = 1, 4
+	const endHeaders = 4
 	out := append([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00"), 0, 0, byte(len(headers)), headersFrame, endHeaders, 0, 0, 0, 1)
 	_, frames := w.raw(string(append(out, headers...)), "h2", "http/1.1")
-	for header := make([]byte, 9); header[3] != headersFrame; {
-		_, err := io.ReadFull(frames, header)
-		w.must(err)
-		_, _ = frames.Discard(int(header[1])<<8 | int(header[2]))
-	}
+	w.frame(frames, headersFrame)
 }
 
 // The mistake in the body shows whether it was decoded.

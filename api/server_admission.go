@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/tap"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -56,7 +57,7 @@ type admission struct {
 	place   *limit.Place
 	stop    func(why string) func() // makes a function that ends the call and counts it
 	timer   *time.Timer             // ends the call
-	unwatch func() bool             // saves the goroutine that would give the place back when the call ends
+	unwatch func() bool             // saves the goroutine that would give the place back when a gRPC call ends
 	known   bool                    // the cluster has the token of the call
 	stays   bool                    // the call may last for as long as its connection
 	brief   bool                    // it ends at once unless an operator makes it
@@ -68,10 +69,20 @@ type admissionKey struct{}
 // callSize is what a call takes of the memory for incoming messages before its message has arrived: headers, and a goroutine.
 const callSize = 16 << 10
 
+// admitGRPC admits a call that may end without ever reaching its handler.
+func (s *Server) admitGRPC(ctx context.Context, call *tap.Info) (context.Context, error) {
+	ctx, a, err := s.admit(ctx, call.FullMethodName, call.Header, func() {})
+	if err == nil {
+		a.unwatch = context.AfterFunc(ctx, a.leave) // at the latest with the stream
+	}
+	return ctx, err
+}
+
 // admit runs when the headers of a call have arrived, before its message is read. A client may announce a message and never send it.
-func (s *Server) admit(ctx context.Context, call *tap.Info) (context.Context, error) {
-	ctx, principal := s.gate.ReadToken(ctx, call.Header.Get(hizov1.MetaAuthorization))
-	addr, places := gate.ClientAddr(ctx), s.crowds.of(call.FullMethodName)
+// To end the call, the admission cancels the context and then calls interrupt, which must not block. The caller must call leave.
+func (s *Server) admit(ctx context.Context, method string, md metadata.MD, interrupt func()) (context.Context, *admission, error) {
+	ctx, principal := s.gate.ReadToken(ctx, md[hizov1.MetaAuthorization])
+	addr, places := gate.ClientAddr(ctx), s.crowds.of(method)
 	if principal != "" {
 		s.regulars.Add(addr)
 	} else {
@@ -82,24 +93,24 @@ func (s *Server) admit(ctx context.Context, call *tap.Info) (context.Context, er
 		s.gate.CountRefused(addr, principal, why)
 		e := apierror.Newf(hizov1.ReasonOverloaded, "%s: try again later", why)
 		end(e)
+		interrupt()
 		return e
 	}
 	stop := func(why string) func() { return func() { refuse(why) } }
 	a := &admission{client: limit.Network(addr), bytes: s.strangersIncoming, unread: s.strangersUnread, stop: stop, stays: places == s.crowds.health}
 	a.brief = places == s.crowds.ceremonies
 	var ok bool
-	if principal != "" && !a.stays && !strings.HasPrefix(call.FullMethodName, "/grpc.reflection.") { // whose streams have no other end
+	if principal != "" && !a.stays && !strings.HasPrefix(method, "/grpc.reflection.") { // whose streams have no other end
 		a.known, a.client, a.bytes, a.unread = true, limit.Principal(principal), s.incoming, s.unread
 		a.place, ok = s.incoming.Take(a.client, callSize, stop(gate.TooManyCalls))
 	} else {
 		a.place, ok = places.Take(addr, stop(gate.TooManyCalls))
 	}
 	if !ok {
-		return nil, refuse(gate.TooManyCalls).GRPCStatus().Err()
+		return nil, nil, refuse(gate.TooManyCalls).GRPCStatus().Err()
 	}
 	a.timer = time.AfterFunc(s.limits.Arrival, stop(gate.TooLate))
-	a.unwatch = context.AfterFunc(ctx, a.leave) // at the latest with the stream
-	return context.WithValue(ctx, admissionKey{}, a), nil
+	return context.WithValue(ctx, admissionKey{}, a), a, nil
 }
 
 func (a *admission) leave() {
@@ -111,7 +122,9 @@ func (a *admission) leave() {
 func (s *Server) arrived(a *admission) {
 	switch {
 	case a.known:
-		a.unwatch()
+		if a.unwatch != nil {
+			a.unwatch()
+		}
 		a.leave()
 	case a.stays:
 		a.timer.Stop()

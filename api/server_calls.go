@@ -35,7 +35,7 @@ const (
 func (s *Server) options(handshake credentials.TransportCredentials) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(handshake),
-		grpc.InTapHandle(s.admit),
+		grpc.InTapHandle(s.admitGRPC),
 		grpc.ForceServerCodecV2(answerCodec{encoding.GetCodecV2(proto.Name)}),
 		// Workers keep their stacks. Without them, a fifth of the processor time of a reveal goes into growing new stacks. When all
 		// workers are busy, a call gets a goroutine of its own.

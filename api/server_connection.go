@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/encoding"
@@ -69,7 +70,6 @@ const unreadAfter = time.Second
 
 // outgoing is an answer on its way. It is also the pool of its own buffer, and so learns when gRPC has sent or dropped it.
 type outgoing struct {
-	mem.BufferPool
 	message proto.Message
 	call    *admission
 	conn    *clientConn
@@ -83,18 +83,48 @@ func outgoingOf(ctx context.Context, answer any) any {
 	call, admitted := ctx.Value(admissionKey{}).(*admission)
 	if p, ok := peer.FromContext(ctx); ok && isProto && admitted {
 		if at, ok := p.LocalAddr.(connAddr); ok {
-			return &outgoing{BufferPool: mem.DefaultBufferPool(), message: message, call: call, conn: at.conn, sent: make(chan struct{})}
+			return &outgoing{message: message, call: call, conn: at.conn, sent: make(chan struct{})}
 		}
 	}
 	return answer
 }
 
+// smallAnswer is the size of the buffers for most answers. gRPC does not give back buffers of up to 1 KiB.
+const smallAnswer = 2 << 10
+
+// smallAnswers holds wiped buffers. The pool of gRPC would wipe 4 KiB once more for each answer.
+var smallAnswers = sync.Pool{New: func() any { return new(make([]byte, 0, smallAnswer)) }}
+
+// Get implements mem.BufferPool.
+func (*outgoing) Get(size int) *[]byte {
+	if size > smallAnswer {
+		return mem.DefaultBufferPool().Get(size)
+	}
+	b := smallAnswers.Get().(*[]byte)
+	*b = (*b)[:size]
+	return b
+}
+
 // Put implements mem.BufferPool.
 func (o *outgoing) Put(b *[]byte) {
+	o.end()
+	clear(*b) // may hold a value
+	if cap(*b) > smallAnswer {
+		mem.DefaultBufferPool().Put(b)
+	} else {
+		smallAnswers.Put(b)
+	}
+}
+
+// begin starts the time for an answer of size bytes.
+func (o *outgoing) begin(size int) {
+	o.timer = time.AfterFunc(unreadAfter, func() { o.hold(callSize + size) })
+}
+
+// end says that the answer was sent or dropped.
+func (o *outgoing) end() {
 	o.timer.Stop()
 	close(o.sent)
-	clear(*b) // may hold a value
-	o.BufferPool.Put(b)
 }
 
 // hold keeps a place of size bytes until the answer is gone. Without a place, the connection ends.
@@ -124,22 +154,18 @@ func (o *outgoing) hold(size int) {
 // answerCodec is the codec of protocol buffers, and also takes an outgoing.
 type answerCodec struct{ encoding.CodecV2 }
 
-// leastPooled is a size of buffers that gRPC gives back to their pool. It does not give back those of up to 1 KiB.
-const leastPooled = 2 << 10
-
 // Marshal implements encoding.CodecV2.
 func (c answerCodec) Marshal(v any) (mem.BufferSlice, error) {
 	o, ok := v.(*outgoing)
 	if !ok {
 		return c.CodecV2.Marshal(v)
 	}
-	b := o.Get(max(proto.Size(o.message), leastPooled))
+	b := o.Get(proto.Size(o.message))
 	var err error
 	if *b, err = (proto.MarshalOptions{UseCachedSize: true}).MarshalAppend((*b)[:0], o.message); err != nil {
 		return nil, err
 	}
 	o.message = nil
-	size := callSize + cap(*b)
-	o.timer = time.AfterFunc(unreadAfter, func() { o.hold(size) })
+	o.begin(cap(*b))
 	return mem.BufferSlice{mem.NewBuffer(b, o)}, nil
 }
