@@ -77,7 +77,7 @@ func (e *encoded) decode(into proto.Message) error {
 		return jsonMistake(err)
 	}
 	switch into.(type) {
-	case *hizov1.PutRequest, *hizov1.UpdateRequest, interface{ GetPasswordText() string }:
+	case *hizov1.PutRequest, *hizov1.UpdateRequest, interface{ GetPasswordText() string }, interface{ GetCredentialText() string }:
 		return exactBase64(e.data)
 	}
 	return nil
@@ -87,7 +87,7 @@ func (e *encoded) decode(into proto.Message) error {
 // clients get a less exact message.
 var jsonError = regexp.MustCompile(`^[^(]*(\(line \d+:\d+\)): (?:(unknown field|duplicate)(?: field| map key)? (?:("[\w.-]{1,64}")$)?|invalid value for (\w+) field (\w+):)?`)
 
-const base64Advice = "send standard base64 with padding, or send text in `text` or `passwordText`"
+const base64Advice = "send standard base64 with padding, or send text in `text`, `passwordText` or `credentialText`"
 
 func jsonMistake(err error) error {
 	found := make([]string, 6)
@@ -117,8 +117,8 @@ func jsonMistake(err error) error {
 // padding, so it would store the text hunter2 as five other bytes.
 func exactBase64(body []byte) error {
 	var values struct {
-		Fields, Set       map[string]base64Text
-		Password, Current base64Text
+		Fields, Set                   map[string]base64Text
+		Password, Current, Credential base64Text
 	}
 	if json.Unmarshal(body, &values) != nil {
 		return apierror.Newf(hizov1.ReasonInvalid, "a field of bytes is not base64: %s", base64Advice)

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// maxRights bounds the resources of one call of Rights. Each costs up to seven decisions.
+// maxRights bounds the resources of one call of Rights. A secret costs up to seven decisions, and a vault up to 130.
 const maxRights = 16
 
 // Rights says what the caller may do with vaults and secrets. It does not tell whether they exist.
@@ -38,6 +38,9 @@ func (s *policyService) Rights(ctx context.Context, req *hizov1.RightsRequest) (
 				if run.Mark(&t); s.gate.Allows(r, t) {
 					item.Actions = append(item.Actions, string(t.Action))
 				}
+			}
+			if len(item.Actions) == 0 && !strings.Contains(resource, "/") { // a put policy can permit no other action on a secret
+				item.SomeSecret = s.gate.AllowsSomeSecret(r, policy.Versions, resource) || s.gate.AllowsSomeSecret(r, policy.Inject, resource)
 			}
 			out.Items = append(out.Items, item)
 		}

@@ -22,6 +22,10 @@ func textToBytes(req any) error {
 		return movePassword(&r.PasswordText, &r.Password)
 	case *hizov1.SetPasswordRequest:
 		return cmp.Or(movePassword(&r.PasswordText, &r.Password), movePassword(&r.CurrentText, &r.Current))
+	case *hizov1.PutSinkRequest:
+		return movePassword(&r.CredentialText, &r.Credential)
+	case *hizov1.TrySinkRequest:
+		return movePassword(&r.CredentialText, &r.Credential)
 	}
 	return nil
 }
@@ -45,7 +49,7 @@ func movePassword(from *string, to *[]byte) error {
 		return nil
 	}
 	if len(*to) > 0 {
-		return apierror.Invalid("password_text", "a password is given as text and as bytes: send only one of them")
+		return apierror.Invalid("text", "a password or credential is given as text and as bytes: send only one of them")
 	}
 	*from, *to = "", []byte(*from)
 	return nil

@@ -125,6 +125,12 @@ func (g *Gate) Allows(r *Round, t Subject) bool {
 	return err == nil && v.decision.Allowed
 }
 
+// AllowsSomeSecret reports whether the policies allow an action on some path of a vault. Like Allows, it grants nothing.
+func (g *Gate) AllowsSomeSecret(r *Round, action policy.Action, vault string) bool {
+	set, _, err := g.policies.get(r.View)
+	return err == nil && set.AllowsSomeSecret(r.question(&Subject{Action: action}), vault)
+}
+
 func (g *Gate) decide(r *Round, t *Subject) (*verdict, error) {
 	key := verdictKey{token: r.Caller.TokenHash, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail, granted: t.Granted}
 	// Decisions also depend on the caller's roles, so the remembered one must be for the roles of now.

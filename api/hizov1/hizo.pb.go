@@ -8583,7 +8583,9 @@ func (x *ListRolesResponse_Binding) GetCreatedUnix() int64 {
 type RightsResponse_Item struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For a secret: inject, reveal, versions, put, delete, undelete, destroy. For a vault: list, and inject by the caller's pipeline.
-	Actions       []string `protobuf:"bytes,1,rep,name=actions,proto3" json:"actions,omitempty"`
+	Actions []string `protobuf:"bytes,1,rep,name=actions,proto3" json:"actions,omitempty"`
+	// For a vault in which the caller has none of these actions: a policy lets it inject or describe some path of the vault.
+	SomeSecret    bool `protobuf:"varint,2,opt,name=some_secret,json=someSecret,proto3" json:"some_secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8623,6 +8625,13 @@ func (x *RightsResponse_Item) GetActions() []string {
 		return x.Actions
 	}
 	return nil
+}
+
+func (x *RightsResponse_Item) GetSomeSecret() bool {
+	if x != nil {
+		return x.SomeSecret
+	}
+	return false
 }
 
 var File_hizov1_hizo_proto protoreflect.FileDescriptor
@@ -9050,11 +9059,13 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\bresource\x18\x03 \x01(\tR\bresource\x12\x1a\n" +
 	"\bpipeline\x18\x04 \x01(\tR\bpipeline\"-\n" +
 	"\rRightsRequest\x12\x1c\n" +
-	"\tresources\x18\x01 \x03(\tR\tresources\"f\n" +
+	"\tresources\x18\x01 \x03(\tR\tresources\"\x87\x01\n" +
 	"\x0eRightsResponse\x122\n" +
-	"\x05items\x18\x01 \x03(\v2\x1c.hizo.v1.RightsResponse.ItemR\x05items\x1a \n" +
+	"\x05items\x18\x01 \x03(\v2\x1c.hizo.v1.RightsResponse.ItemR\x05items\x1aA\n" +
 	"\x04Item\x12\x18\n" +
-	"\aactions\x18\x01 \x03(\tR\aactions\"\x8d\x01\n" +
+	"\aactions\x18\x01 \x03(\tR\aactions\x12\x1f\n" +
+	"\vsome_secret\x18\x02 \x01(\bR\n" +
+	"someSecret\"\x8d\x01\n" +
 	"\x0fExplainResponse\x12\x18\n" +
 	"\aallowed\x18\x01 \x01(\bR\aallowed\x12\x1a\n" +
 	"\bpolicies\x18\x02 \x03(\tR\bpolicies\x12\x16\n" +

@@ -125,12 +125,13 @@ func (x *Sink) GetHasCredential() bool {
 }
 
 type PutSinkRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Sink          *Sink                  `protobuf:"bytes,1,opt,name=sink,proto3" json:"sink,omitempty"`
-	Credential    []byte                 `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"` // at most 16 KiB; stored as ciphertext, and never shown
-	Now           bool                   `protobuf:"varint,3,opt,name=now,proto3" json:"now,omitempty"`              // development clusters only: no second person, no delay
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Sink           *Sink                  `protobuf:"bytes,1,opt,name=sink,proto3" json:"sink,omitempty"`
+	Credential     []byte                 `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"`                                // at most 16 KiB; stored as ciphertext, and never shown
+	Now            bool                   `protobuf:"varint,3,opt,name=now,proto3" json:"now,omitempty"`                                             // development clusters only: no second person, no delay
+	CredentialText string                 `protobuf:"bytes,15,opt,name=credential_text,json=credentialText,proto3" json:"credential_text,omitempty"` // instead of credential, for JSON, where bytes are base64
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PutSinkRequest) Reset() {
@@ -182,6 +183,13 @@ func (x *PutSinkRequest) GetNow() bool {
 		return x.Now
 	}
 	return false
+}
+
+func (x *PutSinkRequest) GetCredentialText() string {
+	if x != nil {
+		return x.CredentialText
+	}
+	return ""
 }
 
 type DeleteSinkRequest struct {
@@ -469,11 +477,12 @@ func (*CancelSinkChangeResponse) Descriptor() ([]byte, []int) {
 }
 
 type TrySinkRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Sink          *Sink                  `protobuf:"bytes,1,opt,name=sink,proto3" json:"sink,omitempty"`
-	Credential    []byte                 `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Sink           *Sink                  `protobuf:"bytes,1,opt,name=sink,proto3" json:"sink,omitempty"`
+	Credential     []byte                 `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"`
+	CredentialText string                 `protobuf:"bytes,15,opt,name=credential_text,json=credentialText,proto3" json:"credential_text,omitempty"` // instead of credential, for JSON, where bytes are base64
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TrySinkRequest) Reset() {
@@ -518,6 +527,13 @@ func (x *TrySinkRequest) GetCredential() []byte {
 		return x.Credential
 	}
 	return nil
+}
+
+func (x *TrySinkRequest) GetCredentialText() string {
+	if x != nil {
+		return x.CredentialText
+	}
+	return ""
 }
 
 type TrySinkResponse struct {
@@ -888,13 +904,14 @@ const file_hizov1_sink_proto_rawDesc = "" +
 	"\x0ehas_credential\x18\b \x01(\bR\rhasCredential\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"e\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8e\x01\n" +
 	"\x0ePutSinkRequest\x12!\n" +
 	"\x04sink\x18\x01 \x01(\v2\r.hizo.v1.SinkR\x04sink\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x02 \x01(\fR\n" +
 	"credential\x12\x10\n" +
-	"\x03now\x18\x03 \x01(\bR\x03now\"9\n" +
+	"\x03now\x18\x03 \x01(\bR\x03now\x12'\n" +
+	"\x0fcredential_text\x18\x0f \x01(\tR\x0ecredentialText\"9\n" +
 	"\x11DeleteSinkRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03now\x18\x02 \x01(\bR\x03now\"J\n" +
@@ -914,12 +931,13 @@ const file_hizov1_sink_proto_rawDesc = "" +
 	"\tin_effect\x18\b \x01(\bR\binEffect\"#\n" +
 	"\x11SinkChangeRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x1a\n" +
-	"\x18CancelSinkChangeResponse\"S\n" +
+	"\x18CancelSinkChangeResponse\"|\n" +
 	"\x0eTrySinkRequest\x12!\n" +
 	"\x04sink\x18\x01 \x01(\v2\r.hizo.v1.SinkR\x04sink\x12\x1e\n" +
 	"\n" +
 	"credential\x18\x02 \x01(\fR\n" +
-	"credential\"-\n" +
+	"credential\x12'\n" +
+	"\x0fcredential_text\x18\x0f \x01(\tR\x0ecredentialText\"-\n" +
 	"\x0fTrySinkResponse\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\"S\n" +
 	"\rResendRequest\x12\x12\n" +

@@ -23,17 +23,17 @@ var capabilitiesOf = map[string]map[policy.Action][]string{
 	"config":   {policy.List: {"read", "update"}},
 }
 
-// rights returns the caller's actions by resource.
-func (h *handler) rights(ctx context.Context, resources []string) (map[string][]string, error) {
+// rights returns the caller's rights for those resources in which it has some.
+func (h *handler) rights(ctx context.Context, resources []string) (map[string]*hizov1.RightsResponse_Item, error) {
 	resources = slices.Compact(slices.Sorted(slices.Values(resources)))
 	out, err := h.policies.Rights(ctx, &hizov1.RightsRequest{Resources: resources})
-	actions := map[string][]string{}
+	rights := map[string]*hizov1.RightsResponse_Item{}
 	for i, item := range out.GetItems() {
-		if len(item.GetActions()) > 0 {
-			actions[resources[i]] = item.GetActions()
+		if len(item.GetActions()) > 0 || item.GetSomeSecret() {
+			rights[resources[i]] = item
 		}
 	}
-	return actions, err
+	return rights, err
 }
 
 // resourcesOf returns the vault and the secret that a path of KV names, and nothing for any other path.
@@ -68,7 +68,7 @@ func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r req
 		_, resources := resourcesOf(path)
 		asked = append(asked, resources...)
 	}
-	actions, err := h.rights(ctx, asked)
+	rights, err := h.rights(ctx, asked)
 	if err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r req
 		var words []string
 		kind, resources := resourcesOf(path)
 		for _, resource := range resources {
-			for _, action := range actions[resource] {
+			for _, action := range rights[resource].GetActions() {
 				words = append(words, capabilitiesOf[kind][policy.Action(action)]...)
 			}
 		}
@@ -92,16 +92,13 @@ func (h *handler) capabilities(ctx context.Context, w http.ResponseWriter, r req
 	return nil
 }
 
-// anySecret is a path that only a policy for the whole vault is likely to cover.
-const anySecret = "any-secret"
-
-// mayUse reports whether the caller has a right to the vault, to all its secrets, or to what VAULT/PATH or VAULT/data/PATH names.
+// mayUse reports whether the caller has a right to the vault, to some secret in it, or to what VAULT/PATH or VAULT/data/PATH names.
 func (h *handler) mayUse(ctx context.Context, apiPath string) (bool, error) {
 	vault, path, _ := strings.Cut(apiPath, "/")
 	_, resources := resourcesOf(apiPath)
 	if _, err := name.Path(path); err == nil {
 		resources = append(resources, apiPath)
 	}
-	actions, err := h.rights(ctx, append(resources, vault, vault+"/"+anySecret))
-	return len(actions) > 0, err
+	rights, err := h.rights(ctx, append(resources, vault))
+	return len(rights) > 0, err
 }

@@ -1,6 +1,7 @@
 package vaultapi_test
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/hizo/hizo/api/apitest"
@@ -20,4 +21,19 @@ func testCapabilities(_ *testing.T, c *apitest.Cluster, alice caller) {
 	}
 	c.Vault("theirs")
 	reader.want("GET sys/internal/ui/mounts/theirs/new", 403)
+
+	// `vault kv get -mount=ml db/main` asks about the vault alone.
+	for i, covered := range []string{
+		`resource == Hizo::Secret::"ml/db/main")`,
+		`resource in Hizo::Vault::"ml") when { resource.path like "db/*" }`,
+		`resource) when { resource.vault == "ml" && ["db/main", "b"].contains(resource.path) }`,
+		`resource) when { resource in [Hizo::Secret::"ml/db/main"] }`,
+	} {
+		who := fmt.Sprint("narrow", i)
+		narrow := alice.as(c.Workload(who, `permit(principal == Hizo::Workload::"`+who+`", action == Hizo::Action::"versions", `+covered+";").Token)
+		narrow.want("GET sys/internal/ui/mounts/ml", 200, `"path":"ml/"`)
+		narrow.want("GET sys/internal/ui/mounts/theirs", 403)
+		narrow.want(ask+`{"path":"ml/metadata/other"}`, 200, `"capabilities":["deny"]`)
+	}
+	alice.as(c.Workload("nobody", "").Token).want("GET sys/internal/ui/mounts/ml", 403)
 }

@@ -1,0 +1,74 @@
+package policy
+
+import (
+	"strings"
+
+	"github.com/cedar-policy/cedar-go/types"
+	"github.com/cedar-policy/cedar-go/x/exp/ast"
+
+	"github.com/hizo/hizo/api/name"
+)
+
+// maxExamples bounds the decisions of one call of AllowsSomeSecret.
+const maxExamples = 64
+
+// AllowsSomeSecret reports whether the request is allowed for at least one path of a vault. It ignores the request's resource. The
+// secret need not exist. It tries the paths that the policies for this principal name, so true is certain. False can be wrong
+// if a path has to fit several patterns at once, or if the policies name more than maxExamples paths.
+func (s *Set) AllowsSomeSecret(r Request, vault string) bool {
+	w, tried := newWorld(r), map[string]bool{}
+	for _, one := range s.byAction[r.Action] {
+		if one.forbid || !w.mayMatchPrincipal(one) {
+			continue
+		}
+		for _, path := range one.examples(vault) {
+			if _, err := name.Path(path); err != nil || tried[path] {
+				continue
+			}
+			if r.Resource = Secret(vault, path); s.Decide(r).Allowed {
+				return true
+			}
+			if tried[path] = true; len(tried) == maxExamples {
+				return false
+			}
+		}
+	}
+	return false
+}
+
+// examples returns texts that may be paths which the rule covers in a vault: its secrets, its strings, a match for each of its
+// patterns, and one path for the case that it names none.
+func (r *rule) examples(vault string) []string {
+	const anyName = "any-secret"
+	paths := []string{anyName}
+	add := func(value types.Value) {
+		switch v := value.(type) {
+		case types.String:
+			paths = append(paths, string(v))
+		case types.EntityUID:
+			if path, ok := strings.CutPrefix(string(v.ID), vault+"/"); ok && v.Type == typeSecret {
+				paths = append(paths, path)
+			}
+		}
+	}
+	switch scope := r.tree.Resource.(type) {
+	case ast.ScopeTypeEq:
+		add(scope.Entity)
+	case ast.ScopeTypeIn:
+		add(scope.Entity)
+	case ast.ScopeTypeIsIn:
+		add(scope.Entity)
+	}
+	for _, c := range r.tree.Conditions {
+		ast.Inspect(ast.NewNode(c.Body), func(node ast.IsNode) bool {
+			switch n := node.(type) {
+			case ast.NodeValue:
+				add(n.Value)
+			case ast.NodeTypeLike:
+				paths = append(paths, strings.ReplaceAll(strings.Trim(string(n.Value.MarshalCedar()), `"`), "*", anyName))
+			}
+			return true
+		})
+	}
+	return paths
+}
