@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 // rpc is one method of a service. It has one of the two handlers.
 type rpc struct {
 	name    string // "/hizo.v1.SecretService/Put"
+	changes bool   // a call needs a request id
 	service any
 	unary   grpc.MethodHandler
 	stream  grpc.StreamHandler
@@ -28,6 +30,7 @@ type rpc struct {
 func (s *Server) registerHTTP(desc *grpc.ServiceDesc, service any) {
 	add := func(name string, m *rpc) {
 		m.name, m.service = "/"+desc.ServiceName+"/"+name, service
+		m.changes = strings.HasPrefix(m.name, "/hizo.") && !hizov1.Repeatable(m.name)
 		s.rpcs[m.name], s.routes[m.name] = m, s.connectRoute(m)
 	}
 	for _, m := range desc.Methods {

@@ -33,7 +33,6 @@ func (s *Server) connectRoute(m *rpc) route {
 	if m.stream != nil {
 		types[0], types[1] = "application/connect+json", "application/connect+proto"
 	}
-	mutation := strings.HasPrefix(m.name, "/hizo.") && !hizov1.Repeatable(m.name)
 	handler := sync.OnceValue(func() http.Handler { return s.connectHandler(m) })
 	return route{method: m.name, serve: func(x *exchange, r *http.Request) {
 		if !x.allows(r, http.MethodPost) {
@@ -45,7 +44,7 @@ func (s *Server) connectRoute(m *rpc) route {
 			x.reject(http.StatusUnsupportedMediaType, s.finish(r.Context(), m.name, time.Now(), err))
 			return
 		}
-		if mutation && r.Header.Values(hizov1.MetaRequestID) == nil { // a shell has no easy way to make a UUIDv7
+		if m.changes && r.Header.Values(hizov1.MetaRequestID) == nil { // a shell has no easy way to make a UUIDv7
 			id := uuid.Must(uuid.NewV7()).String()
 			x.Header().Set(hizov1.MetaRequestID, id)
 			r.Header.Set(hizov1.MetaRequestID, id)
@@ -90,10 +89,23 @@ func (s *Server) connectHandler(m *rpc) http.Handler {
 		}}
 		out, err := call.runUnary(ctx)
 		if err != nil {
+			if m.changes && req.Peer().Protocol == connect.ProtocolConnect {
+				err = no5xxInDoubt(err)
+			}
 			return nil, connectError(ctx, err)
 		}
 		return connect.NewResponse(&out), nil
 	}, options)
+}
+
+// no5xxInDoubt gives the error of a change that may have taken effect the code "aborted", whose HTTP status is 409. After a 500,
+// curl and many libraries would repeat the change by themselves, without its request id.
+func no5xxInDoubt(err error) error {
+	st := status.Convert(err).Proto()
+	if code := codes.Code(st.Code); code == codes.Unknown || code == codes.Internal {
+		st.Code = int32(codes.Aborted)
+	}
+	return status.ErrorProto(st)
 }
 
 // unbuffered asks nginx to pass each message on at once. By default it waits for the end of the stream.

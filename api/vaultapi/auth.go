@@ -21,8 +21,10 @@ func (h *handler) login(ctx context.Context, r request) (*wire.Answer, error) {
 	action, user, _ := strings.Cut(rest, "/")
 	var login func(context.Context, object) (*hizov1.LoginResponse, error)
 	switch {
-	case action != "login":
+	case !strings.Contains("/"+rest+"/", "/login/"):
 		return nil, unsupported(r)
+	case action != "login": // the name of the mount has a slash
+		return nil, noLogin()
 	case mount == "userpass":
 		login = func(ctx context.Context, body object) (*hizov1.LoginResponse, error) {
 			return h.byPassword(ctx, user, body)
@@ -36,7 +38,7 @@ func (h *handler) login(ctx context.Context, r request) (*wire.Answer, error) {
 			return h.auth.LoginCertificate(ctx, &hizov1.LoginCertificateRequest{})
 		}
 	default:
-		return nil, wire.Errorf(http.StatusNotFound, "no such login: use auth/jwt, auth/kubernetes, auth/approle, auth/cert or auth/userpass, or add the name to vault_api.jwt_mounts")
+		return nil, noLogin()
 	}
 	if r.Verb != http.MethodPost {
 		return nil, wire.WrongVerb()
@@ -53,6 +55,10 @@ func (h *handler) login(ctx context.Context, r request) (*wire.Answer, error) {
 		return nil, err
 	}
 	return authOf(out.GetToken(), out), nil
+}
+
+func noLogin() error {
+	return wire.Errorf(http.StatusNotFound, "no such login: use auth/jwt, auth/kubernetes, auth/approle, auth/cert or auth/userpass, or add the name to vault_api.jwt_mounts")
 }
 
 func (h *handler) byPassword(ctx context.Context, user string, body object) (*hizov1.LoginResponse, error) {

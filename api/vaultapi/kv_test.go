@@ -195,7 +195,7 @@ func testBadInput(t *testing.T, c *apitest.Cluster, alice caller) {
 			`PUT auth/userpass/login/alice {"password":["hunter2"]}`, `PUT auth/userpass/login/%ff {"password":"hunter2"}`,
 			`PUT auth/jwt/login {"jwt":"hunter2"}`, `PUT auth/token/renew-self {"increment":"hunter2"}`,
 		},
-		404: {"GET wrong/a", "GET sys/raw/a", "PUT auth/aws/login {}"},
+		404: {"GET wrong/a", "GET sys/raw/a", "PUT auth/aws/login {}", "PUT auth/ci/gitlab/login {}", "PUT auth/userpass/x/login/alice {}"},
 		405: {"TRACE wrong/data/a", "GET wrong/destroy/a", "PUT sys/mounts/x {}", "PUT sys/policies/acl/x {}", "PUT auth/token/create {}"},
 		413: {put + `{"data":{"k":"` + strings.Repeat("x", 513<<10) + `"}}`, put + strings.Repeat(" ", 10<<20)},
 	} {

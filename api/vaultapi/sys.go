@@ -3,7 +3,6 @@ package vaultapi
 import (
 	"context"
 	"maps"
-	"net"
 	"net/http"
 	"strings"
 
@@ -28,7 +27,7 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 		ClusterName: node.GetClusterName(), ClusterID: node.GetClusterId(),
 		SharesNeeded: node.GetUnsealNeed(), SharesGiven: node.GetUnsealHave(),
 	}
-	if at, ok := ctx.Value(http.LocalAddrContextKey).(net.Addr); ok && at.Network() == transport.PassedOn {
+	if localAddr(ctx).Network() == transport.PassedOn {
 		s.Standby = true // only followers pass connections on
 	}
 	if addr := node.GetLeaderAddr(); addr != "" {

@@ -7,6 +7,7 @@ package vaultapi
 
 import (
 	"context"
+	"net"
 	"net/http"
 	"strings"
 
@@ -20,8 +21,9 @@ import (
 type Options struct {
 	// JWTMounts are further names for auth/jwt, such as "gitlab" for auth/gitlab/login.
 	JWTMounts []string
-	// Redirect has a follower answer 307 with the leader's address instead of 503. It is for nodes that pass no connections on.
-	Redirect bool
+	// Redirect reports whether a follower answers 307 with the leader's address instead of 503, at one of its own addresses. It is
+	// for ports that pass no connections on. nil: nowhere.
+	Redirect func(at net.Addr) bool
 }
 
 // New is Options.New without options.
@@ -39,7 +41,7 @@ func (o Options) New(conn grpc.ClientConnInterface) http.Handler {
 
 type handler struct {
 	jwtMounts []string
-	redirect  bool
+	redirect  func(at net.Addr) bool
 	auth      hizov1.AuthServiceClient
 	secrets   hizov1.SecretServiceClient
 	vaults    hizov1.VaultServiceClient
@@ -65,12 +67,15 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if refusal.Status == http.StatusServiceUnavailable || refusal.Status == http.StatusConflict {
 		w.Header().Set("Connection", "close") // only a new connection is passed on to the next leader
 	}
-	if leader := infoOf(err).GetMetadata()[hizov1.InfoLeaderAddr]; h.redirect && leader != "" {
+	if leader := infoOf(err).GetMetadata()[hizov1.InfoLeaderAddr]; leader != "" && h.redirect != nil && h.redirect(localAddr(r.Context())) {
 		w.Header().Set("Location", "https://"+leader+r.URL.RequestURI())
 		refusal.Status = http.StatusTemporaryRedirect
 	}
 	wire.WriteError(w, refusal)
 }
+
+// localAddr is the address at which a request has arrived.
+func localAddr(ctx context.Context) net.Addr { return ctx.Value(http.LocalAddrContextKey).(net.Addr) }
 
 // serve writes the answer, or returns an error.
 func (h *handler) serve(ctx context.Context, w http.ResponseWriter, r request) error {

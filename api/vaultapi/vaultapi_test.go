@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -36,7 +37,7 @@ func start(t *testing.T, o apitest.Options) (*apitest.Cluster, caller) {
 	o.Nodes, o.Loopback = cmp.Or(o.Nodes, 1), clustertest.Loopback()
 	o.ClientNames = []string{o.Loopback}
 	o.Configure = func(c *api.Config) {
-		c.Vault = vaultapi.Options{JWTMounts: []string{"gitlab"}, Redirect: !o.Splice}.New
+		c.Vault = vaultapi.Options{JWTMounts: []string{"gitlab"}, Redirect: func(net.Addr) bool { return !o.Splice }}.New
 	}
 	c := apitest.Start(t, o)
 	c.Vault("ml")
@@ -154,6 +155,24 @@ func TestWriteThatMayHaveTakenEffectIsNo5xx(t *testing.T) {
 	refuse.Store(false)
 	alice.want(second, 200, `"version":2`)
 	alice.want("GET ml/data/a", 200, `{"k":"2"}`, `"version":2`)
+
+	asJSON := func(id string) (status int, text, usedID string) { // the same rule holds for the Connect protocol
+		body := strings.NewReader(`{"vault":"ml","path":"a","text":{"k":"3"}}`)
+		req := must(http.NewRequestWithContext(t.Context(), "POST", "https://"+alice.addr+hizov1.SecretService_Put_FullMethodName, body))
+		req.Header = http.Header{"Content-Type": {"application/json"}, "Authorization": {"Bearer " + alice.token}, "Hizo-Request-Id": strings.Fields(id)}
+		res := must(alice.client.Do(req))
+		defer res.Body.Close()
+		return res.StatusCode, string(must(io.ReadAll(res.Body))), res.Header.Get(hizov1.MetaRequestID)
+	}
+	lose.Store(true)
+	status, text, id := asJSON("")
+	if status != 409 || !strings.Contains(text, hizov1.ReasonUnknownOutcome) {
+		t.Errorf("a lost result: %d %s", status, text)
+	}
+	if status, text, _ := asJSON(id); status != 200 {
+		t.Errorf("the repeated write: %d %s", status, text)
+	}
+	alice.want("GET ml/data/a", 200, `{"k":"3"}`, `"version":3`)
 }
 
 func TestFollowerPassesOnAcrossFailOver(t *testing.T) {

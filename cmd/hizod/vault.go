@@ -36,7 +36,11 @@ func (c *Config) vaultPort() string {
 }
 
 // vaultOptions redirects nobody if a port passes connections on, because clients may be unable to reach the leader. In
-// development they reach all nodes.
+// development they reach all nodes, so the clients' port redirects beside vault_api.listen.
 func (c *Config) vaultOptions() vaultapi.Options {
-	return vaultapi.Options{JWTMounts: c.VaultAPI.JWTMounts, Redirect: !c.Clients.Splice && (c.vaultPort() == "" || c.Development)}
+	_, clientsPort, _ := net.SplitHostPort(c.Clients.Listen)
+	return vaultapi.Options{JWTMounts: c.VaultAPI.JWTMounts, Redirect: func(at net.Addr) bool {
+		_, port, _ := net.SplitHostPort(at.String())
+		return !c.Clients.Splice && (c.vaultPort() == "" || c.Development && port == clientsPort)
+	}}
 }

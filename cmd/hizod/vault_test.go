@@ -2,11 +2,14 @@ package main
 
 import (
 	"encoding/json"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/hizo/hizo/transport"
 )
 
 // askAsVault has curl call each node of a development cluster with vault.env. It follows no redirect, and verifies the address.
@@ -42,11 +45,21 @@ func TestVaultAPIConfig(t *testing.T) {
 			got = err.Error()
 		case cfg.VaultAPI == nil:
 			got = "off"
-		case cfg.vaultOptions().Redirect:
+		case cfg.vaultOptions().Redirect(&net.TCPAddr{Port: 2}):
 			got = "redirects"
 		}
 		if !strings.HasPrefix(got, want) {
 			t.Errorf("%q: %s, want %s", text, got, want)
+		}
+	}
+}
+
+func TestDevelopmentRedirectsOnlyAtTheClientsPort(t *testing.T) {
+	cfg := &Config{Development: true, VaultAPI: &VaultAPIConfig{Listen: "127.0.0.1:3"}}
+	cfg.Clients.Listen = "127.0.0.1:2"
+	for at, want := range map[net.Addr]bool{&net.TCPAddr{Port: 2}: true, &net.TCPAddr{Port: 3}: false, &net.UnixAddr{Name: transport.PassedOn}: false} {
+		if got := cfg.vaultOptions().Redirect(at); got != want {
+			t.Errorf("redirects at %s: %t", at, got)
 		}
 	}
 }
