@@ -190,6 +190,18 @@ class AtAgent(unittest.TestCase):
         for header in {"X-Vault-Request": None}, {"Host": "localhost.example"}, {"Origin": "null"}, {"Sec-Fetch-Site": "none"}, {"X-Forwarded-For": "192.0.2.1"}:
             self.assertEqual(requests.get(self.URL, headers=self.HEADER | header).status_code, 403, header)
 
+    def test_bad_bodies(self):
+        def send(headers, body):
+            with socket.create_connection(("127.0.0.1", int(AGENT.rsplit(":")[-1])), timeout=30) as s:
+                head = b"POST /v1/auth/approle/login HTTP/1.1\r\nHost: localhost\r\nX-Vault-Request: true\r\n"
+                s.sendall(head + headers + b"\r\n\r\n" + body)
+                return s.makefile("rb").read()  # until the agent ends the connection
+
+        self.assertRegex(send(b"Content-Length: 10000000\r\nConnection: close", b" " * 10_000_000), rb'(?s)^HTTP/1.1 413 .*{"errors":')
+        self.assertRegex(send(b"Transfer-Encoding: chunked", b"no chunk\r\n"), rb'(?s)^HTTP/1.1 400 .*{"errors":')
+        second = b"GET /v1/sys/health HTTP/1.1\r\nHost: localhost\r\n\r\n"
+        self.assertEqual(send(b"Content-Length: 4\r\nTransfer-Encoding: chunked", b"0\r\n\r\n" + second).count(b"HTTP/1.1"), 1)
+
     @unittest.skipUnless(os.getuid() == 0, "needs root")
     def test_other_users_are_refused(self):
         def ask(uid, url):

@@ -1,8 +1,10 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -18,7 +20,7 @@ import (
 )
 
 // vaultAPI answers the reads of Vault's HTTP API. It keeps no value: each read is an injection, so it is on record, and a
-// revocation holds from the next read on. It reads no body, so the credentials of a client's login go nowhere.
+// revocation holds from the next read on. It drops every body, so the credentials of a client's login go nowhere.
 type vaultAPI struct {
 	*VaultConfig
 	secrets   hizov1.SecretServiceClient
@@ -29,7 +31,7 @@ type vaultAPI struct {
 const localToken = "hizo-agent"
 
 func (v *vaultAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if err := v.admit(r); err != nil {
+	if err := cmp.Or(v.admit(r), dropBody(r)); err != nil {
 		w.Header().Set("Connection", "close")
 		wire.WriteError(w, err)
 		return
@@ -49,6 +51,21 @@ func (v *vaultAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			wire.Write(w, a)
 		}
 	}
+}
+
+// maxDropped is how many bytes of a body are read.
+const maxDropped = 32 << 20
+
+// dropBody reads the body, because many clients read no answer before they have sent everything. The server bounds the time.
+func dropBody(r *http.Request) error {
+	n, err := io.CopyN(io.Discard, r.Body, maxDropped)
+	switch {
+	case n > maxBody:
+		return wire.Errorf(http.StatusRequestEntityTooLarge, "the request has more than %d bytes, and hizo agent only reads: send changes to the cluster", maxBody)
+	case err != io.EOF:
+		return wire.Invalid("the body is incomplete, or its chunks are malformed: send the request again")
+	}
+	return nil
 }
 
 func (v *vaultAPI) answer(r *http.Request, req wire.Request) (*wire.Answer, error) {
