@@ -70,10 +70,10 @@ type admissionKey struct{}
 const callSize = 16 << 10
 
 // admitGRPC admits a call that may end without ever reaching its handler.
-func (s *Server) admitGRPC(ctx context.Context, call *tap.Info) (context.Context, error) {
-	ctx, a, err := s.admit(ctx, call.FullMethodName, call.Header, func() {})
+func (s *Server) admitGRPC(stream context.Context, call *tap.Info) (context.Context, error) {
+	ctx, a, err := s.admit(stream, call.FullMethodName, call.Header, func() {})
 	if err == nil {
-		a.unwatch = context.AfterFunc(ctx, a.leave) // at the latest with the stream
+		a.unwatch = context.AfterFunc(stream, a.leave) // at the latest with the stream
 	}
 	return ctx, err
 }

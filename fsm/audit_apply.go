@@ -58,6 +58,9 @@ func (t *tx) appendLeaf(r *AuditRecord) {
 // From level 5 on it does so only for the last leaf of a pack.
 func (t *tx) writeHashes() {
 	all := t.level() < levelPacks
+	if all {
+		t.s.packer.hashed = t.size
+	}
 	for n, rest := t.s.size, t.hashes; n < t.size; n++ {
 		size := (1 + bits.TrailingZeros64(n+1)) * tlog.HashSize
 		if all || (n+1)%packSize == 0 {

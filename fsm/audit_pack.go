@@ -49,6 +49,7 @@ func (c *column) text(row int) []byte { return c.texts[c.of[row]] }
 type packer struct {
 	recent [4 * packSize][]byte // the newest leaves, by their number modulo the length; this saves reading them back
 	since  uint64               // recent has no leaf below this number
+	hashed uint64               // from this leaf on, only the last of each pack has stored hashes; this saves looking for others
 	last   pack
 	buffer []byte // for the stored form
 }

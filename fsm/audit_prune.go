@@ -125,7 +125,11 @@ func (t *tx) pack(first uint64) {
 	}
 }
 
+// hasHashes reports whether the first leaf of a pack has stored hashes.
 func (t *tx) hasHashes(leaf uint64) bool {
+	if leaf >= t.s.packer.hashed {
+		return false
+	}
 	err := committedLog(t).get(prefixHash, leaf, func([]byte) error { return nil })
 	if !errors.Is(err, pebble.ErrNotFound) {
 		t.must(err)

@@ -5,12 +5,13 @@ import (
 	"sync"
 )
 
-// cache holds decoded objects of the committed state, and the names of absent ones. When it is full, the least recently used leave
-// first. Idle objects leave even if there is room. It never differs from the database: Store.mu says how writers ensure that.
+// cache holds decoded objects of the committed state, and the names of absent ones. When it is full, the oldest entries leave,
+// unless they were used meanwhile: these begin at the front again (the algorithm "second chance"). So a use changes no other entry.
+// Idle objects leave even if there is room. It never differs from the database: Store.mu says how writers ensure that.
 type cache struct {
 	mu     sync.Mutex
 	byName map[string]*cached
-	root   cached // ring: root.next is the most recently used
+	root   cached // ring: root.next is the front
 	used   int
 	limit  int
 	uses   uint64 // of all entries so far
@@ -19,15 +20,17 @@ type cache struct {
 // overhead of one entry in bytes: itself, its slot in the map, and what an object takes in memory beyond its encoding.
 const overhead = 320
 
-// idleAfter is after how many uses of other entries an entry is idle. It is three times the entries that fit into a cache of the
-// default size. Without this rule, replaced versions and ended tokens would fill the cache of every node that runs long enough.
+// idleAfter is after how many uses of the cache an entry is idle, if none of them was for this entry. It is three times the entries
+// that fit into a cache of the default size. Without this rule, replaced versions and ended tokens would fill the cache of every
+// node that runs long enough.
 const idleAfter = 1 << 18
 
 type cached struct {
 	name       string
 	object     object // nil: known to be absent
 	cost       int
-	lastUse    uint64 // cache.uses at that time
+	pushed     uint64 // cache.uses when it came to the front
+	usedSince  bool
 	prev, next *cached
 }
 
@@ -44,10 +47,8 @@ func (c *cache) get(name string) (o object, known bool) {
 	if e == nil {
 		return nil, false
 	}
-	if c.root.next != e {
-		e.unlink()
-		c.push(e)
-	}
+	c.uses++
+	e.usedSince = true
 	return e.object, true
 }
 
@@ -60,6 +61,7 @@ func (c *cache) put(name string, o object, size int) {
 	cost := overhead + len(name) + size
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.uses++
 	if e := c.byName[name]; e != nil {
 		c.used += cost - e.cost
 		e.object, e.cost = o, cost
@@ -72,8 +74,13 @@ func (c *cache) put(name string, o object, size int) {
 		c.push(e)
 		c.used += cost
 	}
-	for c.root.prev != &c.root && (c.used > c.limit || c.uses-c.root.prev.lastUse > idleAfter) {
-		c.remove(c.root.prev)
+	for c.root.prev != &c.root && (c.used > c.limit || c.uses-c.root.prev.pushed > idleAfter) {
+		if last := c.root.prev; last.usedSince {
+			last.unlink()
+			c.push(last)
+		} else {
+			c.remove(last)
+		}
 	}
 }
 
@@ -104,8 +111,7 @@ func (c *cache) size() int {
 }
 
 func (c *cache) push(e *cached) {
-	c.uses++
-	e.lastUse = c.uses
+	e.pushed, e.usedSince = c.uses, false
 	e.prev, e.next = &c.root, c.root.next
 	e.prev.next, e.next.prev = e, e
 }

@@ -200,7 +200,7 @@ func (s *Store) adopt(db *database) error {
 		return err
 	}
 	s.db, s.position, s.time, s.size, s.edge = db, position, int64(now), size, edge
-	s.packer.since = size
+	s.packer.since, s.packer.hashed = size, size
 	s.history = history
 	s.sweeps = sweeps{}
 	s.cache = newCache(s.cache.limit)

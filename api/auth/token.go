@@ -87,7 +87,7 @@ func ParseToken(kind TokenKind, text string) (Token, error) {
 		return Token{}, ErrMalformedToken
 	}
 	for i := range len(body) {
-		if strings.IndexByte(alphabet, body[i]) < 0 {
+		if c := body[i]; (c < '0' || c > '9') && (c < 'A' || c > 'Z') && (c < 'a' || c > 'z') { // not in alphabet
 			return Token{}, ErrMalformedToken
 		}
 	}

@@ -134,8 +134,11 @@ func (g *Gate) AllowsSomeSecret(r *Round, action policy.Action, vault string) bo
 func (g *Gate) decide(r *Round, t *Subject) (*verdict, error) {
 	key := verdictKey{token: r.Caller.TokenHash, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail, granted: t.Granted}
 	// Decisions also depend on the caller's roles, so the remembered one must be for the roles of now.
-	if v := g.policies.verdicts.get(key); v != nil && slices.Equal(v.reads[:len(v.reads)-1], r.Caller.reads) && current(r.Store, v.reads) {
-		return v, nil
+	// authenticate has found those reads current, so only that of the policies is left to check.
+	if v := g.policies.verdicts.get(key); v != nil {
+		if n := len(v.reads) - 1; slices.Equal(v.reads[:n], r.Caller.reads) && current(r.Store, v.reads[n:]) {
+			return v, nil
+		}
 	}
 	set, index, err := g.policies.get(r.View)
 	if err != nil {

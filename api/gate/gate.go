@@ -104,8 +104,10 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Answer, error) {
 	var request [16]byte
 	counted := false
 	for n := range rounds {
-		if _, known := g.node.Leader(); c.Anywhere && !known { // the record goes through the leader
-			return nil, apierror.New(hizov1.ReasonBehind)
+		if c.Anywhere { // the record goes through the leader
+			if _, known := g.node.Leader(); !known {
+				return nil, apierror.New(hizov1.ReasonBehind)
+			}
 		}
 		r, err := g.begin(c, from)
 		if err != nil {
