@@ -45,8 +45,8 @@ func (c codec) MarshalAppend(b []byte, v any) ([]byte, error) {
 		return proto.MarshalOptions{}.MarshalAppend(b, v.(proto.Message))
 	}
 	if revealed, ok := v.(*hizov1.RevealResponse); ok {
-		if plain, ok := appendPlainReveal(b, revealed); ok {
-			return plain, nil
+		if revealed.Metadata == nil {
+			return appendReveal(b, revealed), nil
 		}
 		revealed.Text = make(map[string]string, len(revealed.Fields))
 		for field, value := range revealed.Fields {

@@ -4,49 +4,63 @@ import (
 	"encoding/base64"
 	"slices"
 	"strconv"
+	"unicode/utf8"
 
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// appendPlainReveal appends the same JSON as protojson for the most frequent answer: a reveal in which nothing has to be escaped.
-// It reports false for any other. For these answers, protojson took a fifteenth of the leader's time.
-func appendPlainReveal(b []byte, r *hizov1.RevealResponse) ([]byte, bool) {
-	if r.Metadata != nil || len(r.JsonFields) > 0 {
-		return nil, false
-	}
+// appendReveal appends the same JSON as protojson for the most frequent answer, and fills `text` from the fields. It leaves
+// metadata out. For reveals, protojson took a fifteenth of the leader's time.
+func appendReveal(b []byte, r *hizov1.RevealResponse) []byte {
 	names := make([]string, 0, 8)
-	for name, value := range r.Fields {
-		if !plainJSON(name) || !plainJSON(value) {
-			return nil, false
-		}
+	for name := range r.Fields {
 		names = append(names, name)
 	}
 	slices.Sort(names)
-	fields := func(encode func(b, value []byte) []byte) {
-		for i, name := range names {
-			if i > 0 {
-				b = append(b, ',')
-			}
-			b = append(append(append(b, '"'), name...), `":"`...)
-			b = append(encode(b, r.Fields[name]), '"')
-		}
-	}
 	b = strconv.AppendUint(append(b, `{"version":`...), uint64(r.Version), 10)
 	b = strconv.AppendInt(append(b, `,"createdUnix":"`...), r.CreatedUnix, 10)
 	b = append(b, `","fields":{`...)
-	fields(base64.StdEncoding.AppendEncode)
+	for _, name := range names {
+		b = append(appendString(appendComma(b), name), `:"`...)
+		b = append(base64.StdEncoding.AppendEncode(b, r.Fields[name]), '"')
+	}
 	b = append(b, `},"text":{`...)
-	fields(func(b, value []byte) []byte { return append(b, value...) })
-	b = strconv.AppendUint(append(b, `},"auditSequence":"`...), r.AuditSequence, 10)
-	return append(b, `","jsonFields":[]}`...), true
-}
-
-// plainJSON reports whether a text is ASCII that a JSON string holds as it is (RFC 8259, section 7).
-func plainJSON[T string | []byte](text T) bool {
-	for i := range len(text) {
-		if c := text[i]; c < ' ' || c > '~' || c == '"' || c == '\\' {
-			return false
+	for _, name := range names {
+		if value := r.Fields[name]; utf8.Valid(value) {
+			b = appendString(append(appendString(appendComma(b), name), ':'), value)
 		}
 	}
-	return true
+	b = strconv.AppendUint(append(b, `},"auditSequence":"`...), r.AuditSequence, 10)
+	b = append(b, `","jsonFields":[`...)
+	for _, name := range r.JsonFields {
+		b = appendString(appendComma(b), name)
+	}
+	return append(b, "]}"...)
+}
+
+// appendComma appends a comma after a string, and nothing at the beginning of an object or a list.
+func appendComma(b []byte) []byte {
+	if b[len(b)-1] == '"' {
+		return append(b, ',')
+	}
+	return b
+}
+
+// appendString appends UTF-8 text as a string of JSON (RFC 8259, section 7).
+func appendString[T string | []byte](b []byte, text T) []byte {
+	const hex = "0123456789abcdef"
+	b = append(b, '"')
+	for i := range len(text) {
+		switch c := text[i]; {
+		case c == '"', c == '\\':
+			b = append(b, '\\', c)
+		case c == '\n':
+			b = append(b, `\n`...)
+		case c < ' ':
+			b = append(b, '\\', 'u', '0', '0', hex[c>>4], hex[c&15])
+		default:
+			b = append(b, c)
+		}
+	}
+	return append(b, '"')
 }

@@ -1,8 +1,8 @@
 package api
 
 import (
-	"bytes"
 	"encoding/json"
+	"reflect"
 	"testing"
 	"unicode/utf8"
 
@@ -13,33 +13,32 @@ import (
 
 func TestRevealsAreWrittenAsByProtojson(t *testing.T) {
 	if n := new(hizov1.RevealResponse).ProtoReflect().Descriptor().Fields().Len(); n != 7 {
-		t.Fatalf("RevealResponse has %d fields: teach appendPlainReveal and this test the new ones", n)
+		t.Fatalf("RevealResponse has %d fields: teach appendReveal and this test the new ones", n)
 	}
 	answers := []*hizov1.RevealResponse{
-		{}, {JsonFields: []string{"a"}}, {Metadata: &hizov1.SecretMetadata{}}, {Fields: map[string][]byte{`a"`: nil}},
+		{}, {JsonFields: []string{"a", "b"}}, {Metadata: &hizov1.SecretMetadata{}}, {Fields: map[string][]byte{`a"`: nil, "A": {0xff}}},
 	}
 	for c := range 256 {
 		answers = append(answers, &hizov1.RevealResponse{
-			Version: 3, CreatedUnix: 1 << 40, AuditSequence: 1 << 63, Fields: map[string][]byte{"user": {'x', byte(c)}, "a": {}, "z": []byte("<&>")},
+			Version: 3, CreatedUnix: 1 << 40, AuditSequence: 1 << 63, Fields: map[string][]byte{"user": {'x', byte(c)}, "a": {}, "z": []byte("<&>ü\u2028😀")},
 		})
 	}
-	compact := func(b []byte, err error) string {
-		var out bytes.Buffer
-		if err != nil || json.Compact(&out, b) != nil {
+	parsed := func(b []byte, err error) (out any) {
+		if err != nil || !utf8.Valid(b) || json.Unmarshal(b, &out) != nil {
 			t.Fatalf("%q is not JSON: %v", b, err)
 		}
-		return out.String()
+		return out
 	}
 	for _, answer := range answers {
-		got := compact(codec{json: true}.Marshal(answer))
+		got := parsed(codec{json: true}.Marshal(answer))
 		answer.Text = map[string]string{}
 		for name, value := range answer.Fields {
 			if utf8.Valid(value) {
 				answer.Text[name] = string(value)
 			}
 		}
-		if want := compact(protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(answer)); got != want {
-			t.Errorf("got  %s\nwant %s", got, want)
+		if want := parsed(protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(answer)); !reflect.DeepEqual(got, want) {
+			t.Errorf("got  %q\nwant %q", got, want)
 		}
 	}
 }
