@@ -1,62 +1,83 @@
 package api
 
 import (
-	"io"
+	"context"
 	"net"
 	"runtime"
 	"sync"
 	"time"
 )
 
-// batchSize is how many bytes a batchWriter collects before Write waits for the client.
+// batchSize is how many bytes a batchConn collects before Write waits for the client.
 const batchSize = 16 << 10
 
-// batchWriter joins the small writes of a connection. The HTTP/2 server of net/http makes a system call for nearly every frame,
-// although the answers to one entry of the log are all ready at once. It stands below TLS, so it holds ciphertext only.
-type batchWriter struct {
-	to io.Writer
+// batchConn joins the small writes of a connection. The HTTP/2 server of net/http writes nearly every frame by itself, each in a new
+// goroutine, although the answers to one entry of the log are all ready at once. A batch needs one record of TLS and one system call.
+//
+// It stands above TLS, so net/http takes it for a connection without TLS.
+type batchConn struct {
+	net.Conn
+	wake chan struct{} // capacity 1: bytes wait
 
 	mu      sync.Mutex
-	pending []byte
-	err     error // the next Write reports it
+	pending []byte // may hold values
+	err     error  // the next Write reports it
+}
+
+// newBatchConn writes to conn until ctx ends.
+func newBatchConn(ctx context.Context, conn net.Conn) *batchConn {
+	c := &batchConn{Conn: conn, wake: make(chan struct{}, 1)}
+	go func() {
+		for open := true; open; {
+			select {
+			case <-c.wake:
+				runtime.Gosched() // other answers that are ready come first
+			case <-ctx.Done():
+				open = false
+			}
+			c.mu.Lock()
+			if c.flush(); !open {
+				c.err = net.ErrClosed
+			}
+			c.mu.Unlock()
+		}
+	}()
+	return c
 }
 
 // Write returns at once, unless batchSize bytes wait or the client does not read.
-func (w *batchWriter) Write(b []byte) (int, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.err != nil {
-		return 0, w.err
+func (c *batchConn) Write(b []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.err != nil {
+		return 0, c.err
 	}
-	first := len(w.pending) == 0
-	if w.pending = append(w.pending, b...); len(w.pending) >= batchSize {
-		w.flush()
-	} else if first {
-		go func() {
-			runtime.Gosched() // other answers that are ready come first
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			w.flush()
-		}()
+	before := c.pending
+	if c.pending = append(before, b...); cap(c.pending) > cap(before) {
+		clear(before)
 	}
-	return len(b), w.err
+	if len(c.pending) >= batchSize {
+		c.flush()
+	} else if len(before) == 0 {
+		select {
+		case c.wake <- struct{}{}:
+		default:
+		}
+	}
+	return len(b), c.err
 }
 
-func (w *batchWriter) flush() {
-	if len(w.pending) > 0 {
-		_, w.err = w.to.Write(w.pending)
+// flush fails if the client reads nothing for long. HTTP2Config.WriteByteTimeout would set two deadlines for each frame.
+func (c *batchConn) flush() {
+	if len(c.pending) == 0 {
+		return
 	}
-	if w.pending = w.pending[:0]; cap(w.pending) > batchSize/2 {
-		w.pending = nil // idle connections stay small
-	}
-}
-
-// timedConn ends a connection whose client reads nothing. HTTP2Config.WriteByteTimeout would set two deadlines for each frame.
-type timedConn struct{ net.Conn }
-
-func (c timedConn) Write(b []byte) (int, error) {
 	_ = c.SetWriteDeadline(time.Now().Add(pingAfter + pingTimeout))
-	return c.Conn.Write(b)
+	_, c.err = c.Conn.Write(c.pending)
+	clear(c.pending)
+	if c.pending = c.pending[:0]; cap(c.pending) > batchSize/2 {
+		c.pending = nil // idle connections stay small
+	}
 }
 
 // growStack gives a new goroutine the stack that a call needs, in one step. Otherwise Go copies the stack three times in the middle

@@ -57,10 +57,7 @@ func (s *Server) newWebPort(c *WebConfig) *webPort {
 		}
 	}
 	w.ConnContext = func(_ context.Context, accepted net.Conn) context.Context {
-		if conn, ok := accepted.(*tls.Conn); ok {
-			accepted = conn.NetConn()
-		}
-		conn := accepted.(*clientConn)
+		conn, _ := layersOf(accepted)
 		return peer.NewContext(context.WithValue(gate.OverWeb(conn.open, c.Origin), connKey{}, conn), &peer.Peer{Addr: conn.RemoteAddr()})
 	}
 	return w

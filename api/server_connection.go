@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"io"
 	"net"
 	"sync"
 	"time"
@@ -31,7 +30,7 @@ func (l clientListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &clientConn{Conn: conn, out: conn}
+	c := &clientConn{Conn: conn}
 	c.open, c.end = context.WithCancel(context.Background())
 	timer := time.AfterFunc(l.s.limits.Stay, func() {
 		if !l.s.regulars.Has(limit.AddrOf(c.RemoteAddr())) {
@@ -46,11 +45,8 @@ type clientConn struct {
 	net.Conn
 	open context.Context // ends with Close
 	end  context.CancelFunc
-	http bool      // net/http serves it; set during the handshake
-	out  io.Writer // Conn, or a batchWriter in front of it
+	http bool // net/http serves it; set during the handshake
 }
-
-func (c *clientConn) Write(b []byte) (int, error) { return c.out.Write(b) }
 
 func (c *clientConn) Close() error {
 	c.end()

@@ -60,11 +60,12 @@ func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	if err := c.Conn.SetDeadline(time.Time{}); err != nil {
 		return nil, nil, err
 	}
+	var plain net.Conn = conn
 	if conn.ConnectionState().NegotiatedProtocol == "h2" {
-		c.out = &batchWriter{to: timedConn{c.Conn}}
+		plain = newBatchConn(c.open, conn)
 	}
 	select {
-	case p.conns <- conn:
+	case p.conns <- plain:
 		return nil, nil, credentials.ErrConnDispatched
 	case <-p.closed:
 		return nil, nil, net.ErrClosed
@@ -106,6 +107,17 @@ func (p *sharedPort) Addr() net.Addr { return &net.TCPAddr{} }
 // connKey finds the *clientConn in the context of an HTTP request.
 type connKey struct{}
 
+// layersOf returns what lies below a connection of net/http. secure is nil for plain HTTP.
+func layersOf(conn net.Conn) (_ *clientConn, secure *tls.Conn) {
+	if batching, ok := conn.(*batchConn); ok {
+		conn = batching.Conn
+	}
+	if secure, _ = conn.(*tls.Conn); secure != nil {
+		conn = secure.NetConn()
+	}
+	return conn.(*clientConn), secure
+}
+
 // httpServer is an http.Server that can wait for its handlers, because the node closes its state after the API.
 type httpServer struct {
 	http.Server
@@ -128,12 +140,14 @@ func newHTTPServer(l *Limits, handle http.HandlerFunc) *httpServer {
 			SendPingTimeout: pingAfter, PingTimeout: pingTimeout,
 		},
 		ConnContext: func(_ context.Context, accepted net.Conn) context.Context {
-			conn := accepted.(*tls.Conn)
-			c := conn.NetConn().(*clientConn)
+			c, conn := layersOf(accepted)
 			// Without a LocalAddr, outgoingOf leaves answers as they are. An exchange counts them instead.
 			return peer.NewContext(context.WithValue(gate.OverHTTP(c.open), connKey{}, c), &peer.Peer{Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn)})
 		},
 	}}
+	h.Protocols = new(http.Protocols)
+	h.Protocols.SetHTTP1(true)
+	h.Protocols.SetUnencryptedHTTP2(true) // in a batchConn
 	h.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 2 {
 			growStack(0)
