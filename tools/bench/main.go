@@ -148,8 +148,8 @@ func (r *report) round(ctx context.Context, out io.Writer) error {
 				}
 				c := cell{s.name, name, n}
 				r.cells[c] = append(r.cells[c], m)
-				fmt.Fprintf(out, "  %-12s %-5s %4d clients  %6.0f /s  p50 %6.2f ms  p99 %6.2f ms  servers %6.1f µs\n",
-					s.name, name, n, m.rate, p50(m), p99(m), serversTime(m))
+				fmt.Fprintf(out, "  %-12s %-5s %4d clients  %6.0f /s  p50 %6.2f ms  p99 %6.2f ms  servers %6.1f µs  clients %5.1f µs\n",
+					s.name, name, n, m.rate, p50(m), p99(m), serversTime(m), clientTime(m))
 			}
 		}
 	}
