@@ -272,7 +272,9 @@ func (x *exchange) Write(b []byte) (int, error) {
 
 // Flush implements http.Flusher. It returns when the connection has taken everything, or has ended.
 func (x *exchange) Flush() {
-	defer x.countUnread()()
+	o := &outgoing{call: x.admitted(), conn: x.conn, sent: make(chan bool)}
+	o.begin(cap(x.pending))
+	defer o.end()
 	if x.handOver(); x.err == nil {
 		x.err = http.NewResponseController(x.w).Flush()
 	}
@@ -283,12 +285,8 @@ func (x *exchange) Flush() {
 func (x *exchange) endStream() {
 	//lint:ignore SA1019 The request's context ends with the handler. Only this channel tells when the stream has ended.
 	ended := x.w.(http.CloseNotifier).CloseNotify()
-	sent := x.countUnread()
+	x.conn.watchAnswer(leavingAnswer{ended: ended, call: x.admitted(), size: cap(x.pending)})
 	x.handOver()
-	go func() {
-		<-ended
-		sent()
-	}()
 }
 
 // handOver gives net/http what was collected. It waits for the client if that is more than net/http's buffer holds.
@@ -306,15 +304,13 @@ func (x *exchange) handOver() {
 	x.pending = nil
 }
 
-// countUnread counts what was collected as an unread answer, from unreadAfter on and until sent is called.
-func (x *exchange) countUnread() (sent func()) {
-	o := &outgoing{call: x.call, conn: x.conn, sent: make(chan struct{})}
-	if o.call == nil { // the refusal is counted already, but it takes memory too
-		addr := limit.AddrOf(x.conn.RemoteAddr())
-		o.call = &admission{client: limit.Network(addr), unread: x.s.strangersUnread, stop: func(string) func() { return func() {} }}
+// admitted returns the admission whose unread answers this one counts to.
+func (x *exchange) admitted() *admission {
+	if x.call != nil {
+		return x.call
 	}
-	o.begin(cap(x.pending))
-	return o.end
+	addr := limit.AddrOf(x.conn.RemoteAddr()) // the refusal is counted already, but it takes memory too
+	return &admission{client: limit.Network(addr), unread: x.s.strangersUnread, stop: func(string) func() { return func() {} }}
 }
 
 // FlushError is Flush for http.ResponseController.

@@ -46,6 +46,10 @@ type clientConn struct {
 	open context.Context // ends with Close
 	end  context.CancelFunc
 	http bool // net/http serves it; set during the handshake
+
+	http2   bool // net/http serves it in HTTP/2; set after the handshake
+	mu      sync.Mutex
+	leaving []leavingAnswer // of HTTP/2; while there are any, a timer will call holdUnread
 }
 
 func (c *clientConn) Close() error {
@@ -70,7 +74,7 @@ type outgoing struct {
 	call    *admission
 	conn    *clientConn
 	timer   *time.Timer
-	sent    chan struct{}
+	sent    chan bool
 }
 
 // outgoingOf wraps the answer of a call for answerCodec.
@@ -79,7 +83,7 @@ func outgoingOf(ctx context.Context, answer any) any {
 	call, admitted := ctx.Value(admissionKey{}).(*admission)
 	if p, ok := peer.FromContext(ctx); ok && isProto && admitted {
 		if at, ok := p.LocalAddr.(connAddr); ok {
-			return &outgoing{message: message, call: call, conn: at.conn, sent: make(chan struct{})}
+			return &outgoing{message: message, call: call, conn: at.conn, sent: make(chan bool)}
 		}
 	}
 	return answer
@@ -114,7 +118,7 @@ func (o *outgoing) Put(b *[]byte) {
 
 // begin starts the time for an answer of size bytes.
 func (o *outgoing) begin(size int) {
-	o.timer = time.AfterFunc(unreadAfter, func() { o.hold(callSize + size) })
+	o.timer = time.AfterFunc(unreadAfter, func() { o.hold(callSize+size, o.sent) })
 }
 
 // end says that the answer was sent or dropped.
@@ -124,7 +128,7 @@ func (o *outgoing) end() {
 }
 
 // hold keeps a place of size bytes until the answer is gone. Without a place, the connection ends.
-func (o *outgoing) hold(size int) {
+func (o *outgoing) hold(size int, gone <-chan bool) {
 	refuse := func() {
 		if o.conn.open.Err() == nil {
 			o.conn.end()
@@ -142,7 +146,7 @@ func (o *outgoing) hold(size int) {
 	}
 	defer place.Leave()
 	select {
-	case <-o.sent:
+	case <-gone:
 	case <-o.conn.open.Done():
 	}
 }

@@ -62,7 +62,7 @@ func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	}
 	var plain net.Conn = conn
 	if conn.ConnectionState().NegotiatedProtocol == "h2" {
-		plain = newBatchConn(c.open, conn)
+		c.http2, plain = true, newBatchConn(c.open, conn)
 	}
 	select {
 	case p.conns <- plain:

@@ -4,9 +4,12 @@ import (
 	"context"
 	"net"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 )
+
+// This file makes a call in HTTP/2 cheaper than net/http would by itself.
 
 // batchSize is how many bytes a batchConn collects before Write waits for the client.
 const batchSize = 16 << 10
@@ -77,6 +80,64 @@ func (c *batchConn) flush() {
 	clear(c.pending)
 	if c.pending = c.pending[:0]; cap(c.pending) > batchSize/2 {
 		c.pending = nil // idle connections stay small
+	}
+}
+
+// Read lets other work come first in HTTP/2. Clients send the headers and the body of a call separately, and on a busy node one
+// system call then gets both.
+func (c *clientConn) Read(b []byte) (int, error) {
+	if c.http2 {
+		runtime.Gosched()
+	}
+	return c.Conn.Read(b)
+}
+
+// leavingAnswer is an answer that net/http sends after its handler has returned. Nearly all are gone at once, so they share one
+// timer of their connection.
+type leavingAnswer struct {
+	ended <-chan bool // delivers once, when the stream has ended
+	call  *admission
+	size  int
+	old   bool // holdUnread has seen it before
+}
+
+// gone is true once.
+func (a leavingAnswer) gone() bool {
+	select {
+	case <-a.ended:
+		return true
+	default:
+		return false
+	}
+}
+
+// watchAnswer counts an answer as unread if it is not gone within unreadAfter.
+func (c *clientConn) watchAnswer(a leavingAnswer) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.leaving) == 0 {
+		time.AfterFunc(unreadAfter/2, c.holdUnread)
+	}
+	c.leaving = append(slices.DeleteFunc(c.leaving, leavingAnswer.gone), a)
+}
+
+// holdUnread takes a place for each answer that it finds for the second time.
+func (c *clientConn) holdUnread() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var young []leavingAnswer
+	for _, a := range c.leaving {
+		switch {
+		case a.gone():
+		case a.old:
+			go (&outgoing{call: a.call, conn: c}).hold(callSize+a.size, a.ended)
+		default:
+			a.old = true
+			young = append(young, a)
+		}
+	}
+	if c.leaving = young; len(young) > 0 {
+		time.AfterFunc(unreadAfter/2, c.holdUnread)
 	}
 }
 
