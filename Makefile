@@ -159,7 +159,7 @@ hizod: ## Build the server alone
 
 # Packages, releases and the image are optimised by a profile (`make profile`). Go compiles everything again for that, which takes minutes. PGO=off saves
 # them.
-deb dist test-dist image bench: PGO ?= cmd/hizod/bench.pgo
+deb dist test-dist image bench bench-http: PGO ?= cmd/hizod/bench.pgo
 
 .PHONY: deb
 deb: build ## Build the Debian packages hizo and hizod into build/deb
@@ -339,18 +339,25 @@ fuzz: ## Run each fuzz target for FUZZTIME
 $(TOOLS)/etcd: tools/etcd/go.mod
 	$(GO) -C tools/etcd build -o ../../$@ go.etcd.io/etcd/server/v3
 
-# The build that `make bench` compares with. Any commit will do.
-BEFORE ?= a47d082
-$(TOOLS)/$(BEFORE):
-	rm -rf $@.src && mkdir -p $@.src && git archive $(BEFORE) | tar -x -C $@.src
+# The builds that `make bench` compares with. Any commit will do as BEFORE. WITHOUT_HTTP is the last one that had only gRPC.
+BEFORE       ?= a47d082
+WITHOUT_HTTP := 4cd1b82
+$(sort $(TOOLS)/$(BEFORE) $(TOOLS)/$(WITHOUT_HTTP)):
+	rm -rf $@.src && mkdir -p $@.src && git archive $(@F) | tar -x -C $@.src
 	$(GO) -C $@.src build -buildvcs=false -o $(abspath $@) ./cmd/hizod
 	rm -rf $@.src
 
 .PHONY: bench
-bench: hizod $(TOOLS)/etcd $(TOOLS)/$(BEFORE) ## Compare the speed with etcd and the commit BEFORE, and write docs/bench.md; BENCHFLAGS='-bao PATH' adds OpenBao or Vault
+bench: hizod $(TOOLS)/etcd $(TOOLS)/$(BEFORE) $(TOOLS)/$(WITHOUT_HTTP) ## Compare the speed with etcd and the commit BEFORE, and write docs/bench.md; BENCHFLAGS='-bao PATH' adds OpenBao or Vault
 	@tools/install-deps.sh --require softhsm2
 	@$(GO) -C tools/bench build -o ../../$(TOOLS)/bench .
-	$(TOOLS)/bench -hizod bin/hizod -before $(TOOLS)/$(BEFORE) -etcd $(TOOLS)/etcd -dir build/bench -out docs/bench.md $(BENCHFLAGS)
+	$(TOOLS)/bench -hizod bin/hizod -before $(TOOLS)/$(BEFORE) -without-http $(TOOLS)/$(WITHOUT_HTTP) -etcd $(TOOLS)/etcd -dir build/bench -out docs/bench.md $(BENCHFLAGS)
+
+.PHONY: bench-http
+bench-http: hizod $(TOOLS)/$(WITHOUT_HTTP) ## Only the part of bench that compares HTTP with gRPC (3 minutes); PGO=off builds both without a profile
+	@tools/install-deps.sh --require softhsm2
+	@$(GO) -C tools/bench build -o ../../$(TOOLS)/bench .
+	$(TOOLS)/bench -hizod bin/hizod -without-http $(TOOLS)/$(WITHOUT_HTTP) -ops '' -dir build/bench $(BENCHFLAGS)
 
 .PHONY: profile
 profile: ## Profile each node under the load of the benchmark into build/profiles, and write the profile that packages are optimised by

@@ -27,6 +27,7 @@ import (
 type options struct {
 	hizod, dir, out   string
 	before, etcd, bao string
+	withoutHTTP       string
 	ops               []string
 	clients           []int
 	duration          time.Duration
@@ -48,11 +49,12 @@ func main() {
 	flag.IntVar(&o.valueSize, "value", 256, "size of a value in bytes")
 	flag.StringVar(&o.hsm, "hsm", "auto", "seal of the Hizo nodes: auto, softhsm or software")
 	flag.StringVar(&o.before, "before", "", "path of an older hizod to compare with")
+	flag.StringVar(&o.withoutHTTP, "without-http", "", "path of the last hizod without HTTP; adds the rounds for the cost of HTTP")
 	flag.StringVar(&o.etcd, "etcd", "", "path of etcd to compare with")
 	flag.StringVar(&o.bao, "bao", "", "path of OpenBao or Vault to compare with")
-	flag.StringVar(&ops, "ops", "put,read,"+strings.Join(httpReads, ","), "operations, separated by commas")
+	flag.StringVar(&ops, "ops", "put,read,"+strings.Join(httpReads, ","), "operations, separated by commas; empty: only the rounds for the cost of HTTP")
 	flag.Parse()
-	o.ops = strings.Split(ops, ",")
+	o.ops = strings.FieldsFunc(ops, func(r rune) bool { return r == ',' })
 	for s := range strings.SplitSeq(clients, ",") {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < 1 {
@@ -90,7 +92,7 @@ func run(ctx context.Context, o options, out io.Writer) (err error) {
 		rep.systems = append(rep.systems, etcd.system)
 	}
 	type build struct{ name, program string }
-	builds := []build{{hizoNow, o.hizod}, {hizoBefore, o.before}}
+	builds := []build{{hizoNow, o.hizod}, {hizoNoHTTP, o.withoutHTTP}, {hizoBefore, o.before}}
 	for i, program := range flag.Args() {
 		builds = append(builds, build{fmt.Sprint("build ", i+1), program})
 	}
@@ -112,6 +114,21 @@ func run(ctx context.Context, o options, out io.Writer) (err error) {
 		}
 		defer bao.Close()
 		rep.systems = append(rep.systems, bao.system)
+	}
+	if o.withoutHTTP != "" { // first, while both clusters are new
+		cost := report{o: o, systems: rep.systems, cells: make(map[cell][]measurement)}
+		for round := range o.rounds {
+			fmt.Fprintln(out, "cost of HTTP, round", round+1)
+			if err := cost.costRound(ctx, out); err != nil {
+				return err
+			}
+		}
+		rep.httpCost = cost.costMarkdown()
+		rep.systems = slices.DeleteFunc(rep.systems, func(s system) bool { return s.name == hizoNoHTTP })
+	}
+	if len(o.ops) == 0 {
+		fmt.Fprint(out, rep.httpCost)
+		return nil
 	}
 	for round := range o.rounds {
 		fmt.Fprintln(out, "round", round+1)
@@ -148,7 +165,7 @@ func (r *report) round(ctx context.Context, out io.Writer) error {
 				}
 				c := cell{s.name, name, n}
 				r.cells[c] = append(r.cells[c], m)
-				fmt.Fprintf(out, "  %-12s %-5s %4d clients  %6.0f /s  p50 %6.2f ms  p99 %6.2f ms  servers %6.1f µs  clients %5.1f µs\n",
+				fmt.Fprintf(out, "  %-17s %-5s %4d clients  %6.0f /s  p50 %6.2f ms  p99 %6.2f ms  servers %6.1f µs  clients %5.1f µs\n",
 					s.name, name, n, m.rate, p50(m), p99(m), serversTime(m), clientTime(m))
 			}
 		}

@@ -27,14 +27,16 @@ func serversTime(m measurement) float64  { return leaderTime(m) + 2*followerTime
 func clientTime(m measurement) float64   { return m.client.Seconds() * 1e6 }
 func nodeMemory(m measurement) float64   { return m.memory }
 
-// aims are the ratios that Hizo should reach. For rates more is better, for all other figures less.
-var aims = []struct {
+// aim is a ratio that Hizo should reach. For rates more is better, for all other figures less.
+type aim struct {
 	text        string
 	op          string // of Hizo; empty: that of base
 	base        cell
 	of          figure
 	least, most float64
-}{
+}
+
+var aims = []aim{
 	{text: "reveals a second", base: cell{etcdName, "read", 64}, of: rate, least: 1.2},
 	{text: "reveals a second", base: cell{etcdName, "read", 256}, of: rate, least: 1.9},
 	{text: "puts a second", base: cell{etcdName, "put", 64}, of: rate, least: 1.3},
@@ -49,10 +51,6 @@ var aims = []struct {
 	{text: "reveals a second", base: cell{baoName, "read", 256}, of: rate, least: 5},
 	{text: "puts a second", base: cell{baoName, "put", 64}, of: rate, least: 5},
 	{text: "puts a second", base: cell{baoName, "put", 256}, of: rate, least: 8},
-	{text: "servers' processor time for a JSON reveal over HTTP/1.1, to gRPC", op: "json1", base: cell{hizoNow, "read", 64}, of: serversTime, most: 1.5},
-	{text: "servers' processor time for a JSON reveal over HTTP/2, to gRPC", op: "json2", base: cell{hizoNow, "read", 64}, of: serversTime, most: 1.5},
-	{text: "KV reads a second over HTTP/1.1, to reveals by gRPC", op: "kv1", base: cell{hizoNow, "read", 64}, of: rate, least: 0.65},
-	{text: "KV reads a second over HTTP/2, to reveals by gRPC", op: "kv2", base: cell{hizoNow, "read", 64}, of: rate, least: 0.65},
 	{text: "servers' processor time for a reveal by gRPC", base: cell{hizoBefore, "read", 64}, of: serversTime, most: 1},
 }
 
@@ -60,6 +58,12 @@ type report struct {
 	o       options
 	systems []system
 	cells   map[cell][]measurement
+
+	httpCost string // the section of httpAims; may be empty
+}
+
+func (r *report) system(name string) *system {
+	return &r.systems[slices.IndexFunc(r.systems, func(s system) bool { return s.name == name })]
 }
 
 func median(xs []float64) float64 { return slices.Sorted(slices.Values(xs))[len(xs)/2] }
@@ -90,13 +94,15 @@ func (r *report) markdown() string {
 	fmt.Fprintf(&b, "- **Figures**: medians of %d rounds of %s each. The systems take turns. Ratios are taken in each round.\n", r.o.rounds, r.o.duration)
 	b.WriteString("- **What a read is**: Hizo first commits an audit record on the disks of a majority. etcd asks the other nodes once and writes nothing. OpenBao and Vault write an audit log to a file of the leader.\n")
 	b.WriteString("- **Hizo over HTTP**: `json` is a reveal as JSON, and `kv` a read by Vault's API. The digit is the version of HTTP. With HTTP/1.1 each client has its own connection. OpenBao and Vault are read over HTTP/2.\n")
-	r.writeAims(&b)
+	b.WriteString("\n## Aims\n")
+	r.writeAims(&b, aims)
+	b.WriteString(r.httpCost)
 	r.writeCells(&b)
 	return b.String()
 }
 
-func (r *report) writeAims(b *strings.Builder) {
-	b.WriteString("\n## Aims\n\n| | clients | against | before | now | single rounds | aim | |\n|---|---:|---|---:|---:|---:|---:|---|\n")
+func (r *report) writeAims(b *strings.Builder, aims []aim) {
+	b.WriteString("\n| | clients | against | before | now | single rounds | aim | |\n|---|---:|---|---:|---:|---:|---:|---|\n")
 	for _, aim := range aims {
 		op := cmp.Or(aim.op, aim.base.op)
 		if len(r.cells[aim.base]) == 0 || len(r.cells[cell{hizoNow, op, aim.base.clients}]) == 0 {
@@ -111,9 +117,8 @@ func (r *report) writeAims(b *strings.Builder) {
 		if now := median(xs); now < aim.least || aim.most > 0 && now > aim.most {
 			verdict = "**missed**"
 		}
-		base := r.systems[slices.IndexFunc(r.systems, func(s system) bool { return s.name == aim.base.system })]
 		fmt.Fprintf(b, "| %s | %d | %s | %s | **%.2f×** | %.2f to %.2f | %g× | %s |\n",
-			aim.text, aim.base.clients, base.version, before, median(xs), slices.Min(xs), slices.Max(xs), aim.least+aim.most, verdict)
+			aim.text, aim.base.clients, r.system(aim.base.system).version, before, median(xs), slices.Min(xs), slices.Max(xs), aim.least+aim.most, verdict)
 	}
 }
 

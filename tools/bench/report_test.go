@@ -47,7 +47,14 @@ func TestReportComparesHTTPWithGRPC(t *testing.T) {
 			{hizoNow, "json1", 64}: {{leader: 60, follower: 10}},
 		},
 	}
-	if text := r.markdown(); !strings.Contains(text, "**1.60×** | 1.60 to 1.60 | 1.5× | **missed**") || strings.Contains(text, "| KV") {
+	if text := r.costMarkdown(); !strings.Contains(text, "**1.60×** | 1.60 to 1.60 | 1.5× | **missed**") || strings.Contains(text, "| KV") {
 		t.Error(text)
+	}
+}
+
+func TestTurnsCountByTheirRequests(t *testing.T) {
+	got := together([]measurement{{rate: 10, requests: 10, leader: 100, follower: 8}, {rate: 30, requests: 30, leader: 20, follower: 4}})
+	if want := (measurement{rate: 20, requests: 40, leader: 40, follower: 5}); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

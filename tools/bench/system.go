@@ -17,6 +17,7 @@ import (
 const (
 	hizoNow    = "Hizo"
 	hizoBefore = "Hizo before"
+	hizoNoHTTP = "Hizo without HTTP"
 	etcdName   = "etcd"
 	baoName    = "Bao or Vault"
 )
