@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"sync"
 	"time"
 
@@ -28,8 +27,8 @@ type applier interface {
 	ApplyLog(raft.Log, time.Duration) raft.ApplyFuture
 }
 
-// proposer commits records in groups. While Raft commits one entry, new records queue up, and the next entry takes them all. A
-// record never waits for a timer.
+// proposer commits records in groups. While Raft commits one entry, new records queue up, and the next entry takes them all. Only
+// on a busy node does a record wait for others: see gather.
 //
 // The proposer has three states:
 //
@@ -65,6 +64,9 @@ type proposer struct {
 	last   int64  // cluster time of the newest entry proposed
 	jump   func() // called when the clock is too far ahead of last, once for each openAt
 	ended  bool   // shut down
+
+	awaited int       // gather waits for so many records,
+	until   time.Time // but no longer than this
 
 	stepped func(now int64) bool // whether the clock was set forward since a majority confirmed it; nil: nobody confirms it
 
@@ -113,6 +115,7 @@ type flight struct {
 	meter   *proposerMeter
 	batch   []*proposal
 	records [][]byte // copies from batch, because a caller reuses its proposal as soon as shutdown has answered it
+	sent    time.Time
 	once    sync.Once
 }
 
@@ -274,9 +277,9 @@ func (p *proposer) enqueue(it *proposal) error {
 	}
 	p.queue = append(p.queue, it)
 	p.bytes += len(it.record)
-	first := len(p.queue) == 1
+	wake := len(p.queue) == 1 || len(p.queue) == p.awaited
 	p.mu.Unlock()
-	if first {
+	if wake {
 		p.signal()
 	}
 	return nil
@@ -366,7 +369,7 @@ func (p *proposer) run() {
 			case <-p.stop:
 				return
 			}
-			runtime.Gosched() // on a busy node, calls that only wait for a processor join this entry
+			p.gather()
 			f, at := p.take()
 			if f == nil {
 				<-p.slots
@@ -404,7 +407,7 @@ func (p *proposer) take() (*flight, int64) {
 		}
 		n++
 	}
-	f := &flight{meter: p.meter, batch: make([]*proposal, n), records: make([][]byte, n)}
+	f := &flight{meter: p.meter, batch: make([]*proposal, n), records: make([][]byte, n), sent: time.Now()}
 	copy(f.batch, p.queue)
 	for i, it := range f.batch {
 		f.records[i] = it.record
@@ -451,6 +454,7 @@ func (p *proposer) await(f *flight, future raft.ApplyFuture) {
 func (p *proposer) land(f *flight) {
 	p.mu.Lock()
 	delete(p.flying, f)
+	p.expectAfter(f)
 	if p.landed != nil {
 		close(p.landed)
 		p.landed = nil
