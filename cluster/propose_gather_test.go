@@ -33,6 +33,7 @@ func TestGroupCommitWaitsOnlyAfterALargeEntry(t *testing.T) {
 				ask(1)
 				<-time.After(c.commit)
 				first.answer <- nil
+				synctest.Wait() // until the entry has landed
 				landed := time.Now()
 				ask(c.again)
 				second := <-r.took
