@@ -70,6 +70,9 @@ func httpLimitsSizes(w web, vault string) {
 }
 
 func httpRefusesSmuggling(w web) {
+	if _, answers := w.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 2)+"GET", "h2", "http/1.1"); w.rest(answers) != "" {
+		w.t.Error("a client that has agreed on HTTP/2 is answered in HTTP/1.1")
+	}
 	second := w.head(whoPath, 2, "Connection: close\r\n") + "{}"
 	for request, status := range map[string]string{
 		w.head(whoPath, 12+len(second), "Transfer-Encoding: chunked\r\n") + "2\r\n{}\r\n0\r\n\r\n": "200",

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"io"
 	"net"
 	"runtime"
 	"slices"
@@ -22,6 +23,10 @@ type batchConn struct {
 	net.Conn
 	wake chan struct{} // capacity 1: bytes wait
 
+	// owned by the reader
+	preface  string // what is still missing of it
+	notHTTP2 bool
+
 	mu      sync.Mutex
 	pending []byte // may hold values
 	err     error  // the next Write reports it
@@ -29,7 +34,7 @@ type batchConn struct {
 
 // newBatchConn writes to conn until ctx ends.
 func newBatchConn(ctx context.Context, conn net.Conn) *batchConn {
-	c := &batchConn{Conn: conn, wake: make(chan struct{}, 1)}
+	c := &batchConn{Conn: conn, wake: make(chan struct{}, 1), preface: clientPreface}
 	go func() {
 		for open := true; open; {
 			select {
@@ -46,6 +51,25 @@ func newBatchConn(ctx context.Context, conn net.Conn) *batchConn {
 		}
 	}()
 	return c
+}
+
+// clientPreface begins every connection in HTTP/2 (RFC 9113, section 3.4).
+const clientPreface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+
+// Read ends a connection without the preface. net/http would go on in HTTP/1.1, whose time limits a batchConn does not keep.
+func (c *batchConn) Read(b []byte) (int, error) {
+	if c.notHTTP2 {
+		return 0, io.EOF
+	}
+	n, err := c.Conn.Read(b)
+	if c.preface != "" {
+		m := min(n, len(c.preface))
+		if c.notHTTP2 = err != nil || string(b[:m]) != c.preface[:m]; c.notHTTP2 {
+			return 0, io.EOF
+		}
+		c.preface = c.preface[m:]
+	}
+	return n, err
 }
 
 // Write returns at once, unless batchSize bytes wait or the client does not read.

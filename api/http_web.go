@@ -50,6 +50,7 @@ func (s *Server) newWebPort(c *WebConfig) *webPort {
 		httpServer: newHTTPServer(&s.limits, s.serveBrowser), handler: c.Handler(webConn{s}),
 		port: &sharedPort{conns: make(chan net.Conn), closed: make(chan struct{})},
 	}
+	w.Protocols.SetUnencryptedHTTP2(c.Certificate != nil) // only TLS leads to a batchConn, which has the time limit for writing
 	if c.Certificate != nil {
 		w.port.config = &tls.Config{ // asks for no client certificate, because browsers would show a picker
 			MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, NextProtos: []string{"h2", "http/1.1"},

@@ -51,14 +51,19 @@ func (r *rule) examples(vault string) []string {
 			}
 		}
 	}
+	var within types.EntityUID
 	switch scope := r.tree.Resource.(type) {
 	case ast.ScopeTypeEq:
-		add(scope.Entity)
+		within = scope.Entity
 	case ast.ScopeTypeIn:
-		add(scope.Entity)
+		within = scope.Entity
 	case ast.ScopeTypeIsIn:
-		add(scope.Entity)
+		within = scope.Entity
 	}
+	if of, _, _ := strings.Cut(string(within.ID), "/"); within.Type != "" && of != vault {
+		return nil
+	}
+	add(within)
 	for _, c := range r.tree.Conditions {
 		ast.Inspect(ast.NewNode(c.Body), func(node ast.IsNode) bool {
 			switch n := node.(type) {
