@@ -304,7 +304,7 @@ func (x *exchange) handOver() {
 	x.pending = nil
 }
 
-// admitted returns the admission whose unread answers this one counts to.
+// admitted returns the admission that pays for this answer if the client does not read it. A refused request counts as a stranger's.
 func (x *exchange) admitted() *admission {
 	if x.call != nil {
 		return x.call

@@ -24,7 +24,7 @@ type batchConn struct {
 	wake chan struct{} // capacity 1: bytes wait
 
 	// owned by the reader
-	preface  string // what is still missing of it
+	preface  string // the part of clientPreface that has not arrived yet
 	notHTTP2 bool
 
 	mu      sync.Mutex
@@ -125,7 +125,7 @@ type leavingAnswer struct {
 	old   bool // holdUnread has seen it before
 }
 
-// gone is true once.
+// gone reports whether the stream has ended. It says so only once, so the caller must then drop the answer.
 func (a leavingAnswer) gone() bool {
 	select {
 	case <-a.ended:

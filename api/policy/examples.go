@@ -13,8 +13,8 @@ import (
 const maxExamples = 64
 
 // AllowsSomeSecret reports whether the request is allowed for at least one path of a vault. It ignores the request's resource. The
-// secret need not exist. It tries the paths that the policies for this principal name, so true is certain. False can be wrong
-// if a path has to fit several patterns at once, or if the policies name more than maxExamples paths.
+// secret need not exist. It tries the paths that the policies for this principal name, so it never claims a right wrongly. It can
+// miss one if a path has to fit several patterns at once, or if the policies name more than maxExamples paths.
 func (s *Set) AllowsSomeSecret(r Request, vault string) bool {
 	w, tried := newWorld(r), map[string]bool{}
 	for _, one := range s.byAction[r.Action] {
@@ -51,16 +51,8 @@ func (r *rule) examples(vault string) []string {
 			}
 		}
 	}
-	var within types.EntityUID
-	switch scope := r.tree.Resource.(type) {
-	case ast.ScopeTypeEq:
-		within = scope.Entity
-	case ast.ScopeTypeIn:
-		within = scope.Entity
-	case ast.ScopeTypeIsIn:
-		within = scope.Entity
-	}
-	if of, _, _ := strings.Cut(string(within.ID), "/"); within.Type != "" && of != vault {
+	within, narrow := r.resourceScope()
+	if of, _, _ := strings.Cut(string(within.ID), "/"); narrow && of != vault {
 		return nil
 	}
 	add(within)

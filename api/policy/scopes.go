@@ -22,17 +22,8 @@ func (s *Set) Scopes(r Request) (out Scopes) {
 		if rule.shipped || rule.forbid || !w.mayMatchPrincipal(rule) {
 			continue
 		}
-		var entity types.EntityUID
-		switch scope := rule.tree.Resource.(type) {
-		case ast.ScopeTypeEq:
-			entity = scope.Entity
-		case ast.ScopeTypeIn:
-			entity = scope.Entity
-		case ast.ScopeTypeIsIn:
-			entity = scope.Entity
-		default:
-			out.All = true
-		}
+		entity, narrow := rule.resourceScope()
+		out.All = out.All || !narrow
 		if entity.Type == typeVault {
 			out.Vaults = append(out.Vaults, string(entity.ID))
 		} else if secret, err := name.ParseResource(string(entity.ID)); err == nil && entity.Type == typeSecret {
@@ -40,4 +31,17 @@ func (s *Set) Scopes(r Request) (out Scopes) {
 		}
 	}
 	return out
+}
+
+// resourceScope returns the entity to which the rule's scope limits the resource. It reports false if the scope names none.
+func (r *rule) resourceScope() (types.EntityUID, bool) {
+	switch scope := r.tree.Resource.(type) {
+	case ast.ScopeTypeEq:
+		return scope.Entity, true
+	case ast.ScopeTypeIn:
+		return scope.Entity, true
+	case ast.ScopeTypeIsIn:
+		return scope.Entity, true
+	}
+	return types.EntityUID{}, false
 }
