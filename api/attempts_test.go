@@ -114,7 +114,7 @@ func TestFailedAttemptsAreOnRecord(t *testing.T) {
 // Whoever holds any token can't fill the log with what needs no right; secrets go on at full speed.
 func TestSelfServiceHasALowRate(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Self: limit.Rate{Every: time.Hour, Burst: 5}}})
+	c := apitest.StartAny(t, apitest.Options{Limits: api.Limits{Self: limit.Rate{Every: time.Hour, Burst: 5}}})
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "x")
@@ -369,7 +369,7 @@ func TestOnesOwnPassword(t *testing.T) {
 // Who holds a token can't guess the password by it: that counts as logins.
 func TestGuessingByAToken(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Anonymous: limit.LimiterConfig{
+	c := apitest.StartAny(t, apitest.Options{Limits: api.Limits{Anonymous: limit.LimiterConfig{
 		Address: limit.Rate{Every: 1, Burst: 1 << 20}, Pair: limit.Rate{Every: time.Hour, Burst: 4},
 	}}})
 	bob := c.User("bob") // one login
@@ -472,7 +472,7 @@ func (f *refusing) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, er
 }
 
 // Counts that did not get on record are kept, whatever the log said.
-func TestCountsAreKeptUntilTheyAreOnRecord(t *testing.T) {
+func TestCountsAreKeptUntilTheyAreOnRecord_Slow(t *testing.T) {
 	t.Parallel()
 	for what, fault := range map[string]*refusing{
 		"superseded": {code: fsm.CodeSuperseded}, "fenced": {code: fsm.CodeFenced}, "error": {err: errors.New("no majority")},

@@ -219,7 +219,7 @@ func TestLeafIsTheStateMachines(t *testing.T) {
 
 func TestTailFollowsAndIsCut(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	anna := c.User("anna", "Auditor")
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -271,7 +271,7 @@ func TestTailFollowsAndIsCut(t *testing.T) {
 
 func TestSearchFiltersAndPages(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
 	c.Vault("ml")
 	for range 5 {
@@ -326,7 +326,7 @@ func TestSearchFiltersAndPages(t *testing.T) {
 // Requests that policies can't tell apart have records that can be told apart: each names what it was about.
 func TestRecordsNameTheirOwn(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
 	for _, user := range []string{"bob", "carol"} {
 		c.User(user, "Auditor")

@@ -61,7 +61,7 @@ func whoGot(ctx context.Context, as *apitest.Session, req *hizov1.WhoRequest) (s
 	}
 }
 
-func TestEveryReleaseShowsInWho(t *testing.T) {
+func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	t.Parallel()
 	c, ctx := startRotating(t, 1), t.Context()
 	train := c.Workload("train", `permit (principal == Hizo::Workload::"train", action in [Hizo::Action::"lease", Hizo::Action::"inject"], resource in Hizo::Vault::"ml");`)
@@ -174,7 +174,7 @@ func TestEveryReleaseShowsInWho(t *testing.T) {
 	}
 }
 
-// Code that decrypts or copies values either is a way of TestEveryReleaseShowsInWho, or gives nothing out.
+// Code that decrypts or copies values either is a way of TestEveryReleaseShowsInWho_Slow, or gives nothing out.
 func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 	want := map[string]int{
 		"api/secret.go":              1, // reveal
@@ -209,7 +209,7 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 		}))
 	}
 	if !maps.Equal(got, want) {
-		t.Errorf("if a value can leave in a new way, add it to releaseWays and to TestEveryReleaseShowsInWho:\n got %v\nwant %v", got, want)
+		t.Errorf("if a value can leave in a new way, add it to releaseWays and to TestEveryReleaseShowsInWho_Slow:\n got %v\nwant %v", got, want)
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 // The last of these logins has its turn after the client's time limit.
 func TestLoginsWaitForTheirTurn(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Anonymous: limit.LimiterConfig{Address: limit.Rate{Every: 500 * time.Millisecond, Burst: 4}}}})
+	c := apitest.StartAny(t, apitest.Options{Limits: api.Limits{Anonymous: limit.LimiterConfig{Address: limit.Rate{Every: 500 * time.Millisecond, Burst: 4}}}})
 	if _, err := c.Engineer.Identities().CreateWorkload(t.Context(), &hizov1.CreateWorkloadRequest{Name: "train"}); err != nil {
 		t.Fatal(err)
 	}

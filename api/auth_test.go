@@ -23,9 +23,9 @@ import (
 
 // A failed login says and costs the same whether the account exists or not, and is on record before it
 // is answered.
-func TestLoginTellsNothing(t *testing.T) {
+func TestLoginTellsNothing_Slow(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Passwords: auth.Params{Memory: 64 << 10, Time: 2, Threads: 1}})
+	c := apitest.StartAny(t, apitest.Options{Passwords: auth.Params{Memory: 64 << 10, Time: 2, Threads: 1}})
 	ctx := t.Context()
 	c.User("bob")
 	if _, err := c.Engineer.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: "nopassword"}); err != nil {
@@ -100,7 +100,7 @@ func TestLoginTellsNothing(t *testing.T) {
 
 func TestSecretIDWorksOnce(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
 	c.Workload("train", "")
 	other := c.Workload("other", "")
@@ -148,7 +148,7 @@ func TestSecretIDWorksOnce(t *testing.T) {
 
 func TestCertificateLogin(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
 	c.User("bob")
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -220,7 +220,7 @@ func block2serial(t *testing.T, b *pem.Block) *big.Int {
 
 func TestTokensEndAndRenew(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
 	login, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password), TtlSeconds: 60})
 	if err != nil {
@@ -255,7 +255,7 @@ func TestTokensEndAndRenew(t *testing.T) {
 func TestTokensExpireByClusterTime(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Clock: clock}})
+	c := apitest.StartAny(t, apitest.Options{Options: clustertest.Options{Clock: clock}})
 	ctx := t.Context()
 	login, err := c.Client().Auth().Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password), TtlSeconds: 60})
 	if err != nil {
@@ -326,7 +326,7 @@ func TestOneWrongClockEndsNoLogin(t *testing.T) {
 
 func TestGrantMatrix(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
 	c.User("bob")
 	c.Workload("train", "")

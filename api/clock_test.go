@@ -14,7 +14,7 @@ import (
 func TestCorrectTime(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Clock: clock}})
+	c := apitest.StartAny(t, apitest.Options{Options: clustertest.Options{Clock: clock}})
 	clock.Advance(30 * time.Hour)
 	ahead := clock.Now().UnixMilli()
 	c.Await("cluster time to follow", func() bool { return c.Leader().Store().Time() >= ahead })

@@ -283,7 +283,7 @@ func (x *exchange) Flush() {
 // endStream leaves the rest of an HTTP/2 answer to net/http, which sends it after the handler has returned. After a Flush, the end
 // of the stream would need a frame of its own.
 func (x *exchange) endStream() {
-	//lint:ignore SA1019 The request's context ends with the handler. Only this channel tells when the stream has ended.
+	//nolint:staticcheck // The request's context ends with the handler. Only this channel tells when the stream has ended.
 	ended := x.w.(http.CloseNotifier).CloseNotify()
 	x.conn.watchAnswer(leavingAnswer{ended: ended, call: x.admitted(), size: cap(x.pending)})
 	x.handOver()

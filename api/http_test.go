@@ -27,6 +27,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 const (
@@ -164,7 +165,7 @@ func mountWriter(c *api.Config) {
 	}
 }
 
-func TestHTTP(t *testing.T) {
+func TestHTTP_Slow(t *testing.T) {
 	t.Parallel()
 	opts := alone(api.Limits{Heartbeat: 50 * time.Millisecond})
 	opts.Configure = mountWriter
@@ -299,6 +300,7 @@ func httpTakesGRPC(w web) {
 }
 
 func httpExamples(w web) {
+	testenv.Programs(w.t, "bash", "curl", "jq")
 	page, err := os.ReadFile("../docs/http.md")
 	w.must(err)
 	script := "set -eo pipefail\n"

@@ -342,7 +342,7 @@ func TestUnreachableIssuerStallsNobody(t *testing.T) {
 	}
 }
 
-func TestSPIFFELogin(t *testing.T) {
+func TestSPIFFELogin_Slow(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)
 	ctx := t.Context()

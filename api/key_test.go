@@ -172,7 +172,7 @@ func TestKeysOnDemand(t *testing.T) {
 }
 
 // Schedules begin rotations by themselves, as often as they say, and stop when they are removed.
-func TestKeySchedules(t *testing.T) {
+func TestKeySchedules_Slow(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Development: true, Clock: clock}})

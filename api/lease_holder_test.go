@@ -9,7 +9,7 @@ import (
 )
 
 // An expired token keeps its lease while identity and grant stand, and can do nothing else.
-func TestLeaseOutlastsItsLogin(t *testing.T) {
+func TestLeaseOutlastsItsLogin_Slow(t *testing.T) {
 	t.Parallel()
 	l, ctx := startLeases(t), t.Context()
 	want := func(what, reason string, err error) {

@@ -47,7 +47,7 @@ func leasesOfOneJob(t *testing.T, l *leases) {
 }
 
 // A workload that a policy lets lease can't keep a lease out of its pipeline's revocation by naming another pipeline.
-func TestLeaseBelongsToThePipelineOfItsWorkload(t *testing.T) {
+func TestLeaseBelongsToThePipelineOfItsWorkload_Slow(t *testing.T) {
 	t.Parallel()
 	l, ctx := startLeases(t), t.Context()
 	l.must(l.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: "train", Identities: []string{"train"}}))

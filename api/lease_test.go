@@ -186,7 +186,7 @@ func (l *leases) show(id string) (*hizov1.Lease, error) {
 }
 
 // One cluster for what needs no time to pass and no node to die; the life of a lease comes last, because it ages tokens.
-func TestLeases(t *testing.T) {
+func TestLeases_Slow(t *testing.T) {
 	t.Parallel()
 	l := startLeases(t)
 	for _, c := range []struct {
@@ -459,7 +459,7 @@ func (l *leases) stop(n *clustertest.Node) (killed <-chan struct{}) {
 
 // A leader is lost at every step of a lease's life. The client asks again under the same request id and has one user that
 // gets in; in the end no user is left at the server and no lease in the state.
-func TestLeaseLosesLeaders(t *testing.T) {
+func TestLeaseLosesLeaders_Slow(t *testing.T) {
 	t.Parallel()
 	l := startLeases(t)
 	for _, stage := range []string{"before create", "after create", "before drop", "after drop"} {
@@ -509,7 +509,7 @@ func TestLeaseLosesLeaders(t *testing.T) {
 }
 
 // A server that is down holds up its own revocations only; they are repeated, given up, shown, tried again, forgotten.
-func TestLeaseServerDown(t *testing.T) {
+func TestLeaseServerDown_Slow(t *testing.T) {
 	t.Parallel()
 	l := startLeases(t)
 	ctx := t.Context()

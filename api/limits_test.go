@@ -50,7 +50,7 @@ func bearer(ctx context.Context, token string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, "Bearer "+token, hizov1.MetaRequestID, client.NewRequestID())
 }
 
-func TestSizesAndCounts(t *testing.T) {
+func TestSizesAndCounts_Slow(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
 	ctx := t.Context()
@@ -159,7 +159,7 @@ var _ encoding.Codec = rawCodec{}
 // Hostile bytes in place of a message: nested without end, groups that never close, lengths that lie.
 func TestHostileMessages(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	conn := dial(t, c, c.Leader().ID)
 	ctx := bearer(t.Context(), c.Engineer.Token)
 	var nested []byte
@@ -348,7 +348,7 @@ func reasonOf(err error) string {
 // Names that are not canonical are refused at the door of every call that takes one, and leave no record.
 func TestNamesAreRefusedAtTheDoor(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
 	c.Vault("ml")
 	s := c.Engineer

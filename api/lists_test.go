@@ -123,7 +123,7 @@ var shortLists = map[string]string{
 	"abridged, see fillPolicies":           "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing ExplainResponse.only",
 }
 
-func TestListsReachTheirLimits(t *testing.T) {
+func TestListsReachTheirLimits_Slow(t *testing.T) {
 	for topic, tt := range fullLists {
 		t.Run(topic, func(t *testing.T) {
 			f := newFiller(t)

@@ -117,7 +117,7 @@ func TestNothingLeavesUnrecorded(t *testing.T) {
 // commits behind it.
 func TestRevocationIsLinearizable(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2")
 	ids, pol := c.Engineer.Identities(), c.Engineer.Policies()
@@ -311,7 +311,7 @@ func TestRetriesTakeEffectOnce(t *testing.T) {
 // Promise 7: only SecurityEngineers reveal, people inject only as a pipeline, and neither can be had by a policy.
 func TestWhoRevealsAndWhoInjects(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2")

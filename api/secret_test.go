@@ -167,7 +167,7 @@ func TestConcurrentPutsToOnePath(t *testing.T) {
 // in the state: as after an offline edit of a disk.
 func TestForgedStateGrantsNothing(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2")

@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-func TestUpdate(t *testing.T) {
+func TestUpdate_Slow(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
 	c.Vault("ml")

@@ -84,7 +84,7 @@ func TestUnreadMessagesOfEndedStreamsCount(t *testing.T) {
 	c.Await("the messages to count", func() bool { return c.Server(c.Leader().ID).Unread() >= 10*16<<10 })
 }
 
-func TestLongAnswersToStrangersAreCharged(t *testing.T) {
+func TestLongAnswersToStrangersAreCharged_Slow(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{}))
 	talk, err := reflectionpb.NewServerReflectionClient(dial(t, c, c.Leader().ID, fromAddr("127.0.1.1"))).ServerReflectionInfo(t.Context())

@@ -326,7 +326,7 @@ func newClients(t testing.TB, tokens *slowTokens, count int, pause time.Duration
 }
 
 // All clients end at the leader, and are twice as many as the credit of a network without a login.
-func TestThousandConnectionsAMinuteOnSlowTokens(t *testing.T) {
+func TestThousandConnectionsAMinuteOnSlowTokens_Slow(t *testing.T) {
 	t.Parallel()
 	tokens := &slowTokens{takes: 100 * time.Millisecond}
 	_, took := newClients(t, tokens, 1000, 0, withToken)

@@ -225,7 +225,7 @@ func rawCalls(t *testing.T, c *apitest.Cluster, token, method string, data []byt
 }
 
 // A client can't make a node hold more than its share of the memory for messages, and others still get theirs.
-func TestHalfMessages(t *testing.T) {
+func TestHalfMessages_Slow(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{Incoming: 16 << 20, Streams: 1000, Arrival: time.Hour}))
 	ctx := t.Context()
@@ -289,7 +289,7 @@ func TestFailedLoginsAreCounted(t *testing.T) {
 }
 
 // A client that hangs up while its password is checked has made an attempt like any other.
-func TestHangingUpLeavesARecord(t *testing.T) {
+func TestHangingUpLeavesARecord_Slow(t *testing.T) {
 	t.Parallel()
 	opts := alone(api.Limits{})
 	opts.Passwords = auth.Params{Memory: 64 << 10, Time: 16, Threads: 1} // more than half a second

@@ -72,7 +72,7 @@ func (b *brokered) equal(got any, want string) {
 	}
 }
 
-func TestUpstreams(t *testing.T) {
+func TestUpstreams_Slow(t *testing.T) {
 	t.Parallel()
 	l := startLeases(t)
 	auditor := l.User("audrey", "Auditor")

@@ -149,7 +149,7 @@ func step(h *hub) {
 }
 
 // Whoever keeps up reads memory, whoever does not reads the store; both see the same, also across the ring's end.
-func TestHubTellsTheSameFromMemoryAndStore(t *testing.T) {
+func TestHubTellsTheSameFromMemoryAndStore_Slow(t *testing.T) {
 	n := newHistory(t).begin()
 	h := newHub(n.store)
 	near, far := &reader{h: h, at: h.to}, &reader{h: h, at: h.to}

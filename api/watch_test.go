@@ -72,7 +72,7 @@ func take(t *testing.T, stream hizov1.WatchService_WatchClient, n int) (out []st
 	return out
 }
 
-func TestWatch(t *testing.T) {
+func TestWatch_Slow(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{
@@ -506,9 +506,9 @@ func manyEvents(t *testing.T, c *apitest.Cluster, n int) (all []string) {
 	}
 }
 
-// TestWatchSurvivesEverything follows a vault through a killed leader and restarted nodes, by the client that fails over:
+// TestWatchSurvivesEverything_Slow follows a vault through a killed leader and restarted nodes, by the client that fails over:
 // every version of every path is told, in order, and repetitions only repeat what was just told.
-func TestWatchSurvivesEverything(t *testing.T) {
+func TestWatchSurvivesEverything_Slow(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
 	c.Vault("ml")
@@ -623,7 +623,7 @@ func TestLoneNodeLetsGo(t *testing.T) {
 
 func TestConsumers(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "1")

@@ -13,9 +13,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// TestDamage damages what lies on one node's disk, one file after the other. The node says which and does not serve
+// TestDamage_Slow damages what lies on one node's disk, one file after the other. The node says which and does not serve
 // on it; the other two go on meanwhile; with the file as it was, or by the way that the message names, it is back.
-func TestDamage(t *testing.T) {
+func TestDamage_Slow(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, 3, snapshotsSoon)
 	l.must("", "vault", "create", "ml")
@@ -205,8 +205,8 @@ func remove(t *testing.T, path string) {
 	}
 }
 
-// TestDamagedExport changes one byte of an export, everywhere, and cuts it: verification says no, and where.
-func TestDamagedExport(t *testing.T) {
+// TestDamagedExport_Slow changes one byte of an export, everywhere, and cuts it: verification says no, and where.
+func TestDamagedExport_Slow(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, 1)
 	l.must("", "vault", "create", "ml")

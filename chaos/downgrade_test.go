@@ -11,11 +11,11 @@ import (
 	"github.com/hizo/hizo/chaos/overlay"
 )
 
-var olderHizod = flag.String("older", "", "a hizod of feature level 3 or lower for TestBackToABuildWithoutJournal; default: this source, held at level 3")
+var olderHizod = flag.String("older", "", "a hizod of feature level 3 or lower for TestBackToABuildWithoutJournal_Slow; default: this source, held at level 3")
 
 // Until the last node is upgraded, no node has a journal, and a killed node can go back to the older build. Afterwards all have one,
 // and the older build refuses to start, also after a kill.
-func TestBackToABuildWithoutJournal(t *testing.T) {
+func TestBackToABuildWithoutJournal_Slow(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("starts processes; not with -short")

@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// TestHSM: a node without its token says so and does not start; a running one that loses it is not missed, and is
+// TestHSM_Slow: a node without its token says so and does not start; a running one that loses it is not missed, and is
 // back as soon as the token is, with no restart.
-func TestHSM(t *testing.T) {
+func TestHSM_Slow(t *testing.T) {
 	t.Parallel()
 	needSoftHSM(t)
 	l := newLab(t, 3)

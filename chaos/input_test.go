@@ -13,9 +13,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// TestBadInput is one cluster that is asked for what it must refuse: each refusal is clear, and the cluster goes
+// TestBadInput_Slow is one cluster that is asked for what it must refuse: each refusal is clear, and the cluster goes
 // on unharmed.
-func TestBadInput(t *testing.T) {
+func TestBadInput_Slow(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, 3)
 	l.must("", "vault", "create", "ml")

@@ -100,8 +100,8 @@ func withSecretOf(t *testing.T, token, other string) string {
 	return prefix + base64.RawURLEncoding.EncodeToString(append(b, sum[:4]...))
 }
 
-// TestJoinTokens: a token admits one key under one name, once, for a while, to one cluster.
-func TestJoinTokens(t *testing.T) {
+// TestJoinTokens_Slow: a token admits one key under one name, once, for a while, to one cluster.
+func TestJoinTokens_Slow(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, 3)
 	l.must("", "vault", "create", "ml")
@@ -175,9 +175,9 @@ func TestJoinTokens(t *testing.T) {
 	})
 }
 
-// TestJoinWithoutFounder: the members that a new node meets in the log's first entries are not the ones it has to
+// TestJoinWithoutFounder_Slow: the members that a new node meets in the log's first entries are not the ones it has to
 // listen to now.
-func TestJoinWithoutFounder(t *testing.T) {
+func TestJoinWithoutFounder_Slow(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, 3)
 	founder := l.nodes[0]

@@ -15,9 +15,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// TestMinority: one node of three is asked to read and to write. It does neither, says so within the client's time,
+// TestMinority_Slow: one node of three is asked to read and to write. It does neither, says so within the client's time,
 // and after the others' return all that was acknowledged before is there.
-func TestMinority(t *testing.T) {
+func TestMinority_Slow(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, 3)
 	l.must("", "vault", "create", "ml")
@@ -74,9 +74,9 @@ func TestMinority(t *testing.T) {
 	l.must("", "audit", "verify")
 }
 
-// TestKilledLeader kills the leader again and again while clients write. Each write has one request id over all its
+// TestKilledLeader_Slow kills the leader again and again while clients write. Each write has one request id over all its
 // attempts, whoever makes them. In the end every acknowledged write is there, once.
-func TestKilledLeader(t *testing.T) {
+func TestKilledLeader_Slow(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, 3)
 	l.must("", "vault", "create", "ml")

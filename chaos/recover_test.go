@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// TestRecover is docs/recovery.md: two of three nodes are lost for good, the third goes on. A node that answers is not
+// TestRecover_Slow is docs/recovery.md: two of three nodes are lost for good, the third goes on. A node that answers is not
 // given up, the plan changes nothing, and one that comes back with its old disk gets nothing.
-func TestRecover(t *testing.T) {
+func TestRecover_Slow(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, 3)
 	l.must("", "vault", "create", "ml")

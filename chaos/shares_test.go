@@ -48,9 +48,9 @@ func (l *lab) enter(at *node, text string) result {
 	return l.hizo(text, "--addrs", at.addr, "cluster", "unseal")
 }
 
-// TestWrongShares: a sealed cluster, one right share, then every kind of wrong one. Each is refused by name and
+// TestWrongShares_Slow: a sealed cluster, one right share, then every kind of wrong one. Each is refused by name and
 // takes nothing from what is there: the second right share unseals.
-func TestWrongShares(t *testing.T) {
+func TestWrongShares_Slow(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, 3)
 	l.must("", "vault", "create", "ml")

@@ -46,10 +46,10 @@ var nextLevel = []overlay.Edit{
 	{File: "cluster/leader.go", Old: "import (\n", New: "import (\n	\"fmt\"\n	\"github.com/hizo/hizo/fsm\"\n"},
 }
 
-// TestRollingUpgrade replaces hizod on one node after the other by a build that knows more, while clients write. No write
+// TestRollingUpgrade_Slow replaces hizod on one node after the other by a build that knows more, while clients write. No write
 // fails or is lost, no node of the old build ever sees a command that it does not know, and the old build does not start
 // any more once the last node was upgraded. A node with a key of the new signature algorithm gets in only then.
-func TestRollingUpgrade(t *testing.T) {
+func TestRollingUpgrade_Slow(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, 3)
 	next := filepath.Join(t.TempDir(), "hizod-next")

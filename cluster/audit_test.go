@@ -117,7 +117,7 @@ func TestCheckpointsRefused(t *testing.T) {
 }
 
 // After a change of members, a majority of the old signers must sign too. A majority of the new ones is not enough.
-func TestOldSignersVouchForNewOnes(t *testing.T) {
+func TestOldSignersVouchForNewOnes_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{CheckpointEvery: 50 * time.Millisecond})
 	var size uint64

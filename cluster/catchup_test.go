@@ -71,7 +71,7 @@ func slowReturn(t *testing.T, bound int64) (c *clustertest.Cluster, away *cluste
 	return c, away, seen, since
 }
 
-func TestOneInstallationIsEnough(t *testing.T) {
+func TestOneInstallationIsEnough_Slow(t *testing.T) {
 	t.Parallel()
 	c, away, seen, since := slowReturn(t, 0)
 	installed := away.Store().Position().Index
@@ -103,7 +103,7 @@ func TestOneInstallationIsEnough(t *testing.T) {
 // maxCompactionGap is how many entries later than the leader a follower may have deleted its log in slowReturn.
 const maxCompactionGap = 10
 
-func TestKeptLogHasABound(t *testing.T) {
+func TestKeptLogHasABound_Slow(t *testing.T) {
 	t.Parallel()
 	c, _, seen, _ := slowReturn(t, 1<<20)
 	c.Await("a log of the size of the bound", func() bool {

@@ -44,7 +44,7 @@ func TestClockJumpNeedsVotersOnly(t *testing.T) {
 
 // All machines were suspended for hours, and there are no requests. So the leader's own tick is the first record that finds the
 // clock too far ahead.
-func TestIdleClusterAfterASuspension(t *testing.T) {
+func TestIdleClusterAfterASuspension_Slow(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	c := clustertest.Start(t, clustertest.Options{Clock: clock})
@@ -62,7 +62,7 @@ func TestIdleClusterAfterASuspension(t *testing.T) {
 
 // The clocks of a minority of the voters, including the leader, are hours ahead, for example because of a bad time server.
 // Cluster time must not follow them, because all logins would expire.
-func TestMinorityDoesNotMoveTime(t *testing.T) {
+func TestMinorityDoesNotMoveTime_Slow(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		nodes, wrong, dead int

@@ -23,8 +23,8 @@ import (
 
 const inNamespace = "HIZO_TEST_DISK_NAMESPACE"
 
-// TestDiskFull fills real file systems, one for each node. It runs in a process of its own, which may mount them.
-func TestDiskFull(t *testing.T) {
+// TestDiskFull_Slow fills real file systems, one for each node. It runs in a process of its own, which may mount them.
+func TestDiskFull_Slow(t *testing.T) {
 	t.Parallel()
 	if os.Getenv(inNamespace) != "" {
 		testDiskFull(t)
@@ -34,7 +34,7 @@ func TestDiskFull(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(exe, "-test.run=^TestDiskFull$", "-test.v", "-test.timeout=5m")
+	cmd := exec.Command(exe, "-test.run=^TestDiskFull_Slow$", "-test.v", "-test.timeout=5m")
 	cmd.Env = append(os.Environ(), inNamespace+"=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags:  syscall.CLONE_NEWNS | syscall.CLONE_NEWUSER,

@@ -89,7 +89,7 @@ func TestDevelopmentNode(t *testing.T) {
 
 // A member that has lost its share gets a new one with the next deal. Otherwise the next loss could leave too few shares. The
 // HSM key of the lost share is kept until then, because the folder may be a disk that is not mounted.
-func TestLostShareIsDealtAgain(t *testing.T) {
+func TestLostShareIsDealtAgain_Slow(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(t *testing.T, c *clustertest.Cluster, n *clustertest.Node){
 		"file of a member": func(t *testing.T, c *clustertest.Cluster, n *clustertest.Node) {

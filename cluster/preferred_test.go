@@ -38,7 +38,7 @@ func noElection(c *clustertest.Cluster, why string) {
 	}
 }
 
-func TestLeadershipReturnsToAFitNode(t *testing.T) {
+func TestLeadershipReturnsToAFitNode_Slow(t *testing.T) {
 	t.Parallel()
 	sick := map[string]*atomic.Bool{"n1": {}, "n2": {}, "n3": {}}
 	clock, preferred := &clustertest.Clock{}, map[string]bool{}
@@ -82,7 +82,7 @@ func TestLeadershipDoesNotReturnToASealedNode(t *testing.T) {
 	noElection(c, "the preferred node is sealed")
 }
 
-func TestOperatorOverrulesThePreferredLeader(t *testing.T) {
+func TestOperatorOverrulesThePreferredLeader_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Profile: cluster.WAN, Preferred: map[string]bool{"n3": true}, ReturnAfter: returnAfter})
 	home := c.Nodes[2]

@@ -72,7 +72,7 @@ func note(c *clustertest.Cluster, i int) {
 // Three of five nodes are lost. The remaining node with the newest log goes on alone, and records that. Operators unseal it.
 // The other remaining node follows it, and gets the new root key with a deal. All records that a remaining node had are still
 // there. A node that was given up and starts again is not a member.
-func TestRecoverFromLostQuorum(t *testing.T) {
+func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})
 	all := slices.Clone(c.Nodes)

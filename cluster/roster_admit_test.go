@@ -20,7 +20,7 @@ import (
 )
 
 // Attempts to join from a few addresses keep no other node out. They write few records, which say where they came from.
-func TestStrangersKeepNoNodeOut(t *testing.T) {
+func TestStrangersKeepNoNodeOut_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 1})
 	c.Init()
@@ -111,7 +111,7 @@ type lineCount struct{ atomic.Int64 }
 
 func (l *lineCount) Write(p []byte) (int, error) { l.Add(1); return len(p), nil }
 
-func TestRefusalsOfThePeerPortAreCounted(t *testing.T) {
+func TestRefusalsOfThePeerPortAreCounted_Slow(t *testing.T) {
 	t.Parallel()
 	var lines lineCount
 	c := clustertest.New(t, clustertest.Options{Nodes: 1, Logger: slog.New(slog.NewTextHandler(&lines, &slog.HandlerOptions{Level: slog.LevelWarn}))})

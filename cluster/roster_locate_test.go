@@ -41,7 +41,7 @@ func blocker(t *testing.T, c *clustertest.Cluster) {
 
 // All nodes restart with other addresses. They find each other through the configured seeds and unseal each other. Then the
 // state has the new addresses.
-func TestAllNodesMove(t *testing.T) {
+func TestAllNodesMove_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Seeds: true})
 	for _, n := range c.Nodes {
@@ -76,7 +76,7 @@ func (s *speaker) Join([]string) error    { return nil }
 func (s *speaker) Close() error           { return nil }
 
 // The nodes find each other through gossip. A wrong address there does no harm, because the member's key is not there.
-func TestAllNodesMoveAndGossip(t *testing.T) {
+func TestAllNodesMoveAndGossip_Slow(t *testing.T) {
 	t.Parallel()
 	all := &square{said: map[string]string{}}
 	c := clustertest.Start(t, clustertest.Options{Gossip: func(config cluster.GossipConfig) (cluster.Gossip, error) {

@@ -61,7 +61,7 @@ func quarantine(t *testing.T, c *clustertest.Cluster, id string, on bool) {
 
 // Nodes that were never unsealed give their shares to the members that the dealer named. Here the first deal may need the
 // shares of two such nodes.
-func TestFiveNodesUnsealEachOther(t *testing.T) {
+func TestFiveNodesUnsealEachOther_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})
 	for _, n := range c.Nodes {

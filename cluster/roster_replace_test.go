@@ -17,7 +17,7 @@ import (
 
 // A node that has lost its disk joins again with the same name, once with its old HSM and once with a new one. It has to be
 // removed first, because its old log counted for majorities, and its old share opens the old root key.
-func TestReplace(t *testing.T) {
+func TestReplace_Slow(t *testing.T) {
 	t.Parallel()
 	for name, keepsKey := range map[string]bool{"the disk is gone": false, "the disk is gone and the HSM is not": true} {
 		t.Run(name, func(t *testing.T) {

@@ -64,7 +64,7 @@ func memberOf(s cluster.Status, id string) cluster.MemberStatus {
 
 // A node that joined without a vote follows the log, unseals and serves clients, but has no share. After its promotion it gets
 // a share and a vote. After its demotion it loses both, the share first.
-func TestNonVoter(t *testing.T) {
+func TestNonVoter_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
 	n := c.Add()
@@ -201,7 +201,7 @@ func TestLoseVote(t *testing.T) {
 
 // While a member is being demoted, the cluster may depend on another one, which cannot be removed before the demotion is
 // finished.
-func TestLoseVoteDuringDemotion(t *testing.T) {
+func TestLoseVoteDuringDemotion_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})
 	leader := c.Leader()
@@ -219,7 +219,7 @@ func TestLoseVoteDuringDemotion(t *testing.T) {
 }
 
 // Two of five nodes crash. Both are removed, one after the other, and the other three can unseal each other.
-func TestCleanUp(t *testing.T) {
+func TestCleanUp_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})
 	leader := c.Leader()

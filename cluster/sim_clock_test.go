@@ -18,9 +18,9 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// TestSimClocks takes every minority of three and of five voters, with n1 as the leader. Each voter of the minority has a wrong clock
+// TestSimClocks_Slow takes every minority of three and of five voters, with n1 as the leader. Each voter of the minority has a wrong clock
 // or is dead, in every combination. Cluster time must stay right, and the cluster must go on.
-func TestSimClocks(t *testing.T) {
+func TestSimClocks_Slow(t *testing.T) {
 	for _, size := range []int{3, 5} {
 		for _, by := range []time.Duration{2 * time.Hour, 4 * time.Minute, -2 * time.Hour} {
 			t.Run(fmt.Sprintf("%d voters, %v", size, by), func(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 // the time after which a member is removed, and some are longer.
 const simCleanUp = 4 * time.Second
 
-func TestSimCleanUp(t *testing.T) {
+func TestSimCleanUp_Slow(t *testing.T) {
 	var mu sync.Mutex
 	removed := 0
 	t.Cleanup(func() {

@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hizo/hizo/chaos/history"
+	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
@@ -26,7 +27,7 @@ import (
 // chaos-fast` runs thousands of seeds, and `go test` a few.
 var (
 	simSeed  = flag.Uint64("sim.seed", 1, "the first seed of TestSim")
-	simSeeds = flag.Int("sim.seeds", 6, "how many seeds TestSim runs")
+	simSeeds = flag.Int("sim.seeds", testenv.Size(1, 6), "how many seeds TestSim runs")
 )
 
 func TestSim(t *testing.T) {

@@ -95,7 +95,7 @@ func (th *thief) lead(ctx context.Context, term uint64, index func() uint64, vic
 			for ctx.Err() == nil {
 				var reply raft.AppendEntriesResponse
 				_ = trans.AppendEntries(raft.ServerID(v.ID), raft.ServerAddress(v.ID), &raft.AppendEntriesRequest{
-					//lint:ignore SA1019 a thief fills in what old versions read, too
+					//nolint:staticcheck // a thief fills in what old versions read, too
 					RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte(th.id), Addr: []byte(th.id)}, Term: term, Leader: []byte(th.id),
 				}, &reply)
 				select {
@@ -185,7 +185,7 @@ func stealAs(t *testing.T, c *clustertest.Cluster, x *clustertest.Node, victims 
 }
 
 // A member that is not approved gets no certificate, no share and no vote, whatever it claims.
-func TestUnapprovedMemberGetsNothing(t *testing.T) {
+func TestUnapprovedMemberGetsNothing_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
 	x := c.Add()
@@ -204,7 +204,7 @@ func TestUnapprovedMemberGetsNothing(t *testing.T) {
 	stealAs(t, c, x, c.Nodes[:3])
 }
 
-func TestQuarantinedMemberGetsNothing(t *testing.T) {
+func TestQuarantinedMemberGetsNothing_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
 	x := c.Nodes[2]
@@ -223,7 +223,7 @@ func TestQuarantinedMemberGetsNothing(t *testing.T) {
 
 // An approved member that pretends to be the leader gets no share, because the holder does not find the audit record in its own
 // log.
-func TestNoShareOnALeadersWord(t *testing.T) {
+func TestNoShareOnALeadersWord_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
 	x, victims := c.Nodes[2], c.Nodes[:2]
@@ -258,7 +258,7 @@ func TestNoShareOnALeadersWord(t *testing.T) {
 
 // While the cluster is off, somebody adds an entry to the log on one disk. It makes the thief's key an approved member, without
 // a valid MAC. Sealed nodes cannot check MACs, but they have a list of the members that they checked before.
-func TestEditedLogGivesNoShare(t *testing.T) {
+func TestEditedLogGivesNoShare_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
 	n1, n2 := c.Nodes[0], c.Nodes[1]

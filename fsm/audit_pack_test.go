@@ -237,7 +237,7 @@ func TestPacksKeepTheirForm(t *testing.T) {
 	}
 }
 
-func TestPrunedLog(t *testing.T) {
+func TestPrunedLog_Slow(t *testing.T) {
 	for _, level := range []uint32{4, 5} { // with 4, pruning overtakes packing
 		w := newLogWorld(t, level)
 		var sizes []uint64

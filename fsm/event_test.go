@@ -80,7 +80,7 @@ func TestEventsTellWhatHappened(t *testing.T) {
 }
 
 // Only the newest MaxEvents are kept. A watcher that has missed older ones starts over.
-func TestEventsHaveAFloor(t *testing.T) {
+func TestEventsHaveAFloor_Slow(t *testing.T) {
 	w := newWorld(t)
 	begin := w.s.EventsEnd()
 	var numbers []uint32

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 
+	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
@@ -244,7 +245,7 @@ func TestSnapshotFaults(t *testing.T) {
 
 // A node receives and restores a snapshot while its disk fails at any point. It has its old state or the new one then, and a second
 // attempt succeeds.
-func TestRestoreFaults(t *testing.T) {
+func TestRestoreFaults_Slow(t *testing.T) {
 	leader := newReplica(t)
 	history := historyOf(leader, 60)
 	for _, entry := range history {
@@ -293,10 +294,7 @@ func TestRestoreFaults(t *testing.T) {
 
 func everyFault(t *testing.T, prepare func(*replica), step func(*replica) error, check func(*replica, error)) {
 	t.Helper()
-	stride := 1
-	if testing.Short() {
-		stride = 7
-	}
+	stride := testenv.Size(7, 1)
 	for i, persisted := range []bool{false, true} {
 		n := 1 + i*stride/2
 		for ; faulty(t, n, persisted, prepare, step, check); n += stride {

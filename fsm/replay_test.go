@@ -207,7 +207,7 @@ func TestCrashedReplicaEqualsOther(t *testing.T) {
 
 // The random histories must reach the success of every command, and every answer. If one seed doesn't reach something, another may.
 // What needs more than a few seeds is too rare to be tested by chance.
-func TestRandomReachesEverything(t *testing.T) {
+func TestRandomReachesEverything_Slow(t *testing.T) {
 	outcomes, kinds := map[fsm.Code]int{}, map[uint16]int{}
 	missing := func() (list []string) {
 		for _, kind := range fsm.Kinds() {

@@ -9,6 +9,7 @@
 package apitest
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -27,6 +28,7 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/transport"
 )
 
@@ -143,6 +145,14 @@ func Start(t testing.TB, opts Options) *Cluster {
 		c.must(c.Engineer.Identities().GrantRole(t.Context(), &hizov1.RoleRequest{Role: role, Name: "alice"}))
 	}
 	return c
+}
+
+// StartAny is Start for tests to which the number of nodes does not matter. The cluster has one node,
+// which costs a fraction of three; in the integration tier it has three.
+func StartAny(t testing.TB, opts Options) *Cluster {
+	t.Helper()
+	opts.Nodes = cmp.Or(opts.Nodes, testenv.Size(1, 3))
+	return Start(t, opts)
 }
 
 func (c *Cluster) must(_ any, err error) {

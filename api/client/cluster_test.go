@@ -84,7 +84,7 @@ func TestFailOverOfARealCluster(t *testing.T) {
 }
 
 // Three nodes pass their clients on to the leader, so each address leads to it. A login that takes long is sent once.
-func TestSlowLoginAtNodesThatPassClientsOn(t *testing.T) {
+func TestSlowLoginAtNodesThatPassClientsOn_Slow(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
 	}

@@ -72,4 +72,5 @@ func ExampleClient_Watch() {
 		}
 		cursor = change.Cursor
 	}
+	fmt.Println("resume from", cursor)
 }

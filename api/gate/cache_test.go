@@ -30,7 +30,7 @@ func text(i, n int) string {
 }
 
 // Each table gets more entries than it holds, and the heap is measured on the way. The bounds are those of docs/limits.md.
-func TestTablesAreBoundedInBytes(t *testing.T) {
+func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 	hourly := limit.Rate{Every: time.Hour, Burst: 1}
 	limits := Limits{Principal: hourly, Self: hourly, Denials: hourly}
 	principal := func(i int) string { return "workload/" + text(i, 64) }

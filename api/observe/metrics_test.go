@@ -226,7 +226,7 @@ func TestMetricsWithoutANode(t *testing.T) {
 
 // Two metrics tell how many SecurityEngineers there are, and that operators have let one in.
 func TestMetricsOfSecurityEngineers(t *testing.T) {
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	n := c.Leader()
 	s := listen(t, n.ID)
 	s.Attach(n.Node, observe.Parts{Calls: c.Server(n.ID).Server, Seal: n.Seal})

@@ -14,6 +14,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/hizo/hizo/api/observe"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 const (
@@ -139,13 +140,8 @@ func rulesHold(t *testing.T, served map[string]*dto.MetricFamily) {
 
 // Prometheus's own tool reads the rules and plays them.
 func TestRulesByPromtool(t *testing.T) {
-	tool, err := exec.LookPath("promtool")
-	if err != nil {
-		if os.Getenv("CI") != "" {
-			t.Fatal("promtool is not installed (Debian: apt-get install prometheus)")
-		}
-		t.Skip("promtool is not installed (Debian: apt-get install prometheus): the alert rules are not played")
-	}
+	testenv.Integration(t, "promtool")
+	tool := testenv.Programs(t, "promtool")
 	dir := filepath.Dir(alerts)
 	for _, args := range [][]string{{"check", "rules", "alerts.yaml"}, {"test", "rules", "alerts_test.yaml", "alerts_days_test.yaml"}, {"check", "config", "prometheus.yaml"}} {
 		cmd := exec.CommandContext(t.Context(), tool, args...)

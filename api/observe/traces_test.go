@@ -65,7 +65,7 @@ func TestTracesReachACollector(t *testing.T) {
 	go func() { _ = server.Serve(l) }()
 	defer server.Stop()
 	tr := traces(t, l.Addr().String(), 1)
-	c := apitest.Start(t, apitest.Options{Configure: func(cfg *api.Config) { cfg.Tracer = tr }})
+	c := apitest.StartAny(t, apitest.Options{Configure: func(cfg *api.Config) { cfg.Tracer = tr }})
 
 	const parent = "4bf92f3577b34da6a3ce929d0e0e4736"
 	ctx := metadata.AppendToOutgoingContext(t.Context(), "traceparent", "00-"+parent+"-00f067aa0ba902b7-00")

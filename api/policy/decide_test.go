@@ -143,9 +143,9 @@ func TestCacheableMeansFactsDoNotCount(t *testing.T) {
 	}
 }
 
-// TestDecideAgreesWithCedar compares Decide, which leaves out what cannot
+// TestDecideAgreesWithCedar_Slow compares Decide, which leaves out what cannot
 // match and builds only what is looked at, with Cedar over everything.
-func TestDecideAgreesWithCedar(t *testing.T) {
+func TestDecideAgreesWithCedar_Slow(t *testing.T) {
 	random := rand.New(rand.NewPCG(3, 4))
 	var allowed, failed int
 	for range 5000 {

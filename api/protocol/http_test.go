@@ -23,6 +23,8 @@ import (
 	"testing"
 	"testing/iotest"
 	"time"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // startAPI starts an HTTPS server that demands the canary, and returns the options of its upstream.
@@ -214,8 +216,7 @@ func TestHTTPCheck(t *testing.T) {
 
 func TestGit(t *testing.T) {
 	dir := t.TempDir()
-	program, err := exec.LookPath("git")
-	must(t, err)
+	program := testenv.Programs(t, "git")
 	git := func(args ...string) (string, error) {
 		cmd := exec.Command(program, append([]string{"-c", "user.name=a", "-c", "user.email=a@test"}, args...)...)
 		cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir, "PATH=" + os.Getenv("PATH"), "GIT_TERMINAL_PROMPT=0"}

@@ -19,7 +19,7 @@ var python = flag.String("python", "", "a Python with huggingface_hub and mlflow
 // can't be run locally, so a handler answers with its redirect and headers.
 func TestSDKs(t *testing.T) {
 	if *python == "" {
-		t.Skip("needs -python")
+		t.Skip("needs a Python with huggingface_hub and mlflow: pass it as -python")
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)

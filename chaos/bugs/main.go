@@ -1,4 +1,4 @@
-// Command bugs tests the chaos runs themselves (`make chaos-bugs`). It builds Hizo with one bug at a time and checks that a run or a test
+// Command bugs tests the chaos runs themselves (`make e2e SUITE=planted-bugs`). It builds Hizo with one bug at a time and checks that a run or a test
 // finds the bug. The bugs are in table.go, and explained in ../BUGS.md. Each is an edit of the source that only this build sees
 // (go build -overlay).
 package main

@@ -188,7 +188,7 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 	{
 		name: "log-not-kept", promise: "a node that was away comes back after one installation",
 		edits: []edit{{"cluster/catchup.go", "to > at || c.disk", "at > 0 || c.disk"}},
-		test:  []string{"./cluster", "-run", "TestOneInstallationIsEnough"}, says: `2 installations`,
+		test:  []string{"./cluster", "-run", "TestOneInstallationIsEnough_Slow"}, says: `2 installations`,
 	},
 	{
 		name: "position-outside-the-batch", promise: "3: state and position agree after a crash",

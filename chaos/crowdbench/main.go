@@ -1,4 +1,4 @@
-// Command crowdbench measures what strangers can do to a cluster of real processes (`make bench-crowds`). It fails if a figure is
+// Command crowdbench measures what strangers can do to a cluster of real processes (`make bench SCENARIO=dos`). It fails if a figure is
 // outside its limit. docs/crowds.md explains the method.
 package main
 

@@ -1,4 +1,4 @@
-// Command growthbench compares a young cluster with an old one, both of real processes (`make bench-growth`). It fails if something costs
+// Command growthbench compares a young cluster with an old one, both of real processes (`make bench SCENARIO=growth`). It fails if something costs
 // more than twice as much in the old one. docs/sizing.md has its results.
 package main
 

@@ -1,4 +1,4 @@
-// Command regionbench measures a cluster of real processes whose nodes and clients are far apart (`make bench-regions`). It fails if one
+// Command regionbench measures a cluster of real processes whose nodes and clients are far apart (`make bench SCENARIO=regions`). It fails if one
 // client needs more than 1.5 times the round trips of the protocol, or if leadership does not return. docs/regions.md has its results.
 package main
 

@@ -79,7 +79,7 @@ func TestLeaderCannotPruneEarly(t *testing.T) {
 	prune("the oldest object", fsm.CodeOK, 0, objects[0].To)
 }
 
-func TestMembersOverTheGap(t *testing.T) {
+func TestMembersOverTheGap_Slow(t *testing.T) {
 	w, size := archived(t, 3)
 	away := w.Nodes[2]
 	if away == w.Leader() {
@@ -171,7 +171,7 @@ func TestForgedStartIsFound(t *testing.T) {
 	}
 }
 
-func TestFullObjectDoesNotWaitForItsHour(t *testing.T) {
+func TestFullObjectDoesNotWaitForItsHour_Slow(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)
 	w.put("file", true, "", "directory", w.dir)

@@ -22,11 +22,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-var records = flag.Int("records", 12_000, "size of the audit log in TestLongLog")
+var records = flag.Int("records", 12_000, "size of the audit log in TestLongLog_Slow")
 
-// The log of 90 days is searched, archived, pruned to 30 days, verified, restored from a backup and searched again. `make bench-audit`
+// The log of 90 days is searched, archived, pruned to 30 days, verified, restored from a backup and searched again. `make bench SCENARIO=audit`
 // runs this with 10 million records.
-func TestLongLog(t *testing.T) {
+func TestLongLog_Slow(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)
 	began := time.Now()

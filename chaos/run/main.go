@@ -1,4 +1,4 @@
-// Command run makes one chaos run after the other, each with its own cluster (`make chaos`). See chaos/README.md.
+// Command run makes one chaos run after the other, each with its own cluster (`make e2e SUITE=chaos`). See chaos/README.md.
 package main
 
 import (

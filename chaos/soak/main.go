@@ -1,4 +1,4 @@
-// Command soak runs a steady mixed load on three real nodes for a long time (`make soak`). It prints what each node uses, and fails if
+// Command soak runs a steady mixed load on three real nodes for a long time (`make e2e SUITE=soak`). It prints what each node uses, and fails if
 // something keeps growing or a node needs too much memory. docs/soak.md has its rules and results.
 package main
 

@@ -15,7 +15,7 @@ import (
 const callers = 16
 
 // BenchmarkLeasesExpire opens 100,000 leases, restarts a node, and lets all leases expire at the same moment, while callers
-// read secrets. `make bench-leases` runs it once. HIZO_BENCH_LEASES changes the number.
+// read secrets. `make bench SCENARIO=leases` runs it once. HIZO_BENCH_LEASES changes the number.
 func BenchmarkLeasesExpire(b *testing.B) {
 	n := 100_000
 	if text := os.Getenv("HIZO_BENCH_LEASES"); text != "" {

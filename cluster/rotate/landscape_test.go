@@ -18,13 +18,13 @@ import (
 // any two steps, a job logs in at every server with the value that the cluster hands out at that moment. Each kind of target has a file
 // landscape_KIND_test.go.
 
-var allLandscapes = flag.Bool("landscapes", false, "run all landscapes, not only the shortest of each kind (make test-landscapes)")
+var allLandscapes = flag.Bool("landscapes", false, "run all landscapes, not only the shortest of each kind (make e2e SUITE=topologies)")
 
 // long skips a test unless all landscapes are asked for.
 func long(t *testing.T) {
 	t.Helper()
 	if !*allLandscapes {
-		t.Skip("make test-landscapes runs it")
+		t.Skip("needs groups of postgresql, mariadb-server, redis-server or other servers: run make e2e SUITE=topologies")
 	}
 }
 
@@ -153,7 +153,7 @@ func (l landscape) run(t *testing.T) {
 	if l.at != "" && !troubled {
 		t.Errorf("the rotation never came to %q", l.at)
 	}
-	t.Log("landscape tried") // make test-landscapes counts these lines
+	t.Log("landscape tried") // make e2e SUITE=topologies counts these lines
 }
 
 // callPoints are the points before the steps that matter to a server.

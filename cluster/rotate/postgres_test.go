@@ -55,7 +55,7 @@ func pgOptions(pg *servertest.Postgres, more map[string]string) (list fsm.Target
 
 // The leader crashes between any two steps of a rotation at a real PostgreSQL server, with one role and with two. The next
 // leader finishes the rotation. Afterwards the current value logs in, and the old one does not.
-func TestEveryGapAtPostgreSQL(t *testing.T) {
+func TestEveryGapAtPostgreSQL_Slow(t *testing.T) {
 	pg := servertest.StartPostgres(t)
 	for _, mode := range []string{"single", "alternating"} {
 		t.Run(mode, func(t *testing.T) {
@@ -100,7 +100,7 @@ func TestEveryGapAtPostgreSQL(t *testing.T) {
 }
 
 // The same with a cluster of three nodes. Its leader is killed or cut off between any two records.
-func TestLeaderKilledInEveryGap(t *testing.T) {
+func TestLeaderKilledInEveryGap_Slow(t *testing.T) {
 	if testing.Short() {
 		t.Skip("kills leaders")
 	}

@@ -24,7 +24,7 @@ import (
 // The backup was made during a rotation, when PostgreSQL had the new value and the log did not say so yet. Afterwards the old
 // cluster rotated again. The restored cluster finishes its rotation with its own value. It begins no other rotation until a
 // user asks for it.
-func TestRestoredInTheMiddle(t *testing.T) {
+func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	pg := servertest.StartPostgres(t)
 	var stopped atomic.Bool
 	reached := make(chan struct{})

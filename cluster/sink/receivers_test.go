@@ -72,7 +72,7 @@ func startLiveReceiver(t *testing.T, kind string) liveReceiver {
 		})
 	default:
 		if *collectorBin == "" {
-			t.Skip("needs the OpenTelemetry collector: make test-sinks")
+			t.Skip("needs the OpenTelemetry collector: make e2e SUITE=sinks")
 		}
 		server = servertest.StartCollector(t, *collectorBin, kind)
 	}
@@ -132,6 +132,9 @@ func TestConformance(t *testing.T) {
 			delete(anonymous, "cert")
 			expectSend(t, openSender(t, networkSettings(kind, r.credential, distrustful)), sampleBatch(1), "again", "lost")
 			expectSend(t, openSender(t, networkSettings(kind, "", anonymous)), sampleBatch(1), "again", "lost")
+			// After a failed handshake, rsyslog's RELP input may drop the next connection. The engine would retry.
+			r.Stop(t)
+			r.Start(t)
 
 			// What was taken is stored, whole and in order. The awkward batch is above 1 MiB.
 			var want []sink.Line

@@ -85,7 +85,7 @@ func TestCommandInput(t *testing.T) {
 		t.Fatal(errno)
 	}
 	p := newProgram(t, `cat >stdin; env >env; for a in "$@"; do echo "$a"; done >args; ls -l /proc/$$/fd >fds; id -u >uid; id -G >groups
-tr '\0' ' ' </proc/$$/cmdline >cmdline; ps -o pgid= -p $$ >pgid; echo $$ >pid; echo canary-new; echo canary-new >&2`, nil)
+tr '\0' ' ' </proc/$$/cmdline >cmdline; cut -d' ' -f5 /proc/$$/stat >pgid; echo $$ >pid; echo canary-new; echo canary-new >&2`, nil)
 	a := commandAttempt()
 	if err := p.Check(commandOptions); err != nil {
 		t.Fatal(err)

@@ -33,7 +33,7 @@ var accounts atomic.Int64
 // fresh returns a name that no other test uses, and that has to be quoted in SQL.
 func fresh() string { return fmt.Sprintf(`train "%d'\`, accounts.Add(1)) }
 
-func TestPostgres(t *testing.T) {
+func TestPostgres_Slow(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartPostgres(t)
 	// The least that an administrator needs.

@@ -41,7 +41,7 @@ func pgApply(t *testing.T, a *target.Attempt) {
 	}
 }
 
-func TestPostgresChecks(t *testing.T) {
+func TestPostgresChecks_Slow(t *testing.T) {
 	t.Parallel()
 	db, pg := servertest.StartPostgres(t), target.NewPostgres()
 	db.Exec(t, "CREATE ROLE shut_out", "CREATE ROLE certified", "CREATE ROLE trusted", "CREATE DATABASE closed", "REVOKE ALL ON DATABASE closed FROM PUBLIC")
@@ -179,7 +179,7 @@ func TestPostgresTakesTurnsByDefault(t *testing.T) {
 	}
 }
 
-func TestPostgresHostList(t *testing.T) {
+func TestPostgresHostList_Slow(t *testing.T) {
 	t.Parallel()
 	db, users := servertest.StartPostgres(t), target.NewPostgresUsers()
 	a, named := pgAttempt(t, db, "single", "")

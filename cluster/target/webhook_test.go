@@ -25,6 +25,7 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/targettest"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 const hookKey = "a-key-of-more-than-sixteen-bytes"
@@ -326,10 +327,7 @@ func TestWebhookCheck(t *testing.T) {
 // TestWebhookAsDocumented checks a real request with the receiver's code from docs/targets.md.
 func TestWebhookAsDocumented(t *testing.T) {
 	t.Parallel()
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("python3 is not installed")
-	}
+	python := testenv.Programs(t, "python3")
 	doc, err := os.ReadFile("../../docs/targets.md")
 	if err != nil {
 		t.Fatal(err)

@@ -27,6 +27,7 @@ import (
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // reader is somebody who types the examples of one page: a SecurityEngineer with a new cluster, an empty home directory and an
@@ -43,12 +44,10 @@ func newReader(t *testing.T, page string) *reader {
 	if testing.Short() {
 		t.Skip("starts a cluster")
 	}
+	testenv.Programs(t, "bash", "python3", "openssl", "curl", "jq")
 	r := &reader{t: t, dir: t.TempDir(), notRun: map[string]bool{}, known: map[string]bool{}}
 	for row := range strings.Lines(textOf(t, repository+"/docs/examples.md")) {
 		if cells := strings.Split(row, " | "); len(cells) == 3 && cells[0] == "| "+page {
-			if cells[1] == "all" {
-				t.Skip("listed in docs/examples.md")
-			}
 			for _, code := range codeSpan.FindAllStringSubmatch(cells[1], -1) {
 				r.notRun[code[1]] = false
 			}
@@ -62,7 +61,7 @@ func newReader(t *testing.T, page string) *reader {
 		}
 	})
 	nodes, backups := 1, t.TempDir()
-	if page == "README" { // it hands leadership on
+	if page == "tasks" { // it hands leadership on
 		nodes = 3
 	}
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"postgresql": target.NewPostgres()}})

@@ -27,11 +27,14 @@ func TestGuides(t *testing.T) {
 	}
 	for _, path := range append(pages, repository+"/README.md") {
 		page := strings.TrimSuffix(filepath.Base(path), ".md")
+		if strings.Contains(textOf(t, repository+"/docs/examples.md"), "\n| "+page+" | all | ") {
+			continue
+		}
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()
 			text := textOf(t, path)
-			if strings.Contains(text, "<!-- needs: make test-guides -->") && !*allGuides {
-				t.Skip("run by: make test-guides")
+			if strings.Contains(text, "<!-- needs: make e2e SUITE=guides -->") && !*allGuides {
+				t.Skip("needs jupyter or podman: run make e2e SUITE=guides")
 			}
 			r := newReader(t, page)
 			if strings.Contains(text, "<!-- needs: postgresql -->") {
@@ -49,7 +52,7 @@ func TestGuides(t *testing.T) {
 }
 
 // The examples of all commands run against one cluster, in the order of docs/cli.md.
-func TestHelpExamplesRun(t *testing.T) {
+func TestHelpExamplesRun_Slow(t *testing.T) {
 	t.Parallel()
 	r := newReader(t, "help")
 	r.givePostgres()

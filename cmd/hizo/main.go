@@ -8,9 +8,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"os"
 	"os/signal"
+	"reflect"
 	"slices"
 	"strings"
 	"syscall"
@@ -73,10 +75,6 @@ func main() { os.Exit(run(os.Args[1:])) }
 func run(args []string) int {
 	var c cli
 	s := &session{g: &c.Globals, stdin: os.Stdin, stdout: os.Stdout, stderr: os.Stderr}
-	parser, err := newParser(&c)
-	if err != nil {
-		return s.fail(err)
-	}
 	switch {
 	case len(args) == 0:
 		args = []string{"--help"}
@@ -85,9 +83,9 @@ func run(args []string) int {
 	case args[0] == "--version":
 		args = []string{"version"}
 	}
-	command, err := parser.Parse(args)
+	command, err := parse(&c, args)
 	if err != nil {
-		return s.fail(usageError(err))
+		return s.fail(err)
 	}
 	// `run` and `agent` pass signals on to their commands.
 	s.ctx = context.Background()
@@ -107,15 +105,60 @@ func run(args []string) int {
 	return 0
 }
 
-func newParser(c *cli) (*kong.Kong, error) {
-	parser, err := kong.New(c, kong.Name("hizo"),
+// parse parses a command line into c. Building the whole grammar takes longer than most commands do,
+// so parse first tries the grammar of the one command that args names.
+func parse(c *cli, args []string) (*kong.Context, error) {
+	if command := namedCommand(args); command != nil {
+		root := &struct {
+			Globals `group:"globals"`
+		}{}
+		if parser, err := newParser(root, command); err == nil {
+			if parsed, err := parser.Parse(args); err == nil {
+				c.Globals = root.Globals
+				return parsed, nil
+			}
+		}
+	}
+	parser, err := newParser(c)
+	if err != nil {
+		return nil, err
+	}
+	parsed, err := parser.Parse(args)
+	if err != nil {
+		return nil, usageError(err)
+	}
+	return parsed, nil
+}
+
+// namedCommand returns the grammar of the first argument that is the name of a top-level command. It
+// returns nil if there is none, or if the whole grammar is needed: for help, man page and completion.
+func namedCommand(args []string) kong.Option {
+	if slices.Contains(args, "--help") || slices.Contains(args, "-h") {
+		return nil
+	}
+	for _, arg := range args {
+		for field := range reflect.TypeFor[cli]().Fields() {
+			if _, ok := field.Tag.Lookup("cmd"); !ok || arg != cmp.Or(field.Tag.Get("name"), strings.ToLower(field.Name)) {
+				continue
+			}
+			if field.Name == "Man" || field.Name == "Complete" {
+				return nil
+			}
+			return kong.DynamicCommand(arg, field.Tag.Get("help"), "", reflect.New(field.Type).Interface())
+		}
+	}
+	return nil
+}
+
+func newParser(grammar any, more ...kong.Option) (*kong.Kong, error) {
+	parser, err := kong.New(grammar, append(more, kong.Name("hizo"),
 		kong.Description("Secrets for machine-learning pipelines, kept by a Hizo cluster."),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, WrapUpperBound: 100}),
 		kong.ExplicitGroups([]kong.Group{{Key: "globals", Title: "Flags of every command:"}}),
 		kong.ValueFormatter(func(v *kong.Value) string { return v.Help }), // the help texts name environment variables themselves
 		timespan.Flags(),
 		kong.Vars{"role": roleHelp},
-	)
+	)...)
 	if err == nil {
 		addExamples(parser.Model.Node)
 	}

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // wrapped runs shell scripts with and without hizo.
@@ -104,6 +105,7 @@ func testInvisible(t *testing.T, c *apitest.Cluster) {
 	if runtime.GOOS != "linux" {
 		t.Skip("reads /proc")
 	}
+	testenv.Programs(t, "ssh-keygen", "perl", "setsid")
 	keyFile := filepath.Join(t.TempDir(), "key")
 	key, err := exec.Command("sh", "-c", `ssh-keygen -q -t ed25519 -N "" -f $0 && chmod 400 $0 && cat $0`, keyFile).Output()
 	if err != nil {

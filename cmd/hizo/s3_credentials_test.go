@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -20,6 +21,7 @@ import (
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // s3Job knows nothing of Hizo. For each line of input its one client makes a request, and it prints the key that signed it.
@@ -36,11 +38,7 @@ for _ in sys.stdin:
 func startS3Job(t *testing.T, dir, endpoint string) (request func(ahead time.Duration) (key string)) {
 	faketime, _ := filepath.Glob("/usr/lib/*/faketime/libfaketime.so.1")
 	if _, err := os.Stat("/usr/lib/python3/dist-packages/boto3"); err != nil || len(faketime) == 0 {
-		end := t.Skip
-		if os.Getenv("CI") != "" {
-			end = t.Fatal
-		}
-		end("install python3-boto3 and faketime")
+		testenv.Missing(t, errors.New("python3-boto3 or faketime is not installed"))
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	t.Cleanup(cancel)

@@ -4,8 +4,10 @@ import (
 	"context"
 	"encoding/hex"
 	"flag"
+	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -25,13 +27,33 @@ import (
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 var update = flag.Bool("update", false, "write golden files and the expectations of scripts anew")
 
 func TestMain(m *testing.M) {
-	// hizo is a process of its own in scripts, and wherever a test starts this binary by that name.
-	testscript.Main(m, map[string]func(){"hizo": main})
+	testenv.Isolate()
+	testscript.Main(withRealClient{m}, map[string]func(){"hizo": main})
+}
+
+// withRealClient replaces the hizo that testscript has put first in PATH, a copy of this test binary,
+// with the program that users run. That also starts in less than half the time.
+type withRealClient struct{ m *testing.M }
+
+func (w withRealClient) Run() int {
+	copied, err := exec.LookPath("hizo")
+	if err == nil {
+		err = os.Remove(copied)
+	}
+	if err == nil {
+		_, err = testenv.Build(filepath.Dir(copied), "hizo")
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return w.m.Run()
 }
 
 // Scripts that need no cluster.

@@ -20,7 +20,7 @@ var withSlurm = flag.Bool("slurm", false, "run TestSlurm, which needs root and D
 // The commands of docs/slurm.md, with a real Slurm and a real PostgreSQL.
 func TestSlurm(t *testing.T) {
 	if !*withSlurm {
-		t.Skip("run by `make test-slurm`")
+		t.Skip("needs slurm-wlm: run make e2e SUITE=slurm")
 	}
 	pg := servertest.StartPostgres(t)
 	c := apitest.Start(t, apitest.Options{Leases: func(string) *lease.Engine {

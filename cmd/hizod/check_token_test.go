@@ -25,6 +25,7 @@ import (
 	"github.com/hizo/hizo/crypto/seal/attest/attesttest"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 	"github.com/hizo/hizo/crypto/seal/swtpm"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // checkedNode is a node whose seal, data and temporary files are all in one directory.
@@ -36,8 +37,8 @@ type checkedNode struct {
 
 func (n *checkedNode) must(err error) {
 	n.t.Helper()
-	if (errors.Is(err, softhsm.ErrNotInstalled) || errors.Is(err, swtpm.ErrNotInstalled)) && os.Getenv("CI") == "" {
-		n.t.Skip(err)
+	if errors.Is(err, softhsm.ErrNotInstalled) {
+		testenv.Missing(n.t, err)
 	}
 	if err != nil {
 		n.t.Fatal(err)
@@ -53,7 +54,7 @@ func newCheckedNode(t *testing.T, kind string) *checkedNode {
 		t.Setenv(softhsm.ConfEnv, token.Conf)
 		kind += fmt.Sprintf(", pkcs11: {module: %s, token_label: n1, pin_file: %s}", token.Module, token.PINFile)
 	case "tpm", "certified tpm":
-		n.must(swtpm.Installed())
+		testenv.Integration(t, "swtpm")
 		memory := t.TempDir()
 		if kind != "tpm" {
 			attesttest.NewMaker(t).Manufacture(t, memory)
@@ -192,7 +193,7 @@ func TestCheckTokenTriesAPINOnce(t *testing.T) {
 }
 
 // The keys of the check come and go while a node searches the same token.
-func TestCheckTokenBesideANode(t *testing.T) {
+func TestCheckTokenBesideANode_Slow(t *testing.T) {
 	n := newCheckedNode(t, "pkcs11")
 	exe, err := buildServer()
 	n.must(err)

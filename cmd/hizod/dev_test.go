@@ -19,14 +19,14 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
-	"github.com/hizo/hizo/crypto/seal/swtpm"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// buildDir holds the program under test. It is built once, without the race detector: three nodes under it are too
-// slow for their own timeouts on two cores.
+// buildDir holds the program under test.
 var buildDir string
 
 func TestMain(m *testing.M) {
+	testenv.Isolate()
 	var err error
 	if buildDir, err = os.MkdirTemp("", "hizod-test-"); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -37,14 +37,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-var buildServer = sync.OnceValues(func() (string, error) {
-	path := filepath.Join(buildDir, "hizod")
-	// The flags of `make hizod`, so that packages come from the build cache.
-	if out, err := exec.Command("go", "build", "-trimpath", "-o", path, ".").CombinedOutput(); err != nil {
-		return "", fmt.Errorf("%w\n%s", err, out)
-	}
-	return path, nil
-})
+var buildServer = sync.OnceValues(func() (string, error) { return testenv.Build(buildDir, "hizod") })
 
 // devRun is a running `hizod dev`.
 type devRun struct {
@@ -212,15 +205,16 @@ func needs(t *testing.T, hsm string) {
 	if testing.Short() {
 		t.Skip("starts processes; not with -short")
 	}
-	if err := swtpm.Installed(); hsm == "tpm" && err != nil && os.Getenv("CI") == "" {
-		t.Skip(err)
-	}
-	if _, err := softhsm.Module(); hsm == "softhsm" && err != nil {
-		t.Skip(err)
+	switch hsm {
+	case "tpm":
+		testenv.Integration(t, "swtpm")
+	case "softhsm":
+		_, err := softhsm.Module()
+		testenv.Missing(t, err)
 	}
 }
 
-func TestDevRunsACluster(t *testing.T) {
+func TestDevRunsACluster_Slow(t *testing.T) {
 	t.Parallel()
 	for _, hsm := range []string{"softhsm", "tpm", "software"} {
 		t.Run(hsm, func(t *testing.T) {
@@ -341,7 +335,7 @@ func TestDevRunsACluster(t *testing.T) {
 	}
 }
 
-func TestDevWithOneNode(t *testing.T) {
+func TestDevWithOneNode_Slow(t *testing.T) {
 	t.Parallel()
 	needs(t, "software")
 	dir := filepath.Join(t.TempDir(), "dev")

@@ -12,7 +12,7 @@ import (
 )
 
 // A build with the tag "profile" writes profiles of processor time and memory into the directory $PROFILES, every three seconds.
-// `make profile` uses it. No release has this code.
+// `make bench SCENARIO=profile` uses it. No release has this code.
 func init() {
 	go func() {
 		for n := 0; ; n++ {

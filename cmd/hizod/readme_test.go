@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,27 +14,33 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// readmePath returns the commands of the README's first path, and checks how much a new user has to read up to its end.
+// readmePath checks the README's size, and returns the commands of its quick start after `make build`.
 func readmePath(t *testing.T) (commands []string) {
 	text, err := os.ReadFile("../../README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := regexp.MustCompile(`(?s)^.*?\n## From a \.env file[^\n]*(.*?)\n## `).FindStringSubmatch(string(text))
+	m := regexp.MustCompile(`(?s)\n## Quick start\n(.*?)\n## `).FindStringSubmatch(string(text))
 	if m == nil {
-		t.Fatal("the README has no path from a .env file")
+		t.Fatal("the README has no quick start")
 	}
 	for _, block := range regexp.MustCompile("(?s)```[^\n]*\n(.*?)\n```").FindAllStringSubmatch(m[1], -1) {
 		commands = append(commands, strings.Split(block[1], "\n")...)
 	}
-	words := len(strings.Fields(m[0]))
-	t.Logf("%d words, %d commands", words, len(commands))
-	if words > 300 || len(commands) > 5 || len(commands) < 2 {
-		t.Fatal("want at most 300 words, and 2 to 5 commands")
+	if words := len(strings.Fields(string(text))); words > 800 {
+		t.Errorf("the README has %d words, want at most 800", words)
 	}
-	return commands
+	top := strings.Join(strings.Split(string(text), "\n")[:20], "\n")
+	if !strings.Contains(top, "\nmake demo ") || !strings.Contains(top, "\nmake test ") {
+		t.Error("make demo and make test are not in the README's first 20 lines")
+	}
+	if len(commands) < 5 || len(commands) > 8 || commands[0] != "make build" {
+		t.Fatalf("want make build and at most 7 more commands: %q", commands)
+	}
+	return commands[1:]
 }
 
 // A new user follows the README with the real programs, and then does the tasks of the first week.
@@ -42,12 +49,16 @@ func TestFirstWeek(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
 	}
-	if _, err := buildServer(); err != nil {
+	testenv.Programs(t, "python3")
+	dir := t.TempDir() // stands for the clone
+	bin, project := filepath.Join(dir, "bin"), filepath.Join(dir, "deploy/demo/quickstart")
+	if err := errors.Join(os.Mkdir(bin, 0o700), os.MkdirAll(project, 0o700)); err != nil {
 		t.Fatal(err)
 	}
-	bin, dir := t.TempDir(), t.TempDir()
-	if out, err := exec.Command("go", "build", "-trimpath", "-o", bin, "../hizo").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+	for _, program := range []string{"hizo", "hizod"} {
+		if _, err := testenv.Build(bin, program); err != nil {
+			t.Fatal(err)
+		}
 	}
 	env, values := "# twelve variables\nAPP_A=\nexport APP_B='two words'\n", ",two words"
 	for c := 'C'; c <= 'L'; c++ {
@@ -58,13 +69,13 @@ func TestFirstWeek(t *testing.T) {
 		".env": env, "jwks.json": string(ci.JWKS()), "id-token": ci.GitLab("hizo-ci", map[string]any{"iss": "https://gitlab.com"}),
 		"train.py": "import os\nprint(','.join(v for k, v in sorted(os.environ.items()) if k.startswith('APP_')))\n",
 	} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(project, name), []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	shell := func(script string) *exec.Cmd {
 		cmd := exec.Command("sh", "-ec", script)
-		cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir, "PATH=" + bin + ":" + buildDir + ":" + os.Getenv("PATH")}
+		cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir, "PATH=" + os.Getenv("PATH")}
 		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		return cmd
 	}
@@ -116,7 +127,7 @@ func TestFirstWeek(t *testing.T) {
 			"(?s)^" + values + `\n.*set +ml/app-prod#APP_L\n.*user/admin +reveal +ml/app@4 +allowed`},
 	} {
 		t.Run(task.name, func(t *testing.T) {
-			cmd, said := shell(commands[1]+"\n"+task.script), new(bytes.Buffer)
+			cmd, said := shell(strings.Join(commands[1:4], "\n")+"\n"+task.script), new(bytes.Buffer)
 			cmd.Stderr = said
 			if out, err := cmd.Output(); err != nil || !regexp.MustCompile(task.want).Match(out) {
 				t.Errorf("%v, want %q\n%s%s", err, task.want, out, said)

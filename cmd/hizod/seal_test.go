@@ -91,7 +91,7 @@ func (n *tokenNode) fails(words string, commands ...string) {
 }
 
 // One node meets the faults of a token one after the other, and loses nothing.
-func TestTokenFaults(t *testing.T) {
+func TestTokenFaults_Slow(t *testing.T) {
 	n := newTokenNode(t)
 	own, token := n.conf, n.cfg.Seal.PKCS11
 	identity := filepath.Join(n.cfg.DataDir, identityFile)

@@ -9,12 +9,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/transport"
 )
 
 // askAsVault has curl call each node of a development cluster with vault.env. It follows no redirect, and verifies the address.
 func askAsVault(t *testing.T, dir string) {
 	t.Helper()
+	testenv.Programs(t, "curl")
 	var plan devPlan
 	data, err := os.ReadFile(filepath.Join(dir, "hizo-dev.json"))
 	if err != nil || json.Unmarshal(data, &plan) != nil {

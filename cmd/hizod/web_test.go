@@ -17,6 +17,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 func TestWebConfig(t *testing.T) {
@@ -47,6 +49,7 @@ func TestWebConfig(t *testing.T) {
 
 // OpenSSL is the company's CA here. The node is not initialised, so it serves the Door itself.
 func TestWebWithTheCompanysCertificate(t *testing.T) {
+	testenv.Programs(t, "openssl")
 	dir := t.TempDir()
 	must := func(err error) {
 		t.Helper()

@@ -24,7 +24,7 @@ type world struct {
 // newWorld prepares podman below build/compose, which keeps images for the next run.
 func newWorld(t *testing.T) *world {
 	if os.Getenv("HIZO_TEST_COMPOSE") == "" {
-		t.Skip("containers are tested by: make test-compose")
+		t.Skip("needs podman: run make e2e SUITE=compose")
 	}
 	if os.Geteuid() != 0 {
 		t.Fatal("debootstrap needs root")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs, starts, upgrades, removes and purges the packages of build/deb on a machine that boots systemd (../systemd/machines.sh).
-# Needs root, iproute2, systemd and SoftHSM2; make deb-test.
+# Needs root, iproute2, systemd and SoftHSM2; make e2e SUITE=deb.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 top=$(cd "$here/../.." && pwd)

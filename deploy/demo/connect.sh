@@ -1,5 +1,5 @@
 # The third part of the story. The training job leaks all it has: first with the password, then with a connection through the broker.
-# story.sh sources this file, after rotation.sh.
+# full.sh sources this file, after rotation.sh.
 
 step "A malicious package gets into the training job, and leaks the password that the job was given"
 if [ -z "${DEMO_VENV:-}" ]; then

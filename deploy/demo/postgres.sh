@@ -20,7 +20,9 @@ postgres_bin() {
 
 pgbouncer_bin() { PATH=$PATH:/usr/sbin command -v pgbouncer; }
 
-postgres_installed() { postgres_bin >/dev/null && pgbouncer_bin >/dev/null; }
+postgres_installed() { postgres_bin >/dev/null; }
+
+pgbouncer_installed() { pgbouncer_bin >/dev/null; }
 
 # unused_port prints a port at which nothing listens, below those that outgoing connections get.
 unused_port() {

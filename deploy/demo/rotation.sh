@@ -1,32 +1,11 @@
 # The second half of the story. A training job reads data from PostgreSQL, through PgBouncer and at a standby. While it runs, its password is
-# rotated at the primary, and the cluster's leader is killed during the rotation. story.sh sources this file, after postgres.sh.
-
-await() { # await WHAT COMMAND: until the command succeeds
-  local what=$1 try
-  shift
-  for ((try = 0; try < 600; try++)); do
-    if "$@" >/dev/null 2>&1; then return 0; fi
-    sleep 0.1
-  done
-  [ ! -f "$files/stream.out" ] || indent <"$files/stream.out"
-  fail "waited in vain until $what"
-}
+# rotated at the primary, and the cluster's leader is killed during the rotation. full.sh sources this file, after postgres.sh.
 
 step "PostgreSQL holds the training data, with a standby and PgBouncer; nobody will know its passwords"
 postgres_start || fail "PostgreSQL does not start"
 rotator=$(random 24)
 first=$(random 24)
-postgres_sql "CREATE DATABASE iris" </dev/null
-postgres_iris() { postgres_as "$(postgres_bin)/psql" -XAtq --set ON_ERROR_STOP=1 -h "$postgres_dir" -p "$PGPORT" -U postgres -d iris "$@"; }
-postgres_iris <<SQL
-SET log_statement = 'none';
-CREATE TABLE iris (id serial PRIMARY KEY, sepal_length float8, sepal_width float8, petal_length float8, petal_width float8, class int);
-CREATE ROLE hizo_rotator LOGIN CREATEROLE PASSWORD '$rotator';
-CREATE ROLE train_a LOGIN PASSWORD '$first';
-CREATE ROLE train_b LOGIN;
-GRANT SELECT ON iris TO train_a, train_b;
-SQL
-tail -n +2 "$here/data/iris.csv" | postgres_iris -c "COPY iris (sepal_length, sepal_width, petal_length, petal_width, class) FROM STDIN (FORMAT csv)"
+create_database "$rotator" "$first"
 standby_start || fail "the standby does not start"
 pgbouncer_start train_a || fail "PgBouncer does not start"
 await "PgBouncer listens" test -s "$postgres_dir/pgbouncer.pid"
@@ -69,11 +48,11 @@ as nightly hizo run --watch --on-change signal:HUP --splay 1s \
   -- "$DEMO_PYTHON" "$here/stream.py" 6 PgBouncer="$pgbouncer_port" standby="$standby_port" >"$files/stream.out" 2>&1 &
 job=$!
 await "the job trains" grep -q "6 passes done" "$files/stream.out"
-hizo consumers --help >/dev/null 2>&1 && run hizo consumers ml/pg/train
+run hizo consumers ml/pg/train
 
 step "Its credential is rotated while it runs, and in the middle of that the leader is killed"
-leader=$(hizo cluster status --format json | json leader_id leaderId leader)
-pid=$(cat "$DEMO_DIR/cluster/nodes/${leader##*[!0-9]}/pid")
+leader=$(current_leader)
+pid=$(node_pid "$leader")
 show "hizo rotation run ml/pg/train; kill -KILL $pid      (the leader, $leader)"
 hizo rotation run ml/pg/train 2>&1 | indent
 kill -KILL "$pid"
@@ -83,8 +62,7 @@ wait "$job" || {
 }
 indent <"$files/stream.out"
 grep -q ' 0 failed;' "$files/stream.out" || fail "a query failed"
-retired() { hizo rotation status ml/pg/train --format json | grep -q '"stage": *"idle"\|"state": *"idle"'; }
-await "the rotation has finished" retired
+await "the rotation has finished" rotation_finished ml/pg/train
 run hizo rotation history ml/pg/train
 run hizo secret versions ml/pg/train
 

@@ -76,9 +76,9 @@ def softmax(weights, x):
     return [power / total for power in powers]
 
 
-def fit(samples, classes):
-    """Full-batch gradient descent on the cross entropy with a small L2 penalty, from zero."""
-    weights = [[0.0] * len(samples[0][0]) for _ in range(classes)]
+def fit(samples, classes, weights=None):
+    """Full-batch gradient descent on the cross entropy with a small L2 penalty, from weights or zero."""
+    weights = weights or [[0.0] * len(samples[0][0]) for _ in range(classes)]
     for _ in range(EPOCHS):
         gradient = [[PENALTY * w for w in row] for row in weights]
         for x, label in samples:

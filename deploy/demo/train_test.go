@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 const password = "kept-hidden, treasured"
@@ -54,10 +56,7 @@ func train(python, url, given string) (string, error) {
 }
 
 func TestTraining(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("python3 is not installed: the demo's training job is not tested")
-	}
+	python := testenv.Programs(t, "python3")
 	url := startSource(t, python)
 
 	first, err := train(python, url, password)

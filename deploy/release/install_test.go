@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 func must(t *testing.T, err error) {
@@ -33,7 +35,7 @@ func read(t *testing.T, path string) string {
 }
 
 // newRelease serves a small release, and returns its folder and address. Each file holds the name of its archive.
-// `make test-dist` installs a real one.
+// `make e2e SUITE=dist` installs a real one.
 func newRelease(t *testing.T) (dir, url string) {
 	dir = filepath.Join(t.TempDir(), "a release")
 	must(t, os.Mkdir(dir, 0o755))
@@ -66,17 +68,16 @@ var debian = machine{"dash", "Linux", "x86_64", "curl sha256sum"}
 func (m machine) install(t *testing.T, args ...string) (prefix, output string, err error) {
 	prefix, bin, temp := filepath.Join(t.TempDir(), "a prefix"), t.TempDir(), t.TempDir()
 	shell := strings.Fields(m.shell)
+	if shell[0] == "busybox" {
+		testenv.Integration(t, "busybox")
+	}
+	testenv.Programs(t, shell[0])
 	for _, tool := range strings.Fields("awk cat chmod cp grep gzip mkdir mktemp mv rm tar " + m.tools) {
 		source := tool
 		if shell[0] == "busybox" {
 			source = "busybox"
 		}
-		path, err := exec.LookPath(source)
-		if err != nil && os.Getenv("CI") == "" {
-			t.Skip(err)
-		}
-		must(t, err)
-		must(t, os.Symlink(path, filepath.Join(bin, tool)))
+		must(t, os.Symlink(testenv.Programs(t, source), filepath.Join(bin, tool)))
 	}
 	write(t, filepath.Join(prefix, "bin/hizo"), "old")
 	cmd := exec.Command(shell[0], append(append(shell[1:], "-s", "--", "--prefix", prefix), args...)...)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the release in build/dist (make test-dist): another clone gives the same bytes, and the installed programs work.
+# Tests the release in build/dist (make e2e SUITE=dist): another clone gives the same bytes, and the installed programs work.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 trap 'echo "test-dist: FAILED in line $LINENO" >&2' ERR

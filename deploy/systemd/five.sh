@@ -8,9 +8,9 @@
 #   ```text printed     output of the block before; --record writes the new output into the page
 #   <!-- test: … -->    something that a person would wait for or do by hand; runs in the workstation's shell
 #
-# five.sh [--record] [PAGE...] then also runs the commands of these pages, on the same machines (make runbooks).
+# five.sh [--record] [PAGE...] then also runs the commands of these pages, on the same machines (make e2e SUITE=runbooks).
 #
-# Needs root, iproute2, systemd and SoftHSM2. make deploy-systemd installs them.
+# Needs root, iproute2, systemd and SoftHSM2. make e2e SUITE=systemd installs them.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 top=$(cd "$here/../.." && pwd)

@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // block returns the text of the first here-document of the README that is written to the named file.
@@ -23,12 +25,7 @@ func block(t *testing.T, readme, file string) string {
 
 // TestSecurity holds the scores that README.md promises. A change of the unit that makes them worse, or better, fails.
 func TestSecurity(t *testing.T) {
-	if _, err := exec.LookPath("systemd-analyze"); err != nil {
-		if os.Getenv("CI") != "" {
-			t.Fatal("systemd-analyze is not installed (Debian: apt-get install systemd)")
-		}
-		t.Skip("systemd-analyze is not installed: the unit's exposure is not measured")
-	}
+	testenv.Integration(t, "systemd-analyze")
 	text, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)
@@ -75,12 +72,7 @@ func TestSecurity(t *testing.T) {
 
 // TestVerify: systemd knows every setting of the unit. What it does not know it would ignore with a warning only.
 func TestVerify(t *testing.T) {
-	if _, err := exec.LookPath("systemd-analyze"); err != nil {
-		if os.Getenv("CI") != "" {
-			t.Fatal("systemd-analyze is not installed (Debian: apt-get install systemd)")
-		}
-		t.Skip("systemd-analyze is not installed: the unit is not verified")
-	}
+	testenv.Integration(t, "systemd-analyze")
 	unit, err := os.ReadFile("hizod.service")
 	if err != nil {
 		t.Fatal(err)

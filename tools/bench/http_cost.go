@@ -67,7 +67,7 @@ func together(turns []measurement) (all measurement) {
 
 func (r *report) costMarkdown() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "\n## Aims for HTTP\n\nMedians of %d rounds of their own. In each round, every operation runs %d times for %s, in random order. `make bench-http` measures only these.\n",
+	fmt.Fprintf(&b, "\n## Aims for HTTP\n\nMedians of %d rounds of their own. In each round, every operation runs %d times for %s, in random order. `make bench SCENARIO=http` measures only these.\n",
 		r.o.rounds, costTurns, costTurn)
 	r.writeAims(&b, httpAims)
 	return b.String()

@@ -87,7 +87,7 @@ func (r *report) ratios(system, op string, base cell, of figure) []float64 {
 
 func (r *report) markdown() string {
 	var b strings.Builder
-	b.WriteString("# Speed, side by side\n\nThis page compares Hizo with systems that people would use instead. `make bench` measures them and writes this page. [performance.md](performance.md) explains the figures.\n\n")
+	b.WriteString("# Speed, side by side\n\nThis page compares Hizo with systems that people would use instead. `make bench SCENARIO=throughput` measures them and writes this page. [performance.md](performance.md) explains the figures.\n\n")
 	fmt.Fprintf(&b, "- **When and where**: %s; %d processors, %s.\n", time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), runtime.Version())
 	fmt.Fprintf(&b, "- **Set-up**: three nodes of each system, and the clients, on one machine. All use Raft and TLS. There are %d keys with values of %d bytes, and %d connections to the leader. Each client sends its next request when it has the answer to the last one.\n",
 		r.o.keys, r.o.valueSize, connections)

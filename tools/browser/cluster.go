@@ -28,10 +28,10 @@ import (
 
 var full = flag.Bool("full", false, "also run the long tests")
 
-// Full skips a test unless -full is given, as `make test-web` does.
+// Full skips a test unless -full is given, as `make e2e SUITE=web` does.
 func Full(t testing.TB) {
 	if !*full {
-		t.Skip("a long test: make test-web")
+		t.Skip("a long test: make e2e SUITE=web")
 	}
 }
 

@@ -1,4 +1,4 @@
-// Command collector runs one receiver of the OpenTelemetry collector for `make test-sinks`.
+// Command collector runs one receiver of the OpenTelemetry collector for `make e2e SUITE=sinks`.
 //
 //	collector KIND SETTINGS FILE
 //

@@ -1,4 +1,4 @@
-// The etcd that `make bench` compares with. Debian's is years older. It is a module of its own because its dependencies are no
+// The etcd that `make bench SCENARIO=throughput` compares with. Debian's is years older. It is a module of its own because its dependencies are no
 // business of the other tools.
 module github.com/hizo/hizo/tools/etcd
 

@@ -20,7 +20,7 @@ type drawing map[string]int
 func drawn(folder string) bool {
 	top, _, _ := strings.Cut(folder, "/")
 	return slices.Contains([]string{"cmd", "api", "cluster", "fsm", "crypto", "transport"}, top) &&
-		!strings.HasSuffix(folder, "test") && folder != "crypto/internal/golden"
+		!strings.HasSuffix(folder, "test") && folder != "crypto/internal/golden" && folder != testenv
 }
 
 // readDrawing reads the drawing below root. A package that stands in it twice is an error.

@@ -64,6 +64,9 @@ var onlyIn = map[string][]string{
 	module + "/crypto/seal/softhsm":   {"crypto/seal/softhsm", "cmd/hizod", "chaos"},
 }
 
+// testenv is the package that the tests of all layers may import.
+const testenv = "crypto/testenv"
+
 // module is the path that go.mod gives this repository.
 const module = "github.com/hizo/hizo"
 
@@ -106,6 +109,10 @@ func breach(folder string, test bool, path string) string {
 	}
 	from, to := layerOf(folder), layerOf(target)
 	switch {
+	case target == testenv && (test || strings.HasSuffix(folder, "test")):
+		return ""
+	case target == testenv:
+		return "only tests and test kits may import " + testenv
 	case notPackage[from] == target && target != "":
 		return string(from) + " must not import " + target + ": it serves the services and knows none of them"
 	case from == "":

@@ -41,6 +41,8 @@ func TestBreach(t *testing.T) {
 		{"the product never does", "api", false, m + "cluster/clustertest", false},
 		{"fsm never sees keys", "fsm", false, m + "crypto/secret", false},
 		{"nor in its tests", "fsm/fsmtest", true, m + "crypto/keyring", false},
+		{"all tests may use testenv", "fsm", true, m + "crypto/testenv", true},
+		{"the product never uses testenv", "api", false, m + "crypto/testenv", false},
 		{"fsm never reaches up", "fsm", false, m + "cluster", false},
 		{"crypto imports none of the others", "crypto/shares", false, m + "fsm", false},
 		{"transport shares its places", "transport", false, m + "cluster/limit", true},

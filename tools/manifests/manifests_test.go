@@ -78,7 +78,7 @@ func TestShipped(t *testing.T) {
 }
 
 // Each of these mistakes was made on purpose, and has to be found.
-func TestMistakesAreFound(t *testing.T) {
+func TestMistakesAreFound_Slow(t *testing.T) {
 	const set, net, svc, pdb = "base/statefulset.yaml", "base/network.yaml", "base/services.yaml", "base/disruption.yaml"
 	for _, m := range []struct{ file, old, new, want string }{
 		{set, "podManagementPolicy", "podManagmentPolicy", `unknown field "podManagmentPolicy"`},

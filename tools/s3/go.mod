@@ -1,4 +1,4 @@
-// The S3 server that the tests of cluster/backup/s3 run against; `make s3` builds it. It is a module of its own because
+// The S3 server that the tests of cluster/backup/s3 run against; `make test-integration` builds it. It is a module of its own because
 // its dependencies are no business of the other tools.
 module github.com/hizo/hizo/tools/s3
 

@@ -22,20 +22,19 @@ import (
 
 	"github.com/hizo/hizo/cluster/backup"
 	"github.com/hizo/hizo/cluster/backup/s3"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 const secretKey = "canary-s3-secret-key"
 
-// server runs a real S3 server (versitygw, `make s3`) over TLS, with a bucket.
+// server runs a real S3 server (versitygw, `make test-integration`) over TLS, with a bucket.
 func server(t *testing.T) s3.Config {
 	t.Helper()
 	binary, err := filepath.Abs("../../../build/tools/versitygw")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := os.Stat(binary); err != nil {
-		t.Skip("no S3 server: make s3 builds it")
-	}
+	testenv.Integration(t, "versitygw")
 	dir := t.TempDir()
 	cert, key := certificate(t, dir)
 	for _, d := range []string{"data", "data/backups", "meta"} {

@@ -10,6 +10,8 @@ import (
 	"io"
 	"net/http"
 	"testing"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // API is a server with a JSON API over HTTPS.
@@ -65,6 +67,7 @@ func (s *API) request(authorization, method, path string, body map[string]any) (
 // apiTemplate makes a template with only a certificate, for the servers of one test.
 func apiTemplate(t testing.TB, pkg, name string, patterns ...string) *template {
 	t.Helper()
+	testenv.Integration(t, pkg)
 	bin, err := program(pkg, name, patterns...)
 	need(t, err)
 	a, err := accountFor("nobody")

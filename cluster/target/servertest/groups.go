@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // This file makes Redis and MariaDB servers that belong together.
@@ -58,6 +60,7 @@ func StartSentinel(t testing.TB, name string, primary *Redis, replicas ...*Redis
 // StartRedisCluster starts a Redis Cluster of three primaries. The fourth server is a replica of the first.
 func StartRedisCluster(t testing.TB) []*Redis {
 	t.Helper()
+	testenv.Integration(t, "redis-server")
 	const slots, primaries = 16384, 3
 	var all []*Redis
 	for i := range primaries + 1 {
@@ -113,6 +116,7 @@ func (s *MariaDB) CatchUp(t testing.TB, primary *MariaDB) {
 // StartGalera starts a Galera cluster of two nodes. The first one can't be started again.
 func StartGalera(t testing.TB) []*MariaDB {
 	t.Helper()
+	testenv.Integration(t, "mariadb-server")
 	const provider = "/usr/lib/galera/libgalera_smm.so"
 	if _, err := os.Stat(provider); err != nil {
 		need(t, missing{"galera-4"})

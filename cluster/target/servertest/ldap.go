@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/go-ldap/ldap/v3"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // LDAP is OpenLDAP's slapd with the suffix o=test. It logs each operation. Its password policy locks an account at the second failed login in a
@@ -70,6 +72,7 @@ var ldapTemplate = sync.OnceValues(func() (*template, error) {
 // StartLDAP starts a primary for one test. Its port speaks TLS at once, or after StartTLS.
 func StartLDAP(t testing.TB, startTLS bool) *LDAP {
 	t.Helper()
+	testenv.Integration(t, "slapd")
 	s := launchLDAP(t, startTLS, nil)
 	s.add(t, "o=test", map[string][]string{"objectClass": {"organization"}})
 	s.add(t, LDAPLockout, map[string][]string{

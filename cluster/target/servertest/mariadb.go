@@ -14,6 +14,8 @@ import (
 	"testing"
 
 	"github.com/go-sql-driver/mysql"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // MariaDB is a MariaDB server. It accepts connections with and without TLS, and logs every statement.
@@ -53,6 +55,7 @@ var mariadbTemplate = sync.OnceValues(func() (*template, error) {
 // StartMariaDB starts a server for one test. args are further arguments of mariadbd.
 func StartMariaDB(t testing.TB, args ...string) *MariaDB {
 	t.Helper()
+	testenv.Integration(t, "mariadb-server")
 	tpl, err := mariadbTemplate()
 	need(t, err)
 	s := &MariaDB{User: "admin", Password: tpl.password}

@@ -5,6 +5,8 @@ import (
 	"net"
 	"strconv"
 	"testing"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // PgBouncer is a connection pooler. It accepts connections with and without TLS, with the certificate of its PostgreSQL server.
@@ -17,6 +19,7 @@ type PgBouncer struct {
 // content of auth_file.
 func (s *Postgres) StartPgBouncer(t testing.TB, settings, users string) *PgBouncer {
 	t.Helper()
+	testenv.Integration(t, "pgbouncer")
 	bin, err := program("pgbouncer", "pgbouncer", "/usr/sbin")
 	need(t, err)
 	a, err := accountFor("postgres")

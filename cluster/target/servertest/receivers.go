@@ -2,11 +2,11 @@ package servertest
 
 import (
 	"fmt"
-	"net"
 	"os"
-	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // Receiver is a server that takes log messages over TLS, from clients with a certificate, and appends them to a file.
@@ -19,6 +19,7 @@ type Receiver struct {
 // messages belong into audit.log there.
 func StartRsyslog(t testing.TB, config func(dir string, port int) string) *Receiver {
 	t.Helper()
+	testenv.Integration(t, "rsyslog")
 	for pkg, module := range map[string]string{"rsyslog-relp": "imrelp.so", "rsyslog-openssl": "lmnsd_ossl.so"} {
 		_, err := program(pkg, module, "/usr/lib/*/rsyslog")
 		need(t, err)
@@ -57,15 +58,20 @@ func startReceiver(t testing.TB, tpl *template, command func(dir string, port in
 	need(t, tpl.write(in(tpl.dir, "ca.crt"), []byte(tpl.ca)))
 	need(t, tpl.write(in(tpl.dir, "audit.log"), nil))
 	s := new(Receiver)
-	s.launch(t, tpl, "receiver", func(dir string) []string { return command(dir, s.Port) }, func() error {
-		conn, err := net.Dial("tcp", net.JoinHostPort(Host, strconv.Itoa(s.Port)))
-		if err != nil {
-			return err
-		}
-		return conn.Close()
-	})
+	s.launch(t, tpl, "receiver", func(dir string) []string { return command(dir, s.Port) }, func() error { return listening(s.Port) })
 	s.Cert, s.Key = s.file(t, "server.crt"), s.file(t, "server.key")
 	return s
+}
+
+// listening returns nil if a socket listens on the port. It asks the kernel instead of connecting:
+// after a connection without a TLS handshake, the RELP input of rsyslog 8.2302 sometimes drops the
+// next one.
+func listening(port int) error {
+	sockets, err := os.ReadFile("/proc/net/tcp")
+	if err == nil && !strings.Contains(string(sockets), fmt.Sprintf(":%04X 00000000:0000 0A ", port)) {
+		err = fmt.Errorf("nothing listens on port %d", port)
+	}
+	return err
 }
 
 // Lines returns the complete lines that the receiver has stored.

@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"github.com/gomodule/redigo/redis"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // Redis is a Redis server. It accepts only TLS connections, keeps its users in an ACL file, and logs at the level debug.
@@ -42,6 +44,7 @@ var redisTemplate = sync.OnceValues(func() (*template, error) {
 // file, so CONFIG REWRITE makes its role survive a restart.
 func StartRedis(t testing.TB, args ...string) *Redis {
 	t.Helper()
+	testenv.Integration(t, "redis-server")
 	tpl, err := redisTemplate()
 	need(t, err)
 	s := &Redis{User: "admin", Password: tpl.password}

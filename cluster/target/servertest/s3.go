@@ -17,6 +17,8 @@ import (
 	"testing"
 
 	"github.com/minio/minio-go/v7/pkg/signer"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // S3 is versitygw: an IAM server, and gateways that ask it about keys. Like AWS, it allows two keys for each user. All speak HTTPS. Port,
@@ -56,14 +58,9 @@ var s3Template = sync.OnceValues(func() (*template, error) {
 // StartS3 starts an IAM server and gateways for one test. The gateways share users and keys, but no buckets.
 func StartS3(t testing.TB, gateways int) *S3 {
 	t.Helper()
+	testenv.Integration(t, "versitygw")
 	bin, err := versitygw()
-	if err != nil {
-		end := t.Skip
-		if os.Getenv("CI") != "" {
-			end = t.Fatal
-		}
-		end("no S3 server: make s3 builds it")
-	}
+	need(t, err)
 	tpl, err := s3Template()
 	need(t, err)
 	s := &S3{Root: AccessKey{"ROOT" + rand.Text(), rand.Text()}}

@@ -7,8 +7,8 @@
 //	db.Stop(t); db.Start(t)                              // the same data on the same port again
 //	strings.Contains(db.Log(t), password)                // the log contains every statement
 //
-// If a server is not installed, its tests are skipped and name the missing package. If the environment variable CI is set, they
-// fail instead, so that no test is left out unnoticed.
+// Tests with any server but PostgreSQL are in the integration tier. If a server is not installed, its tests are skipped and name
+// the missing package (see package testenv).
 //
 // A server ends even if the test panics or is killed. It is the child of a shell, which reads commands from a pipe. Only the
 // process of the test holds the other end of that pipe. When the pipe ends, the shell stops the server and deletes its
@@ -31,6 +31,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // Patience limits each wait. It is long, because machines that run many tests at once are slow.
@@ -52,12 +54,10 @@ func (m missing) Error() string {
 // need skips the test if a server is not installed, and fails it on any other error.
 func need(t testing.TB, err error) {
 	t.Helper()
-	m, absent := errors.AsType[missing](err)
-	switch {
-	case err == nil:
-	case absent && os.Getenv("CI") == "":
-		t.Skip(m.Error())
-	default:
+	if _, absent := errors.AsType[missing](err); absent {
+		testenv.Missing(t, err)
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
 }
@@ -112,7 +112,7 @@ func (a account) attr() *syscall.SysProcAttr {
 // root's $TMPDIR, and the path of a Unix socket may have only 107 bytes.
 func (a account) dir(name string) (string, error) {
 	parent := os.TempDir()
-	if os.Getuid() == 0 || len(parent) > 40 {
+	if os.Getuid() == 0 && parent != "/dev/shm" || len(parent) > 40 {
 		parent = "/tmp"
 	}
 	dir, err := os.MkdirTemp(parent, "hizo-"+name+"-")

@@ -68,19 +68,14 @@ func TestServers(t *testing.T) {
 // victim marks the process that is about to be killed.
 const victim = "HIZO_SERVERTEST_VICTIM"
 
-// TestVictim is the process that TestServersDieWithTheTest kills.
-func TestVictim(t *testing.T) {
-	if os.Getenv(victim) == "" {
-		t.Skip("only as a child of TestServersDieWithTheTest")
-	}
-	s := servertest.StartRedis(t)
-	fmt.Printf("\n%s\n%s\n%d\nup\n", s.Dir(), servertest.RedisTemplateDir(), s.Port)
-	select {}
-}
-
 func TestServersDieWithTheTest(t *testing.T) {
+	if os.Getenv(victim) != "" { // this is the process that the test kills
+		s := servertest.StartRedis(t)
+		fmt.Printf("\n%s\n%s\n%d\nup\n", s.Dir(), servertest.RedisTemplateDir(), s.Port)
+		select {}
+	}
 	servertest.StartRedis(t) // skips where there is none
-	cmd := exec.Command(os.Args[0], "-test.run=^TestVictim$")
+	cmd := exec.Command(os.Args[0], "-test.run=^TestServersDieWithTheTest$")
 	cmd.Env = append(os.Environ(), victim+"=1")
 	out, err := cmd.StdoutPipe()
 	if err != nil {

@@ -28,7 +28,7 @@ type Subject struct {
 	Through func(config map[string]string, port int) map[string]string
 
 	External bool // the target changes a server: Login fails with values that are not valid, and Fence undoes an attempt
-	Stride   int  // cut and freeze at each Stride-th answer; 0: at each. With HIZO_TEST_ALL=1 it is always each
+	Stride   int  // cut and freeze at each Stride-th answer (integration tier); 0, or HIZO_TEST_ALL=1: at each
 
 	// Sessionless says that the server has no sessions that Fence could end. A request that is under way may take effect after Fence.
 	Sessionless bool
@@ -40,31 +40,33 @@ type Subject struct {
 
 // Target tests a rotation target. start returns a new account for each test, on the same server or on another one.
 func Target(t *testing.T, start func(*testing.T) Subject) {
+	like := start(t) // tells which tests apply to this kind of server
+	proxied, admin := like.Server.reached(), like.Admin != nil
 	for _, test := range []struct {
-		name   string
-		f      func(*testing.T, *trial)
-		server bool // needs a server that can be reached through a proxy
+		name    string
+		f       func(*testing.T, *trial)
+		applies bool
 	}{
-		{"rotates", rotates, false},
-		{"calls made twice", twice, false},
-		{"calls at the same time", together, false},
-		{"first value", first, false},
-		{"late calls change nothing", late, false},
-		{"given up", givenUp, false},
-		{"answers lost in stage", lostInStage, true},
-		{"answers lost in apply", lost(applying), true},
-		{"answers lost in retire", lost(retiring), true},
-		{"answers lost in fence", lost(fencing), true},
-		{"another goes on beside a frozen caller", frozen, true},
-		{"a frozen caller is fenced off", fencedOff, true},
-		{"wrong administrator", wrongAdmin, true},
-		{"server down", down, true},
+		{"rotates", rotates, true},
+		{"calls made twice", twice, true},
+		{"calls at the same time", together, true},
+		{"first value", first, admin || !like.External},
+		{"late calls change nothing", late, true},
+		{"given up", givenUp, true},
+		{"answers lost in stage", lostInStage, proxied && like.ServerMakes},
+		{"answers lost in apply", lost(applying), proxied},
+		{"answers lost in retire", lost(retiring), proxied},
+		{"answers lost in fence", lost(fencing), proxied},
+		{"another goes on beside a frozen caller", frozen, proxied},
+		{"a frozen caller is fenced off", fencedOff, proxied},
+		{"wrong administrator", wrongAdmin, proxied && admin},
+		{"server down", down, proxied},
 	} {
+		if !test.applies {
+			continue
+		}
 		t.Run(test.name, func(t *testing.T) {
 			s := start(t)
-			if test.server && !s.Server.reached() {
-				t.Skip("this server is not reached through a port")
-			}
 			x := &trial{Subject: s}
 			x.value(s.Admin)
 			x.value(s.First)
@@ -224,9 +226,6 @@ func together(t *testing.T, x *trial) {
 
 // first rotates a secret that has no version yet.
 func first(t *testing.T, x *trial) {
-	if x.Admin == nil && x.External {
-		t.Skip("without an administrator there must be a first value")
-	}
 	config := make(map[string]string)
 	for k, v := range x.Config {
 		config[k] = v
@@ -350,9 +349,6 @@ func lost(l losing) func(*testing.T, *trial) {
 
 // lostInStage cuts the connection at each answer to Stage in turn. The next attempt must leave no value that nobody knows.
 func lostInStage(t *testing.T, x *trial) {
-	if !x.ServerMakes {
-		t.Skip("Stage changes nothing at this server")
-	}
 	old := x.First
 	atEachAnswer(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
 		cut := proxy.Cut(n)
@@ -434,9 +430,6 @@ func freezing(t *testing.T, x *trial, freeze freezer, meanwhile func(*testing.T,
 }
 
 func wrongAdmin(t *testing.T, x *trial) {
-	if x.Admin == nil {
-		t.Skip("there is no administrator")
-	}
 	a := x.attempt(t, x.First)
 	wrong, empty := a, a
 	wrong.Admin, empty.Admin = target.Value{}, target.Value{}

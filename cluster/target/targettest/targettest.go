@@ -22,6 +22,7 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // Server lets the tests stop a server, read its log, and put a proxy before it. With the zero Server they do none of that.
@@ -131,11 +132,15 @@ type freezer func(p *servertest.Proxy, n int) (frozen <-chan struct{})
 // and disturbs it after n answers. It returns false when the call had no more answers than that.
 func atEachAnswer(t *testing.T, server Server, stride int, round func(p *servertest.Proxy, n int) bool) {
 	t.Helper()
-	if os.Getenv("HIZO_TEST_ALL") != "" {
+	first := 0
+	switch {
+	case os.Getenv("HIZO_TEST_ALL") != "":
 		stride = 1
+	case !testenv.IsIntegration():
+		first, stride = 5, 25
 	}
 	proxy := servertest.StartProxy(t, server.Port)
-	for n := 0; n < answers; n += max(1, stride) {
+	for n := first; n < answers; n += max(1, stride) {
 		if !round(proxy, n) {
 			return
 		}

@@ -27,6 +27,13 @@ dev() {
   HIZO_TOKEN_FILE=$GIVEN/nobody
 }
 
+# The same in a clone of the repository.
+clone() {
+  dev
+  mkdir -p deploy/demo
+  cp -r "$REPOSITORY/deploy/demo/quickstart" deploy/demo/
+}
+
 # Runs the commands of a crontab as cron does: by sh, in the home directory, with only the table's variables.
 as_cron() {
   mapfile -t variables < <(grep '^[A-Z_]*=' "$1")

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the tests of this folder under Wine, against a cluster of `hizod dev` (make test-windows). Arguments go to the tests.
+# Runs the tests of this folder under Wine, against a cluster of `hizod dev` (make e2e SUITE=windows). Arguments go to the tests.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 out=$PWD/build/windows

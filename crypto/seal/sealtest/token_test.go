@@ -43,7 +43,7 @@ func chosenToken(t *testing.T) token {
 		}
 	}
 	if *module == "" {
-		t.Skip("needs a token: see `make test-token`")
+		t.Skip("needs a PKCS#11 module or a TPM: run make e2e SUITE=token")
 	}
 	scratch, err := pkcs11.NewScratch(pkcs11.Config{Module: *module, TokenLabel: *label, PINFile: *pinFile, RefusalFile: filepath.Join(*dir, "pin-refused")})
 	if err != nil {

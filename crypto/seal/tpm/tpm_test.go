@@ -12,6 +12,7 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/sealtest"
 	"github.com/hizo/hizo/crypto/seal/swtpm"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 func must(t testing.TB, err error) {
@@ -24,9 +25,7 @@ func must(t testing.TB, err error) {
 // machine starts a new TPM, and returns the configuration of a seal in it.
 func machine(t testing.TB) (*swtpm.TPM, Config) {
 	t.Helper()
-	if err := swtpm.Installed(); err != nil && os.Getenv("CI") == "" {
-		t.Skip(err)
-	}
+	testenv.Integration(t, "swtpm")
 	chip, err := swtpm.Start(t.TempDir())
 	must(t, err)
 	t.Cleanup(func() { must(t, chip.Close()) })

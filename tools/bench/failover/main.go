@@ -1,5 +1,5 @@
 // Command failover measures how long clients can't write when the leader of three nodes is killed, or transfers leadership
-// (`make bench-failover`). docs/failover.md explains the method. The command writes the figures into that page.
+// (`make bench SCENARIO=failover`). docs/failover.md explains the method. The command writes the figures into that page.
 package main
 
 import (
@@ -77,7 +77,7 @@ func measure(ctx context.Context, o options, out io.Writer) (err error) {
 	defer stop()
 
 	var b, histograms strings.Builder
-	fmt.Fprintf(&b, "Measured by `make bench-failover` on %s: %d CPUs, %s, three `hizod server` processes on loopback at default settings,\n%d clients that write all the time.\n\n", time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), runtime.Version(), o.writers)
+	fmt.Fprintf(&b, "Measured by `make bench SCENARIO=failover` on %s: %d CPUs, %s, three `hizod server` processes on loopback at default settings,\n%d clients that write all the time.\n\n", time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), runtime.Version(), o.writers)
 	b.WriteString("| the leader | trials | aim | within the aim | gap p50 | p90 | p95 | longest | stall p50 | longest |\n|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|\n")
 	for _, k := range kinds {
 		if o.only != "" && !slices.Contains(strings.Split(o.only, ","), k.id) {
@@ -132,8 +132,8 @@ func histogram(k kind, gaps []time.Duration) string {
 
 // Marks of the part of the documentation that this program writes.
 const (
-	figures = "<!-- figures of make bench-failover: begin -->\n"
-	ending  = "<!-- figures of make bench-failover: end -->\n"
+	figures = "<!-- figures of make bench SCENARIO=failover: begin -->\n"
+	ending  = "<!-- figures of make bench SCENARIO=failover: end -->\n"
 )
 
 func insert(path, text string) error {

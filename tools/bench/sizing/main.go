@@ -1,4 +1,4 @@
-// Command sizing measures how much disk and memory a node needs for a number of secrets and audit records (`make bench-sizing`).
+// Command sizing measures how much disk and memory a node needs for a number of secrets and audit records (`make bench SCENARIO=sizing`).
 //
 // It applies the same records to the state machine of one node as a real cluster would, with encrypted values. It does not use Raft, because
 // the size of Raft's log is limited (docs/sizing.md).

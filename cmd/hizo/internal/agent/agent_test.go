@@ -22,6 +22,7 @@ import (
 
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // This binary is the tests' command as well.
@@ -29,6 +30,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv("TEST_COMMAND") != "" {
 		os.Exit(command())
 	}
+	testenv.Isolate()
 	os.Exit(m.Run())
 }
 

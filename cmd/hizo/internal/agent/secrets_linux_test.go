@@ -19,6 +19,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 var (
@@ -101,6 +102,7 @@ func testRevoked(s *site) {
 
 // fork returns when n real processes have got db.
 func (h *host) fork(n int, mode string) (end func()) {
+	testenv.Programs(h.t, "perl")
 	cmd := exec.Command("perl", "testdata/crowd.pl", h.cfg.Socket.Path, h.db, strconv.Itoa(n), mode)
 	cmd.Stderr = os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // Linux shares processors by session, so the crowd does not starve the cluster

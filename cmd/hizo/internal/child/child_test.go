@@ -21,6 +21,7 @@ import (
 
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/mask"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // This binary is the parent of the tests' children as well: TEST_PARENT names the value to mask, "-" for none.
@@ -28,6 +29,7 @@ func TestMain(m *testing.M) {
 	if value, ok := os.LookupEnv("TEST_PARENT"); ok {
 		os.Exit(parent(value, os.Args[1:]))
 	}
+	testenv.Isolate()
 	os.Exit(m.Run())
 }
 

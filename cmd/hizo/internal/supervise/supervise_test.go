@@ -18,6 +18,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/supervise"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // This binary is the tests' command as well: TEST_COMMAND says which.
@@ -25,6 +26,7 @@ func TestMain(m *testing.M) {
 	if mode := os.Getenv("TEST_COMMAND"); mode != "" {
 		os.Exit(command(mode))
 	}
+	testenv.Isolate()
 	os.Exit(m.Run())
 }
 

@@ -13,7 +13,7 @@ import (
 )
 
 func TestValueIsReplacedBeforeTheConsumerRegisters(t *testing.T) {
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	c.Vault("ml")
 	c.Put("ml", "db", "password", "first")
 	train := c.Workload("train", `permit(principal, action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db");`)
@@ -47,7 +47,7 @@ func TestValueIsReplacedBeforeTheConsumerRegisters(t *testing.T) {
 }
 
 func TestLargestPipelineIsFetchedHeldAndWatched(t *testing.T) {
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.StartAny(t, apitest.Options{})
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	must := func(_ any, err error) {

@@ -14,6 +14,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // Maker is a maker of TPMs with its certificate authority.
@@ -25,13 +27,12 @@ type Maker struct {
 	dir string
 }
 
-// NewMaker returns a maker with a new key. It skips the test if Debian's package swtpm-tools is missing.
+// NewMaker returns a maker with a new key. It puts the test in the integration tier.
 func NewMaker(t testing.TB) *Maker {
 	t.Helper()
-	tool, err := exec.LookPath("swtpm_localca")
-	if err != nil {
-		t.Skipf("install swtpm-tools: %v", err)
-	}
+	testenv.Integration(t, "swtpm-tools")
+	tool := testenv.Programs(t, "swtpm_localca")
+	var err error
 	m := &Maker{dir: t.TempDir()}
 	m.Key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	check(t, err)

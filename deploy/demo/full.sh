@@ -1,56 +1,9 @@
 #!/usr/bin/env bash
-# The commands of the demo. `hizod dev --exec` runs this script and sets HIZO_ADDRS, HIZO_CACERT and HIZO_TOKEN_FILE. The token's user is
-# SecurityEngineer, Operator and Auditor. demo.sh sets DEMO_DIR and DEMO_PYTHON.
-# Secrets are passed by pipes and files with mode 0600, never as arguments of programs. (printf is part of the shell.)
-set -euo pipefail
-umask 077
-here=$(cd "$(dirname "$0")" && pwd)
-files=$DEMO_DIR/files
-mkdir -p "$files"
-cd "$here"
-
-if [ -t 1 ]; then bold=$'\e[1m' dim=$'\e[2m' plain=$'\e[0m'; else bold='' dim='' plain=''; fi
-number=0
-step() {
-  number=$((number + 1))
-  printf '\n%s%d. %s%s\n' "$bold" "$number" "$1" "$plain"
-}
-say() { printf '   %s\n' "$@"; }
-show() { printf '   %s$ %s%s\n' "$dim" "$*" "$plain"; }
-indent() { sed 's/^/   /'; }
-fail() {
-  printf 'story: %s\n' "$1" >&2
-  exit 1
-}
-
-# run COMMAND: prints the command and runs it. The demo ends if it fails.
-run() {
-  show "$@"
-  "$@" 2>&1 | indent
-}
-
-# refused COMMAND: prints the command and runs it. The cluster must refuse it (exit code 2).
-refused() {
-  show "$@"
-  local code=0
-  "$@" 2>&1 | fold -s -w 110 | indent || code=${PIPESTATUS[0]}
-  [ "$code" -eq 2 ] || fail "expected a refusal (exit 2), got exit $code"
-}
-
-# as NAME COMMAND: runs a command with the token of NAME.
-as() {
-  local who=$1
-  shift
-  HIZO_TOKEN_FILE=$files/$who.token "$@"
-}
-
-# json KEY...: reads an object from standard input and prints the value of the first key that exists.
-json() { "$DEMO_PYTHON" -c 'import json, sys; o = json.load(sys.stdin); print(next(o[k] for k in sys.argv[1:] if k in o))' "$@"; }
-
-random() { head -c "$1" /dev/urandom | base64 -w0 | tr '+/' '-_'; }
+# The long demo (make demo-full): policies, PgBouncer and a standby, the credential proxy, and the
+# Python package. demo.sh runs it.
+. "$(dirname "$0")/lib.sh"
 
 source_pid=
-postgres_stop() { :; } # postgres.sh has the real one
 stop() {
   [ -z "$source_pid" ] || kill "$source_pid" 2>/dev/null || true
   postgres_stop
@@ -73,7 +26,7 @@ show "hizo user create dana --password-stdin"
 printf '%s' "$dana" | hizo user create dana --password-stdin 2>&1 | indent
 show "hizo login --user dana --password-stdin"
 printf '%s' "$dana" | as dana hizo login --user dana --password-stdin 2>&1 | indent
-as dana refused hizo secret get ml/iris/source --field password
+as dana denied hizo secret get ml/iris/source --field password
 run hizo policy explain user/dana reveal ml/iris/source
 
 step "The engineer may reveal it, and says why"
@@ -89,12 +42,12 @@ show "hizo workload secret-id train > secret-id        (works once)"
 { hizo workload secret-id train >"$files/secret-id"; } 2>&1 | indent
 show "hizo login --workload train --secret-id-file secret-id"
 as train hizo login --workload train --secret-id-file "$files/secret-id" 2>&1 | indent
-as train refused hizo run --env DATA_PASSWORD=hizo://ml/iris/source#password -- true
+as train denied hizo run --env DATA_PASSWORD=hizo://ml/iris/source#password -- true
 
 step "The engineer grants the pipeline one reference: to inject, not to read"
 sed -n '/^permit/,$p' "$here/train.cedar" | indent
 run hizo policy put train-iris @train.cedar
-as train refused hizo secret get ml/iris/source --field password
+as train denied hizo secret get ml/iris/source --field password
 
 step "The pipeline trains; its data source demands the password"
 mkfifo "$files/url"
@@ -116,8 +69,8 @@ train
 model=$(grep '^model ' "$files/train.out")
 
 step "The leader is killed with SIGKILL; the pipeline trains again"
-leader=$(hizo cluster status --format json | json leader_id leaderId leader)
-pid=$(cat "$DEMO_DIR/cluster/nodes/${leader##*[!0-9]}/pid")
+leader=$(current_leader)
+pid=$(node_pid "$leader")
 say "the leader is $leader, process $pid"
 show "kill -KILL $pid"
 kill -KILL "$pid"
@@ -125,12 +78,11 @@ before=$(date +%s%N)
 train
 say "$(( ($(date +%s%N) - before) / 1000000 )) ms from the kill to the trained model, election included"
 [ "$(grep '^model ' "$files/train.out")" = "$model" ] || fail "the second model differs from the first"
-now=$(hizo cluster status --format json | json leader_id leaderId leader)
+now=$(current_leader)
 say "the same model; the leader is now $now"
 [ "$now" != "$leader" ] || fail "the killed node is still called the leader"
 
-. "$here/postgres.sh"
-if postgres_installed; then
+if postgres_installed && pgbouncer_installed; then
   say "$leader is started again; it unseals with its peers' shares and catches up"
   node=$DEMO_DIR/cluster/nodes/${leader##*[!0-9]}
   SOFTHSM2_CONF=$node/hsm/softhsm2.conf hizod server --config "$node/config.yaml" >>"$node/log" 2>&1 </dev/null &
@@ -150,7 +102,7 @@ say "searched $(find "$DEMO_DIR/cluster" -type f | wc -l) files of logs, state a
 
 step "Every access is in the replicated audit log, refusals too, and a check shows that no record is missing or changed"
 run hizo audit search --resource ml/iris/source
-if postgres_installed; then run hizo audit search --resource ml/pg/train; fi
+if postgres_installed && pgbouncer_installed; then run hizo audit search --resource ml/pg/train; fi
 run hizo audit verify
 
 step "A Python job follows a rotation by itself, with pools for PostgreSQL and Redis (15 seconds, on a second cluster)"

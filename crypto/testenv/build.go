@@ -1,0 +1,23 @@
+package testenv
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+)
+
+// Build builds the program "hizo" or "hizod" into dir, and returns its path. The program never has
+// the race detector, under which nodes miss their own timeouts on two cores.
+func Build(dir, program string) (string, error) {
+	path := filepath.Join(dir, program)
+	// Unlike `go build`, `go run` caches the linked program. -exec copies it instead of running it.
+	cmd := exec.Command("go", "run", "-exec", "cp", "github.com/hizo/hizo/cmd/"+program, path)
+	if program == "hizo" {
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0") // as `make build` does
+	}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("build %s: %w\n%s", program, err, out)
+	}
+	return path, nil
+}

@@ -1,0 +1,102 @@
+// Package testenv decides which tests can run on this machine, and shields them from its settings.
+// It is in the lowest layer so that the tests of every package can import it.
+//
+// Tests come in two tiers. `make test` runs those that need at most SoftHSM2, PostgreSQL and common
+// command-line tools, except tests whose names end in _Slow. `make test-integration` runs all tests:
+// it sets HIZO_TEST_INTEGRATION, which enables those that call Integration, and gives sweeps and
+// loads their full Size.
+package testenv
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+)
+
+// IsIntegration reports whether the integration tier runs.
+func IsIntegration() bool { return os.Getenv("HIZO_TEST_INTEGRATION") != "" }
+
+// Integration skips the test unless the integration tier runs. needs names the programs that put
+// the test in that tier, such as "redis-server".
+func Integration(t testing.TB, needs string) {
+	t.Helper()
+	if !IsIntegration() {
+		t.Skipf("needs %s: run make test-integration", needs)
+	}
+}
+
+// Size returns the size of a sweep or a load: small, or full in the integration tier.
+func Size(small, full int) int {
+	if IsIntegration() {
+		return full
+	}
+	return small
+}
+
+// Missing skips the test because a program is not installed; err must name the program. In CI and
+// in the integration tier it fails the test instead, so that nothing is left out unnoticed. A nil
+// err does nothing.
+func Missing(t testing.TB, err error) {
+	t.Helper()
+	switch {
+	case err == nil:
+	case os.Getenv("CI") != "" || IsIntegration():
+		t.Fatal(err)
+	default:
+		t.Skip(err)
+	}
+}
+
+// Programs calls Missing unless all programs are in PATH, and then calls Isolate. It returns the
+// path of the first program.
+func Programs(t testing.TB, first string, more ...string) string {
+	t.Helper()
+	find := func(name string) string {
+		path, err := exec.LookPath(name)
+		if err != nil {
+			Missing(t, fmt.Errorf("%s is not installed", name))
+		}
+		return path
+	}
+	path := find(first)
+	for _, name := range more {
+		find(name)
+	}
+	Isolate()
+	return path
+}
+
+// Isolate keeps the programs that tests start from inheriting the settings of whoever runs the
+// tests: HTTP proxies, the variables that configure Hizo, Vault and PostgreSQL clients, and ignored
+// signals. nohup ignores SIGHUP, and a shell script ignores SIGINT in background jobs.
+//
+// Isolate changes the whole process. A test binary that runs as a helper process must not call it.
+func Isolate() { isolate() }
+
+var isolate = sync.OnceFunc(func() {
+	for _, entry := range os.Environ() {
+		if name, _, _ := strings.Cut(entry, "="); isClientSetting(name) {
+			os.Unsetenv(name)
+		}
+	}
+	for _, sig := range []os.Signal{syscall.SIGHUP, syscall.SIGINT} {
+		if signal.Ignored(sig) {
+			// This process still discards the signal. But exec resets a handler to the default action.
+			signal.Notify(make(chan os.Signal, 1), sig)
+		}
+	}
+})
+
+func isClientSetting(name string) bool {
+	for _, prefix := range []string{"HIZO_", "VAULT_", "BAO_", "PG", "AWS_"} {
+		if strings.HasPrefix(name, prefix) {
+			return !strings.HasPrefix(name, "HIZO_TEST_")
+		}
+	}
+	return strings.HasSuffix(strings.ToLower(name), "_proxy")
+}

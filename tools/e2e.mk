@@ -1,0 +1,135 @@
+# End-to-end suites: `make e2e SUITE=NAME` runs the target e2e-NAME. ARGS goes to the suite's program.
+# No file has the name of such a target, so they need no .PHONY.
+
+##@ Faults and load
+
+CHAOS_PACKAGES := softhsm2 iproute2 nftables redis-server
+
+.PHONY: chaos-tools
+chaos-tools: hizod
+	@tools/install-deps.sh $(CHAOS_PACKAGES)
+	$(GO) build -o $(TOOLS)/chaos ./chaos/run
+	$(GO) run ./chaos/probed -o $(TOOLS)/hizod-probed
+
+e2e-chaos: chaos-tools ## Inject random faults into real clusters for ten minutes; ARGS='-seed 7 -seeds 1 -keep'
+	$(TOOLS)/chaos -hizod bin/hizod -probed $(TOOLS)/hizod-probed -dir build/chaos -for 10m $(ARGS)
+
+e2e-chaos-smoke: chaos-tools ## The same for two seeds
+	$(TOOLS)/chaos -hizod bin/hizod -probed $(TOOLS)/hizod-probed -dir build/chaos-smoke -seed 1 -seeds 2 -duration 10s $(ARGS)
+
+e2e-simulation: ## Run 10,000 seeds of both fault simulations in virtual time; ARGS='-sim.seed 5 -sim.seeds 1'
+	GOGC=400 $(GO) test ./cluster -run 'Test(Sim|Exact)$$' -count=1 -timeout 60m -v -sim.seeds 10000 $(ARGS) | grep -v '^ *\(---\|===\) .*\(PASS\|RUN\|CONT\|PAUSE\|NAME\)'
+
+e2e-planted-bugs: ## Check that the chaos tests find the bugs of chaos/BUGS.md
+	@tools/install-deps.sh $(CHAOS_PACKAGES)
+	$(GO) build -o $(TOOLS)/bugs ./chaos/bugs
+	HIZO_TEST_INTEGRATION=1 $(TOOLS)/bugs -dir build/bugs $(ARGS)
+
+e2e-dos: ## Check that clients are served during a denial-of-service attack
+	@$(MAKE) bench-dos ARGS='-each=false -growth 0 -rounds 45 $(ARGS)'
+
+e2e-soak: hizod ## Run a steady load for an hour, and fail if a node keeps growing; ARGS='-for 24h'
+	@tools/install-deps.sh $(CHAOS_PACKAGES)
+	$(GO) build -o $(TOOLS)/soak ./chaos/soak
+	$(TOOLS)/soak $(ARGS)
+
+e2e-agent-load: ## Run 10,000 processes against one agent, and 1,000 agents (needs 20,000 file descriptors)
+	$(GO) test ./cmd/hizo/internal/agent -v -timeout 30m -run 'TestOnDemand/(crowd|fleet)' -processes 10000 -hosts 1000
+
+# The race detector slows tests down several times, so this suite runs only the tests that are about
+# concurrency. `make test ARGS=-race` runs the others.
+RACE_TESTS := TestSim$$|TestConcurrentRecords|TestGroupCommit|TestProposalOutcomes|TestHolding|TestShutdownAnswers|TestKillLeader|TestTransferUnderLoad|TestForwardedRecords|TestColdRestart$$|TestReadersDuringSwap|TestUnderRaft
+e2e-race: ## Run the concurrency tests with the race detector
+	$(GOTEST) -race ./cluster/lease ./cluster/limit ./cluster/logstore ./transport ./api/client/... ./api/auth ./crypto/... $(ARGS)
+	$(GOTEST) -race ./cluster ./fsm -run '$(RACE_TESTS)' $(ARGS)
+
+##@ Servers and devices
+
+e2e-topologies: $(TOOLS)/versitygw ## Rotate against all combinations of replicas, poolers, failovers and limits
+	@tools/install-deps.sh --require postgresql pgbouncer slapd rabbitmq-server etcd-server jupyterhub mariadb-server redis-server
+	HIZO_TEST_INTEGRATION=1 $(GO) test ./cluster/rotate -run '^TestLandscape' -landscapes -count=1 -timeout 30m -v | tee build/topologies.txt | grep -v '^=== \|landscape tried'
+	@tried=$$(grep -c 'landscape tried' build/topologies.txt); echo "$$tried combinations"; [ "$$tried" -ge 60 ]
+
+e2e-sinks: ## Send the audit log to rsyslog and to the receivers of the OpenTelemetry Collector
+	@tools/install-deps.sh --require rsyslog rsyslog-relp rsyslog-openssl
+	$(GO) -C tools/collector build -o $(abspath $(TOOLS))/collector .
+	HIZO_TEST_INTEGRATION=1 $(GO) test -vet=off ./cluster/sink -run '^Test(Conformance|ReceiversCatchUp)$$' -count=1 -v -collector $(abspath $(TOOLS))/collector
+
+# This suite is a program of its own, because `go test` would kill it at its timeout, before it has removed its keys.
+.PHONY: token-suite
+token-suite:
+	@$(GO) test -c -vet=off -o $(TOOLS)/token.test ./crypto/seal/sealtest
+
+e2e-token: token-suite ## Test your HSM or TPM: MODULE=… LABEL=… PIN_FILE=…, or TPM=/dev/tpmrm0
+	@[ -n '$(MODULE)$(TPM)' ] || { echo 'usage: make e2e SUITE=token MODULE=LIBRARY LABEL=TOKEN PIN_FILE=FILE, or TPM=DEVICE'; exit 2; }
+	@exec $(TOOLS)/token.test -dir build/tokens -module '$(MODULE)' -label '$(LABEL)' -pin-file '$(PIN_FILE)' -tpm '$(TPM)'
+
+e2e-tokens: build token-suite ## Test all PKCS#11 modules that Debian packages (root); ARGS='nss remote'
+	@tools/install-deps.sh --require iproute2 opensc softhsm2 swtpm tpm2-tools p11-kit libnss3-tools opencryptoki \
+	  libtpm2-pkcs11-1 libtpm2-pkcs11-tools tpm2-abrmd libtss2-tcti-tabrmd0 dbus-daemon
+	@tools/tokens/run.sh $(ARGS)
+
+##@ Clients
+
+e2e-vault-clients: build ## Run stock Vault clients against three nodes, and kill the leader; ARGS=hvac
+	GO='$(GO)' tools/clients/run.sh $(ARGS)
+
+e2e-python: build $(TOOLS)/versitygw ## Lint and test the Python package with the newest libraries
+	api/python/test.sh -e lint,newest
+
+e2e-python-all: build $(TOOLS)/versitygw ## The same with every Python found, and the oldest libraries too (several GB)
+	api/python/test.sh
+
+e2e-python-rotation: build ## Train for ten minutes while passwords rotate and leaders die; ARGS='--seconds 60 --kills 1'
+	api/python/test.sh -e proof -- $(or $(ARGS),--seconds 600 --kills 2)
+
+e2e-connect: build ## Test the credential proxy with stock clients and a hostile job (root); ARGS='--rotations 60'
+	@tools/install-deps.sh --require git
+	api/python/test.sh -e connect -- -m pytest -q $(ARGS)
+
+e2e-web: build ## Test the web UI in Chromium; ARGS=-full=false runs the short tests, ARGS=-pictures writes docs/web
+	@tools/install-deps.sh --require chromium npm
+	HIZO_BIN=$(abspath bin) $(GO) -C tools/browser test -vet=off -count=1 -timeout 20m $(or $(ARGS),-full)
+
+e2e-guides: ## Run the commands of all guides, also with Jupyter and podman (root)
+	@tools/install-deps.sh --require postgresql jupyter-client python3-ipykernel podman runc busybox
+	HIZO_TEST_INTEGRATION=1 $(GO) test ./cmd/hizo -run '^TestGuides$$' -all-guides -count=1
+
+e2e-slurm: ## Run docs/slurm.md on Slurm with two nodes (root)
+	@tools/install-deps.sh --require slurm-wlm munge postgresql
+	$(GO) test -vet=off ./cmd/hizo -run '^TestSlurm$$' -slurm -count=1 -v
+
+e2e-windows: hizod ## Test the Windows client under Wine
+	@tools/install-deps.sh --require wine wine64 binutils-mingw-w64-x86-64
+	GO='$(GO)' cmd/hizo/windowstest/wine.sh $(ARGS)
+
+e2e-cross-build: ## Check that the client builds for macOS and Windows
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) build -ldflags '$(LDFLAGS)' -o build/darwin/ ./cmd/hizo
+	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 $(GO) build -ldflags '$(LDFLAGS)' -o build/windows/ ./cmd/hizo
+
+##@ Deployment
+
+e2e-deb: deb ## Install, start, upgrade and purge the Debian packages (root)
+	@tools/install-deps.sh --require systemd dbus iproute2 softhsm2
+	deploy/debian/test.sh
+
+e2e-systemd: deb ## Run deploy/systemd/README.md on five simulated machines (root)
+	@tools/install-deps.sh --require systemd iproute2 softhsm2
+	deploy/systemd/five.sh
+
+e2e-tpm: deb ## Run docs/tpm.md on a simulated machine with a software TPM (root)
+	@tools/install-deps.sh --require systemd dbus iproute2 swtpm tpm-udev openssl python3-minimal
+	deploy/systemd/tpm.sh
+
+e2e-runbooks: deb ## Run docs/runbooks on five simulated machines, and record the output in these pages (root)
+	@tools/install-deps.sh --require systemd dbus iproute2 softhsm2
+	deploy/debian/next.sh
+	deploy/systemd/five.sh --record docs/runbooks/upgrade.md docs/runbooks/disaster-recovery.md
+
+e2e-compose: build ## Run deploy/compose with podman (root)
+	@tools/install-deps.sh --require softhsm2 debootstrap podman runc podman-compose netavark aardvark-dns iptables
+	HIZO_TEST_COMPOSE=1 $(GO) test -vet=off ./deploy/compose -count=1 -timeout 10m -v
+
+e2e-dist: dist ## Check that the release is reproducible, and install it
+	@tools/install-deps.sh --require mandoc python3
+	PGO='$(PGO)' deploy/release/test.sh
