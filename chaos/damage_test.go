@@ -104,7 +104,15 @@ func TestDamage_Slow(t *testing.T) {
 	})
 	l.sub("everything gone", func(l *lab) {
 		n.end(syscall.SIGKILL)
-		remove(l.t, n.path("data"))
+		entries, err := os.ReadDir(n.path("data"))
+		if err != nil {
+			l.t.Fatal(err)
+		}
+		for _, entry := range entries {
+			if !strings.HasPrefix(entry.Name(), "software-seal.") { // stands for the HSM, which survives
+				remove(l.t, n.path("data", entry.Name()))
+			}
+		}
 		if n.name == "n1" {
 			write(l.t, n.path("config.yaml"), read(l.t, n.path("config.yaml"))+"join: {token_file: "+n.path("join-token")+"}\n", 0o600)
 		} else { // its first token still lies there, and it has the key of a member

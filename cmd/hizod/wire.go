@@ -41,7 +41,11 @@ func openSeal(cfg SealConfig, log *slog.Logger) (seal.Seal, error) {
 	case "software":
 		log.Warn("the keys of this node are not in hardware: whoever copies the key file and the data directory has its share of the root key; use a TPM or a PKCS#11 token in production",
 			"file", cfg.Software.File)
-		return software.Open(cfg.Software.File)
+		s, err := software.Open(cfg.Software.File)
+		if errors.Is(err, seal.ErrInUse) {
+			err = fmt.Errorf("%w (is hizod still running here? stop it first)", err)
+		}
+		return s, err
 	}
 	return nil, fmt.Errorf("seal.type: %q is unknown", cfg.Type)
 }
