@@ -317,6 +317,7 @@ func TestOneWrongClockEndsNoLogin(t *testing.T) {
 	}
 
 	// What clients sent a moment ago is not of the future because the leader lives in the past.
+	clocks[leader.ID].Advance(-30 * time.Hour) // with two wrong clocks of three, no majority would agree
 	clocks[behind.ID].Advance(-30 * time.Hour)
 	if got := c.Put("ml", "db", "f", "4"); got != 4 {
 		t.Errorf("a put while the leader's clock is behind made version %d", got)

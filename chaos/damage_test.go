@@ -174,7 +174,7 @@ func (l *lab) fillUntilSnapshot() {
 	for range 3 {
 		_, err := l.Secrets().Put(l.ctx(), &hizov1.PutRequest{Vault: "ml", Path: "fill", Fields: map[string][]byte{"f": value}})
 		if err != nil {
-			l.t.Fatal(err)
+			l.t.Fatalf("%v\n%s", err, l.logs())
 		}
 	}
 	l.await("every node has a snapshot", func() error {
