@@ -18,6 +18,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/crypto/hybrid"
+	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -305,7 +306,7 @@ func testUpstreamAwait(ctx context.Context, first *brokered) {
 			if upstreams.Withdrawn(err) == strings.HasPrefix(n, "new-") || err != nil && !upstreams.Withdrawn(err) {
 				b.t.Errorf("%s: %v", n, err)
 			}
-		case <-time.After(time.Second):
+		case <-time.After(testenv.TimeLimit(time.Second)):
 			b.t.Errorf("%s: the broker was not told within a second", n)
 		}
 	}
@@ -355,7 +356,7 @@ func TestUpstreamsAreWithdrawnAcrossLeaders(t *testing.T) {
 	select {
 	case err := <-told:
 		b.refused(hizov1.ReasonPermissionDenied, err)
-	case <-time.After(time.Second):
+	case <-time.After(testenv.TimeLimit(time.Second)):
 		t.Error("the broker was not told within a second")
 	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 func newClient(t *testing.T, ca *authority, change func(*client.Config), nodes ...*node) *client.Client {
@@ -209,7 +210,7 @@ func TestUnknownOutcomeIsTyped(t *testing.T) {
 	defer cancel()
 	begun := time.Now()
 	_, err := c.Secrets().Put(ctx, &hizov1.PutRequest{})
-	if took := time.Since(begun); took > 3*time.Second {
+	if took := time.Since(begun); took > testenv.TimeLimit(3*time.Second) {
 		t.Errorf("the deadline of 300 ms was kept after %v", took)
 	}
 	u, is := errors.AsType[*client.UnknownOutcomeError](err)

@@ -16,6 +16,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // IsIntegration reports whether the integration tier runs.
@@ -37,6 +38,10 @@ func Size(small, full int) int {
 	}
 	return small
 }
+
+// TimeLimit returns how long a step may take that is specified to take at most d. Only the integration
+// tier holds it to d. Elsewhere the machine may be busy, and the test only tells slow from stuck.
+func TimeLimit(d time.Duration) time.Duration { return d * time.Duration(Size(10, 1)) }
 
 // Missing skips the test because a program is not installed; err must name the program. In CI and
 // in the integration tier it fails the test instead, so that nothing is left out unnoticed. A nil

@@ -21,6 +21,7 @@ import (
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -109,7 +110,7 @@ func testWithdrawn(s *stage) {
 	must(s.c.Engineer.Policies().DeletePolicy(s.Context(), &hizov1.DeletePolicyRequest{Name: s.name}))
 	began := time.Now()
 	s.awaitState(func(u *upstream) bool { return u.withdrawn })
-	if took := time.Since(began); took > time.Second {
+	if took := time.Since(began); took > testenv.TimeLimit(time.Second) {
 		s.Errorf("new connections were possible for %v", took)
 	}
 	s.has(s.try(), "was withdrawn")
