@@ -24,8 +24,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // What costs work is looked at only for those who may ask for it.

@@ -12,11 +12,11 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/hizo/hizo/api/apierror"
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/sink"
 	"github.com/hizo/hizo/fsm"
 )

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hizo/hizo/api/apitest"
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/fsm"
 )

@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/api/auth/federation"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // authService gives tokens to callers who prove who they are, and takes tokens back. Each method of login has a file.

@@ -9,7 +9,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // The last of these logins has its turn after the client's time limit.

@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/apitest"
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/backup"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/crypto/seal/software"

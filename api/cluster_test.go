@@ -20,10 +20,10 @@ import (
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/crypto/shares"
 )

@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/clustertest"
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // canned answers every read with the first one's result: what is left is the API's own work.

@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // This file is the way that every HTTP request takes, whatever its path: admission, the body, a handler, the answer. Each step

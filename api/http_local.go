@@ -14,7 +14,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // localConn calls the methods of this node for an HTTP request that was admitted. It is the only way of Config.Vault and

@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // This file is the port for browsers. Its connections and requests take their places from the same pools as all others.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // Limits bound what clients may send and hold. Zero values take the defaults.

@@ -27,9 +27,9 @@ import (
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // dial connects to one node as any gRPC client would.

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/fsm"
 )
 

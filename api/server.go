@@ -25,8 +25,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/lease"
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/cluster/sink"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // Node is what the API needs of its node; *cluster.Node is one. No service has all of it. Only the gate writes to the log.

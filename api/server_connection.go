@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hizo/hizo/api/gate"
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // This file bounds what a connection holds outside of its calls: its own place, and answers that the client does not read. A call ends when

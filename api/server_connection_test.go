@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 func TestConnectionsOfStrangersEnd(t *testing.T) {

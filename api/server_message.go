@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // This file reads the messages of clients. gRPC would do it too, but it has one limit for all methods, and it begins to read before

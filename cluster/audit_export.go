@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/mod/sumdb/tlog"
 
-	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/fsm"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
 )

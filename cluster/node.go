@@ -34,11 +34,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/cluster/logstore"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // Transport is the part of transport.Mux that a node uses. The other ends of Raft and Peers are members, according to the

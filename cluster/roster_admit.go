@@ -14,11 +14,11 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc/peer"
 
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/cluster/peerpb"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // joinServer answers strangers, who have proven a key and nothing else. A few refusals for each network have audit records of their

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // Bounds of the TCP connections to the gossip port. Only a whole message shows whether its sender has the key.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // pending holds the connections whose handshake is under way, oldest first. If there are too many, the newest one is accepted

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // admitted is the byte that a Mux sends first on a stream that it has admitted. In TLS 1.3, the handshake ends for the dialler

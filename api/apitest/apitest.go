@@ -27,9 +27,9 @@ import (
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/lease"
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/transport"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // FastPasswords are argon2id costs for tests.

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // cheap keeps tests fast; the parameters are part of each hash.

@@ -11,9 +11,9 @@ import (
 
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 func liveHeap() int {

@@ -20,9 +20,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // origin is where a call came from, and its token.

@@ -15,10 +15,10 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cluster"
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // floods bounds how many audit records refused calls can cause: calls without a valid token, failed logins, denied calls, and calls

@@ -24,9 +24,9 @@ import (
 	"github.com/hizo/hizo/api/auth/federation"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster"
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // rounds is how often the gate decides a call at most. It decides again if the data behind the decision has changed.

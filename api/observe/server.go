@@ -20,8 +20,8 @@ import (
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/cluster"
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // Node is the node that is observed; *cluster.Node is one.

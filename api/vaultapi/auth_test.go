@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 const lookup = "GET auth/token/lookup-self"

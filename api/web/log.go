@@ -11,9 +11,9 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/auth/passkey"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 func (h *handler) logRoutes() {

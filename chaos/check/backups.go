@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/chaos/history"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/backup"
 )
 

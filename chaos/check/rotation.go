@@ -3,7 +3,7 @@ package check
 import (
 	"fmt"
 
-	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 // steps has the allowed steps of a rotation. The key is the action of the audit record, the value the state before and after it.

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/mod/sumdb/tlog"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/chaos/history"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 // releases has the kinds of calls that release a value, with the actions of their audit records.

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/chaos/history"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 // place is one version of one secret.

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/sink"
 	"github.com/hizo/hizo/fsm"
 )

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/crypto/seal/software"
 	"github.com/hizo/hizo/crypto/shares"
 	"github.com/hizo/hizo/fsm"

@@ -15,10 +15,10 @@ import (
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/sink"
 	"github.com/hizo/hizo/fsm"

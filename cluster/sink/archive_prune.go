@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/fsm"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 // maxLineBytes leaves room for a syslog header within 8,000 bytes. By default, rsyslog tears messages above 8,096 bytes apart.

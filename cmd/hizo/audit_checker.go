@@ -3,7 +3,7 @@ package main
 import (
 	"io"
 
-	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 type auditCheckerCmd struct {

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 type auditCheckpointCmd struct {

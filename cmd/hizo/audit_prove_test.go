@@ -7,8 +7,8 @@ import (
 
 	"golang.org/x/mod/sumdb/tlog"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 // proof of one record in a tree of n.

@@ -9,7 +9,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 type auditVerifyCmd struct {

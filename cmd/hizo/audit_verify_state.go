@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 // keepEvery is the time between two writes of --state during a verification.

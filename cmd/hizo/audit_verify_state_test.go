@@ -11,8 +11,8 @@ import (
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/crypto/keyring"
 )

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 // Records that no member signed can be written by anybody who holds the export.

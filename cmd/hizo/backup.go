@@ -9,9 +9,9 @@ import (
 	"os"
 	"time"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 type backupCmd struct {

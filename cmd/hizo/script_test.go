@@ -17,11 +17,11 @@ import (
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/bootstrap"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/rotate"

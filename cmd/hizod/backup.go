@@ -8,8 +8,8 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/backup"
 	"github.com/hizo/hizo/cluster/backup/keeper"
 	"github.com/hizo/hizo/cluster/backup/s3"

@@ -17,10 +17,10 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 // TestOldData reads what an earlier hizod stored: state, snapshot, log, backup, a sealed value and the audit log.

@@ -12,9 +12,9 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // pgbouncerCmd runs a target.Companion. It needs no node and no login. It may be killed at any time.

@@ -20,8 +20,8 @@ import (
 	"filippo.io/age/armor"
 	"golang.org/x/term"
 
-	"github.com/hizo/hizo/api/audit"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/backup"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/crypto/shares"

@@ -1,20 +1,23 @@
-// Command importrule checks in which direction the packages of this repository import each other.
+// Command importrule checks the layout of this repository: the direction of imports, and the size of
+// packages. The rules are in rule.go.
 //
 //	importrule ROOT
 //
-// The table in rule.go and the drawing of the packages in docs/architecture.md say what is allowed.
-//
-// It reads the imports of all Go files below ROOT, with any build tags. It skips nested modules, testdata and hidden folders. For each forbidden
-// import it prints a line, and then it exits with 1. It also exits with 1 if ROOT has no Go file, because then it has checked nothing.
+// It reads all Go files below ROOT, with any build tags, except in nested modules, testdata and hidden
+// directories. It prints each violation, and exits with 1 if there is one or if ROOT has no Go file.
 package main
 
 import (
+	"bytes"
 	"fmt"
+	"go/ast"
 	"go/parser"
 	"go/token"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -24,34 +27,30 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: importrule ROOT")
 		os.Exit(2)
 	}
-	breaches, files, err := check(os.Args[1])
+	violations, files, err := check(os.Args[1])
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "importrule:", err)
 		os.Exit(1)
 	}
-	for _, b := range breaches {
-		fmt.Println(b)
+	for _, v := range violations {
+		fmt.Println(v)
 	}
-	if len(breaches) > 0 {
-		fmt.Fprintf(os.Stderr, "importrule: %d forbidden imports\n", len(breaches))
+	if len(violations) > 0 {
+		fmt.Fprintf(os.Stderr, "importrule: %d violations\n", len(violations))
 		os.Exit(1)
 	}
-	fmt.Printf("importrule: %d files, no forbidden import\n", files)
+	fmt.Printf("importrule: %d files, no violation\n", files)
 }
 
-// check returns one line per forbidden import below root and the number of files it read.
-func check(root string) (breaches []string, files int, err error) {
-	d, err := readDrawing(root)
-	if err != nil {
-		return nil, 0, err
-	}
-	packages := map[string]bool{}
+// check returns one line per violation below root and the number of files it read.
+func check(root string) (violations []string, files int, err error) {
+	sizes := map[string]size{}
 	err = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
 		if entry.IsDir() {
-			if path != root && skipFolder(path, entry.Name()) {
+			if path != root && skipDir(path, entry.Name()) {
 				return filepath.SkipDir
 			}
 			return nil
@@ -60,17 +59,22 @@ func check(root string) (breaches []string, files int, err error) {
 			return nil
 		}
 		files++
-		found, err := checkFile(root, path, d, packages)
-		breaches = append(breaches, found...)
+		found, err := checkFile(root, path, sizes)
+		violations = append(violations, found...)
 		return err
 	})
 	if err == nil && files == 0 {
 		err = fmt.Errorf("no Go file below %s: nothing was checked", root)
 	}
-	return append(breaches, d.differences(packages)...), files, err
+	for _, dir := range slices.Sorted(maps.Keys(sizes)) {
+		if why := sizeViolation(dir, sizes[dir]); why != "" {
+			violations = append(violations, dir+": "+why)
+		}
+	}
+	return violations, files, err
 }
 
-func skipFolder(path, name string) bool {
+func skipDir(path, name string) bool {
 	if name == "testdata" || name == "vendor" || name[0] == '.' || name[0] == '_' {
 		return true
 	}
@@ -78,9 +82,13 @@ func skipFolder(path, name string) bool {
 	return err == nil
 }
 
-func checkFile(root, path string, d drawing, packages map[string]bool) ([]string, error) {
+func checkFile(root, path string, sizes map[string]size) ([]string, error) {
+	source, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
 	set := token.NewFileSet()
-	file, err := parser.ParseFile(set, path, nil, parser.ImportsOnly)
+	file, err := parser.ParseFile(set, path, source, parser.ImportsOnly|parser.ParseComments)
 	if err != nil {
 		return nil, err
 	}
@@ -88,25 +96,21 @@ func checkFile(root, path string, d drawing, packages map[string]bool) ([]string
 	if err != nil {
 		return nil, err
 	}
-	folder := filepath.ToSlash(filepath.Dir(relative))
+	dir := filepath.ToSlash(filepath.Dir(relative))
 	test := strings.HasSuffix(path, "_test.go")
-	if !test {
-		packages[folder] = true
+	if !test && !ast.IsGenerated(file) {
+		sizes[dir] = size{sizes[dir].lines + bytes.Count(source, []byte("\n")), sizes[dir].files + 1}
 	}
-	var breaches []string
+	var violations []string
 	for _, spec := range file.Imports {
 		target, err := strconv.Unquote(spec.Path.Value)
 		if err != nil {
 			return nil, err
 		}
-		why := breach(folder, test, target)
-		if ours, is := strings.CutPrefix(target, module+"/"); why == "" && is && !test && drawn(folder) {
-			why = d.breach(folder, ours)
-		}
-		if why != "" {
+		if why := violation(dir, test, target); why != "" {
 			line := set.Position(spec.Pos()).Line
-			breaches = append(breaches, fmt.Sprintf("%s:%d: import %q: %s", filepath.ToSlash(relative), line, target, why))
+			violations = append(violations, fmt.Sprintf("%s:%d: import %q: %s", filepath.ToSlash(relative), line, target, why))
 		}
 	}
-	return breaches, nil
+	return violations, nil
 }

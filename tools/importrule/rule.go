@@ -1,127 +1,121 @@
 package main
 
 import (
+	"fmt"
+	"path"
 	"slices"
 	"strings"
 )
 
-// A layer is a folder of the repository with everything below it. If several layers match a folder, the longest name counts.
-type layer string
+const module = "github.com/hizo/hizo"
 
-// mayImport has the layers that each layer may import. The direction is
-//
-//	cmd, chaos → api → cluster → fsm;  cluster → crypto
-//
-// A layer may import itself, and everything that it can reach in this direction. crypto, transport, fsm and api/hizov1 import no other layer,
-// but see mayImportPackage.
-// cluster uses transport through the interface raft.Transport. Only cmd and the test kit clustertest import both. The test kit apitest adds the
-// API to clustertest.
-var mayImport = map[layer][]layer{
-	"cmd":                 {"api", "api/gate", "api/hizov1", "cluster", "crypto", "fsm", "transport"},
-	"chaos":               {"api", "api/apitest", "api/hizov1", "chaos/check", "chaos/history", "cluster", "cluster/clustertest", "crypto", "fsm", "transport"},
-	"chaos/check":         {"api", "api/hizov1", "chaos/history", "cluster", "fsm"},
-	"chaos/history":       {},
-	"api":                 {"api/gate", "api/hizov1", "cluster", "crypto", "fsm", "transport"},
-	"api/gate":            {"api", "api/hizov1", "cluster", "crypto", "fsm"}, // but see notPackage
-	"api/apitest":         {"api", "api/hizov1", "cluster", "cluster/clustertest", "crypto", "fsm", "transport"},
-	"api/hizov1":          {},
-	"cluster":             {"crypto", "fsm"},
-	"cluster/clustertest": {"cluster", "crypto", "fsm", "transport"},
-	"crypto":              {},
-	"transport":           {},
-	"fsm":                 {},
-	"deploy":              {},
-}
+// ranks orders the top-level directories. A package may import its own directory and lower ranks.
+var ranks = map[string]int{"cmd": 5, "chaos": 5, "deploy": 5, "api": 4, "cluster": 3, "fsm": 2, "transport": 2, "crypto": 1}
 
-// notPackage has packages that a layer must not import, although it may import others of their layer. The gate does not know the
-// services in api, because all calls go from them through the gate.
-var notPackage = map[layer]string{"api/gate": "api"}
+const direction = "cmd, chaos → api → cluster → fsm, transport → crypto"
 
-// mayImportPackage has single packages that a layer may import, although it must not import the rest of their layer.
-var mayImportPackage = map[layer][]string{
-	"transport": {"cluster/limit", "crypto/identity"},
-	"fsm":       {"crypto/identity"},
-	"cluster":   {"api/audit"}, // the leader reads its archive back with the verifier that auditors use
-}
+// independent lists the directories whose child packages must not import each other.
+var independent = []string{"api/service", "cmd/hizo/internal/command"}
 
-// mayImportInTests has additional layers for _test.go files.
-var mayImportInTests = map[layer][]layer{
-	"cmd": {"api/apitest", "cluster/clustertest"},
-	"api": {"api/apitest", "cluster/clustertest"},
-	// The chaos tests in simulated time are in package cluster, because they need unexported names. They use the checkers of chaos.
-	"cluster": {"cluster/clustertest", "transport", "chaos/check", "chaos/history"},
-}
-
-// onlyIn has packages that only some folders may import. Packages that need cgo are for the server only, because the client is built without
-// cgo. Tests may import those of this repository anywhere. A key is an import path and covers everything below it.
-var onlyIn = map[string][]string{
+// restricted maps an import path, with everything below it, to the directories that may import it.
+// Tests may import the packages of this module anywhere.
+var restricted = map[string][]string{
+	// These need cgo, and the client is built without it.
 	"C":                               {"crypto/seal/pkcs11"},
 	"github.com/ThalesGroup/crypto11": {"crypto/seal/pkcs11"},
 	"github.com/miekg/pkcs11":         {"crypto/seal/pkcs11", "crypto/seal/softhsm"},
-	"github.com/prometheus":           {"api/observe"},
-	"go.opentelemetry.io":             {"api/observe", "cluster/sink"},
 	module + "/crypto/seal/pkcs11":    {"crypto/seal/pkcs11", "cmd/hizod", "chaos"},
 	module + "/crypto/seal/softhsm":   {"crypto/seal/softhsm", "cmd/hizod", "chaos"},
+
+	// These would make the client larger.
+	"github.com/prometheus": {"api/observe"},
+	"go.opentelemetry.io":   {"api/observe", "cluster/sink"},
 }
 
-// testenv is the package that the tests of all layers may import.
-const testenv = "crypto/testenv"
+// within reports whether p is dir or lies below it.
+func within(p, dir string) bool { return p == dir || strings.HasPrefix(p, dir+"/") }
 
-// module is the path that go.mod gives this repository.
-const module = "github.com/hizo/hizo"
-
-// layerOf returns the layer of a folder, or "" if there is none.
-func layerOf(folder string) layer {
-	best := layer("")
-	for l := range mayImport {
-		if within(folder, string(l)) && len(l) > len(best) {
-			best = l
-		}
-	}
-	return best
+// isTestKit reports whether the package in dir exists only for tests.
+func isTestKit(dir string) bool {
+	name := path.Base(dir)
+	return strings.HasSuffix(name, "test") && name != "attest" || name == "testenv" || name == "golden"
 }
 
-// within reports whether path is base or lies below it.
-func within(path, base string) bool {
-	return path == base || strings.HasPrefix(path, base+"/")
+// child returns the element of p that follows dir, or "" if p is not below dir.
+func child(p, dir string) string {
+	rest, ok := strings.CutPrefix(p, dir+"/")
+	if !ok {
+		return ""
+	}
+	name, _, _ := strings.Cut(rest, "/")
+	return name
 }
 
-// breach returns the reason why a file in folder must not import path, or "" if it may.
-func breach(folder string, test bool, path string) string {
-	for restricted, homes := range onlyIn {
-		if !within(path, restricted) {
-			continue
-		}
-		allowed := test && within(restricted, module)
-		for _, home := range homes {
-			allowed = allowed || within(folder, home)
-		}
-		if !allowed {
-			return "only " + strings.Join(homes, ", ") + " may import it (it needs cgo)"
+// violation returns the reason why a file in dir must not import imported, or "" if it may. test
+// says that it is a _test.go file.
+func violation(dir string, test bool, imported string) string {
+	for prefix, allowed := range restricted {
+		if within(imported, prefix) && !(test && within(prefix, module)) &&
+			!slices.ContainsFunc(allowed, func(home string) bool { return within(dir, home) }) {
+			return "only " + strings.Join(allowed, ", ") + " may import it"
 		}
 	}
-	if path == module {
-		return "the repository's root is not a package"
-	}
-	target, ours := strings.CutPrefix(path, module+"/")
+	target, ours := strings.CutPrefix(imported, module+"/")
 	if !ours {
 		return ""
 	}
-	from, to := layerOf(folder), layerOf(target)
+	from, _, _ := strings.Cut(dir, "/")
+	to, _, _ := strings.Cut(target, "/")
 	switch {
-	case target == testenv && (test || strings.HasSuffix(folder, "test")):
+	case ranks[from] == 0 || ranks[to] == 0:
+		return "the top-level directories are " + direction
+	case from == "fsm" && to == "crypto" && target != "crypto/identity" && !isTestKit(target):
+		return "the state machine never sees keys or plaintext"
+	case test && to == "chaos": // simulations use the checkers
 		return ""
-	case target == testenv:
-		return "only tests and test kits may import " + testenv
-	case notPackage[from] == target && target != "":
-		return string(from) + " must not import " + target + ": it serves the services and knows none of them"
-	case from == "":
-		return "folder " + folder + " is not part of the layout; name it in tools/importrule/rule.go"
-	case to == "":
-		return "folder " + target + " is not part of the layout; name it in tools/importrule/rule.go"
-	case from == to, slices.Contains(mayImportPackage[from], target), slices.Contains(mayImport[from], to), test && slices.Contains(mayImportInTests[from], to):
-		return ""
+	case from != to && ranks[from] <= ranks[to]:
+		return "imports go one way: " + direction
+	case isTestKit(target) && !test && !isTestKit(dir) && from != "chaos":
+		return "only tests may import a test kit"
 	}
-	return "imports go cmd, chaos → api → cluster → fsm and cluster → crypto; " +
-		string(from) + " must not import " + string(to)
+	for _, parent := range independent {
+		if a, b := child(dir, parent), child(target, parent); !test && a != "" && b != "" && a != b {
+			return "the packages in " + parent + " must not import each other"
+		}
+	}
+	return ""
+}
+
+// Limits of a package's hand-written source, without tests.
+const (
+	maxLines = 3500
+	maxFiles = 25
+)
+
+// oversized lists the packages that may exceed the limits. fsm is one package so that only Apply can
+// write, and api/gate is one unit of review. The others are yet to be split: this list may only shrink.
+var oversized = []string{
+	"fsm",
+	"api/gate",
+
+	"api",
+
+	"cluster",
+
+	"cluster/target",
+
+	"cmd/hizo",
+
+	"cmd/hizod",
+}
+
+// size is the amount of hand-written source in a package.
+type size struct{ lines, files int }
+
+// sizeViolation returns what is wrong with the size of the package in dir, or "".
+func sizeViolation(dir string, s size) string {
+	if (s.lines > maxLines || s.files > maxFiles) && !slices.Contains(oversized, dir) {
+		return fmt.Sprintf("%d lines in %d files; split it to stay within %d and %d", s.lines, s.files, maxLines, maxFiles)
+	}
+	return ""
 }

@@ -1,13 +1,14 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 )
 
-func TestBreach(t *testing.T) {
+func TestViolation(t *testing.T) {
 	const m = module + "/"
 	for _, c := range []struct {
 		name   string
@@ -22,7 +23,6 @@ func TestBreach(t *testing.T) {
 		{"CLI takes the client", "cmd/hizo", false, m + "api/client", true},
 		{"chaos drives nodes", "chaos/scenario", false, m + "cluster", true},
 		{"services take the gate", "api", false, m + "api/gate", true},
-		{"the gate knows no service", "api/gate", false, module + "/api", false},
 		{"the gate takes policies", "api/gate", false, m + "api/policy", true},
 		{"api goes down to cluster", "api", false, m + "cluster", true},
 		{"api goes down to crypto", "api/auth", false, m + "crypto/keyring", true},
@@ -31,11 +31,9 @@ func TestBreach(t *testing.T) {
 		{"cluster does not know the clients' API", "cluster", false, m + "api/hizov1", false},
 		{"cluster never reaches up", "cluster", false, m + "api", false},
 		{"not even for names", "cluster/rotate", false, m + "api/name", false},
-		{"cluster takes transport as an interface", "cluster", false, m + "transport", false},
 		{"its tests may use the real one", "cluster", true, m + "transport", true},
 		{"they may use the checkers", "cluster", true, m + "chaos/check", true},
 		{"the product never does that", "cluster", false, m + "chaos/check", false},
-		{"nor do tests drive the lab", "cluster", true, m + "chaos/lab", false},
 		{"the test kit joins what cmd joins", "cluster/clustertest", false, m + "transport", true},
 		{"tests start clusters by it", "api", true, m + "cluster/clustertest", true},
 		{"the product never does", "api", false, m + "cluster/clustertest", false},
@@ -45,10 +43,12 @@ func TestBreach(t *testing.T) {
 		{"the product never uses testenv", "api", false, m + "crypto/testenv", false},
 		{"fsm never reaches up", "fsm", false, m + "cluster", false},
 		{"crypto imports none of the others", "crypto/shares", false, m + "fsm", false},
-		{"transport shares its places", "transport", false, m + "cluster/limit", true},
-		{"and knows no more of the cluster", "transport", false, m + "cluster", false},
-		{"transport neither", "transport", false, m + "crypto/seal", false},
-		{"the wire format neither", "api/hizov1", false, m + "api/name", false},
+		{"transport never reaches up", "transport", false, m + "cluster", false},
+		{"equal ranks are independent", "transport", false, m + "fsm", false},
+		{"cluster uses transport", "cluster", false, m + "transport/limit", true},
+		{"services are independent", "api/service/lease", false, m + "api/service/secret", false},
+		{"api builds the services", "api", false, m + "api/service/secret", true},
+		{"commands are independent", "cmd/hizo/internal/command/run", false, m + "cmd/hizo/internal/command/auth", false},
 		{"nothing imports a command", "api", false, m + "cmd/hizo", false},
 		{"outside the layout", "util", false, m + "fsm", false},
 		{"into the unknown", "api", false, m + "util", false},
@@ -66,7 +66,7 @@ func TestBreach(t *testing.T) {
 		{"another module with our prefix", "fsm", false, module + "-tools/x", true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			why := breach(c.folder, c.test, c.path)
+			why := violation(c.folder, c.test, c.path)
 			if (why == "") != c.ok {
 				t.Errorf("%s importing %s: got %q, want allowed %v", c.folder, c.path, why, c.ok)
 			}
@@ -93,7 +93,6 @@ func tree(t *testing.T, files map[string]string) (root string) {
 func TestCheckReadsEveryFile(t *testing.T) {
 	forbidden := "import _ \"" + module + "/cluster\"\n"
 	root := tree(t, map[string]string{
-		drawingFile:               "```text\nfsm\n```\n",
 		"fsm/good.go":             "package fsm\n",
 		"fsm/bad.go":              "package fsm\n\n" + forbidden,
 		"fsm/tagged.go":           "//go:build never\n\npackage fsm\n" + forbidden,
@@ -101,50 +100,37 @@ func TestCheckReadsEveryFile(t *testing.T) {
 		"nested/go.mod":           "module nested\n",
 		"nested/skipped.go":       "package x\n" + forbidden,
 	})
-	breaches, files, err := check(root)
+	violations, files, err := check(root)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if files != 3 {
 		t.Errorf("read %d files, want 3", files)
 	}
-	if len(breaches) != 2 || !strings.HasPrefix(breaches[0], "fsm/bad.go:3: ") || !strings.HasPrefix(breaches[1], "fsm/tagged.go:4: ") {
-		t.Errorf("breaches = %q", breaches)
-	}
-}
-
-// The drawing of the packages is held against the real imports.
-func TestDrawing(t *testing.T) {
-	files := map[string]string{
-		"cluster/a.go":         "package cluster\n\nimport _ \"" + module + "/fsm\"\n",
-		"fsm/a.go":             "package fsm\n",
-		"fsm/fsmtest/a.go":     "package fsmtest\n",
-		"crypto/secret/doc.go": "package secret\n",
-	}
-	for _, c := range []struct{ name, text, says string }{
-		{"right", "ABOVE cluster does things\nBELOW fsm crypto/secret", ""},
-		{"beside each other", "cluster fsm crypto/secret", ""},
-		{"upside down", "fsm\ncluster crypto/secret", "cluster/a.go:3: "},
-		{"one is left out", "cluster fsm", "does not draw crypto/secret"},
-		{"one that does not exist", "cluster fsm crypto/secret crypto/gone", "crypto/gone, which does not exist"},
-	} {
-		files[drawingFile] = "# Page\n\n```text\n" + c.text + "\n```\n"
-		breaches, _, err := check(tree(t, files))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := strings.Join(breaches, "\n"); (got == "") != (c.says == "") || !strings.Contains(got, c.says) {
-			t.Errorf("%s: %q", c.name, got)
-		}
-	}
-	files[drawingFile] = "```text\nfsm fsm\n```\n"
-	if _, _, err := check(tree(t, files)); err == nil {
-		t.Error("a package that is drawn twice passed")
+	if len(violations) != 2 || !strings.HasPrefix(violations[0], "fsm/bad.go:3: ") || !strings.HasPrefix(violations[1], "fsm/tagged.go:4: ") {
+		t.Errorf("violations = %q", violations)
 	}
 }
 
 func TestCheckOfNothingIsAnError(t *testing.T) {
 	if _, _, err := check(t.TempDir()); err == nil {
 		t.Error("an empty tree passed")
+	}
+}
+
+func TestPackageSize(t *testing.T) {
+	long := "package x\n" + strings.Repeat("\n", maxLines)
+	files := map[string]string{
+		"crypto/long/a.go":        long,
+		"crypto/tested/a_test.go": long,
+		"crypto/generated/a.go":   "// Code generated by a tool. DO NOT EDIT.\n\n" + long,
+		"fsm/a.go":                long,
+	}
+	for i := range maxFiles + 1 {
+		files[fmt.Sprintf("crypto/many/f%d.go", i)] = "package x\n"
+	}
+	got, _, err := check(tree(t, files))
+	if err != nil || len(got) != 2 || !strings.HasPrefix(got[0], "crypto/long: ") || !strings.HasPrefix(got[1], "crypto/many: ") {
+		t.Errorf("violations = %q, %v", got, err)
 	}
 }

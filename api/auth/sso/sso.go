@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/auth/issuer"
-	"github.com/hizo/hizo/cluster/limit"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // Lifetime is the longest time between the beginning of a login and its end.

@@ -17,8 +17,8 @@ import (
 
 	"github.com/hizo/hizo/api/auth/issuer"
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
-	"github.com/hizo/hizo/cluster/limit"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 type claims = map[string]any

@@ -20,7 +20,7 @@ import (
 
 	"golang.org/x/mod/sumdb/tlog"
 
-	"github.com/hizo/hizo/api/audit"
+	"github.com/hizo/hizo/cluster/audit"
 )
 
 var update = flag.Bool("update", false, "write golden files anew")
