@@ -32,13 +32,13 @@ func (s *Server) Incoming() int { return s.incoming.Used() }
 func (s *Server) Begin(ctx context.Context, from net.IP, method string, whole bool) (context.Context, error) {
 	ctx, err := s.admitGRPC(peer.NewContext(ctx, &peer.Peer{Addr: &net.TCPAddr{IP: from}}), &tap.Info{FullMethodName: method})
 	if err == nil && whole {
-		s.arrived(ctx.Value(admissionKey{}).(*admission))
+		err = s.requestArrived(ctx, ctx.Value(admissionKey{}).(*admission))
 	}
 	return ctx, err
 }
 
 // IsRegular reports whether an address has the share of clients that have logged in lately.
-func (s *Server) IsRegular(addr string) bool { return s.regulars.Has(netip.MustParseAddr(addr)) }
+func (s *Server) IsRegular(addr string) bool { return s.knownNetworks.Has(netip.MustParseAddr(addr)) }
 
 // Unread is how many bytes the unread answers of clients with a login count.
 func (s *Server) Unread() int { return s.unread.Used() }

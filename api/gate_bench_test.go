@@ -59,7 +59,7 @@ func BenchmarkRevealGate(b *testing.B) {
 		ctx := grpc.NewContextWithServerTransportStream(from, stream(method))
 		return metadata.NewIncomingContext(ctx, metadata.Pairs(hizov1.MetaAuthorization, "Bearer "+token, hizov1.MetaRequestID, newID(b)))
 	}
-	auths := &authService{gate: s.gate, passwords: &passwords{hasher: hasher}, regulars: s.regulars}
+	auths := &authService{gate: s.gate, passwords: &passwords{hasher: hasher}, regulars: s.knownNetworks}
 	login, err := auths.Enrol(ctx(hizov1.AuthService_Enrol_FullMethodName, ""), &hizov1.EnrolRequest{
 		Code: code.Reveal(), User: "alice", Password: []byte("correct horse battery"), ClientKey: make([]byte, 32),
 	})

@@ -80,7 +80,7 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 	}
 	x.Flush()
 	if unread { // many clients read no answer before they have sent everything
-		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(s.limits.Arrival / 2))
+		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(s.limits.RequestReadTimeout / 2))
 		_, _ = io.CopyN(io.Discard, r.Body, maxDiscarded)
 	}
 }
@@ -128,9 +128,13 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 		return err
 	}
 	x.call = call
+	if to.web {
+		call.streams = s.webRequests
+	}
 	r = r.WithContext(ctx)
+	var body []byte
 	if r.ContentLength != 0 {
-		body, err := x.readBody(r, s.limits.request(to.method)*3/2) // base64 is a third longer
+		body, err = x.readBody(r, s.limits.request(to.method)*3/2) // base64 is a third longer
 		defer clear(body)
 		if err != nil {
 			return err
@@ -140,16 +144,23 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 		r.Body = http.NoBody // in HTTP/2, reading would wait for the client to end its stream, without a time limit
 	}
 	x.arrived = true
-	s.arrived(x.call)
-	if !x.call.known && large[to.method] && r.ContentLength > callSize {
-		// Decoding JSON takes many times the memory that was reserved, and all large methods need a login. The gate has to be asked,
-		// because this node may be a follower, or may have learnt of the token just now.
-		if _, err := hizov1.NewAuthServiceClient(localConn{s}).WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
-			if !to.vault {
-				return err
-			}
-			r.Body = io.NopCloser(refusedBody{err})
+	if err := s.requestArrived(ctx, call); err != nil {
+		return err
+	}
+	if len(body) > callSize {
+		err = s.authenticateLarge(ctx, call, to.method)
+	}
+	// These two handlers decode the body themselves: JSON, and a form.
+	if err == nil && to.vault {
+		err = reserveElements(ctx, countJSONElements(body))
+	} else if err == nil && to.web {
+		err = reserveElements(ctx, bytes.Count(body, []byte("&")))
+	}
+	if err != nil {
+		if !to.vault || ctx.Err() != nil {
+			return err
 		}
+		r.Body = io.NopCloser(refusedBody{err})
 	}
 	to.serve(x, r)
 	return nil
@@ -234,7 +245,8 @@ func (x *exchange) interrupt() {
 
 func (x *exchange) leave() {
 	if x.call != nil {
-		x.call.leave()
+		x.call.releaseSlot()
+		x.call.finish()
 	}
 }
 
@@ -310,7 +322,7 @@ func (x *exchange) admitted() *admission {
 		return x.call
 	}
 	addr := limit.AddrOf(x.conn.RemoteAddr()) // the refusal is counted already, but it takes memory too
-	return &admission{client: limit.Network(addr), unread: x.s.strangersUnread, stop: func(string) func() { return func() {} }}
+	return &admission{client: limit.Network(addr), unread: x.s.unauthenticatedUnread, stop: func(string) func() { return func() {} }}
 }
 
 // FlushError is Flush for http.ResponseController.
@@ -344,7 +356,7 @@ func (s *Server) serveOpenAPI(x *exchange, r *http.Request) {
 	if !x.allows(r, http.MethodGet) {
 		return
 	}
-	if !s.crowds.work.Charge(gate.ClientAddr(r.Context()), time.Duration(len(openAPI)>>10)*limit.CostCall) {
+	if !s.unauthenticated.cpu.Charge(gate.ClientAddr(r.Context()), time.Duration(len(openAPI)>>10)*limit.CostCall) {
 		x.call.stop(gate.TooMuchWork)()
 		x.reject(0, context.Cause(r.Context()))
 		return

@@ -47,9 +47,9 @@ func (s *Server) registerHTTP(desc *grpc.ServiceDesc, service any) {
 type httpCall struct {
 	*rpc
 	s      *Server
-	decode func(proto.Message) error // fills the request
-	header func(key, value string)   // adds a header to the answer
-	begun  func()                    // may be nil; see watchBegun
+	decode func(context.Context, proto.Message) error // fills the request
+	header func(key, value string)                    // adds a header to the answer
+	begun  func()                                     // may be nil; see watchBegun
 }
 
 // Method implements grpc.ServerTransportStream.
@@ -71,10 +71,10 @@ func (c *httpCall) SendHeader(md metadata.MD) error { return c.SetHeader(md) }
 // SetTrailer implements grpc.ServerTransportStream. No service has trailers.
 func (c *httpCall) SetTrailer(metadata.MD) error { return nil }
 
-// RecvMsg decodes the request. Its size counts as it would in gRPC, however short its JSON is.
-func (c *httpCall) RecvMsg(m any) error {
+// decodeRequest decodes the request. Its size counts as it would in gRPC, however short its JSON is.
+func (c *httpCall) decodeRequest(ctx context.Context, m any) error {
 	message := m.(proto.Message)
-	if err := c.decode(message); err != nil {
+	if err := c.decode(ctx, message); err != nil {
 		return err
 	}
 	if most := c.s.limits.request(c.name); proto.Size(message) > most {
@@ -95,7 +95,7 @@ func (c *httpCall) answer(m any) (proto.Message, error) {
 // runUnary returns the answer or a status error.
 func (c *httpCall) runUnary(ctx context.Context) (proto.Message, error) {
 	out, err := c.unary(c.service, grpc.NewContextWithServerTransportStream(ctx, c), func(m any) error {
-		if err := c.RecvMsg(m); err != nil {
+		if err := c.decodeRequest(ctx, m); err != nil {
 			return c.s.finish(ctx, c.name, time.Now(), err) // the interceptor will not run
 		}
 		return nil
@@ -131,6 +131,9 @@ func (h *httpStream) Context() context.Context { return h.ctx }
 
 // SetTrailer implements grpc.ServerStream.
 func (h *httpStream) SetTrailer(metadata.MD) {}
+
+// RecvMsg implements grpc.ServerStream.
+func (h *httpStream) RecvMsg(m any) error { return h.decodeRequest(h.ctx, m) }
 
 // SendMsg implements grpc.ServerStream.
 func (h *httpStream) SendMsg(m any) error {

@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"context"
 	"encoding/base64"
 	"encoding/json"
 	"regexp"
@@ -45,9 +46,6 @@ func (c codec) MarshalAppend(b []byte, v any) ([]byte, error) {
 		return proto.MarshalOptions{}.MarshalAppend(b, v.(proto.Message))
 	}
 	if revealed, ok := v.(*hizov1.RevealResponse); ok {
-		if revealed.Metadata == nil {
-			return appendReveal(b, revealed), nil
-		}
 		revealed.Text = make(map[string]string, len(revealed.Fields))
 		for field, value := range revealed.Fields {
 			if utf8.Valid(value) {
@@ -65,13 +63,19 @@ type encoded struct {
 }
 
 // decode fills a message and wipes the request. Unknown and repeated names in JSON are errors. No error quotes a value.
-func (e *encoded) decode(into proto.Message) error {
+func (e *encoded) decode(ctx context.Context, into proto.Message) error {
 	defer clear(e.data)
 	if !e.json {
+		if err := admitElements(ctx, countProtoElements(0, e.data, into.ProtoReflect().Descriptor())); err != nil {
+			return err
+		}
 		if proto.Unmarshal(e.data, into) != nil {
 			return apierror.Newf(hizov1.ReasonInvalid, "the message is not what this method takes: compare it with the .proto files")
 		}
 		return nil
+	}
+	if err := admitElements(ctx, countJSONElements(e.data)); err != nil {
+		return err
 	}
 	if err := protojson.Unmarshal(e.data, into); err != nil {
 		return jsonMistake(err)

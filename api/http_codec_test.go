@@ -32,7 +32,7 @@ func TestNoRequestTakesTextForBytes(t *testing.T) {
 			checked++
 			decode := func(name string) (string, error) {
 				m := kind.New().Interface()
-				err := (&encoded{data: fmt.Appendf(nil, form, name, "hunter2"), json: true}).decode(m)
+				err := (&encoded{data: fmt.Appendf(nil, form, name, "hunter2"), json: true}).decode(t.Context(), m)
 				if err == nil {
 					err = textToBytes(m)
 				}

@@ -117,7 +117,7 @@ func (w web) frame(frames *bufio.Reader, kind byte) (flags byte) {
 
 func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 	t.Parallel()
-	opts := alone(api.Limits{Arrival: 3 * time.Second, Handshake: 3 * time.Second, Incoming: 8 << 20, Strangers: 8})
+	opts := alone(api.Limits{RequestReadTimeout: 3 * time.Second, Handshake: 3 * time.Second, Incoming: 8 << 20, UnauthenticatedCalls: 8})
 	opts.Configure = mountWriter
 	c := apitest.Start(t, opts)
 	c.Vault("ml")

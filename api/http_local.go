@@ -23,12 +23,12 @@ type localConn struct{ s *Server }
 
 // enter turns the context of a caller into that of a service.
 func (l localConn) enter(ctx context.Context, method string) (context.Context, error) {
-	a, admitted := ctx.Value(admissionKey{}).(*admission)
+	a, admitted := admissionOf(ctx)
 	if !admitted {
 		return nil, status.Error(codes.Internal, "a call in this process needs the context of a request")
 	}
-	if !a.known {
-		l.s.crowds.work.Charge(gate.ClientAddr(ctx), limit.CostCall)
+	if !a.authenticated {
+		l.s.unauthenticated.cpu.Charge(gate.ClientAddr(ctx), limit.CostCall)
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, l.s.form(ctx, method, err)
@@ -41,13 +41,13 @@ func (l localConn) enter(ctx context.Context, method string) (context.Context, e
 }
 
 // copyOf returns a decoder for httpCall. The service gets a copy of the request, because it wipes the values in it.
-func copyOf(request any) func(proto.Message) error {
+func copyOf(request any) func(context.Context, proto.Message) error {
 	b, err := proto.Marshal(request.(proto.Message))
-	return func(into proto.Message) error {
+	return func(ctx context.Context, into proto.Message) error {
 		if err != nil {
 			return apierror.Newf(hizov1.ReasonInvalid, "a name or a text of the request is not UTF-8: correct it")
 		}
-		return (&encoded{data: b}).decode(into)
+		return (&encoded{data: b}).decode(ctx, into)
 	}
 }
 

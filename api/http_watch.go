@@ -44,7 +44,7 @@ type watchQuery struct {
 	wait   int // seconds; 0: the path does not take this parameter
 }
 
-func (q *watchQuery) decode(into proto.Message) error {
+func (q *watchQuery) decode(_ context.Context, into proto.Message) error {
 	req := into.(*hizov1.WatchRequest)
 	wrong := apierror.Newf(hizov1.ReasonInvalid, "the query is not valid: use secret=VAULT/PATH, prefix=VAULT/BEGINNING or pipeline=true, one cursor, and for a long poll wait=SECONDS from 1 to %d", maxPollWait)
 	query, err := url.ParseQuery(q.r.URL.RawQuery)

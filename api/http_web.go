@@ -50,7 +50,6 @@ func (s *Server) newWebPort(c *WebConfig) *webPort {
 		httpServer: newHTTPServer(&s.limits, s.serveBrowser), handler: c.Handler(webConn{s}),
 		port: &sharedPort{conns: make(chan net.Conn), closed: make(chan struct{})},
 	}
-	w.Protocols.SetUnencryptedHTTP2(c.Certificate != nil) // only TLS leads to a batchConn, which has the time limit for writing
 	if c.Certificate != nil {
 		w.port.config = &tls.Config{ // asks for no client certificate, because browsers would show a picker
 			MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, NextProtos: []string{"h2", "http/1.1"},
@@ -114,8 +113,8 @@ func (s *Server) serveBrowser(w http.ResponseWriter, r *http.Request) {
 			defer context.AfterFunc(s.ctx, cancel)()
 		}
 		s.web.handler.ServeHTTP(x, r.WithContext(ctx))
-		if !x.call.known {
-			s.crowds.work.Charge(gate.ClientAddr(ctx), time.Duration(len(x.pending)>>10)*limit.CostCall)
+		if !x.call.authenticated {
+			s.unauthenticated.cpu.Charge(gate.ClientAddr(ctx), time.Duration(len(x.pending)>>10)*limit.CostCall)
 		}
 	}}
 	if r.Method == http.MethodPost {

@@ -51,7 +51,7 @@ func TestWebPort(t *testing.T) {
 		})
 	}
 	c := apitest.Start(t, apitest.Options{
-		Limits:    api.Limits{Arrival: time.Second},
+		Limits:    api.Limits{RequestReadTimeout: time.Second},
 		Configure: func(c *api.Config) { c.Web = &api.WebConfig{Origin: "http://localhost", Handler: page} },
 	})
 	leader, _ := followers(c)

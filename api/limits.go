@@ -29,22 +29,27 @@ type Limits struct {
 	Waits     int           // calls that wait for a leader to be known; the others are refused at once
 	Wait      time.Duration // the longest of these waits
 
+	// Open streams of authenticated clients. One principal may have half of the requests to the web UI,
+	// and a quarter of the other streams.
+	OpenStreams, WebRequests int
+	TokenCheck               time.Duration // between two checks that the token of a stream is still valid
+
 	Watchers, WatchersEach int           // open watches of secrets: of the node, and of one principal
 	SlowWatch              time.Duration // a client that does not read for so long is let go
 	LoneWatch              time.Duration // a node that sees no leader lets its watches go after so long
 	Heartbeat              time.Duration // between the comments in server-sent events, which keep proxies from ending them
 
 	// Half of each of these is kept for clients that have logged in lately.
-	Connections int // open connections
-	Strangers   int // calls under way without a token of this cluster
-	Ceremonies  int // of these, the ones that initialise and unseal, on their own
-	Health      int // calls of the health service under way, on their own
+	Connections          int // open connections
+	UnauthenticatedCalls int // calls under way without a token of this cluster
+	Ceremonies           int // of these, the ones that initialise and unseal, on their own
+	Health               int // calls of the health service under way, on their own
 
-	Arrival  time.Duration // the message of a call must have arrived by then
-	Errand   time.Duration // a call without a login ends so long after its message
-	Stay     time.Duration // a connection ends after so long, unless its network has shown a login
-	Credit   time.Duration // processor time that a network of strangers may use at once; as much again for passwords
-	Incoming int           // bytes of messages that are being received, for clients with a login; as much again for unread answers
+	RequestReadTimeout               time.Duration // the message of a call must have arrived by then
+	UnauthenticatedCallTimeout       time.Duration // a call without a login ends so long after its message
+	UnauthenticatedConnectionTimeout time.Duration // a connection ends after so long, unless its network has shown a login
+	Credit                           time.Duration // processor time that a network of strangers may use at once; as much again for passwords
+	Incoming                         int           // bytes of messages that are being received, for clients with a login; as much again for unread answers
 
 	Principal limit.Rate          // requests of one principal
 	Self      limit.Rate          // of these, the ones that need no right (policy.NeedsNoRight)
@@ -74,19 +79,21 @@ var defaultLimits = Limits{
 	Waits:     4096,
 	Wait:      time.Second,
 
+	OpenStreams: 8192, WebRequests: 2048, TokenCheck: 5 * time.Second,
+
 	Watchers: 4096, WatchersEach: 1024,
 	SlowWatch: 30 * time.Second, LoneWatch: 5 * time.Second, Heartbeat: 15 * time.Second,
 
-	Connections: 4096,
-	Strangers:   1024,
-	Ceremonies:  128,
-	Health:      128,
+	Connections:          4096,
+	UnauthenticatedCalls: 1024,
+	Ceremonies:           128,
+	Health:               128,
 
-	Arrival:  10 * time.Second,
-	Errand:   2 * time.Minute,
-	Stay:     15 * time.Minute,
-	Credit:   time.Second,
-	Incoming: 128 << 20,
+	RequestReadTimeout:               10 * time.Second,
+	UnauthenticatedCallTimeout:       2 * time.Minute,
+	UnauthenticatedConnectionTimeout: 15 * time.Minute,
+	Credit:                           time.Second,
+	Incoming:                         128 << 20,
 
 	Principal: limit.Rate{Every: 20 * time.Microsecond, Burst: 20_000},
 	Self:      limit.Rate{Every: 100 * time.Millisecond, Burst: 50},
@@ -128,11 +135,13 @@ func (l Limits) withDefaults() Limits {
 		Streams:   cmp.Or(l.Streams, d.Streams),
 		Handshake: cmp.Or(l.Handshake, d.Handshake), Tails: cmp.Or(l.Tails, d.Tails),
 		Waits: cmp.Or(l.Waits, d.Waits), Wait: cmp.Or(l.Wait, d.Wait),
-		Watchers: cmp.Or(l.Watchers, d.Watchers), WatchersEach: cmp.Or(l.WatchersEach, d.WatchersEach),
+		OpenStreams: cmp.Or(l.OpenStreams, d.OpenStreams), WebRequests: cmp.Or(l.WebRequests, d.WebRequests),
+		TokenCheck: cmp.Or(l.TokenCheck, d.TokenCheck),
+		Watchers:   cmp.Or(l.Watchers, d.Watchers), WatchersEach: cmp.Or(l.WatchersEach, d.WatchersEach),
 		SlowWatch: cmp.Or(l.SlowWatch, d.SlowWatch), LoneWatch: cmp.Or(l.LoneWatch, d.LoneWatch), Heartbeat: cmp.Or(l.Heartbeat, d.Heartbeat),
-		Connections: cmp.Or(l.Connections, d.Connections), Strangers: cmp.Or(l.Strangers, d.Strangers),
-		Ceremonies: cmp.Or(l.Ceremonies, d.Ceremonies), Health: cmp.Or(l.Health, d.Health), Stay: cmp.Or(l.Stay, d.Stay),
-		Arrival: cmp.Or(l.Arrival, d.Arrival), Errand: cmp.Or(l.Errand, d.Errand), Incoming: cmp.Or(l.Incoming, d.Incoming),
+		Connections: cmp.Or(l.Connections, d.Connections), UnauthenticatedCalls: cmp.Or(l.UnauthenticatedCalls, d.UnauthenticatedCalls),
+		Ceremonies: cmp.Or(l.Ceremonies, d.Ceremonies), Health: cmp.Or(l.Health, d.Health), UnauthenticatedConnectionTimeout: cmp.Or(l.UnauthenticatedConnectionTimeout, d.UnauthenticatedConnectionTimeout),
+		RequestReadTimeout: cmp.Or(l.RequestReadTimeout, d.RequestReadTimeout), UnauthenticatedCallTimeout: cmp.Or(l.UnauthenticatedCallTimeout, d.UnauthenticatedCallTimeout), Incoming: cmp.Or(l.Incoming, d.Incoming),
 		Principal: cmp.Or(l.Principal, d.Principal), Self: cmp.Or(l.Self, d.Self), Denials: cmp.Or(l.Denials, d.Denials),
 		Anonymous: anonymous(l.Anonymous, d.Anonymous), Hashing: cmp.Or(l.Hashing, d.Hashing), Credit: cmp.Or(l.Credit, d.Credit),
 	}

@@ -68,19 +68,19 @@ type Config struct {
 
 // Server serves the API of one node.
 type Server struct {
-	node       Node
-	limits     Limits
-	log        *slog.Logger
-	gate       *gate.Gate
-	federation *federation.Federation
-	health     *healthService
-	audit      *auditService
-	watch      *watchService
-	waits      places // one for each call that waits for a leader
-	meters     *meters
-	regulars   *limit.Regulars
-	crowds     crowds
-	grpc       *grpc.Server
+	node            Node
+	limits          Limits
+	log             *slog.Logger
+	gate            *gate.Gate
+	federation      *federation.Federation
+	health          *healthService
+	audit           *auditService
+	watch           *watchService
+	waits           places // one for each call that waits for a leader
+	meters          *meters
+	knownNetworks   *limit.Regulars
+	unauthenticated unauthenticatedLimits
+	grpc            *grpc.Server
 
 	// for HTTP; they do not change after NewServer
 	http          *httpServer
@@ -91,9 +91,12 @@ type Server struct {
 	connectErrors *connect.ErrorWriter
 
 	// bytes of messages that are being received, of clients with a login and of strangers
-	incoming, strangersIncoming *limit.Pool
+	incoming, unauthenticatedIncoming *limit.Pool
 	// the same for answers that their clients do not read
-	unread, strangersUnread *limit.Pool
+	unread, unauthenticatedUnread *limit.Pool
+
+	// slots of open streams, and of requests to the web UI, any of which may be a stream
+	streams, webRequests *limit.Pool
 
 	ctx  context.Context // ends open streams and background work
 	stop context.CancelFunc
@@ -122,13 +125,15 @@ func NewServer(c Config) (*Server, error) {
 	s := &Server{
 		node: c.Node, limits: c.Limits, log: log, federation: federation.New(log),
 		waits: make(places, c.Limits.Waits), meters: newMeters(),
-		regulars: limit.NewRegulars(nil),
-		incoming: limit.NewPool(c.Limits.Incoming, c.Limits.Incoming/4), strangersIncoming: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/32),
-		unread: limit.NewPool(c.Limits.Incoming, c.Limits.Incoming), strangersUnread: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/8),
+		knownNetworks: limit.NewRegulars(nil),
+		incoming:      limit.NewPool(c.Limits.Incoming, c.Limits.Incoming/4), unauthenticatedIncoming: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/32),
+		unread: limit.NewPool(c.Limits.Incoming, c.Limits.Incoming), unauthenticatedUnread: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/8),
+		streams:     limit.NewPool(c.Limits.OpenStreams, c.Limits.OpenStreams/4),
+		webRequests: limit.NewPool(c.Limits.WebRequests, c.Limits.WebRequests/2),
 	}
-	s.crowds = newCrowds(&s.limits, s.regulars)
+	s.unauthenticated = newUnauthenticatedLimits(&s.limits, s.knownNetworks)
 	s.gate = gate.New(gate.Config{
-		Node: c.Node, Federation: s.federation, Clock: c.Clock, Logger: log, Tracer: c.Tracer, Regulars: s.regulars, Vouched: s.vouched,
+		Node: c.Node, Federation: s.federation, Clock: c.Clock, Logger: log, Tracer: c.Tracer, Regulars: s.knownNetworks, Vouched: s.tokenAccepted,
 		Limits: gate.Limits{Principal: c.Limits.Principal, Self: c.Limits.Self, Denials: c.Limits.Denials, Anonymous: c.Limits.Anonymous},
 	})
 	s.ctx, s.stop = context.WithCancel(context.Background())
@@ -162,7 +167,7 @@ func (s *Server) register(r reading, c *Config, p *passwords) {
 	sinks := cmp.Or(c.Sinks, sink.New(sink.Config{}))
 	s.audit = &auditService{gate: g, sinks: sinks, limits: limits, log: s.log, ctx: s.ctx, open: make(places, limits.Tails)}
 	s.watch = newWatchService(s.ctx, g, node, limits, s.log)
-	hizov1.RegisterAuthServiceServer(r, &authService{gate: g, passwords: p, regulars: s.regulars, guesses: s.crowds.guesses, federation: s.federation})
+	hizov1.RegisterAuthServiceServer(r, &authService{gate: g, passwords: p, regulars: s.knownNetworks, guesses: s.unauthenticated.passwords, federation: s.federation})
 	hizov1.RegisterPasskeyServiceServer(r, &passkeyService{gate: g})
 	hizov1.RegisterVaultServiceServer(r, &vaultService{gate: g, limits: limits})
 	hizov1.RegisterSecretServiceServer(r, &secretService{gate: g, limits: limits, versions: newReservations()})
@@ -199,8 +204,8 @@ func (s *Server) Serve(listener net.Listener) error {
 
 // bounded applies the limits for connections.
 func (s *Server) bounded(listener net.Listener) clientListener {
-	listener = s.crowds.work.Listener(listener, func(addr netip.Addr) { s.gate.CountRefused(addr, "", gate.TooMuchWork) })
-	bounded := s.crowds.connections.Listener(listener, func(addr netip.Addr) {
+	listener = s.unauthenticated.cpu.Listener(listener, func(addr netip.Addr) { s.gate.CountRefused(addr, "", gate.TooMuchWork) })
+	bounded := s.unauthenticated.connections.Listener(listener, func(addr netip.Addr) {
 		s.gate.CountRefused(addr, "", gate.TooManyConnections)
 	})
 	return clientListener{bounded, s}

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/metadata"
@@ -14,133 +15,235 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file bounds what clients can make a node hold before the gate looks at their calls: connections, calls, and
-// processor time. Every place has an end, and clients that have logged in lately have places that strangers can't take.
+// This file is admission control. It bounds the connections, calls, streams, memory and CPU time that
+// clients can take from a node before the gate looks at their calls, and after it.
 
-// crowds are the places of clients without a login. Each kind of call has its own, so a flood of logins keeps nobody from unsealing.
-type crowds struct {
+// unauthenticatedLimits holds the slots and CPU budgets of clients without a valid token. Each kind
+// of call has its own slots, so that a flood of logins cannot block unsealing. Half of the slots are
+// reserved for networks from which a client has recently authenticated.
+type unauthenticatedLimits struct {
 	connections *limit.Places
-	strangers   *limit.Places // calls that no other line names
-	ceremonies  *limit.Places // what operators need to initialise and unseal
-	health      *limit.Places // for load balancers and probes, with a login or without
+	calls       *limit.Places // all calls but the following
+	ceremonies  *limit.Places // the calls that initialize and unseal
+	health      *limit.Places // health checks, with or without a token
 
-	work    *limit.Budget // for connections, bytes and calls
-	guesses *limit.Budget // for passwords, on its own: somebody who mistypes keeps the connection
+	cpu       *limit.Budget // for connections, bytes and calls
+	passwords *limit.Budget // separate, so that a user who mistypes keeps the connection
 }
 
-func newCrowds(l *Limits, known *limit.Regulars) crowds {
-	return crowds{
-		connections: limit.NewPlaces(l.Connections, known), strangers: limit.NewPlaces(l.Strangers, known),
-		ceremonies: limit.NewPlaces(l.Ceremonies, known), health: limit.NewPlaces(l.Health, known),
-		work: limit.NewBudget(l.Credit, known), guesses: limit.NewBudget(l.Credit, known),
+func newUnauthenticatedLimits(l *Limits, known *limit.Regulars) unauthenticatedLimits {
+	return unauthenticatedLimits{
+		connections: limit.NewPlaces(l.Connections, known),
+		calls:       limit.NewPlaces(l.UnauthenticatedCalls, known),
+		ceremonies:  limit.NewPlaces(l.Ceremonies, known),
+		health:      limit.NewPlaces(l.Health, known),
+		cpu:         limit.NewBudget(l.Credit, known),
+		passwords:   limit.NewBudget(l.Credit, known),
 	}
 }
 
-// of returns the places for a method.
-func (c *crowds) of(method string) *limit.Places {
+func (u *unauthenticatedLimits) slotsFor(method string) *limit.Places {
 	switch method {
-	case hizov1.ClusterService_Init_FullMethodName, hizov1.ClusterService_Status_FullMethodName, hizov1.ClusterService_Unseal_FullMethodName,
-		hizov1.ClusterService_ApproveAccess_FullMethodName:
-		return c.ceremonies
+	case hizov1.ClusterService_Init_FullMethodName, hizov1.ClusterService_Status_FullMethodName,
+		hizov1.ClusterService_Unseal_FullMethodName, hizov1.ClusterService_ApproveAccess_FullMethodName:
+		return u.ceremonies
 	}
 	if strings.HasPrefix(method, "/grpc.health.v1.Health/") {
-		return c.health
+		return u.health
 	}
-	return c.strangers
+	return u.calls
 }
 
-// admission is what a call holds until its message has arrived, and without a login until its end.
+// admission is what one call holds. An unauthenticated call holds its slot until it ends, which it
+// must do in time. An authenticated call holds its slot until its request has arrived; if it is a
+// stream, it then holds a stream slot until it ends.
 type admission struct {
 	client  limit.Client
-	bytes   *limit.Pool // for a large message
-	unread  *limit.Pool // for an answer that the client does not read
-	place   *limit.Place
-	stop    func(why string) func() // makes a function that ends the call and counts it
+	bytes   *limit.Pool // for a large request, and for its decoded form
+	unread  *limit.Pool // for a response that the client does not read
+	streams *limit.Pool // nil: the call is not a stream
+	slot    *limit.Place
+	cancel  context.CancelCauseFunc
+	stop    func(why string) func() // returns a function that ends the call and counts the rejection
 	timer   *time.Timer             // ends the call
-	unwatch func() bool             // saves the goroutine that would give the place back when a gRPC call ends
-	known   bool                    // the cluster has the token of the call
-	stays   bool                    // the call may last for as long as its connection
-	brief   bool                    // it ends at once unless an operator makes it
-	errand  bool                    // its time has begun
+	unwatch func() bool             // stops the release of slot at the end of a gRPC call
+
+	authenticated bool // the cluster had the call's token when the call began
+	health        bool // the call may last as long as its connection
+	ceremony      bool // the call ends at once unless an operator makes it
+	timing        bool // Limits.UnauthenticatedCallTimeout is running
+
+	mu        sync.Mutex
+	held      []*limit.Place // memory and the stream slot, until the handler has returned
+	streaming bool           // the stream slot is taken
+	finished  bool           // the handler has returned
 }
 
 type admissionKey struct{}
 
-// callSize is what a call takes of the memory for incoming messages before its message has arrived: headers, and a goroutine.
+func admissionOf(ctx context.Context) (*admission, bool) {
+	a, ok := ctx.Value(admissionKey{}).(*admission)
+	return a, ok
+}
+
+// callSize is the memory, in bytes, that every call is charged for its headers, its goroutine and a
+// small request.
 const callSize = 16 << 10
 
 // admitGRPC admits a call that may end without ever reaching its handler.
 func (s *Server) admitGRPC(stream context.Context, call *tap.Info) (context.Context, error) {
 	ctx, a, err := s.admit(stream, call.FullMethodName, call.Header, func() {})
 	if err == nil {
-		a.unwatch = context.AfterFunc(stream, a.leave) // at the latest with the stream
+		a.unwatch = context.AfterFunc(stream, a.releaseSlot)
 	}
 	return ctx, err
 }
 
-// admit runs when the headers of a call have arrived, before its message is read. A client may announce a message and never send it.
-// To end the call, the admission cancels the context and then calls interrupt, which must not block. The caller must call leave.
-func (s *Server) admit(ctx context.Context, method string, md metadata.MD, interrupt func()) (context.Context, *admission, error) {
+// admit runs when the headers of a call have arrived, before its request is read: a client may
+// announce a request and never send it. To end the call, the admission cancels the context and then
+// calls interrupt, which must not block. The caller must call releaseSlot, and finish if a handler
+// has run.
+func (s *Server) admit(
+	ctx context.Context, method string, md metadata.MD, interrupt func(),
+) (context.Context, *admission, error) {
 	ctx, principal := s.gate.ReadToken(ctx, md[hizov1.MetaAuthorization])
-	addr, places := gate.ClientAddr(ctx), s.crowds.of(method)
+	addr, slots := gate.ClientAddr(ctx), s.unauthenticated.slotsFor(method)
 	if principal != "" {
-		s.regulars.Add(addr)
+		s.knownNetworks.Add(addr)
 	} else {
-		s.crowds.work.Charge(addr, limit.CostCall) // above the budget, the next read ends the connection
+		s.unauthenticated.cpu.Charge(addr, limit.CostCall) // over budget, the next read closes the connection
 	}
-	ctx, end := context.WithCancelCause(ctx)
-	refuse := func(why string) *apierror.Error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	reject := func(why string) *apierror.Error {
 		s.gate.CountRefused(addr, principal, why)
 		e := apierror.Newf(hizov1.ReasonOverloaded, "%s: try again later", why)
-		end(e)
+		cancel(e)
 		interrupt()
 		return e
 	}
-	stop := func(why string) func() { return func() { refuse(why) } }
-	a := &admission{client: limit.Network(addr), bytes: s.strangersIncoming, unread: s.strangersUnread, stop: stop, stays: places == s.crowds.health}
-	a.brief = places == s.crowds.ceremonies
+	stop := func(why string) func() { return func() { reject(why) } }
+	a := &admission{
+		client: limit.Network(addr), bytes: s.unauthenticatedIncoming, unread: s.unauthenticatedUnread,
+		cancel: cancel, stop: stop, health: slots == s.unauthenticated.health, ceremony: slots == s.unauthenticated.ceremonies,
+	}
+	if m := s.rpcs[method]; m != nil && m.stream != nil || method == hizov1.UpstreamService_AwaitUpstream_FullMethodName {
+		a.streams = s.streams
+	}
 	var ok bool
-	if principal != "" && !a.stays && !strings.HasPrefix(method, "/grpc.reflection.") { // whose streams have no other end
-		a.known, a.client, a.bytes, a.unread = true, limit.Principal(principal), s.incoming, s.unread
-		a.place, ok = s.incoming.Take(a.client, callSize, stop(gate.TooManyCalls))
+	// Reflection streams never look at the token, so only the timeout of unauthenticated calls ends them.
+	if principal != "" && !a.health && !strings.HasPrefix(method, "/grpc.reflection.") {
+		a.authenticated, a.client, a.bytes, a.unread = true, limit.Principal(principal), s.incoming, s.unread
+		a.slot, ok = s.incoming.Take(a.client, callSize, stop(gate.TooManyCalls))
 	} else {
-		a.place, ok = places.Take(addr, stop(gate.TooManyCalls))
+		a.slot, ok = slots.Take(addr, stop(gate.TooManyCalls))
 	}
 	if !ok {
-		return nil, nil, refuse(gate.TooManyCalls).GRPCStatus().Err()
+		return nil, nil, reject(gate.TooManyCalls).GRPCStatus().Err()
 	}
-	a.timer = time.AfterFunc(s.limits.Arrival, stop(gate.TooLate))
+	a.timer = time.AfterFunc(s.limits.RequestReadTimeout, stop(gate.TooLate))
 	return context.WithValue(ctx, admissionKey{}, a), a, nil
 }
 
-func (a *admission) leave() {
+func (a *admission) releaseSlot() {
 	a.timer.Stop()
-	a.place.Leave()
+	a.slot.Leave()
 }
 
-// arrived runs when the message of a call has arrived. Only calls of strangers hold their place for longer, and not for ever.
-func (s *Server) arrived(a *admission) {
+// reserve holds size bytes until the handler has returned. If they are not available, it ends the
+// call and returns the error for the client.
+func (a *admission) reserve(ctx context.Context, size int) error {
+	return a.hold(ctx, a.bytes, a.client, size, gate.TooManyBytes)
+}
+
+func (a *admission) hold(ctx context.Context, pool *limit.Pool, client limit.Client, size int, why string) error {
+	stop := a.stop(why)
+	slot, ok := pool.Take(client, size, stop)
+	if !ok {
+		stop()
+		return context.Cause(ctx)
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.finished {
+		slot.Leave()
+	} else {
+		a.held = append(a.held, slot)
+	}
+	return nil
+}
+
+// finish releases what the call holds, when its handler has returned. The end of the context would be
+// too early: a canceled handler may still be working.
+func (a *admission) finish() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, slot := range a.held {
+		slot.Leave()
+	}
+	a.held, a.finished = nil, true
+}
+
+// requestArrived runs when a request has been read completely. It returns an error if it has ended
+// the call.
+func (s *Server) requestArrived(ctx context.Context, a *admission) error {
 	switch {
-	case a.known:
+	case a.authenticated:
 		if a.unwatch != nil {
 			a.unwatch()
 		}
-		a.leave()
-	case a.stays:
+		a.releaseSlot()
+		return s.admitStream(ctx, a)
+	case a.health:
 		a.timer.Stop()
-	case !a.errand: // further messages of the call give it no more time
-		a.errand = true
-		a.timer.Reset(s.limits.Errand)
-		if a.brief {
-			a.place.Leave() // so that no newcomer ends the call of an operator
+	case !a.timing: // further messages do not extend the timeout
+		a.timing = true
+		a.timer.Reset(s.limits.UnauthenticatedCallTimeout)
+		if a.ceremony {
+			a.slot.Leave() // so that a new client cannot evict an operator's call
 		}
+	}
+	return nil
+}
+
+// tokenAccepted runs when the gate has accepted a token that was unknown when the call began: the
+// node may have learned of the login just now.
+func (s *Server) tokenAccepted(ctx context.Context) {
+	if a, ok := admissionOf(ctx); ok && !a.health {
+		s.knownNetworks.Add(gate.ClientAddr(ctx))
+		a.releaseSlot()
+		_ = s.admitStream(ctx, a) // the handler sees the canceled context
 	}
 }
 
-// vouched runs when the gate has found a valid token that was unknown before. The node may have learnt of the login just now.
-func (s *Server) vouched(ctx context.Context) {
-	if a, ok := ctx.Value(admissionKey{}).(*admission); ok && !a.stays {
-		s.regulars.Add(gate.ClientAddr(ctx))
-		a.leave()
+// admitStream gives a stream a slot of its principal, and ends the stream when its token is no longer
+// valid. Most handlers notice that sooner, and say why; this covers those that do not look.
+func (s *Server) admitStream(ctx context.Context, a *admission) error {
+	if a.streams == nil {
+		return nil
 	}
+	a.mu.Lock()
+	again := a.streaming
+	a.streaming = true
+	a.mu.Unlock()
+	if again {
+		return nil
+	}
+	if err := a.hold(ctx, a.streams, limit.Principal(s.gate.TokenOwner(ctx)), 1, gate.TooManyCalls); err != nil {
+		return err
+	}
+	go func() {
+		ticker := time.NewTicker(s.limits.TokenCheck)
+		defer ticker.Stop()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-ticker.C:
+				if s.gate.TokenOwner(ctx) == "" {
+					a.cancel(apierror.New(hizov1.ReasonUnauthenticated))
+				}
+			}
+		}
+	}()
+	return nil
 }

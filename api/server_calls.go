@@ -87,10 +87,13 @@ func (s *Server) stream(srv any, stream grpc.ServerStream, info *grpc.StreamServ
 	}()
 	s.atLeader(stream.Context(), info.FullMethod)
 	if _, overHTTP := stream.(*httpStream); !overHTTP {
+		if a, ok := admissionOf(stream.Context()); ok {
+			defer a.finish()
+		}
 		stream = &readingStream{ServerStream: stream, s: s, single: !info.IsClientStream}
 	}
 	if !strings.HasPrefix(info.FullMethod, "/hizo.") {
-		stream = publicStream{stream, s.crowds.work}
+		stream = publicStream{stream, s.unauthenticated.cpu}
 	}
 	return handler(srv, stream)
 }

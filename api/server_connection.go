@@ -24,7 +24,7 @@ type clientListener struct {
 	s *Server
 }
 
-// Accept ends a connection after Limits.Stay, unless its network has shown a login by then.
+// Accept ends a connection after Limits.UnauthenticatedConnectionTimeout, unless its network has shown a login by then.
 func (l clientListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if err != nil {
@@ -32,8 +32,8 @@ func (l clientListener) Accept() (net.Conn, error) {
 	}
 	c := &clientConn{Conn: conn}
 	c.open, c.end = context.WithCancel(context.Background())
-	timer := time.AfterFunc(l.s.limits.Stay, func() {
-		if !l.s.regulars.Has(limit.AddrOf(c.RemoteAddr())) {
+	timer := time.AfterFunc(l.s.limits.UnauthenticatedConnectionTimeout, func() {
+		if !l.s.knownNetworks.Has(limit.AddrOf(c.RemoteAddr())) {
 			_ = c.Close()
 		}
 	})
@@ -47,7 +47,6 @@ type clientConn struct {
 	end  context.CancelFunc
 	http bool // net/http serves it; set during the handshake
 
-	http2   bool // net/http serves it in HTTP/2; set after the handshake
 	mu      sync.Mutex
 	leaving []leavingAnswer // of HTTP/2; while there are any, a timer will call holdUnread
 }
@@ -80,7 +79,7 @@ type outgoing struct {
 // outgoingOf wraps the answer of a call for answerCodec.
 func outgoingOf(ctx context.Context, answer any) any {
 	message, isProto := answer.(proto.Message)
-	call, admitted := ctx.Value(admissionKey{}).(*admission)
+	call, admitted := admissionOf(ctx)
 	if p, ok := peer.FromContext(ctx); ok && isProto && admitted {
 		if at, ok := p.LocalAddr.(connAddr); ok {
 			return &outgoing{message: message, call: call, conn: at.conn, sent: make(chan bool)}

@@ -22,7 +22,7 @@ import (
 
 func TestConnectionsOfStrangersEnd(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, alone(api.Limits{Stay: 3 * time.Second}))
+	c := apitest.Start(t, alone(api.Limits{UnauthenticatedConnectionTimeout: 3 * time.Second}))
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
 	defer cancel()
 	regular := dial(t, c, c.Leader().ID)

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -52,8 +53,8 @@ func (s *Server) receive(ctx context.Context, m any, single bool) error {
 		}
 		return err
 	}
-	if a, ok := ctx.Value(admissionKey{}).(*admission); ok {
-		s.arrived(a)
+	if a, ok := admissionOf(ctx); ok {
+		return s.requestArrived(ctx, a)
 	}
 	return nil
 }
@@ -61,7 +62,7 @@ func (s *Server) receive(ctx context.Context, m any, single bool) error {
 func (s *Server) read(ctx context.Context, m any) error {
 	in, ok := grpc.ServerTransportStreamFromContext(ctx).(incoming)
 	message, isProto := m.(proto.Message)
-	a, admitted := ctx.Value(admissionKey{}).(*admission)
+	a, admitted := admissionOf(ctx)
 	if !ok || !isProto || !admitted {
 		return errors.New("this version of gRPC reads messages in another way")
 	}
@@ -78,6 +79,9 @@ func (s *Server) read(ctx context.Context, m any) error {
 		return status.Errorf(codes.ResourceExhausted, "the message has %d bytes, and this method accepts %d", size, most)
 	}
 	if size > callSize {
+		if err := s.authenticateLarge(ctx, a, method); err != nil {
+			return err
+		}
 		if err := a.reserve(ctx, size); err != nil {
 			return err
 		}
@@ -93,22 +97,27 @@ func (s *Server) read(ctx context.Context, m any) error {
 		}
 		data.Free()
 	}
+	if err := admitElements(ctx, countProtoElements(0, b, message.ProtoReflect().Descriptor())); err != nil {
+		return err
+	}
 	if err := proto.Unmarshal(b, message); err != nil {
 		return status.Error(codes.Internal, "the message is not what this method takes")
 	}
 	return nil
 }
 
-// reserve takes the memory for a large message, which stays until the call ends. If there is none, it ends the call.
-func (a *admission) reserve(ctx context.Context, size int) error {
-	stop := a.stop(gate.TooManyBytes)
-	place, ok := a.bytes.Take(a.client, size, stop)
-	if !ok {
-		stop()
-		return context.Cause(ctx)
+// authenticateLarge runs before a request above callSize is decoded. All methods that accept large
+// requests need a login, so it returns the gate's error unless the call has one. An unknown token is
+// not enough to reject: this node may be a follower, or may have learned of the login just now.
+func (s *Server) authenticateLarge(ctx context.Context, a *admission, method string) error {
+	if a.authenticated || !large[method] {
+		return nil
 	}
-	context.AfterFunc(ctx, place.Leave)
-	return nil
+	if p, ok := peer.FromContext(ctx); ok {
+		ctx = peer.NewContext(ctx, &peer.Peer{Addr: p.Addr}) // this response does not go to the connection
+	}
+	_, err := hizov1.NewAuthServiceClient(localConn{s}).WhoAmI(ctx, &hizov1.WhoAmIRequest{})
+	return err
 }
 
 // reading registers services whose calls read their message by receive.
@@ -125,6 +134,9 @@ func (r reading) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	for i := range d.Methods {
 		handle := d.Methods[i].Handler
 		d.Methods[i].Handler = func(srv any, ctx context.Context, _ func(any) error, with grpc.UnaryServerInterceptor) (any, error) {
+			if a, ok := admissionOf(ctx); ok {
+				defer a.finish()
+			}
 			return handle(srv, ctx, func(m any) error { return r.s.receive(ctx, m, true) }, with)
 		}
 	}
@@ -167,7 +179,7 @@ type publicStream struct {
 func (p publicStream) SendMsg(m any) error {
 	message, _ := m.(proto.Message)
 	cost := time.Duration(proto.Size(message)>>10) * limit.CostCall
-	if a, ok := p.Context().Value(admissionKey{}).(*admission); ok && cost > 0 && !p.work.Charge(gate.ClientAddr(p.Context()), cost) {
+	if a, ok := admissionOf(p.Context()); ok && cost > 0 && !p.work.Charge(gate.ClientAddr(p.Context()), cost) {
 		a.stop(gate.TooMuchWork)()
 		return apierror.New(hizov1.ReasonOverloaded)
 	}

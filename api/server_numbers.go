@@ -72,7 +72,7 @@ type CallNumbers struct {
 func (s *Server) Numbers() Numbers {
 	out := Numbers{
 		Decisions: s.gate.Decisions(), Calls: make(map[string]CallNumbers),
-		Connections: s.crowds.connections.Used(), Watchers: s.watch.streams.count(), Tails: len(s.audit.open),
+		Connections: s.unauthenticated.connections.Used(), Watchers: s.watch.streams.count(), Tails: len(s.audit.open),
 	}
 	for method, c := range s.meters.calls {
 		n := CallNumbers{Codes: make(map[codes.Code]uint64)}

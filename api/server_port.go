@@ -60,12 +60,8 @@ func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	if err := c.Conn.SetDeadline(time.Time{}); err != nil {
 		return nil, nil, err
 	}
-	var plain net.Conn = conn
-	if conn.ConnectionState().NegotiatedProtocol == "h2" {
-		c.http2, plain = true, newBatchConn(c.open, conn)
-	}
 	select {
-	case p.conns <- plain:
+	case p.conns <- conn:
 		return nil, nil, credentials.ErrConnDispatched
 	case <-p.closed:
 		return nil, nil, net.ErrClosed
@@ -109,9 +105,6 @@ type connKey struct{}
 
 // layersOf returns what lies below a connection of net/http. secure is nil for plain HTTP.
 func layersOf(conn net.Conn) (_ *clientConn, secure *tls.Conn) {
-	if batching, ok := conn.(*batchConn); ok {
-		conn = batching.Conn
-	}
 	if secure, _ = conn.(*tls.Conn); secure != nil {
 		conn = secure.NetConn()
 	}
@@ -137,7 +130,7 @@ func newHTTPServer(l *Limits, handle http.HandlerFunc) *httpServer {
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: int(l.Streams), MaxReadFrameSize: 16 << 10,
 			MaxReceiveBufferPerStream: streamWindow, MaxReceiveBufferPerConnection: connWindow,
-			SendPingTimeout: pingAfter, PingTimeout: pingTimeout,
+			SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: pingAfter + pingTimeout,
 		},
 		ConnContext: func(_ context.Context, accepted net.Conn) context.Context {
 			c, conn := layersOf(accepted)
@@ -145,13 +138,7 @@ func newHTTPServer(l *Limits, handle http.HandlerFunc) *httpServer {
 			return peer.NewContext(context.WithValue(gate.OverHTTP(c.open), connKey{}, c), &peer.Peer{Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn)})
 		},
 	}}
-	h.Protocols = new(http.Protocols)
-	h.Protocols.SetHTTP1(true)
-	h.Protocols.SetUnencryptedHTTP2(true) // in a batchConn
 	h.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.ProtoMajor == 2 {
-			growStack(0)
-		}
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
 		h.running.RLock()
 		defer h.running.RUnlock()

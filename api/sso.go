@@ -34,7 +34,7 @@ type ssoService struct {
 }
 
 func newSSOService(s *Server, c *Config) *ssoService {
-	out := &ssoService{gate: s.gate, limits: &s.limits, federation: s.federation, logins: sso.New(s.regulars, c.Clock)}
+	out := &ssoService{gate: s.gate, limits: &s.limits, federation: s.federation, logins: sso.New(s.knownNetworks, c.Clock)}
 	if c.Web != nil {
 		out.redirectURL = c.Web.Origin + "/sso/callback"
 	}

@@ -63,7 +63,7 @@ func silent(t *testing.T, conn *grpc.ClientConn, n int) []grpc.ClientStream {
 // Silent calls from a few addresses take no place from anybody else: not from other strangers, not from probes, not from operators.
 func TestSilentCallsStopNobody(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, alone(api.Limits{Strangers: 64, Ceremonies: 8, Health: 8, Streams: 1000}))
+	c := apitest.Start(t, alone(api.Limits{UnauthenticatedCalls: 64, Ceremonies: 8, Health: 8, Streams: 1000}))
 	ctx, leader := t.Context(), c.Leader().ID
 	for i := range 4 {
 		conn := dial(t, c, leader, fromAddr(fmt.Sprintf("127.0.1.%d", i+1)))
@@ -104,7 +104,7 @@ func TestSilentCallsStopNobody(t *testing.T) {
 // A place ends some seconds after it was taken, also for clients with a login. A stream that has sent its message stays.
 func TestSilentCallsEnd(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, alone(api.Limits{Arrival: time.Second, Errand: time.Second}))
+	c := apitest.Start(t, alone(api.Limits{RequestReadTimeout: time.Second, UnauthenticatedCallTimeout: time.Second}))
 	ctx := t.Context()
 	conn := dial(t, c, c.Leader().ID)
 	watch, err := grpc_health_v1.NewHealthClient(conn).Watch(ctx, &grpc_health_v1.HealthCheckRequest{})
@@ -227,7 +227,7 @@ func rawCalls(t *testing.T, c *apitest.Cluster, token, method string, data []byt
 // A client can't make a node hold more than its share of the memory for messages, and others still get theirs.
 func TestHalfMessages_Slow(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, alone(api.Limits{Incoming: 16 << 20, Streams: 1000, Arrival: time.Hour}))
+	c := apitest.Start(t, alone(api.Limits{Incoming: 16 << 20, Streams: 1000, RequestReadTimeout: time.Hour}))
 	ctx := t.Context()
 	c.Vault("ml")
 	bob := c.User("bob")

@@ -86,6 +86,25 @@ func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Conte
 	return context.WithValue(ctx, originKey{}, o), principal
 }
 
+// TokenOwner returns the principal of the call's token by the state of this node, or "" if the token
+// is unknown, revoked or expired, or its principal is disabled. A token that holds leases counts until
+// they expire. It is for admission control only: it verifies no MAC and makes no record.
+func (g *Gate) TokenOwner(ctx context.Context) string {
+	o, store := originOf(ctx), g.node.Store()
+	t, ok := store.Token(o.token[:])
+	if !o.bears || !ok || expired(store, g.now(store), max(t.Expires, store.LeasesUntil(o.token[:]))) {
+		return ""
+	}
+	p, _ := name.ParsePrincipal(t.Principal)
+	if u, ok := store.User(p.Name); p.Kind == name.KindUser && (!ok || u.Disabled) {
+		return ""
+	}
+	if w, ok := store.Workload(p.Name); p.Kind == name.KindWorkload && (!ok || w.Disabled) {
+		return ""
+	}
+	return t.Principal
+}
+
 // HasToken reports whether a call has a token. The token may be invalid.
 func HasToken(ctx context.Context) bool { return originOf(ctx).bears }
 

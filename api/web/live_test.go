@@ -2,6 +2,7 @@ package web
 
 import (
 	"bufio"
+	"io"
 	"net"
 	"net/http"
 	"net/url"
@@ -42,7 +43,7 @@ func (s *site) check(err error) {
 	}
 }
 
-func startSite(t *testing.T, clock *clustertest.Clock) *site {
+func startSite(t *testing.T, clock *clustertest.Clock, configure ...func(*api.Config)) *site {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -56,6 +57,9 @@ func startSite(t *testing.T, clock *clustertest.Clock) *site {
 			s.h = New(conn, Options{Name: "localhost"}).(*handler)
 			return s.h
 		}}
+		for _, f := range configure {
+			f(c)
+		}
 	}})
 	_, err = s.h.templates.New("vaults").Parse(`<p id="vaults" data-live>{{.}}</p>`)
 	s.check(err)
@@ -178,5 +182,27 @@ func TestALiveScreenLeavesOneRecordAndEnds(t *testing.T) {
 				t.Errorf("the screen has left the records %q", records)
 			}
 		})
+	}
+}
+
+// The login page is public, so its handler never looks at the session. Admission control still counts
+// its streams for the user whose cookie they carry, and ends them when that user is disabled.
+func TestStreamsOfTheLoginPageAreBoundedAndEnd(t *testing.T) {
+	t.Parallel()
+	s := startSite(t, nil, func(c *api.Config) { c.Limits.WebRequests, c.Limits.TokenCheck = 6, 10*time.Millisecond })
+	var open []*http.Response
+	for _, want := range []int{http.StatusOK, http.StatusOK, http.StatusOK, http.StatusServiceUnavailable} {
+		got := s.ask("GET", "/door", "Accept", "text/event-stream")
+		if got.StatusCode != want {
+			t.Fatalf("stream %d: status %d, want %d", len(open)+1, got.StatusCode, want)
+		}
+		open = append(open, got)
+	}
+	_, err := s.Engineer.Identities().DisableUser(t.Context(), &hizov1.DisableRequest{Name: "bob"})
+	s.check(err)
+	for _, stream := range open {
+		if _, err := io.Copy(io.Discard, stream.Body); err != nil {
+			t.Errorf("a stream did not end with its login: %v", err)
+		}
 	}
 }

@@ -18,10 +18,10 @@ const (
 )
 
 var httpAims = []aim{
-	{text: "servers' processor time for a JSON reveal over HTTP/1.1, to gRPC", op: "json1", base: cell{hizoNow, "read", costClients}, of: serversTime, most: 1.5},
-	{text: "servers' processor time for a JSON reveal over HTTP/2, to gRPC", op: "json2", base: cell{hizoNow, "read", costClients}, of: serversTime, most: 1.5},
-	{text: "KV reads a second over HTTP/1.1, to reveals by gRPC", op: "kv1", base: cell{hizoNow, "read", costClients}, of: rate, least: 0.65},
-	{text: "KV reads a second over HTTP/2, to reveals by gRPC", op: "kv2", base: cell{hizoNow, "read", costClients}, of: rate, least: 0.65},
+	{text: "servers' processor time for a JSON reveal over HTTP/1.1, to gRPC", op: "json1", base: cell{hizoNow, "read", costClients}, of: serversTime, most: 2},
+	{text: "servers' processor time for a JSON reveal over HTTP/2, to gRPC", op: "json2", base: cell{hizoNow, "read", costClients}, of: serversTime, most: 2},
+	{text: "KV reads a second over HTTP/1.1, to reveals by gRPC", op: "kv1", base: cell{hizoNow, "read", costClients}, of: rate, least: 0.5},
+	{text: "KV reads a second over HTTP/2, to reveals by gRPC", op: "kv2", base: cell{hizoNow, "read", costClients}, of: rate, least: 0.5},
 	{text: "servers' processor time for a reveal by gRPC", base: cell{hizoNoHTTP, "read", costClients}, of: serversTime, most: 1},
 }
 

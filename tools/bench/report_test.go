@@ -44,10 +44,10 @@ func TestReportComparesHTTPWithGRPC(t *testing.T) {
 		systems: []system{{name: hizoNow, version: "Hizo"}, {name: etcdName}},
 		cells: map[cell][]measurement{
 			{hizoNow, "read", 64}:  {{leader: 30, follower: 10}},
-			{hizoNow, "json1", 64}: {{leader: 60, follower: 10}},
+			{hizoNow, "json1", 64}: {{leader: 85, follower: 10}},
 		},
 	}
-	if text := r.costMarkdown(); !strings.Contains(text, "**1.60×** | 1.60 to 1.60 | 1.5× | **missed**") || strings.Contains(text, "| KV") {
+	if text := r.costMarkdown(); !strings.Contains(text, "**2.10×** | 2.10 to 2.10 | 2× | **missed**") || strings.Contains(text, "| KV") {
 		t.Error(text)
 	}
 }
