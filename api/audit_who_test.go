@@ -23,17 +23,19 @@ import (
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/generated"
+	"github.com/hizo/hizo/cluster/target/postgres"
 	"github.com/hizo/hizo/cluster/target/servertest"
 )
 
 // startRotating starts a cluster in which ml/key has a rotation of its field password.
 func startRotating(t *testing.T, nodes int) *apitest.Cluster {
-	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": target.NewGenerated()}})
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
 	c := apitest.Start(t, apitest.Options{
-		Options:   clustertest.Options{Nodes: nodes, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.Duty} }},
+		Options:   clustertest.Options{Nodes: nodes, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.RunLeaderTask} }},
 		Configure: func(conf *api.Config) { conf.Rotations = rotations },
 		Leases: func(string) *lease.Engine {
-			return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": target.NewPostgresUsers()}})
+			return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": postgres.NewUsers()}})
 		},
 	})
 	c.Vault("ml")
@@ -194,7 +196,8 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 		"api/pipeline_key.go":        1, // the same
 		"api/pipeline_variables.go":  1, // checks a sealed value
 		"api/pipeline_check.go":      1, // the same
-		"cmd/hizod/restore.go":       1, // the share file of an operator
+
+		"cmd/hizod/internal/sharefile/sharefile.go": 1, // the share file of an operator
 	}
 	opens := regexp.MustCompile(`\.Decrypt(Typed)?\(|envelope\.OpenValue\(|= openSealed\(|sealed\.Open\(|\.Release\(ctx|inject\.SealLease\(|\.Export\(fsm\.`)
 	got, root := map[string]int{}, os.DirFS("..")

@@ -10,15 +10,15 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/cluster/backup/keeper"
+	"github.com/hizo/hizo/cluster/backup/scheduler"
 	"github.com/hizo/hizo/fsm"
 )
 
 // Backups makes backups and lists them. Backups are encrypted to the operators' shares, so nobody can read one without them.
 type Backups interface {
 	Create(ctx context.Context) (fsm.Backup, error)
-	List(ctx context.Context) ([]keeper.Kept, error)
-	Place() string
+	List(ctx context.Context) ([]scheduler.Stored, error)
+	Destination() string
 }
 
 // backupService makes and lists backups.
@@ -41,7 +41,7 @@ func (s *backupService) CreateBackup(ctx context.Context, _ *hizov1.CreateBackup
 		return nil, ofPlace(err)
 	}
 	return &hizov1.Backup{
-		Name: made.Name, CreatedUnixMs: made.Time, AuditRecords: made.Records, Index: made.Index, Sha256: made.Digest, Place: s.backups.Place(),
+		Name: made.Name, CreatedUnixMs: made.Time, AuditRecords: made.Records, Index: made.Index, Sha256: made.Digest, Place: s.backups.Destination(),
 	}, nil
 }
 
@@ -54,10 +54,10 @@ func (s *backupService) ListBackups(ctx context.Context, req *hizov1.ListBackups
 	if err != nil {
 		return nil, ofPlace(err)
 	}
-	newestFirst := sortedAfter(list, req.GetAfter(), func(k keeper.Kept) string {
+	newestFirst := sortedAfter(list, req.GetAfter(), func(k scheduler.Stored) string {
 		return fmt.Sprintf("%019d %s", math.MaxInt64-max(k.Header.Created, 0), k.Name)
 	})
-	items, next, err := pageOrAll(s.limits, req.After, newestFirst, func(k keeper.Kept) *hizov1.Backup {
+	items, next, err := pageOrAll(s.limits, req.After, newestFirst, func(k scheduler.Stored) *hizov1.Backup {
 		b := &hizov1.Backup{
 			Name: k.Name, Size: k.Size, CreatedUnixMs: k.Header.Created, AuditRecords: k.Header.Records, Index: k.Header.Index,
 			Cluster: k.Header.Cluster, OperatorsNeeded: uint32(k.Header.Threshold), Operators: uint32(k.Header.Operators),
@@ -67,12 +67,12 @@ func (s *backupService) ListBackups(ctx context.Context, req *hizov1.ListBackups
 		}
 		return b
 	})
-	return &hizov1.ListBackupsResponse{Backups: items, Place: s.backups.Place(), Next: next}, err
+	return &hizov1.ListBackupsResponse{Backups: items, Place: s.backups.Destination(), Next: next}, err
 }
 
 // ofPlace tells the client what went wrong at the place of the backups.
 func ofPlace(err error) error {
-	if place, ok := errors.AsType[*keeper.PlaceError](err); ok {
+	if place, ok := errors.AsType[*scheduler.DestinationError](err); ok {
 		return apierror.Newf(hizov1.ReasonTarget, "%s", place.Error())
 	}
 	return err

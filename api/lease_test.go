@@ -17,6 +17,7 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/postgres"
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/fsm"
@@ -82,7 +83,7 @@ func startLeases(t *testing.T) *leases {
 	l := &leases{t: t, pg: servertest.StartPostgres(t), clock: &clustertest.Clock{}, gates: map[string]*gates{}}
 	for _, id := range []string{"n1", "n2", "n3"} {
 		l.gates[id] = &gates{
-			Users: target.NewPostgresUsers(), before: map[string]hook{}, after: map[string]hook{},
+			Users: postgres.NewUsers(), before: map[string]hook{}, after: map[string]hook{},
 		}
 	}
 	l.Cluster = apitest.Start(t, apitest.Options{

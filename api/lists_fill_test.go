@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster/backup"
-	"github.com/hizo/hizo/cluster/backup/keeper"
+	"github.com/hizo/hizo/cluster/backup/scheduler"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/fsm"
 )
@@ -34,7 +34,7 @@ func newFiller(t *testing.T) *filler {
 	f.check(os.Mkdir(f.backups, 0o700))
 	dir, err := backup.OpenDir(f.backups)
 	f.check(err)
-	k, err := keeper.New(keeper.Config{Place: dir})
+	k, err := scheduler.New(scheduler.Config{Destination: dir})
 	f.check(err)
 	f.Cluster = apitest.Start(t, apitest.Options{
 		Options: clustertest.Options{Nodes: 1}, Configure: func(c *api.Config) { c.Backups = keeperOf{k, f} },
@@ -45,12 +45,12 @@ func newFiller(t *testing.T) *filler {
 
 // keeperOf binds a keeper to the node, as hizod does.
 type keeperOf struct {
-	*keeper.Keeper
+	*scheduler.Scheduler
 	f *filler
 }
 
 func (k keeperOf) Create(ctx context.Context) (fsm.Backup, error) {
-	return k.Keeper.Create(ctx, k.f.Leader().Node)
+	return k.Scheduler.Create(ctx, k.f.Leader().Node)
 }
 
 func (f *filler) check(err error) {

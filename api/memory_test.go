@@ -11,6 +11,7 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/generated"
 )
 
 // liveHeap is how many bytes the process can still reach. Tests that use it are not parallel.
@@ -27,7 +28,7 @@ func TestRotationsAreBounded(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{
 		Options: clustertest.Options{Nodes: 1}, Limits: api.Limits{Rotations: 3000},
 		Configure: func(conf *api.Config) {
-			conf.Rotations = rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": target.NewGenerated()}})
+			conf.Rotations = rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
 		},
 	})
 	c.Vault("ml")

@@ -31,8 +31,8 @@ type Rotations interface {
 	Check(kind string, options map[string]string) error
 	// Complete adds the target's defaults to the options of a rotation that is being set.
 	Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation) (map[string]string, error)
-	// Try rehearses a rotation.
-	Try(ctx context.Context, n cluster.Leader, r fsm.Rotation) (rotation.Rehearsal, error)
+	// DryRun checks a rotation without changing anything.
+	DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (rotation.Report, error)
 }
 
 // rotationService manages rotations and their schedules. The leader carries them out (cluster/rotate).

@@ -18,17 +18,22 @@ import (
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/generated"
+	"github.com/hizo/hizo/cluster/target/httpkey"
+	"github.com/hizo/hizo/cluster/target/ldap"
+	"github.com/hizo/hizo/cluster/target/postgres"
+	"github.com/hizo/hizo/cluster/target/redis"
 )
 
 func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 	t.Parallel()
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{
-		"http-key": target.NewHTTPKey(target.Webhook{}), "redis": target.NewRedis(), "ldap": target.NewLDAP(), "generated": target.NewGenerated(),
+		"http-key": httpkey.New(target.Guard{}), "redis": redis.New(), "ldap": ldap.New(), "generated": generated.New(),
 	}})
 	opts := alone(api.Limits{})
 	opts.Configure = func(conf *api.Config) { conf.Rotations = rotations }
 	opts.Leases = func(string) *lease.Engine {
-		return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": target.NewPostgresUsers()}})
+		return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": postgres.NewUsers()}})
 	}
 	c, ctx := apitest.Start(t, opts), t.Context()
 	c.Vault("ml")
@@ -83,9 +88,9 @@ func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 func TestRetirementWaits(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
-	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": target.NewGenerated()}})
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
 	c := apitest.Start(t, apitest.Options{
-		Options:   clustertest.Options{Clock: clock, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.Duty} }},
+		Options:   clustertest.Options{Clock: clock, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.RunLeaderTask} }},
 		Configure: func(conf *api.Config) { conf.Rotations = rotations },
 	})
 	ctx, cancel := context.WithCancel(t.Context())

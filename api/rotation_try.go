@@ -25,7 +25,7 @@ func (s *rotationService) Try(ctx context.Context, req *hizov1.RotationRequest) 
 		case s.engine == nil:
 			return nil, errNoTargets()
 		}
-		found, err := s.engine.Try(ctx, s.node, r)
+		found, err := s.engine.DryRun(ctx, s.node, r)
 		out := &hizov1.TryRotationResponse{GapMillis: (found.Gap + time.Millisecond - 1).Milliseconds()}
 		for _, f := range found.Findings {
 			out.Findings = append(out.Findings, &hizov1.RotationFinding{Result: string(f.Result), Text: f.Text})

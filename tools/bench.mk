@@ -32,13 +32,13 @@ bench-profile: ## Profile each node under the load of the benchmark into build/p
 bench-connect: build ## Measure PostgreSQL directly and through the broker, and fail outside the limits of docs/connect-tests.md
 	api/python/test.sh -e connect -- bench.py $(ARGS)
 
-bench-tokens: ## Measure new client connections on fast and slow tokens (docs/crowds.md; 5 minutes)
+bench-tokens: ## Measure new client connections on fast and slow tokens (docs/dos.md; 5 minutes)
 	$(GO) test ./api -run '^$$' -bench Tokens -benchtime 1x
 
-bench-dos: hizod ## Measure denial-of-service attacks on a cluster, and fail outside the limits of docs/crowds.md (15 minutes)
+bench-dos: hizod ## Measure denial-of-service attacks on a cluster, and fail outside the limits of docs/dos.md (15 minutes)
 	@tools/install-deps.sh softhsm2 iproute2 nftables
-	$(GO) build -o $(TOOLS)/crowdbench ./chaos/crowdbench
-	$(TOOLS)/crowdbench $(ARGS)
+	$(GO) build -o $(TOOLS)/dosbench ./chaos/dosbench
+	$(TOOLS)/dosbench $(ARGS)
 
 bench-failover: hizod ## Measure pauses when the leader dies or changes, and write docs/failover.md; ARGS='-trials 5'
 	@tools/install-deps.sh softhsm2

@@ -47,8 +47,8 @@ e2e-race: ## Run the concurrency tests with the race detector
 
 e2e-topologies: $(TOOLS)/versitygw ## Rotate against all combinations of replicas, poolers, failovers and limits
 	@tools/install-deps.sh --require postgresql pgbouncer slapd rabbitmq-server etcd-server jupyterhub mariadb-server redis-server
-	HIZO_TEST_INTEGRATION=1 $(GO) test ./cluster/rotate -run '^TestLandscape' -landscapes -count=1 -timeout 30m -v | tee build/topologies.txt | grep -v '^=== \|landscape tried'
-	@tried=$$(grep -c 'landscape tried' build/topologies.txt); echo "$$tried combinations"; [ "$$tried" -ge 60 ]
+	HIZO_TEST_INTEGRATION=1 $(GO) test ./cluster/rotate -run '^TestTopology' -topologies -count=1 -timeout 30m -v | tee build/topologies.txt | grep -v '^=== \|topology tried'
+	@tried=$$(grep -c 'topology tried' build/topologies.txt); echo "$$tried combinations"; [ "$$tried" -ge 60 ]
 
 e2e-sinks: ## Send the audit log to rsyslog and to the receivers of the OpenTelemetry Collector
 	@tools/install-deps.sh --require rsyslog rsyslog-relp rsyslog-openssl

@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/api/seal"
 	"github.com/hizo/hizo/cluster"
-	"github.com/hizo/hizo/cluster/backup/keeper"
+	"github.com/hizo/hizo/cluster/backup/scheduler"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/crypto/shares"
@@ -192,7 +192,7 @@ var reasons = map[string]reason{
 	},
 	hizov1.ReasonBackup: {
 		code: codes.FailedPrecondition, next: "no backup was made: see why, then try again", speaks: true,
-		errs: []error{cluster.ErrRootMoved, cluster.ErrUnvouched, keeper.ErrBusy},
+		errs: []error{cluster.ErrRootMoved, cluster.ErrUnvouched, scheduler.ErrBusy},
 	},
 	hizov1.ReasonHandOver: {
 		code: codes.FailedPrecondition, next: "leadership was not handed over: see why, then try again", speaks: true,

@@ -103,7 +103,7 @@ func Start(t testing.TB, opts Options) *Cluster {
 			if duties != nil {
 				list = duties(id)
 			}
-			return append(list, c.engine(id).Duty)
+			return append(list, c.engine(id).RunLeaderTask)
 		}
 	}
 	if c.opts.Loopback == "" {

@@ -95,7 +95,7 @@ var table = []bug{
 		name: "backup-proof-with-a-gap", promise: "an acknowledged backup verifies without the cluster",
 		edits: []edit{
 			{"cluster/checkpoints_backup.go", "	changes := store.SignerChanges(first)\n", "	changes := store.SignerChanges(first)[:1]\n"},
-			{"cluster/backup/keeper/keeper.go", "	if err := k.check(ctx, n, name); err != nil {\n", "	if err := error(nil); err != nil {\n"},
+			{"cluster/backup/scheduler/scheduler.go", "	if err := s.verify(ctx, n, name); err != nil {\n", "	if err := error(nil); err != nil {\n"},
 		},
 		faults: "gossip-only", seeds: 1, says: `backup: .* does not verify`,
 	},
@@ -106,7 +106,7 @@ var table = []bug{
 	},
 	{
 		name: "lease-forgotten", promise: "a lease's user is gone when its time is over",
-		edits:  []edit{{"cluster/lease/duty.go", "	err := g.users.Drop(ctx, userOf(g.role, l, g.admin))\n", "	var err error\n	if l.Issued%3 != 0 {\n		err = g.users.Drop(ctx, userOf(g.role, l, g.admin))\n	}\n"}},
+		edits:  []edit{{"cluster/lease/revoke.go", "	err := g.users.Drop(ctx, userOf(g.role, l, g.admin))\n", "	var err error\n	if l.Issued%3 != 0 {\n		err = g.users.Drop(ctx, userOf(g.role, l, g.admin))\n	}\n"}},
 		faults: "gossip-only", seeds: 1, says: `lease: `,
 	},
 	{

@@ -87,7 +87,7 @@ func (s *Scene) Log(format string, args ...any) {
 
 // All returns all faults.
 func All() []Fault {
-	return slices.Concat(cables(), processes(), failpoints(), members(), disks(), damage(), clocks(), crowds())
+	return slices.Concat(cables(), processes(), failpoints(), members(), disks(), damage(), clocks(), dosFaults())
 }
 
 // Can returns the faults that are possible in a lab with these features.

@@ -39,8 +39,8 @@ func NewNetwork(nodes int) (*Network, error) {
 		{"addr", "add", "10.77.0.254/24", "dev", "br0"},
 		{"addr", "add", Addr6(254) + "/64", "dev", "br0", "nodad"},
 		{"link", "set", "br0", "up"},
-		{"route", "replace", "local", strangers, "dev", "lo"},
-		{"route", "replace", "local", strangers6, "dev", "lo"},
+		{"route", "replace", "local", externalNet, "dev", "lo"},
+		{"route", "replace", "local", externalNet6, "dev", "lo"},
 	}
 	for i := 1; i <= nodes; i++ {
 		ns, veth := namespace(i), fmt.Sprintf("veth%d", i)
@@ -51,8 +51,8 @@ func NewNetwork(nodes int) (*Network, error) {
 			[]string{"-n", ns, "addr", "add", Addr(i) + "/24", "dev", "eth0"},
 			[]string{"-n", ns, "addr", "add", Addr6(i) + "/64", "dev", "eth0", "nodad"},
 			[]string{"-n", ns, "link", "set", "eth0", "up"},
-			[]string{"-n", ns, "route", "add", strangers, "via", Addr(254)},
-			[]string{"-n", ns, "route", "add", strangers6, "via", Addr6(254)},
+			[]string{"-n", ns, "route", "add", externalNet, "via", Addr(254)},
+			[]string{"-n", ns, "route", "add", externalNet6, "via", Addr6(254)},
 			[]string{"-n", ns, "link", "set", "lo", "up"},
 		)
 	}

@@ -118,8 +118,8 @@ var edits = []overlay.Edit{
 	},
 
 	// The clock, which hizod hands to the node and to the API.
-	imports("cmd/hizod/config.go"),
-	{File: "cmd/hizod/config.go", Old: "	c.clock = time.Now\n", New: "	c.clock = probe.Now\n"},
+	imports("cmd/hizod/internal/config/config.go"),
+	{File: "cmd/hizod/internal/config/config.go", Old: "	c.Clock = time.Now\n", New: "	c.Clock = probe.Now\n"},
 
 	// Silent members are removed within a run.
 	{File: "api/cluster_members.go", Old: "	minCleanUp   = 30 * time.Second ", New: "	minCleanUp   = time.Second "},

@@ -37,7 +37,7 @@ func trip(a, b region) time.Duration {
 }
 
 // clientAddr returns the address from which the Go clients of a region connect. Its last byte is that of the region's node.
-func (r region) clientAddr() netip.Addr { return lab.Stranger(1, byte(r+1)) }
+func (r region) clientAddr() netip.Addr { return lab.ExternalAddr(1, byte(r+1)) }
 
 // regionOf returns the region of a node or a client. The lab's own address is in D.
 func regionOf(addr netip.Addr) region { return min(region(addr.As4()[3]-1), regionD) }

@@ -143,7 +143,7 @@ func TestFormatIsGolden(t *testing.T) {
 }
 
 // An attacker can correct the checksums, but cannot move, remove or repeat encrypted chunks.
-func TestChunksKnowTheirPlace(t *testing.T) {
+func TestChunksKnowTheirPosition(t *testing.T) {
 	body := state(4 << 16)
 	file := write(t, body)
 	start := bytes.IndexByte(file[len("hizo-backup-v1\n"):], '\n') + len("hizo-backup-v1\n") + 1

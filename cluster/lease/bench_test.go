@@ -76,7 +76,7 @@ func expire(b *testing.B, n int) {
 }
 
 // restart restarts a follower, and returns how long it takes to start and to catch up.
-func (w *world) restart() time.Duration {
+func (w *fixture) restart() time.Duration {
 	w.t.Helper()
 	leader := w.Leader()
 	for _, n := range w.Nodes {
@@ -104,7 +104,7 @@ func (l latencies) String() string {
 }
 
 // ask lets callers read a secret as long as more returns true.
-func (w *world) ask(more func(elapsed time.Duration) bool) latencies {
+func (w *fixture) ask(more func(elapsed time.Duration) bool) latencies {
 	begin := time.Now()
 	var mu sync.Mutex
 	var all latencies

@@ -14,7 +14,7 @@ import (
 
 // otherAdmins returns the secrets that rotations and lease roles use as administrators at the servers of an attempt, each with one of
 // its users. It leaves out the attempt's own administrator, which the target compares.
-func (t *turn) otherAdmins(ctx context.Context, kind string, a target.Attempt) map[string]string {
+func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt) map[string]string {
 	own := target.Endpoints(kind, a.Config)
 	if len(own) == 0 {
 		return nil
@@ -40,9 +40,9 @@ func (t *turn) otherAdmins(ctx context.Context, kind string, a target.Attempt) m
 	return admins
 }
 
-// spareAdmins refuses an attempt that would change an account whose login the cluster takes from another secret. Names of accounts
+// checkNotAdmin refuses an attempt that would change an account whose login the cluster takes from another secret. Names of accounts
 // are parts of values, so each comparison is a release on record.
-func (t *turn) spareAdmins(ctx context.Context, kind string, a target.Attempt) error {
+func (t *runner) checkNotAdmin(ctx context.Context, kind string, a target.Attempt) error {
 	admins := t.otherAdmins(ctx, kind, a)
 	for _, admin := range slices.Sorted(maps.Keys(admins)) {
 		value, err := t.current(ctx, admin, fmt.Sprintf("compared with the account of %s/%s", a.Vault, a.Path))

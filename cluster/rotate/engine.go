@@ -1,5 +1,5 @@
 // Package rotate rotates secrets: it changes a secret's value together with the server that knows it, on schedule or when
-// somebody asks. The leader does that as one of its duties (Engine.Duty), in steps:
+// somebody asks. The leader does that as one of its duties (Engine.RunLeaderTask), in steps:
 //
 //	stage ─> apply ─> verify ─> promote ─> grace ─> retire
 //
@@ -65,17 +65,17 @@ func (e *Engine) Check(kind string, options map[string]string) error {
 	return t.Check(options)
 }
 
-// Duty is a cluster.Duty: it rotates until ctx ends.
-func (e *Engine) Duty(ctx context.Context, _ *cluster.Node, term *cluster.Term) {
-	t := &turn{
+// RunLeaderTask is a cluster.Duty: it rotates until ctx ends.
+func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, term *cluster.Term) {
+	t := &runner{
 		Engine: e, Term: term, entries: make(map[string]*entry), finished: make(chan *entry),
 		busy: make(map[string]int), retrying: make(map[string]int),
 	}
 	t.run(ctx)
 }
 
-// turn is the work of one term. One goroutine owns the fields; the workers have goroutines of their own.
-type turn struct {
+// runner is the work of one term. One goroutine owns the fields; the workers have goroutines of their own.
+type runner struct {
 	*Engine
 	*cluster.Term
 
@@ -105,7 +105,7 @@ const (
 	idle = time.Minute
 )
 
-func (t *turn) run(ctx context.Context) {
+func (t *runner) run(ctx context.Context) {
 	defer t.workers.Wait()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -136,7 +136,7 @@ func (t *turn) run(ctx context.Context) {
 }
 
 // drain waits for the workers. Their context has ended too.
-func (t *turn) drain() {
+func (t *runner) drain() {
 	go func() {
 		t.workers.Wait()
 		close(t.finished)
@@ -146,7 +146,7 @@ func (t *turn) drain() {
 }
 
 // read takes over what people have changed since the last read.
-func (t *turn) read() {
+func (t *runner) read() {
 	store := t.Store()
 	index := store.Index(fsm.ObjRotations) // read before the rotations, so that a change in between is read again
 	if index == t.seen {
@@ -174,7 +174,7 @@ func (t *turn) read() {
 }
 
 // dispatch starts workers for all steps that are due, and returns when to look again.
-func (t *turn) dispatch(ctx context.Context) time.Duration {
+func (t *runner) dispatch(ctx context.Context) time.Duration {
 	if _, err := t.Keyring(); err != nil {
 		return look // sealed
 	}
@@ -202,7 +202,7 @@ func (t *turn) dispatch(ctx context.Context) time.Duration {
 
 // send starts a worker, if this kind of target has one left. Half of the workers take only rotations that have not failed yet,
 // so that servers that hang do not hold up all others.
-func (t *turn) send(ctx context.Context, e *entry) {
+func (t *runner) send(ctx context.Context, e *entry) {
 	kind := e.r.Target
 	retry := e.r.Tries > 0
 	if t.inGap(&e.r) { // jobs may be refused, so these have workers of their own
@@ -227,7 +227,7 @@ func (t *turn) send(ctx context.Context, e *entry) {
 }
 
 // back takes an entry back from its worker.
-func (t *turn) back(e *entry) {
+func (t *runner) back(e *entry) {
 	e.out = false
 	t.busy[e.kind]--
 	if e.retry {
@@ -243,7 +243,7 @@ func (t *turn) back(e *entry) {
 }
 
 // due says when the next step of a rotation is due, and whether there is one.
-func (t *turn) due(r *fsm.Rotation) (at time.Time, ever bool) {
+func (t *runner) due(r *fsm.Rotation) (at time.Time, ever bool) {
 	ms := r.RetryAt
 	switch r.Attempt.State {
 	case fsm.RotationIdle:
@@ -273,7 +273,7 @@ func (t *turn) due(r *fsm.Rotation) (at time.Time, ever bool) {
 }
 
 // work does the steps of one rotation that are due, one after the other.
-func (t *turn) work(ctx context.Context, e *entry) error {
+func (t *runner) work(ctx context.Context, e *entry) error {
 	const maxLost = 3
 	lost := 0
 	for ctx.Err() == nil {
@@ -322,7 +322,7 @@ func (c *calls) end(key string) {
 
 // bounded makes one call to a target and returns in time, whatever the target does. done is called when the call has returned.
 // Calls with the same key never overlap.
-func (t *turn) bounded(ctx context.Context, kind, key string, limit time.Duration, done func(), f func(ctx context.Context) error) error {
+func (t *runner) bounded(ctx context.Context, kind, key string, limit time.Duration, done func(), f func(ctx context.Context) error) error {
 	if !t.calls.begin(key) {
 		done()
 		return &target.Error{Kind: kind, Step: "call", Message: "an earlier call at the target has not returned yet"}

@@ -28,7 +28,7 @@ func engine(targets map[string]target.Target) *rotate.Engine {
 var stages = []string{"rotation.stage", "rotation.apply", "rotation.verify", "rotation.promote", "rotation.grace", "rotation.retire"}
 
 // finished checks that there was exactly one rotation, and that its new value logs in.
-func (w *world) finished(s *account) {
+func (w *fixture) finished(s *account) {
 	w.t.Helper()
 	history := w.history("db")
 	if len(history) != 1 || history[0].State != fsm.RotationRetired {
@@ -49,7 +49,7 @@ func (w *world) finished(s *account) {
 
 func TestOneRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, s := newWorld(t), newAccount("first")
+		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
 		w.set("db", "account", func(r *fsm.Rotation) { r.Grace = 600_000 })
 		stop := w.elect(engine(map[string]target.Target{"account": s}))
@@ -78,7 +78,7 @@ func TestOneRotation(t *testing.T) {
 func TestRetiresSoonAfterTheLastConsumer(t *testing.T) {
 	for moves, limit := range map[time.Duration]time.Duration{10 * time.Millisecond: 50 * time.Millisecond, time.Minute: time.Second} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			w.put("db", "password", "first")
 			w.set("db", "account", func(r *fsm.Rotation) { r.Wait, r.Deadline, r.NextRun = true, 600_000, time.Now().UnixMilli() })
 			w.must(w.do(&fsm.ConsumerPut{ID: "job", TTL: 120_000, Uses: []fsm.Use{{Vault: "ml", Path: "db", Version: 1}}}))
@@ -102,7 +102,7 @@ func TestEveryGap(t *testing.T) {
 	for _, at := range points {
 		t.Run(at, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w, s := newWorld(t), newAccount("first")
+				w, s := newFixture(t), newAccount("first")
 				w.put("db", "password", "first")
 				w.set("db", "account", func(r *fsm.Rotation) { r.Grace = 60_000 })
 				targets := map[string]target.Target{"account": s}
@@ -110,7 +110,7 @@ func TestEveryGap(t *testing.T) {
 				ctx, cancel := context.WithCancel(context.Background())
 				dieAt(first, at, cancel)
 				term := w.newTerm()
-				first.Duty(ctx, nil, cluster.NewTerm(leader{w, term}, term, time.Now))
+				first.RunLeaderTask(ctx, nil, cluster.NewTerm(leader{w, term}, term, time.Now))
 				stop := w.elect(engine(targets))
 				w.await("the end", func() bool { return len(w.history("db")) == 1 })
 				stop()
@@ -135,7 +135,7 @@ func TestPausedLeaderGoesOn(t *testing.T) {
 	} {
 		t.Run(at, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w, s := newWorld(t), newAccount("first")
+				w, s := newFixture(t), newAccount("first")
 				w.put("db", "password", "first")
 				w.set("db", "account", func(r *fsm.Rotation) { r.Grace = 60_000 })
 				targets := map[string]target.Target{"account": s}
@@ -167,12 +167,12 @@ func TestPausedLeaderGoesOn(t *testing.T) {
 }
 
 // The outcome of a record is unknown. The state shows whether it was applied.
-func TestLostAnswers(t *testing.T) {
+func TestLostResponses(t *testing.T) {
 	for _, applies := range []bool{true, false} {
 		for _, lost := range []fsm.Body{&fsm.RotationUse{}, &fsm.RotationBegin{}, &fsm.RotationStep{}} {
 			t.Run(fmt.Sprintf("%T, applies %t", lost, applies), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					w, s := newWorld(t), newAccount("first")
+					w, s := newFixture(t), newAccount("first")
 					w.put("db", "password", "first")
 					w.set("db", "account", nil)
 					n := 0
@@ -198,7 +198,7 @@ func TestLostAnswers(t *testing.T) {
 // A step that fails is tried again, with growing pauses. The stored error contains no value.
 func TestBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, s := newWorld(t), newAccount("first")
+		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
 		w.set("db", "account", func(r *fsm.Rotation) { r.Every = 30 * 24 * time.Hour.Milliseconds() })
 		var mu sync.Mutex
@@ -296,7 +296,7 @@ func TestGivingUp(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w, s := newWorld(t), newAccount("first")
+				w, s := newFixture(t), newAccount("first")
 				w.put("db", "password", "first")
 				w.set("db", "account", func(r *fsm.Rotation) { r.Every = 24 * time.Hour.Milliseconds() })
 				s.fails = c.fails(s)
@@ -324,7 +324,7 @@ func TestGivingUp(t *testing.T) {
 // If the new value logs in after all and the old one does not, the rotation goes on.
 func TestGivingUpFindsItValid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, s := newWorld(t), newAccount("first")
+		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
 		w.set("db", "account", nil)
 		s.fails = func(_ context.Context, call string, _ target.Attempt) (error, bool) {
@@ -358,7 +358,7 @@ func TestHangingTargets(t *testing.T) {
 	for _, heeds := range []bool{true, false} {
 		t.Run(fmt.Sprintf("heeds its context: %t", heeds), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w, s := newWorld(t), newAccount("first")
+				w, s := newFixture(t), newAccount("first")
 				free := make(chan struct{})
 				var hanging atomic.Int32
 				var calls sync.Map // by path: calls that have not returned
@@ -432,7 +432,7 @@ func TestHangingTargets(t *testing.T) {
 func TestRetriesLeaveRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const many = 80
-		w, s := newWorld(t), newAccount("first")
+		w, s := newFixture(t), newAccount("first")
 		s.fails = func(ctx context.Context, call string, a target.Attempt) (error, bool) {
 			if call == "apply" && strings.HasPrefix(a.Path, "hangs") {
 				<-ctx.Done()
@@ -468,7 +468,7 @@ func TestRetriesLeaveRoom(t *testing.T) {
 // A new value may be refused at first, because replicas of the server are behind. It is not given up for that.
 func TestVerifiedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, s := newWorld(t), newAccount("first")
+		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
 		w.set("db", "account", nil)
 		s.fails = func(_ context.Context, call string, _ target.Attempt) (error, bool) {
@@ -490,7 +490,7 @@ func TestVerifiedLate(t *testing.T) {
 // A target that panics counts as one that fails. The text of the panic is not shown.
 func TestPanickingTarget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, s := newWorld(t), newAccount("first")
+		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
 		w.set("db", "account", nil)
 		s.fails = func(_ context.Context, call string, a target.Attempt) (error, bool) {
@@ -516,7 +516,7 @@ func TestSchedules(t *testing.T) {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) { // begins at 2000-01-01 00:00 UTC
-		w, s := newWorld(t), newAccount("first")
+		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
 		at := func(hour, minute int) time.Time { return time.Date(2000, 1, 1, hour, minute, 0, 0, berlin) }
 		w.set("db", "account", func(r *fsm.Rotation) {
@@ -578,7 +578,7 @@ func sleepUntil(at time.Time) {
 // If a schedule was changed on a disk, no value is sent to a server.
 func TestForgedSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, s := newWorld(t), newAccount("first")
+		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
 		w.set("db", "account", func(r *fsm.Rotation) { r.NextRun = time.Now().Add(time.Minute).UnixMilli() })
 		forged := w.rotation("db")
@@ -597,7 +597,7 @@ func TestForgedSchedule(t *testing.T) {
 // Each value that a step gives to a target has an audit record.
 func TestUseIsOnRecord(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, s := newWorld(t), newAccount("first")
+		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
 		w.put("admin", "password", "root")
 		w.set("db", "account", func(r *fsm.Rotation) {
@@ -621,7 +621,7 @@ func TestUseIsOnRecord(t *testing.T) {
 // If the cluster is sealed during a rotation, the rotation goes on after the unsealing.
 func TestSealedInTheMiddle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, s := newWorld(t), newAccount("first")
+		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
 		w.set("db", "account", func(r *fsm.Rotation) { r.Every = 30 * 24 * time.Hour.Milliseconds() })
 		e := engine(map[string]target.Target{"account": s})
@@ -650,7 +650,7 @@ func TestSealedInTheMiddle(t *testing.T) {
 func TestVaultKeyRotatedInTheMiddle(t *testing.T) {
 	for _, at := range []string{"called stage", "recorded stage", "recorded promote"} {
 		synctest.Test(t, func(t *testing.T) {
-			w, s := newWorld(t), newAccount("first")
+			w, s := newFixture(t), newAccount("first")
 			w.put("db", "password", "first")
 			w.set("db", "account", nil)
 			e := engine(map[string]target.Target{"account": s})
@@ -668,7 +668,7 @@ func TestVaultKeyRotatedInTheMiddle(t *testing.T) {
 	}
 }
 
-func (w *world) nextVaultKey() {
+func (w *fixture) nextVaultKey() {
 	w.t.Helper()
 	key, err := w.keys.Generate(keyring.Vault("ml"), 2)
 	if err != nil {

@@ -74,7 +74,7 @@ func (e *Engine) holdsOne(r *fsm.Rotation) bool {
 func (e *Engine) inGap(r *fsm.Rotation) bool { return r.Attempt.Pending() && e.holdsOne(r) }
 
 // fail records a failed try, with the time of the next one or with the decision to give up.
-func (t *turn) fail(ctx context.Context, r *fsm.Rotation, f *failure) error {
+func (t *runner) fail(ctx context.Context, r *fsm.Rotation, f *failure) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -114,7 +114,7 @@ func explain(r *fsm.Rotation, f *failure) string {
 func clip(text string, size int) string { return strings.ToValidUTF8(text[:min(len(text), size)], "") }
 
 // givesUp decides whether a failure ends the attempt. nextRun is the cluster time of the next attempt, or 0 if that stays.
-func (t *turn) givesUp(r *fsm.Rotation, f *failure) (yes bool, nextRun int64) {
+func (t *runner) givesUp(r *fsm.Rotation, f *failure) (yes bool, nextRun int64) {
 	state, lasts := r.Attempt.State, t.Now().Sub(time.UnixMilli(r.Attempt.Since))
 	switch {
 	case state == fsm.RotationIdle && f.permanent:
@@ -136,7 +136,7 @@ func (t *turn) givesUp(r *fsm.Rotation, f *failure) (yes bool, nextRun int64) {
 }
 
 // again returns the cluster time at which an attempt that ran out of time is repeated, or 0 if the schedule decides.
-func (t *turn) again(r *fsm.Rotation) int64 {
+func (t *runner) again(r *fsm.Rotation) int64 {
 	failed := 0
 	for _, h := range slices.Backward(t.Store().RotationHistory(r.Vault, r.Path)) {
 		if h.State == fsm.RotationRetired {
@@ -165,7 +165,7 @@ func (t *turn) again(r *fsm.Rotation) int64 {
 
 // backoff grows with the number of tries, up to a bound that is low while jobs may be refused. Half of it is random, so that
 // rotations that failed together do not come back together.
-func (t *turn) backoff(r *fsm.Rotation, f *failure) time.Duration {
+func (t *runner) backoff(r *fsm.Rotation, f *failure) time.Duration {
 	d := t.cfg.BackoffMax
 	switch {
 	case t.inGap(r) && !f.unchanged && !f.fenced:
@@ -181,7 +181,7 @@ func (t *turn) backoff(r *fsm.Rotation, f *failure) time.Duration {
 
 // awaitsServer reports whether a try to put the old value back can be left out, because no server has come back since the last look. A try
 // costs four audit records, and an outage can last for days. A probe does not see every repair, so some tries are made all the same.
-func (t *turn) awaitsServer(ctx context.Context, e *entry) bool {
+func (t *runner) awaitsServer(ctx context.Context, e *entry) bool {
 	r := &e.r
 	to, ok := t.cfg.Targets[r.Target].(target.Prober)
 	asked := r.RetryAt == 0 // by `hizo rotation run`
@@ -192,7 +192,7 @@ func (t *turn) awaitsServer(ctx context.Context, e *entry) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeLimit)
 	defer cancel()
 	before, pause := e.up, giveUpPause
-	if e.up = to.Answering(ctx, r.Options.Map()); e.up == 0 {
+	if e.up = to.CountReachable(ctx, r.Options.Map()); e.up == 0 {
 		pause = silentPause
 	}
 	return e.up <= before && t.Now().Sub(time.UnixMilli(r.FailedAt)) < pause
@@ -200,7 +200,7 @@ func (t *turn) awaitsServer(ctx context.Context, e *entry) bool {
 
 // giveUp ends an attempt whose new value the server does not take. First the target takes the attempt back. Then the value that
 // logs in decides, so that no valid value is ever thrown away.
-func (t *turn) giveUp(ctx context.Context, r *fsm.Rotation) error {
+func (t *runner) giveUp(ctx context.Context, r *fsm.Rotation) error {
 	if err := t.call(ctx, r, "fence", target.Target.Fence); err != nil {
 		// A fence that can never succeed is not needed if the server shows nothing of the attempt. The new value is kept all the same.
 		if permanent(err) && (r.Attempt.Old == 0 || t.oldLogsIn(ctx, r) == nil) && permanent(t.newLogsIn(ctx, r)) {
@@ -220,7 +220,7 @@ func (t *turn) giveUp(ctx context.Context, r *fsm.Rotation) error {
 }
 
 // afterFence returns the state that follows from which value logs in.
-func (t *turn) afterFence(ctx context.Context, r *fsm.Rotation) (fsm.RotationState, error) {
+func (t *runner) afterFence(ctx context.Context, r *fsm.Rotation) (fsm.RotationState, error) {
 	var old error
 	if r.Attempt.Old != 0 {
 		if old = t.oldLogsIn(ctx, r); !permanent(old) {
@@ -236,11 +236,11 @@ func (t *turn) afterFence(ctx context.Context, r *fsm.Rotation) (fsm.RotationSta
 	return fsm.RotationDropped, nil
 }
 
-func (t *turn) oldLogsIn(ctx context.Context, r *fsm.Rotation) error {
+func (t *runner) oldLogsIn(ctx context.Context, r *fsm.Rotation) error {
 	return t.call(ctx, r, "verify the current value", verifyOld)
 }
 
-func (t *turn) newLogsIn(ctx context.Context, r *fsm.Rotation) error {
+func (t *runner) newLogsIn(ctx context.Context, r *fsm.Rotation) error {
 	return t.call(ctx, r, "verify the new value", target.Target.Verify)
 }
 

@@ -33,8 +33,8 @@ func (s onePassword) Fence(ctx context.Context, a target.Attempt) error {
 }
 
 // rotateNow begins a rotation of ml/db, whose next scheduled run is a month away.
-func rotateNow(t *testing.T, to target.Target, options ...fsm.TargetOption) *world {
-	w := newWorld(t)
+func rotateNow(t *testing.T, to target.Target, options ...fsm.TargetOption) *fixture {
+	w := newFixture(t)
 	w.put("db", "password", "first")
 	w.set("db", "account", func(r *fsm.Rotation) {
 		r.Every, r.Grace, r.NextRun, r.Options = 720*time.Hour.Milliseconds(), 60_000, time.Now().UnixMilli(), options
@@ -45,7 +45,7 @@ func rotateNow(t *testing.T, to target.Target, options ...fsm.TargetOption) *wor
 
 func pass(d time.Duration) { sleepUntil(time.Now().Add(d)) }
 
-func (w *world) ended(want ...fsm.RotationState) {
+func (w *fixture) ended(want ...fsm.RotationState) {
 	w.t.Helper()
 	history := w.history("db")
 	if len(history) != len(want) {
@@ -123,11 +123,11 @@ func TestOldValueIsBackWhenTheServerIs(t *testing.T) {
 }
 
 func TestGivingUpEndsWithoutTheRightToFence(t *testing.T) {
-	for answer, want := range map[error]fsm.RotationState{errNotBegun: fsm.RotationGivenUp, errNoRight: fsm.RotationDropped} {
+	for response, want := range map[error]fsm.RotationState{errNotBegun: fsm.RotationGivenUp, errNoRight: fsm.RotationDropped} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newAccount("first")
 			s.fails = func(_ context.Context, call string, _ target.Attempt) (error, bool) {
-				return map[string]error{"apply": answer, "fence": errNoRight}[call], false
+				return map[string]error{"apply": response, "fence": errNoRight}[call], false
 			}
 			w := rotateNow(t, onePassword{s})
 			pass(time.Second)
@@ -180,9 +180,9 @@ func TestFinishedOnlyIfTheNewValueLogsIn(t *testing.T) {
 func TestPutEndsAnAttemptThatIsStuck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newAccount("first")
-		var mended atomic.Bool
+		var repaired atomic.Bool
 		s.fails = func(_ context.Context, call string, _ target.Attempt) (error, bool) {
-			if mended.Load() {
+			if repaired.Load() {
 				return nil, false
 			}
 			return map[string]error{"verify": errNoRight, "fence": errAway}[call], false
@@ -192,7 +192,7 @@ func TestPutEndsAnAttemptThatIsStuck(t *testing.T) {
 		w.put("db", "password", "by hand")
 		w.ended(fsm.RotationDropped)
 		calls := len(s.made())
-		mended.Store(true)
+		repaired.Store(true)
 		pass(time.Hour)
 		if v := w.store.Versions("ml", "db"); v[1].Stage != fsm.StageOld || w.value("db", "password") != "by hand" || len(s.made()) != calls {
 			t.Errorf("versions %+v, later calls %v", v, s.made()[calls:])
@@ -207,7 +207,7 @@ type probed struct {
 	back   time.Time
 }
 
-func (s probed) Answering(context.Context, map[string]string) int {
+func (s probed) CountReachable(context.Context, map[string]string) int {
 	if time.Now().Before(s.back) {
 		return s.others
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/postgres"
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/crypto/keyring"
@@ -19,7 +20,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-var postgres = map[string]target.Target{"postgresql": target.NewPostgres()}
+var postgresTargets = map[string]target.Target{"postgresql": postgres.New()}
 
 // points are the names of all places between two steps, as the hook gets them.
 var points = []string{
@@ -59,7 +60,7 @@ func TestEveryGapAtPostgreSQL_Slow(t *testing.T) {
 	pg := servertest.StartPostgres(t)
 	for _, mode := range []string{"single", "alternating"} {
 		t.Run(mode, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			w.real = true
 			w.putFields("admin", target.Value{"username": secret.Copy([]byte(pg.User)), "password": secret.Copy([]byte(pg.Password))})
 			for i, at := range points {
@@ -74,11 +75,11 @@ func TestEveryGapAtPostgreSQL_Slow(t *testing.T) {
 					r.Options, r.NextRun = pgOptions(pg, more), time.Now().UnixMilli()
 				})
 				ctx, cancel := context.WithCancel(t.Context())
-				first := engine(postgres)
+				first := engine(postgresTargets)
 				dieAt(first, at, cancel)
 				term := w.newTerm()
-				first.Duty(ctx, nil, cluster.NewTerm(leader{w, term}, term, time.Now))
-				stop := w.elect(engine(postgres))
+				first.RunLeaderTask(ctx, nil, cluster.NewTerm(leader{w, term}, term, time.Now))
+				stop := w.elect(engine(postgresTargets))
 				w.await("the end of "+path, func() bool { return len(w.history(path)) == 1 })
 				stop()
 				if h := w.history(path); h[0].State != fsm.RotationRetired {
@@ -110,14 +111,14 @@ func TestLeaderKilledInEveryGap_Slow(t *testing.T) {
 	var at atomic.Pointer[string]
 	c := clustertest.Start(t, clustertest.Options{
 		Duties: func(id string) []cluster.Duty {
-			e := rotate.New(rotate.Config{Targets: postgres})
+			e := rotate.New(rotate.Config{Targets: postgresTargets})
 			e.SetHook(func(point string) {
 				if p := at.Load(); p != nil && *p == point && at.CompareAndSwap(p, nil) {
 					died <- death{id}
 					runtime.Goexit()
 				}
 			})
-			return []cluster.Duty{e.Duty}
+			return []cluster.Duty{e.RunLeaderTask}
 		},
 	})
 	w := inCluster(t, c)
@@ -175,15 +176,15 @@ func TestLeaderKilledInEveryGap_Slow(t *testing.T) {
 	}
 }
 
-// clusterWorld commits records in a real cluster, as package api does.
-type clusterWorld struct {
+// clusterFixture commits records in a real cluster, as package api does.
+type clusterFixture struct {
 	*clustertest.Cluster
 	t testing.TB
 }
 
-func inCluster(t testing.TB, c *clustertest.Cluster) *clusterWorld {
+func inCluster(t testing.TB, c *clustertest.Cluster) *clusterFixture {
 	t.Helper()
-	w := &clusterWorld{c, t}
+	w := &clusterFixture{c, t}
 	keys := w.keys()
 	key, err := keys.Generate(keyring.Vault("ml"), 1)
 	if err != nil {
@@ -198,12 +199,12 @@ func inCluster(t testing.TB, c *clustertest.Cluster) *clusterWorld {
 }
 
 // leads tells whether there is an unsealed leader.
-func (w *clusterWorld) leads() bool {
+func (w *clusterFixture) leads() bool {
 	_, err := w.Leader().Keyring()
 	return err == nil
 }
 
-func (w *clusterWorld) keys() *keyring.Keyring {
+func (w *clusterFixture) keys() *keyring.Keyring {
 	w.t.Helper()
 	var keys *keyring.Keyring
 	w.Await("an unsealed leader", func() bool {
@@ -214,7 +215,7 @@ func (w *clusterWorld) keys() *keyring.Keyring {
 	return keys
 }
 
-func (w *clusterWorld) mac(record fsm.MACed) []byte {
+func (w *clusterFixture) mac(record fsm.MACed) []byte {
 	w.t.Helper()
 	cl, _ := w.Leader().Store().Cluster()
 	mac, err := w.keys().MAC(cl.MACGeneration, record.MACDomain(), record.MACBody())
@@ -224,7 +225,7 @@ func (w *clusterWorld) mac(record fsm.MACed) []byte {
 	return mac
 }
 
-func (w *clusterWorld) must(body fsm.Body) {
+func (w *clusterFixture) must(body fsm.Body) {
 	w.t.Helper()
 	w.Must(fsm.Command{
 		Principal: "user/test", Body: body,
@@ -232,11 +233,11 @@ func (w *clusterWorld) must(body fsm.Body) {
 	})
 }
 
-func (w *clusterWorld) bind(path string, version uint32) envelope.Bind {
+func (w *clusterFixture) bind(path string, version uint32) envelope.Bind {
 	return envelope.Bind{Cluster: w.ID, Vault: "ml", Path: path, Version: uint64(version)}
 }
 
-func (w *clusterWorld) sealed(path string, version uint32, v target.Value) *fsm.SecretPut {
+func (w *clusterFixture) sealed(path string, version uint32, v target.Value) *fsm.SecretPut {
 	w.t.Helper()
 	vault, _ := w.Leader().Store().Vault("ml")
 	sealed, err := envelope.SealValue(w.keys(), w.bind(path, version), vault.Generation, v)
@@ -246,7 +247,7 @@ func (w *clusterWorld) sealed(path string, version uint32, v target.Value) *fsm.
 	return &fsm.SecretPut{Vault: "ml", Path: path, Version: version, CAS: -1, Data: fsm.EncryptedValue(sealed)}
 }
 
-func (w *clusterWorld) schedule(path string, options fsm.TargetOptions) *fsm.RotationSet {
+func (w *clusterFixture) schedule(path string, options fsm.TargetOptions) *fsm.RotationSet {
 	r := fsm.Rotation{
 		Vault: "ml", Path: path, Target: "postgresql", Options: options, Every: 86_400_000, Grace: 200, By: "user/test",
 		NextRun: time.Now().UnixMilli(),
@@ -255,7 +256,7 @@ func (w *clusterWorld) schedule(path string, options fsm.TargetOptions) *fsm.Rot
 	return &fsm.RotationSet{Rotation: r}
 }
 
-func (w *clusterWorld) value(path, field string) string {
+func (w *clusterFixture) value(path, field string) string {
 	w.t.Helper()
 	store := w.Leader().Store()
 	head, _ := store.Secret("ml", path)

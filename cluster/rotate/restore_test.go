@@ -29,7 +29,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	var stopped atomic.Bool
 	reached := make(chan struct{})
 	old := clustertest.Start(t, clustertest.Options{Nodes: 1, Operators: 3, Threshold: 2, Duties: func(string) []cluster.Duty {
-		e := rotate.New(rotate.Config{Targets: postgres})
+		e := rotate.New(rotate.Config{Targets: postgresTargets})
 		e.SetHook(func(point string) {
 			if point == "called apply" && stopped.CompareAndSwap(false, true) {
 				close(reached)
@@ -38,7 +38,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 				runtime.Goexit()
 			}
 		})
-		return []cluster.Duty{e.Duty}
+		return []cluster.Duty{e.RunLeaderTask}
 	}})
 	w := inCluster(t, old)
 	w.must(w.sealed("admin", 1, target.Value{
@@ -75,7 +75,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	old.Kill(old.Nodes[0])
 
 	fresh := clustertest.New(t, clustertest.Options{Nodes: 1, Duties: func(string) []cluster.Duty {
-		return []cluster.Duty{rotate.New(rotate.Config{Targets: postgres}).Duty}
+		return []cluster.Duty{rotate.New(rotate.Config{Targets: postgresTargets}).RunLeaderTask}
 	}})
 	n := fresh.Nodes[0]
 	fresh.Stop(n)
@@ -94,7 +94,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	w = &clusterWorld{fresh, t}
+	w = &clusterFixture{fresh, t}
 	fresh.Await("the attempt to finish", func() bool {
 		h := n.Store().RotationHistory("ml", "middle")
 		return len(h) == 1 && h[0].State == fsm.RotationRetired && h[0].Version == 2

@@ -38,9 +38,9 @@ var stepAfter = map[fsm.RotationState]string{
 }
 
 // step does what is due next for one rotation, and records it.
-func (t *turn) step(ctx context.Context, r *fsm.Rotation) error {
+func (t *runner) step(ctx context.Context, r *fsm.Rotation) error {
 	t.hook("before " + stepAfter[r.Attempt.State])
-	err := t.authentic(r)
+	err := t.verifyMAC(r)
 	if err == nil {
 		err = t.next(ctx, r)
 	}
@@ -54,7 +54,7 @@ func (t *turn) step(ctx context.Context, r *fsm.Rotation) error {
 }
 
 // next is the state machine: one case for each state (fsm/rotation.go draws them).
-func (t *turn) next(ctx context.Context, r *fsm.Rotation) error {
+func (t *runner) next(ctx context.Context, r *fsm.Rotation) error {
 	switch r.Attempt.State {
 	case fsm.RotationIdle:
 		return t.stage(ctx, r)
@@ -92,8 +92,8 @@ func retire(to target.Target, ctx context.Context, a target.Attempt) error {
 	return to.Retire(ctx, a)
 }
 
-// authentic checks that the cluster made the schedule, because it says to which server values are sent.
-func (t *turn) authentic(r *fsm.Rotation) error {
+// verifyMAC checks that the cluster made the schedule, because it says to which server values are sent.
+func (t *runner) verifyMAC(r *fsm.Rotation) error {
 	err := t.Genuine(r, r.MAC)
 	if errors.Is(err, keyring.ErrMAC) {
 		t.log.Error("a rotation was changed outside the cluster", "secret", r.Vault+"/"+r.Path, "error", err)
@@ -106,7 +106,7 @@ func (t *turn) authentic(r *fsm.Rotation) error {
 type operation func(target.Target, context.Context, target.Attempt) error
 
 // callThen calls the target and records the state that the call leads to.
-func (t *turn) callThen(ctx context.Context, r *fsm.Rotation, to fsm.RotationState, f operation) error {
+func (t *runner) callThen(ctx context.Context, r *fsm.Rotation, to fsm.RotationState, f operation) error {
 	step := stepAfter[r.Attempt.State]
 	if err := t.call(ctx, r, step, f); err != nil {
 		return err
@@ -116,7 +116,7 @@ func (t *turn) callThen(ctx context.Context, r *fsm.Rotation, to fsm.RotationSta
 }
 
 // call calls a target with the values of the attempt, which are released on record for this step.
-func (t *turn) call(ctx context.Context, r *fsm.Rotation, step string, f operation) error {
+func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f operation) error {
 	kind, ok := t.cfg.Targets[r.Target]
 	if !ok {
 		return &failure{message: fmt.Sprintf("the node %s knows no target of the kind %s: check its version and configuration", t.ID(), r.Target)}
@@ -126,7 +126,7 @@ func (t *turn) call(ctx context.Context, r *fsm.Rotation, step string, f operati
 		return err
 	}
 	if r.Attempt.State == fsm.RotationIdle {
-		if err := t.spareAdmins(ctx, r.Target, a); err != nil {
+		if err := t.checkNotAdmin(ctx, r.Target, a); err != nil {
 			wipe()
 			return err
 		}
@@ -155,7 +155,7 @@ func (t *turn) call(ctx context.Context, r *fsm.Rotation, step string, f operati
 }
 
 // stage makes the new value and records it. From then on it is the value of this attempt, whichever node leads.
-func (t *turn) stage(ctx context.Context, r *fsm.Rotation) error {
+func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	nextRun, err := t.nextRun(r)
 	if err != nil {
 		return &failure{message: err.Error(), permanent: true}
@@ -208,7 +208,7 @@ func (t *turn) stage(ctx context.Context, r *fsm.Rotation) error {
 
 // attemptID is a UUIDv7 of cluster time (RFC 9562, section 5.7). Of two attempts at one secret, the later one has the larger
 // id, whichever nodes made them. By that a target recognises a call that comes late.
-func (t *turn) attemptID() (id [16]byte) {
+func (t *runner) attemptID() (id [16]byte) {
 	rand.Read(id[:])
 	binary.BigEndian.PutUint64(id[:8], uint64(t.Now().UnixMilli())<<16|uint64(binary.BigEndian.Uint16(id[6:8])))
 	id[6], id[8] = id[6]&0x0f|0x70, id[8]&0x3f|0x80
@@ -216,7 +216,7 @@ func (t *turn) attemptID() (id [16]byte) {
 }
 
 // nextRun is when the schedule is due after the attempt that begins now. One attempt makes up for all runs that were missed.
-func (t *turn) nextRun(r *fsm.Rotation) (int64, error) {
+func (t *runner) nextRun(r *fsm.Rotation) (int64, error) {
 	s, err := schedule.Parse(schedule.Spec{
 		Every: time.Duration(r.Every) * time.Millisecond, Cron: r.Cron, Zone: r.Zone, Window: r.Window,
 	})
@@ -238,7 +238,7 @@ func (t *turn) nextRun(r *fsm.Rotation) (int64, error) {
 }
 
 // advance records that the attempt has reached another state.
-func (t *turn) advance(ctx context.Context, r *fsm.Rotation, to fsm.RotationState) error {
+func (t *runner) advance(ctx context.Context, r *fsm.Rotation, to fsm.RotationState) error {
 	return t.record(ctx, r, actionTo[to], "", &fsm.RotationStep{
 		Vault: r.Vault, Path: r.Path, ID: r.Attempt.ID, From: r.Attempt.State, To: to,
 	})

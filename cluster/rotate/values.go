@@ -12,11 +12,11 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// stepTry is a rehearsal. It belongs to no attempt and to no term.
-const stepTry = "try"
+// stepDryRun is a rehearsal. It belongs to no attempt and to no term.
+const stepDryRun = "try"
 
 // attempt releases the values that a step needs, with one audit record for each. wipe clears them.
-func (t *turn) attempt(ctx context.Context, r *fsm.Rotation, step string) (a target.Attempt, wipe func(), err error) {
+func (t *runner) attempt(ctx context.Context, r *fsm.Rotation, step string) (a target.Attempt, wipe func(), err error) {
 	cl, _ := t.Store().Cluster()
 	a = target.Attempt{ID: r.Attempt.ID, Cluster: cl.ID, Vault: r.Vault, Path: r.Path, Config: r.Options.Map(), Reset: r.Reset}
 	body := fsm.RotationUse{Vault: r.Vault, Path: r.Path}
@@ -46,7 +46,7 @@ func (t *turn) attempt(ctx context.Context, r *fsm.Rotation, step string) (a tar
 		})
 	}
 	var release fsm.Body = &body
-	if step == stepTry {
+	if step == stepDryRun {
 		release = &fsm.ReadVersions{Refs: body.Refs}
 	}
 	values, err := t.Release(ctx, release, audits...)
@@ -66,7 +66,7 @@ func (t *turn) attempt(ctx context.Context, r *fsm.Rotation, step string) (a tar
 }
 
 // current releases the current value of the secret VAULT/PATH, on record. It returns nil if there is none. The caller wipes it.
-func (t *turn) current(ctx context.Context, secret, why string) (target.Value, error) {
+func (t *runner) current(ctx context.Context, secret, why string) (target.Value, error) {
 	vault, path, _ := strings.Cut(secret, "/")
 	values, err := t.Release(ctx, &fsm.ReadVersions{Refs: []fsm.Ref{{Vault: vault, Path: path}}},
 		fsm.Audit{Action: ActionUse, Resource: secret, Decision: fsm.Allowed, Detail: why})
@@ -108,7 +108,7 @@ func whole(kind string, made target.Value) (target.Value, error) {
 }
 
 // record commits one record of a rotation.
-func (t *turn) record(ctx context.Context, r *fsm.Rotation, action, detail string, body fsm.Body) error {
+func (t *runner) record(ctx context.Context, r *fsm.Rotation, action, detail string, body fsm.Body) error {
 	_, err := t.Propose(ctx, body, fsm.Audit{Action: action, Resource: r.Vault + "/" + r.Path, Decision: fsm.Allowed, Detail: detail})
 	code, ok := errors.AsType[*cluster.CodeError](err)
 	switch {

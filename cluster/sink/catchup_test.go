@@ -18,7 +18,7 @@ func TestReceiversCatchUp(t *testing.T) {
 	engines := map[string]*sink.Engine{}
 	c := clustertest.Start(t, clustertest.Options{Development: true, CheckpointEvery: 200 * time.Millisecond, Duties: func(id string) []cluster.Duty {
 		engines[id] = sink.New(sink.Config{Kinds: sink.Kinds(), Second: 40 * time.Millisecond})
-		return []cluster.Duty{engines[id].Duty}
+		return []cluster.Duty{engines[id].RunLeaderTask}
 	}})
 	var receivers []liveReceiver
 	for _, kind := range networkKinds {

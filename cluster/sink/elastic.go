@@ -26,18 +26,18 @@ func encodeBulk(_ Batch, lines []Line) (body []byte, _ error) {
 }
 
 // checkBulk reads the status of each document, because that of the request is 200 even if all have failed.
-func checkBulk(_ context.Context, a httpsAnswer, lines []Line) error {
+func checkBulk(_ context.Context, a httpsResponse, lines []Line) error {
 	if err := statusError(a.status); err != nil {
 		return err
 	}
-	var answer struct {
+	var response struct {
 		Items []struct{ Create struct{ Status int } }
 	}
-	if json.Unmarshal(a.body, &answer) != nil || len(answer.Items) != len(lines) {
-		return foreignAnswer("the bulk API")
+	if json.Unmarshal(a.body, &response) != nil || len(response.Items) != len(lines) {
+		return foreignResponse("the bulk API")
 	}
 	var refused error
-	for _, item := range answer.Items {
+	for _, item := range response.Items {
 		switch err := statusError(item.Create.Status); {
 		case err == nil, item.Create.Status == http.StatusConflict: // 409: an earlier attempt has stored the document
 		case errors.Is(err, ErrRefused):

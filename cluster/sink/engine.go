@@ -155,8 +155,8 @@ func shownError(err error, credential secret.Bytes) error {
 	return errors.New(strings.ToValidUTF8(text[:min(len(text), maxError)], ""))
 }
 
-// Duty puts changes in effect when they are due, and keeps one worker running for each sink while the node is unsealed.
-func (e *Engine) Duty(ctx context.Context, _ *cluster.Node, t *cluster.Term) {
+// RunLeaderTask puts changes in effect when they are due, and keeps one worker running for each sink while the node is unsealed.
+func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.Term) {
 	store, running, forged := t.Store(), make(map[string]*worker), make(map[string]bool)
 	for ctx.Err() == nil {
 		seen := fsm.Read{Object: fsm.ObjSinks, Index: store.Index(fsm.ObjSinks)}

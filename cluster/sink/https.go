@@ -24,7 +24,7 @@ type httpsShape struct {
 	encode func(b Batch, lines []Line) ([]byte, error)
 	// check returns nil if the answer says that the receiver has taken all lines. Its errors don't quote the answer, which may
 	// repeat the token or the private part of a record.
-	check func(ctx context.Context, a httpsAnswer, lines []Line) error
+	check func(ctx context.Context, a httpsResponse, lines []Line) error
 }
 
 type httpsSender struct {
@@ -44,7 +44,7 @@ func NewHTTPS(s Settings) (Sender, error) {
 			}
 			return body, nil
 		},
-		check: func(_ context.Context, a httpsAnswer, _ []Line) error { return statusError(a.status) },
+		check: func(_ context.Context, a httpsResponse, _ []Line) error { return statusError(a.status) },
 	})
 }
 
@@ -92,9 +92,9 @@ func (h *httpsSender) deliver(ctx context.Context, b Batch, lines []Line) error 
 		}
 		return h.deliver(ctx, b, lines[half:])
 	}
-	answer, err := h.post(ctx, h.url, body)
+	response, err := h.post(ctx, h.url, body)
 	if err == nil {
-		err = h.shape.check(ctx, answer, lines)
+		err = h.shape.check(ctx, response, lines)
 	}
 	if err != nil {
 		return fmt.Errorf("send to %s: %w", h.url.Host, err)
@@ -102,17 +102,17 @@ func (h *httpsSender) deliver(ctx context.Context, b Batch, lines []Line) error 
 	return nil
 }
 
-type httpsAnswer struct {
+type httpsResponse struct {
 	status int
 	body   []byte
 }
 
-func (h *httpsSender) post(ctx context.Context, to *url.URL, body []byte) (httpsAnswer, error) {
+func (h *httpsSender) post(ctx context.Context, to *url.URL, body []byte) (httpsResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, networkTimeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, to.String(), bytes.NewReader(body))
 	if err != nil {
-		return httpsAnswer{}, err
+		return httpsResponse{}, err
 	}
 	request.Header = h.header.Clone()
 	if user := h.options["user"]; user != "" {
@@ -122,11 +122,11 @@ func (h *httpsSender) post(ctx context.Context, to *url.URL, body []byte) (https
 	}
 	response, err := h.transport.RoundTrip(request)
 	if err != nil {
-		return httpsAnswer{}, err
+		return httpsResponse{}, err
 	}
 	defer response.Body.Close()
 	body, err = io.ReadAll(io.LimitReader(response.Body, maxBodyBytes))
-	return httpsAnswer{response.StatusCode, body}, err
+	return httpsResponse{response.StatusCode, body}, err
 }
 
 // statusError returns nil for 2xx, and wraps ErrRefused if the status blames the content of the request.
@@ -144,7 +144,7 @@ func statusError(status int) error {
 	return fmt.Errorf("status %d", status)
 }
 
-// foreignAnswer is the error for a success that the receiver would not word so, for example the login page of a proxy.
-func foreignAnswer(receiver string) error {
+// foreignResponse is the error for a success that the receiver would not word so, for example the login page of a proxy.
+func foreignResponse(receiver string) error {
 	return fmt.Errorf("the answer is not that of %s; check option url", receiver)
 }

@@ -55,7 +55,7 @@ func (h *lokiSender) encode(b Batch, lines []Line) ([]byte, error) {
 	return fmt.Appendf(nil, `{"streams":[{"stream":{"app":%q,"cluster":%q},"values":%s}]}`, h.app, b.Cluster, oneLine(values)), nil
 }
 
-func checkLoki(_ context.Context, a httpsAnswer, _ []Line) error {
+func checkLoki(_ context.Context, a httpsResponse, _ []Line) error {
 	switch {
 	case a.status == http.StatusBadRequest && bytes.Contains(a.body, []byte("too far behind")): // Loki has no codes for errors
 		return errLokiBehind

@@ -40,15 +40,15 @@ func encodeOTLP(b Batch, lines []Line) ([]byte, error) {
 }
 
 // checkOTLP takes a partial success for a refusal. The answer does not name the rejected records, and splitting finds them.
-func checkOTLP(_ context.Context, a httpsAnswer, lines []Line) error {
+func checkOTLP(_ context.Context, a httpsResponse, lines []Line) error {
 	if err := statusError(a.status); err != nil {
 		return err
 	}
-	var answer collector.ExportLogsServiceResponse
-	if proto.Unmarshal(a.body, &answer) != nil {
-		return foreignAnswer("an OTLP receiver")
+	var response collector.ExportLogsServiceResponse
+	if proto.Unmarshal(a.body, &response) != nil {
+		return foreignResponse("an OTLP receiver")
 	}
-	if rejected := answer.GetPartialSuccess().GetRejectedLogRecords(); rejected > 0 {
+	if rejected := response.GetPartialSuccess().GetRejectedLogRecords(); rejected > 0 {
 		return fmt.Errorf("%w: %d of %d", ErrRefused, rejected, len(lines))
 	}
 	return nil

@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	relpWindow    = 500  // commands under way at once; their answers must fit into the buffer of the socket
-	relpMaxAnswer = 4096 // bytes
-	relpOffer     = "relp_version=0\nrelp_software=hizo\ncommands=syslog"
+	relpWindow      = 500  // commands under way at once; their answers must fit into the buffer of the socket
+	relpMaxResponse = 4096 // bytes
+	relpOffer       = "relp_version=0\nrelp_software=hizo\ncommands=syslog"
 )
 
 var errNotRELP = errors.New("the answer is not RELP; check the port")
@@ -83,13 +83,13 @@ func (s *relpSession) call(command string, data ...[]byte) error {
 		}
 	}
 	for len(waiting) > 0 {
-		number, answer, err := s.answer()
+		number, response, err := s.response()
 		switch {
 		case err != nil:
 			return err
 		case !waiting[number]:
 			return errNotRELP
-		case !bytes.HasPrefix(answer, []byte("200")):
+		case !bytes.HasPrefix(response, []byte("200")):
 			return ErrRefused
 		}
 		delete(waiting, number)
@@ -97,7 +97,7 @@ func (s *relpSession) call(command string, data ...[]byte) error {
 	return nil
 }
 
-func (s *relpSession) answer() (number int, data []byte, err error) {
+func (s *relpSession) response() (number int, data []byte, err error) {
 	if err := s.conn.SetReadDeadline(time.Now().Add(networkTimeout)); err != nil {
 		return 0, nil, err
 	}
@@ -110,7 +110,7 @@ func (s *relpSession) answer() (number int, data []byte, err error) {
 	switch {
 	case command == "serverclose":
 		return 0, nil, errors.New("the receiver has closed the session")
-	case err != nil || command != "rsp" || length < 0 || length > relpMaxAnswer:
+	case err != nil || command != "rsp" || length < 0 || length > relpMaxResponse:
 		return 0, nil, errNotRELP
 	}
 	data = make([]byte, min(length, 1)+length+1)

@@ -175,14 +175,14 @@ func (b *bucket) retention(ctx context.Context, o fsm.ArchiveObject) (lock objec
 		return lock, err
 	}
 	request := &http.Request{URL: signed, Header: http.Header{}}
-	answer, err := b.transport.RoundTrip(request.WithContext(ctx))
+	response, err := b.transport.RoundTrip(request.WithContext(ctx))
 	if err != nil {
 		return lock, &url.Error{Op: "Get", URL: signed.Host, Err: err} // without the signature
 	}
-	defer answer.Body.Close()
-	err = xml.NewDecoder(io.LimitReader(answer.Body, 64<<10)).Decode(&lock)
-	if answer.StatusCode != http.StatusOK {
-		err = minio.ErrorResponse{StatusCode: answer.StatusCode, Code: lock.Code}
+	defer response.Body.Close()
+	err = xml.NewDecoder(io.LimitReader(response.Body, 64<<10)).Decode(&lock)
+	if response.StatusCode != http.StatusOK {
+		err = minio.ErrorResponse{StatusCode: response.StatusCode, Code: lock.Code}
 	}
 	return lock, err
 }
@@ -257,14 +257,14 @@ func (b *bucket) trialObject(ctx context.Context, lockFor time.Duration) (o fsm.
 }
 
 // refused returns nil if answer is the store's refusal. Stores differ in its code.
-func (b *bucket) refused(what string, answer error) error {
-	switch status := minio.ToErrorResponse(answer).StatusCode; {
-	case answer == nil:
+func (b *bucket) refused(what string, response error) error {
+	switch status := minio.ToErrorResponse(response).StatusCode; {
+	case response == nil:
 		return fmt.Errorf("bucket %s does not hold locks: it lets this key %s", b.name, what)
 	case status == http.StatusBadRequest || status == http.StatusForbidden:
 		return nil
 	}
-	return b.told("try to "+what, answer)
+	return b.told("try to "+what, response)
 }
 
 func (b *bucket) Close() error {

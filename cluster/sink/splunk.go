@@ -49,30 +49,30 @@ func (h *splunkSender) encode(b Batch, lines []Line) (body []byte, _ error) {
 	return body, nil
 }
 
-func (h *splunkSender) check(ctx context.Context, a httpsAnswer, lines []Line) error {
+func (h *splunkSender) check(ctx context.Context, a httpsResponse, lines []Line) error {
 	if a.status == http.StatusInternalServerError && h.failsForLong(lines) {
 		return fmt.Errorf("%w with status 500 for five minutes", ErrRefused)
 	}
-	var answer struct {
+	var response struct {
 		Code  *int
 		AckID *uint64
 	}
-	known := json.Unmarshal(a.body, &answer) == nil && answer.Code != nil
+	known := json.Unmarshal(a.body, &response) == nil && response.Code != nil
 	switch err := statusError(a.status); {
 	case err != nil && known:
-		return fmt.Errorf("%w (HEC code %d)", err, *answer.Code)
+		return fmt.Errorf("%w (HEC code %d)", err, *response.Code)
 	case err != nil:
 		return err
 	case !known:
-		return foreignAnswer("an HTTP Event Collector")
+		return foreignResponse("an HTTP Event Collector")
 	}
 	for _, l := range lines {
 		delete(h.failing, l.ID)
 	}
-	if answer.AckID == nil {
+	if response.AckID == nil {
 		return nil
 	}
-	return h.awaitAck(ctx, *answer.AckID)
+	return h.awaitAck(ctx, *response.AckID)
 }
 
 // failsForLong notes a status 500, and reports whether the first line has been getting it for hecRefusedAfter.
@@ -100,11 +100,11 @@ func (h *splunkSender) awaitAck(ctx context.Context, id uint64) error {
 		if err != nil {
 			return err
 		}
-		var answer struct{ Acks map[uint64]bool }
-		if a.status != http.StatusOK || json.Unmarshal(a.body, &answer) != nil {
+		var response struct{ Acks map[uint64]bool }
+		if a.status != http.StatusOK || json.Unmarshal(a.body, &response) != nil {
 			return fmt.Errorf("%s gives no acknowledgements (status %d)", to.Path, a.status)
 		}
-		if answer.Acks[id] {
+		if response.Acks[id] {
 			return nil
 		}
 		select {

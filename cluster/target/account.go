@@ -77,7 +77,7 @@ func (a Attempt) Changes(admin Value, config map[string]string) bool {
 	if a.Config["description"] != "" && a.Config["accounts"] == "" {
 		return false // a user's API keys change without the user's password
 	}
-	return adminOf(admin).given() && intersect(accountNames(a.Old, a.Config), accountNames(admin, config))
+	return AdminLogin(admin).IsSet() && intersect(accountNames(a.Old, a.Config), accountNames(admin, config))
 }
 
 // accountNames lists the accounts whose passwords a rotation sets.

@@ -1,118 +1,152 @@
 package target
 
 import (
+	"crypto/rand"
 	"encoding/hex"
 
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// passwordLength is the default for generated passwords: 190 bits.
-const passwordLength = 32
+// PasswordLength is the default for generated passwords: 190 bits.
+const PasswordLength = 32
 
-// password makes n letters and digits. These need no quoting in any connection string, shell or configuration file.
-func password(n int) secret.Bytes { return randomText(n, alphabets["alphanumeric"]) }
+// Alphanumeric is the alphabet of generated passwords.
+const Alphanumeric = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 
-// login is a user's name with the password.
-type login struct {
-	username string
-	password secret.Bytes
+// NewPassword generates n letters and digits. These need no quoting in any connection string, shell or configuration file.
+func NewPassword(n int) secret.Bytes { return RandomText(n, Alphanumeric) }
+
+// Login is a user's name with the password.
+type Login struct {
+	Username string
+	Password secret.Bytes
 }
 
-func (l login) given() bool { return l.username != "" && l.password.Len() > 0 }
+func (l Login) IsSet() bool { return l.Username != "" && l.Password.Len() > 0 }
 
-// fields are the names of the two fields of a secret that hold a login. The other fields stay as they are.
-type fields struct{ username, password string }
+// Fields are the names of the two fields of a secret that hold a login. The other fields stay as they are.
+type Fields struct{ UsernameField, PasswordField string }
 
-// fields reads the options username_field and password_field.
-func (o *options) fields() fields {
-	f := fields{o.text("username_field", "username"), o.text("password_field", "password")}
-	if f.username == f.password {
-		o.fail("options username_field and password_field name the same field")
+// Fields reads the options username_field and password_field.
+func (o *Options) Fields() Fields {
+	f := Fields{o.Text("username_field", "username"), o.Text("password_field", "password")}
+	if f.UsernameField == f.PasswordField {
+		o.Fail("options username_field and password_field name the same field")
 	}
 	return f
 }
 
-// of reads a login. It returns the zero login if the value has none.
-func (f fields) of(v Value) login {
-	return login{string(v[f.username].Reveal()), v[f.password]}
+// LoginOf reads a login. It returns the zero login if the value has none.
+func (f Fields) LoginOf(v Value) Login {
+	return Login{string(v[f.UsernameField].Reveal()), v[f.PasswordField]}
 }
 
-// adminOf reads the administrator's login, whose fields have fixed names.
-func adminOf(v Value) login { return fields{"username", "password"}.of(v) }
+// AdminLogin reads the administrator's login, whose fields have fixed names.
+func AdminLogin(v Value) Login { return Fields{"username", "password"}.LoginOf(v) }
 
-// next makes the value after an old one: the same fields, with this name and a new password.
-func (f fields) next(old Value, username string, length int) Value {
+// WithNewPassword makes the value after an old one: the same fields, with this name and a new password.
+func (f Fields) WithNewPassword(old Value, username string, length int) Value {
 	v := make(Value, len(old)+2)
 	for name, b := range old {
 		v[name] = b.Clone()
 	}
-	v[f.username] = secret.Copy([]byte(username))
-	v[f.password] = password(length)
+	v[f.UsernameField] = secret.Copy([]byte(username))
+	v[f.PasswordField] = NewPassword(length)
 	return v
 }
 
-// passwordCall is one call about an attempt to change a password. PostgreSQL, MariaDB and Redis embed it in theirs.
-type passwordCall struct {
-	step
-	fields
-	username string   // for a secret that has no version yet
-	turns    []string // two accounts, whose passwords are changed in turn; nil: one account
-	length   int      // of the password
+// PasswordCall is one call about an attempt to change a password. PostgreSQL, MariaDB and Redis embed it in theirs.
+type PasswordCall struct {
+	Step
+	Fields
+	InitialUsername string   // for a secret that has no version yet
+	Accounts        []string // two accounts, whose passwords are changed in turn; nil: one account
+	Length          int      // of the password
 
-	a        Attempt
-	old, new login
+	Attempt  Attempt
+	Old, New Login
 }
 
-// password reads the options that all password targets have.
-func (o *options) password() passwordCall {
-	return passwordCall{fields: o.fields(), username: o.text("username", ""), length: o.length()}
+// PasswordCall reads the options that all password targets have.
+func (o *Options) PasswordCall() PasswordCall {
+	return PasswordCall{Fields: o.Fields(), InitialUsername: o.Text("username", ""), Length: o.PasswordLength()}
 }
 
-func (o *options) length() int { return o.number("length", passwordLength, 16, 128) }
+func (o *Options) PasswordLength() int { return o.Number("length", PasswordLength, 16, 128) }
 
-// alternating reads the option mode. In mode=alternating, the option with this name lists two accounts. single is the name of
+// ReadMode reads the option mode. In mode=alternating, the option with this name lists two accounts. single is the name of
 // the other mode, which is the default.
-func (c *passwordCall) alternating(o *options, single, name string) {
-	c.turns = o.list(name)
-	if o.choice("mode", single, "alternating") != "alternating" {
-		if c.turns != nil {
-			o.fail("option %s is for mode=alternating", name)
+func (c *PasswordCall) ReadMode(o *Options, single, name string) {
+	c.Accounts = o.List(name)
+	if o.Choice("mode", single, "alternating") != "alternating" {
+		if c.Accounts != nil {
+			o.Fail("option %s is for mode=alternating", name)
 		}
 		return
 	}
-	if len(c.turns) != 2 || c.turns[0] == c.turns[1] || c.turns[0] == "" || c.turns[1] == "" {
-		o.fail("mode=alternating takes two %s: %s=train_a,train_b", name, name)
+	if len(c.Accounts) != 2 || c.Accounts[0] == c.Accounts[1] || c.Accounts[0] == "" || c.Accounts[1] == "" {
+		o.Fail("mode=alternating takes two %s: %s=train_a,train_b", name, name)
 	}
-	if c.username != "" {
-		o.fail("option username is for mode=%s", single)
+	if c.InitialUsername != "" {
+		o.Fail("option username is for mode=%s", single)
 	}
 }
 
-// begin starts a call. wrong is what reading the options returned.
-func (c *passwordCall) begin(kind, name string, a Attempt, wrong error) error {
-	c.step, c.a, c.old, c.new = step{kind, name}, a, c.of(a.Old), c.of(a.New)
+// Begin starts a call. wrong is what reading the options returned.
+func (c *PasswordCall) Begin(kind, name string, a Attempt, wrong error) error {
+	c.Step, c.Attempt, c.Old, c.New = Step{kind, name}, a, c.LoginOf(a.Old), c.LoginOf(a.New)
 	if wrong != nil {
-		return c.permanent("%v", wrong)
+		return c.Permanent("%v", wrong)
 	}
 	return nil
 }
 
-// session is the name by which the server knows the connections of this attempt.
-func (c *passwordCall) session() string { return "hizo/" + hex.EncodeToString(c.a.ID[:]) }
+// SessionName is the name by which the server knows the connections of this attempt.
+func (c *PasswordCall) SessionName() string { return "hizo/" + hex.EncodeToString(c.Attempt.ID[:]) }
 
-// stage makes the next value. Its account is the one whose turn it is, or the one that the secret names already.
-func (c *passwordCall) stage() (Value, error) {
-	username := c.old.username
+// NextValue makes the next value. Its account is the one whose turn it is, or the one that the secret names already.
+func (c *PasswordCall) NextValue() (Value, error) {
+	username := c.Old.Username
 	switch {
-	case c.turns != nil && username == c.turns[0]:
-		username = c.turns[1]
-	case c.turns != nil:
-		username = c.turns[0]
+	case c.Accounts != nil && username == c.Accounts[0]:
+		username = c.Accounts[1]
+	case c.Accounts != nil:
+		username = c.Accounts[0]
 	case username == "":
-		username = c.username
+		username = c.InitialUsername
 	}
 	if username == "" {
-		return nil, c.permanent("the secret does not say whose password this is: add the field %s, or set option username", c.fields.username)
+		return nil, c.Permanent("the secret does not say whose password this is: add the field %s, or set option username", c.Fields.UsernameField)
 	}
-	return c.next(c.a.Old, username, c.length), nil
+	return c.WithNewPassword(c.Attempt.Old, username, c.Length), nil
+}
+
+// RevealFields returns the fields of a value for JSON, which writes bytes in base64.
+func RevealFields(v Value) map[string][]byte {
+	if v == nil {
+		return nil
+	}
+	out := make(map[string][]byte, len(v))
+	for name, b := range v {
+		out[name] = b.Reveal()
+	}
+	return out
+}
+
+// RandomText draws characters that are all equally likely. It leaves out bytes above the largest multiple of the alphabet's
+// size, because they would make the first characters likelier.
+func RandomText(length int, alphabet string) secret.Bytes {
+	out := make([]byte, 0, length)
+	limit := 256 - 256%len(alphabet)
+	var pool [64]byte
+	defer clear(pool[:])
+	for len(out) < length {
+		rand.Read(pool[:])
+		for _, b := range pool {
+			if int(b) < limit && len(out) < length {
+				out = append(out, alphabet[int(b)%len(alphabet)])
+			}
+		}
+	}
+	return secret.New(out)
 }

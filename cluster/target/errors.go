@@ -11,22 +11,22 @@ import (
 	"time"
 )
 
-// step is one call at one kind of target. Its methods make the errors of that call.
-type step struct{ kind, name string }
+// Step is one call at one kind of target. Its methods make the errors of that call.
+type Step struct{ Kind, Name string }
 
-// permanent makes an error that a person has to deal with.
-func (s step) permanent(format string, args ...any) error {
-	return &Error{Kind: s.kind, Step: s.name, Message: fmt.Sprintf(format, args...), Err: ErrPermanent}
+// Permanent makes an error that a person has to deal with.
+func (s Step) Permanent(format string, args ...any) error {
+	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: ErrPermanent}
 }
 
-// passing makes an error that may be gone at the next try.
-func (s step) passing(err error, format string, args ...any) error {
-	return &Error{Kind: s.kind, Step: s.name, Message: fmt.Sprintf(format, args...), Err: err}
+// Transient makes an error that may be gone at the next try.
+func (s Step) Transient(err error, format string, args ...any) error {
+	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: err}
 }
 
-// network describes a failed connection. It repeats the text of an error only if the error is of dialling: such a text holds
+// NetworkError describes a failed connection. It repeats the text of an error only if the error is of dialling: such a text holds
 // addresses, never what was sent or received.
-func (s step) network(ctx context.Context, a address, err error) error {
+func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 	var (
 		unknown x509.UnknownAuthorityError
 		host    x509.HostnameError
@@ -36,39 +36,39 @@ func (s step) network(ctx context.Context, a address, err error) error {
 	)
 	switch {
 	case ctx.Err() != nil:
-		return s.passing(ctx.Err(), "%s does not answer in time", a)
+		return s.Transient(ctx.Err(), "%s does not answer in time", a)
 	case errors.As(err, &unknown), errors.As(err, &host), errors.As(err, &invalid), errors.As(err, &cert):
-		return s.passing(nil, "the certificate of %s is not accepted: set option ca to the certificate of its authority, and option server_name to the name in it", a)
+		return s.Transient(nil, "the certificate of %s is not accepted: set option ca to the certificate of its authority, and option server_name to the name in it", a)
 	case errors.As(err, &op) && op.Op == "dial":
-		return s.passing(nil, "%v", op)
+		return s.Transient(nil, "%v", op)
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return s.passing(nil, "%s does not answer in time", a)
+		return s.Transient(nil, "%s does not answer in time", a)
 	}
-	return s.passing(nil, "the connection to %s broke", a)
+	return s.Transient(nil, "the connection to %s broke", a)
 }
 
-// refused reports whether a password was refused. The administrator's login may work at the next try, because that password may be
+// IsRefused reports whether a password was refused. The administrator's login may work at the next try, because that password may be
 // rotating too.
-func refused(err error) bool { return errors.Is(err, ErrRefused) }
+func IsRefused(err error) bool { return errors.Is(err, ErrRefused) }
 
-// final makes a refused login permanent. Verify uses it: the new password had been set, so no further try helps.
-func final(err error) error {
-	if e, ok := errors.AsType[*Error](err); ok && refused(err) {
+// PermanentIfRefused makes a refused login permanent. Verify uses it: the new password had been set, so no further try helps.
+func PermanentIfRefused(err error) error {
+	if e, ok := errors.AsType[*Error](err); ok && IsRefused(err) {
 		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(ErrPermanent, ErrRefused)}
 	}
 	return err
 }
 
-// unchanged marks an error of Apply with ErrUnchanged.
-func unchanged(err error) error {
+// MarkUnchanged marks an error of Apply with ErrUnchanged.
+func MarkUnchanged(err error) error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(e.Err, ErrUnchanged)}
 	}
 	return err
 }
 
-// pause waits a moment between two questions to a server.
-func pause(ctx context.Context) error {
+// Pause waits a moment between two questions to a server.
+func Pause(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 		return ctx.Err()

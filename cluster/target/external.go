@@ -8,8 +8,8 @@ import (
 // This file has what the targets webhook and command share. Their servers are reached by code of the user's, whose step verify is the
 // only way to look without a change.
 
-// proveByVerify asks the user's code whether the present value is valid. A secret without the field has nothing to prove.
-func proveByVerify(ctx context.Context, to Target, a Attempt, field string) error {
+// VerifyCurrent asks the user's code whether the present value is valid. A secret without the field has nothing to prove.
+func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) error {
 	if a.Reset || a.Old[field].Len() == 0 {
 		return nil
 	}
@@ -26,21 +26,21 @@ func proveByVerify(ctx context.Context, to Target, a Attempt, field string) erro
 	return &Error{Kind: e.Kind, Step: "stage", Message: message, Err: e.Err}
 }
 
-// forVerify gives a question about the present value an attempt id of its own, just below the real one. The user's code may rely on
+// AttemptForVerify gives a question about the present value an attempt id of its own, just below the real one. The user's code may rely on
 // one value for each id, and may repeat the answer that it gave for an id before.
-func forVerify(a Attempt) Attempt {
+func AttemptForVerify(a Attempt) Attempt {
 	if holds(a.Old, a.New) {
 		clear(a.ID[12:])
 	}
 	return a
 }
 
-func rehearseByVerify(ctx context.Context, to Target, a Attempt, field, who string) (r Rehearsal) {
+func DryRunByVerify(ctx context.Context, to Target, a Attempt, field, who string) (r Report) {
 	if a.Old[field].Len() == 0 {
-		r.add(Unchecked, "whether %s answers: the secret has no field %s to verify yet", who, field)
+		r.Add(Unchecked, "whether %s answers: the secret has no field %s to verify yet", who, field)
 	} else {
-		r.check(proveByVerify(ctx, to, a, field), "%s verifies the present value", who)
+		r.Check(VerifyCurrent(ctx, to, a, field), "%s verifies the present value", who)
 	}
-	r.add(Unchecked, "whether %s can apply a new value, keeps the old one valid beside it, and can take it back", who)
+	r.Add(Unchecked, "whether %s can apply a new value, keeps the old one valid beside it, and can take it back", who)
 	return r
 }

@@ -2,12 +2,17 @@ package target
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"net/netip"
+	"net/url"
 	"slices"
 	"syscall"
+	"time"
 )
 
 // People who set a rotation choose where a node sends requests. A node can reach addresses that these people cannot reach: the
@@ -15,8 +20,8 @@ import (
 // these. It checks the address that is about to be dialled. So it does not help an attacker if a name resolves to another
 // address the second time.
 
-// guarded are the networks that are refused unless the node's configuration allows them.
-var guarded = func() []netip.Prefix {
+// blockedNetworks are the networks that are refused unless the node's configuration allows them.
+var blockedNetworks = func() []netip.Prefix {
 	var all []netip.Prefix
 	for _, text := range []string{
 		"0.0.0.0/8", "::/128", // this host, on Linux
@@ -31,52 +36,53 @@ var guarded = func() []netip.Prefix {
 	return all
 }()
 
-// guard decides about addresses.
-type guard struct {
-	allow   []netip.Prefix
-	cluster func() []string // hosts of the members, names or addresses
+// Guard protects against server-side request forgery (SSRF). The zero Guard blocks the local host,
+// link-local addresses and cloud metadata services.
+type Guard struct {
+	Allow   []netip.Prefix  // networks that are allowed although they are blocked by default
+	Cluster func() []string // hosts of the members, names or addresses
 }
 
-var errGuarded = errors.New("refused by this node")
+var errBlocked = errors.New("refused by this node")
 
-// control is called by a dialler with each address before it connects.
-func (g guard) control(ctx context.Context, _, address string, _ syscall.RawConn) error {
+// Control is called by a dialler with each address before it connects.
+func (g Guard) Control(ctx context.Context, _, address string, _ syscall.RawConn) error {
 	where, err := netip.ParseAddrPort(address)
 	if err != nil {
-		return fmt.Errorf("%w: %v", errGuarded, err)
+		return fmt.Errorf("%w: %v", errBlocked, err)
 	}
 	return g.check(ctx, where.Addr())
 }
 
-func (g guard) check(ctx context.Context, a netip.Addr) error {
+func (g Guard) check(ctx context.Context, a netip.Addr) error {
 	a = a.Unmap().WithZone("")
 	within := func(p netip.Prefix) bool { return p.Contains(a) }
 	switch {
-	case slices.ContainsFunc(g.allow, within):
+	case slices.ContainsFunc(g.Allow, within):
 		return nil
-	case slices.ContainsFunc(guarded, within):
-		return fmt.Errorf("%w: %s is this host, its link or a metadata service", errGuarded, a)
+	case slices.ContainsFunc(blockedNetworks, within):
+		return fmt.Errorf("%w: %s is this host, its link or a metadata service", errBlocked, a)
 	}
 	own, err := net.InterfaceAddrs()
 	if err != nil {
-		return fmt.Errorf("%w: this host does not tell its addresses: %v", errGuarded, err)
+		return fmt.Errorf("%w: this host does not tell its addresses: %v", errBlocked, err)
 	}
 	for _, o := range own {
 		if p, err := netip.ParsePrefix(o.String()); err == nil && p.Addr().Unmap() == a {
-			return fmt.Errorf("%w: %s is this host", errGuarded, a)
+			return fmt.Errorf("%w: %s is this host", errBlocked, a)
 		}
 	}
-	if g.cluster == nil {
+	if g.Cluster == nil {
 		return nil
 	}
-	for _, host := range g.cluster() {
+	for _, host := range g.Cluster() {
 		addresses, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		if err != nil {
 			continue // a member whose name does not resolve is not at this address
 		}
 		for _, m := range addresses {
 			if m.Unmap() == a {
-				return fmt.Errorf("%w: %s is a member of the cluster", errGuarded, a)
+				return fmt.Errorf("%w: %s is a member of the cluster", errBlocked, a)
 			}
 		}
 	}
@@ -86,11 +92,47 @@ func (g guard) check(ctx context.Context, a netip.Addr) error {
 // GuardedDialer returns a dialler that refuses what webhooks must not reach, except in the networks of allow. members gives the
 // hosts of the cluster. setting is the key of the node's configuration that allow is from, for the error.
 func GuardedDialer(allow []netip.Prefix, members func() []string, setting string) *net.Dialer {
-	g := guard{allow: allow, cluster: members}
+	g := Guard{Allow: allow, Cluster: members}
 	return &net.Dialer{ControlContext: func(ctx context.Context, network, address string, c syscall.RawConn) error {
-		if err := g.control(ctx, network, address, c); err != nil {
+		if err := g.Control(ctx, network, address, c); err != nil {
 			return fmt.Errorf("%w; %s in the node's configuration can allow it", err, setting)
 		}
 		return nil
 	}}
+}
+
+// CheckURL checks the value of option url, if its host is an address.
+func (g Guard) CheckURL(u *url.URL) error {
+	if a, err := netip.ParseAddr(u.Hostname()); err == nil {
+		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+		defer cancel()
+		if err := g.check(ctx, a); err != nil {
+			return fmt.Errorf("option url: %w; rotation.webhook_allow in the node's configuration can allow it", err)
+		}
+	}
+	return nil
+}
+
+// Transport returns an HTTP transport that connects only to addresses that the guard allows. It
+// uses no proxy, HTTP/2 or keep-alive, and limits the size of headers. Nil roots are the system's.
+func (g Guard) Transport(roots *x509.CertPool, serverName string) *http.Transport {
+	dialer := &net.Dialer{Timeout: 10 * time.Second, ControlContext: g.Control}
+	return &http.Transport{
+		Proxy: nil, DialContext: dialer.DialContext, DisableKeepAlives: true, DisableCompression: true,
+		TLSClientConfig:     &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: roots, ServerName: serverName},
+		TLSHandshakeTimeout: 10 * time.Second, MaxResponseHeaderBytes: 16 << 10,
+	}
+}
+
+// HTTPError describes a failed request to u without repeating any text of the server.
+func (s Step) HTTPError(ctx context.Context, u *url.URL, err error) error {
+	port := 443
+	if p, err := net.LookupPort("tcp", u.Port()); err == nil && u.Port() != "" {
+		port = p
+	}
+	if errors.Is(err, errBlocked) {
+		// Not permanent: the attempt goes on when the url or the node's configuration has changed.
+		return s.Transient(nil, "%s has an address that this node does not send requests to; rotation.webhook_allow in the node's configuration can allow it", u.Host)
+	}
+	return s.NetworkError(ctx, Address{Host: u.Hostname(), Port: port}, err)
 }

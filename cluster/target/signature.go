@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// signRequest signs a request with a shared key, by RFC 9421 (HTTP Message Signatures) with hmac-sha256. The signature covers
+// SignRequest signs a request with a shared key, by RFC 9421 (HTTP Message Signatures) with hmac-sha256. The signature covers
 // the method, the whole target URI, the digest of the body (RFC 9530), the attempt and the action. It also covers the time, so
 // the receiver can refuse a request that somebody recorded and sends again later.
-func signRequest(r *http.Request, body, key []byte, keyID string, now time.Time) {
+func SignRequest(r *http.Request, body, key []byte, keyID string, now time.Time) {
 	digest := sha256.Sum256(body)
 	r.Header.Set("Content-Digest", "sha-256=:"+base64.StdEncoding.EncodeToString(digest[:])+":")
 	covered := []string{"@method", "@target-uri", "content-digest", "content-type", "hizo-attempt", "hizo-action"}

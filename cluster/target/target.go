@@ -1,5 +1,6 @@
-// Package target changes accounts at servers outside the cluster. For rotations it changes the password of an account that
-// exists (Target). For leases it makes and drops accounts (Users). There is one file for each kind of server.
+// Package target defines how accounts change at servers outside the cluster. A Target rotates the
+// credential of an existing account. Users creates and drops accounts for leases. Each kind of
+// server has a subpackage, and this package has the steps that they share.
 //
 // A target keeps nothing between two calls. So the next leader goes on where the last one stopped. DESIGN.md says how to add a
 // target, and why the targets are as they are.
@@ -57,8 +58,8 @@ type Single interface {
 
 // Prober is a Target that can see without any value whether its servers are up. So the leader can look often, without audit records.
 type Prober interface {
-	// Answering returns how many of the servers that Fence needs are ready for a login. It returns when ctx ends.
-	Answering(ctx context.Context, config map[string]string) int
+	// CountReachable returns how many of the servers that Fence needs are ready for a login. It returns when ctx ends.
+	CountReachable(ctx context.Context, config map[string]string) int
 }
 
 // Completer is a Target whose defaults have changed. Stored options keep their meaning.

@@ -19,54 +19,54 @@ var (
 	userName    = regexp.MustCompile(`^[A-Za-z0-9_-]{1,63}$`)
 )
 
-func (o *options) template(name string) string {
-	text := o.text(name, "")
+func (o *Options) Template(name string) string {
+	text := o.Text(name, "")
 	for _, p := range placeholder.FindAllString(text, -1) {
 		switch p {
 		case "{{name}}", "{{expires}}":
 		case "{{password}}":
-			o.fail("option %s: there is no {{password}}: the password is set as a hash, before these statements", name)
+			o.Fail("option %s: there is no {{password}}: the password is set as a hash, before these statements", name)
 		default:
-			o.fail("option %s: %s is no placeholder; there are {{name}} and {{expires}}, which stand without quotes", name, p)
+			o.Fail("option %s: %s is no placeholder; there are {{name}} and {{expires}}, which stand without quotes", name, p)
 		}
 	}
 	for _, quote := range []string{`'`, `"`, "`"} {
 		if strings.Contains(text, quote+"{{") || strings.Contains(text, "}}"+quote) {
-			o.fail("option %s: {{name}} and {{expires}} stand without quotes", name)
+			o.Fail("option %s: {{name}} and {{expires}} stand without quotes", name)
 		}
 	}
 	return text
 }
 
-func fill(text, name, expires string) string {
+func FillTemplate(text, name, expires string) string {
 	return strings.NewReplacer("{{name}}", name, "{{expires}}", expires).Replace(text)
 }
 
-// userCall is one call about the user of a lease. The calls for each kind of server embed it.
-type userCall struct {
-	step
-	u     User
-	admin login
+// UserCall is one call about the user of a lease. The calls for each kind of server embed it.
+type UserCall struct {
+	Step
+	User  User
+	Admin Login
 }
 
-// begin starts a call. wrong is what reading the options returned.
-func (c *userCall) begin(kind, name string, u User, wrong error) error {
-	c.step, c.u, c.admin = step{kind, name}, u, adminOf(u.Admin)
+// Begin starts a call. wrong is what reading the options returned.
+func (c *UserCall) Begin(kind, name string, u User, wrong error) error {
+	c.Step, c.User, c.Admin = Step{kind, name}, u, AdminLogin(u.Admin)
 	switch {
 	case wrong != nil:
-		return c.permanent("%v", wrong)
+		return c.Permanent("%v", wrong)
 	case !userName.MatchString(u.Name):
-		return c.permanent("a user's name has 1 to 63 letters, digits, '_' and '-'")
-	case !c.admin.given():
-		return c.permanent("the administrator's secret needs the fields username and password")
+		return c.Permanent("a user's name has 1 to 63 letters, digits, '_' and '-'")
+	case !c.Admin.IsSet():
+		return c.Permanent("the administrator's secret needs the fields username and password")
 	case name == "create" && u.Password.Len() == 0:
-		return c.permanent("a user needs a password")
+		return c.Permanent("a user needs a password")
 	}
 	return nil
 }
 
-// session is the name by which the server knows the connections for this user.
-func (c *userCall) session() string { return "hizo/" + c.u.Name }
+// SessionName is the name by which the server knows the connections for this user.
+func (c *UserCall) SessionName() string { return "hizo/" + c.User.Name }
 
-// timestamp writes a time, in UTC, as PostgreSQL and MariaDB read it.
-func timestamp(t time.Time) string { return "'" + t.UTC().Format("2006-01-02 15:04:05") + "'" }
+// SQLTimestamp writes a time, in UTC, as PostgreSQL and MariaDB read it.
+func SQLTimestamp(t time.Time) string { return "'" + t.UTC().Format("2006-01-02 15:04:05") + "'" }

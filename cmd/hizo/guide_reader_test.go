@@ -26,6 +26,7 @@ import (
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/postgres"
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/testenv"
 )
@@ -64,15 +65,15 @@ func newReader(t *testing.T, page string) *reader {
 	if page == "tasks" { // it hands leadership on
 		nodes = 3
 	}
-	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"postgresql": target.NewPostgres()}})
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"postgresql": postgres.New()}})
 	c := apitest.Start(t, apitest.Options{
-		Options: clustertest.Options{Nodes: nodes, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.Duty} }},
+		Options: clustertest.Options{Nodes: nodes, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.RunLeaderTask} }},
 		Configure: func(conf *api.Config) {
 			conf.Rotations = rotations
 			keepBackups(t, backups, conf)
 		},
 		Leases: func(string) *lease.Engine {
-			return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": target.NewPostgresUsers()}})
+			return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": postgres.NewUsers()}})
 		},
 	})
 	given := &testscript.Env{WorkDir: t.TempDir()}

@@ -88,11 +88,11 @@ func TestS3ClientChangesOver(t *testing.T) {
 	}
 	s3 := servertest.StartS3(t, 1)
 	old, gateway := s3.User(t, "train"), s3.Gateways[0]
-	loopback := target.Webhook{Allow: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
-	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"s3": target.NewS3(loopback)}})
+	loopback := target.Guard{Allow: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"s3": s3.New(loopback)}})
 	nodes := &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{
-		Options:   clustertest.Options{Clock: nodes, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.Duty} }},
+		Options:   clustertest.Options{Clock: nodes, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.RunLeaderTask} }},
 		Configure: func(conf *api.Config) { conf.Rotations = rotations },
 	})
 	ctx, dir := t.Context(), t.TempDir()

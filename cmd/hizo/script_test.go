@@ -26,6 +26,8 @@ import (
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/generated"
+	"github.com/hizo/hizo/cluster/target/postgres"
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/testenv"
 )
@@ -76,15 +78,15 @@ func TestClusterScripts(t *testing.T) {
 		t.Skip("starts a cluster")
 	}
 	backups := t.TempDir()
-	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": target.NewGenerated(), "postgresql": target.NewPostgres()}})
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New(), "postgresql": postgres.New()}})
 	c := apitest.Start(t, apitest.Options{
-		Options: clustertest.Options{Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.Duty} }},
+		Options: clustertest.Options{Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.RunLeaderTask} }},
 		Configure: func(conf *api.Config) {
 			conf.Rotations = rotations
 			keepBackups(t, backups, conf)
 		},
 		Leases: func(string) *lease.Engine {
-			return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": target.NewPostgresUsers()}})
+			return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": postgres.NewUsers()}})
 		},
 	})
 	t.Run("scripts", func(t *testing.T) {

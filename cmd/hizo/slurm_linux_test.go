@@ -12,6 +12,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/postgres"
 	"github.com/hizo/hizo/cluster/target/servertest"
 )
 
@@ -24,7 +25,7 @@ func TestSlurm(t *testing.T) {
 	}
 	pg := servertest.StartPostgres(t)
 	c := apitest.Start(t, apitest.Options{Leases: func(string) *lease.Engine {
-		return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": target.NewPostgresUsers()}})
+		return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": postgres.NewUsers()}})
 	}})
 	guide, err := filepath.Abs("../../docs/slurm.md")
 	if err != nil {

@@ -7,6 +7,8 @@ import (
 	"os/signal"
 	"syscall"
 	"time"
+
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 )
 
 type checkCmd struct {
@@ -16,7 +18,7 @@ type checkCmd struct {
 
 // Run reports all mistakes in a configuration. Without --token it opens no file, port or HSM that the configuration names.
 func (c *checkCmd) Run() error {
-	cfg, err := LoadConfig(c.Config)
+	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
 	}
@@ -32,7 +34,7 @@ func (c *checkCmd) Run() error {
 	if !c.Token {
 		return nil
 	}
-	if err := harden(false); err != nil { // this process will hold the PIN
+	if err := hardenProcess(false); err != nil { // this process will hold the PIN
 		return err
 	}
 	// A second signal does not end the process either, because test keys would stay. Each call to the token has a time limit.

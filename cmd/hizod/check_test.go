@@ -7,11 +7,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/hizo/hizo/api/observe"
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/crypto/seal/pkcs11"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
@@ -36,7 +38,7 @@ func TestDeployedConfigurations(t *testing.T) {
 		if joins := cfg.Join != nil; joins != (d.node != "n1") {
 			t.Errorf("%v: joins is %v", d, joins)
 		}
-		if cfg.Development || cfg.Observe.Listen == "" || within(cfg.DataDir, p.PINFile) {
+		if cfg.Development || cfg.Observe.Listen == "" || config.IsWithin(cfg.DataDir, p.PINFile) {
 			t.Errorf("%v: %+v", d, cfg)
 		}
 	}
@@ -52,7 +54,7 @@ func TestDeployedConfigurations(t *testing.T) {
 	}
 }
 
-func renderConfig(t *testing.T, entrypoint, template, node string, env ...string) *Config {
+func renderConfig(t *testing.T, entrypoint, template, node string, env ...string) *config.Config {
 	t.Helper()
 	for _, read := range []string{entrypoint, template} { // go test has to know what the result rests on
 		if _, err := os.Stat(read); err != nil {
@@ -65,7 +67,7 @@ func renderConfig(t *testing.T, entrypoint, template, node string, env ...string
 	if err != nil {
 		t.Fatalf("%s: %v", template, err)
 	}
-	cfg, err := ParseConfig(out)
+	cfg, err := config.Parse(out)
 	if err != nil {
 		t.Fatalf("%s for %s: %v\n%s", template, node, err, out)
 	}
@@ -99,18 +101,18 @@ func TestHealthCommand(t *testing.T) {
 	defer s.Close()
 	_, port, _ := strings.Cut(strings.TrimPrefix(s.Addr(), "[::]"), ":")
 	for _, listen := range []string{"127.0.0.1:" + port, "0.0.0.0:" + port, ":" + port} {
-		if text, err := askHealth(t.Context(), listen, false); err != nil || text != "alive" {
+		if text, err := probeHealth(t.Context(), listen, false); err != nil || text != "alive" {
 			t.Errorf("%s: %q, %v", listen, text, err)
 		}
-		if _, err := askHealth(t.Context(), listen, true); err == nil || !strings.Contains(err.Error(), "not ready: starting: ") {
+		if _, err := probeHealth(t.Context(), listen, true); err == nil || !strings.Contains(err.Error(), "not ready: starting: ") {
 			t.Errorf("%s: a node that starts is ready: %v", listen, err)
 		}
 	}
 	s.Close()
-	if _, err := askHealth(t.Context(), "127.0.0.1:"+port, false); err == nil {
+	if _, err := probeHealth(t.Context(), "127.0.0.1:"+port, false); err == nil {
 		t.Error("a node that is gone is alive")
 	}
-	if _, err := askHealth(t.Context(), "", false); err == nil || !strings.Contains(err.Error(), "observe.listen") {
+	if _, err := probeHealth(t.Context(), "", false); err == nil || !strings.Contains(err.Error(), "observe.listen") {
 		t.Errorf("nothing to ask: %v", err)
 	}
 
@@ -118,14 +120,14 @@ func TestHealthCommand(t *testing.T) {
 	defer hangs.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if _, err := askHealth(ctx, strings.TrimPrefix(hangs.URL, "http://"), false); err == nil {
+	if _, err := probeHealth(ctx, strings.TrimPrefix(hangs.URL, "http://"), false); err == nil {
 		t.Error("a node that does not answer is alive")
 	}
 	broken := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, "no JSON", http.StatusServiceUnavailable)
 	}))
 	defer broken.Close()
-	if _, err := askHealth(t.Context(), strings.TrimPrefix(broken.URL, "http://"), true); err == nil || !strings.Contains(err.Error(), "503") {
+	if _, err := probeHealth(t.Context(), strings.TrimPrefix(broken.URL, "http://"), true); err == nil || !strings.Contains(err.Error(), "503") {
 		t.Errorf("an answer without reasons: %v", err)
 	}
 }
@@ -183,5 +185,17 @@ func TestUsage(t *testing.T) {
 	out, _ := cmd.CombinedOutput()
 	if code := cmd.ProcessState.ExitCode(); code != 1 || string(out) != "hizod: unexpected argument extra: see `hizod dev --help`\n" {
 		t.Errorf("exit code %d, output %q", code, out)
+	}
+}
+
+func TestHelpGroupsCommands(t *testing.T) {
+	hizod, err := buildServer()
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.Command(hizod, "--help").CombinedOutput()
+	order := regexp.MustCompile(`(?s)\nRun:\n +server .* dev .* check .* health .*\nDisaster recovery:\n.*\nSetup:\n`)
+	if err != nil || !order.Match(out) {
+		t.Errorf("%v:\n%s", err, out)
 	}
 }

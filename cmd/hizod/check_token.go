@@ -7,13 +7,14 @@ import (
 	"io"
 	"time"
 
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/attest"
 )
 
 // checkToken tries the node's token with keys of its own, removes them, and prints what it found. Each of four measurements
 // lasts for the given time. The keys are also removed after an error, and when ctx ends.
-func checkToken(ctx context.Context, cfg *Config, measure time.Duration, out io.Writer) error {
+func checkToken(ctx context.Context, cfg *config.Config, measure time.Duration, out io.Writer) error {
 	s, remove, err := openScratchSeal(cfg.Seal)
 	if err != nil {
 		return err
@@ -26,7 +27,7 @@ func checkToken(ctx context.Context, cfg *Config, measure time.Duration, out io.
 	r, failed := seal.Check(ctx, s, measure)
 	var proof string
 	if prover, ok := s.(attest.Prover); ok && failed == nil {
-		proof = tryProof(ctx, prover)
+		proof = checkAttestation(ctx, prover)
 	}
 	if err := errors.Join(s.Close(), remove()); err != nil {
 		return fmt.Errorf("%s: %w", name, errors.Join(failed, err))
@@ -43,8 +44,8 @@ func checkToken(ctx context.Context, cfg *Config, measure time.Duration, out io.
 	return nil
 }
 
-// tryProof returns a line that says whether a TPM can certify its keys. A node works without that.
-func tryProof(ctx context.Context, p attest.Prover) string {
+// checkAttestation returns a line that says whether a TPM can certify its keys. A node works without that.
+func checkAttestation(ctx context.Context, p attest.Prover) string {
 	if _, err := p.Certify(ctx, []byte("hizod check")); err != nil {
 		return fmt.Sprintf("the node can't prove to others that its keys live in this TPM: %v\n", err)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/google/go-tpm/tpm2"
 	"github.com/google/go-tpm/tpm2/transport"
 
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/attest/attesttest"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
@@ -32,7 +33,7 @@ import (
 type checkedNode struct {
 	t         *testing.T
 	dir, file string
-	cfg       *Config
+	cfg       *config.Config
 }
 
 func (n *checkedNode) must(err error) {
@@ -69,7 +70,7 @@ func newCheckedNode(t *testing.T, kind string) *checkedNode {
 	n.must(os.WriteFile(n.file, fmt.Appendf(nil,
 		"node: n1\ndata_dir: %s/data\npeers: {listen: '127.0.0.1:7301'}\nclients: {listen: '127.0.0.1:7300'}\nseal: {type: %s}\n", n.dir, kind), 0o600))
 	var err error
-	n.cfg, err = LoadConfig(n.file)
+	n.cfg, err = config.Load(n.file)
 	n.must(err)
 	n.must(os.Mkdir(n.cfg.DataDir, 0o700))
 	return n

@@ -48,14 +48,14 @@ func TestDevAtATerminal_Slow(t *testing.T) {
 			var shown strings.Builder
 			lines := bufio.NewScanner(screen)
 			code := fmt.Sprintf("code %d", tt.code)
-			answers := []struct{ await, input string }{{tt.await, tt.input}, {code, "over\n"}}
+			responses := []struct{ await, input string }{{tt.await, tt.input}, {code, "over\n"}}
 			for lines.Scan() {
 				shown.WriteString(lines.Text() + "\n")
-				if len(answers) > 0 && strings.Contains(lines.Text(), answers[0].await) {
-					if _, err := screen.WriteString(answers[0].input); err != nil {
+				if len(responses) > 0 && strings.Contains(lines.Text(), responses[0].await) {
+					if _, err := screen.WriteString(responses[0].input); err != nil {
 						t.Fatal(err)
 					}
-					answers = answers[1:]
+					responses = responses[1:]
 				}
 			}
 			_ = cmd.Wait() // its code is on the screen

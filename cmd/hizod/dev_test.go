@@ -18,6 +18,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizod/internal/proctest"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 	"github.com/hizo/hizo/crypto/testenv"
 )
@@ -141,8 +142,8 @@ func (r *devRun) pids(nodes int) map[int]int {
 	r.t.Helper()
 	pids := make(map[int]int)
 	for i := range nodes {
-		pid := readPID(r.t, filepath.Join(r.dir, "nodes", strconv.Itoa(i+1), "pid"))
-		if !alive(pid) || slices.Contains(slicesOf(pids), pid) {
+		pid := proctest.ReadPID(r.t, filepath.Join(r.dir, "nodes", strconv.Itoa(i+1), "pid"))
+		if !proctest.Alive(pid) || slices.Contains(slicesOf(pids), pid) {
 			r.t.Errorf("node %d: process %d does not run, or is another node's", i+1, pid)
 		}
 		pids[i+1] = pid
@@ -192,11 +193,11 @@ func reveal(t *testing.T, c *client.Client) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	answer, err := c.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "a", Field: "f"})
+	response, err := c.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "a", Field: "f"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return string(answer.Fields["f"])
+	return string(response.Fields["f"])
 }
 
 // needs skips where SoftHSM2 is missing, and where time is short.
@@ -294,12 +295,12 @@ func TestDevRunsACluster_Slow(t *testing.T) {
 				t.Fatal(err)
 			}
 			put(t, c, "two")
-			awaitGone(t, pids[leader])
+			proctest.WaitForExit(t, pids[leader])
 			if got := reveal(t, c); got != "two" {
 				t.Errorf("after the leader's death: %q, want %q", got, "two")
 			}
 			for number, pid := range pids {
-				if number != leader && !alive(pid) {
+				if number != leader && !proctest.Alive(pid) {
 					t.Errorf("node %d ended with the leader", number)
 				}
 			}
@@ -329,7 +330,7 @@ func TestDevRunsACluster_Slow(t *testing.T) {
 				t.Error("the nodes did not unseal each other")
 			}
 			for _, pid := range pids {
-				awaitGone(t, pid)
+				proctest.WaitForExit(t, pid)
 			}
 		})
 	}
@@ -405,19 +406,4 @@ func TestDevInterruptedDuringSetup(t *testing.T) {
 		t.Error("it was not said that the setup starts over")
 	}
 	r.nothingLeft()
-}
-
-// A signal may come before the first process was started; a caller that waits for a cluster must not read success.
-func TestDevInterruptedBeforeTheFirstNode(t *testing.T) {
-	ctx, cancel := context.WithCancelCause(t.Context())
-	cancel(interruption{syscall.SIGINT})
-	d := &devCmd{Nodes: 3, Dir: filepath.Join(t.TempDir(), "dev"), HSM: "software"}
-	out, err := os.Create(filepath.Join(t.TempDir(), "out"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer out.Close()
-	if err := d.run(ctx, newDevReport(out)); !isInterruption(err) {
-		t.Errorf("interrupted before its first node: %v, want the interruption", err)
-	}
 }

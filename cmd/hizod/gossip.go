@@ -7,12 +7,13 @@ import (
 	"net/netip"
 
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/transport"
 )
 
 // gossipStarter returns the function with which the node starts gossip. The configuration gives address and networks, the
 // node adds its identity, the keys and the admitted members.
-func gossipStarter(cfg GossipConfig, log *slog.Logger) (cluster.StartGossip, error) {
+func gossipStarter(cfg config.Gossip, log *slog.Logger) (cluster.StartGossip, error) {
 	networks, err := gossipNetworks(cfg)
 	if err != nil {
 		return nil, err
@@ -30,7 +31,7 @@ func gossipStarter(cfg GossipConfig, log *slog.Logger) (cluster.StartGossip, err
 }
 
 // gossipNetworks returns the networks from which gossip is accepted. Only on loopback they have a default.
-func gossipNetworks(cfg GossipConfig) ([]netip.Prefix, error) {
+func gossipNetworks(cfg config.Gossip) ([]netip.Prefix, error) {
 	var list []netip.Prefix
 	for _, s := range cfg.CIDRs {
 		p, err := netip.ParsePrefix(s)

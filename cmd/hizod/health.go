@@ -10,6 +10,8 @@ import (
 	"net/http"
 	"strings"
 	"time"
+
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 )
 
 type healthCmd struct {
@@ -20,13 +22,13 @@ type healthCmd struct {
 
 // Run asks the node on this machine. It is for health checks of containers, which often have no other HTTP client.
 func (c *healthCmd) Run() error {
-	cfg, err := LoadConfig(c.Config)
+	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout)
 	defer cancel()
-	text, err := askHealth(ctx, cfg.Observe.Listen, c.Ready)
+	text, err := probeHealth(ctx, cfg.Observe.Listen, c.Ready)
 	if err != nil {
 		return err
 	}
@@ -34,11 +36,11 @@ func (c *healthCmd) Run() error {
 	return nil
 }
 
-// maxHealth bounds the answer, in bytes. Real ones have less than 1 KiB.
-const maxHealth = 64 << 10
+// maxHealthResponse bounds the answer, in bytes. Real ones have less than 1 KiB.
+const maxHealthResponse = 64 << 10
 
-// askHealth returns "alive" or "ready", or an error with the reasons why not.
-func askHealth(ctx context.Context, listen string, ready bool) (string, error) {
+// probeHealth returns "alive" or "ready", or an error with the reasons why not.
+func probeHealth(ctx context.Context, listen string, ready bool) (string, error) {
 	if listen == "" {
 		return "", errors.New("observe.listen is not configured, so there is nothing to ask: set observe: {listen: 127.0.0.1:7903}")
 	}
@@ -59,19 +61,19 @@ func askHealth(ctx context.Context, listen string, ready bool) (string, error) {
 	}
 	// Use no proxy from the environment, because the node is on this machine.
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	answer, err := client.Do(req)
+	response, err := client.Do(req)
 	if err != nil {
 		return "", fmt.Errorf("the node does not answer: %w", err)
 	}
-	defer answer.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(answer.Body, maxHealth))
+	defer response.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(response.Body, maxHealthResponse))
 	if err != nil {
 		return "", fmt.Errorf("the node's answer is incomplete: %w", err)
 	}
-	if answer.StatusCode == http.StatusOK {
+	if response.StatusCode == http.StatusOK {
 		return well, nil
 	}
-	return "", fmt.Errorf("not %s: %s", well, healthReasons(body, answer.Status))
+	return "", fmt.Errorf("not %s: %s", well, healthReasons(body, response.Status))
 }
 
 // healthReasons returns the reasons in an answer, or its HTTP status if it has none.

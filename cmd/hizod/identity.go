@@ -3,6 +3,8 @@ package main
 import (
 	"fmt"
 	"os"
+
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 )
 
 type identityCmd struct {
@@ -11,14 +13,14 @@ type identityCmd struct {
 
 // Run prints the fingerprint of the node's identity key. The first run makes the key.
 func (c *identityCmd) Run() error {
-	cfg, err := LoadConfig(c.Config)
+	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
 	}
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return fmt.Errorf("data_dir: %w", err)
 	}
-	s, err := openNodeSeal(cfg, cfg.Log.logger(os.Stderr))
+	s, err := openNodeSeal(cfg, cfg.Log.NewLogger(os.Stderr))
 	if err != nil {
 		return err
 	}

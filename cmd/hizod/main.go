@@ -1,7 +1,8 @@
 // Command hizod is the server of a Hizo cluster. `hizod server` runs one node. `hizod dev` runs a whole cluster on this
 // machine for trying things out.
 //
-// Each command stands in the file of its name. wire.go decides which implementations a node uses.
+// Each command is in the file of its name, except for dev, which is in internal/dev. wire.go selects
+// the implementations that a node uses, and internal/config reads the configuration file.
 package main
 
 import (
@@ -11,30 +12,36 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/hizo/hizo/cmd/hizod/internal/dev"
 	"github.com/hizo/hizo/cmd/internal/about"
 	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
 type cli struct {
-	Server     serverCmd        `cmd:"" help:"Run one node."`
-	Dev        devCmd           `cmd:"" help:"Run a whole cluster on this machine, for trying things out."`
-	Check      checkCmd         `cmd:"" help:"Check a configuration file without starting anything."`
-	Health     healthCmd        `cmd:"" help:"Check whether the node is alive, or with --ready whether it can serve clients. Exit code 1: no."`
-	Softhsm    softhsmCmd       `cmd:"" help:"Make a SoftHSM2 token, which stands in for a hardware security module, unless it exists."`
-	TPM        tpmCmd           `cmd:"" name:"tpm" help:"Prepare this machine's TPM 2.0 for a node."`
-	Restore    restoreCmd       `cmd:"" help:"Restore a cluster from a backup. It starts with this node alone, which must not be running."`
-	Recover    recoverCmd       `cmd:"" help:"Continue with the remaining nodes after a majority was lost for good. Without --confirm, it changes nothing."`
-	Identity   identityCmd      `cmd:"" help:"Print the fingerprint of this node's identity key, for \"hizo cluster join-token\". Makes the key if there is none."`
-	WebRequest webRequestCmd    `cmd:"" help:"Print the certificate request for the web page of this node. Makes the key if there is none."`
-	Pgbouncer  pgbouncerCmd     `cmd:"" help:"Run beside a PgBouncer, and update its auth_file when a rotation changes a password."`
-	Man        about.ManCmd     `cmd:"" name:"__man" hidden:"" help:"Prints the man page."`
-	Version    kong.VersionFlag `help:"Print the version and exit."`
+	Server serverCmd `cmd:"" group:"run" help:"Run one node."`
+	Dev    dev.Cmd   `cmd:"" group:"run" help:"Run a development cluster on this machine."`
+	Check  checkCmd  `cmd:"" group:"run" help:"Validate a configuration file without starting the node."`
+	Health healthCmd `cmd:"" group:"run" help:"Check whether the node is alive, or with --ready whether it can serve clients. Exits with 1 if not."`
+
+	Restore restoreCmd `cmd:"" group:"recovery" help:"Restore a cluster from a backup. It starts with this node alone, which must not be running."`
+	Recover recoverCmd `cmd:"" group:"recovery" help:"Continue with the remaining nodes after quorum is permanently lost. Without --confirm, it changes nothing."`
+
+	Identity   identityCmd   `cmd:"" group:"setup" help:"Print the fingerprint of this node's identity key, for \"hizo cluster join-token\". Generates the key if there is none."`
+	TPM        tpmCmd        `cmd:"" group:"setup" name:"tpm" help:"Prepare this machine's TPM 2.0 for a node."`
+	Softhsm    softhsmCmd    `cmd:"" group:"setup" help:"Create a SoftHSM2 token, a software stand-in for an HSM, unless it exists."`
+	WebRequest webRequestCmd `cmd:"" group:"setup" help:"Print the certificate signing request for this node's web UI. Generates the key if there is none."`
+	Pgbouncer  pgbouncerCmd  `cmd:"" group:"setup" help:"Run beside a PgBouncer, and update its auth_file when a rotation changes a password."`
+
+	Man     about.ManCmd     `cmd:"" name:"__man" hidden:"" help:"Prints the man page."`
+	Version kong.VersionFlag `help:"Print the version and exit."`
 }
 
 func main() {
 	parser, err := kong.New(&cli{},
 		kong.Name("hizod"),
 		timespan.Flags(),
+		kong.Groups{"run": "Run:", "recovery": "Disaster recovery:", "setup": "Setup:"},
+		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.Description("A node of Hizo, a replicated secrets cluster."),
 		kong.Vars{"version": about.Build()},
 	)

@@ -12,9 +12,9 @@ import (
 	"strings"
 )
 
-// leastGarbage is how many bytes of garbage a node collects at least in one cycle. Its live heap is small, and each request leaves
+// minGarbage is how many bytes of garbage a node collects at least in one cycle. Its live heap is small, and each request leaves
 // garbage. With Go's default, a busy node would collect ten times a second.
-const leastGarbage = 32 << 20
+const minGarbage = 32 << 20
 
 // limitMemory sets the garbage collector, unless GOGC and GOMEMLIMIT do. gcPercent says how much the heap grows between collections. The
 // collector works harder near three quarters of the memory that this process may use. The rest is for the database and the HSM's library.
@@ -39,7 +39,7 @@ func paceCollector(struct{}) {
 // gcPercent returns GOGC for so many live bytes, of which the collector has to scan some for pointers. The heap may double, but
 // large buffers do not count: they cost the collector nothing, and each running password hash has one of 64 MiB.
 func gcPercent(live, scanned uint64) int {
-	garbage := max(leastGarbage, min(live, 2*scanned))
+	garbage := max(minGarbage, min(live, 2*scanned))
 	return int(max(1, 100*garbage/max(live, 4<<20))) // Go counts a smaller heap as 4 MiB
 }
 

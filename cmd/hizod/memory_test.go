@@ -6,7 +6,7 @@ import (
 )
 
 func TestGarbageIsBounded(t *testing.T) {
-	for live, want := range map[uint64]uint64{8 << 20: leastGarbage, 16 << 20: leastGarbage, 200 << 20: 200 << 20} {
+	for live, want := range map[uint64]uint64{8 << 20: minGarbage, 16 << 20: minGarbage, 200 << 20: 200 << 20} {
 		if got := live * uint64(gcPercent(live, live/2)) / 100; got != want {
 			t.Errorf("%d live bytes allow %d bytes of garbage, want %d", live, got, want)
 		}
@@ -15,8 +15,8 @@ func TestGarbageIsBounded(t *testing.T) {
 
 func TestPasswordHashesAllowNoMoreGarbage(t *testing.T) {
 	const live = (32 + 2*64) << 20
-	if got := live * gcPercent(live, 16<<20) / 100; got != leastGarbage {
-		t.Errorf("%d bytes of garbage, want %d", got, leastGarbage)
+	if got := live * gcPercent(live, 16<<20) / 100; got != minGarbage {
+		t.Errorf("%d bytes of garbage, want %d", got, minGarbage)
 	}
 }
 

@@ -50,14 +50,14 @@ func (n *notifier) follow(ctx context.Context, status func() cluster.Status) {
 	if n.conn == nil {
 		return
 	}
-	told := describe(status())
+	told := statusLine(status())
 	n.send("READY=1\nSTATUS=" + told)
 	tick := time.NewTicker(statusInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-			if now := describe(status()); now != told {
+			if now := statusLine(status()); now != told {
 				told = now
 				n.send("STATUS=" + told)
 			}
@@ -68,8 +68,8 @@ func (n *notifier) follow(ctx context.Context, status func() cluster.Status) {
 	}
 }
 
-// describe returns the line that `systemctl status` shows.
-func describe(s cluster.Status) string {
+// statusLine returns the line that `systemctl status` shows.
+func statusLine(s cluster.Status) string {
 	var does string
 	switch {
 	case !s.Initialised:

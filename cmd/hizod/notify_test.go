@@ -68,7 +68,7 @@ func TestDescribe(t *testing.T) {
 		"n2 of cluster prod: follows n1, sealed; 3 members":      sealed,
 		"n2 of cluster prod: knows no leader, sealed; 3 members": alone,
 	} {
-		if got := describe(s); got != want {
+		if got := statusLine(s); got != want {
 			t.Errorf("described as %q, want %q", got, want)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/observe"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/cmd/internal/about"
 )
 
@@ -21,7 +22,7 @@ type observing struct {
 // defaultSample is the part of the calls that is traced. Tracing a call costs more than the call itself.
 const defaultSample = 0.01
 
-func startObserving(cfg *Config, log *slog.Logger) (o observing, err error) {
+func startObserving(cfg *config.Config, log *slog.Logger) (o observing, err error) {
 	if t := cfg.Observe.Traces; t != nil {
 		sample := defaultSample
 		if t.Sample != nil {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -21,6 +22,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/cluster/audit"
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
+	"github.com/hizo/hizo/cmd/hizod/internal/dev"
+	"github.com/hizo/hizo/cmd/hizod/internal/sharefile"
 )
 
 // TestOldData reads what an earlier hizod stored: state, snapshot, log, backup, a sealed value and the audit log.
@@ -50,13 +54,13 @@ func TestOldData(t *testing.T) {
 
 // oldCluster is an unpacked archive: the directory of a `hizod dev` with one node.
 type oldCluster struct {
-	devDir
-	config *Config // of the node, with new addresses
+	root   string
+	config *config.Config // of the node, with new addresses
 }
 
 func unpack(t *testing.T, archive string) *oldCluster {
 	t.Helper()
-	c := &oldCluster{devDir: devDir{root: t.TempDir()}}
+	c := &oldCluster{root: t.TempDir()}
 	if out, err := exec.Command("tar", "--extract", "--no-same-owner", "--file", archive, "--directory", c.root).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -66,20 +70,17 @@ func unpack(t *testing.T, archive string) *oldCluster {
 
 // nodeConfig configures a node whose clock shows one hour after the cluster was stopped. By the real time, the sealed value
 // would expire after a year.
-func (c *oldCluster) nodeConfig(t *testing.T, data string) *Config {
+func (c *oldCluster) nodeConfig(t *testing.T, data string) *config.Config {
 	t.Helper()
-	ports, err := freePorts(2)
+	ports, err := dev.FreePorts(2)
 	if err != nil {
 		t.Fatal(err)
 	}
 	address := func(i int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(ports[i])) }
-	config := &Config{
-		Node: "n1", DataDir: data, Development: true,
-		Peers: PeersConfig{Listen: address(0)}, Clients: ClientsConfig{Listen: address(1)},
-		Seal: SealConfig{Type: "software"},
-	}
-	config.fill()
-	if err := config.check(); err != nil {
+	config, err := config.Parse(fmt.Appendf(nil,
+		"{node: n1, data_dir: %q, development: true, peers: {listen: %q}, clients: {listen: %q}, seal: {type: software}}",
+		data, address(0), address(1)))
+	if err != nil {
 		t.Fatal(err)
 	}
 	stopped, err := strconv.ParseInt(c.text(t, "made"), 10, 64)
@@ -87,8 +88,24 @@ func (c *oldCluster) nodeConfig(t *testing.T, data string) *Config {
 		t.Fatal(err)
 	}
 	behind := time.Since(time.Unix(stopped, 0).Add(time.Hour))
-	config.clock = func() time.Time { return time.Now().Add(-behind) }
+	config.Clock = func() time.Time { return time.Now().Add(-behind) }
 	return config
+}
+
+func (c *oldCluster) path(elem ...string) string {
+	return filepath.Join(c.root, filepath.Join(elem...))
+}
+
+func (c *oldCluster) operator(i int, kind string) string {
+	return c.path("operators", strconv.Itoa(i+1)+"."+kind)
+}
+
+func (c *oldCluster) share(i int) (string, error) {
+	identities, err := sharefile.ReadIdentities(c.operator(i, "key"))
+	if err != nil {
+		return "", err
+	}
+	return sharefile.Read(c.operator(i, "share"), identities)
 }
 
 func (c *oldCluster) text(t *testing.T, name string) string {
@@ -104,7 +121,7 @@ func (c *oldCluster) text(t *testing.T, name string) string {
 // nodes refuse an id from the future.
 func (c *oldCluster) change(t *testing.T) context.Context {
 	id := uuid.Must(uuid.NewV7())
-	ms := c.config.clock().UnixMilli()
+	ms := c.config.Clock().UnixMilli()
 	for i := range 6 { // RFC 9562, section 5.7: the id begins with the time in milliseconds, in 48 bits
 		id[i] = byte(ms >> (40 - 8*i))
 	}
@@ -112,7 +129,7 @@ func (c *oldCluster) change(t *testing.T) context.Context {
 }
 
 // start runs the node until the test ends. The client that it returns is not logged in.
-func (c *oldCluster) start(t *testing.T, config *Config) *client.Client {
+func (c *oldCluster) start(t *testing.T, config *config.Config) *client.Client {
 	t.Helper()
 	ctx, stop := context.WithCancel(context.Background())
 	done := make(chan error, 1)
@@ -137,16 +154,16 @@ func (c *oldCluster) start(t *testing.T, config *Config) *client.Client {
 	})
 	cl := c.client(t, config, "")
 	await(t, "a leader", func() bool {
-		s, err := nodeStatus(t.Context(), cl)
+		s, err := dev.NodeStatus(t.Context(), cl)
 		return err == nil && s.GetLeaderId() != ""
 	})
 	return cl
 }
 
 // client verifies the node by the node's clock: by the real time, its certificate may have expired.
-func (c *oldCluster) client(t *testing.T, config *Config, token string) *client.Client {
+func (c *oldCluster) client(t *testing.T, config *config.Config, token string) *client.Client {
 	t.Helper()
-	cl, err := client.New(client.Config{Addrs: []string{config.Clients.Listen}, CA: []byte(c.text(t, "ca.pem")), Clock: config.clock, Token: client.Token(token)})
+	cl, err := client.New(client.Config{Addrs: []string{config.Clients.Listen}, CA: []byte(c.text(t, "ca.pem")), Clock: config.Clock, Token: client.Token(token)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,13 +172,13 @@ func (c *oldCluster) client(t *testing.T, config *Config, token string) *client.
 }
 
 // login waits until the node is unsealed, and logs the first SecurityEngineer in.
-func (c *oldCluster) login(t *testing.T, config *Config, cl *client.Client) *client.Client {
+func (c *oldCluster) login(t *testing.T, config *config.Config, cl *client.Client) *client.Client {
 	t.Helper()
 	await(t, "the node to be unsealed", func() bool {
-		s, err := nodeStatus(t.Context(), cl)
+		s, err := dev.NodeStatus(t.Context(), cl)
 		return err == nil && !s.GetSealed()
 	})
-	login, err := cl.Auth().Login(c.change(t), &hizov1.LoginRequest{User: devUser, Password: []byte(c.text(t, "admin.password"))})
+	login, err := cl.Auth().Login(c.change(t), &hizov1.LoginRequest{User: "admin", Password: []byte(c.text(t, "admin.password"))})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -268,7 +285,7 @@ func (c *oldCluster) restore(t *testing.T) {
 		t.Fatal(err)
 	}
 	cl := c.start(t, config)
-	for i := range devThreshold {
+	for i := range 2 {
 		share, err := c.share(i)
 		if err != nil {
 			t.Fatal(err)

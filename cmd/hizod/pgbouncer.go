@@ -12,12 +12,12 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/postgres"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// pgbouncerCmd runs a target.Companion. It needs no node and no login. It may be killed at any time.
+// pgbouncerCmd runs a postgres.Companion. It needs no node and no login. It may be killed at any time.
 type pgbouncerCmd struct {
 	Listen   string   `default:":6433" placeholder:"ADDRESS" help:"Where the nodes reach this companion: option auth_file_at of the rotation (default :6433)."`
 	AuthFile string   `required:"" placeholder:"FILE" help:"PgBouncer's auth_file. Its directory must be writable."`
@@ -49,8 +49,8 @@ func (c *pgbouncerCmd) serve(listener net.Listener) error {
 	if err != nil {
 		return err
 	}
-	if key = bytes.TrimSpace(key); len(key) < target.CompanionKeySize {
-		return fmt.Errorf("the key in %s has fewer than %d bytes: make one with `openssl rand -hex 32`", c.KeyFile, target.CompanionKeySize)
+	if key = bytes.TrimSpace(key); len(key) < postgres.CompanionKeySize {
+		return fmt.Errorf("the key in %s has fewer than %d bytes: make one with `openssl rand -hex 32`", c.KeyFile, postgres.CompanionKeySize)
 	}
 	authFile, err := filepath.EvalSymlinks(c.AuthFile) // or the link would be replaced
 	if err != nil {
@@ -60,7 +60,7 @@ func (c *pgbouncerCmd) serve(listener net.Listener) error {
 	server := http.Server{
 		ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second, MaxHeaderBytes: 8 << 10,
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug), // strangers cause these lines; a node reports its own failed handshake
-		Handler: &target.Companion{
+		Handler: &postgres.Companion{
 			AuthFile: authFile, PIDFile: c.PidFile, Roles: c.Roles, Key: secret.Copy(key),
 			Report: func(role string, err error) {
 				if err != nil {

@@ -15,11 +15,12 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/fsm"
 )
 
-// answerWithin is how long a node that is to be given up has time to answer. After that it counts as gone.
-const answerWithin = 2 * time.Second
+// probeTimeout is how long a node that is to be given up has time to answer. After that it counts as gone.
+const probeTimeout = 2 * time.Second
 
 type recoverCmd struct {
 	Config  string   `required:"" type:"path" help:"Configuration file (YAML) of a remaining node, which must not be running."`
@@ -32,17 +33,17 @@ type recoverCmd struct {
 
 // Run shows the state of the node or a plan. It changes something only with --confirm.
 func (c *recoverCmd) Run() error {
-	cfg, err := LoadConfig(c.Config)
+	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	return c.recover(ctx, cfg, cfg.Log.logger(os.Stderr), os.Stdout)
+	return c.recover(ctx, cfg, cfg.Log.NewLogger(os.Stderr), os.Stdout)
 }
 
-func (c *recoverCmd) recover(ctx context.Context, cfg *Config, log *slog.Logger, out io.Writer) (err error) {
-	if err := harden(cfg.MemoryLock); err != nil {
+func (c *recoverCmd) recover(ctx context.Context, cfg *config.Config, log *slog.Logger, out io.Writer) (err error) {
+	if err := hardenProcess(cfg.MemoryLock); err != nil {
 		return err
 	}
 	s, err := openNodeSeal(cfg, log)
@@ -171,7 +172,7 @@ func readReport(path string) (string, error) {
 // gone returns an error if a node that is to be given up answers. It may be alive and form a majority with others, and then
 // there would be two clusters with the same name. A new, empty node at the old address also answers; it must be stopped, too.
 func gone(ctx context.Context, plan *cluster.Plan) error {
-	ctx, cancel := context.WithTimeout(ctx, answerWithin)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -16,13 +15,13 @@ import (
 	"syscall"
 	"time"
 
-	"filippo.io/age"
-	"filippo.io/age/armor"
 	"golang.org/x/term"
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/backup"
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
+	"github.com/hizo/hizo/cmd/hizod/internal/sharefile"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/crypto/shares"
 )
@@ -41,17 +40,17 @@ type restoreCmd struct {
 
 // Run restores into the data directory of a node that is not running and belongs to no cluster.
 func (c *restoreCmd) Run() error {
-	cfg, err := LoadConfig(c.Config)
+	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	return c.restore(ctx, cfg, cfg.Log.logger(os.Stderr))
+	return c.restore(ctx, cfg, cfg.Log.NewLogger(os.Stderr))
 }
 
-func (c *restoreCmd) restore(ctx context.Context, cfg *Config, log *slog.Logger) error {
-	if err := harden(cfg.MemoryLock); err != nil {
+func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.Logger) error {
+	if err := hardenProcess(cfg.MemoryLock); err != nil {
 		return err
 	}
 	trust, err := c.trust()
@@ -85,7 +84,7 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *Config, log *slog.Logger)
 	if _, err := cluster.CheckRollback(h.Records, outside, c.Waive); err != nil {
 		return err
 	}
-	if err := checkTime(cfg.clock(), h, outside, stated); err != nil {
+	if err := checkTime(cfg.Clock(), h, outside, stated); err != nil {
 		return err
 	}
 	seed, who, err := c.operators(h)
@@ -100,7 +99,7 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *Config, log *slog.Logger)
 	defer s.Close()
 	done, err := cluster.Restore(ctx, cluster.Config{
 		ID: cfg.Node, DataDir: cfg.DataDir, AdvertisePeer: cfg.Peers.Advertise, AdvertiseClient: cfg.Clients.Advertise,
-		Seal: s, Development: cfg.Development, Clock: cfg.clock, Logger: log,
+		Seal: s, Development: cfg.Development, Clock: cfg.Clock, Logger: log,
 	}, cluster.RestoreRequest{Open: open, Digest: report.Digest, Seed: seed, Shares: who, Outside: outside, Waiver: c.Waive, Said: stated})
 	if err != nil {
 		return err
@@ -109,7 +108,7 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *Config, log *slog.Logger)
 }
 
 func (c *restoreCmd) trust() (audit.Trust, error) {
-	text, err := readSmall(c.Trust)
+	text, err := sharefile.ReadSmall(c.Trust)
 	if err != nil {
 		return audit.Trust{}, fmt.Errorf("trust file: %w", err)
 	}
@@ -121,7 +120,7 @@ func (c *restoreCmd) outside(trust audit.Trust) (*cluster.Head, error) {
 	if c.Checkpoint == "" {
 		return nil, nil
 	}
-	text, err := readSmall(c.Checkpoint)
+	text, err := sharefile.ReadSmall(c.Checkpoint)
 	if err != nil {
 		return nil, fmt.Errorf("checkpoint: %w", err)
 	}
@@ -162,7 +161,7 @@ func checkTime(now time.Time, h backup.Header, outside *cluster.Head, stated tim
 }
 
 // source finds the backup as a file, or in the configured place of the backups.
-func (c *restoreCmd) source(ctx context.Context, cfg *Config) (func() (io.ReadCloser, error), error) {
+func (c *restoreCmd) source(ctx context.Context, cfg *config.Config) (func() (io.ReadCloser, error), error) {
 	_, err := os.Stat(c.Backup)
 	if err == nil {
 		return func() (io.ReadCloser, error) { return os.Open(c.Backup) }, nil
@@ -170,14 +169,14 @@ func (c *restoreCmd) source(ctx context.Context, cfg *Config) (func() (io.ReadCl
 	if !errors.Is(err, fs.ErrNotExist) || strings.ContainsRune(c.Backup, os.PathSeparator) {
 		return nil, fmt.Errorf("backup: %w", err)
 	}
-	place, err := openPlace(cfg.Backup)
+	destination, err := openDestination(cfg.Backup)
 	if err != nil {
 		return nil, err
 	}
-	if place == nil {
+	if destination == nil {
 		return nil, fmt.Errorf("backup: the file %s does not exist, and the configuration names no place of backups", c.Backup)
 	}
-	return func() (io.ReadCloser, error) { return place.Open(ctx, c.Backup) }, nil
+	return func() (io.ReadCloser, error) { return destination.Open(ctx, c.Backup) }, nil
 }
 
 // verified checks the backup against the trust file.
@@ -249,7 +248,7 @@ func (c *restoreCmd) prompts() bool {
 func (c *restoreCmd) shareSource(need int) (func(have int) (string, error), error) {
 	switch {
 	case len(c.ShareFile) > 0:
-		identities, err := readIdentities(c.Identity...)
+		identities, err := sharefile.ReadIdentities(c.Identity...)
 		if err != nil {
 			return nil, err
 		}
@@ -260,7 +259,7 @@ func (c *restoreCmd) shareSource(need int) (func(have int) (string, error), erro
 			}
 			path := left[0]
 			left = left[1:]
-			return readShare(path, identities)
+			return sharefile.Read(path, identities)
 		}, nil
 	case c.prompts():
 		return func(have int) (string, error) {
@@ -281,55 +280,8 @@ func (c *restoreCmd) shareSource(need int) (func(have int) (string, error), erro
 	}, nil
 }
 
-// readIdentities reads files with age identities.
-func readIdentities(paths ...string) ([]age.Identity, error) {
-	var out []age.Identity
-	for _, path := range paths {
-		f, err := os.Open(path)
-		if err != nil {
-			return nil, fmt.Errorf("identity: %w", err)
-		}
-		list, err := age.ParseIdentities(f)
-		if err := errors.Join(err, f.Close()); err != nil {
-			return nil, fmt.Errorf("identity %s: %w", path, err)
-		}
-		out = append(out, list...)
-	}
-	return out, nil
-}
-
-// readShare reads the text of a share from a file, which may be encrypted to one of the identities.
-func readShare(path string, identities []age.Identity) (string, error) {
-	b, err := readSmall(path)
-	if err != nil {
-		return "", fmt.Errorf("share: %w", err)
-	}
-	if !bytes.HasPrefix(bytes.TrimSpace(b), []byte(armor.Header)) {
-		return strings.TrimSpace(string(b)), nil
-	}
-	if len(identities) == 0 {
-		return "", fmt.Errorf("share %s is encrypted: pass --identity FILE, the age identity of its operator", path)
-	}
-	opened, err := age.Decrypt(armor.NewReader(bytes.NewReader(b)), identities...)
-	if err != nil {
-		return "", fmt.Errorf("share %s: %w", path, err)
-	}
-	text, err := io.ReadAll(io.LimitReader(opened, 4<<10))
-	return strings.TrimSpace(string(text)), err
-}
-
-// readSmall reads a file of at most 1 MiB.
-func readSmall(path string) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return io.ReadAll(io.LimitReader(f, 1<<20))
-}
-
 // report writes the new trust file and prints the next steps.
-func (c *restoreCmd) report(cfg *Config, trust audit.Trust, done cluster.Restored) error {
+func (c *restoreCmd) report(cfg *config.Config, trust audit.Trust, done cluster.Restored) error {
 	for _, leaf := range append(slices.Clone(done.Earlier), done.Leaf) { // the old file has trusted recoveries already
 		if hash := audit.LeafHash(leaf); !slices.Contains(trust.Restores, hash) {
 			trust.Restores = append(trust.Restores, hash)

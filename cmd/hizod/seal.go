@@ -11,19 +11,17 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/crypto/durable"
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Files in data_dir.
-const (
-	identityFile = "identity"    // the fingerprint of the node's identity key
-	refusalFile  = "pin-refused" // exists after the token has refused the PIN
-)
+// identityFile, in data_dir, holds the fingerprint of the node's identity key.
+const identityFile = "identity"
 
 // openNodeSeal opens the configured seal. If data_dir belongs to a member, it refuses every seal but that member's.
-func openNodeSeal(cfg *Config, log *slog.Logger) (seal.Seal, error) {
-	if err := cfg.checkTPMOfMember(); err != nil {
+func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
+	if err := cfg.CheckTPMOfMember(); err != nil {
 		return nil, err
 	}
 	conf, path := cfg.Seal, filepath.Join(cfg.DataDir, identityFile)
@@ -32,19 +30,19 @@ func openNodeSeal(cfg *Config, log *slog.Logger) (seal.Seal, error) {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("identity file: %w", err)
 		}
-		conf.identity = strings.TrimSpace(string(text))
+		conf.Identity = strings.TrimSpace(string(text))
 	}
 	s, err := openSeal(conf, log)
-	if conf.identity == "" {
+	if conf.Identity == "" {
 		return s, err
 	}
 	if err == nil {
-		if err = seal.CheckIdentity(s.Identity(), conf.identity); err != nil {
+		if err = seal.CheckIdentity(s.Identity(), conf.Identity); err != nil {
 			s, err = nil, errors.Join(err, s.Close())
 		}
 	}
 	if errors.Is(err, seal.ErrIdentity) {
-		err = fmt.Errorf("%w. %s names the key %s. If that key is lost for good, replace the node (docs/membership.md)", err, path, conf.identity)
+		err = fmt.Errorf("%w. %s names the key %s. If that key is lost for good, replace the node (docs/membership.md)", err, path, conf.Identity)
 	}
 	return s, err
 }

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
+	"github.com/hizo/hizo/cmd/hizod/internal/dev"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 	"github.com/hizo/hizo/crypto/seal/softhsm/quirktest"
 	"github.com/hizo/hizo/crypto/secret"
@@ -20,7 +22,7 @@ import (
 type tokenNode struct {
 	t            *testing.T
 	module       *quirktest.Module
-	cfg          *Config
+	cfg          *config.Config
 	config, conf string // the text of its configuration; the path of SoftHSM2's
 }
 
@@ -37,7 +39,7 @@ func newTokenNode(t *testing.T) *tokenNode {
 			n.conf = path
 		case "config.yaml":
 			n.config = n.read(path)
-			n.cfg, err = LoadConfig(path)
+			n.cfg, err = config.Load(path)
 		}
 		return err
 	}))
@@ -142,7 +144,7 @@ func TestTokenThatOnlySignsGetsNothing(t *testing.T) {
 	n.must(err)
 	n.module = quirktest.Build(t, token.Module)
 	n.module.Set("no-gcm", "no-hmac")
-	ports, err := freePorts(2)
+	ports, err := dev.FreePorts(2)
 	n.must(err)
 	for _, join := range []string{"", "join: {token_file: /run/hizo/join-token}\n"} {
 		data := t.TempDir()

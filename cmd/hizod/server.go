@@ -20,6 +20,7 @@ import (
 	"github.com/hizo/hizo/api/bootstrap"
 	"github.com/hizo/hizo/api/observe"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/cmd/internal/about"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/transport"
@@ -34,20 +35,20 @@ type serverCmd struct {
 
 // Run serves until SIGINT or SIGTERM.
 func (c *serverCmd) Run() error {
-	cfg, err := LoadConfig(c.Config)
+	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
 	}
 	limitMemory()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	return serve(ctx, cfg, cfg.Log.logger(os.Stderr))
+	return serve(ctx, cfg, cfg.Log.NewLogger(os.Stderr))
 }
 
 // serve runs one node. Its parts start in this order, because each needs the ones before it, and stop in the reverse order:
 // the port for probes, the seal, the peers' port, the node, the clients' port.
-func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
-	if err := harden(cfg.MemoryLock); err != nil {
+func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error) {
+	if err := hardenProcess(cfg.MemoryLock); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
@@ -59,7 +60,7 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, watch.Close()) }()
-	if err := cfg.checkTPMPrepared(); err != nil {
+	if err := cfg.CheckTPMPrepared(); err != nil {
 		return err
 	}
 	s, err := openNodeSeal(cfg, log)
@@ -95,11 +96,11 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 		return err
 	}
 	go markSinkDirectories(cfg.Audit, cfg.Node, log) // a file server that hangs must not keep the node from starting
-	duties := []cluster.Duty{rotations.Duty, leases.Duty, sinks.Duty}
+	tasks := []cluster.Duty{rotations.RunLeaderTask, leases.RunLeaderTask, sinks.RunLeaderTask}
 	if backups != nil {
-		duties = append(duties, backups.Duty)
+		tasks = append(tasks, backups.RunLeaderTask)
 	}
-	node, err := openNode(cfg, log, s, directory, mux, duties...)
+	node, err := openNode(cfg, log, s, directory, mux, tasks...)
 	if err != nil {
 		return err
 	}
@@ -123,13 +124,13 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 		log.Info("this node waits to be initialised: hizo cluster init --bootstrap FILE", "file", boot.path, "identity_sha256", fp)
 	}
 	serving := api.Config{
-		Node: node, BootstrapToken: boot.token, Development: cfg.Development, Clock: cfg.clock, Logger: log, Version: about.Build(), Rotations: rotations, Leases: leases, Sinks: sinks,
+		Node: node, BootstrapToken: boot.token, Development: cfg.Development, Clock: cfg.Clock, Logger: log, Version: about.Build(), Rotations: rotations, Leases: leases, Sinks: sinks,
 	}
 	if backups != nil {
-		serving.Backups = backupsOf{backups, node}
+		serving.Backups = backupAdapter{backups, node}
 	}
 	if cfg.VaultAPI != nil {
-		serving.Vault = cfg.vaultOptions().New
+		serving.Vault = vaultOptions(cfg).New
 	}
 	if serving.Web, err = newWeb(ctx, cfg, s, log); err != nil {
 		return err
@@ -150,12 +151,12 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
-	if addr := cfg.vaultPort(); addr != "" {
+	if addr := cfg.VaultAddr(); addr != "" {
 		l, err := net.Listen("tcp", addr)
 		if err != nil {
 			return errors.Join(fmt.Errorf("vault_api.listen: %w", err), listener.Close())
 		}
-		go func() { cancel(srv.Serve(spliced(l, log, node, mux))) }()
+		go func() { cancel(srv.Serve(forwardToLeader(l, log, node, mux))) }()
 	}
 	if err := serveWeb(cfg.Web, log, node, mux, srv, cancel); err != nil {
 		return errors.Join(err, listener.Close())
@@ -163,11 +164,11 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 	go func() { cancel(srv.Serve(listener)) }()
 	go func() { cancel(srv.Serve(mux.Clients())) }()
 	go func() {
-		if err := join(running, cfg, log, node, fp); err != nil {
+		if err := joinCluster(running, cfg, log, node, fp); err != nil {
 			cancel(err)
 		}
 	}()
-	go boot.removeOnceInitialised(running, log, node)
+	go boot.removeOnceInitialized(running, log, node)
 	go stopAtRefusedPIN(running, s, cancel)
 	go manager.follow(running, node.Status)
 
@@ -188,24 +189,24 @@ func serve(ctx context.Context, cfg *Config, log *slog.Logger) (err error) {
 }
 
 // listenClients opens the clients' port. With clients.splice, a follower passes its connections on to the leader.
-func listenClients(cfg *Config, log *slog.Logger, node *cluster.Node, mux *transport.Mux) (net.Listener, error) {
+func listenClients(cfg *config.Config, log *slog.Logger, node *cluster.Node, mux *transport.Mux) (net.Listener, error) {
 	l, err := net.Listen("tcp", cfg.Clients.Listen)
 	if err != nil {
 		return nil, fmt.Errorf("clients.listen: %w", err)
 	}
 	if cfg.Clients.Splice {
-		return spliced(l, log, node, mux), nil
+		return forwardToLeader(l, log, node, mux), nil
 	}
 	return l, nil
 }
 
-// spliced passes the connections of a listener on to the leader while this node follows.
-func spliced(l net.Listener, log *slog.Logger, node *cluster.Node, mux *transport.Mux) net.Listener {
+// forwardToLeader passes the connections of a listener on to the leader while this node follows.
+func forwardToLeader(l net.Listener, log *slog.Logger, node *cluster.Node, mux *transport.Mux) net.Listener {
 	return transport.NewSplicer(l, transport.SpliceConfig{Mux: mux, Leader: node.ClientsGoTo, Changed: node.LeaderChanged, Logger: log})
 }
 
-// join waits for the file with the join token and tries to join until this node is a member.
-func join(ctx context.Context, cfg *Config, log *slog.Logger, node *cluster.Node, fp string) error {
+// joinCluster waits for the file with the join token and tries to join until this node is a member.
+func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node *cluster.Node, fp string) error {
 	if cfg.Join == nil || node.Initialised() {
 		return nil
 	}
@@ -255,7 +256,7 @@ type bootstrapFile struct {
 	token string
 }
 
-func (b *bootstrapFile) write(cfg *Config, key [32]byte) error {
+func (b *bootstrapFile) write(cfg *config.Config, key [32]byte) error {
 	f := bootstrap.File{Node: cfg.Node, Address: cfg.Clients.Advertise, KeySHA256: hex.EncodeToString(key[:]), Token: bootstrap.NewToken()}
 	b.token = f.Token
 	return f.Write(b.path)
@@ -267,7 +268,7 @@ func (b *bootstrapFile) remove(log *slog.Logger) {
 	}
 }
 
-func (b *bootstrapFile) removeOnceInitialised(ctx context.Context, log *slog.Logger, node *cluster.Node) {
+func (b *bootstrapFile) removeOnceInitialized(ctx context.Context, log *slog.Logger, node *cluster.Node) {
 	if b.token == "" {
 		return
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 	"github.com/hizo/hizo/crypto/secret"
@@ -34,7 +35,7 @@ func (c *softhsmCmd) provision() (softhsm.Token, error) {
 	if c.Config == "" {
 		return softhsm.Provision(c.Dir, c.Label)
 	}
-	cfg, err := LoadConfig(c.Config)
+	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return softhsm.Token{}, err
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/tpm"
 )
@@ -21,20 +22,20 @@ type tpmCmd struct {
 }
 
 func (c *tpmCmd) load() (node string, _ tpm.Config, _ error) {
-	if err := harden(false); err != nil {
+	if err := hardenProcess(false); err != nil {
 		return "", tpm.Config{}, err
 	}
-	cfg, err := LoadConfig(c.Config)
+	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return "", tpm.Config{}, err
 	}
 	if cfg.Seal.Type != "tpm" {
 		return "", tpm.Config{}, fmt.Errorf("%s has seal.type %s: set it to tpm, on a node that has not joined a cluster yet", c.Config, cfg.Seal.Type)
 	}
-	if err := cfg.checkTPMOfMember(); err != nil {
+	if err := cfg.CheckTPMOfMember(); err != nil {
 		return "", tpm.Config{}, err
 	}
-	t, err := cfg.Seal.TPM.load()
+	t, err := cfg.Seal.TPM.Load()
 	return cfg.Node, t, err
 }
 
@@ -104,7 +105,7 @@ func (c *tpmApproveCmd) Run() error {
 		return fmt.Errorf("--key: %w", err)
 	}
 	defer text.Wipe()
-	key, ok := keyFromPEM(text.Reveal(), x509.ParsePKCS8PrivateKey).(*ecdsa.PrivateKey)
+	key, ok := config.KeyFromPEM(text.Reveal(), x509.ParsePKCS8PrivateKey).(*ecdsa.PrivateKey)
 	if !ok {
 		return fmt.Errorf("--key: %s is not an unencrypted private P-256 key in PEM; docs/tpm.md shows how to make one", c.Key)
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/transport"
 )
@@ -17,7 +18,7 @@ import (
 func askAsVault(t *testing.T, dir string) {
 	t.Helper()
 	testenv.Programs(t, "curl")
-	var plan devPlan
+	var plan struct{ Nodes []struct{ Vault string } }
 	data, err := os.ReadFile(filepath.Join(dir, "hizo-dev.json"))
 	if err != nil || json.Unmarshal(data, &plan) != nil {
 		t.Fatalf("hizo-dev.json: %v: %s", err, data)
@@ -42,12 +43,12 @@ func TestVaultAPIConfig(t *testing.T) {
 		"  names: ['a:2']":                 "clients.names",
 	} {
 		got := "passes on"
-		switch cfg, err := ParseConfig([]byte(base + text)); {
+		switch cfg, err := config.Parse([]byte(base + text)); {
 		case err != nil:
 			got = err.Error()
 		case cfg.VaultAPI == nil:
 			got = "off"
-		case cfg.vaultOptions().Redirect(&net.TCPAddr{Port: 2}):
+		case vaultOptions(cfg).Redirect(&net.TCPAddr{Port: 2}):
 			got = "redirects"
 		}
 		if !strings.HasPrefix(got, want) {
@@ -57,10 +58,10 @@ func TestVaultAPIConfig(t *testing.T) {
 }
 
 func TestDevelopmentRedirectsOnlyAtTheClientsPort(t *testing.T) {
-	cfg := &Config{Development: true, VaultAPI: &VaultAPIConfig{Listen: "127.0.0.1:3"}}
+	cfg := &config.Config{Development: true, VaultAPI: &config.VaultAPI{Listen: "127.0.0.1:3"}}
 	cfg.Clients.Listen = "127.0.0.1:2"
 	for at, want := range map[net.Addr]bool{&net.TCPAddr{Port: 2}: true, &net.TCPAddr{Port: 3}: false, &net.UnixAddr{Name: transport.PassedOn}: false} {
-		if got := cfg.vaultOptions().Redirect(at); got != want {
+		if got := vaultOptions(cfg).Redirect(at); got != want {
 			t.Errorf("redirects at %s: %t", at, got)
 		}
 	}

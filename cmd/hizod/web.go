@@ -8,64 +8,24 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"regexp"
-	"strings"
 
 	"google.golang.org/grpc"
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/web"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/transport"
 )
 
-// WebConfig is the port for browsers. The leader serves the page, so all nodes need it.
-type WebConfig struct {
-	Listen string `yaml:"listen"`
-	// Name is the DNS name that people use for all nodes, with the port unless that is 443. Passkeys belong to the DNS name, so a new
-	// one makes all of them useless.
-	Name string `yaml:"name"`
-	// Certificate is a PEM file with the chain for the key of `hizod web-request`. It is read again when it changes. Only a
-	// development cluster on loopback works without one.
-	Certificate string `yaml:"certificate"`
-}
-
-var webName = regexp.MustCompile(`^[a-z0-9.-]+(:[1-9][0-9]{0,4})?$`)
-
-func (w *WebConfig) host() string {
-	host, _, _ := strings.Cut(w.Name, ":")
-	return host
-}
-
-// origin is the page's address as browsers write it (RFC 6454, section 6.2).
-func (w *WebConfig) origin() string {
-	if w.Certificate == "" {
-		return "http://" + strings.TrimSuffix(w.Name, ":80")
-	}
-	return "https://" + strings.TrimSuffix(w.Name, ":443")
-}
-
-func (w *WebConfig) check(development bool, bad func(string, ...any)) {
-	host, _, err := net.SplitHostPort(w.Listen)
-	if err != nil {
-		bad("web.listen: %q is not HOST:PORT", w.Listen)
-	}
-	if net.ParseIP(w.host()) != nil || !cluster.IsClientName(w.host()) || !webName.MatchString(w.Name) {
-		bad("web.name: %q is not a DNS name in lower case, which passkeys need; write for example hizo.example.com or hizo.example.com:8443", w.Name)
-	}
-	if local := development && w.host() == "localhost" && net.ParseIP(host).IsLoopback(); w.Certificate == "" && !local {
-		bad("web.certificate: missing; name the file for the certificate, then `hizod web-request` prints the request for your CA")
-	}
-}
-
 // newWeb returns the configuration of the page, or nil if it is off.
-func newWeb(ctx context.Context, cfg *Config, s seal.Seal, log *slog.Logger) (*api.WebConfig, error) {
+func newWeb(ctx context.Context, cfg *config.Config, s seal.Seal, log *slog.Logger) (*api.WebConfig, error) {
 	if cfg.Web == nil {
 		return nil, nil
 	}
-	conf := &api.WebConfig{Origin: cfg.Web.origin(), Handler: func(conn grpc.ClientConnInterface) http.Handler {
-		return web.New(conn, web.Options{Name: cfg.Web.host(), Logger: log})
+	conf := &api.WebConfig{Origin: cfg.Web.Origin(), Handler: func(conn grpc.ClientConnInterface) http.Handler {
+		return web.New(conn, web.Options{Name: cfg.Web.Host(), Logger: log})
 	}}
 	if cfg.Web.Certificate != "" {
 		key, err := webKey(ctx, s, cfg.DataDir)
@@ -77,14 +37,14 @@ func newWeb(ctx context.Context, cfg *Config, s seal.Seal, log *slog.Logger) (*a
 		if err != nil {
 			return nil, err
 		}
-		conf.Certificate = (&webCertificate{WebConfig: cfg.Web, key: key, log: log}).get
+		conf.Certificate = (&webCertificate{Web: cfg.Web, key: key, log: log}).get
 		_, _ = conf.Certificate() // logs what is wrong; jobs need their secrets also while the page has no certificate
 	}
 	return conf, nil
 }
 
 // serveWeb serves browsers in the background, and calls ended when a listener ends.
-func serveWeb(cfg *WebConfig, log *slog.Logger, node *cluster.Node, mux *transport.Mux, srv *api.Server, ended func(error)) error {
+func serveWeb(cfg *config.Web, log *slog.Logger, node *cluster.Node, mux *transport.Mux, srv *api.Server, ended func(error)) error {
 	if cfg == nil {
 		return mux.Browsers().Close()
 	}

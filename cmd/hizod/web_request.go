@@ -20,6 +20,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/crypto/seal"
 )
 
@@ -31,20 +32,20 @@ type webRequestCmd struct {
 func (c *webRequestCmd) Run() error { return c.print(os.Stdout) }
 
 func (c *webRequestCmd) print(out io.Writer) error {
-	cfg, err := LoadConfig(c.Config)
+	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err
 	}
 	if cfg.Web == nil {
 		return fmt.Errorf("%s has no section web: add listen, name and certificate (docs/web.md)", c.Config)
 	}
-	if err := harden(false); err != nil { // this process will hold the key
+	if err := hardenProcess(false); err != nil { // this process will hold the key
 		return err
 	}
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return fmt.Errorf("data_dir: %w", err)
 	}
-	s, err := openNodeSeal(cfg, cfg.Log.logger(os.Stderr))
+	s, err := openNodeSeal(cfg, cfg.Log.NewLogger(os.Stderr))
 	if errors.Is(err, seal.ErrInUse) {
 		return fmt.Errorf("%w: stop the node for this command", err)
 	} else if err != nil {
@@ -55,7 +56,7 @@ func (c *webRequestCmd) print(out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{Subject: pkix.Name{CommonName: cfg.Web.host()}, DNSNames: []string{cfg.Web.host()}}, key)
+	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{Subject: pkix.Name{CommonName: cfg.Web.Host()}, DNSNames: []string{cfg.Web.Host()}}, key)
 	if err != nil {
 		return err
 	}
@@ -89,7 +90,7 @@ func webKey(ctx context.Context, s seal.Seal, dataDir string) (*ecdsa.PrivateKey
 
 // webCertificate follows the file web.certificate, so that a renewal needs no restart.
 type webCertificate struct {
-	*WebConfig
+	*config.Web
 	key *ecdsa.PrivateKey
 	log *slog.Logger
 
@@ -136,7 +137,7 @@ func (w *webCertificate) read() error {
 	if !w.key.PublicKey.Equal(cert.Leaf.PublicKey) {
 		return errors.New("the first certificate is for another key than this node's")
 	}
-	if err := cert.Leaf.VerifyHostname(w.host()); err != nil {
+	if err := cert.Leaf.VerifyHostname(w.Host()); err != nil {
 		return err
 	}
 	if now := time.Now(); w.good != nil && (now.Before(cert.Leaf.NotBefore) || now.After(cert.Leaf.NotAfter)) {

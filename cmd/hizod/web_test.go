@@ -18,6 +18,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
+	"github.com/hizo/hizo/cmd/hizod/internal/dev"
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
@@ -36,10 +38,10 @@ func TestWebConfig(t *testing.T) {
 		"web: {listen: '127.0.0.1:3', name: localhost}\ndevelopment: true": "http://localhost/",
 	} {
 		got := "off"
-		if cfg, err := ParseConfig([]byte(base + text)); err != nil {
+		if cfg, err := config.Parse([]byte(base + text)); err != nil {
 			got = err.Error()
 		} else if cfg.Web != nil {
-			got = cfg.Web.origin() + "/"
+			got = cfg.Web.Origin() + "/"
 		}
 		if !strings.HasPrefix(got, want) {
 			t.Errorf("%q: %s, want %s", text, got, want)
@@ -65,7 +67,7 @@ func TestWebWithTheCompanysCertificate(t *testing.T) {
 		must(err)
 		return out
 	}
-	ports, err := freePorts(3)
+	ports, err := dev.FreePorts(3)
 	must(err)
 	path := filepath.Join(dir, "config.yaml")
 	must(os.WriteFile(path, fmt.Appendf(nil, `{node: n1, data_dir: %[1]s/data, seal: {type: software}, disk: {reserve_mib: 0}, peers: {listen: '127.0.0.1:%[2]d'},
@@ -79,7 +81,7 @@ clients: {listen: '127.0.0.1:%[3]d'}, web: {listen: '127.0.0.1:%[4]d', name: hiz
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(sh("openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=CA -addext subjectAltName=DNS:hizo.example -keyout ca.key | tee ca.pem"))
 
-	cfg, err := LoadConfig(path)
+	cfg, err := config.Load(path)
 	must(err)
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error)
@@ -131,7 +133,7 @@ func TestWebWithUnusableFiles(t *testing.T) {
 		}
 	}
 	log := slog.New(slog.DiscardHandler)
-	cfg, err := ParseConfig(fmt.Appendf(nil, `{node: n1, data_dir: %[1]s, seal: {type: software}, peers: {listen: 'a:1'}, clients: {listen: 'a:2'},
+	cfg, err := config.Parse(fmt.Appendf(nil, `{node: n1, data_dir: %[1]s, seal: {type: software}, peers: {listen: 'a:1'}, clients: {listen: 'a:2'},
 web: {listen: ':3', name: hizo.example, certificate: %[1]s/web.pem}}`, t.TempDir()))
 	must(err)
 	s, err := openNodeSeal(cfg, log)

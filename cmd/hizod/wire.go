@@ -13,6 +13,17 @@ import (
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/command"
+	"github.com/hizo/hizo/cluster/target/generated"
+	"github.com/hizo/hizo/cluster/target/httpkey"
+	"github.com/hizo/hizo/cluster/target/ldap"
+	"github.com/hizo/hizo/cluster/target/mariadb"
+	"github.com/hizo/hizo/cluster/target/postgres"
+	"github.com/hizo/hizo/cluster/target/rabbitmq"
+	"github.com/hizo/hizo/cluster/target/redis"
+	"github.com/hizo/hizo/cluster/target/s3"
+	"github.com/hizo/hizo/cluster/target/webhook"
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/pkcs11"
 	"github.com/hizo/hizo/crypto/seal/software"
@@ -24,16 +35,16 @@ import (
 // the transport.
 
 // openSeal opens the configured seal.
-func openSeal(cfg SealConfig, log *slog.Logger) (seal.Seal, error) {
+func openSeal(cfg config.Seal, log *slog.Logger) (seal.Seal, error) {
 	switch cfg.Type {
 	case "pkcs11":
 		p := cfg.PKCS11
 		return pkcs11.Open(pkcs11.Config{
 			Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial,
-			PINFile: p.PINFile, KeyPrefix: p.KeyPrefix, RefusalFile: cfg.refusalFile, Identity: cfg.identity,
+			PINFile: p.PINFile, KeyPrefix: p.KeyPrefix, RefusalFile: cfg.RefusalFile, Identity: cfg.Identity,
 		})
 	case "tpm":
-		t, err := cfg.TPM.load()
+		t, err := cfg.TPM.Load()
 		if err != nil {
 			return nil, err
 		}
@@ -51,12 +62,12 @@ func openSeal(cfg SealConfig, log *slog.Logger) (seal.Seal, error) {
 }
 
 // openScratchSeal opens a seal with keys of its own in the configured device. Close it, and then call remove to delete its keys.
-func openScratchSeal(cfg SealConfig) (s seal.Seal, remove func() error, err error) {
+func openScratchSeal(cfg config.Seal) (s seal.Seal, remove func() error, err error) {
 	switch cfg.Type {
 	case "pkcs11":
 		p := cfg.PKCS11
 		scratch, err := pkcs11.NewScratch(pkcs11.Config{
-			Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial, PINFile: p.PINFile, RefusalFile: cfg.refusalFile,
+			Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial, PINFile: p.PINFile, RefusalFile: cfg.RefusalFile,
 		})
 		if err != nil {
 			return nil, nil, err
@@ -66,7 +77,7 @@ func openScratchSeal(cfg SealConfig) (s seal.Seal, remove func() error, err erro
 		}
 		return s, scratch.Clear, nil
 	case "tpm":
-		t, err := cfg.TPM.load()
+		t, err := cfg.TPM.Load()
 		if err != nil {
 			return nil, nil, err
 		}
@@ -93,34 +104,34 @@ func openScratchSeal(cfg SealConfig) (s seal.Seal, remove func() error, err erro
 func fingerprint(s seal.Seal) (string, error) { return seal.Fingerprint(s.Identity()) }
 
 // rotationTargets returns the kinds of servers whose credentials can be rotated.
-func rotationTargets(cfg RotationConfig, members *cluster.Directory) (map[string]target.Target, error) {
-	commands := make(map[string]target.Command, len(cfg.Commands))
+func rotationTargets(cfg config.Rotation, members *cluster.Directory) (map[string]target.Target, error) {
+	commands := make(map[string]command.Program, len(cfg.Commands))
 	for name, c := range cfg.Commands {
-		commands[name] = target.Command(c)
+		commands[name] = command.Program(c)
 	}
-	command, err := target.NewCommand(commands)
+	programs, err := command.New(commands)
 	if err != nil {
 		return nil, err
 	}
-	hook := target.Webhook{Cluster: func() []string { return memberHosts(members) }}
+	guard := target.Guard{Cluster: func() []string { return memberHosts(members) }}
 	for _, text := range cfg.WebhookAllow {
 		prefix, err := netip.ParsePrefix(text)
 		if err != nil {
 			return nil, fmt.Errorf("rotation.webhook_allow: %q is not a network such as 10.7.0.0/16", text)
 		}
-		hook.Allow = append(hook.Allow, prefix.Masked())
+		guard.Allow = append(guard.Allow, prefix.Masked())
 	}
 	return map[string]target.Target{
-		"generated":  target.NewGenerated(),
-		"postgresql": target.NewPostgres(),
-		"mariadb":    target.NewMariaDB(),
-		"redis":      target.NewRedis(),
-		"ldap":       target.NewLDAP(),
-		"s3":         target.NewS3(hook),
-		"webhook":    target.NewWebhook(hook),
-		"http-key":   target.NewHTTPKey(hook),
-		"rabbitmq":   target.NewRabbitMQ(),
-		"command":    command,
+		"generated":  generated.New(),
+		"postgresql": postgres.New(),
+		"mariadb":    mariadb.New(),
+		"redis":      redis.New(),
+		"ldap":       ldap.New(),
+		"s3":         s3.New(guard),
+		"webhook":    webhook.New(guard),
+		"http-key":   httpkey.New(guard),
+		"rabbitmq":   rabbitmq.New(),
+		"command":    programs,
 	}, nil
 }
 
@@ -138,7 +149,7 @@ func memberHosts(members *cluster.Directory) []string {
 }
 
 // newRotations returns the engine that rotates secrets while this node is the leader.
-func newRotations(cfg RotationConfig, members *cluster.Directory, log *slog.Logger) (*rotate.Engine, error) {
+func newRotations(cfg config.Rotation, members *cluster.Directory, log *slog.Logger) (*rotate.Engine, error) {
 	targets, err := rotationTargets(cfg, members)
 	if err != nil {
 		return nil, err
@@ -149,9 +160,9 @@ func newRotations(cfg RotationConfig, members *cluster.Directory, log *slog.Logg
 // leaseUsers returns the kinds of servers at which leases create users.
 func leaseUsers() map[string]target.Users {
 	return map[string]target.Users{
-		"postgresql": target.NewPostgresUsers(),
-		"mariadb":    target.NewMariaDBUsers(),
-		"redis":      target.NewRedisUsers(),
+		"postgresql": postgres.NewUsers(),
+		"mariadb":    mariadb.NewUsers(),
+		"redis":      redis.NewUsers(),
 	}
 }
 
@@ -161,15 +172,15 @@ func newLeases(log *slog.Logger) *lease.Engine {
 }
 
 // openNode starts the node.
-func openNode(cfg *Config, log *slog.Logger, s seal.Seal, dir *cluster.Directory, mux *transport.Mux, duties ...cluster.Duty) (*cluster.Node, error) {
+func openNode(cfg *config.Config, log *slog.Logger, s seal.Seal, dir *cluster.Directory, mux *transport.Mux, tasks ...cluster.Duty) (*cluster.Node, error) {
 	conf := cluster.Config{
 		ID: cfg.Node, DataDir: cfg.DataDir,
 		AdvertisePeer: cfg.Peers.Advertise, AdvertiseClient: cfg.Clients.Advertise, ClientNames: cfg.Clients.Names,
 		Seal: s, Directory: dir, Transport: mux,
 		PreferredLeader: cfg.Raft.PreferredLeader,
 		Profile:         cluster.Profile(cfg.Raft.Profile), SnapshotBytes: int64(cfg.Raft.SnapshotMiB) << 20, CatchUpBytes: int64(cfg.Raft.CatchUpMiB) << 20,
-		Development: cfg.Development, Clock: cfg.clock, Logger: log,
-		DiskReserve: uint64(*cfg.Disk.ReserveMiB) << 20, Duties: duties, Seeds: func() []string { return cfg.Peers.Seeds },
+		Development: cfg.Development, Clock: cfg.Clock, Logger: log,
+		DiskReserve: uint64(*cfg.Disk.ReserveMiB) << 20, Duties: tasks, Seeds: func() []string { return cfg.Peers.Seeds },
 	}
 	if cfg.Gossip.Listen != "" {
 		start, err := gossipStarter(cfg.Gossip, log)

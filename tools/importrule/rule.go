@@ -102,11 +102,7 @@ var oversized = []string{
 
 	"cluster",
 
-	"cluster/target",
-
 	"cmd/hizo",
-
-	"cmd/hizod",
 }
 
 // size is the amount of hand-written source in a package.

@@ -44,7 +44,7 @@ type Config struct {
 // partSize is the memory that an upload needs. S3 allows 10,000 parts, so a backup may have 160 GiB.
 const partSize = 16 << 20
 
-// Bucket keeps backups in one bucket. It is a backup.Place.
+// Bucket keeps backups in one bucket. It is a backup.Destination.
 type Bucket struct {
 	cfg       Config
 	host      string
@@ -52,7 +52,7 @@ type Bucket struct {
 	transport *http.Transport
 }
 
-var _ backup.Place = (*Bucket)(nil)
+var _ backup.Destination = (*Bucket)(nil)
 
 // Open checks the configuration. It does not connect to the store.
 func Open(cfg Config) (*Bucket, error) {
@@ -133,7 +133,7 @@ func word(code string) string {
 	return code
 }
 
-// Create implements backup.Place.
+// Create implements backup.Destination.
 func (b *Bucket) Create(ctx context.Context, name string) (backup.File, error) {
 	c, err := b.connect()
 	if err != nil {
@@ -189,7 +189,7 @@ func (u *upload) Abort() {
 	u.cancel()
 }
 
-// Open implements backup.Place.
+// Open implements backup.Destination.
 func (b *Bucket) Open(ctx context.Context, name string) (io.ReadCloser, error) {
 	c, err := b.connect()
 	if err != nil {
@@ -216,7 +216,7 @@ func (o object) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// List implements backup.Place.
+// List implements backup.Destination.
 func (b *Bucket) List(ctx context.Context) ([]backup.Entry, error) {
 	c, err := b.connect()
 	if err != nil {
@@ -235,7 +235,7 @@ func (b *Bucket) List(ctx context.Context) ([]backup.Entry, error) {
 	return out, ctx.Err()
 }
 
-// Remove implements backup.Place.
+// Remove implements backup.Destination.
 func (b *Bucket) Remove(ctx context.Context, name string) error {
 	c, err := b.connect()
 	if err != nil {

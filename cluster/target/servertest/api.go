@@ -26,15 +26,15 @@ func URL(port int) string { return fmt.Sprintf("https://%s:%d", Host, port) }
 // Do sends a request as the administrator, and returns the decoded answer. body is sent as JSON unless it is nil.
 func (s *API) Do(t testing.TB, method, path string, body map[string]any) map[string]any {
 	t.Helper()
-	answer, err := s.request(s.authorization(), method, path, body)
+	response, err := s.request(s.authorization(), method, path, body)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return answer
+	return response
 }
 
 // request returns an error unless the status is 2xx. The answer is nil unless it is a JSON object.
-func (s *API) request(authorization, method, path string, body map[string]any) (answer map[string]any, err error) {
+func (s *API) request(authorization, method, path string, body map[string]any) (result map[string]any, err error) {
 	var data []byte
 	if body != nil {
 		if data, err = json.Marshal(body); err != nil {
@@ -60,8 +60,8 @@ func (s *API) request(authorization, method, path string, body map[string]any) (
 	if response.StatusCode/100 != 2 {
 		err = fmt.Errorf("%s %s: %s: %s", method, path, response.Status, text)
 	}
-	_ = json.Unmarshal(text, &answer) // not every answer is an object
-	return answer, errors.Join(err, response.Body.Close())
+	_ = json.Unmarshal(text, &result) // not every answer is an object
+	return result, errors.Join(err, response.Body.Close())
 }
 
 // apiTemplate makes a template with only a certificate, for the servers of one test.
@@ -74,7 +74,7 @@ func apiTemplate(t testing.TB, pkg, name string, patterns ...string) *template {
 	need(t, err)
 	tpl, err := newTemplate(name, a, func(tpl *template) error { tpl.bin = bin; return nil })
 	need(t, err)
-	t.Cleanup(func() { need(t, tpl.keeper.close()) })
+	t.Cleanup(func() { need(t, tpl.supervisorScript.close()) })
 	return tpl
 }
 

@@ -61,7 +61,7 @@ func (s *Etcd) Login(user, password string) error {
 }
 
 func (s *Etcd) token(user, password string) (string, error) {
-	answer, err := s.request("", "POST", "/v3/auth/authenticate", map[string]any{"name": user, "password": password})
-	token, _ := answer["token"].(string)
+	response, err := s.request("", "POST", "/v3/auth/authenticate", map[string]any{"name": user, "password": password})
+	token, _ := response["token"].(string)
 	return token, err
 }

@@ -148,11 +148,11 @@ func (s *Postgres) Query(t testing.TB, sql string, args ...string) []string {
 		values = append(values, []byte(a))
 	}
 	err := s.with(s.Port, "postgres", func(ctx context.Context, c *pgconn.PgConn) error {
-		answer := c.ExecParams(ctx, sql, values, nil, nil, nil).Read()
-		for _, row := range answer.Rows {
+		response := c.ExecParams(ctx, sql, values, nil, nil, nil).Read()
+		for _, row := range response.Rows {
 			all = append(all, string(row[0]))
 		}
-		return answer.Err
+		return response.Err
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -13,9 +13,9 @@ import (
 	"time"
 )
 
-// keeper is the script of the shell that starts and stops a server. $1 is the server's directory, $2 the signal that stops it,
+// supervisorScript is the script of the shell that starts and stops a server. $1 is the server's directory, $2 the signal that stops it,
 // and the rest its command line. The shell answers each command with one line. It ends when its input ends.
-const keeper = `
+const supervisorScript = `
 dir=$1 signal=$2; shift 2
 pid=
 stop() { if [ -n "$pid" ]; then kill -s "$signal" "$pid" 2>/dev/null; wait "$pid" 2>/dev/null; pid=; fi; }
@@ -38,9 +38,9 @@ type process struct {
 	stdout *bufio.Reader
 }
 
-// keep starts a keeper for a directory. It does not start the server, whose command line is command.
-func (a account) keep(dir, signal string, command ...string) (*process, error) {
-	cmd := exec.Command("/bin/sh", append([]string{"-c", keeper, "keeper", dir, signal}, command...)...)
+// supervise starts a keeper for a directory. It does not start the server, whose command line is command.
+func (a account) supervise(dir, signal string, command ...string) (*process, error) {
+	cmd := exec.Command("/bin/sh", append([]string{"-c", supervisorScript, "supervisor", dir, signal}, command...)...)
 	cmd.SysProcAttr = a.attr()
 	cmd.Dir = "/"
 	cmd.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C"}
@@ -75,8 +75,8 @@ func (p *process) start(ready func() error) error {
 	if _, err := p.say("start"); err != nil {
 		return err
 	}
-	const patience = 4 * Patience // RabbitMQ needs many seconds of processor time
-	deadline := time.Now().Add(patience)
+	const timeout = 4 * Patience // RabbitMQ needs many seconds of processor time
+	deadline := time.Now().Add(timeout)
 	for {
 		err := ready()
 		alive, sayErr := p.say("alive")
@@ -88,7 +88,7 @@ func (p *process) start(ready func() error) error {
 		case err == nil:
 			return nil
 		case time.Now().After(deadline):
-			return fmt.Errorf("the server is not ready after %v: %w\n%s", patience, err, p.tail())
+			return fmt.Errorf("the server is not ready after %v: %w\n%s", timeout, err, p.tail())
 		}
 		time.Sleep(10 * time.Millisecond) // another process cannot notify this one
 	}
@@ -172,7 +172,7 @@ func (s *server) closeAfter(t testing.TB) {
 	t.Helper()
 	t.Cleanup(func() {
 		if err := s.process.close(); err != nil {
-			t.Errorf("the server's keeper: %v", err)
+			t.Errorf("the server's supervisor: %v", err)
 		}
 		if _, err := os.Stat(s.process.dir); !os.IsNotExist(err) {
 			t.Errorf("%s is still there: %v", s.process.dir, err)

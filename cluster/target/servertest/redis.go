@@ -74,15 +74,15 @@ func (s *Redis) Config() map[string]string {
 // Do runs one command as the administrator.
 func (s *Redis) Do(t testing.TB, command string, args ...any) any {
 	t.Helper()
-	var answer any
+	var response any
 	err := s.do(t.Context(), s.Port, s.User, s.Password, func(c redis.Conn) (err error) {
-		answer, err = c.Do(command, args...)
+		response, err = c.Do(command, args...)
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return answer
+	return response
 }
 
 // Login returns nil if the server lets the user in, else its refusal.

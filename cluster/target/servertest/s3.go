@@ -109,9 +109,9 @@ func (s *S3) Config() map[string]string {
 // IAM makes a call as root, and returns the XML of the answer. params are names and values in turn.
 func (s *S3) IAM(t testing.TB, action string, params ...string) []byte {
 	t.Helper()
-	answer, err := s.Root.send(s.CA, s.Port, action, params...)
+	response, err := s.Root.send(s.CA, s.Port, action, params...)
 	need(t, err)
-	return answer
+	return response
 }
 
 // User makes a user who may use S3 and rotate the user's own keys, with the policy of docs/targets.md. It returns the first key.
@@ -140,21 +140,21 @@ func (s *S3) Policy(t testing.TB, user, name, statement string) {
 // Key makes another key for a user.
 func (s *S3) Key(t testing.TB, user string) AccessKey {
 	t.Helper()
-	var answer struct {
+	var response struct {
 		Key AccessKey `xml:"CreateAccessKeyResult>AccessKey"`
 	}
-	need(t, xml.Unmarshal(s.IAM(t, "CreateAccessKey", "UserName", user), &answer))
-	return answer.Key
+	need(t, xml.Unmarshal(s.IAM(t, "CreateAccessKey", "UserName", user), &response))
+	return response.Key
 }
 
 // Keys returns the ids of a user's keys, active or not.
 func (s *S3) Keys(t testing.TB, user string) []string {
 	t.Helper()
-	var answer struct {
+	var response struct {
 		IDs []string `xml:"ListAccessKeysResult>AccessKeyMetadata>member>AccessKeyId"`
 	}
-	need(t, xml.Unmarshal(s.IAM(t, "ListAccessKeys", "UserName", user), &answer))
-	return answer.IDs
+	need(t, xml.Unmarshal(s.IAM(t, "ListAccessKeys", "UserName", user), &response))
+	return response.IDs
 }
 
 // Login returns nil if the key can list the buckets, else the gateway's refusal.
@@ -187,9 +187,9 @@ func (k AccessKey) send(ca string, port int, action string, params ...string) ([
 		return nil, err
 	}
 	defer response.Body.Close()
-	answer, err := io.ReadAll(response.Body)
+	result, err := io.ReadAll(response.Body)
 	if err == nil && response.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s: %s", response.Status, answer)
+		err = fmt.Errorf("%s: %s", response.Status, result)
 	}
-	return answer, err
+	return result, err
 }

@@ -11,11 +11,11 @@ import (
 // binary ends, by a keeper that has no server.
 type template struct {
 	account
-	dir      string
-	ca       string
-	password string // of the administrator
-	bin      string // the server's program, or the directory of its programs
-	keeper   *process
+	dir              string
+	ca               string
+	password         string // of the administrator
+	bin              string // the server's program, or the directory of its programs
+	supervisorScript *process
 }
 
 // newTemplate makes a template with a certificate. fill adds the data of the server.
@@ -24,16 +24,16 @@ func newTemplate(name string, a account, fill func(*template) error) (*template,
 	if err != nil {
 		return nil, err
 	}
-	keeper, err := a.keep(dir, "KILL")
+	supervisorScript, err := a.supervise(dir, "KILL")
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
-	t := &template{account: a, dir: dir, keeper: keeper}
+	t := &template{account: a, dir: dir, supervisorScript: supervisorScript}
 	if t.ca, err = a.certificate(dir); err == nil {
 		err = fill(t)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("prepare a %s server: %w", name, err), keeper.close())
+		return nil, errors.Join(fmt.Errorf("prepare a %s server: %w", name, err), supervisorScript.close())
 	}
 	return t, nil
 }
@@ -62,7 +62,7 @@ func (t *template) launch(name, signal string, command func(dir string, port int
 		if err != nil {
 			return nil, err
 		}
-		p, err := t.keep(dir, signal, command(dir, port)...)
+		p, err := t.supervise(dir, signal, command(dir, port)...)
 		if err != nil {
 			return nil, errors.Join(err, os.RemoveAll(dir))
 		}

@@ -144,7 +144,7 @@ func (x *trial) try(t *testing.T, s step, a target.Attempt, bound time.Duration)
 func (x *trial) do(t *testing.T, a target.Attempt, steps ...step) {
 	t.Helper()
 	for _, s := range steps {
-		if err := x.try(t, s, a, patience); err != nil {
+		if err := x.try(t, s, a, callTimeout); err != nil {
 			t.Fatalf("%s: %v", s.name, err)
 		}
 	}
@@ -177,7 +177,7 @@ func rotates(t *testing.T, x *trial) {
 		t.Fatal(err)
 	}
 	old := x.First
-	if x.try(t, verify, target.Attempt{ID: id(), Vault: "ml", Path: "db/train", Config: x.Config, Admin: x.Admin}, patience) == nil {
+	if x.try(t, verify, target.Attempt{ID: id(), Vault: "ml", Path: "db/train", Config: x.Config, Admin: x.Admin}, callTimeout) == nil {
 		t.Fatal("no value at all is verified")
 	}
 	for range 3 {
@@ -213,7 +213,7 @@ func together(t *testing.T, x *trial) {
 	for _, s := range []step{apply, retire} {
 		done := make(chan error)
 		for range 4 {
-			go func() { done <- x.try(t, s, a, patience) }()
+			go func() { done <- x.try(t, s, a, callTimeout) }()
 		}
 		for range 4 {
 			<-done // a call may fail because of another; the leader would repeat it
@@ -246,23 +246,23 @@ func late(t *testing.T, x *trial) {
 	two := x.attempt(t, one.New)
 	x.do(t, two, apply, verify)
 	for _, s := range []step{retire, apply, verify, retire} {
-		_ = x.try(t, s, one, patience) // it may fail; the test checks which value is valid then
+		_ = x.try(t, s, one, callTimeout) // it may fail; the test checks which value is valid then
 		x.valid(t, "the newest value, after a late "+s.name, two.New)
 	}
 	x.do(t, two, retire)
 	x.refused(t, "the value between, after retire", one.New)
 	for _, s := range []step{apply, retire, apply} {
-		_ = x.try(t, s, one, patience)
+		_ = x.try(t, s, one, callTimeout)
 		x.valid(t, "the newest value, after a late "+s.name, two.New)
 		x.refused(t, "the value between, after a late "+s.name, one.New)
 		x.refused(t, "the first value, after a late "+s.name, x.First)
 	}
 	three := x.attempt(t, two.New)
 	x.do(t, three, apply, verify)
-	_ = x.try(t, apply, one, patience)
-	_ = x.try(t, retire, one, patience)
-	_ = x.try(t, apply, two, patience)
-	_ = x.try(t, retire, two, patience)
+	_ = x.try(t, apply, one, callTimeout)
+	_ = x.try(t, retire, one, callTimeout)
+	_ = x.try(t, apply, two, callTimeout)
+	_ = x.try(t, retire, two, callTimeout)
 	x.valid(t, "the third value", three.New)
 	x.do(t, three, retire)
 	x.valid(t, "the third value", three.New)
@@ -278,12 +278,12 @@ func givenUp(t *testing.T, x *trial) {
 		x.valid(t, "the old value, after fence", x.First)
 		x.refused(t, "a value that was given up", a.New)
 		if x.External {
-			if err := x.try(t, verify, a, patience); err == nil || !errors.Is(err, target.ErrPermanent) {
+			if err := x.try(t, verify, a, callTimeout); err == nil || !errors.Is(err, target.ErrPermanent) {
 				t.Fatalf("verify of a value that was given up: %v", err)
 			}
 			x.do(t, target.Attempt{ID: a.ID, Config: a.Config, Admin: a.Admin, New: x.First}, verify)
 		}
-		_ = x.try(t, apply, a, patience) // late
+		_ = x.try(t, apply, a, callTimeout) // late
 		x.valid(t, "the old value, after a late apply", x.First)
 		b := x.attempt(t, x.First)
 		x.do(t, b, apply, verify, fence)
@@ -319,13 +319,13 @@ var (
 func lost(l losing) func(*testing.T, *trial) {
 	return func(t *testing.T, x *trial) {
 		old := x.First
-		atEachAnswer(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
+		atEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
 			a := x.attempt(t, old)
 			x.do(t, a, l.before...)
 			through := a
 			through.Config = x.through(a.Config, proxy)
 			cut := proxy.Cut(n)
-			err := x.try(t, l.call, through, patience)
+			err := x.try(t, l.call, through, callTimeout)
 			met := happened(cut)
 			proxy.Thaw()
 			if err != nil {
@@ -350,10 +350,10 @@ func lost(l losing) func(*testing.T, *trial) {
 // lostInStage cuts the connection at each answer to Stage in turn. The next attempt must leave no value that nobody knows.
 func lostInStage(t *testing.T, x *trial) {
 	old := x.First
-	atEachAnswer(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
+	atEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
 		cut := proxy.Cut(n)
 		through := target.Attempt{ID: id(), Vault: "ml", Path: "db/train", Config: x.through(x.Config, proxy), Admin: x.Admin, Old: old}
-		err := x.try(t, stage, through, patience)
+		err := x.try(t, stage, through, callTimeout)
 		met := happened(cut)
 		proxy.Thaw()
 		if err != nil && (!met || errors.Is(err, target.ErrPermanent)) {
@@ -409,7 +409,7 @@ func givingUp(t *testing.T, x *trial, freeze freezer) target.Value {
 // freezing freezes a caller of Apply at each answer in turn, and runs meanwhile, which returns the value that is valid then.
 func freezing(t *testing.T, x *trial, freeze freezer, meanwhile func(*testing.T, target.Attempt, func()) target.Value) target.Value {
 	old := x.First
-	atEachAnswer(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
+	atEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
 		a := x.attempt(t, old)
 		through := a
 		through.Config = x.through(a.Config, proxy)
@@ -445,7 +445,7 @@ func wrongAdmin(t *testing.T, x *trial) {
 		if s.name == retire.name && !x.Overlap {
 			continue // nothing to do
 		}
-		err := x.try(t, s, wrong, patience)
+		err := x.try(t, s, wrong, callTimeout)
 		if err == nil || errors.Is(err, target.ErrPermanent) {
 			t.Fatalf("%s with a wrong administrator: %v", s.name, err)
 		}
@@ -453,7 +453,7 @@ func wrongAdmin(t *testing.T, x *trial) {
 		x.valid(t, "the old value", x.First)
 		x.notApplied(t, a)
 	}
-	if err := x.try(t, x.making(), empty, patience); !errors.Is(err, target.ErrPermanent) {
+	if err := x.try(t, x.making(), empty, callTimeout); !errors.Is(err, target.ErrPermanent) {
 		t.Fatalf("apply with an administrator without password: %v", err)
 	}
 	x.do(t, a, apply, verify, retire)
@@ -467,7 +467,7 @@ func down(t *testing.T, x *trial) {
 			continue
 		}
 		x.Server.Stop(t)
-		err := x.try(t, s, a, patience)
+		err := x.try(t, s, a, callTimeout)
 		x.Server.Start(t)
 		if err == nil || errors.Is(err, target.ErrPermanent) {
 			t.Fatalf("%s without a server: %v", s.name, err)

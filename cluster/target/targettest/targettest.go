@@ -34,11 +34,11 @@ type Server struct {
 
 func (s Server) reached() bool { return s.Port != 0 }
 
-// patience bounds every call.
-const patience = servertest.Patience
+// callTimeout bounds every call.
+const callTimeout = servertest.Patience
 
-// answers is the number of answers after which a test gives up.
-const answers = 100
+// maxResponses is the number of answers after which a test gives up.
+const maxResponses = 100
 
 // watch remembers secret values, and the errors that must not contain them.
 type watch struct {
@@ -73,18 +73,18 @@ func (w *watch) check(t testing.TB, log func(testing.TB) string) {
 	t.Helper()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	places := map[string]string{"errors": strings.Join(w.errors, "\n")}
+	cutPoints := map[string]string{"errors": strings.Join(w.errors, "\n")}
 	if log != nil {
-		places["the server's log"] = log(t)
+		cutPoints["the server's log"] = log(t)
 	}
-	for place, text := range places {
+	for point, text := range cutPoints {
 		for _, v := range w.values {
 			b := v.Reveal()
 			for name, form := range map[string]string{
 				"": string(b), " in base64": base64.RawStdEncoding.EncodeToString(b), " in hexadecimal": hex.EncodeToString(b),
 			} {
 				if strings.Contains(strings.ToLower(text), strings.ToLower(form)) {
-					t.Errorf("%s: it contains a value%s", place, name)
+					t.Errorf("%s: it contains a value%s", point, name)
 				}
 			}
 		}
@@ -102,7 +102,7 @@ func within(t testing.TB, d time.Duration, call func(context.Context) error) err
 // until makes one call, and cancels it when the moment comes.
 func until(t testing.TB, moment <-chan struct{}, call func(context.Context) error) error {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), callTimeout)
 	defer cancel()
 	stop := make(chan struct{})
 	defer close(stop)
@@ -128,9 +128,9 @@ func happened(moment <-chan struct{}) bool {
 // freezer is a method of Proxy: Freeze or FreezeRequest.
 type freezer func(p *servertest.Proxy, n int) (frozen <-chan struct{})
 
-// atEachAnswer runs round for the first answer of a server, for the second, and so on. round makes a call through the proxy,
+// atEachResponse runs round for the first answer of a server, for the second, and so on. round makes a call through the proxy,
 // and disturbs it after n answers. It returns false when the call had no more answers than that.
-func atEachAnswer(t *testing.T, server Server, stride int, round func(p *servertest.Proxy, n int) bool) {
+func atEachResponse(t *testing.T, server Server, stride int, round func(p *servertest.Proxy, n int) bool) {
 	t.Helper()
 	first := 0
 	switch {
@@ -140,12 +140,12 @@ func atEachAnswer(t *testing.T, server Server, stride int, round func(p *servert
 		first, stride = 5, 25
 	}
 	proxy := servertest.StartProxy(t, server.Port)
-	for n := first; n < answers; n += max(1, stride) {
+	for n := first; n < maxResponses; n += max(1, stride) {
 		if !round(proxy, n) {
 			return
 		}
 	}
-	t.Fatalf("the call did not succeed within %d answers", answers)
+	t.Fatalf("the call did not succeed within %d answers", maxResponses)
 }
 
 // described fails the test unless the error is a *target.Error, which can be stored and shown.

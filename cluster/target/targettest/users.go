@@ -89,7 +89,7 @@ var (
 
 func (m *making) try(t *testing.T, a act, u target.User) error {
 	t.Helper()
-	return m.seen(within(t, patience, func(ctx context.Context) error { return a.call(m.Users, ctx, u) }))
+	return m.seen(within(t, callTimeout, func(ctx context.Context) error { return a.call(m.Users, ctx, u) }))
 }
 
 func (m *making) do(t *testing.T, u target.User, acts ...act) {
@@ -249,7 +249,7 @@ func lostInDrop(t *testing.T, m *making) {
 
 func (m *making) losing(t *testing.T, a act, before []act, after func(target.User)) {
 	t.Helper()
-	atEachAnswer(t, m.Server, m.Stride, func(proxy *servertest.Proxy, n int) bool {
+	atEachResponse(t, m.Server, m.Stride, func(proxy *servertest.Proxy, n int) bool {
 		u := m.user()
 		m.do(t, u, before...)
 		through := u
@@ -278,7 +278,7 @@ func overtaken(t *testing.T, m *making) {
 
 func (m *making) overtake(t *testing.T, freeze freezer) {
 	t.Helper()
-	atEachAnswer(t, m.Server, m.Stride, func(proxy *servertest.Proxy, n int) bool {
+	atEachResponse(t, m.Server, m.Stride, func(proxy *servertest.Proxy, n int) bool {
 		u := m.user()
 		through := u
 		through.Config = proxy.Config(u.Config)

@@ -20,6 +20,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/postgres"
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/fsm"
@@ -28,7 +29,7 @@ import (
 func TestBroker(t *testing.T) {
 	pg := servertest.StartPostgres(t)
 	c := apitest.Start(t, apitest.Options{Leases: func(string) *lease.Engine {
-		return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": target.NewPostgresUsers()}})
+		return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": postgres.NewUsers()}})
 	}})
 	c.Await("the feature level", func() bool { return c.Leader().Store().Level() >= fsm.UpstreamLevel })
 	c.Vault("ml")

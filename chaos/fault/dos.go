@@ -1,0 +1,34 @@
+package fault
+
+import (
+	"context"
+
+	"github.com/hizo/hizo/chaos/dos"
+	"github.com/hizo/hizo/chaos/lab"
+)
+
+// dosFaults returns the faults in which unauthenticated clients attack all nodes.
+func dosFaults() []Fault {
+	all := dos.Attacks()
+	faults := []Fault{dosFault("dos-at-peers", lab.PeerPort, all...)}
+	for _, a := range all {
+		faults = append(faults, dosFault("dos-"+a.Name, lab.ClientPort, a))
+	}
+	return faults
+}
+
+func dosFault(name string, port int, attacks ...dos.Attack) Fault {
+	return Fault{Name: name, Set: func(ctx context.Context, s *Scene) (Lift, error) {
+		c := &dos.Attacker{Origin: dos.FourAddresses, Number: byte(s.Rand.IntN(200)), Attacks: attacks, Nodes: s.shuffled(), Port: port}
+		if s.Rand.IntN(2) == 0 {
+			c.Origin = dos.OneNetwork
+		}
+		s.Log("from %s", c.Origin)
+		return background(ctx, func(ctx context.Context) error {
+			c.Run(ctx)
+			s.Took(int(c.Responded.Load()), "attack connections that got a response")
+			s.Also(int(c.Connected.Load()-c.Responded.Load()), "attack connections without a response")
+			return nil
+		}), nil
+	}}
+}

@@ -1,0 +1,47 @@
+package lab
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/hizo/hizo/api/client"
+)
+
+// The lab's own network namespace has all addresses of these networks, so its clients can come from any of them.
+const (
+	externalNet  = "10.78.0.0/16"
+	externalNet6 = "fd78::/32"
+)
+
+// ExternalAddr returns an IPv4 address for DialFrom.
+func ExternalAddr(group, host byte) netip.Addr { return netip.AddrFrom4([4]byte{10, 78, group, host}) }
+
+// ExternalAddr6 returns an IPv6 address for DialFrom. Each group is a /48, and each subnet a /64.
+func ExternalAddr6(group byte, subnet uint16) netip.Addr {
+	return netip.AddrFrom16([16]byte{0xfd, 0x78, 5: group, 6: byte(subnet >> 8), 7: byte(subnet), 15: 1})
+}
+
+// Addr6 returns the IPv6 address of node i.
+func Addr6(i int) string { return fmt.Sprintf("fd77::%d", i) }
+
+// DialFrom returns a dialer whose connections come from an external address.
+func DialFrom(from netip.Addr) func(ctx context.Context, to string) (net.Conn, error) {
+	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: from.AsSlice()}, Control: func(_, _ string, raw syscall.RawConn) error {
+		var set error
+		err := raw.Control(func(fd uintptr) { set = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_FREEBIND, 1) })
+		return errors.Join(err, set)
+	}}
+	return func(ctx context.Context, to string) (net.Conn, error) { return d.DialContext(ctx, "tcp", to) }
+}
+
+// Newcomer returns a client without a login, at an address that no node has seen yet.
+func (c *Cluster) Newcomer() (*client.Client, error) {
+	n := c.newcomers.Add(1)
+	return client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Dial: DialFrom(ExternalAddr(byte(200+n/250), byte(1+n%250)))})
+}

@@ -1,0 +1,206 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/crypto/durable"
+)
+
+// Suffix ends the name of every backup file.
+const Suffix = ".hizobackup"
+
+// Destination keeps backups: a directory or a bucket. The names contain no path separators.
+type Destination interface {
+	// Create begins a file. The file appears under its name when Commit returns nil, and is complete and durable then.
+	Create(ctx context.Context, name string) (File, error)
+	Open(ctx context.Context, name string) (io.ReadCloser, error)
+	List(ctx context.Context) ([]Entry, error)
+	Remove(ctx context.Context, name string) error
+	String() string // for messages
+}
+
+// File is a backup that is being written. Abort deletes it. After Commit, Abort does nothing.
+type File interface {
+	io.Writer
+	Commit() error
+	Abort()
+}
+
+// Entry is a backup in a Place.
+type Entry struct {
+	Name string
+	Size int64
+}
+
+// Dir keeps backups in a directory, which should be on another disk than the node's data. The files have mode 0600.
+type Dir struct{ path string }
+
+var _ Destination = Dir{}
+
+// OpenDir checks that the directory exists. It does not create the directory: if it is missing, its disk may not be mounted.
+func OpenDir(path string) (Dir, error) {
+	if !filepath.IsAbs(path) {
+		return Dir{}, fmt.Errorf("backup directory %q: write an absolute path", path)
+	}
+	info, err := os.Stat(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return Dir{}, fmt.Errorf("backup directory %s does not exist: create it, or mount its disk", path)
+	case err != nil:
+		return Dir{}, fmt.Errorf("backup directory: %w", err)
+	case !info.IsDir():
+		return Dir{}, fmt.Errorf("backup directory %s is not a directory", path)
+	}
+	return Dir{path}, nil
+}
+
+func (d Dir) String() string { return "directory " + d.path }
+
+const unfinished = ".tmp"
+
+// stale is the age after which an unfinished file is deleted: the node that wrote it must have crashed.
+const stale = 24 * time.Hour
+
+// The directory may share its disk with the Raft log. A sync of the log then waits for at most one of these steps, in bytes.
+const (
+	syncStep = 512 << 10
+	freeStep = 4 << 20
+)
+
+// Create implements Place.
+func (d Dir) Create(ctx context.Context, name string) (File, error) {
+	d.tidy(ctx)
+	f, err := os.OpenFile(filepath.Join(d.path, name+unfinished), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("backup: %w", err)
+	}
+	return &dirFile{Writer: durable.NewWriter(&uncached{file: f}, syncStep), file: f, to: filepath.Join(d.path, name)}, nil
+}
+
+func (d Dir) tidy(ctx context.Context) {
+	list, err := os.ReadDir(d.path)
+	if err != nil {
+		return // Create reports the error
+	}
+	for _, e := range list {
+		if info, err := e.Info(); err == nil && strings.HasSuffix(e.Name(), Suffix+unfinished) && time.Since(info.ModTime()) > stale {
+			_ = d.Remove(ctx, e.Name())
+		}
+	}
+}
+
+// Open implements Place.
+func (d Dir) Open(_ context.Context, name string) (io.ReadCloser, error) {
+	f, err := os.Open(filepath.Join(d.path, name))
+	if err != nil {
+		return nil, err
+	}
+	return &uncached{file: f}, nil
+}
+
+// List implements Place.
+func (d Dir) List(context.Context) ([]Entry, error) {
+	list, err := os.ReadDir(d.path)
+	if err != nil {
+		return nil, fmt.Errorf("backup directory: %w", err)
+	}
+	var out []Entry
+	for _, e := range list {
+		if !strings.HasSuffix(e.Name(), Suffix) || !e.Type().IsRegular() {
+			continue
+		}
+		if info, err := e.Info(); err == nil {
+			out = append(out, Entry{e.Name(), info.Size()})
+		}
+	}
+	return out, nil
+}
+
+// Remove implements Place.
+func (d Dir) Remove(ctx context.Context, name string) error {
+	return remove(ctx, filepath.Join(d.path, name))
+}
+
+// remove deletes a file, and then frees its blocks in steps: freeing gigabytes at once holds up the file system. If a step fails
+// or ctx ends, closing the file frees the rest.
+func remove(ctx context.Context, path string) error {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return os.Remove(path)
+	}
+	defer f.Close()
+	if err := os.Remove(path); err != nil {
+		return err
+	}
+	if info, err := f.Stat(); err == nil && orphan(f) {
+		pace := Pace(ctx)
+		for size := info.Size() - freeStep; size > 0 && err == nil; size -= freeStep {
+			err = errors.Join(f.Truncate(size), f.Sync(), pace())
+		}
+	}
+	return nil
+}
+
+// uncached is a file that stays out of the page cache. So a backup does not push the state out of memory, and reading it back reads
+// the disk.
+type uncached struct {
+	file *os.File
+	read int64
+}
+
+func (u *uncached) Write(p []byte) (int, error) { return u.file.Write(p) }
+
+func (u *uncached) Sync() error {
+	defer uncache(u.file, 0)
+	return u.file.Sync()
+}
+
+func (u *uncached) Read(p []byte) (int, error) {
+	n, err := u.file.Read(p)
+	if u.read += int64(n); u.read%syncStep < int64(n) {
+		uncache(u.file, u.read)
+	}
+	return n, err
+}
+
+func (u *uncached) Close() error { return u.file.Close() }
+
+type dirFile struct {
+	*durable.Writer
+	file   *os.File
+	to     string
+	closed bool
+}
+
+// Commit implements File.
+func (f *dirFile) Commit() error {
+	err := f.file.Sync()
+	f.closed = true
+	if err := errors.Join(err, f.file.Close()); err != nil {
+		return err
+	}
+	if _, err := os.Lstat(f.to); !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("backup: %s exists already", f.to)
+	}
+	if err := os.Rename(f.file.Name(), f.to); err != nil {
+		return err
+	}
+	return durable.SyncDir(filepath.Dir(f.to))
+}
+
+// Abort implements File.
+func (f *dirFile) Abort() {
+	if !f.closed {
+		f.closed = true
+		_ = f.file.Close()
+	}
+	_ = remove(context.Background(), f.file.Name())
+}

@@ -1,0 +1,251 @@
+// Package keeper makes backups: when somebody asks for one, and on schedule while its node leads. It keeps them in one place,
+// reads each back after it was written, and removes old ones.
+//
+// The state says when the newest backup was made (fsm.Backup), so a new leader knows that. But the file is in the place that is
+// configured at the node that made it. So the best place is one that all nodes share: a bucket, or a mounted directory. A crash
+// leaves at most an unfinished file, never one with the name of a backup.
+package scheduler
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/backup"
+	"github.com/hizo/hizo/cluster/meter"
+	"github.com/hizo/hizo/cluster/schedule"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Config of a Keeper.
+type Config struct {
+	Destination backup.Destination
+	// Schedule says when the leader makes backups by itself; the zero Spec: never.
+	Schedule schedule.Spec
+	// The keeper removes a backup that is older than KeepFor if there are Keep newer ones of this cluster. Both 0: it removes
+	// none.
+	Keep    int
+	KeepFor time.Duration
+
+	// Check reads a backup to its end, and returns an error if the backup is not what the cluster wrote. nil: no check.
+	Check   func(r io.Reader, store *fsm.Store) error
+	Version string // of this program; the files name it
+	Clock   func() time.Time
+	Logger  *slog.Logger
+}
+
+// ErrBusy says that another backup is under way.
+var ErrBusy = errors.New("a backup is being made already: wait for it (hizo backup list)")
+
+// DestinationError says that the place for backups failed, and not the cluster.
+type DestinationError struct{ Err error }
+
+func (e *DestinationError) Error() string { return e.Err.Error() }
+
+func (e *DestinationError) Unwrap() error { return e.Err }
+
+// destinationFile marks errors of the place while the cluster writes a backup.
+type destinationFile struct{ backup.File }
+
+func (p destinationFile) Write(b []byte) (int, error) {
+	n, err := p.File.Write(b)
+	if err != nil {
+		err = &DestinationError{err}
+	}
+	return n, err
+}
+
+// Scheduler makes and keeps backups of one node's cluster.
+type Scheduler struct {
+	Made, Failed meter.Counter // backups since the process began
+
+	cfg      Config
+	log      *slog.Logger
+	schedule *schedule.Schedule // nil: none
+	busy     sync.Mutex         // held while a backup is made
+}
+
+// New makes a keeper. It returns an error if the schedule is not valid.
+func New(cfg Config) (*Scheduler, error) {
+	s := &Scheduler{cfg: cfg, log: cfg.Logger}
+	if s.log == nil {
+		s.log = slog.New(slog.DiscardHandler)
+	}
+	s.log = s.log.With("component", "backup")
+	if s.cfg.Clock == nil {
+		s.cfg.Clock = time.Now
+	}
+	if cfg.Schedule != (schedule.Spec{}) {
+		parsed, err := schedule.Parse(cfg.Schedule)
+		if err != nil {
+			return nil, err
+		}
+		s.schedule = parsed
+	}
+	return s, nil
+}
+
+// Destination names where backups are kept.
+func (s *Scheduler) Destination() string { return s.cfg.Destination.String() }
+
+// Create makes a backup now.
+func (s *Scheduler) Create(ctx context.Context, n *cluster.Node) (fsm.Backup, error) {
+	if !s.busy.TryLock() {
+		return fsm.Backup{}, ErrBusy
+	}
+	defer s.busy.Unlock()
+	start := time.Now()
+	made, err := s.create(ctx, n)
+	if err != nil {
+		s.Failed.Add(1)
+		return made, err
+	}
+	s.Made.Add(1)
+	s.log.Info("backup made", "name", made.Name, "bytes", made.Bytes, "took", time.Since(start).Round(time.Millisecond))
+	if err := s.prune(ctx, n, made.Name); err != nil {
+		s.log.Error("old backups could not be removed: the next backup tries again", "error", err)
+	}
+	return made, nil
+}
+
+func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, error) {
+	cl, ok := n.Store().Cluster()
+	if !ok {
+		return fsm.Backup{}, cluster.ErrNotInitialised
+	}
+	at := n.Store().Position()
+	name := fmt.Sprintf("%s%s-%d%s", prefix(cl), s.cfg.Clock().UTC().Format("20060102T150405Z"), at.Index, backup.Suffix)
+	file, err := s.cfg.Destination.Create(ctx, name)
+	if err != nil {
+		return fsm.Backup{}, &DestinationError{err}
+	}
+	made, err := n.Backup(ctx, name, s.cfg.Version, destinationFile{file})
+	if err != nil {
+		file.Abort()
+		return fsm.Backup{}, err
+	}
+	if err := file.Commit(); err != nil {
+		file.Abort()
+		return fsm.Backup{}, &DestinationError{fmt.Errorf("keep the backup: %w", err)}
+	}
+	if err := s.verify(ctx, n, name); err != nil {
+		// A file that does not verify must not count among the backups to keep.
+		err = errors.Join(err, s.cfg.Destination.Remove(context.WithoutCancel(ctx), name))
+		return fsm.Backup{}, &DestinationError{fmt.Errorf("the backup %s was written, but it could not be read back and verified: %w", name, err)}
+	}
+	// The schedule and the metrics go by this record.
+	if _, err := n.Term().Propose(ctx, &fsm.BackupKept{Seq: made.Seq}); err != nil {
+		return fsm.Backup{}, fmt.Errorf("the backup %s was written and verified, but its record could not be committed: %w", name, err)
+	}
+	return made, nil
+}
+
+// prefix begins the names of a cluster's backups.
+func prefix(cl fsm.Cluster) string { return fmt.Sprintf("hizo-%x-", cl.ID[:4]) }
+
+func (s *Scheduler) verify(ctx context.Context, n *cluster.Node, name string) error {
+	if s.cfg.Check == nil {
+		return nil
+	}
+	r, err := s.cfg.Destination.Open(ctx, name)
+	if err != nil {
+		return err
+	}
+	return errors.Join(s.cfg.Check(paced{r, backup.Pace(ctx)}, n.Store()), r.Close())
+}
+
+// paced reads at the pace of a backup.
+type paced struct {
+	io.Reader
+	pace func() error
+}
+
+func (p paced) Read(b []byte) (int, error) {
+	if err := p.pace(); err != nil {
+		return 0, err
+	}
+	return p.Reader.Read(b)
+}
+
+// Stored is a file in the place for backups.
+type Stored struct {
+	backup.Entry
+	Header backup.Header
+	Err    error // why its header is unreadable
+}
+
+// List reads the headers of all backups, newest first. It does not verify them.
+func (s *Scheduler) List(ctx context.Context) ([]Stored, error) {
+	list, err := s.cfg.Destination.List(ctx)
+	if err != nil {
+		return nil, &DestinationError{err}
+	}
+	out := make([]Stored, 0, len(list))
+	for _, e := range list {
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
+		h, err := s.header(ctx, e.Name)
+		out = append(out, Stored{Entry: e, Header: h, Err: err})
+	}
+	slices.SortFunc(out, func(a, b Stored) int {
+		if a.Header.Created != b.Header.Created {
+			return int(max(-1, min(1, b.Header.Created-a.Header.Created)))
+		}
+		return strings.Compare(b.Name, a.Name)
+	})
+	return out, nil
+}
+
+func (s *Scheduler) header(ctx context.Context, name string) (backup.Header, error) {
+	r, err := s.cfg.Destination.Open(ctx, name)
+	if err != nil {
+		return backup.Header{}, err
+	}
+	defer r.Close()
+	in, err := backup.NewReader(r)
+	if err != nil {
+		return backup.Header{}, err
+	}
+	return in.Header(), nil
+}
+
+// prune removes backups that are too old, each after an audit record. It never removes the backup that was just made, nor a
+// file whose name or header names another cluster. It also leaves backups from before a restore: a cluster that was restored
+// for a drill has the name and the bucket of the real cluster.
+func (s *Scheduler) prune(ctx context.Context, n *cluster.Node, made string) error {
+	if s.cfg.Keep <= 0 && s.cfg.KeepFor <= 0 {
+		return nil
+	}
+	list, err := s.List(ctx)
+	if err != nil {
+		return err
+	}
+	cl, _ := n.Store().Cluster()
+	mine := slices.DeleteFunc(list, func(e Stored) bool {
+		return e.Err != nil || !strings.HasPrefix(e.Name, prefix(cl)) || e.Header.Cluster != fmt.Sprintf("%x", cl.ID) ||
+			e.Header.Origin != cluster.OriginOf(cl)
+	})
+	oldest := s.cfg.Clock().Add(-s.cfg.KeepFor).UnixMilli()
+	for i, e := range mine {
+		if i < s.cfg.Keep || s.cfg.KeepFor > 0 && e.Header.Created > oldest || e.Name == made {
+			continue
+		}
+		_, err := n.Term().Propose(ctx, nil, fsm.Audit{Action: "backup.drop", Resource: "cluster", Decision: fsm.Allowed, Detail: "name=" + e.Name})
+		if err == nil {
+			err = s.cfg.Destination.Remove(ctx, e.Name)
+		}
+		if err != nil {
+			return err
+		}
+		s.log.Info("old backup removed", "name", e.Name)
+	}
+	return nil
+}

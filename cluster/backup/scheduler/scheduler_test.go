@@ -1,0 +1,210 @@
+package scheduler_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/backup"
+	"github.com/hizo/hizo/cluster/backup/scheduler"
+	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/cluster/schedule"
+	"github.com/hizo/hizo/fsm"
+)
+
+func open(t *testing.T, change func(*scheduler.Config)) (*scheduler.Scheduler, backup.Dir) {
+	t.Helper()
+	dir, err := backup.OpenDir(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg := scheduler.Config{Destination: dir, Version: "test"}
+	if change != nil {
+		change(&cfg)
+	}
+	k, err := scheduler.New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return k, dir
+}
+
+// The schedule counts from the newest backup in the state. Old backups are deleted, with an audit record.
+func TestScheduleAndRetention(t *testing.T) {
+	clock := &clustertest.Clock{}
+	k, dir := open(t, func(c *scheduler.Config) {
+		c.Schedule, c.Keep, c.Clock = schedule.Spec{Every: time.Hour}, 2, clock.Now
+	})
+	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Clock: clock, Duties: func(string) []cluster.Duty { return []cluster.Duty{k.RunLeaderTask} }})
+	store := c.Nodes[0].Store()
+	for i := range uint64(3) {
+		c.Await("a scheduled backup", func() bool { return k.Made.Load() == i+1 })
+		clock.Advance(2 * time.Minute)
+		c.Await("old ones to be dropped", func() bool {
+			list, err := k.List(t.Context())
+			return err == nil && len(list) <= 2
+		})
+		if made := k.Made.Load(); made != i+1 {
+			t.Fatalf("%d were made, the schedule says %d", made, i+1)
+		}
+		clock.Advance(time.Hour)
+	}
+	c.Await("the oldest to be dropped", func() bool {
+		list, err := dir.List(t.Context())
+		return err == nil && len(list) == 2 && dropped(t, store)
+	})
+}
+
+func dropped(t *testing.T, store *fsm.Store) bool {
+	for r, err := range store.AuditRecords(0, store.AuditSize()) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		if r.Action == "backup.drop" && strings.HasPrefix(r.Detail, "name=hizo-") {
+			return true
+		}
+	}
+	return false
+}
+
+// For a drill, the cluster was restored on another machine with the same bucket in its configuration. It does not delete the
+// backups of the real cluster, and the real cluster does not count those of the drill.
+func TestBackupsOfBeforeARestoreStay(t *testing.T) {
+	t.Parallel()
+	k, dir := open(t, func(c *scheduler.Config) { c.Keep = 1 })
+	c := clustertest.Start(t, clustertest.Options{Nodes: 1})
+	cl, _ := c.Nodes[0].Store().Cluster()
+	other := fmt.Sprintf("hizo-%x-20200101T000000Z-1%s", cl.ID[:4], backup.Suffix)
+	f, err := dir.Create(t.Context(), other)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err = backup.NewWriter(f, backup.Header{Cluster: fmt.Sprintf("%x", cl.ID), Origin: cluster.OriginOf(cl) + "/00"}, cl.OperatorKey); err == nil {
+		err = f.Commit()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 2 {
+		if _, err := k.Create(t.Context(), c.Nodes[0].Node); err != nil {
+			t.Fatal(err)
+		}
+	}
+	list, err := dir.List(t.Context())
+	if err != nil || len(list) != 2 || !slices.ContainsFunc(list, func(e backup.Entry) bool { return e.Name == other }) {
+		t.Errorf("kept: %v, %v", list, err)
+	}
+}
+
+// broken is a place for backups that fails at one step.
+type broken struct {
+	backup.Dir
+	create, commit error
+	write          error
+}
+
+func (b broken) Create(ctx context.Context, name string) (backup.File, error) {
+	if b.create != nil {
+		return nil, b.create
+	}
+	f, err := b.Dir.Create(ctx, name)
+	return brokenFile{f, b}, err
+}
+
+type brokenFile struct {
+	backup.File
+	b broken
+}
+
+func (f brokenFile) Write(p []byte) (int, error) {
+	if f.b.write != nil {
+		return 0, f.b.write
+	}
+	return f.File.Write(p)
+}
+
+func (f brokenFile) Commit() error {
+	if f.b.commit != nil {
+		return f.b.commit
+	}
+	return f.File.Commit()
+}
+
+// If the place fails, no file is left, and the error says that it was the place and not the cluster.
+func TestBrokenDestination(t *testing.T) {
+	c := clustertest.Start(t, clustertest.Options{Nodes: 1})
+	full := errors.New("no space left")
+	for name, b := range map[string]broken{"create": {create: full}, "write": {write: full}, "commit": {commit: full}} {
+		k, dir := open(t, func(c *scheduler.Config) {
+			b.Dir = c.Destination.(backup.Dir)
+			c.Destination = b
+		})
+		_, err := k.Create(t.Context(), c.Nodes[0].Node)
+		var destination *scheduler.DestinationError
+		if !errors.As(err, &destination) || !errors.Is(err, full) || k.Failed.Load() != 1 {
+			t.Errorf("%s: %v, %d failures", name, err, k.Failed.Load())
+		}
+		if left, err := os.ReadDir(strings.TrimPrefix(dir.String(), "directory ")); err != nil || len(left) != 0 {
+			t.Errorf("%s left %v, %v", name, left, err)
+		}
+	}
+	k, _ := open(t, func(c *scheduler.Config) {
+		c.Check = func(io.Reader, *fsm.Store) error { return full }
+	})
+	if _, err := k.Create(t.Context(), c.Nodes[0].Node); !errors.Is(err, full) || !strings.Contains(err.Error(), "could not be read back and verified") {
+		t.Errorf("a file that reads back otherwise: %v", err)
+	}
+}
+
+// The record of a backup is committed before its file is complete. If the file then fails, the backup is repeated nevertheless.
+func TestFailedBackupIsTriedAgain(t *testing.T) {
+	t.Parallel()
+	clock := &clustertest.Clock{}
+	b := broken{commit: errors.New("bucket gone")}
+	k, _ := open(t, func(c *scheduler.Config) {
+		b.Dir = c.Destination.(backup.Dir)
+		c.Destination, c.Schedule, c.Clock = b, schedule.Spec{Every: 24 * time.Hour}, clock.Now
+	})
+	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Clock: clock, Duties: func(string) []cluster.Duty { return []cluster.Duty{k.RunLeaderTask} }})
+	c.Await("a failure", func() bool { return k.Failed.Load() == 1 })
+	if b, ok := c.Nodes[0].Store().LastBackup(); !ok || b.Kept != 0 {
+		t.Errorf("this test is about one that is on record and not kept: %+v", b)
+	}
+	clock.Advance(time.Minute)
+	c.Await("another try", func() bool { return k.Failed.Load() == 2 })
+}
+
+// A backup that cannot be read back and verified is deleted. Otherwise it would count as one of the backups to keep.
+func TestUnreadableBackupIsRemoved(t *testing.T) {
+	t.Parallel()
+	cut := errors.New("it was cut")
+	var says error
+	k, dir := open(t, func(c *scheduler.Config) {
+		c.Check = func(io.Reader, *fsm.Store) error { return says }
+	})
+	c := clustertest.Start(t, clustertest.Options{Nodes: 1})
+	good, err := k.Create(t.Context(), c.Leader().Node)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := dir.Remove(t.Context(), good.Name); err != nil {
+		t.Fatal(err)
+	}
+	says = cut
+	if _, err := k.Create(t.Context(), c.Leader().Node); !errors.Is(err, cut) {
+		t.Errorf("it counts as made: %v", err)
+	}
+	if b, _ := c.Leader().Store().LastBackup(); b.Kept != good.Time || b.KeptBytes != good.Bytes || b.Seq == good.Seq {
+		t.Errorf("%+v is the newest that is kept, want that of %+v", b, good)
+	}
+	if list, err := dir.List(t.Context()); err != nil || len(list) != 0 {
+		t.Errorf("kept: %v, %v", list, err)
+	}
+}

@@ -1,0 +1,182 @@
+package rotate_test
+
+import (
+	"errors"
+	"flag"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/cluster/rotate"
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/fsm"
+)
+
+// This file is the conformance suite for topologies: a server with whatever stands around it. The real engine rotates a secret there. Between
+// any two steps, a job logs in at every server with the value that the cluster hands out at that moment. Each kind of target has a file
+// topology_KIND_test.go.
+
+var allTopologies = flag.Bool("topologies", false, "run all topologies, not only the shortest of each kind (make e2e SUITE=topologies)")
+
+// long skips a test unless all topologies are asked for.
+func long(t *testing.T) {
+	t.Helper()
+	if !*allTopologies {
+		t.Skip("needs groups of postgresql, mariadb-server, redis-server or other servers: run make e2e SUITE=topologies")
+	}
+}
+
+// topology is one combination of servers, options and trouble.
+type topology struct {
+	target  target.Target
+	options map[string]string // without the option admin
+	admin   target.Value      // nil: the account changes its own password
+	first   target.Value      // logs in at the start
+
+	// login logs in as a job does, at every server that runs. It returns one result for each.
+	login func(target.Value) []error
+
+	// trouble is called once, when the rotation comes to the point at (see points). mend is called after the next failed try. Both may be nil.
+	at              string
+	trouble, repair func()
+
+	// refusal is empty if the rotation has to finish. Otherwise it has to end without a new value, with this text in its reason.
+	refusal string
+	// unproven says that the node can't log in with the old value either after the refusal. The attempt then keeps its new value.
+	unproven bool
+}
+
+// run rotates until the rotation has finished or is refused. After trouble, an attempt may be given up. The next one then has to finish
+// without a person's help. So has a further rotation after the first.
+func (l topology) run(t *testing.T) {
+	t.Helper()
+	w := newFixture(t)
+	w.real = true
+	w.putFields("db", l.first)
+	options := fsm.NewTargetOptions(l.options).Map()
+	if l.admin != nil {
+		w.putFields("admin", l.admin)
+		options[target.OptionAdmin] = "ml/admin"
+	}
+	if err := l.target.Check(options); err != nil {
+		t.Fatal(err)
+	}
+	w.set("db", "tested", func(r *fsm.Rotation) { r.Options = fsm.NewTargetOptions(options) })
+	one, single := l.target.(target.Single)
+	single = single && one.HoldsOne(options)
+	job := func(when string) {
+		if err := errors.Join(l.login(w.current("db"))...); err != nil {
+			t.Errorf("%s, a job can't log in: %v", when, err)
+		}
+	}
+
+	// The worker waits at each point while this goroutine looks, because only this goroutine may end the test.
+	arrived, resume, over := make(chan string), make(chan struct{}), make(chan struct{})
+	e := rotate.New(rotate.Config{Targets: map[string]target.Target{"tested": l.target}, BackoffMin: 50 * time.Millisecond, BackoffMax: time.Second})
+	e.SetHook(func(point string) {
+		select {
+		case arrived <- point:
+			<-resume
+		case <-over:
+		}
+	})
+	defer w.elect(e)()
+	defer close(resume)
+	defer close(over)
+
+	troubled, open := false, false // open: the server of a single account may have a value that is not handed out
+	repair := sync.OnceFunc(func() {
+		if l.repair != nil {
+			l.repair()
+		}
+	})
+	attempt := func() fsm.RotationRecord {
+		ended := len(w.history("db"))
+		w.must(w.do(&fsm.RotationRun{Vault: "ml", Path: "db"}))
+		for timeout := time.After(2 * time.Minute); ; {
+			changed := w.store.Changed()
+			if history := w.history("db"); len(history) > ended {
+				open = false
+				return newest(history)
+			}
+			select {
+			case <-changed:
+			case <-timeout:
+				t.Fatalf("the rotation does not end: %+v", w.rotation("db"))
+			case point := <-arrived:
+				if troubled && w.rotation("db").Tries > 0 {
+					repair()
+				}
+				if open = open && point != "recorded promote"; !open {
+					job(point)
+				}
+				if point == l.at && !troubled {
+					troubled = true
+					l.trouble()
+				}
+				open = open || single && point == "before apply"
+				resume <- struct{}{}
+			}
+		}
+	}
+	for round := range 2 {
+		old, end := w.current("db"), attempt()
+		if troubled {
+			repair()
+		}
+		job("after the attempt")
+		if l.refusal != "" {
+			want := fsm.RotationGivenUp
+			if l.unproven {
+				want = fsm.RotationDropped
+			}
+			if end.State != want || !strings.Contains(end.Detail, l.refusal) {
+				t.Errorf("the attempt ended in state %d with %q, want a refusal with %q", end.State, end.Detail, l.refusal)
+			}
+			break
+		}
+		if end.State == fsm.RotationGivenUp && troubled && round == 0 {
+			end = attempt()
+			job("after the second attempt")
+		}
+		if end.State != fsm.RotationRetired {
+			t.Fatalf("rotation %d ended in state %d: %s", round+1, end.State, end.Detail)
+		}
+		for server, err := range l.login(old) {
+			if err == nil {
+				t.Errorf("rotation %d has finished, and server %d still accepts the old value", round+1, server+1)
+			}
+		}
+	}
+	if l.at != "" && !troubled {
+		t.Errorf("the rotation never came to %q", l.at)
+	}
+	t.Log("topology tried") // make e2e SUITE=topologies counts these lines
+}
+
+// callPoints are the points before the steps that matter to a server.
+var callPoints = []string{"before stage", "before apply", "before verify", "before promote", "before retire"}
+
+func newest(history []fsm.RotationRecord) (last fsm.RotationRecord) {
+	for _, r := range history {
+		if r.Number >= last.Number {
+			last = r
+		}
+	}
+	return last
+}
+
+// current returns the value that the cluster hands out.
+func (w *fixture) current(path string) target.Value {
+	w.t.Helper()
+	head, _ := w.store.Secret("ml", path)
+	data, _ := w.store.VersionData("ml", path, head.Current)
+	bind := envelope.Bind{Cluster: w.keys.Cluster(), Vault: "ml", Path: path, Version: uint64(head.Current)}
+	v, err := envelope.OpenValue(w.keys, bind, envelope.Sealed(data.Data))
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return v
+}

@@ -1,0 +1,123 @@
+package target
+
+import (
+	"context"
+	"slices"
+)
+
+// PasswordServer is a server whose accounts hold one password each, and which can't make a change depend on a condition.
+type PasswordServer interface {
+	// VerifyLogin returns nil if the value logs in, and ErrRefused if it is wrong. Any other error says nothing about the value.
+	VerifyLogin(ctx context.Context, v Value) error
+	// Grant gives the value's account the value's password.
+	Grant(ctx context.Context, v Value) error
+	// Revoke leaves the value's account without a password that anybody knows.
+	Revoke(ctx context.Context, v Value) error
+}
+
+// Alternation has the steps for two accounts that take turns at a PasswordServer. Each change follows a login which shows that the server is still
+// where this attempt left it. So a call that begins after a later rotation changes nothing.
+type Alternation struct {
+	*PasswordCall
+	Server PasswordServer
+}
+
+// CheckNotAdmin refuses to end the administrator's password, unless this is the administrator's own secret.
+func (t Alternation) CheckNotAdmin() error {
+	where := t.Attempt.Config[OptionAdmin]
+	if where == t.Attempt.Vault+"/"+t.Attempt.Path {
+		return nil
+	}
+	name := AdminLogin(t.Attempt.Admin).Username
+	same := t.Accounts != nil && name != "" && (name == t.Old.Username || slices.Contains(t.Accounts, name))
+	if name == "" || name == t.Old.Username {
+		for _, field := range t.Attempt.Admin {
+			same = same || field.Len() > 0 && field.Equal(t.Old.Password)
+		}
+	}
+	if same {
+		return t.Permanent("this is the administrator's own account, and the secret %s would no longer log in: rotate that secret instead", where)
+	}
+	return nil
+}
+
+// VerifyOld proves the current value, if there is one that has to log in.
+func (t Alternation) VerifyOld(ctx context.Context) error {
+	if t.Attempt.Old == nil || t.Attempt.Reset {
+		return nil
+	}
+	err := t.Server.VerifyLogin(ctx, t.Attempt.Old)
+	if IsRefused(err) {
+		return PermanentIfRefused(t.Transient(ErrRefused,
+			"the server refuses the current value of the secret: store the right one with `hizo secret put`, or use `hizo rotation run --reset`"))
+	}
+	return err
+}
+
+func (t Alternation) Apply(ctx context.Context) error {
+	if err := t.VerifyOld(ctx); err != nil {
+		return err
+	}
+	return t.Server.Grant(ctx, t.Attempt.New)
+}
+
+// VerifyNew keeps Retire from ending the only value that logs in.
+func (t Alternation) VerifyNew(ctx context.Context) error {
+	err := t.Server.VerifyLogin(ctx, t.Attempt.New)
+	if IsRefused(err) {
+		return t.Transient(ErrRefused, "the server no longer accepts the new value, so the old one is not ended")
+	}
+	return err
+}
+
+func (t Alternation) Retire(ctx context.Context) error {
+	if valid, err := t.IsValid(ctx, t.Attempt.Old); !valid {
+		return err
+	}
+	if err := t.VerifyNew(ctx); err != nil {
+		return err
+	}
+	return t.revoke(ctx, t.Attempt.Old)
+}
+
+func (t Alternation) Fence(ctx context.Context) error {
+	if valid, err := t.IsValid(ctx, t.Attempt.New); !valid {
+		return err
+	}
+	return t.revoke(ctx, t.Attempt.New)
+}
+
+func (t Alternation) revoke(ctx context.Context, v Value) error {
+	if err := t.Server.Revoke(ctx, v); err != nil {
+		return err
+	}
+	return t.VerifyRevoked(ctx, v)
+}
+
+func (t Alternation) VerifyRevoked(ctx context.Context, v Value) error {
+	valid, err := t.IsValid(ctx, v)
+	if valid {
+		return t.Transient(nil, "the server still accepts the value that should have ended: if that lasts, end it by hand")
+	}
+	return err
+}
+
+// IsValid reports whether a value logs in. It returns an error if the server does not say.
+func (t Alternation) IsValid(ctx context.Context, v Value) (bool, error) {
+	if t.LoginOf(v).Password.Len() == 0 {
+		return false, nil
+	}
+	err := t.Server.VerifyLogin(ctx, v)
+	if IsRefused(err) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// TwoAccounts checks the value of option accounts.
+func (o *Options) TwoAccounts(names []string) []string {
+	if len(names) != 2 || names[0] == names[1] || slices.Contains(names, "") {
+		o.Fail("an account holds one password here, so two accounts take turns: accounts=train_a,train_b")
+	}
+	return names
+}

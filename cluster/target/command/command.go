@@ -1,0 +1,256 @@
+// Package command changes a value by running a program, once for each step. The new value is made as for the target
+// "generated".
+//
+// The program reads one JSON object (input) from standard input. Its arguments and its environment hold no values. Its
+// exit code is the answer: 0 for success, 65 (EX_DATAERR) for a refusal that will stay, any other for a failure that may pass.
+// What the program prints is thrown away, because it may hold a value.
+//
+// The program runs in a process group of its own, with an empty environment, only its three descriptors, and no supplementary
+// groups. When its time is over, it is killed with everything that it has started.
+package command
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/generated"
+)
+
+// Program is a program that a node's configuration allows. Users who set a rotation can only choose such a program, by its
+// name.
+type Program struct {
+	Path    string        // absolute; a file that only its owner may write
+	Args    []string      // after the path
+	User    string        // the user that the program runs as; needed where hizod runs as root
+	Timeout time.Duration // default 20 s
+	// SameUser lets the program run as hizod's own user, where hizod is not root. The program can then read everything that
+	// hizod can read, the PIN file included.
+	SameUser bool
+}
+
+// rotator implements target.Target.
+type rotator struct{ allowed map[string]Program }
+
+// ErrConfig marks errors in the list of allowed programs.
+var ErrConfig = errors.New("rotation command")
+
+// New returns the target of kind "command".
+func New(allowed map[string]Program) (target.Target, error) {
+	for _, name := range slices.Sorted(maps.Keys(allowed)) {
+		c := allowed[name]
+		wrong := func(format string, args ...any) error {
+			return fmt.Errorf("%w %s: %s", ErrConfig, name, fmt.Sprintf(format, args...))
+		}
+		switch {
+		case name == "" || strings.ContainsAny(name, " /="):
+			return nil, wrong("the name must be one word")
+		case !filepath.IsAbs(c.Path):
+			return nil, wrong("path: %q is not absolute", c.Path)
+		case c.Timeout < 0 || c.Timeout > 10*time.Minute:
+			return nil, wrong("timeout: at most 10 minutes")
+		case os.Geteuid() == 0 && (c.User == "" || c.SameUser):
+			return nil, wrong("user: missing; hizod runs as root and the command must not")
+		case os.Geteuid() != 0 && c.User != "":
+			return nil, wrong("user: only root can run a command as another user; leave user out and set same_user, but then the command can read everything that hizod can read")
+		case os.Geteuid() != 0 && !c.SameUser:
+			return nil, wrong("same_user: hizod is not root, so the command would run as hizod's own user and could read the PIN file; set same_user if you accept that")
+		}
+		if c.User != "" {
+			if _, err := credentialOf(c.User); err != nil {
+				return nil, wrong("user: %v", err)
+			}
+		}
+	}
+	return &rotator{maps.Clone(allowed)}, nil
+}
+
+// credentialOf finds a user, who must not be root.
+func credentialOf(name string) (*syscall.Credential, error) {
+	u, err := user.Lookup(name)
+	if err != nil {
+		return nil, err
+	}
+	uid, err1 := strconv.ParseUint(u.Uid, 10, 32)
+	gid, err2 := strconv.ParseUint(u.Gid, 10, 32)
+	if err := errors.Join(err1, err2); err != nil {
+		return nil, err
+	}
+	if uid == 0 || gid == 0 {
+		return nil, fmt.Errorf("%s is root", name)
+	}
+	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid), Groups: []uint32{}}, nil
+}
+
+// paramPrefix begins the names of options that are for the program itself.
+const paramPrefix = "param_"
+
+func (c *rotator) read(config map[string]string) (Program, generated.Spec, error) {
+	o := target.ReadOptions(config)
+	g, name := generated.ReadSpec(o), o.Text("command", "")
+	for option := range config {
+		if strings.HasPrefix(option, paramPrefix) {
+			o.Accept(option)
+		}
+	}
+	run, ok := c.allowed[name]
+	if !ok {
+		o.Fail("option command: this node does not allow a command %q; its configuration lists the commands that may run (rotation.commands)", name)
+	}
+	return run, g, o.Err()
+}
+
+// Check reads the options and looks at the program's file.
+func (c *rotator) Check(config map[string]string) error {
+	run, _, err := c.read(config)
+	if err != nil {
+		return err
+	}
+	return run.check()
+}
+
+// check returns an error if somebody other than the node's administrator may have changed the program.
+func (c *Program) check() error {
+	info, err := os.Stat(c.Path)
+	switch {
+	case err != nil:
+		return fmt.Errorf("%s is not there", c.Path)
+	case !info.Mode().IsRegular() || info.Mode()&0o111 == 0:
+		return fmt.Errorf("%s is not a program", c.Path)
+	case info.Mode()&0o022 != 0:
+		return fmt.Errorf("%s can be written by others than its owner: chmod go-w", c.Path)
+	}
+	if st, ok := info.Sys().(*syscall.Stat_t); ok && st.Uid != 0 && int(st.Uid) != os.Geteuid() {
+		return fmt.Errorf("%s belongs neither to root nor to hizod's user", c.Path)
+	}
+	return nil
+}
+
+func (c *rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
+	_, g, err := c.read(a.Config)
+	if err != nil {
+		r.Add(target.Fails, "%v", err)
+		return r
+	}
+	r = target.DryRunByVerify(ctx, c, a, g.Field, "the command")
+	r.Add(target.Unchecked, "whether the other nodes have the command: any node can become the leader")
+	return r
+}
+
+// Stage has the program verify the present value, and makes the next one.
+func (c *rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, error) {
+	s := target.Step{Kind: "command", Name: "stage"}
+	_, g, err := c.read(a.Config)
+	if err != nil {
+		return nil, s.Permanent("%v", err)
+	}
+	if err := target.VerifyCurrent(ctx, c, a, g.Field); err != nil {
+		return nil, err
+	}
+	return g.Generate(s, a.Old)
+}
+
+func (c *rotator) Apply(ctx context.Context, a target.Attempt) error { return c.run(ctx, "apply", a) }
+func (c *rotator) Verify(ctx context.Context, a target.Attempt) error {
+	return c.run(ctx, "verify", target.AttemptForVerify(a))
+}
+func (c *rotator) Retire(ctx context.Context, a target.Attempt) error { return c.run(ctx, "retire", a) }
+func (c *rotator) Fence(ctx context.Context, a target.Attempt) error  { return c.run(ctx, "fence", a) }
+
+// input is what the program reads. Values are in base64.
+type input struct {
+	Version int               `json:"version"`
+	Stage   string            `json:"stage"` // apply, verify, retire or fence
+	Attempt string            `json:"attempt"`
+	Vault   string            `json:"vault"`
+	Path    string            `json:"path"`
+	Params  map[string]string `json:"params"`
+	Admin   map[string][]byte `json:"admin"`
+	Old     map[string][]byte `json:"old"`
+	New     map[string][]byte `json:"new"`
+}
+
+// exitRefused is the exit code by which a program says that it will never accept this value.
+const exitRefused = 65
+
+func (c *rotator) run(ctx context.Context, name string, a target.Attempt) error {
+	s := target.Step{Kind: "command", Name: name}
+	run, _, err := c.read(a.Config)
+	if err != nil {
+		return s.Permanent("%v", err)
+	}
+	if err := run.check(); err != nil {
+		return s.Transient(nil, "%v", err)
+	}
+	in := input{
+		Version: 1, Stage: name, Attempt: uuid.UUID(a.ID).String(), Vault: a.Vault, Path: a.Path, Params: map[string]string{},
+		Admin: target.RevealFields(a.Admin), Old: target.RevealFields(a.Old), New: target.RevealFields(a.New),
+	}
+	for option, value := range a.Config {
+		if param, ok := strings.CutPrefix(option, paramPrefix); ok {
+			in.Params[param] = value
+		}
+	}
+	stdin, err := json.Marshal(in)
+	if err != nil {
+		return err
+	}
+	defer clear(stdin)
+	timeout := cmp.Or(run.Timeout, 20*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	process, err := run.prepare(ctx, stdin)
+	if err != nil {
+		return s.Transient(nil, "the command cannot be run: check its user in the node's configuration")
+	}
+	err = process.Run()
+	exit, exited := errors.AsType[*exec.ExitError](err)
+	switch {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return s.Transient(ctx.Err(), "the command had not ended after %v and was killed", timeout)
+	case exited && exit.ExitCode() == exitRefused:
+		return s.Permanent("the command ended with code %d: refused", exitRefused)
+	case exited && exit.ExitCode() >= 0:
+		return s.Transient(nil, "the command ended with code %d", exit.ExitCode())
+	case exited:
+		return s.Transient(nil, "a signal ended the command")
+	}
+	return s.Transient(nil, "the command could not be started: check that its user can run %s", run.Path)
+}
+
+// prepare makes the process without starting it.
+func (c *Program) prepare(ctx context.Context, stdin []byte) (*exec.Cmd, error) {
+	cmd := exec.CommandContext(ctx, c.Path, c.Args...)
+	cmd.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8"}
+	cmd.Dir = "/"
+	cmd.Stdin = bytes.NewReader(stdin)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if c.User != "" {
+		credential, err := credentialOf(c.User)
+		if err != nil {
+			return nil, err
+		}
+		cmd.SysProcAttr.Credential = credential
+	}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.WaitDelay = time.Second // for a process that has left the group and keeps standard input open
+	return cmd, closeOnExec()
+}

@@ -1,0 +1,209 @@
+package httpkey
+
+import (
+	"embed"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/goccy/go-yaml"
+	"github.com/goccy/go-yaml/lexer"
+	"github.com/goccy/go-yaml/token"
+)
+
+// Stored rotations name these files, so a change to one must keep its meaning.
+//
+//go:embed descriptions/*.yaml
+var shippedDescriptions embed.FS
+
+// description says which requests change a key at a service. docs/api-keys.md describes the format.
+type description struct {
+	URL      string            // default of option url
+	Accounts []string          // default of option accounts
+	Admin    map[string]string // headers of all requests but Login and Proof
+
+	Login *keyRequest // gets a short-lived token for Admin; optional
+	Check *keyRequest // succeeds if {account.username} can be rotated; optional
+	Make  *keyRequest // makes {new.password} valid, or takes it from the answer
+	Proof *keyRequest // uses {key.password}, and changes nothing
+	End   *keyRequest // ends {old.…}
+	Left  *keyRequest // lists the keys of an account; nil: an account has one key
+}
+
+// keyRequest is one request of a description.
+type keyRequest struct {
+	Do          string // "DELETE /keys/{old.id}"
+	Headers     map[string]string
+	JSON        any
+	OK, Refused []string          // answers: "404", or "401 /reason=Login failed"
+	Take        map[string]string // placeholder: JSON pointer into the answer
+
+	Items, Name, ID string // of Left: pointers to the list, and into each of its items
+}
+
+var (
+	keyPlaceholder = regexp.MustCompile(`\{(\w+)(?:\.([\w.-]+))?\}`)
+	// Servers and proxies log URLs, so only names and ids may stand in them.
+	requestLine     = regexp.MustCompile(`^(GET|POST|PUT|PATCH|DELETE) /([\w./?=&:,~@-]|%[[:xdigit:]]{2}|\{(admin|account|now|new|old|key)\.(username|id)\})*$`)
+	responsePattern = regexp.MustCompile(`^[2-5]\d\d( /[^=]*=.*)?$`)
+	headerName      = regexp.MustCompile(`^[\w-]+$`)
+)
+
+// parseDescription reads the name of a shipped description, or YAML.
+func parseDescription(text string) (*description, error) {
+	if !strings.Contains(text, ":") {
+		file, err := shippedDescriptions.ReadFile("descriptions/" + text + ".yaml")
+		if err != nil {
+			files, _ := shippedDescriptions.ReadDir("descriptions") // it is embedded
+			var names []string
+			for _, f := range files {
+				names = append(names, strings.TrimSuffix(f.Name(), ".yaml"))
+			}
+			return nil, fmt.Errorf("name one of %s, or give a file of your own: description=@FILE", strings.Join(names, ", "))
+		}
+		text = string(file)
+	}
+	begun := false
+	for _, t := range lexer.Tokenize(text) {
+		if t.Type == token.AnchorType || t.Type == token.AliasType || t.Type == token.TagType || t.Type == token.DocumentHeaderType && begun {
+			return nil, fmt.Errorf("line %d: a description is one document without anchors, aliases and tags", t.Position.Line)
+		}
+		begun = begun || t.Type != token.CommentType
+	}
+	d := new(description)
+	if err := yaml.UnmarshalWithOptions([]byte(text), d, yaml.Strict()); err != nil {
+		return nil, errors.New(yaml.FormatError(err, false, false))
+	}
+	return d, d.validate()
+}
+
+// serviceGenerates reports whether the service chooses the key.
+func (d *description) serviceGenerates() bool { return d.Make.Take["new.password"] != "" }
+
+func (d *description) validate() error {
+	if d.Make == nil || d.Proof == nil || d.End == nil {
+		return errors.New("make, proof and end are needed")
+	}
+	for _, part := range []struct {
+		name    string
+		request *keyRequest
+		scopes  string // of the placeholders that have a value there
+	}{
+		{"admin", &keyRequest{Do: "GET /", Headers: d.Admin}, "admin now login"},
+		{"login", d.Login, "admin now"},
+		{"check", d.Check, "admin now login account"},
+		{"make", d.Make, "admin now login new name random"},
+		{"proof", d.Proof, "key"},
+		{"end", d.End, "admin now login old random"},
+		{"left", d.Left, "admin now login"},
+	} {
+		if part.request == nil {
+			continue
+		}
+		if err := part.request.validate(part.name, strings.Fields(part.scopes)); err != nil {
+			return fmt.Errorf("%s: %w", part.name, err)
+		}
+	}
+	switch id := d.Make.Take["new.id"]; {
+	case !d.Proof.uses("{key.password}") || len(d.Proof.OK) == 0 || len(d.Proof.Refused) == 0:
+		return errors.New("proof must send {key.password}, and list the answers ok and refused")
+	case !d.serviceGenerates() && !d.Make.uses("{new.password}"):
+		return errors.New("make must send {new.password}, or take it from the answer")
+	case id != "" && (!d.serviceGenerates() || id == d.Make.Take["new.password"]):
+		return errors.New("make takes new.id only beside new.password, and from another place: ids stand in URLs")
+	case d.Left == nil && (!d.Make.uses("{new.username}") || !d.End.uses("{old.username}")):
+		return errors.New("without left, two accounts take turns: make must send {new.username}, and end {old.username}")
+	case d.Left != nil && (id == "" || !d.Make.uses("{name}") || !d.End.uses("{old.id}") || d.End.uses("{old.password}")):
+		return errors.New("with left, make must send {name} and take new.password and new.id, and end must name the key by {old.id} alone")
+	}
+	return nil
+}
+
+func (r *keyRequest) validate(part string, scopes []string) error {
+	if !requestLine.MatchString(r.Do) {
+		return errors.New("do has the form METHOD /path; only {….username} and {….id} may stand in it, because URLs are logged")
+	}
+	for _, match := range r.placeholders() {
+		if bare := match[1] == "name" || match[1] == "random"; !slices.Contains(scopes, match[1]) || bare != (match[2] == "") {
+			return fmt.Errorf("there is no %s here; placeholders begin with %s", match[0], strings.Join(scopes, ", "))
+		}
+	}
+	for name, text := range r.Headers {
+		if err := validateHeader(name, text); err != nil {
+			return err
+		}
+	}
+	for _, response := range slices.Concat(r.OK, r.Refused) {
+		if !responsePattern.MatchString(response) {
+			return fmt.Errorf(`the answer %q has neither the form "404" nor "401 /reason=Login failed"`, response)
+		}
+	}
+	pointers := slices.Collect(maps.Values(r.Take))
+	for name := range r.Take {
+		known := part == "login" && strings.HasPrefix(name, "login.") || part == "make" && (name == "new.password" || name == "new.id")
+		if !known {
+			return fmt.Errorf("%s can't be taken here: login takes login.NAME, and make takes new.password and new.id", name)
+		}
+	}
+	switch {
+	case part != "proof" && r.Refused != nil, part != "left" && r.Items+r.Name+r.ID != "":
+		return errors.New("refused belongs to proof; items, name and id belong to left")
+	case part == "left":
+		pointers = append(pointers, r.Items+"/", r.Name, r.ID) // without items, the whole answer is the list
+	}
+	if slices.ContainsFunc(pointers, func(p string) bool { return !strings.HasPrefix(p, "/") }) {
+		return errors.New("take, items, name and id need JSON pointers, such as /data/id")
+	}
+	return nil
+}
+
+func validateHeader(name, text string) error {
+	switch name := http.CanonicalHeaderKey(name); {
+	case !headerName.MatchString(name), slices.Contains([]string{"Host", "Connection", "Upgrade", "Content-Length", "Transfer-Encoding"}, name):
+		return fmt.Errorf("the header %q can't be set", name)
+	case (name == "Authorization" || name == "Basic") && !keyPlaceholder.MatchString(text):
+		return errors.New("a description is stored in the clear: put the credential into the secret of option admin, and write {admin.FIELD}")
+	case name == "Basic" && !strings.Contains(text, ":"):
+		return errors.New("the header Basic has the form NAME:PASSWORD")
+	}
+	return nil
+}
+
+// placeholders returns text, scope and field of each placeholder in the request.
+func (r *keyRequest) placeholders() [][]string {
+	texts := append(slices.Collect(maps.Values(r.Headers)), r.Do)
+	mapStrings(r.JSON, func(text string) string {
+		texts = append(texts, text)
+		return text
+	})
+	return keyPlaceholder.FindAllStringSubmatch(strings.Join(texts, " "), -1)
+}
+
+func (r *keyRequest) uses(text string) bool {
+	return slices.ContainsFunc(r.placeholders(), func(match []string) bool { return match[0] == text })
+}
+
+// mapStrings copies a JSON tree with f applied to its strings. The names in objects stay, so f can't change the form of the tree.
+func mapStrings(tree any, f func(string) string) any {
+	switch v := tree.(type) {
+	case string:
+		return f(v)
+	case []any:
+		list := make([]any, len(v))
+		for i, item := range v {
+			list[i] = mapStrings(item, f)
+		}
+		return list
+	case map[string]any:
+		object := make(map[string]any, len(v))
+		for name, item := range v {
+			object[name] = mapStrings(item, f)
+		}
+		return object
+	}
+	return tree
+}

@@ -1,0 +1,279 @@
+// Package httpkey changes a key at a service, with the requests that a description lists (description.go). Either an account has several keys, which
+// the service lists, or two accounts with one key each take turns (target.Alternation).
+package httpkey
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"fmt"
+	"maps"
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/internal/jsonapi"
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// rotator implements target.Target.
+type rotator struct{ guard target.Guard }
+
+// New returns the target of kind "http-key". It may reach the addresses that a webhook may reach.
+func New(guard target.Guard) target.Target { return rotator{guard} }
+
+// call is one call of rotator.
+type call struct {
+	target.Alternation
+	service *description
+	url     *url.URL
+	tls     *tls.Config
+	idField string // of the secret: the id by which the service knows the key
+
+	api    jsonapi.Client
+	scopes map[string]target.Value // what {scope.field} stands for
+}
+
+func readOptions(config map[string]string) (*call, error) {
+	o := target.ReadOptions(config)
+	c := &call{idField: o.Text("id_field", "key_id")}
+	c.Alternation = target.Alternation{PasswordCall: new(o.PasswordCall()), Server: c}
+	var err error
+	if c.service, err = parseDescription(o.Text("description", "")); err != nil {
+		return c, fmt.Errorf("option description: %w", err)
+	}
+	c.tls = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: o.RootCAs(o.Text("ca", "")), ServerName: o.Text("server_name", "")}
+	text := o.Text("url", c.service.URL)
+	if c.url, err = url.Parse(text); err != nil || c.url.Scheme != "https" || c.url.Hostname() == "" || strings.ContainsAny(text, "@?#{") {
+		o.Fail("option url has the form https://HOST[:PORT][/PATH]")
+	}
+	if c.Accounts = o.List("accounts"); c.Accounts == nil {
+		c.Accounts = c.service.Accounts
+	}
+	if c.service.Left == nil {
+		o.TwoAccounts(c.Accounts)
+	} else if c.Accounts != nil {
+		o.Fail("option accounts is of no use: an account has several keys at this service")
+	}
+	if c.idField == c.Fields.PasswordField || c.idField == c.Fields.UsernameField {
+		o.Fail("option id_field names the field of the name or the key")
+	}
+	return c, o.Err()
+}
+
+func (h rotator) Check(config map[string]string) error {
+	c, err := readOptions(config)
+	if err != nil {
+		return err
+	}
+	return h.guard.CheckURL(c.url)
+}
+
+// call runs f, and closes its connections.
+func (h rotator) call(name string, a target.Attempt, f func(*call) error) error {
+	c, wrong := readOptions(a.Config)
+	if err := c.Begin("http-key", name, a, wrong); err != nil {
+		return err
+	}
+	c.scopes = map[string]target.Value{"admin": a.Admin, "now": a.Old, "login": {}}
+	if a.Old == nil {
+		c.scopes["now"] = target.Value{c.Fields.UsernameField: secret.Copy([]byte(c.InitialUsername))}
+	}
+	c.api = jsonapi.NewClient(c.Step, c.url, c.tls, &net.Dialer{ControlContext: h.guard.Control})
+	defer c.api.Close()
+	return f(c)
+}
+
+func (h rotator) Stage(ctx context.Context, a target.Attempt) (next target.Value, err error) {
+	err = h.call("stage", a, func(c *call) error {
+		var keys []listedKey
+		if next, keys, err = c.prepare(ctx); err != nil || !c.service.serviceGenerates() {
+			return err
+		}
+		if err := c.revokeAll(ctx, c.lost(keys)); err != nil {
+			return err
+		}
+		return c.Grant(ctx, next)
+	})
+	return next, err
+}
+
+// prepare checks what a rotation needs, and changes nothing. It returns a proposal for the next value, and the keys of the account.
+func (c *call) prepare(ctx context.Context) (next target.Value, keys []listedKey, err error) {
+	if err := c.CheckNotAdmin(); err != nil {
+		return nil, nil, err
+	}
+	if next, err = c.NextValue(); err != nil { // there is no name, and not every service needs one
+		next = c.WithNewPassword(c.Attempt.Old, "", c.Length)
+		delete(next, c.Fields.UsernameField)
+	}
+	if err := c.VerifyOld(ctx); err != nil {
+		return nil, nil, err
+	}
+	if err := c.loginAndCheck(ctx, c.Attempt.Old, next); err != nil || c.service.Left == nil {
+		return next, nil, err
+	}
+	if keys, err = c.list(ctx); err != nil {
+		return nil, nil, err
+	}
+	if c.Attempt.Old != nil && !c.Attempt.Reset && !slices.ContainsFunc(keys, c.isOld) {
+		return nil, nil, c.Permanent("the current key could not be ended later: store its id, as %s lists it, in the field %s of the secret",
+			c.service.Left.Do, c.idField)
+	}
+	return next, keys, nil
+}
+
+func (h rotator) Apply(ctx context.Context, a target.Attempt) error {
+	return h.call("apply", a, func(c *call) error {
+		if c.service.serviceGenerates() {
+			return nil
+		}
+		if err := c.loginAndCheck(ctx, a.New); err != nil {
+			return err
+		}
+		return c.Apply(ctx)
+	})
+}
+
+func (h rotator) Verify(ctx context.Context, a target.Attempt) error {
+	return h.call("verify", a, func(c *call) error { return target.PermanentIfRefused(c.VerifyLogin(ctx, a.New)) })
+}
+
+func (h rotator) Retire(ctx context.Context, a target.Attempt) error {
+	return h.call("retire", a, func(c *call) error {
+		c.scopes["now"] = a.New
+		if err := c.loginAndCheck(ctx); err != nil {
+			return err
+		}
+		if c.service.Left == nil {
+			return c.Retire(ctx)
+		}
+		if err := c.VerifyNew(ctx); err != nil {
+			return err
+		}
+		keys, err := c.list(ctx)
+		if err != nil {
+			return err
+		}
+		// A service may give the id of an ended key to another key. So the old id counts only while the old key is valid.
+		valid, err := c.IsValid(ctx, a.Old)
+		if err != nil {
+			return err
+		}
+		keys = slices.DeleteFunc(keys, func(k listedKey) bool {
+			ends := c.earlier(k) || valid && c.isOld(k)
+			return !ends || k.name == c.keyName()
+		})
+		if err := c.revokeAll(ctx, keys); err != nil {
+			return err
+		}
+		return c.VerifyRevoked(ctx, a.Old)
+	})
+}
+
+func (h rotator) Fence(ctx context.Context, a target.Attempt) error {
+	return h.call("fence", a, func(c *call) error {
+		if err := c.loginAndCheck(ctx, a.Old); err != nil {
+			return err
+		}
+		if c.service.Left == nil {
+			return c.Fence(ctx)
+		}
+		keys, err := c.list(ctx)
+		if err != nil {
+			return err
+		}
+		lost := c.lost(keys)
+		own := slices.DeleteFunc(keys, func(k listedKey) bool { return k.name != c.keyName() })
+		return c.revokeAll(ctx, append(lost, own...))
+	})
+}
+
+func (h rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
+	err := h.call("try", a, func(c *call) error {
+		next, keys, err := c.prepare(ctx)
+		if err != nil {
+			return err
+		}
+		if a.Old != nil {
+			r.Add(target.Passed, "%s accepts the current key", c.url.Host)
+		}
+		for _, request := range []*keyRequest{c.service.Login, c.service.Check, c.service.Left} {
+			if request != nil {
+				r.Add(target.Passed, "%s succeeds", request.Do)
+			}
+		}
+		if lost := c.lost(keys); len(lost) > 0 {
+			r.Add(target.Warning, "the next rotation ends %d more keys of this secret, which earlier attempts have made", len(lost))
+		}
+		r.Add(target.Unchecked, "the right to make and end keys: only a change would show it")
+		if c.Accounts != nil {
+			r.Add(target.Unchecked, "whether %s and %s have the same rights", c.Accounts[0], c.Accounts[1])
+		}
+		valid, err := c.IsValid(ctx, next)
+		if valid {
+			return c.Permanent("%s accepts a random key, so it proves nothing: choose a request that needs a login", c.service.Proof.Do)
+		}
+		return err
+	})
+	r.Check(err, "the service refuses a random key")
+	return r
+}
+
+// listedKey is a key as the service lists it.
+type listedKey struct{ name, id string }
+
+// mark is how the names of all keys of this secret begin. Other secrets and other clusters have other marks.
+func (c *call) mark() string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%x/%s/%s", c.Attempt.Cluster, c.Attempt.Vault, c.Attempt.Path))
+	return fmt.Sprintf("hizo-%x-", sum[:8])
+}
+
+// keyName is the name of this attempt's key. Names sort as attempts do, so a late call can spare the keys of later attempts.
+func (c *call) keyName() string { return fmt.Sprintf("%s%x", c.mark(), c.Attempt.ID) }
+
+func (c *call) earlier(k listedKey) bool {
+	return strings.HasPrefix(k.name, c.mark()) && k.name < c.keyName()
+}
+
+func (c *call) isOld(k listedKey) bool { return k.id == string(c.Attempt.Old[c.idField].Reveal()) }
+
+// lost returns the keys of earlier attempts that nobody is given. It returns none if it can't tell them from the current key.
+func (c *call) lost(keys []listedKey) []listedKey {
+	if c.Attempt.Old != nil && !slices.ContainsFunc(keys, c.isOld) {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(keys), func(k listedKey) bool { return !c.earlier(k) || c.isOld(k) })
+}
+
+func (c *call) list(ctx context.Context) ([]listedKey, error) {
+	left := c.service.Left
+	body, err := c.do(ctx, left, c.service.Admin)
+	if err != nil {
+		return nil, err
+	}
+	items, ok := jsonapi.At(body, left.Items).([]any)
+	if !ok {
+		return nil, c.Permanent("%s: the answer has no list at %q", left.Do, left.Items)
+	}
+	keys := make([]listedKey, len(items))
+	for i, item := range items {
+		if keys[i] = (listedKey{jsonapi.Text(item, left.Name), jsonapi.Text(item, left.ID)}); keys[i].id == "" {
+			return nil, c.Permanent("%s: an item of the list has no id at %s", left.Do, left.ID)
+		}
+	}
+	return keys, nil
+}
+
+func (c *call) revokeAll(ctx context.Context, keys []listedKey) error {
+	for _, k := range keys {
+		v := maps.Clone(c.scopes["now"])
+		v[c.idField] = secret.Copy([]byte(k.id))
+		if err := c.Revoke(ctx, v); err != nil {
+			return err
+		}
+	}
+	return nil
+}

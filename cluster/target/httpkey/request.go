@@ -1,0 +1,178 @@
+package httpkey
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/internal/jsonapi"
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// fieldFor returns the field that {scope.name} stands for. Options can rename the fields of the rotated secret.
+func (c *call) fieldFor(scope, name string) string {
+	if scope == "admin" || scope == "login" {
+		return name
+	}
+	return cmp.Or(map[string]string{"username": c.Fields.UsernameField, "password": c.Fields.PasswordField, "id": c.idField}[name], name)
+}
+
+// filling puts values into one request, and keeps the first error.
+type filling struct {
+	call    *call
+	request *keyRequest
+	err     error
+}
+
+func (f *filling) fail(text string) {
+	f.err = cmp.Or(f.err, f.call.Permanent("%s: %s", f.request.Do, text))
+}
+
+// fill replaces the placeholders in one pass, so a value that looks like a placeholder stays as it is.
+func (f *filling) fill(template string, escape func(string) string) string {
+	return keyPlaceholder.ReplaceAllStringFunc(template, func(text string) string {
+		match := keyPlaceholder.FindStringSubmatch(text)
+		scope, field := match[1], f.call.fieldFor(match[1], match[2])
+		value := string(f.call.scopes[scope][field].Reveal())
+		switch {
+		case scope == "name":
+			return f.call.keyName()
+		case scope == "random":
+			return rand.Text()
+		case value == "" && scope == "admin":
+			f.fail(text + " needs option admin, with a secret that has the field " + field)
+		case value == "" && scope == "login":
+			f.fail("login does not take " + text)
+		case value == "":
+			f.fail(text + " needs the field " + field + " in the secret")
+		case !utf8.ValidString(value) || strings.ContainsFunc(value, unicode.IsControl):
+			f.fail("the value of " + text + " is not one line of text")
+		}
+		return escape(value)
+	})
+}
+
+func (f *filling) text(template string) string {
+	return f.fill(template, func(value string) string { return value })
+}
+
+func (f *filling) path(template string) string {
+	return f.fill(template, func(value string) string {
+		// A proxy may decode an escaped slash before it resolves the dots.
+		parts := strings.Split(strings.ReplaceAll(value, `\`, "/"), "/")
+		if slices.Contains(parts, ".") || slices.Contains(parts, "..") {
+			f.fail("a name or id would lead to another path")
+		}
+		for _, known := range []target.Value{f.call.Attempt.Old, f.call.Attempt.New} {
+			if value == string(f.call.LoginOf(known).Password.Reveal()) {
+				f.fail("a name or id is the key itself, and URLs are logged")
+			}
+		}
+		return strings.ReplaceAll(url.QueryEscape(value), "+", "%20")
+	})
+}
+
+func (f *filling) headers(templates map[string]string) map[string]string {
+	headers := make(map[string]string)
+	for name, template := range templates {
+		if name = http.CanonicalHeaderKey(name); name != "Basic" {
+			headers[name] = f.text(template)
+			continue
+		}
+		username, password, _ := strings.Cut(template, ":")
+		if username = f.text(username); strings.Contains(username, ":") {
+			f.fail("the name in the header Basic must not hold a colon")
+		}
+		headers["Authorization"] = jsonapi.BasicAuth(username, f.text(password))
+	}
+	return headers
+}
+
+// send fills a request and sends it. Its own headers replace the common ones.
+func (c *call) send(ctx context.Context, r *keyRequest, common map[string]string) (jsonapi.Response, error) {
+	f := &filling{call: c, request: r}
+	method, template, _ := strings.Cut(r.Do, " ")
+	path, headers, body := f.path(template), f.headers(common), mapStrings(r.JSON, f.text)
+	maps.Copy(headers, f.headers(r.Headers))
+	if f.err != nil {
+		return jsonapi.Response{}, f.err
+	}
+	return c.api.Send(ctx, method, path, headers, body)
+}
+
+// do sends a request that has to succeed, takes values from the answer, and returns its body.
+func (c *call) do(ctx context.Context, r *keyRequest, common map[string]string) (any, error) {
+	response, err := c.send(ctx, r, common)
+	if err != nil {
+		return nil, err
+	}
+	switch ok := response.Matches(r.OK...) || len(r.OK) == 0 && response.Status/100 == 2; {
+	case !ok && r == c.service.Login && response.Status == http.StatusBadRequest: // as 401: the administrator's password may be rotating too
+		return nil, c.Transient(nil, "%s: %s answers with status 400: check the administrator's secret", r.Do, c.url.Host)
+	case !ok:
+		return nil, c.api.StatusError(r.Do, response.Status)
+	}
+	for into, pointer := range r.Take {
+		text := jsonapi.Text(response.Body, pointer)
+		if text == "" {
+			return nil, c.Permanent("%s: the answer has no text or number at %s", r.Do, pointer)
+		}
+		scope, name, _ := strings.Cut(into, ".")
+		c.scopes[scope][c.fieldFor(scope, name)] = secret.Copy([]byte(text))
+	}
+	return response.Body, nil
+}
+
+func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
+	c.scopes["key"] = v
+	proof := c.service.Proof
+	response, err := c.send(ctx, proof, nil)
+	switch ok, wrong := response.Matches(proof.OK...), response.Matches(proof.Refused...); {
+	case err != nil:
+		return err
+	case ok == wrong:
+		return c.Transient(nil, "%s: the answer of %s, with status %d, does not say whether the key is valid", proof.Do, c.url.Host, response.Status)
+	case wrong:
+		return c.Transient(target.ErrRefused, "%s: %s refuses the key, with status %d", proof.Do, c.url.Host, response.Status)
+	}
+	return nil
+}
+
+// Grant sends make. If the service makes the key, grant writes it into v.
+func (c *call) Grant(ctx context.Context, v target.Value) error {
+	c.scopes["new"] = v
+	_, err := c.do(ctx, c.service.Make, c.service.Admin)
+	return err
+}
+
+func (c *call) Revoke(ctx context.Context, v target.Value) error {
+	c.scopes["old"] = v
+	_, err := c.do(ctx, c.service.End, c.service.Admin)
+	return err
+}
+
+// loginAndCheck logs the administrator in, and checks the accounts of the values.
+func (c *call) loginAndCheck(ctx context.Context, values ...target.Value) error {
+	if c.service.Login != nil {
+		if _, err := c.do(ctx, c.service.Login, nil); err != nil {
+			return err
+		}
+	}
+	for _, v := range values {
+		if c.scopes["account"] = v; v == nil || c.service.Check == nil {
+			continue
+		}
+		if _, err := c.do(ctx, c.service.Check, c.service.Admin); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,148 @@
+// Package jsonapi is a small client for JSON APIs over HTTP. Its errors never contain a response
+// body, which could hold a secret.
+package jsonapi
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+const (
+	maxResponseBytes = 1 << 20          // bytes of the body of an answer
+	requestTimeout   = 10 * time.Second // for one request with its answer
+)
+
+// Client is a JSON API at one origin, for one call of a target. It follows no redirect and uses no proxy.
+type Client struct {
+	target.Step
+	Base      *url.URL
+	transport *http.Transport
+}
+
+func NewClient(s target.Step, base *url.URL, config *tls.Config, dialer *net.Dialer) Client {
+	return Client{s, base, &http.Transport{
+		DialContext: dialer.DialContext, TLSClientConfig: config, TLSHandshakeTimeout: requestTimeout,
+		DisableCompression: true, MaxResponseHeaderBytes: 16 << 10,
+	}}
+}
+
+func (h Client) Close() { h.transport.CloseIdleConnections() }
+
+// Send makes one request. path is escaped and begins with a slash. body is sent as JSON unless it is nil. Any status is an answer.
+func (h Client) Send(ctx context.Context, method, path string, headers map[string]string, body any) (Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	var data []byte
+	if body != nil {
+		var err error
+		if data, err = json.Marshal(body); err != nil {
+			return Response{}, h.Permanent("the request does not encode as JSON")
+		}
+	}
+	request, err := http.NewRequestWithContext(ctx, method, strings.TrimSuffix(h.Base.String(), "/")+path, bytes.NewReader(data))
+	if err != nil {
+		return Response{}, h.Permanent("the request to %s has no valid URL", h.Base.Host)
+	}
+	request.Header.Set("Content-Type", "application/json")
+	request.Header.Set("User-Agent", "hizo")
+	for name, text := range headers {
+		request.Header.Set(name, text)
+	}
+	response, err := h.transport.RoundTrip(request)
+	if err != nil {
+		return Response{}, h.HTTPError(ctx, h.Base, err)
+	}
+	text, err := io.ReadAll(io.LimitReader(response.Body, maxResponseBytes+1))
+	defer clear(text)
+	if err = errors.Join(err, response.Body.Close()); err != nil {
+		return Response{}, h.HTTPError(ctx, h.Base, err)
+	}
+	if len(text) > maxResponseBytes {
+		return Response{}, h.Permanent("%s answers with more than %d bytes", h.Base.Host, maxResponseBytes)
+	}
+	result := Response{Status: response.StatusCode}
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber()              // a float would round large ids
+	_ = decoder.Decode(&result.Body) // without JSON, the status alone is the answer
+	return result, nil
+}
+
+// StatusError makes the error for an answer to the administrator. call must hold no value.
+func (h Client) StatusError(call string, status int) error {
+	switch {
+	case status == http.StatusUnauthorized, status == http.StatusForbidden:
+		return h.Transient(nil, "%s: %s answers with status %d: check the administrator's secret and rights", call, h.Base.Host, status)
+	case status >= 500, status == http.StatusRequestTimeout, status == http.StatusTooEarly, status == http.StatusTooManyRequests:
+		return h.Transient(nil, "%s: %s answers with status %d", call, h.Base.Host, status)
+	case status/100 == 3:
+		return h.Permanent("%s: %s answers with status %d: redirects are not followed", call, h.Base.Host, status)
+	}
+	return h.Permanent("%s: %s gives an answer that is not expected, with status %d", call, h.Base.Host, status)
+}
+
+// Response is an answer of an API. Its body can hold keys, so no part of it goes into an error.
+type Response struct {
+	Status int
+	Body   any // decoded JSON, or nil
+}
+
+// At returns the part of a tree that a JSON pointer (RFC 6901) names, or nil.
+func At(tree any, pointer string) any {
+	for _, name := range strings.Split(pointer, "/")[1:] {
+		if list, ok := tree.([]any); ok {
+			i, err := strconv.Atoi(name)
+			if err != nil || i < 0 || i >= len(list) {
+				return nil
+			}
+			tree = list[i]
+			continue
+		}
+		object, _ := tree.(map[string]any)
+		tree = object[strings.ReplaceAll(strings.ReplaceAll(name, "~1", "/"), "~0", "~")]
+	}
+	return tree
+}
+
+// Text returns the string or number at a pointer, and "" for anything else.
+func Text(tree any, pointer string) string {
+	switch v := At(tree, pointer).(type) {
+	case string:
+		return v
+	case json.Number:
+		return v.String()
+	}
+	return ""
+}
+
+// BasicAuth returns the value of the header Authorization (RFC 7617).
+func BasicAuth(username, password string) string {
+	return "Basic " + base64.StdEncoding.EncodeToString([]byte(username+":"+password))
+}
+
+// Matches reports whether the answer matches one of the patterns. Anything but a string is compared as JSON.
+func (a Response) Matches(patterns ...string) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		status, condition, more := strings.Cut(pattern, " ")
+		if same := status == strconv.Itoa(a.Status); !same || !more {
+			return same
+		}
+		pointer, want, _ := strings.Cut(condition, "=")
+		part := At(a.Body, pointer)
+		text, _ := json.Marshal(part) // it was decoded from JSON
+		return part == want || string(text) == want
+	})
+}

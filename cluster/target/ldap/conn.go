@@ -1,0 +1,253 @@
+package ldap
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"time"
+
+	"github.com/go-ldap/ldap/v3"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// session is a connection that has logged in, with the account's entry as it was last read.
+type session struct {
+	*call
+	at    target.Address
+	conn  *ldap.Conn
+	close func()
+
+	values []string // of userPassword
+	csn    string   // entryCSN, which changes with each write; empty if the server shows none
+}
+
+var (
+	errDown    = errors.New("the server can't be reached")
+	errReplica = errors.New("the server takes no changes")
+	errChanged = errors.New("the entry has changed")
+)
+
+// limitedConn bounds how much a server can make the node read.
+type limitedConn struct {
+	net.Conn
+	limited io.Reader
+}
+
+func (c limitedConn) Read(p []byte) (int, error) { return c.limited.Read(p) }
+
+// connect logs in by a simple bind (RFC 4513, section 5.1.3).
+func (c *call) connect(ctx context.Context, at target.Address, as target.Login) (*session, error) {
+	if !as.IsSet() { // a bind without a password succeeds and proves nothing
+		return nil, c.Permanent("a login is missing: the secret and the administrator's secret need a DN as username, and a password")
+	}
+	raw, err := (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, "tcp", at.String())
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return nil, c.NetworkError(ctx, at, err)
+	case err != nil:
+		return nil, c.Transient(errDown, "%v", err)
+	}
+	var conn net.Conn = limitedConn{raw, io.LimitReader(raw, 256<<10)}
+	if at.TLS != nil && !c.startTLS {
+		secure := tls.Client(conn, at.TLS)
+		if err := secure.HandshakeContext(ctx); err != nil {
+			_ = raw.Close() // it has failed already
+			return nil, c.NetworkError(ctx, at, err)
+		}
+		conn = secure
+	}
+	s := &session{call: c, at: at, conn: ldap.NewConn(conn, false)}
+	s.conn.Start()
+	stop := context.AfterFunc(ctx, func() { _ = raw.Close() }) // the library takes no context
+	s.close = func() {
+		_ = s.conn.Close() // no answer is outstanding
+		stop()
+	}
+	if c.startTLS && s.conn.StartTLS(at.TLS) != nil {
+		err = c.Transient(ctx.Err(), "StartTLS fails at %s: check the options port, ca and server_name", at)
+	} else {
+		err = s.describeError(ctx, as.Username, s.conn.Bind(as.Username, string(as.Password.Reveal())))
+	}
+	if err != nil {
+		s.close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// describeError describes the result of an operation about dn (RFC 4511, appendix A).
+func (s *session) describeError(ctx context.Context, dn string, err error) error {
+	if err == nil {
+		return nil
+	}
+	e, ok := errors.AsType[*ldap.Error](err)
+	if !ok || e.ResultCode >= ldap.ErrorNetwork {
+		return s.NetworkError(ctx, s.at, err)
+	}
+	switch code := e.ResultCode; code {
+	case ldap.LDAPResultInvalidCredentials:
+		return s.Transient(target.ErrRefused, "%s refuses the login of %s (LDAP result 49): the password is wrong, or the account is locked, or access rules shut this node out", s.at, dn)
+	case ldap.LDAPResultReferral, ldap.LDAPResultUnwillingToPerform:
+		return s.Transient(errReplica, "%s is a replica or read-only (LDAP result %d): option host has to list the primary", s.at, code)
+	case ldap.LDAPResultAssertionFailed:
+		return s.Transient(errChanged, "somebody else has just changed %s", dn)
+	case ldap.LDAPResultInsufficientAccessRights:
+		return s.Permanent("%s does not allow the change of %s (LDAP result 50): its administrator has to grant write access to userPassword (olcAccess), "+
+			"or manage access if a password policy forbids it", s.at, dn)
+	case ldap.LDAPResultConstraintViolation:
+		return s.Permanent("the password policy of %s forbids the change (LDAP result 19): the directory's administrator has to check pwdCheckQuality and pwdMinAge", dn)
+	case ldap.LDAPResultNoSuchObject, ldap.LDAPResultInvalidDNSyntax:
+		return s.Permanent("%s shows no entry %s: the user's name has to be a whole DN", s.at, dn)
+	case ldap.LDAPResultConfidentialityRequired, ldap.LDAPResultStrongAuthRequired:
+		return s.Permanent("%s asks for a safer connection (LDAP result %d): check option tls", s.at, code)
+	default:
+		return s.Transient(nil, "%s answers with LDAP result %d", s.at, code)
+	}
+}
+
+// open logs in as the caller, and reads the account's entry.
+func (c *call) open(ctx context.Context, at target.Address) (*session, error) {
+	s, err := c.connect(ctx, at, c.caller)
+	if c.self && target.IsRefused(err) && c.New.IsSet() && !c.New.Password.Equal(c.caller.Password) {
+		s, err = c.connect(ctx, at, c.New)
+	}
+	if c.self {
+		err = target.PermanentIfRefused(err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := s.read(ctx); err != nil {
+		s.close()
+		return nil, err
+	}
+	return s, nil
+}
+
+func (s *session) read(ctx context.Context) error {
+	found, err := s.conn.Search(&ldap.SearchRequest{
+		BaseDN: s.dn, Scope: ldap.ScopeBaseObject, Filter: "(objectClass=*)", Attributes: []string{"userPassword", "entryCSN"},
+	})
+	switch {
+	case err != nil:
+		return s.describeError(ctx, s.dn, err)
+	case len(found.Entries) != 1:
+		return s.Permanent("%s does not show %s: its administrator has to grant read access (olcAccess)", s.at, s.dn)
+	}
+	s.values, s.csn = found.Entries[0].GetEqualFoldAttributeValues("userPassword"), found.Entries[0].GetEqualFoldAttributeValue("entryCSN")
+	return nil
+}
+
+// change adds and removes values of userPassword, if the entry is as it was read. Without any values, only entryCSN changes.
+func (s *session) change(ctx context.Context, add, remove []string) error {
+	r := ldap.NewModifyRequest(s.dn, nil)
+	if len(add) > 0 {
+		r.Add("userPassword", add)
+	}
+	if len(remove) > 0 { // an empty list would remove all
+		r.Delete("userPassword", remove)
+	}
+	return s.modifyIf(ctx, "(entryCSN="+ldap.EscapeFilter(s.csn)+")", r)
+}
+
+// modifyIf sends a change with the assertion control of RFC 4528.
+func (s *session) modifyIf(ctx context.Context, filter string, r *ldap.ModifyRequest) error {
+	compiled, err := ldap.CompileFilter(filter)
+	if err != nil {
+		return s.Permanent("%s shows an entryCSN that makes no filter", s.at)
+	}
+	r.Controls = []ldap.Control{ldap.NewControlString("1.3.6.1.1.12", true, string(compiled.Bytes()))}
+	return s.describeError(ctx, s.dn, s.conn.Modify(r))
+}
+
+// primary opens a session at the first host that takes changes. It sends each a change whose condition is never true: a replica refuses the
+// change before it looks at the condition.
+func (c *call) primary(ctx context.Context) (*session, error) {
+	var why error
+	replicas := 0
+	for _, at := range c.hosts {
+		s, err := c.open(ctx, at)
+		if err == nil {
+			err = s.modifyIf(ctx, "(!(objectClass=*))", ldap.NewModifyRequest(c.dn, nil))
+			if err == nil || errors.Is(err, errChanged) {
+				return s, nil
+			}
+			s.close()
+		}
+		if errors.Is(err, errReplica) {
+			replicas++
+		} else if why == nil || errors.Is(why, errDown) {
+			why = err
+		}
+	}
+	if replicas == len(c.hosts) {
+		return nil, c.Permanent("each server in option host is a replica or read-only: add the primary")
+	}
+	return nil, why
+}
+
+// everywhere calls f with a session at each server. It leaves out hosts that are down, as long as one runs: they copy the entry when they return.
+func (c *call) everywhere(ctx context.Context, f func(*session) error) error {
+	down := 0
+	for i, at := range c.servers {
+		s, err := c.open(ctx, at)
+		if err == nil {
+			err = f(s)
+			s.close()
+		} else if i < len(c.hosts) && errors.Is(err, errDown) && down+1 < len(c.hosts) {
+			down, err = down+1, nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// holds reports whether the entry shows a value for the password.
+func (s *session) holds(l target.Login) bool {
+	same, _ := matchPassword(s.values, l.Password)
+	return len(same) > 0
+}
+
+// verifyLogin logs in at the session's server, as a job does. It sends no password that the entry shows to be wrong, because failed logins can lock
+// the account (pwdLockout).
+func (s *session) verifyLogin(ctx context.Context, l target.Login) error {
+	same, unknown := matchPassword(s.values, l.Password)
+	if len(s.values) > 0 && len(same)+len(unknown) == 0 {
+		return s.Transient(target.ErrRefused, "the value of the secret is not a password of %s at %s: store the right one with `hizo secret put`, or use `hizo rotation run --reset`", s.dn, s.at)
+	}
+	job, err := s.connect(ctx, s.at, l)
+	if err == nil {
+		job.close()
+	} else if target.IsRefused(err) && len(same) > 0 {
+		return s.Permanent("%s has the password of %s, yet refuses the login: its administrator has to check the access rules for this node (olcAccess), "+
+			"the password policy (pwdAccountLockedTime, pwdMaxAge) and the module for the hash", s.at, s.dn)
+	}
+	return err
+}
+
+// oldValues returns the values of userPassword that stand for the old password, or none if that password is not valid.
+func (s *session) oldValues(ctx context.Context) ([]string, error) {
+	if !s.Old.IsSet() {
+		return nil, nil
+	}
+	same, unknown := matchPassword(s.values, s.Old.Password)
+	if len(same) > 0 {
+		return same, nil
+	}
+	switch err := s.verifyLogin(ctx, s.Old); {
+	case target.IsRefused(err):
+		unknown = nil
+	case err != nil:
+		return nil, err
+	case len(unknown) == 0:
+		return nil, s.Permanent("%s does not show userPassword of %s: its administrator has to grant write access, which includes reading (olcAccess)", s.at, s.dn)
+	case len(unknown) > 1:
+		return nil, s.Permanent("%s has %d passwords whose hashes Hizo can't compare, so it could not tell which one to retire: keep one of them", s.dn, len(unknown))
+	}
+	return unknown, s.read(ctx) // a password policy records logins in the entry
+}

@@ -1,0 +1,235 @@
+// Package ldap changes the password of an entry in OpenLDAP. Its attribute userPassword holds the hashes of both passwords until the old one is
+// retired. Values of other passwords stay.
+//
+// Each change holds only if the entry is still as it was read. So the server refuses a change that arrives late.
+package ldap
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/go-ldap/ldap/v3"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// rotator implements target.Target.
+type rotator struct{}
+
+// New returns the target of kind "ldap".
+func New() target.Target { return rotator{} }
+
+// call is one call.
+type call struct {
+	target.PasswordCall
+	hosts    []target.Address // one of them takes changes
+	servers  []target.Address // hosts, then those of option verify_at
+	startTLS bool
+	scheme   string
+
+	dn     string       // of the account
+	caller target.Login // reads and changes the entry
+	self   bool         // there is no administrator
+}
+
+func readOptions(config map[string]string) (*call, error) {
+	o := target.ReadOptions(config)
+	c := &call{PasswordCall: o.PasswordCall(), startTLS: o.Choice("starttls", "no", "yes") == "yes", scheme: o.Choice("hash", "SSHA", "SSHA512")}
+	port := 636
+	if c.startTLS || config["tls"] == "disable" {
+		port = 389
+	}
+	like := o.Address(port)
+	if c.startTLS && like.TLS == nil {
+		o.Fail("option starttls is of no use with tls=disable")
+	}
+	c.hosts = o.Addresses("host", like)
+	c.servers = slices.Concat(c.hosts, o.Addresses("verify_at", like))
+	return c, o.Err()
+}
+
+func (rotator) Check(config map[string]string) error {
+	_, err := readOptions(config)
+	return err
+}
+
+func beginCall(a target.Attempt, name string) (*call, error) {
+	c, err := readOptions(a.Config)
+	if err := c.Begin("ldap", name, a, err); err != nil {
+		return nil, err
+	}
+	if c.dn = cmp.Or(c.New.Username, c.Old.Username, c.InitialUsername); c.dn == "" {
+		return nil, c.Permanent("the secret does not say whose password this is: put the DN into the field %s, or set option username", c.Fields.UsernameField)
+	}
+	c.caller, c.self = target.AdminLogin(a.Admin), a.Admin == nil || a.Config[target.OptionAdmin] == a.Vault+"/"+a.Path
+	switch {
+	case c.self && c.Old.IsSet() && name != "retire":
+		c.caller = c.Old
+	case c.self:
+		c.caller = c.New
+	case sameDN(c.dn, c.caller.Username):
+		return nil, c.Permanent("%s is the administrator's own account: rotate the administrator's secret itself, without option admin", c.dn)
+	}
+	return c, nil
+}
+
+func sameDN(a, b string) bool {
+	x, errA := ldap.ParseDN(a)
+	y, errB := ldap.ParseDN(b)
+	return errA == nil && errB == nil && x.EqualFold(y)
+}
+
+// atPrimary calls f with a session at the primary, and with the values that stand for the old password there.
+func (c *call) atPrimary(ctx context.Context, f func(s *session, old []string) error) error {
+	s, err := c.primary(ctx)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	if s.csn == "" {
+		return s.Permanent("%s does not show entryCSN of %s: Hizo needs OpenLDAP, and read access to that attribute (olcAccess)", s.at, s.dn)
+	}
+	old, err := s.oldValues(ctx)
+	if err != nil {
+		return err
+	}
+	return f(s, old)
+}
+
+// verifyOld proves the current value, if it has to log in.
+func (s *session) verifyOld(ctx context.Context) error {
+	if !s.Old.IsSet() || s.Attempt.Reset {
+		return nil
+	}
+	return target.PermanentIfRefused(s.verifyLogin(ctx, s.Old))
+}
+
+func (rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, error) {
+	c, err := beginCall(a, "stage")
+	if err != nil {
+		return nil, err
+	}
+	if err := c.atPrimary(ctx, func(s *session, _ []string) error { return s.verifyOld(ctx) }); err != nil {
+		return nil, err
+	}
+	return c.NextValue()
+}
+
+func (rotator) Apply(ctx context.Context, a target.Attempt) error {
+	c, err := beginCall(a, "apply")
+	if err != nil {
+		return err
+	}
+	return c.atPrimary(ctx, func(s *session, old []string) error {
+		switch {
+		case !c.New.IsSet():
+			return c.Permanent("the new value has no field %s", c.Fields.PasswordField)
+		case s.holds(c.New):
+			return nil
+		case c.Old.IsSet() && !a.Reset && len(old) == 0: // or this call is late, and would bring back a retired password
+			return c.Permanent("the current value of the secret is no longer a password of %s", c.dn)
+		}
+		return s.change(ctx, []string{hashPassword(c.scheme, c.New.Password)}, nil)
+	})
+}
+
+func (rotator) Verify(ctx context.Context, a target.Attempt) error {
+	c, err := beginCall(a, "verify")
+	if err != nil {
+		return err
+	}
+	primary, err := c.primary(ctx)
+	if err != nil {
+		return err
+	}
+	primary.close()
+	return c.everywhere(ctx, func(s *session) error {
+		if primary.holds(c.New) && len(s.values) > 0 && !s.holds(c.New) {
+			return c.Transient(nil, "the password has not reached %s yet: check its replication", s.at)
+		}
+		return target.PermanentIfRefused(s.verifyLogin(ctx, c.New))
+	})
+}
+
+func (rotator) Retire(ctx context.Context, a target.Attempt) error {
+	c, err := beginCall(a, "retire")
+	if err != nil || !c.Old.IsSet() {
+		return err
+	}
+	err = c.atPrimary(ctx, func(s *session, old []string) error {
+		switch {
+		case !s.holds(c.New):
+			return c.Permanent("the new value is not a password of %s, so the old one stays", c.dn)
+		case len(old) == 0:
+			return nil
+		}
+		return s.change(ctx, nil, old)
+	})
+	if err != nil {
+		return err
+	}
+	return c.everywhere(ctx, func(s *session) error {
+		if err := s.verifyLogin(ctx, c.Old); err == nil {
+			return c.Transient(nil, "%s still accepts the old password: check its replication", s.at)
+		} else if !target.IsRefused(err) {
+			return err
+		}
+		return s.verifyLogin(ctx, c.New)
+	})
+}
+
+// Fence removes the new password, unless the old one is not valid: then nobody could log in. It writes even if there is nothing to remove, so
+// that the server refuses an Apply that is still on its way.
+func (rotator) Fence(ctx context.Context, a target.Attempt) error {
+	c, err := beginCall(a, "fence")
+	if err != nil || !c.New.IsSet() {
+		return err
+	}
+	err = c.atPrimary(ctx, func(s *session, old []string) error {
+		remove, _ := matchPassword(s.values, c.New.Password)
+		if c.Old.IsSet() && len(old) == 0 {
+			remove = nil
+		}
+		if err := s.change(ctx, nil, remove); len(remove) > 0 || !errors.Is(err, target.ErrPermanent) {
+			return err
+		}
+		return nil // the server allows no change, so it allows no late one either
+	})
+	if c.self && target.IsRefused(err) {
+		return nil // neither password is valid
+	}
+	return err
+}
+
+func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
+	c, err := beginCall(a, "try")
+	if !r.Check(err, "the options are valid") {
+		return r
+	}
+	err = c.atPrimary(ctx, func(s *session, old []string) error {
+		if others := len(s.values) - len(old); others > 0 {
+			r.Add(target.Warning, "%s has other passwords (%d), which no rotation ends", c.dn, others)
+		}
+		return nil
+	})
+	if !r.Check(err, "one of the hosts takes changes, and shows the entry %s", c.dn) {
+		return r
+	}
+	for i, at := range c.servers {
+		s, err := c.open(ctx, at)
+		if err == nil {
+			err = s.verifyOld(ctx)
+			s.close()
+		}
+		if i < len(c.hosts) && errors.Is(err, errDown) {
+			r.Add(target.Warning, "%s can't be reached, and a rotation does not wait for it unless option verify_at lists it", at)
+			continue
+		}
+		r.Check(err, "%s answers, and does not refuse the current value", at)
+	}
+	r.Add(target.Unchecked, "write access to userPassword, the password policy, and whether the servers know the hash %s", c.scheme)
+	r.Add(target.Unchecked, "replicas that are in neither host nor verify_at, because a primary does not list them")
+	return r
+}

@@ -1,0 +1,133 @@
+package ldap_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/ldap"
+	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/cluster/target/targettest"
+)
+
+// Hashes of "first-password" and "other-password", by slappasswd and openssl passwd.
+const (
+	firstSSHA  = "{SSHA}Abe/ZMn/3ztN9u5TotRxC8y22ZjTd9/k"
+	firstCrypt = "{CRYPT}$5$one$YtO4cTo7fvx64KCGP0Goopo0q4oIXH0VIpWZE9h77M4"
+	otherCrypt = "{CRYPT}$5$two$trRZcoPcjQ79i4oV3YWMynOKooCyVigCt56/rfrtnBA"
+)
+
+func TestLDAP(t *testing.T) {
+	t.Parallel()
+	db := servertest.StartLDAP(t, false)
+	for name, admin := range map[string]target.Value{"administrator": targettest.Login(servertest.LDAPRotator, servertest.LDAPPassword), "itself": nil} {
+		t.Run(name, func(t *testing.T) {
+			targettest.Target(t, func(t *testing.T) targettest.Subject {
+				dn := db.Account(t, fmt.Sprintf("train, (*) %d", targettest.NextID()), "", firstSSHA)
+				s := targettest.Subject{
+					Kind: "ldap", Target: ldap.New(), Config: db.Config(), Admin: admin, First: targettest.Login(dn, "first-password"),
+					Login:   func(v target.Value) error { return db.Login(dn, string(v["password"].Reveal())) },
+					Overlap: true, External: true, Stride: 2,
+				}
+				if admin != nil {
+					s.Server = targettest.Server{Port: db.Port, Stop: db.Stop, Start: db.Start, Log: db.Log}
+				}
+				return s
+			})
+		})
+	}
+}
+
+func TestLDAPEntries(t *testing.T) {
+	t.Parallel()
+	db, to := servertest.StartLDAP(t, true), ldap.New()
+	attempt := func(dn string) target.Attempt {
+		a := target.Attempt{Config: db.Config(), Admin: targettest.Login(servertest.LDAPRotator, servertest.LDAPPassword), Old: targettest.Login(dn, "first-password")}
+		a.Config["hash"] = "SSHA512"
+		return a
+	}
+	for name, c := range map[string]struct {
+		values, kept   []string
+		reset, refused bool
+		refusal        string
+	}{
+		"not hashed":         {values: []string{"first-password"}},
+		"unknown hash":       {values: []string{"other-password", firstCrypt}, kept: []string{"other-password"}},
+		"another password":   {values: []string{otherCrypt, firstSSHA}, kept: []string{otherCrypt}},
+		"two unknown hashes": {values: []string{otherCrypt, firstCrypt}, refusal: "which one to retire"},
+		"out of step":        {values: []string{"other-password"}, refusal: "--reset", refused: true},
+		"reset":              {values: []string{"other-password"}, kept: []string{"other-password"}, reset: true},
+		"remote":             {values: []string{firstSSHA}, refusal: "olcAccess"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dn := db.Account(t, name, "", c.values...)
+			a := attempt(dn)
+			a.Reset = c.reset
+			before := db.Values(t, dn, "entryCSN")
+			err := targettest.DryRunAndStage(t, to, &a, c.refusal)
+			if errors.Is(err, target.ErrRefused) != c.refused {
+				t.Errorf("ErrRefused should be %v: %v", c.refused, err)
+			}
+			if !slices.Equal(before, db.Values(t, dn, "entryCSN")) {
+				t.Error("the entry has changed before apply")
+			}
+			if err != nil {
+				return
+			}
+			targettest.Finish(t, to, a)
+			got := db.Values(t, dn, "userPassword")
+			if last := len(got) - 1; !slices.Equal(got[:last], c.kept) || !strings.HasPrefix(got[last], "{SSHA512}") {
+				t.Errorf("the entry has %q, want %q and a hash", got, c.kept)
+			}
+		})
+	}
+	t.Run("a replica that lags does not lock the account", func(t *testing.T) {
+		dn := db.Account(t, "lags", servertest.LDAPLockout, firstCrypt)
+		replica, a := db.Replica(t), attempt(dn)
+		replica.Await(t, dn)
+		replica.Lag(t)
+		a.Config["verify_at"] = replica.HostPort()
+		_ = targettest.DryRunAndStage(t, to, &a, "")
+		for range 3 {
+			if err := errors.Join(to.Apply(t.Context(), a), to.Verify(t.Context(), a)); err == nil || errors.Is(err, target.ErrPermanent) {
+				t.Errorf("want to wait for the replica: %v", err)
+			}
+		}
+		if err := replica.Login(dn, "first-password"); err != nil {
+			t.Error(err)
+		}
+	})
+	t.Run("a change that arrives after the fence is refused", func(t *testing.T) {
+		dn := db.Account(t, "late", "", firstSSHA)
+		a, proxy := attempt(dn), servertest.StartProxy(t, db.Port)
+		_ = targettest.DryRunAndStage(t, to, &a, "")
+		through := a
+		through.Config = proxy.Config(a.Config)
+		for n := range 50 { // requests can reach the proxy in one piece, so the change has no fixed number
+			frozen, done := proxy.FreezeRequest(n%10), make(chan error, 1)
+			go func() { done <- to.Apply(t.Context(), through) }()
+			select {
+			case <-frozen:
+			case err := <-done:
+				done <- err
+			}
+			fenced := to.Fence(t.Context(), a)
+			proxy.Thaw()
+			if err := <-done; fenced == nil && err != nil && strings.Contains(err.Error(), "has just changed") {
+				return
+			}
+			if err := errors.Join(fenced, to.Fence(t.Context(), a)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		t.Error("the server took each late change")
+	})
+	t.Run("the administrator", func(t *testing.T) {
+		a := attempt("")
+		a.Old = targettest.Login("CN=Rotator, o=test", servertest.LDAPPassword)
+		_ = targettest.DryRunAndStage(t, to, &a, "the administrator's own account")
+	})
+}

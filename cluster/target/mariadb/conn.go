@@ -1,0 +1,318 @@
+package mariadb
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"database/sql"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"io"
+	"log"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/go-sql-driver/mysql"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// Marks of errors.
+var (
+	errRejected      = errors.New("the server runs, and has turned the login away")
+	errAuthenticated = errors.New("the server has accepted the password, and then ended the login")
+	errBlocked       = errors.New("too many wrong passwords have blocked the account")
+	errNoAccount     = errors.New("there is no such account")
+)
+
+// accountName is an account of MariaDB: a user name, and the hosts that the user may come from.
+type accountName struct{ user, host string }
+
+func (a accountName) String() string { return a.user + "@" + a.host }
+
+// quoted writes the account as an identifier. Backticks are escaped in the same way in every sql_mode.
+func (a accountName) quoted() string { return quoteName(a.user) + "@" + quoteName(a.host) }
+
+func quoteName(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
+
+// session is one connection of one call.
+type session struct {
+	*sql.Conn
+	db   *sql.DB
+	addr target.Address
+	target.Step
+}
+
+// openSession logs in. With several, one text may hold several statements. A password is never sent itself, only the answer to a
+// challenge: the methods that would send a password are switched off.
+func openSession(ctx context.Context, s target.Step, a target.Address, l target.Login, name string, several bool) (*session, error) {
+	c := mysql.NewConfig()
+	c.Net, c.Addr, c.TLS = "tcp", a.String(), a.TLS
+	c.User, c.Passwd = l.Username, string(l.Password.Reveal())
+	c.AllowCleartextPasswords, c.AllowOldPasswords, c.AllowFallbackToPlaintext = false, false, false
+	c.MultiStatements = several
+	c.ConnectionAttributes = "program_name:" + name
+	c.Logger = log.New(io.Discard, "", 0) // the driver would log text of the server
+	// The server ends a session that does nothing. So a leader that was stopped does not keep its lock for ever.
+	c.Params = map[string]string{"wait_timeout": "15", "lock_wait_timeout": "5", "max_statement_time": "10"}
+	connector, err := mysql.NewConnector(c)
+	if err != nil {
+		return nil, s.Permanent("the options do not make a connection")
+	}
+	db := sql.OpenDB(connector)
+	conn, err := db.Conn(ctx)
+	// If the server's question ends in a zero byte, the driver (v1.10.1) cuts that byte off and the login fails. The question
+	// for ed25519 is random, so this happens once in 256 logins, and another try helps.
+	for tries := 0; errors.Is(err, mysql.ErrMalformPkt) && tries < 3; tries++ {
+		conn, err = db.Conn(ctx)
+	}
+	if err != nil {
+		_ = db.Close() // there is no connection to lose
+		var mark error
+		_, responded := errors.AsType[*mysql.MySQLError](err)
+		if _, certificate := errors.AsType[*tls.CertificateVerificationError](err); responded || certificate || errors.Is(err, mysql.ErrNoTLS) {
+			mark = errRejected
+		}
+		return nil, target.Annotate(describeError(ctx, s, a, err, l.Username), mark, "")
+	}
+	return &session{conn, db, a, s}, nil
+}
+
+// close closes the connection, which releases the session's locks.
+func (m *session) close() {
+	_, _ = m.Conn.Close(), m.db.Close() // the server has answered everything
+}
+
+func (m *session) exec(ctx context.Context, about, query string) error {
+	_, err := m.ExecContext(ctx, query)
+	return describeError(ctx, m.Step, m.addr, err, about)
+}
+
+// column returns the first column of a query's result. Its error is the driver's.
+func (m *session) column(ctx context.Context, query string, args ...any) (all []string, _ error) {
+	rows, err := m.QueryContext(ctx, query, args...)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = rows.Close() }() // rows.Err reports errors
+	names, err := rows.Columns()
+	if err != nil || len(names) == 0 {
+		return nil, err
+	}
+	var first sql.NullString
+	into := append([]any{&first}, slices.Repeat([]any{new(any)}, len(names)-1)...)
+	for rows.Next() {
+		if err := rows.Scan(into...); err != nil {
+			return nil, err
+		}
+		all = append(all, first.String)
+	}
+	return all, rows.Err()
+}
+
+var versionPattern = regexp.MustCompile(`^(?:5\.5\.5-)?(\d+)\.(\d+)\.`)
+
+// supported returns an error unless the server is a MariaDB whose accounts can have several passwords.
+func (m *session) supported(ctx context.Context) error {
+	var version string
+	if err := m.QueryRowContext(ctx, "SELECT VERSION()").Scan(&version); err != nil {
+		return describeError(ctx, m.Step, m.addr, err, "")
+	}
+	parts := versionPattern.FindStringSubmatch(version)
+	if parts == nil || !strings.Contains(version, "MariaDB") {
+		return m.Permanent("%s is not MariaDB", m.addr)
+	}
+	major, _ := strconv.Atoi(parts[1]) // digits
+	minor, _ := strconv.Atoi(parts[2])
+	if major < 10 || major == 10 && minor < 4 {
+		return m.Permanent("%s is MariaDB %d.%d: 10.4 is the first that holds two passwords for one account", m.addr, major, minor)
+	}
+	return nil
+}
+
+// lock takes the named lock for changes of an account. It ends the session that holds the lock: that session belongs to this
+// attempt or to one that is over, and its leader was stopped.
+func (m *session) lock(ctx context.Context, a accountName) error {
+	sum := sha256.Sum256([]byte("hizo/" + a.quoted()))
+	name := "hizo/" + hex.EncodeToString(sum[:16])
+	for {
+		var got sql.NullInt64
+		if err := m.QueryRowContext(ctx, "SELECT GET_LOCK(?, 0)", name).Scan(&got); err != nil {
+			return describeError(ctx, m.Step, m.addr, err, a.String())
+		}
+		if got.Int64 == 1 {
+			return nil
+		}
+		var holder sql.NullInt64
+		if err := m.QueryRowContext(ctx, "SELECT IS_USED_LOCK(?)", name).Scan(&holder); err != nil {
+			return describeError(ctx, m.Step, m.addr, err, a.String())
+		}
+		if holder.Valid {
+			if _, err := m.ExecContext(ctx, "KILL "+strconv.FormatInt(holder.Int64, 10)); err != nil && !hasErrorNumber(err, 1094) {
+				return describeError(ctx, m.Step, m.addr, err, a.String())
+			}
+		}
+		if err := target.Pause(ctx); err != nil {
+			return m.NetworkError(ctx, m.addr, err)
+		}
+	}
+}
+
+// authRule is one rule of an account. A login that passes any of the rules gets in.
+type authRule struct {
+	Plugin string `json:"plugin"`
+	Auth   string `json:"authentication_string"`
+}
+
+func (r authRule) clause() string {
+	if r.Auth == "" {
+		return quoteName(r.Plugin)
+	}
+	return quoteName(r.Plugin) + " USING '" + strings.ReplaceAll(r.Auth, "'", "''") + "'"
+}
+
+// passes says whether a login passes this rule.
+func (r authRule) passes(l target.Login) bool {
+	switch r.Plugin {
+	case pluginNative:
+		return r.Auth == nativeHash(l.Password)
+	case pluginEd25519:
+		return r.Auth == ed25519Hash(l.Password)
+	}
+	return false
+}
+
+// isPassword says whether this program could have set the rule.
+func (r authRule) isPassword() bool { return r.Plugin == pluginNative || r.Plugin == pluginEd25519 }
+
+// placeholder says whether the rule stands for no password.
+func (r authRule) placeholder() bool { return r.isPassword() && (r.Auth == "" || r.Auth == "invalid") }
+
+// rules reads the rules of an account, in the server's order. mysql.global_priv holds them as
+//
+//	{"plugin": P1, "authentication_string": A1, "auth_or": [{}, {"plugin": P2, "authentication_string": A2}]}
+//
+// where {} stands for P1 and A1.
+func (m *session) rules(ctx context.Context, a accountName) ([]authRule, error) {
+	text, err := m.priv(ctx, a)
+	if err != nil {
+		return nil, err
+	}
+	rules, err := parseRules(text)
+	if err != nil {
+		return nil, m.Permanent("mysql.global_priv of %s holds what this program does not know", a)
+	}
+	return rules, nil
+}
+
+// priv reads the JSON that the server stores for an account.
+func (m *session) priv(ctx context.Context, a accountName) (text []byte, err error) {
+	err = m.QueryRowContext(ctx, "SELECT Priv FROM mysql.global_priv WHERE User = ? AND Host = ?", a.user, a.host).Scan(&text)
+	if errors.Is(err, sql.ErrNoRows) {
+		return nil, m.Transient(errors.Join(target.ErrPermanent, errNoAccount), "there is no account %s at %s: set option user_host if its hosts are others", a, m.addr)
+	}
+	return text, describeError(ctx, m.Step, m.addr, err, a.String())
+}
+
+func parseRules(text []byte) ([]authRule, error) {
+	var priv struct {
+		authRule
+		Or []authRule `json:"auth_or"`
+	}
+	if err := json.Unmarshal(text, &priv); err != nil {
+		return nil, err
+	}
+	if len(priv.Or) == 0 {
+		return []authRule{priv.authRule}, nil
+	}
+	for i, r := range priv.Or {
+		if r == (authRule{}) {
+			priv.Or[i] = priv.authRule
+		}
+	}
+	return priv.Or, nil
+}
+
+// set stores the rules of an account. An account without rules would need no password, so it gets one that nobody passes.
+func (m *session) set(ctx context.Context, a accountName, rules []authRule) error {
+	rules = slices.DeleteFunc(slices.Clone(rules), authRule.placeholder)
+	if len(rules) == 0 {
+		rules = []authRule{{pluginNative, "invalid"}}
+	}
+	var clauses []string
+	for _, r := range rules {
+		if strings.Contains(r.Auth, `\`) { // sql_mode decides whether a backslash escapes something
+			return m.Permanent("the account %s logs in through %s with a backslash in its settings, which cannot be written back", a, r.Plugin)
+		}
+		clauses = append(clauses, r.clause())
+	}
+	return m.exec(ctx, a.String(), "ALTER USER "+a.quoted()+" IDENTIFIED VIA "+strings.Join(clauses, " OR "))
+}
+
+func hasErrorNumber(err error, number uint16) bool {
+	e, ok := errors.AsType[*mysql.MySQLError](err)
+	return ok && e.Number == number
+}
+
+// describeError describes an error without repeating the server's text. account is the account that the call was about.
+func describeError(ctx context.Context, s target.Step, a target.Address, err error, account string) error {
+	if err == nil {
+		return nil
+	}
+	e, ok := errors.AsType[*mysql.MySQLError](err)
+	if !ok {
+		if errors.Is(err, mysql.ErrNativePassword) || errors.Is(err, mysql.ErrCleartextPassword) || errors.Is(err, mysql.ErrOldPassword) || errors.Is(err, mysql.ErrUnknownPlugin) {
+			return s.Permanent("%s wants %s to log in by a method that shows the password, or that is unknown", a, account)
+		}
+		if errors.Is(err, mysql.ErrMalformPkt) && ctx.Err() == nil {
+			// The driver reports this when the server asks a third time.
+			return s.Transient(target.ErrRefused, "%s refuses the login of %s, or the account has more than two passwords", a, account)
+		}
+		return s.NetworkError(ctx, a, err)
+	}
+	switch n := e.Number; n {
+	case 1045, 1698:
+		return s.Transient(target.ErrRefused, "%s refuses the login of %s (error %d)", a, account, n)
+	case 4151:
+		return s.Permanent("%s is locked at %s (error %d): ALTER USER with ACCOUNT UNLOCK opens it", account, a, n)
+	case 4150:
+		return s.Transient(errBlocked, "%s blocks %s (error %d, max_password_errors): stop the job that repeats a wrong password, then run FLUSH PRIVILEGES", a, account, n)
+	case 1820, 1862:
+		return s.Transient(errAuthenticated, "the password of %s has expired at %s (error %d, PASSWORD EXPIRE)", account, a, n)
+	case 1203, 1226:
+		return s.Transient(errAuthenticated, "%s has reached a limit at %s (error %d): look at max_user_connections and the account's limits", account, a, n)
+	case 1129:
+		return s.Transient(nil, "%s blocks the address of this node (error %d, max_connect_errors): FLUSH HOSTS lifts that", a, n)
+	case 1130:
+		return s.Permanent("%s has no account whose host part matches the address of this node (error %d)", a, n)
+	case 3159:
+		return s.Permanent("%s has require_secure_transport (error %d): look at option tls", a, n)
+	case 1047:
+		return s.Transient(nil, "%s is not ready (error %d): a Galera node is joining, or is cut off from the others", a, n)
+	case 1524:
+		return s.Permanent("%s has not loaded the plugin for %s (error %d): look at option plugin", a, account, n)
+	case 1044, 1142, 1143, 1227, 1370:
+		return s.Permanent("the administrator may not do this to %s (error %d): it needs CREATE USER on *.* and SELECT on mysql.global_priv", account, n)
+	case 1396:
+		return s.Permanent("there is no account %s at %s, or it may not be changed (error %d)", account, a, n)
+	case 1290, 1836:
+		return s.Transient(nil, "%s refuses the change (error %d): look at its read_only and strict_password_validation", a, n)
+	case 1040:
+		return s.Transient(nil, "%s has no connection left (error %d): look at its max_connections", a, n)
+	case 1205, 1969, 3024:
+		return s.Transient(nil, "%s takes too long (error %d): another session holds a lock", a, n)
+	case 1053, 1317, 1927:
+		return s.Transient(nil, "%s ended the session (error %d)", a, n)
+	case 1095:
+		return s.Permanent("the administrator may not end the sessions of %s (error %d): it needs CONNECTION ADMIN on *.*", account, n)
+	case 1049, 1146, 1147, 1141, 1959:
+		return s.Permanent("what a statement names is not there (error %d): look at the options creation and revocation", n)
+	case 1064:
+		return s.Permanent("%s does not understand a statement (error %d): look at the options creation and revocation", a, n)
+	default:
+		return s.Transient(nil, "%s answers with error %d", a, n)
+	}
+}

@@ -1,0 +1,284 @@
+// Package mariadb changes the password of a MariaDB account.
+//
+//	mode=dual          one account, which accepts both passwords until the old one is retired
+//	mode=alternating   two accounts in turn, for a proxy between client and server that knows one password per account
+//
+// Since 10.4 an account can have several rules, each of which lets a login in (IDENTIFIED VIA … OR …). Apply adds a rule for
+// the new password, Retire removes the old one's, and Fence removes the new one's. These changes may be repeated or arrive
+// late, and undo nothing. Apply also checks that the old password is valid. So a call that arrives after another rotation does
+// not bring back a retired password. A session that changes an account holds a named lock on it, and the next session ends the
+// one that holds the lock.
+//
+// The order of the rules matters to clients. The server tries the first rule with what the client sent unasked, and asks the
+// client again for each further rule. go-sql-driver, PyMySQL and older C libraries answer such a question once. So the new
+// password comes first and the old one second, and both are of the kind that clients send unasked. The server always asks for
+// ed25519, so that is only for two accounts.
+//
+// NewUsers creates and drops accounts for leases.
+package mariadb
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// rotator implements target.Target.
+type rotator struct{}
+
+// New returns the target of kind "mariadb".
+func New() target.Target { return rotator{} }
+
+// call is one call.
+type call struct {
+	target.PasswordCall
+	serverOptions
+	verify   bool   // false: nodes can't log in as the account, so its stored hash is the proof
+	userHost string // the hosts that the account may come from
+	plugin   string
+}
+
+func readOptions(config map[string]string) (*call, error) {
+	o := target.ReadOptions(config)
+	c := &call{
+		PasswordCall: o.PasswordCall(), serverOptions: readServerOptions(o), userHost: o.Text("user_host", "%"), plugin: o.Choice("plugin", pluginNative, pluginEd25519),
+		verify: o.Choice("verify", "yes", "no") == "yes",
+	}
+	c.ReadMode(o, "dual", "accounts")
+	if c.plugin == pluginEd25519 && c.Accounts == nil {
+		o.Fail("plugin=ed25519 is for mode=alternating")
+	}
+	return c, o.Err()
+}
+
+func (rotator) Check(config map[string]string) error {
+	_, err := readOptions(config)
+	return err
+}
+
+func beginCall(a target.Attempt, name string) (*call, error) {
+	c, err := readOptions(a.Config)
+	if err = c.Begin("mariadb", name, a, err); err == nil && !target.AdminLogin(a.Admin).IsSet() {
+		err = c.Permanent("MariaDB lets no account add a password to itself: set option admin to a secret with the fields username and password")
+	}
+	return c, err
+}
+
+func (rotator) Stage(ctx context.Context, a target.Attempt) (v target.Value, err error) {
+	err = runStep(ctx, a, "stage", func(c *call, g *group) error {
+		name, err := c.NextAccount()
+		if err != nil {
+			return err
+		}
+		if _, err := g.primary.rules(ctx, accountName{name, c.userHost}); err != nil {
+			return err
+		}
+		if c.MustVerifyOld() {
+			// A blocked account has the right hash, and the rotation lifts the block.
+			if err := ignoreAfterAuth(c.verifyLogin(ctx, g, g.primary, c.Old)); err != nil && !errors.Is(err, errBlocked) {
+				return err
+			}
+		}
+		v, err = c.NextValue()
+		return err
+	})
+	return v, err
+}
+
+// verifyLogin checks that the account has the password at a server, and then logs in. The server answers a wrong password, a wrong host and a
+// missing certificate alike. The stored hash tells them apart.
+func (c *call) verifyLogin(ctx context.Context, g *group, s *server, l target.Login) error {
+	if s == g.primary {
+		if err := c.has(ctx, s.session, l); err != nil {
+			return err
+		}
+	} else if err := g.await(ctx, s, c.account(l), func(rules []authRule) bool { return admits(rules, l) }); err != nil {
+		return err
+	}
+	if !c.verify {
+		return nil
+	}
+	err := c.login(ctx, s, l)
+	if !target.IsRefused(err) {
+		return err
+	}
+	why := "the host part of the account, or another account with this name,"
+	if priv, _ := s.settings(ctx, c.account(l)); strings.Trim(string(priv["ssl_type"]), "0") != "" && (s.addr.TLS == nil || string(priv["ssl_type"]) != "1") {
+		why = "its demand for TLS or a client certificate (REQUIRE)"
+	}
+	return c.Permanent("%s has this password at %s, but %s keeps this node out: let the nodes in, or set verify=no", c.account(l), s.addr, why)
+}
+
+// has returns nil if the stored rules of the account accept a login.
+func (c *call) has(ctx context.Context, s *session, l target.Login) error {
+	rules, err := s.rules(ctx, c.account(l))
+	if err == nil && !admits(rules, l) {
+		return c.WrongPassword(l, s.addr)
+	}
+	return err
+}
+
+func (c *call) login(ctx context.Context, s *server, l target.Login) error {
+	session, err := openSession(ctx, c.Step, s.addr, l, "hizo verify", false)
+	if err == nil {
+		session.close()
+	}
+	return err
+}
+
+// ignoreAfterAuth drops an error that came after the server had accepted the password.
+func ignoreAfterAuth(err error) error {
+	if errors.Is(err, errAuthenticated) {
+		return nil
+	}
+	return err
+}
+
+func (rotator) Apply(ctx context.Context, a target.Attempt) error {
+	return runStep(ctx, a, "apply", func(c *call, g *group) error {
+		s := g.primary.session
+		if err := c.lock(ctx, s); err != nil {
+			return err
+		}
+		rules, err := s.rules(ctx, c.account(c.New))
+		if err != nil || admits(rules, c.New) {
+			return err
+		}
+		if c.MustVerifyOld() {
+			if err := c.has(ctx, s, c.Old); err != nil {
+				return err
+			}
+		}
+		next := []authRule{passwordRule(c.plugin, c.New.Password)}
+		for _, r := range rules {
+			if r.passes(c.Old) {
+				next = append(next, r)
+			}
+		}
+		next = append(next, slices.DeleteFunc(rules, func(r authRule) bool { return r.passes(c.Old) })...)
+		return s.set(ctx, c.account(c.New), next)
+	})
+}
+
+func (rotator) Verify(ctx context.Context, a target.Attempt) error {
+	return runStep(ctx, a, "verify", func(c *call, g *group) error {
+		logsIn := func(s *server) error { return ignoreAfterAuth(c.verifyLogin(ctx, g, s, c.New)) }
+		if err := logsIn(g.primary); err != nil {
+			return err
+		}
+		return g.others(logsIn)
+	})
+}
+
+// Retire removes the old password, and waits until the other servers have followed.
+func (rotator) Retire(ctx context.Context, a target.Attempt) error {
+	return runStep(ctx, a, "retire", func(c *call, g *group) error {
+		if err := c.retire(ctx, g.primary.session); err != nil || !c.Old.IsSet() {
+			return err
+		}
+		return g.others(func(s *server) error {
+			return g.await(ctx, s, c.account(c.Old), func(rules []authRule) bool { return !admits(rules, c.Old) })
+		})
+	})
+}
+
+// retire also removes every other password of the new account, if there are two accounts.
+func (c *call) retire(ctx context.Context, s *session) error {
+	if err := c.lock(ctx, s); err != nil {
+		return err
+	}
+	rules, err := s.rules(ctx, c.account(c.New))
+	if err != nil {
+		return err
+	}
+	if !admits(rules, c.New) {
+		return c.WrongPassword(c.New, s.addr)
+	}
+	if c.Old.Username != c.New.Username {
+		err = c.without(ctx, s, c.account(c.New), rules, func(r authRule) bool { return r.isPassword() && !r.passes(c.New) })
+		if err != nil || c.Old.Username == "" {
+			return err
+		}
+		if rules, err = s.rules(ctx, c.account(c.Old)); err != nil && !errors.Is(err, errNoAccount) {
+			return err
+		}
+	}
+	return c.without(ctx, s, c.account(c.Old), rules, func(r authRule) bool { return r.passes(c.Old) })
+}
+
+// Fence ends the attempt's session and removes the new password, unless the old one is not valid: then nobody could log in.
+func (rotator) Fence(ctx context.Context, a target.Attempt) error {
+	c, err := beginCall(a, "fence")
+	if err != nil || c.New.Username == "" { // without a new value, the attempt has changed nothing
+		return err
+	}
+	g := c.connect(ctx, c.Step, target.AdminLogin(a.Admin), c.SessionName(), false)
+	defer g.close()
+	at := g.servers[0]
+	if err = g.err; err == nil {
+		at, err = g.primary, c.fence(ctx, g.primary.session)
+	}
+	// What made Apply fail, such as a missing right, fails here too. It does not matter if the new password is not valid.
+	if errors.Is(err, errNoAccount) || target.IsPermanent(err) && c.verify && target.IsRefused(c.login(ctx, at, c.New)) {
+		return nil
+	}
+	return err
+}
+
+func (c *call) fence(ctx context.Context, s *session) error {
+	if err := c.lock(ctx, s); err != nil {
+		return err
+	}
+	rules, err := s.rules(ctx, c.account(c.New))
+	if err != nil || c.account(c.Old) == c.account(c.New) && !admits(rules, c.Old) {
+		return err
+	}
+	return c.without(ctx, s, c.account(c.New), rules, func(r authRule) bool { return r.passes(c.New) })
+}
+
+// runStep logs in as the administrator, finds the primary and runs f.
+func runStep(ctx context.Context, a target.Attempt, name string, f func(*call, *group) error) error {
+	c, err := beginCall(a, name)
+	if err != nil {
+		return err
+	}
+	g := c.connect(ctx, c.Step, target.AdminLogin(a.Admin), c.SessionName(), false)
+	defer g.close()
+	if g.err != nil {
+		return g.err
+	}
+	return f(c, g)
+}
+
+// lock locks the accounts of the attempt.
+func (c *call) lock(ctx context.Context, s *session) error {
+	locks := []accountName{c.account(c.New)}
+	if c.Old.Username != "" && c.Old.Username != c.New.Username {
+		locks = append(locks, c.account(c.Old))
+	}
+	slices.SortFunc(locks, func(a, b accountName) int { return strings.Compare(a.user, b.user) })
+	for _, account := range locks {
+		if err := s.lock(ctx, account); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *call) account(l target.Login) accountName { return accountName{l.Username, c.userHost} }
+
+// without removes the rules for which a condition holds. It changes nothing if there are none.
+func (c *call) without(ctx context.Context, s *session, a accountName, rules []authRule, which func(authRule) bool) error {
+	if !slices.ContainsFunc(rules, which) {
+		return nil
+	}
+	return s.set(ctx, a, slices.DeleteFunc(slices.Clone(rules), which))
+}
+
+// admits says whether an account with these rules accepts a login.
+func admits(rules []authRule, l target.Login) bool {
+	return l.IsSet() && slices.ContainsFunc(rules, func(r authRule) bool { return r.passes(l) })
+}

@@ -1,0 +1,71 @@
+package mariadb_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/mariadb"
+	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/cluster/target/targettest"
+)
+
+func TestMariaDB(t *testing.T) {
+	t.Parallel()
+	db := servertest.StartMariaDB(t)
+	// The least that an administrator needs.
+	db.Exec(t, `SET SESSION sql_log_off = 1`, `INSTALL SONAME 'auth_ed25519'`,
+		`CREATE USER rotator IDENTIFIED BY 'rotator-password'`,
+		`GRANT CREATE USER ON *.* TO rotator`, `GRANT SELECT ON mysql.global_priv TO rotator`)
+	subject := func(config map[string]string, username string) targettest.Subject {
+		return targettest.Subject{
+			Kind: "mariadb", Target: mariadb.New(), Config: config,
+			Admin: targettest.Login("rotator", "rotator-password"), First: targettest.Login(username, "first-password"),
+			Login: func(v target.Value) error {
+				return db.Login(string(v["username"].Reveal()), string(v["password"].Reveal()))
+			},
+			Server:  targettest.Server{Port: db.Port, Stop: db.Stop, Start: db.Start, Log: db.Log},
+			Overlap: true, External: true,
+		}
+	}
+	account := func(t *testing.T, name, how string) {
+		db.Exec(t, `SET SESSION sql_log_off = 1`, fmt.Sprintf("CREATE USER `%s`@'%%' IDENTIFIED %s", name, how))
+	}
+	t.Run("dual", func(t *testing.T) {
+		targettest.Target(t, func(t *testing.T) targettest.Subject {
+			name := targettest.HostileName()
+			account(t, name, "BY 'first-password'")
+			return subject(db.Config(), name)
+		})
+	})
+	t.Run("alternating", func(t *testing.T) {
+		targettest.Target(t, func(t *testing.T) targettest.Subject {
+			a, b := fmt.Sprintf("train_%d", targettest.NextID()), fmt.Sprintf("train_%d", targettest.NextID())
+			account(t, a, "BY 'first-password'")
+			account(t, b, "BY 'second-password'")
+			s := subject(targettest.With(db.Config(), "mode", "alternating", "accounts", a+","+b), a)
+			s.Stride = 4
+			return s
+		})
+	})
+	t.Run("ed25519", func(t *testing.T) {
+		targettest.Target(t, func(t *testing.T) targettest.Subject {
+			a, b := fmt.Sprintf("train_%d", targettest.NextID()), fmt.Sprintf("train_%d", targettest.NextID())
+			account(t, a, "VIA ed25519 USING PASSWORD('first-password')")
+			account(t, b, "VIA ed25519 USING PASSWORD('second-password')")
+			s := subject(targettest.With(db.Config(), "mode", "alternating", "accounts", a+","+b, "plugin", "ed25519"), a)
+			s.Stride = 8
+			return s
+		})
+	})
+}
+
+func TestOptions(t *testing.T) {
+	targettest.Options(t, mariadb.New(), map[string]string{
+		"":                            "",
+		"plugin=ed25519":              "for mode=alternating",
+		"mode=alternating accounts=a": "takes two accounts",
+		"mode=alternating accounts=a,b plugin=ed25519": "",
+		"mode=dual accounts=a,b":                       "for mode=alternating",
+	})
+}

@@ -1,0 +1,217 @@
+package mariadb
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// MariaDB replicates accounts. So a call changes the primary alone, and then waits until the other servers have the change. A replica accepts
+// ALTER USER too, unless it is read-only, and the primary never learns of that.
+
+// replicaLagTimeout is how long one call waits for a replica. The leader calls again later.
+const replicaLagTimeout = 2 * time.Second
+
+// serverOptions name the servers.
+type serverOptions struct {
+	hosts    []target.Address // one is the primary; the others may be down
+	verifyAt []target.Address // have to answer
+	replica  bool             // a server that replicates from another may be changed
+}
+
+func readServerOptions(o *target.Options) serverOptions {
+	like := o.Address(3306)
+	return serverOptions{o.Addresses("host", like), o.Addresses("verify_at", like), o.Choice("replica", "no", "yes") == "yes"}
+}
+
+// server is a named server.
+type server struct {
+	*session       // of the administrator; only addr is valid if err is set
+	err      error // why there is no session
+	required bool  // it is in option verify_at
+	state    map[string]string
+	replica  bool
+	doubtful bool // it has been a replica since it started, and the administrator may not see whether it still is one
+}
+
+// number returns a variable that look has read.
+func (s *server) number(name string) float64 {
+	n, _ := strconv.ParseFloat(s.state[name], 64) // 0 if the server has no such variable
+	return n
+}
+
+func (s *server) galera() bool { return s.state["WSREP_ON"] == "ON" }
+
+// readState finds out the server's role. Slave_running does not tell it: that is OFF as soon as the replica loses its primary.
+func (s *server) readState(ctx context.Context) error {
+	if err := s.supported(ctx); err != nil {
+		return err
+	}
+	lines, err := s.column(ctx, `SELECT CONCAT(VARIABLE_NAME, '=', VARIABLE_VALUE) FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME IN
+		('SLAVES_RUNNING', 'SLAVES_CONNECTED', 'SLAVE_HEARTBEAT_PERIOD', 'WSREP_CLUSTER_SIZE', 'WSREP_CLUSTER_STATE_UUID')
+		UNION ALL SELECT CONCAT(VARIABLE_NAME, '=', VARIABLE_VALUE) FROM information_schema.GLOBAL_VARIABLES WHERE VARIABLE_NAME IN
+		('READ_ONLY', 'WSREP_ON', 'HOSTNAME', 'PORT', 'SERVER_ID', 'MAX_PASSWORD_ERRORS')`)
+	if err != nil {
+		return describeError(ctx, s.Step, s.addr, err, "")
+	}
+	s.state = map[string]string{}
+	for _, line := range lines {
+		name, value, _ := strings.Cut(line, "=")
+		s.state[name] = value
+	}
+	if s.replica = s.number("SLAVES_RUNNING") > 0; s.replica {
+		return nil
+	}
+	sources, err := s.column(ctx, "SHOW ALL SLAVES STATUS") // also lists replication that is stopped
+	if hasErrorNumber(err, 1227) {
+		s.doubtful, err = s.number("SLAVE_HEARTBEAT_PERIOD") > 0 && s.number("SLAVES_CONNECTED") == 0, nil
+	}
+	s.replica = len(sources) > 0
+	return describeError(ctx, s.Step, s.addr, err, "")
+}
+
+// identity is the same for two addresses of one server, and for the nodes of one Galera cluster.
+func (s *server) identity() string {
+	if s.galera() {
+		return s.state["WSREP_CLUSTER_STATE_UUID"]
+	}
+	return s.state["HOSTNAME"] + " " + s.state["PORT"] + " " + s.state["SERVER_ID"]
+}
+
+// group is the servers of one call.
+type group struct {
+	servers []*server // those of option host come first
+	primary *server
+	err     error // why there is no primary
+}
+
+func (g *group) close() {
+	for _, s := range g.servers {
+		if s.Conn != nil {
+			s.close()
+		}
+	}
+}
+
+// connect logs in at all servers, and finds the primary. name and several are those of openSession.
+func (m serverOptions) connect(ctx context.Context, s target.Step, admin target.Login, name string, several bool) *group {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // the sessions outlast the context of their login
+	all := slices.Concat(m.hosts, m.verifyAt)
+	g := &group{}
+	for i, a := range all {
+		g.servers = append(g.servers, &server{session: &session{addr: a}, required: i >= len(m.hosts)})
+	}
+	visit := func(ctx context.Context, i int) error {
+		session, err := openSession(ctx, s, all[i], admin, name, several)
+		if err != nil {
+			return err
+		}
+		g.servers[i].session = session
+		return g.servers[i].readState(ctx)
+	}
+	if len(all) == 1 {
+		g.servers[0].err = visit(ctx, 0)
+	} else {
+		for i, err := range s.VisitAll(ctx, all, visit) {
+			g.servers[i].err = err
+		}
+	}
+	g.primary, g.err = m.choose(s, g.servers[:len(m.hosts)])
+	return g
+}
+
+// writable returns nil if accounts may be changed at a server.
+func (m serverOptions) writable(s *server) error {
+	var mark error // in a list, a fail-over may be under way
+	if len(m.hosts) == 1 {
+		mark = target.ErrPermanent
+	}
+	switch {
+	case s.err != nil:
+		return s.err
+	case s.replica && !m.replica:
+		return s.Transient(mark, "%s is a replica: name the primary in option host too (host=a,b,c); in a chain or a ring, set replica=yes", s.addr)
+	case s.state["READ_ONLY"] != "OFF":
+		return s.Transient(nil, "%s is read-only (read_only): name the primary in option host too (host=a,b,c)", s.addr)
+	case s.doubtful && !m.replica && len(m.hosts) == 1:
+		return s.Transient(nil, "%s may be a replica whose replication is stopped: the administrator needs SLAVE MONITOR on *.* to see that", s.addr)
+	}
+	return nil
+}
+
+func (m serverOptions) choose(s target.Step, hosts []*server) (primary *server, _ error) {
+	var unreached, unfit error
+	for _, host := range hosts {
+		switch err := m.writable(host); {
+		case err != nil:
+			unreached, unfit = cmp.Or(unreached, host.err), cmp.Or(unfit, err)
+		case primary == nil:
+			primary = host
+		case !m.replica && host.identity() != primary.identity():
+			return nil, s.Transient(nil, "both %s and %s look like a primary: let one of them replicate, or set read_only there", primary.addr, host.addr)
+		}
+	}
+	if primary == nil {
+		return nil, cmp.Or(unreached, unfit)
+	}
+	return primary, nil
+}
+
+// others calls f for each server beside the primary, until there is an error. It leaves out a server of option host that is down: that
+// server gets the changes from the primary when it is back.
+func (g *group) others(f func(*server) error) error {
+	for _, s := range g.servers {
+		switch {
+		case s == g.primary || s.down() && !s.required:
+		case s.err != nil:
+			return s.err
+		default:
+			if err := f(s); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (s *server) down() bool {
+	return s.err != nil && !errors.Is(s.err, errRejected) && !target.IsPermanent(s.err)
+}
+
+// await waits until the rules of an account at a server are as wanted. The rules are nil if there is no such account. Logins would not
+// do for this: with max_password_errors, they would block the account.
+func (g *group) await(ctx context.Context, s *server, a accountName, wanted func([]authRule) bool) error {
+	for end := time.Now().Add(replicaLagTimeout); ; {
+		last := time.Now().After(end)
+		caughtUp := last && g.caughtUp(ctx, s)
+		rules, err := s.rules(ctx, a)
+		switch {
+		case err != nil && !errors.Is(err, errNoAccount):
+			return err
+		case wanted(rules):
+			return nil
+		case caughtUp:
+			return s.Permanent("%s has caught up with the primary, but %s differs there: look at its replication filters, such as replicate_do_db", s.addr, a)
+		case last:
+			return s.Transient(nil, "%s does not have the change of %s yet: its replication lags or is stopped", s.addr, a)
+		}
+		if err := target.Pause(ctx); err != nil {
+			return s.NetworkError(ctx, s.addr, err)
+		}
+	}
+}
+
+// caughtUp reports whether a replica is known to have handled all that the primary has logged.
+func (g *group) caughtUp(ctx context.Context, s *server) bool {
+	var position string
+	var behind int
+	return s.replica && g.primary != nil && g.primary.QueryRowContext(ctx, "SELECT @@gtid_binlog_pos").Scan(&position) == nil &&
+		s.QueryRowContext(ctx, "SELECT MASTER_GTID_WAIT(?, 0)", position).Scan(&behind) == nil && behind == 0
+}

@@ -1,0 +1,40 @@
+package mariadb_test
+
+import (
+	"context"
+	"database/sql"
+	"testing"
+
+	"github.com/hizo/hizo/cluster/target/mariadb"
+	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/cluster/target/targettest"
+)
+
+func TestMariaDBUsers(t *testing.T) {
+	t.Parallel()
+	db := servertest.StartMariaDB(t)
+	db.Exec(t, `SET SESSION sql_log_off = 1`, `CREATE DATABASE iris`, `CREATE TABLE iris.measurements AS SELECT 42 AS sepal`,
+		`CREATE USER maker IDENTIFIED BY 'maker-password'`, `GRANT CREATE USER, CONNECTION ADMIN ON *.* TO maker`,
+		`GRANT SELECT ON mysql.global_priv TO maker`, `GRANT SELECT ON iris.* TO maker WITH GRANT OPTION`)
+	targettest.Users(t, func(t *testing.T) targettest.Maker {
+		return targettest.Maker{
+			Kind: "mariadb", Users: mariadb.NewUsers(), Admin: targettest.Login("maker", "maker-password"),
+			Config: targettest.With(db.Config(), "creation", `GRANT SELECT ON iris.* TO {{name}}; ALTER USER {{name}} WITH MAX_USER_CONNECTIONS 5`),
+			Server: targettest.Server{Port: db.Port, Stop: db.Stop, Start: db.Start, Log: db.Log},
+			Login:  db.Login,
+			Use: func(name, password string) error {
+				return db.Try(name, password, func(ctx context.Context, c *sql.DB) error {
+					_, err := c.ExecContext(ctx, `SELECT sepal FROM iris.measurements`)
+					return err
+				})
+			},
+			Known: func(t testing.TB, name string) bool {
+				return len(db.Query(t, `SELECT User FROM mysql.global_priv WHERE User = ?`, name)) > 0
+			},
+			Hold: func(t testing.TB, name, password string) func() error {
+				return db.Hold(t, name, password)
+			},
+			Renews: true,
+		}
+	})
+}

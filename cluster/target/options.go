@@ -1,0 +1,177 @@
+package target
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// OptionAdmin names the secret that holds the administrator's login: VAULT/PATH. The engine of rotations reads that secret, and
+// gives it to the target as Attempt.Admin.
+const OptionAdmin = "admin"
+
+// Options reads the options of a target, and collects what is wrong with them. An option that no code has asked for is wrong
+// too: otherwise a misspelt option would be ignored.
+type Options struct {
+	config map[string]string
+	known  []string
+	errs   []string
+}
+
+// ReadOptions starts to read the options of a rotation or lease role. Finish with Err.
+func ReadOptions(config map[string]string) *Options {
+	return &Options{config: config, known: []string{OptionAdmin}}
+}
+
+// Lookup returns the value of an option and whether it is set, even if to the empty string.
+func (o *Options) Lookup(name string) (string, bool) {
+	text, ok := o.config[name]
+	return text, ok
+}
+
+// Accept marks an option as known without reading it.
+func (o *Options) Accept(name string) { o.known = append(o.known, name) }
+
+// Text reads an option. It returns byDefault if the option is missing or empty.
+func (o *Options) Text(name, byDefault string) string {
+	o.Accept(name)
+	if v := o.config[name]; v != "" {
+		return v
+	}
+	return byDefault
+}
+
+// Number reads an integer option that must be from low to high, inclusive.
+func (o *Options) Number(name string, byDefault, low, high int) int {
+	text := o.Text(name, strconv.Itoa(byDefault))
+	n, err := strconv.Atoi(text)
+	if err != nil || n < low || n > high {
+		o.Fail("option %s: %q is not a number from %d to %d", name, text, low, high)
+	}
+	return n
+}
+
+// Choice reads an option with a few possible values. The first one is the default.
+func (o *Options) Choice(name string, choices ...string) string {
+	text := o.Text(name, choices[0])
+	if !slices.Contains(choices, text) {
+		o.Fail("option %s: %q is none of %s", name, text, strings.Join(choices, ", "))
+	}
+	return text
+}
+
+// List reads a comma-separated option. It returns nil if the option is missing or empty.
+func (o *Options) List(name string) []string {
+	text := o.Text(name, "")
+	if text == "" {
+		return nil
+	}
+	return strings.Split(text, ",")
+}
+
+// Fail records a problem, which Err reports.
+func (o *Options) Fail(format string, args ...any) {
+	o.errs = append(o.errs, fmt.Sprintf(format, args...))
+}
+
+// Err returns everything that was wrong as one error.
+func (o *Options) Err() error {
+	var unknown []string
+	for name := range o.config {
+		if !slices.Contains(o.known, name) {
+			unknown = append(unknown, name)
+		}
+	}
+	if len(unknown) > 0 {
+		slices.Sort(unknown)
+		slices.Sort(o.known)
+		o.Fail("unknown option %s; known are %s", strings.Join(unknown, ", "), strings.Join(slices.Compact(o.known), ", "))
+	}
+	if len(o.errs) == 0 {
+		return nil
+	}
+	return errors.New(strings.Join(o.errs, "; "))
+}
+
+// Address is where a server listens, and how its certificate is checked.
+type Address struct {
+	Host string
+	Port int
+	TLS  *tls.Config // nil: the connection is not encrypted
+
+	ServerName string // option server_name
+}
+
+func (a Address) String() string { return net.JoinHostPort(a.Host, strconv.Itoa(a.Port)) }
+
+// Address reads the options host, port, tls, ca and server_name.
+func (o *Options) Address(port int) Address {
+	if o.config["host"] == "" {
+		o.Fail("option host is missing")
+	}
+	return o.OptionalAddress(port)
+}
+
+// OptionalAddress is like address, but option host may be missing.
+func (o *Options) OptionalAddress(port int) Address {
+	a := Address{Host: o.Text("host", ""), Port: o.Number("port", port, 1, 65535), ServerName: o.Text("server_name", "")}
+	ca, name := o.Text("ca", ""), cmp.Or(a.ServerName, a.Host)
+	switch o.Choice("tls", "verify-full", "require", "disable") {
+	case "verify-full":
+		a.TLS = &tls.Config{ServerName: name, MinVersion: tls.VersionTLS12, RootCAs: o.RootCAs(ca)}
+	case "require":
+		// The connection is encrypted, but any server may answer. This is for servers whose certificate cannot be checked.
+		a.TLS = &tls.Config{ServerName: name, MinVersion: tls.VersionTLS12, InsecureSkipVerify: true}
+	case "disable":
+		if ca != "" {
+			o.Fail("option ca is of no use with tls=disable")
+		}
+	}
+	return a
+}
+
+// Addresses reads an option that lists HOST or HOST:PORT, such as verify_at. like is what address has returned: it gives the default port and
+// the settings of TLS.
+func (o *Options) Addresses(name string, like Address) []Address {
+	var all []Address
+	for _, text := range o.List(name) {
+		a, ok := like.WithHost(strings.TrimSpace(text))
+		if !ok {
+			o.Fail("option %s: %q is neither HOST nor HOST:PORT", name, text)
+		}
+		all = append(all, a)
+	}
+	return all
+}
+
+// WithHost returns the address HOST or HOST:PORT with the settings of a. Its certificate must have the name in option server_name, or else HOST.
+func (a Address) WithHost(text string) (_ Address, ok bool) {
+	a.Host = strings.Trim(text, "[]")
+	if host, port, err := net.SplitHostPort(text); err == nil {
+		a.Host = host
+		a.Port, _ = strconv.Atoi(port) // 0 is refused below
+	}
+	if a.TLS != nil {
+		a.TLS = a.TLS.Clone()
+		a.TLS.ServerName = cmp.Or(a.ServerName, a.Host)
+	}
+	return a, a.Host != "" && a.Port >= 1 && a.Port <= 65535
+}
+
+// RootCAs parses the value of option ca. It returns nil for the authorities of the node's system.
+func (o *Options) RootCAs(ca string) *x509.CertPool {
+	if ca == "" {
+		return nil
+	}
+	pool := x509.NewCertPool()
+	if !pool.AppendCertsFromPEM([]byte(ca)) {
+		o.Fail("option ca holds no PEM certificate")
+	}
+	return pool
+}

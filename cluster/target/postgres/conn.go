@@ -1,0 +1,279 @@
+package postgres
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// transactionLimits bounds how long a transaction may last at the server. So a leader that was stopped in the middle does not keep its
+// lock for ever: its session ends, and the server rolls back what was not committed.
+const transactionLimits = `SET LOCAL statement_timeout = '10s'; SET LOCAL lock_timeout = '5s'; SET LOCAL idle_in_transaction_session_timeout = '10s'`
+
+// maxMessageBytes bounds the memory that an answer of the server can take.
+const maxMessageBytes = 1 << 20
+
+// server is a PostgreSQL server, and the database to connect to.
+type server struct {
+	target.Address
+	database     string
+	loginTimeout time.Duration // with a login
+}
+
+// session is one connection of one call.
+type session struct {
+	conn     *pgconn.PgConn
+	server   server
+	user     string
+	identity // set by identify
+	target.Step
+}
+
+// These mark errors of a login.
+var (
+	errDown          = errors.New("the server does not answer")
+	errAuthenticated = errors.New("the server has accepted the password, and refused the session for another reason")
+	errPooler        = errors.New("a pooler refuses the login")
+)
+
+// openSession logs in. name is what the server shows of the session in pg_stat_activity.
+func openSession(ctx context.Context, s target.Step, server server, l target.Login, name string) (*session, error) {
+	c, err := pgconn.ParseConfig("host=localhost user=none dbname=none sslmode=disable")
+	if err != nil {
+		return nil, s.Transient(nil, "the environment of this node changes how PostgreSQL is reached; unset the variables PG*")
+	}
+	c.Host, c.Port, c.Database, c.TLSConfig = server.Host, uint16(server.Port), server.database, server.TLS
+	c.User, c.Password = l.Username, string(l.Password.Reveal())
+	c.Fallbacks, c.ConnectTimeout = nil, server.loginTimeout
+	c.RuntimeParams = map[string]string{"application_name": name, "client_encoding": "UTF8"}
+	c.MaxProtocolMessageBodyLen = maxMessageBytes
+	c.RequireAuth = "scram-sha-256"                      // the server gets no password, and one that accepts any password is refused
+	c.OnNotice = func(*pgconn.PgConn, *pgconn.Notice) {} // notices are text of the server
+	var exchange exchangeTracker
+	c.BuildFrontend = exchange.begin
+	conn, err := pgconn.ConnectConfig(ctx, c)
+	if err != nil {
+		return nil, loginError(ctx, s, server, err, l.Username, exchange.authenticated())
+	}
+	return &session{conn: conn, server: server, user: l.Username, Step: s}, nil
+}
+
+// exchangeTracker notes how far a login has come, which the errors of the driver do not say.
+type exchangeTracker struct {
+	to        io.Writer
+	front     *pgproto3.Frontend
+	responded bool // the server's SCRAM challenge
+}
+
+func (e *exchangeTracker) begin(r io.Reader, w io.Writer) *pgproto3.Frontend {
+	*e = exchangeTracker{to: w, front: pgproto3.NewFrontend(r, e)}
+	return e.front
+}
+
+func (e *exchangeTracker) Write(b []byte) (int, error) {
+	if !e.responded && e.front.GetAuthType() == pgproto3.AuthTypeSASLContinue {
+		e.responded = true
+	}
+	return e.to.Write(b)
+}
+
+func (e *exchangeTracker) authenticated() bool {
+	return e.responded && e.front.GetAuthType() == pgproto3.AuthTypeOk
+}
+
+// loginError names the setting that keeps a role out. proven says that the server had accepted the password by then.
+func loginError(ctx context.Context, s target.Step, at server, err error, role string, proven bool) error {
+	// A wrong setting ends an attempt that can still end. Other calls wait until the setting is mended.
+	var setting error
+	if s.Name == "stage" || s.Name == "verify" {
+		setting = target.ErrPermanent
+	}
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok {
+		_, certificate := errors.AsType[*tls.CertificateVerificationError](err)
+		switch text := err.Error(); { // the driver has no types for these two
+		case errors.Is(err, errNotScram), strings.Contains(text, "require_auth check failed"):
+			return s.Transient(setting, "%s does not ask %s for a SCRAM password: use the method scram-sha-256 in pg_hba.conf; `hizo rotation run --reset` replaces a password that is stored as MD5", at, role)
+		case errors.Is(err, errNoTLS), strings.Contains(text, "server refused TLS connection"):
+			return s.Transient(setting, "%s offers no TLS: set ssl (PostgreSQL) or client_tls_sslmode (PgBouncer) there, or option tls", at)
+		case certificate, ctx.Err() != nil:
+			return s.NetworkError(ctx, at.Address, err)
+		case errors.Is(err, context.DeadlineExceeded):
+			return s.Transient(errDown, "%s does not answer in time", at)
+		}
+		return markError(s.NetworkError(ctx, at.Address, err), errDown)
+	}
+	switch code := e.Code; {
+	case code == "28P01":
+		return s.Transient(target.ErrRefused, "%s refuses the login of %s: the password is wrong (SQLSTATE %s)", at, role, code)
+	case code == "28000" && proven:
+		return s.Transient(setting, "the role %s has NOLOGIN at %s (SQLSTATE %s): give it LOGIN", role, at, code)
+	case code == "28000" && strings.Contains(e.Message, "pg_hba.conf"): // the file has this name in every language
+		return s.Transient(setting, "pg_hba.conf of %s does not let %s into database %s from this node (SQLSTATE %s): add a line for the nodes of the cluster", at, role, at.database, code)
+	case code == "28000":
+		return s.Transient(setting, "%s asks %s for a client certificate or another proof that a node does not have (SQLSTATE %s): add a line for the nodes to pg_hba.conf, with scram-sha-256 and without clientcert", at, role, code)
+	case code == "08P01":
+		return s.Transient(errors.Join(setting, errPooler), "%s is a connection pooler, and does not let %s into database %s (SQLSTATE %s): check its [databases], and its auth_query or auth_file (option auth_file_at); a pooler belongs in option verify_at, not in host", at, role, at.database, code)
+	case code == "53300" && proven:
+		return s.Transient(errAuthenticated, "%s has no connection left for %s (SQLSTATE %s): see CONNECTION LIMIT of the role and of database %s, and max_connections", at, role, code, at.database)
+	case code == "42501" && proven:
+		return s.Transient(errors.Join(target.ErrPermanent, errAuthenticated), "%s lacks the right CONNECT on database %s at %s (SQLSTATE %s): grant it, or set option database", role, at.database, at, code)
+	case code == "57P01", code == "57P02", code == "57P03":
+		return s.Transient(errDown, "%s is starting or stopping (SQLSTATE %s)", at, code)
+	case proven:
+		return markError(describeError(ctx, s, at.Address, err, role), errAuthenticated)
+	}
+	return describeError(ctx, s, at.Address, err, role)
+}
+
+// markError adds a mark to an Error.
+func markError(err, mark error) error {
+	if e, ok := errors.AsType[*target.Error](err); ok {
+		return &target.Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(e.Err, mark)}
+	}
+	return err
+}
+
+// close closes the connection. The server has answered everything by then.
+func (p *session) close() {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	_ = p.conn.Close(ctx) // the server ends the session with the connection
+}
+
+// exec runs statements without parameters; several are separated by semicolons.
+func (p *session) exec(ctx context.Context, statements string) error {
+	return p.conn.Exec(ctx, statements).Close()
+}
+
+// value returns the only column of a query's first row, as text, and whether there is a row. The statement has no name, because
+// a pooler between us and the server may give the next one to another session.
+func (p *session) value(ctx context.Context, query, arg string) (string, bool, error) {
+	response := p.conn.ExecParams(ctx, query, [][]byte{[]byte(arg)}, nil, nil, nil).Read()
+	if response.Err != nil || len(response.Rows) == 0 {
+		return "", false, response.Err
+	}
+	return string(response.Rows[0][0]), true, nil
+}
+
+// locked runs f in a transaction. Only one such transaction about the same role runs at a time.
+func (p *session) locked(ctx context.Context, role string, f func() error) error {
+	err := p.exec(ctx, `BEGIN; `+transactionLimits)
+	if err == nil {
+		_, _, err = p.value(ctx, `SELECT pg_advisory_xact_lock(hashtextextended('hizo/' || $1, 0))`, role)
+	}
+	if err == nil {
+		err = f()
+	}
+	if err == nil {
+		err = p.exec(ctx, `COMMIT`)
+	} else {
+		_ = p.exec(ctx, `ROLLBACK`) // if it fails, the server rolls back when the session closes
+	}
+	return describeError(ctx, p.Step, p.server.Address, err, role)
+}
+
+// row returns the first row of a query as text, or nil if there is none. Its errors are those of describeError.
+func (p *session) row(ctx context.Context, query string, args ...string) ([]string, error) {
+	var params [][]byte
+	for _, a := range args {
+		params = append(params, []byte(a))
+	}
+	response := p.conn.ExecParams(ctx, query, params, nil, nil, nil).Read()
+	if response.Err != nil || len(response.Rows) == 0 {
+		return nil, describeError(ctx, p.Step, p.server.Address, response.Err, p.user)
+	}
+	row := make([]string, maxColumns) // so a server that sends too few columns causes no panic
+	for i := range min(len(row), len(response.Rows[0])) {
+		row[i] = string(response.Rows[0][i])
+	}
+	return row, nil
+}
+
+const maxColumns = 8
+
+// terminate ends all other sessions for which a condition holds, and waits until they are gone.
+func (p *session) terminate(ctx context.Context, which string, arg string) error {
+	for {
+		left, _, err := p.value(ctx, `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND `+which, arg)
+		if err != nil {
+			return describeError(ctx, p.Step, p.server.Address, err, arg)
+		}
+		if left == "0" {
+			return nil
+		}
+		if err := target.Pause(ctx); err != nil {
+			return p.NetworkError(ctx, p.server.Address, err)
+		}
+	}
+}
+
+const requiredPrivileges = "it needs CREATEROLE and, since PostgreSQL 16, ADMIN OPTION on the role; a role with SUPERUSER or REPLICATION may need a superuser"
+
+// describeError describes an error without repeating the server's text. role is the role that the call was about.
+func describeError(ctx context.Context, s target.Step, a target.Address, err error, role string) error {
+	if err == nil {
+		return nil
+	}
+	if _, ours := errors.AsType[*target.Error](err); ours {
+		return err
+	}
+	refused, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok {
+		return s.NetworkError(ctx, a, err)
+	}
+	switch code := refused.Code; code {
+	case "42501":
+		return s.Permanent("the administrator may not do this to %s (SQLSTATE %s): %s", role, code, requiredPrivileges)
+	case "42704":
+		return s.Permanent("there is no role %s at %s (SQLSTATE %s)", role, a, code)
+	case "3D000":
+		return s.Permanent("there is no such database at %s (SQLSTATE %s): set option database", a, code)
+	case "25006":
+		return s.Transient(nil, "%s is read-only (SQLSTATE %s): add the primary to option host", a, code)
+	case "2BP01":
+		return s.Transient(nil, "objects still depend on %s (SQLSTATE %s): name their databases in option databases, or write option revocation", role, code)
+	case "55P03", "57014":
+		return s.Transient(nil, "%s takes too long (SQLSTATE %s): another session holds a lock", a, code)
+	case "53300":
+		return s.Transient(nil, "%s has no connection left (SQLSTATE %s): see max_connections", a, code)
+	case "57P01", "57P02", "57P03", "25P03":
+		return s.Transient(nil, "%s ended the session (SQLSTATE %s)", a, code)
+	default:
+		return s.Transient(nil, "%s answers with SQLSTATE %s", a, code)
+	}
+}
+
+// scramText matches a verifier. No character of it needs quoting.
+var scramText = regexp.MustCompile(`^SCRAM-SHA-256\$4096:[A-Za-z0-9+/=]+\$[A-Za-z0-9+/=]+:[A-Za-z0-9+/=]+$`)
+
+// passwordClause is the clause that sets a password.
+func passwordClause(v string) string {
+	if !scramText.MatchString(v) {
+		panic("target: not a SCRAM verifier") // the server would log the text, and take it for a password
+	}
+	return fmt.Sprintf("PASSWORD '%s'", v)
+}
+
+// sqlState returns the SQLSTATE of the server's error, or "" if the error is not the server's.
+func sqlState(err error) string {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && len(e.Code) == 5 {
+		return e.Code
+	}
+	return ""
+}
+
+// quoteName quotes a name for a statement.
+func quoteName(name string) string {
+	return `"` + strings.ReplaceAll(strings.ReplaceAll(name, "\x00", ""), `"`, `""`) + `"`
+}

@@ -1,0 +1,240 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+const defaultPort = 5432
+
+// readServers reads an option that lists servers. A call may meet a dead server of a list several times, so it waits less for each.
+func readServers(o *target.Options, name string, like target.Address) []server {
+	list, database, timeout := o.Addresses(name, like), o.Text("database", "postgres"), 10*time.Second
+	if len(list) > 1 {
+		timeout = 3 * time.Second
+	}
+	var servers []server
+	for _, a := range list {
+		servers = append(servers, server{a, database, timeout})
+	}
+	return servers
+}
+
+// discovery holds sessions at the servers of a list. Several addresses of one server get one session.
+type discovery struct {
+	target.Step
+	primaries, standbys []*session
+	errs                []error // of the other servers
+}
+
+// discover connects to servers in their order, and asks each whether it takes writes, as libpq does for target_session_attrs=read-write.
+// It stops at the first primary unless all is set.
+func discover(ctx context.Context, s target.Step, servers []server, all bool, connect func(context.Context, server) (*session, error)) discovery {
+	found := discovery{Step: s}
+	var seen []string
+	for _, at := range servers {
+		p, err := connect(ctx, at)
+		if err == nil {
+			if err = p.identify(ctx); err != nil || slices.Contains(seen, p.started) {
+				p.close()
+			}
+		}
+		switch {
+		case err != nil:
+			found.errs = append(found.errs, err)
+			continue
+		case slices.Contains(seen, p.started):
+		case p.readOnly:
+			found.standbys = append(found.standbys, p)
+		default:
+			found.primaries = append(found.primaries, p)
+		}
+		if seen = append(seen, p.started); !all && found.primaries != nil {
+			break
+		}
+	}
+	return found
+}
+
+// identity says what is at the other end of a session.
+type identity struct {
+	pooler, recovering, readOnly bool
+	started                      string // when, to the microsecond: it tells servers apart
+}
+
+func (p *session) identify(ctx context.Context) error {
+	row, err := p.row(ctx, `SELECT pg_backend_pid(), pg_is_in_recovery(), current_setting('transaction_read_only'), extract(epoch FROM pg_postmaster_start_time())`)
+	if row != nil {
+		// A pooler makes up the process id that it announces at the login.
+		p.identity = identity{row[0] != strconv.FormatUint(uint64(p.conn.PID()), 10), row[1] == "t", row[2] == "on", row[3]}
+	}
+	return err
+}
+
+func (f discovery) close() {
+	for _, p := range slices.Concat(f.primaries, f.standbys) {
+		p.close()
+	}
+}
+
+// only returns the session at the first primary, and closes all others.
+func (f discovery) only() (*session, error) {
+	if len(f.primaries) == 0 {
+		f.close()
+		return nil, f.failure()
+	}
+	discovery{primaries: f.primaries[1:], standbys: f.standbys}.close()
+	return f.primaries[0], nil
+}
+
+// failure says why no primary was found. The answer of a server says more than the silence of another.
+func (f discovery) failure() error {
+	if len(f.errs) > 0 {
+		return f.errs[max(0, slices.IndexFunc(f.errs, func(err error) bool { return !errors.Is(err, errDown) }))]
+	}
+	for _, p := range f.standbys {
+		if !p.recovering {
+			return f.Transient(nil, "%s is read-only for %s: turn default_transaction_read_only off, or add the primary to option host", p.server, p.user)
+		}
+	}
+	return f.Transient(nil, "%s is a read-only standby: add the primary to option host", f.standbys[0].server)
+}
+
+// CountReachable begins a login at each server, because a server that is starting accepts connections already.
+func (rotator) CountReachable(ctx context.Context, config map[string]string) int {
+	c, _ := readOptions(config) // Fence reports wrong options
+	var n atomic.Int32
+	var all sync.WaitGroup
+	for _, at := range c.hosts {
+		all.Go(func() {
+			_, err := at.salt(ctx, "hizo_probe")
+			if ctx.Err() == nil && (err == nil || !errors.Is(loginError(ctx, c.Step, at, err, "", false), errDown)) {
+				n.Add(1)
+			}
+		})
+	}
+	for _, at := range c.companions {
+		all.Go(func() {
+			if conn, err := new(net.Dialer).DialContext(ctx, "tcp", at.String()); err == nil {
+				_ = conn.Close() // nothing was sent
+				n.Add(1)
+			}
+		})
+	}
+	all.Wait()
+	return int(n.Load())
+}
+
+// errBehind marks the error of a standby or a pooler that does not have a change yet.
+var errBehind = errors.New("behind the primary")
+
+// retryWhileBehind repeats f while it returns errBehind, with pauses of 1.3 s in all. That is enough for a healthy standby. For others the leader
+// records the error and calls again.
+func retryWhileBehind(ctx context.Context, f func() error) error {
+	for wait := 10 * time.Millisecond; ; wait *= 2 {
+		err := f()
+		if !errors.Is(err, errBehind) || wait > time.Second {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return err
+		case <-time.After(wait):
+		}
+	}
+}
+
+// servers returns the servers of option host, and then those of option verify_at.
+func (c *call) servers() []server { return slices.Concat(c.hosts, c.verifyAt) }
+
+// canSkip reports whether an error of servers()[i] may be passed over. A server of option host may be down, or no rotation would finish
+// after a fail-over. It replays the change when it comes back as a standby.
+func (c *call) canSkip(i int, err error) bool { return i < len(c.hosts) && errors.Is(err, errDown) }
+
+// atEach calls f for all servers at the same time, and returns the results in the order of servers.
+func (c *call) atEach(f func(server) error) []error {
+	servers := c.servers()
+	errs := make([]error, len(servers))
+	var all sync.WaitGroup
+	for i, at := range servers {
+		all.Go(func() { errs[i] = f(at) })
+	}
+	all.Wait()
+	return errs
+}
+
+// verifyLogin returns nil if a server accepts a password. A limit or a missing right that ends the session afterwards does not count.
+func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error {
+	// This session does not have the attempt's name: it changes nothing, and the administrator may not be allowed to end it.
+	s, err := openSession(ctx, c.Step, at, l, "hizo verify")
+	if errors.Is(err, errAuthenticated) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer s.close()
+	ctx, cancel := context.WithTimeout(ctx, at.loginTimeout)
+	defer cancel()
+	return describeError(ctx, c.Step, at.Address, s.exec(ctx, `SELECT 1`), l.Username) // a pooler logs in at the server only for a query
+}
+
+// verifyEverywhere proves a password at all servers. Only the primary's refusal is ErrRefused: a standby may be behind.
+func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
+	primary := sync.OnceValues(func() (int, error) {
+		if len(c.hosts) == 1 {
+			return 0, nil
+		}
+		s, err := c.primary(ctx, "hizo verify")
+		switch admin := target.AdminLogin(c.Attempt.Admin); {
+		case target.IsRefused(err) && admin.IsSet() && admin.Username != l.Username: // this refusal says nothing about l
+			return 0, c.Transient(nil, "the primary can't be found, because the password of the administrator %s is refused", admin.Username)
+		case err != nil:
+			return 0, target.PermanentIfRefused(err)
+		}
+		s.close()
+		return slices.Index(c.hosts, s.server), nil
+	})
+	return retryWhileBehind(ctx, func() error {
+		errs := c.atEach(func(at server) error { return c.verifyLogin(ctx, at, l) })
+		if slices.ContainsFunc(errs, target.IsRefused) {
+			if i, err := primary(); err != nil {
+				return err
+			} else if errs[i] != nil {
+				return target.PermanentIfRefused(errs[i])
+			}
+		}
+		for i, err := range errs {
+			switch {
+			case err == nil, c.canSkip(i, err) && slices.Contains(errs[:len(c.hosts)], nil):
+			case target.IsRefused(err):
+				return c.Transient(errBehind, "%s does not accept the password of %s yet, and the primary does: its replay is behind, or it follows no primary", c.servers()[i], l.Username)
+			case errors.Is(err, errPooler):
+				return markError(err, errBehind)
+			default:
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// awaitRefusal waits until no server accepts a password any more.
+func (c *call) awaitRefusal(ctx context.Context, l target.Login) error {
+	if len(c.servers()) == 1 {
+		return nil
+	}
+	return retryWhileBehind(ctx, func() error {
+		if i := slices.Index(c.atEach(func(at server) error { return c.verifyLogin(ctx, at, l) }), nil); i >= 0 {
+			return c.Transient(errBehind, "%s still accepts the old password of %s: it is behind the primary", c.servers()[i], l.Username)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,203 @@
+package postgres
+
+import (
+	"bytes"
+	"context"
+	"crypto/hmac"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/crypto/durable"
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// A companion runs beside a PgBouncer, and keeps the verifiers in its auth_file the same as the server's. The target "postgresql" sends it
+// one signed request (target.SignRequest) after each change of a role. This file has both ends.
+
+const (
+	companionPort     = 6433
+	companionPath     = "/hizo/pgbouncer/1"
+	companionKeyField = "pgbouncer_key" // of the administrator's secret
+
+	// CompanionKeySize is the least number of bytes in a companion's key.
+	CompanionKeySize = 16
+)
+
+// companionRequest is the body of a request.
+type companionRequest struct {
+	Role     string `json:"role"`
+	Verifier string `json:"verifier"` // empty: change nothing, and say whether a change would be accepted
+	Change   string `json:"change"`   // the attempt's id in hexadecimal, and its mark; later changes of a role sort later
+}
+
+// publish gives a role's verifier to all companions. One that fails does not keep it from the others.
+func (c *call) publish(ctx context.Context, role string, s setting) (failed error) {
+	for _, at := range c.companions {
+		v, err := verifier(s.password, s.salt(c.Attempt.ID))
+		if err == nil {
+			err = c.sendToCompanion(ctx, at, companionRequest{role, v, fmt.Sprintf("%x%c", c.Attempt.ID, s.mark)})
+		}
+		if err != nil {
+			failed = err
+		}
+	}
+	return failed
+}
+
+func (c *call) checkCompanions(ctx context.Context, roles []string) error {
+	for _, at := range c.companions {
+		for _, role := range roles {
+			if err := c.sendToCompanion(ctx, at, companionRequest{Role: role}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (c *call) sendToCompanion(ctx context.Context, at target.Address, request companionRequest) error {
+	key := bytes.TrimSpace(c.Attempt.Admin[companionKeyField].Reveal())
+	if len(key) < CompanionKeySize {
+		return c.Permanent("option auth_file_at needs the companion's key, of at least %d bytes, in the field %s of the administrator's secret", CompanionKeySize, companionKeyField)
+	}
+	body, err := json.Marshal(request)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, companionPath, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	r.Header.Set("Content-Type", "application/json")
+	target.SignRequest(r, body, key, "hizo", time.Now()) // over the path alone: a companion does not know by which address it is reached
+	r.URL.Scheme, r.URL.Host = "https", at.String()
+	if at.TLS == nil {
+		r.URL.Scheme = "http"
+	}
+	// A bare transport uses no proxy and follows no redirection.
+	response, err := (&http.Transport{TLSClientConfig: at.TLS, DisableKeepAlives: true, MaxResponseHeaderBytes: 16 << 10}).RoundTrip(r)
+	if err != nil {
+		return c.NetworkError(ctx, at, err)
+	}
+	_ = response.Body.Close() // the status is the answer
+	switch response.StatusCode {
+	case http.StatusNoContent:
+		return nil
+	case http.StatusUnauthorized:
+		return c.Permanent("the companion at %s does not accept the signature: compare its --key-file with the field %s of the administrator's secret, and its clock with this node's", at, companionKeyField)
+	case http.StatusForbidden:
+		return c.Permanent("the companion at %s may not change %s: add the role to its --roles", at, request.Role)
+	}
+	return c.Transient(nil, "the companion at %s answers with status %d: see its log, and whether PgBouncer runs", at, response.StatusCode)
+}
+
+// Companion is the http.Handler of `hizod pgbouncer`. It runs as PgBouncer's user. A request names no file, and can only set the SCRAM
+// verifier of one of Roles. A crash leaves the old file or the new one.
+//
+// PgBouncer ignores what follows the second field of a line. The companion notes the change there, and passes over requests for earlier
+// ones:
+//
+//	"train_a" "SCRAM-SHA-256$4096:…" hizo=CHANGE
+type Companion struct {
+	AuthFile, PIDFile string // PgBouncer's auth_file and pidfile
+	Roles             []string
+	Key               secret.Bytes                 // at least CompanionKeySize bytes
+	Report            func(role string, err error) // gets each change, and each error with the files
+
+	mu sync.Mutex // held while AuthFile is read and replaced
+}
+
+var (
+	signatureTime = regexp.MustCompile(`;created=(\d{1,12});`)
+	changeText    = regexp.MustCompile(`^[0-9a-f]{32}[aur]$`)
+)
+
+func (c *Companion) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	var request companionRequest
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 4<<10))
+	switch {
+	case err != nil || !c.verifySignature(r, body):
+		w.WriteHeader(http.StatusUnauthorized)
+	case json.Unmarshal(body, &request) != nil, request.Verifier != "" && (!scramText.MatchString(request.Verifier) || !changeText.MatchString(request.Change)):
+		w.WriteHeader(http.StatusBadRequest)
+	case !slices.Contains(c.Roles, request.Role):
+		w.WriteHeader(http.StatusForbidden)
+	default:
+		if err := c.update(request); err != nil {
+			c.Report(request.Role, err)
+			w.WriteHeader(http.StatusServiceUnavailable)
+			return
+		}
+		w.WriteHeader(http.StatusNoContent)
+	}
+}
+
+// verifySignature signs the request again, and compares.
+func (c *Companion) verifySignature(r *http.Request, body []byte) bool {
+	m := signatureTime.FindStringSubmatch(r.Header.Get("Signature-Input"))
+	if m == nil || c.Key.Len() < CompanionKeySize {
+		return false
+	}
+	seconds, _ := strconv.ParseInt(m[1], 10, 64) // the pattern has checked it
+	again, created := r.Clone(r.Context()), time.Unix(seconds, 0)
+	target.SignRequest(again, body, c.Key.Reveal(), "hizo", created)
+	return hmac.Equal([]byte(again.Header.Get("Signature")), []byte(r.Header.Get("Signature"))) && time.Since(created).Abs() < 5*time.Minute
+}
+
+func (c *Companion) update(request companionRequest) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	text, err := os.ReadFile(c.AuthFile)
+	if err != nil {
+		return err
+	}
+	if request.Verifier == "" {
+		const writable = 2 // W_OK of access(2)
+		if err := syscall.Access(filepath.Dir(c.AuthFile), writable); err != nil {
+			return fmt.Errorf("the directory of %s is not writable: %w", c.AuthFile, err)
+		}
+		return c.signal(0)
+	}
+	name := quoteName(request.Role) // auth_file quotes as SQL does
+	var next strings.Builder
+	for line := range strings.Lines(string(text)) {
+		rest, found := strings.CutPrefix(strings.TrimSpace(line), name)
+		if !found || strings.HasPrefix(rest, `"`) {
+			next.WriteString(strings.TrimSuffix(line, "\n") + "\n")
+		} else if _, change, _ := strings.Cut(rest, `" hizo=`); change > request.Change {
+			return nil
+		}
+	}
+	fmt.Fprintf(&next, "%s \"%s\" hizo=%s\n", name, request.Verifier, request.Change)
+	if err := durable.Rewrite(c.AuthFile, []byte(next.String())); err != nil {
+		return err
+	}
+	c.Report(request.Role, nil)
+	return c.signal(syscall.SIGHUP) // the same as RELOAD
+}
+
+func (c *Companion) signal(s syscall.Signal) error {
+	text, err := os.ReadFile(c.PIDFile)
+	if err != nil {
+		return err
+	}
+	pid, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 32)
+	if err != nil || pid < 1 {
+		return fmt.Errorf("%s holds no process id", c.PIDFile)
+	}
+	return os.NewSyscallError("signal PgBouncer", syscall.Kill(int(pid), s))
+}

@@ -1,0 +1,297 @@
+// Package postgres changes the password of a PostgreSQL role, at the primary among the servers of option host (hosts.go).
+//
+//	mode=alternating   two roles with the same rights in turn; the old role's password ends when it is retired
+//	mode=single        one role; its old password ends when the new one is set
+//
+// The administrator changes the password. Without an administrator, the role changes its own.
+//
+// A note on the role names the attempt that set the password (note.go). Each change is one transaction under a
+// lock: it reads the note, decides, and sets password and note. So a crash leaves the whole change or nothing, and a repeated call
+// finds that its change is done. A late call of a leader that had been stopped finds a younger attempt, and is refused.
+//
+// NewUsers creates and drops accounts for leases.
+package postgres
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// rotator implements target.Target.
+type rotator struct{}
+
+// New returns the target of kind "postgresql".
+func New() target.Target { return rotator{} }
+
+// call is one call.
+type call struct {
+	target.PasswordCall
+	hosts      []server         // one of them is the primary
+	verifyAt   []server         // standbys and poolers, all of which have to answer
+	companions []target.Address // of PgBouncer (pgbouncer.go)
+	disconnect bool             // end the old role's sessions when it is retired
+}
+
+func readOptions(config map[string]string) (*call, error) {
+	o := target.ReadOptions(config)
+	like := o.Address(defaultPort)
+	c := &call{
+		PasswordCall: o.PasswordCall(), hosts: readServers(o, "host", like), verifyAt: readServers(o, "verify_at", like),
+		disconnect: o.Choice("disconnect", "no", "yes") == "yes",
+	}
+	like.Port = companionPort
+	if c.companions = o.Addresses("auth_file_at", like); c.companions != nil && c.verifyAt == nil {
+		o.Fail("option auth_file_at needs PgBouncer's own address in option verify_at")
+	}
+	c.ReadMode(o, "single", "roles")
+	if c.disconnect && c.Accounts == nil {
+		o.Fail("option disconnect is for mode=alternating")
+	}
+	return c, o.Err()
+}
+
+func (rotator) Check(config map[string]string) error {
+	_, err := readOptions(config)
+	return err
+}
+
+// Complete makes two roles the default where there is an administrator. It guesses no name for the second role: a role of that name
+// could be somebody else's, and would lose its password.
+func (rotator) Complete(config map[string]string, _ target.Value) (map[string]string, error) {
+	if config["mode"] != "" || config[target.OptionAdmin] == "" {
+		return config, nil
+	}
+	if config["roles"] == "" {
+		return nil, errors.New("with an administrator, two roles take turns by default, so that no login fails: make the second one " +
+			"(CREATE ROLE train_b LOGIN IN ROLE train; ALTER ROLE train_b SET role = train) and add --option roles=train,train_b; " +
+			"or add --option mode=single, with which logins fail for a moment in each rotation")
+	}
+	config = maps.Clone(config)
+	config["mode"] = "alternating"
+	return config, nil
+}
+
+func (rotator) HoldsOne(config map[string]string) bool { return config["mode"] != "alternating" }
+
+func beginCall(a target.Attempt, name string) (*call, error) {
+	c, err := readOptions(a.Config)
+	err = c.Begin("postgresql", name, a, err)
+	if c.New.IsSet() && c.New.Username == c.Old.Username {
+		c.Accounts = nil // the attempt began with one role, whatever the options say now
+	}
+	return c, err
+}
+
+func (rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, error) {
+	c, err := beginCall(a, "stage")
+	if err != nil {
+		return nil, err
+	}
+	v, err := c.beginPreflight(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer v.found.close()
+	for _, check := range v.checks() {
+		if err := check.run(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return c.NextValue()
+}
+
+func (rotator) Apply(ctx context.Context, a target.Attempt) error {
+	c, err := beginCall(a, "apply")
+	if err != nil {
+		return err
+	}
+	s, err := c.openExclusive(ctx)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	if err := s.rejectPooler(); err != nil {
+		return err
+	}
+	switch note, err := c.set(ctx, s); {
+	case err != nil:
+		return err
+	case note.age(a.ID) > 0:
+		return c.Permanent("a later attempt has set the password of %s", c.New.Username)
+	case note.mark != markApplied:
+		return c.Permanent("this attempt has been given up")
+	}
+	err = c.publish(ctx, c.New.Username, setting{mark: markApplied, password: c.New.Password})
+	if c.Accounts == nil {
+		return markError(err, target.ErrPermanent) // jobs are refused by now, and can't wait for a companion
+	}
+	return err
+}
+
+// set sets the new password, unless this attempt or a later one has changed the role.
+func (c *call) set(ctx context.Context, s *session) (roleNote, error) {
+	return c.change(ctx, s, c.New.Username, func(r roleState) (setting, error) {
+		if r.age(c.Attempt.ID) >= 0 {
+			return setting{}, nil
+		}
+		return setting{markApplied, c.New.Password, r.salt}, nil
+	})
+}
+
+func (rotator) Verify(ctx context.Context, a target.Attempt) error {
+	c, err := beginCall(a, "verify")
+	if err != nil {
+		return err
+	}
+	return c.verifyEverywhere(ctx, c.New)
+}
+
+// Retire gives the old role a password that nobody knows. With one role, the old password has ended already.
+func (rotator) Retire(ctx context.Context, a target.Attempt) error {
+	c, err := beginCall(a, "retire")
+	if err != nil {
+		return err
+	}
+	if c.Old.Username == "" || c.Old.Username == c.New.Username {
+		return nil
+	}
+	s, err := c.openExclusive(ctx)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	end := setting{mark: markRetired, password: target.NewPassword(target.PasswordLength)}
+	note, err := c.change(ctx, s, c.Old.Username, func(r roleState) (setting, error) {
+		if r.age(a.ID) >= 0 {
+			return setting{}, nil // this was done before, or it is the role's turn again
+		}
+		return end, nil
+	})
+	if err != nil || note.age(a.ID) > 0 {
+		return err
+	}
+	if err := c.publish(ctx, c.Old.Username, end); err != nil {
+		return err
+	}
+	if err := c.awaitRefusal(ctx, c.Old); err != nil || !c.disconnect {
+		return err
+	}
+	found := c.find(ctx, c.servers(), true, c.SessionName())
+	defer found.close()
+	for _, s := range append(found.standbys, s) {
+		if err := s.terminate(ctx, `usename = $1`, c.Old.Username); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Fence ends the attempt's sessions and takes its change back. With one role it sets the old password again, with two it gives
+// the new role a password that nobody knows. The note then says that the attempt was given up, and so stops late calls of the
+// attempt. That is why Fence changes the role even if the attempt had changed nothing yet.
+func (rotator) Fence(ctx context.Context, a target.Attempt) error {
+	c, err := beginCall(a, "fence")
+	if err != nil {
+		return err
+	}
+	// A former primary may have come back beside the one that was changed.
+	found := c.find(ctx, c.hosts, true, "hizo fence "+hex.EncodeToString(a.ID[:]))
+	defer found.close()
+	if len(found.primaries) == 0 {
+		return found.failure()
+	}
+	for _, s := range found.primaries {
+		err = cmp.Or(err, c.undo(ctx, s))
+	}
+	return err
+}
+
+func (c *call) undo(ctx context.Context, s *session) error {
+	if err := s.terminate(ctx, `application_name = $1`, c.SessionName()); err != nil || !c.New.IsSet() {
+		return err
+	}
+	undo := setting{mark: markUndone, password: c.Old.Password}
+	if c.Accounts != nil {
+		undo.password = target.NewPassword(target.PasswordLength)
+	}
+	note, err := c.change(ctx, s, c.New.Username, func(r roleState) (setting, error) {
+		switch age := r.age(c.Attempt.ID); {
+		case age > 0, age == 0 && r.mark == markUndone:
+			return setting{}, nil
+		case c.Accounts != nil:
+			return undo, nil
+		case !c.Old.IsSet():
+			return setting{}, nil
+		case age == 0:
+			return setting{markUndone, c.Old.Password, r.back}, nil
+		case r.salt != nil && target.IsRefused(c.verifyLogin(ctx, s.server, c.Old)):
+			return setting{mark: markUndone}, nil // a person has changed the password meanwhile: it stays
+		}
+		return setting{markUndone, c.Old.Password, r.salt}, nil
+	})
+	switch {
+	case errors.Is(err, target.ErrUnchanged), errors.Is(err, errNoRole):
+		return nil // there is nothing to take back, and a late Apply would fail likewise
+	case err != nil, note.age(c.Attempt.ID) != 0, note.mark != markUndone, c.companions == nil:
+		return err
+	case c.Accounts == nil && (!c.Old.IsSet() || target.IsRefused(c.verifyLogin(ctx, s.server, c.Old))):
+		return nil // PgBouncer must not accept a password that a person has replaced
+	}
+	undo.back = note.back
+	return c.publish(ctx, c.New.Username, undo)
+}
+
+// logins returns the logins that may change the password, in the order in which to try them.
+func (c *call) logins() ([]target.Login, error) {
+	switch admin := target.AdminLogin(c.Attempt.Admin); {
+	case admin.IsSet() && admin.Username == c.New.Username:
+		return []target.Login{admin, c.New}, nil // the administrator's own password is rotated
+	case admin.IsSet():
+		return []target.Login{admin}, nil
+	case len(c.Attempt.Admin) > 0:
+		return nil, c.Permanent("the secret named by option admin needs the fields username and password")
+	case c.Accounts != nil:
+		return nil, c.Permanent("mode=alternating needs an administrator: set option admin")
+	}
+	logins := slices.DeleteFunc([]target.Login{c.Old, c.New}, func(l target.Login) bool { return !l.IsSet() })
+	if len(logins) == 0 {
+		return nil, c.Permanent("there is no login that may change the password: write the present password into the secret, or set option admin")
+	}
+	return logins, nil
+}
+
+// find calls discover as the administrator. Without one it logs in as the role, with the password that the role has now.
+func (c *call) find(ctx context.Context, servers []server, all bool, name string) discovery {
+	return discover(ctx, c.Step, servers, all, func(ctx context.Context, at server) (s *session, err error) {
+		logins, err := c.logins()
+		for _, l := range logins {
+			if s, err = openSession(ctx, c.Step, at, l, name); !target.IsRefused(err) {
+				break
+			}
+		}
+		return s, err
+	})
+}
+
+func (c *call) primary(ctx context.Context, name string) (*session, error) {
+	return c.find(ctx, c.hosts, false, name).only()
+}
+
+// openExclusive logs in at the primary, and ends the attempt's other sessions. They are of a leader that was stopped, and may hold the lock.
+func (c *call) openExclusive(ctx context.Context) (*session, error) {
+	s, err := c.primary(ctx, c.SessionName())
+	if err != nil {
+		return nil, err
+	}
+	if err := s.terminate(ctx, `application_name = $1`, c.SessionName()); err != nil {
+		s.close()
+		return nil, err
+	}
+	return s, nil
+}

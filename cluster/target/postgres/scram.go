@@ -1,0 +1,167 @@
+package postgres
+
+import (
+	"bytes"
+	"context"
+	"crypto/hmac"
+	"crypto/pbkdf2"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"encoding/base64"
+	"errors"
+	"io"
+	"net"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+	"golang.org/x/text/secure/precis"
+
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// PostgreSQL stores a SCRAM-SHA-256 verifier (RFC 5802, RFC 7677), and accepts a verifier in place of a password. So the
+// server's log gets neither the password nor anything that logs in by itself.
+//
+// This program chooses the salt in the verifier, and the server shows the salt to everybody who begins to log in. So the salt
+// also says which attempt set the password. No other note about a password can be written without a privilege, and is changed in
+// the same statement as the password. An administrator keeps a second note (note.go).
+//
+//	salt = first 12 bytes of the attempt's id (UUIDv7: 6 of time, 42 random bits) ‖ mark ‖ first 3 of SHA-256(label ‖ those 13)
+
+// scramIterations is PostgreSQL's own default. It is enough because generated passwords have 190 bits.
+const scramIterations = 4096
+
+// mark says how an attempt left a password.
+type mark byte
+
+const (
+	markNone    mark = 0   // no attempt set the password
+	markApplied mark = 'a' // it is the attempt's new value
+	markUndone  mark = 'u' // the attempt was given up, and this is the password from before it, or one that nobody knows
+	markRetired mark = 'r' // it is a password that nobody knows
+)
+
+const saltIDLen = 12
+
+// markedSalt makes the salt for a password that an attempt sets.
+func markedSalt(id [16]byte, m mark) []byte {
+	salt := append(bytes.Clone(id[:saltIDLen]), byte(m))
+	sum := sha256.Sum256(append([]byte("hizo/scram-salt/1"), salt...))
+	return append(salt, sum[:3]...)
+}
+
+// readSalt is the reverse of markedSalt. It returns markNone for any other salt.
+func readSalt(salt []byte) (id [saltIDLen]byte, m mark) {
+	if len(salt) != 16 {
+		return id, markNone
+	}
+	var full [16]byte
+	copy(full[:], salt[:saltIDLen])
+	if m = mark(salt[saltIDLen]); !bytes.Equal(salt, markedSalt(full, m)) {
+		return id, markNone
+	}
+	return [saltIDLen]byte(salt), m
+}
+
+// verifier makes the text that PostgreSQL stores for a password (pg_authid.rolpassword).
+func verifier(password secret.Bytes, salt []byte) (string, error) {
+	text := string(password.Reveal())
+	// If RFC 4013 does not allow a password, PostgreSQL and pgx use it without preparing it.
+	if prepared, err := precis.OpaqueString.String(text); err == nil {
+		text = prepared
+	}
+	salted, err := pbkdf2.Key(sha256.New, text, salt, scramIterations, sha256.Size)
+	if err != nil {
+		return "", err
+	}
+	client := mac(salted, "Client Key")
+	stored := sha256.Sum256(client)
+	encode := base64.StdEncoding.EncodeToString
+	return "SCRAM-SHA-256$4096:" + encode(salt) + "$" + encode(stored[:]) + ":" + encode(mac(salted, "Server Key")), nil
+}
+
+func mac(key []byte, text string) []byte {
+	h := hmac.New(sha256.New, key)
+	h.Write([]byte(text))
+	return h.Sum(nil)
+}
+
+var (
+	errNotScram = errors.New("the server does not ask this role for a SCRAM password")
+	errNoTLS    = errors.New("the server does not speak TLS")
+)
+
+// salt calls saltOf with a connection of its own.
+func (s server) salt(ctx context.Context, role string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.loginTimeout)
+	defer cancel()
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.Address.String())
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = conn.Close() }() // the login was only begun
+	return saltOf(ctx, conn, s.TLS, role, s.database)
+}
+
+// saltOf gets the salt of a role's password: it begins to log in, and stops when the server has sent the salt. For a role
+// without a password, the server makes up a salt. A password that is stored as MD5 has none. A refusal is a *pgconn.PgError.
+func saltOf(ctx context.Context, conn net.Conn, config *tls.Config, role, database string) ([]byte, error) {
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // ends the reads and writes below
+	defer stop()
+	if config != nil {
+		if _, err := conn.Write([]byte{0, 0, 0, 8, 4, 210, 22, 47}); err != nil { // SSLRequest
+			return nil, err
+		}
+		var response [1]byte
+		if _, err := io.ReadFull(conn, response[:]); err != nil {
+			return nil, err
+		}
+		if response[0] != 'S' {
+			return nil, errNoTLS
+		}
+		secured := tls.Client(conn, config)
+		if err := secured.HandshakeContext(ctx); err != nil {
+			return nil, err
+		}
+		conn = secured
+	}
+	nonce := rand.Text()
+	front := pgproto3.NewFrontend(conn, conn)
+	front.SetMaxBodyLen(maxMessageBytes)
+	front.Send(&pgproto3.StartupMessage{
+		ProtocolVersion: pgproto3.ProtocolVersion30,
+		Parameters:      map[string]string{"user": role, "database": database},
+	})
+	if err := front.Flush(); err != nil {
+		return nil, err
+	}
+	if m, err := front.Receive(); err != nil {
+		return nil, err
+	} else if refusal, ok := m.(*pgproto3.ErrorResponse); ok {
+		return nil, pgconn.ErrorResponseToPgError(refusal)
+	} else if _, ok := m.(*pgproto3.AuthenticationMD5Password); ok {
+		return nil, nil
+	} else if sasl, ok := m.(*pgproto3.AuthenticationSASL); !ok || !strings.Contains(strings.Join(sasl.AuthMechanisms, " "), "SCRAM-SHA-256") {
+		return nil, errNotScram
+	}
+	front.Send(&pgproto3.SASLInitialResponse{AuthMechanism: "SCRAM-SHA-256", Data: []byte("n,,n=,r=" + nonce)})
+	if err := front.Flush(); err != nil {
+		return nil, err
+	}
+	m, err := front.Receive()
+	if err != nil {
+		return nil, err
+	}
+	first, ok := m.(*pgproto3.AuthenticationSASLContinue)
+	if !ok {
+		return nil, errNotScram
+	}
+	for _, attribute := range strings.Split(string(first.Data), ",") {
+		if salt, ok := strings.CutPrefix(attribute, "s="); ok {
+			return base64.StdEncoding.DecodeString(salt)
+		}
+	}
+	return nil, errNotScram
+}

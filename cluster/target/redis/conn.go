@@ -1,0 +1,241 @@
+package redis
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/gomodule/redigo/redis"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// connection is one connection, for one call of a target.
+type connection struct {
+	conn   redis.Conn
+	addr   target.Address
+	remote string // IP:PORT
+	stop   func() bool
+	target.Step
+}
+
+// ioTimeout bounds each answer of the server, and each write to it.
+const ioTimeout = 10 * time.Second
+
+// dialAndLogin connects and logs in. When ctx ends, the connection closes and a waiting command fails.
+func dialAndLogin(ctx context.Context, s target.Step, a target.Address, l target.Login) (*connection, error) {
+	r, err := dial(ctx, s, a)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.auth(ctx, l); err != nil {
+		r.close()
+		return nil, err
+	}
+	return r, nil
+}
+
+func dial(ctx context.Context, s target.Step, a target.Address) (*connection, error) {
+	var conn net.Conn
+	var err error
+	if a.TLS != nil {
+		conn, err = (&tls.Dialer{Config: a.TLS}).DialContext(ctx, "tcp", a.String())
+	} else {
+		conn, err = new(net.Dialer).DialContext(ctx, "tcp", a.String())
+	}
+	if err != nil {
+		return nil, loginError(ctx, s, a, err, "")
+	}
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	return &connection{redis.NewConn(conn, ioTimeout, ioTimeout), a, conn.RemoteAddr().String(), stop, s}, nil
+}
+
+func (r *connection) auth(ctx context.Context, l target.Login) error {
+	_, err := r.conn.Do("AUTH", l.Username, string(l.Password.Reveal()))
+	return loginError(ctx, r.Step, r.addr, err, l.Username)
+}
+
+// loginError is describeError until the login has succeeded. Over TLS, a server can't say why it turns a client away.
+func loginError(ctx context.Context, s target.Step, a target.Address, err error, user string) error {
+	op, _ := errors.AsType[*net.OpError](err)
+	switch {
+	case ctx.Err() != nil:
+	case op != nil && op.Op == "remote error":
+		return s.Transient(nil, "%s ends the TLS handshake: a node has no client certificate, so the server needs tls-auth-clients optional or no", a)
+	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
+		return s.Transient(nil, "%s closes the connection before the login: look at its maxclients and tls-auth-clients, and at option tls", a)
+	}
+	return describeError(ctx, s, a, err, user)
+}
+
+func (r *connection) close() {
+	r.stop()
+	_ = r.conn.Close() // the server has answered everything
+}
+
+// do runs one command. An error names about, which is what the command reads or changes.
+func (r *connection) do(ctx context.Context, about, command string, args ...any) (any, error) {
+	response, err := r.conn.Do(command, args...)
+	if e, ok := errors.AsType[redis.Error](err); ok && strings.HasPrefix(e.Error(), "NOPERM ") {
+		if command != "INFO" { // all others have subcommands
+			command += fmt.Sprint("|", args[0])
+		}
+		return nil, r.Permanent("the administrator may not do this to %s at %s (NOPERM): it needs +%s", about, r.addr, strings.ToLower(command))
+	}
+	return response, describeError(ctx, r.Step, r.addr, err, about)
+}
+
+// aclUser is an account as the server describes it.
+type aclUser struct {
+	passwords []string // SHA-256 in hexadecimal, sorted
+	flags     []string
+	rights    string
+}
+
+func (u *aclUser) sameAs(other *aclUser) bool {
+	return slices.Equal(u.passwords, other.passwords) && u.rights == other.rights
+}
+
+// replyFields reads an answer that has names and values in turn. A list of texts is joined with blanks. Other values are empty.
+func replyFields(response any) map[string]string {
+	list, _ := response.([]any)
+	all := map[string]string{}
+	for i := 0; i+1 < len(list); i += 2 {
+		name, _ := redis.String(list[i], nil)
+		if texts, err := redis.Strings(list[i+1], nil); err == nil {
+			all[name] = strings.Join(texts, " ")
+		} else {
+			all[name], _ = redis.String(list[i+1], nil)
+		}
+	}
+	return all
+}
+
+// user reads an account. It returns nil if there is none.
+func (r *connection) user(ctx context.Context, name string) (*aclUser, error) {
+	response, err := r.do(ctx, name, "ACL", "GETUSER", name)
+	if err != nil || response == nil {
+		return nil, err
+	}
+	f := replyFields(response)
+	if hashes, ok := f["passwords"]; ok {
+		rights := slices.Sorted(strings.FieldsSeq(f["commands"] + " " + f["keys"] + " " + f["channels"])) // each server has its own order
+		return &aclUser{slices.Sorted(strings.FieldsSeq(hashes)), strings.Fields(f["flags"]), strings.Join(rights, " ")}, nil
+	}
+	return nil, r.Permanent("%s describes its accounts in a way that this program does not know: it needs Redis 6 or later", r.addr)
+}
+
+func (u *aclUser) admits(l target.Login) bool {
+	return l.IsSet() && slices.Contains(u.passwords, hashPassword(l.Password))
+}
+
+// hashPassword returns the form in which Redis stores a password. Redis accepts this form in place of the password.
+func hashPassword(password secret.Bytes) string {
+	sum := sha256.Sum256(password.Reveal())
+	return hex.EncodeToString(sum[:])
+}
+
+// kill ends the connections with this name, and waits until they are gone.
+func (r *connection) kill(ctx context.Context, name string) error {
+	for {
+		response, err := r.do(ctx, "connections", "CLIENT", "LIST")
+		if err != nil {
+			return err
+		}
+		list, _ := redis.String(response, nil)
+		left := 0
+		for line := range strings.Lines(list) {
+			attributes := strings.Fields(line)
+			if !slices.Contains(attributes, "name="+name) {
+				continue
+			}
+			id, ok := strings.CutPrefix(attributes[0], "id=")
+			if !ok {
+				continue
+			}
+			left++
+			if _, err := r.do(ctx, "connections", "CLIENT", "KILL", "ID", id); err != nil {
+				return err
+			}
+		}
+		if left == 0 {
+			return nil
+		}
+		if err := target.Pause(ctx); err != nil {
+			return r.NetworkError(ctx, r.addr, err)
+		}
+	}
+}
+
+// Values of option save: how a changed account survives a restart of the server.
+const (
+	saveACLFile = "aclfile" // ACL SAVE
+	saveConfig  = "config"  // CONFIG REWRITE, for accounts in redis.conf
+	saveNone    = "none"    // people have to save the accounts themselves
+)
+
+func readSaveMode(o *target.Options) string {
+	return o.Choice("save", saveACLFile, saveConfig, saveNone)
+}
+
+func (r *connection) save(ctx context.Context, how string) error {
+	var err error
+	switch how {
+	case saveACLFile:
+		_, err = r.do(ctx, "the accounts", "ACL", "SAVE")
+	case saveConfig:
+		_, err = r.do(ctx, "the configuration", "CONFIG", "REWRITE")
+	}
+	return err
+}
+
+// describeError describes an error without repeating the server's text, except its first word, by which Redis tells errors apart.
+// about is what the command reads or changes.
+func describeError(ctx context.Context, s target.Step, a target.Address, err error, about string) error {
+	if err == nil {
+		return nil
+	}
+	var response redis.Error
+	if !errors.As(err, &response) {
+		return s.NetworkError(ctx, a, err)
+	}
+	text := response.Error()
+	word, _, _ := strings.Cut(text, " ")
+	switch word {
+	case "WRONGPASS":
+		return s.Transient(target.ErrRefused, "%s refuses the login of %s (WRONGPASS)", a, about)
+	case "NOAUTH":
+		return s.Transient(target.ErrRefused, "%s wants a login (NOAUTH)", a)
+	case "LOADING", "BUSY", "TRYAGAIN", "OOM", "MISCONF", "CLUSTERDOWN", "MASTERDOWN":
+		return s.Transient(nil, "%s cannot do this now (%s)", a, word)
+	case "DENIED":
+		return s.Permanent("%s lets no other host in (DENIED): look at its protected-mode", a)
+	}
+	switch {
+	case strings.HasPrefix(text, "ERR max number of clients"):
+		return s.Transient(nil, "%s has no connection left: look at its maxclients", a)
+	case strings.HasPrefix(text, "ERR No such master"):
+		return s.Permanent("the sentinel %s does not know %s: look at option master", a, about)
+	case strings.Contains(text, "trying to save the ACLs"), strings.HasPrefix(text, "ERR Rewriting config file"):
+		return s.Permanent("%s can't write its users to disk: its log says why", a)
+	case strings.Contains(text, "not configured to use an ACL file"):
+		return s.Permanent("%s has no aclfile, so a restart would bring the old password back: give it one, or set option save to config or none", a)
+	case strings.Contains(text, "without a config file"):
+		return s.Permanent("%s runs without a configuration file: set option save to aclfile or none", a)
+	case strings.Contains(text, "unknown command"), strings.Contains(text, "unknown subcommand"), strings.Contains(text, "Unknown subcommand"):
+		return s.Permanent("%s does not know a command: it needs Redis 6 or later", a)
+	case strings.HasPrefix(text, "ERR Error in ACL SETUSER modifier"):
+		return s.Permanent("%s does not accept the rules for %s", a, about)
+	}
+	return s.Transient(nil, "%s answers with an error about %s", a, about)
+}

@@ -1,0 +1,231 @@
+// Package redis changes the password of a Redis ACL user, who can have both passwords until the old one is retired. Redis gets
+// and stores passwords as SHA-256 hashes. So no log holds a password; but this hash is fast to try, so passwords have to be
+// random.
+//
+// Adding one password and removing another may be repeated or arrive late, and undo nothing. Apply also checks that the old
+// password is valid. So a call that arrives after another rotation does not bring back a retired password.
+//
+// NewUsers creates and drops accounts for leases.
+package redis
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// rotator implements target.Target.
+type rotator struct{}
+
+// New returns the target of kind "redis".
+func New() target.Target { return rotator{} }
+
+// call is one call.
+type call struct {
+	target.PasswordCall
+	serverOptions
+}
+
+func readOptions(config map[string]string) (*call, error) {
+	o := target.ReadOptions(config)
+	c := &call{PasswordCall: o.PasswordCall(), serverOptions: readServerOptions(o)}
+	if strings.ContainsAny(c.InitialUsername, " \t\r\n\x00") {
+		o.Fail("option username: Redis allows no blanks")
+	}
+	return c, o.Err()
+}
+
+func (rotator) Check(config map[string]string) error {
+	_, err := readOptions(config)
+	return err
+}
+
+func beginCall(a target.Attempt, name string) (*call, error) {
+	c, err := readOptions(a.Config)
+	if err = c.Begin("redis", name, a, err); err == nil && !target.AdminLogin(a.Admin).IsSet() {
+		err = c.Permanent("in Redis only an administrator changes passwords: set option admin to a secret with the fields username and password")
+	}
+	return c, err
+}
+
+func (rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, error) {
+	c, err := beginCall(a, "stage")
+	if err != nil {
+		return nil, err
+	}
+	name, err := c.NextAccount()
+	if err != nil {
+		return nil, err
+	}
+	err = c.atAll(ctx, name, func(_ *call, g *group) error {
+		if !c.MustVerifyOld() {
+			return nil
+		}
+		return c.verifyLogin(ctx, g, c.Old)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return c.NextValue()
+}
+
+func (rotator) Apply(ctx context.Context, a target.Attempt) error {
+	return runStep(ctx, a, "apply", func(c *call, g *group) error {
+		for _, s := range g.servers {
+			if s.primary && c.MustVerifyOld() && !s.account.admits(c.Old) && !s.account.admits(c.New) {
+				return c.WrongPassword(c.Old, s.addr)
+			}
+		}
+		return g.each(func(s *node) error { return c.add(ctx, s, c.New) })
+	})
+}
+
+func (rotator) Verify(ctx context.Context, a target.Attempt) error {
+	return runStep(ctx, a, "verify", func(c *call, g *group) error { return c.verifyLogin(ctx, g, c.New) })
+}
+
+func (rotator) Retire(ctx context.Context, a target.Attempt) error {
+	return runStep(ctx, a, "retire", func(c *call, g *group) error {
+		for _, s := range g.servers {
+			if !s.account.admits(c.New) {
+				return c.WrongPassword(c.New, s.addr)
+			}
+		}
+		return g.each(func(s *node) error { return c.remove(ctx, s, c.Old) })
+	})
+}
+
+// Fence ends the attempt's connections and removes the new password, unless the old one is not valid: then nobody could log in.
+func (rotator) Fence(ctx context.Context, a target.Attempt) error {
+	c, err := beginCall(a, "fence")
+	if err != nil {
+		return err
+	}
+	g := c.connect(ctx, c.Step, a.Admin)
+	defer g.close()
+	err = g.each(func(s *node) error {
+		err := c.fence(ctx, s)
+		// What made Apply fail, such as a missing right, fails here too. It does not matter if the new password is not valid.
+		if errors.Is(err, target.ErrPermanent) && target.IsRefused(c.login(ctx, s, c.New)) {
+			return nil
+		}
+		return err
+	})
+	// Only a server that is down is waited for. Apply changes nothing while there is a server that it may not ask.
+	return cmp.Or(err, cmp.Or(slices.DeleteFunc(g.errs, target.IsPermanent)...))
+}
+
+func (c *call) fence(ctx context.Context, s *node) error {
+	if err := s.kill(ctx, c.SessionName()); err != nil || !c.New.IsSet() {
+		return err
+	}
+	if err := s.read(ctx, c.New.Username); err != nil || !s.account.admits(c.Old) {
+		return err
+	}
+	return c.remove(ctx, s, c.New)
+}
+
+func runStep(ctx context.Context, a target.Attempt, name string, f func(*call, *group) error) error {
+	c, err := beginCall(a, name)
+	if err != nil {
+		return err
+	}
+	return c.atAll(ctx, c.New.Username, f)
+}
+
+// atAll logs in as the administrator at all servers, reads an account there, and calls f. If a server is missing, it changes nothing.
+func (c *call) atAll(ctx context.Context, account string, f func(*call, *group) error) error {
+	g := c.connect(ctx, c.Step, c.Attempt.Admin)
+	defer g.close()
+	if err := cmp.Or(g.errs...); err != nil {
+		return err
+	}
+	for _, s := range g.servers {
+		if _, err := s.do(ctx, "connections", "CLIENT", "SETNAME", c.SessionName()); err != nil {
+			return err
+		}
+		if err := s.read(ctx, account); err != nil {
+			return err
+		}
+	}
+	if err := f(c, g); err != nil {
+		return err
+	}
+	return c.store(ctx, g)
+}
+
+// read sets s.account.
+func (s *node) read(ctx context.Context, name string) (err error) {
+	if s.account, err = s.user(ctx, name); err == nil && s.account == nil {
+		return s.Permanent("there is no user %s at %s: make it with ACL SETUSER at each server", name, s.addr)
+	}
+	return err
+}
+
+// verifyLogin logs in at all servers. A replica that lacks the password of its primary gets it: the replica is new, or has lost the password.
+func (c *call) verifyLogin(ctx context.Context, g *group, l target.Login) error {
+	for _, primaries := range []bool{true, false} {
+		for _, s := range g.servers {
+			if s.primary != primaries {
+				continue
+			}
+			if !s.primary && !s.account.admits(l) && !slices.Contains(s.account.flags, "nopass") {
+				if err := c.add(ctx, s, l); err != nil {
+					return err
+				}
+			}
+			if err := c.logsIn(ctx, s, l); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// logsIn tells a wrong password from the other reasons for which Redis answers WRONGPASS, or accepts any password.
+func (c *call) logsIn(ctx context.Context, s *node, l target.Login) error {
+	switch {
+	case slices.Contains(s.account.flags, "off"):
+		return c.Permanent("the user %s is switched off at %s: ACL SETUSER with the rule on switches it on", l.Username, s.addr)
+	case slices.Contains(s.account.flags, "nopass"):
+		return c.Permanent("the user %s needs no password at %s (nopass): give it the current value with ACL SETUSER", l.Username, s.addr)
+	}
+	err := c.login(ctx, s, l)
+	if target.IsRefused(err) {
+		return c.WrongPassword(l, s.addr)
+	}
+	return err
+}
+
+func (c *call) login(ctx context.Context, s *node, l target.Login) error {
+	session, err := dialAndLogin(ctx, c.Step, s.addr, l)
+	if err == nil {
+		session.close()
+	}
+	return err
+}
+
+// add and remove save even if there was nothing to change: an earlier call may have ended between its change and the saving.
+func (c *call) add(ctx context.Context, s *node, l target.Login) error {
+	if !s.account.admits(l) {
+		if _, err := s.do(ctx, l.Username, "ACL", "SETUSER", l.Username, "#"+hashPassword(l.Password)); err != nil {
+			return err
+		}
+	}
+	return s.save(ctx, c.save)
+}
+
+func (c *call) remove(ctx context.Context, s *node, l target.Login) error {
+	if s.account.admits(l) {
+		// Two addresses may lead to one server, and removing a password that is gone is an error. The two rules take effect together.
+		hash := hashPassword(l.Password)
+		if _, err := s.do(ctx, l.Username, "ACL", "SETUSER", l.Username, "#"+hash, "!"+hash); err != nil {
+			return err
+		}
+	}
+	return s.save(ctx, c.save)
+}

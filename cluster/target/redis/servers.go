@@ -1,0 +1,323 @@
+package redis
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/gomodule/redigo/redis"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// Redis does not replicate accounts. So each call finds all servers that belong together, and changes each of them.
+//
+// A primary forgets a replica that is down, and a target keeps nothing between calls. So the addresses that were found are stored at the servers
+// themselves, as the key patterns of a user that can't log in and has no commands:
+//
+//	user hizo-servers-1a2b3c4d off ~10.0.0.1:6379 ~10.0.0.2:6379 -@all
+//
+// The name depends on the options that lead to the servers. So an ACL file that is copied to other servers does not lead back to these.
+
+// maxServers bounds the connections of one call.
+const maxServers = 1000
+
+// serverOptions say how the servers are found, and how their accounts are saved.
+type serverOptions struct {
+	like             target.Address // the default port and the settings of TLS
+	named, sentinels []target.Address
+	master           string // the name by which the sentinels know the primary
+	find             bool
+	ignored          []target.Address
+	networks         []netip.Prefix
+	listUser         string // stores the addresses that were found
+	save             string
+}
+
+func readServerOptions(o *target.Options) serverOptions {
+	r := serverOptions{
+		like: o.OptionalAddress(6379), master: o.Text("master", ""), find: o.Choice("servers", "all", "named") == "all", save: readSaveMode(o),
+	}
+	r.named = append(o.Addresses("host", r.like), o.Addresses("verify_at", r.like)...)
+	r.ignored = o.Addresses("ignore", r.like)
+	sentinel := r.like
+	sentinel.Port = 26379
+	r.sentinels = o.Addresses("sentinels", sentinel)
+	switch {
+	case (r.sentinels == nil) != (r.master == ""):
+		o.Fail("options sentinels and master belong together: sentinels=a,b,c master=NAME")
+	case r.sentinels == nil && r.like.Host == "":
+		o.Fail("option host is missing")
+	case r.sentinels != nil && !r.find:
+		o.Fail("option sentinels is of no use with servers=named")
+	}
+	for _, text := range o.List("networks") {
+		network, err := netip.ParsePrefix(strings.TrimSpace(text))
+		if err != nil {
+			o.Fail("option networks: %q is not a network such as 10.0.3.0/24", text)
+		}
+		r.networks = append(r.networks, network)
+	}
+	r.listUser = fmt.Sprintf("hizo-servers-%.4x", sha256.Sum256(fmt.Append(nil, r.named, r.sentinels, r.master)))
+	return r
+}
+
+// node is a server at which the administrator has logged in.
+type node struct {
+	*connection
+	primary   bool
+	neighbors []string // HOST:PORT of the servers that it knows now
+	stored    []string // HOST:PORT of the servers that earlier calls have found
+	account   *aclUser // of the rotation, once it has been read
+}
+
+// group is the servers of one call.
+type group struct {
+	servers []*node
+	found   []string // HOST:PORT
+	errs    []error  // about each server that is missing, or that could not name the others
+	cancel  func()
+}
+
+func (g *group) close() {
+	for _, s := range g.servers {
+		s.close()
+	}
+	g.cancel()
+}
+
+func (g *group) hasPrimary() bool {
+	return slices.ContainsFunc(g.servers, func(s *node) bool { return s.primary })
+}
+
+// each calls f for all servers, also after an error. It returns the first error.
+func (g *group) each(f func(*node) error) (first error) {
+	for _, s := range g.servers {
+		first = cmp.Or(first, f(s))
+	}
+	return first
+}
+
+// connect logs in at the named servers, then at the servers that these know, and so on. The group has a primary or an error.
+func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.Value) *group {
+	ctx, cancel := context.WithCancel(ctx)
+	g := &group{cancel: cancel}
+	seen := map[string]bool{}
+	for _, a := range r.named {
+		seen[a.String()] = true
+	}
+	heard, err := r.askSentinels(ctx, s, target.Fields{UsernameField: "sentinel_username", PasswordField: "sentinel_password"}.LoginOf(admin))
+	if err != nil {
+		g.errs = append(g.errs, err)
+	}
+	visit := func(all []target.Address, found bool) {
+		servers := make([]*node, len(all))
+		one := func(ctx context.Context, i int) (err error) {
+			servers[i], err = r.visit(ctx, s, all[i], found, target.AdminLogin(admin))
+			return err
+		}
+		var errs []error
+		if len(all) == 1 && !found && r.sentinels == nil {
+			errs = []error{one(ctx, 0)} // there is nobody else to ask, so it has all the time
+		} else {
+			errs = s.VisitAll(ctx, all, one)
+		}
+		for i, err := range errs {
+			if server := servers[i]; server != nil {
+				g.servers, seen[server.remote] = append(g.servers, server), true
+				heard = slices.Concat(heard, server.neighbors, server.stored)
+			} else if found || len(all) > 1 {
+				err = target.Annotate(err, nil, fmt.Sprintf("; if no job uses %s any more, add it to option ignore", all[i]))
+			}
+			if err != nil {
+				g.errs = append(g.errs, err)
+			}
+		}
+	}
+	visit(slices.DeleteFunc(slices.Clone(r.named), r.ignores), false)
+	for len(heard) > 0 {
+		var next []target.Address
+		for _, text := range heard {
+			a, ok := r.like.WithHost(text)
+			if r.ignores(a) || slices.Contains(g.found, a.String()) {
+				continue
+			}
+			if !ok || !hostPattern.MatchString(a.Host) || len(g.found) == maxServers {
+				g.errs = append(g.errs, s.Permanent("the servers name an address that is not valid, or more than %d: list them in option host, and set servers=named", maxServers))
+				return g
+			}
+			if g.found = append(g.found, a.String()); !seen[a.String()] {
+				next = append(next, a)
+			}
+		}
+		heard = nil
+		visit(next, true)
+	}
+	if g.errs == nil && !g.hasPrimary() {
+		g.errs = append(g.errs, s.Permanent("each of the servers is a replica: add the primary to option host"))
+	}
+	return g
+}
+
+// hostPattern matches the hosts that a server may name. They are repeated in messages.
+var hostPattern = regexp.MustCompile(`^[A-Za-z0-9_.:-]{1,253}$`)
+
+func (r serverOptions) ignores(a target.Address) bool {
+	return slices.ContainsFunc(r.ignored, func(b target.Address) bool { return a.String() == b.String() })
+}
+
+// trusted decides whether an address that a server has named may get the administrator's password: a replica announces any address it likes.
+// It returns the address to connect to. If the IP address has decided, that is the IP address, so the name is not looked up a second time.
+func (r serverOptions) trusted(ctx context.Context, s target.Step, a target.Address) (target.Address, error) {
+	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", a.Host)
+	if err != nil {
+		return a, s.Transient(ctx.Err(), "the name of %s has no IP address", a)
+	}
+	for _, named := range slices.Concat(r.named, r.sentinels) {
+		known, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", named.Host) // a name without addresses matches nothing
+		for _, ip := range ips {
+			same := slices.ContainsFunc(known, func(k netip.Addr) bool { return k.Unmap() == ip.Unmap() })
+			if same && (r.networks == nil || named.Port == a.Port) {
+				named.Host, named.Port = ip.Unmap().String(), a.Port
+				return named, nil
+			}
+		}
+	}
+	for _, ip := range ips {
+		if slices.ContainsFunc(r.networks, func(p netip.Prefix) bool { return p.Contains(ip.Unmap()) }) {
+			a.Host = ip.Unmap().String()
+			return a, nil
+		}
+	}
+	// Anybody gets a certificate from a public authority, but not for the name in option server_name.
+	if r.networks == nil && a.TLS != nil && !a.TLS.InsecureSkipVerify && (a.TLS.RootCAs != nil || a.ServerName != "") {
+		return a, nil
+	}
+	return a, s.Permanent("the server %s was found, but gets no password until option host or option networks names it", a)
+}
+
+// visit logs in at a server, and asks for its role and for the other servers. If only a question fails, it returns the server with the error.
+func (r serverOptions) visit(ctx context.Context, s target.Step, a target.Address, found bool, admin target.Login) (_ *node, err error) {
+	if found {
+		if a, err = r.trusted(ctx, s, a); err != nil {
+			return nil, err
+		}
+	}
+	session, err := dialAndLogin(ctx, s, a, admin)
+	if err != nil {
+		return nil, err
+	}
+	server := &node{connection: session}
+	response, err := server.do(ctx, "the connection", "HELLO", 2) // needs no right
+	hello := replyFields(response)
+	server.primary = hello["role"] == "master"
+	switch {
+	case hello["mode"] == "sentinel":
+		session.close()
+		return nil, s.Permanent("%s is a sentinel: name it in option sentinels, and set option master", a)
+	case err != nil || !r.find:
+		return server, err
+	}
+	if response, err = server.do(ctx, "the accounts", "ACL", "GETUSER", r.listUser); err != nil {
+		return server, err
+	}
+	server.stored = strings.Fields(strings.ReplaceAll(replyFields(response)["keys"], "~", ""))
+	if hello["mode"] == "cluster" {
+		return server, server.findNodes(ctx)
+	}
+	return server, server.findReplicas(ctx)
+}
+
+// findNodes reads the lines of CLUSTER NODES: ID IP:PORT@BUS[,HOSTNAME] FLAGS …
+func (s *node) findNodes(ctx context.Context) error {
+	text, err := redis.String(s.do(ctx, "the list of nodes", "CLUSTER", "NODES"))
+	for line := range strings.Lines(text) {
+		f := strings.Fields(line)
+		if len(f) < 3 || strings.Contains(f[2], "myself") || strings.Contains(f[2], "handshake") || strings.Contains(f[2], "noaddr") {
+			continue
+		}
+		where, rest, _ := strings.Cut(f[1], "@")
+		if colon := strings.LastIndexByte(where, ':'); colon >= 0 {
+			hostname := strings.Split(rest+",", ",")[1]
+			s.neighbors = append(s.neighbors, net.JoinHostPort(cmp.Or(hostname, where[:colon]), where[colon+1:]))
+		}
+	}
+	return err
+}
+
+// replicationLink matches the primary and the replicas in INFO. A client that only fetches a backup has the port 0.
+var replicationLink = regexp.MustCompile(`(?m)^(?:master_host:|slave\d+:ip=)([^,\r]*)(?:\r\nmaster_port:|,port=)([1-9]\d*)`)
+
+// findReplicas reads INFO, which unlike ROLE also lists replicas that still load their data. A server that is alone needs no right to INFO.
+func (s *node) findReplicas(ctx context.Context) error {
+	if s.primary {
+		if list, err := redis.String(s.do(ctx, "connections", "CLIENT", "LIST", "TYPE", "replica")); list == "" {
+			return err
+		}
+	}
+	text, err := redis.String(s.do(ctx, "the list of replicas", "INFO", "replication"))
+	for _, link := range replicationLink.FindAllStringSubmatch(text, -1) {
+		s.neighbors = append(s.neighbors, net.JoinHostPort(link[1], link[2]))
+	}
+	return err
+}
+
+// askSentinels returns HOST:PORT of all servers that any sentinel knows. One sentinel has to answer.
+func (r serverOptions) askSentinels(ctx context.Context, s target.Step, l target.Login) ([]string, error) {
+	heard := make([][]string, len(r.sentinels))
+	errs := s.VisitAll(ctx, r.sentinels, func(ctx context.Context, i int) error {
+		session, err := dial(ctx, s, r.sentinels[i])
+		if err != nil {
+			return err
+		}
+		defer session.close()
+		if l.Password.Len() > 0 {
+			if err := session.auth(ctx, target.Login{Username: cmp.Or(l.Username, "default"), Password: l.Password}); err != nil {
+				return err
+			}
+		}
+		primary, err := session.do(ctx, r.master, "SENTINEL", "MASTER", r.master)
+		if err != nil {
+			return err
+		}
+		replicas, err := redis.Values(session.do(ctx, r.master, "SENTINEL", "REPLICAS", r.master))
+		for _, server := range append(replicas, primary) {
+			f := replyFields(server)
+			heard[i] = append(heard[i], net.JoinHostPort(f["ip"], f["port"]))
+		}
+		return err
+	})
+	if slices.Contains(errs, nil) {
+		return slices.Concat(heard...), nil
+	}
+	err := cmp.Or(errs...)
+	if errors.Is(err, target.ErrRefused) {
+		err = target.Annotate(err, nil, ": the login for sentinels is in the fields sentinel_username and sentinel_password of the administrator's secret")
+	}
+	return nil, err
+}
+
+// store writes the addresses that were found to the servers, where they differ.
+func (r serverOptions) store(ctx context.Context, g *group) error {
+	slices.Sort(g.found)
+	rules := []any{"SETUSER", r.listUser, "reset"}
+	for _, a := range g.found {
+		rules = append(rules, "~"+a)
+	}
+	return g.each(func(s *node) error {
+		if slices.Equal(s.stored, g.found) {
+			return nil
+		}
+		if _, err := s.do(ctx, "the accounts", "ACL", rules...); err != nil {
+			return err
+		}
+		return s.save(ctx, r.save)
+	})
+}

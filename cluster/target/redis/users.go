@@ -1,0 +1,128 @@
+package redis
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// users makes Redis ACL users for leases. Option rules says what they may do: key patterns, channels and commands, as ACL
+// SETUSER takes them. Redis cannot end a user by itself, so only the cluster ends a lease. Dropping a user ends its
+// connections.
+type users struct{}
+
+// NewUsers returns the manager of lease users of kind "redis".
+func NewUsers() target.Users { return users{} }
+
+// UserCall is one call.
+type userCall struct {
+	target.UserCall
+	serverOptions
+	rules []string
+}
+
+func readUserOptions(config map[string]string) (*userCall, error) {
+	o := target.ReadOptions(config)
+	c := &userCall{serverOptions: readServerOptions(o), rules: strings.Fields(o.Template("rules"))}
+	if len(c.rules) == 0 {
+		o.Fail("option rules is missing: it says what the users may do, for example rules=~iris:* +@read")
+	}
+	reserved := []string{"on", "off", "nopass", "reset", "resetpass", "sanitize-payload", "skip-sanitize-payload"}
+	for _, r := range c.rules {
+		if strings.ContainsAny(r[:1], "><#!") || slices.Contains(reserved, strings.ToLower(r)) {
+			o.Fail("option rules: a rule cannot switch a user on or off, or change the password: Hizo does both")
+		}
+		if strings.Contains(r, "{{expires}}") {
+			o.Fail("option rules: Redis has no use for {{expires}}")
+		}
+	}
+	return c, o.Err()
+}
+
+func (users) Check(config map[string]string) error {
+	_, err := readUserOptions(config)
+	return err
+}
+
+func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, *group, error) {
+	c, err := readUserOptions(u.Config)
+	if err := c.Begin("redis", name, u, err); err != nil {
+		return nil, nil, err
+	}
+	return c, c.connect(ctx, c.Step, u.Admin), nil
+}
+
+// change runs one ACL command about the user, and saves the users.
+func (c *userCall) change(ctx context.Context, s *node, args ...any) error {
+	// End the connection of a leader that was stopped, before this connection takes the name.
+	if err := s.kill(ctx, c.SessionName()); err != nil {
+		return err
+	}
+	if _, err := s.do(ctx, "connections", "CLIENT", "SETNAME", c.SessionName()); err != nil {
+		return err
+	}
+	if _, err := s.do(ctx, c.User.Name, "ACL", args...); err != nil {
+		return err
+	}
+	return s.save(ctx, c.save)
+}
+
+// Create makes the user at all servers that answer. Jobs get leases while a replica or a former primary is down.
+func (users) Create(ctx context.Context, u target.User) error {
+	c, g, err := beginUserCall(ctx, u, "create")
+	if err != nil {
+		return err
+	}
+	defer g.close()
+	for _, err := range g.errs {
+		if target.IsPermanent(err) || target.IsRefused(err) || !g.hasPrimary() {
+			return err
+		}
+	}
+	if err := c.store(ctx, g); err != nil { // first, so that Drop knows each server that may have the user
+		return err
+	}
+	args := []any{"SETUSER", u.Name, "reset", "on", "#" + hashPassword(u.Password)}
+	for _, r := range c.rules {
+		args = append(args, target.FillTemplate(r, u.Name, ""))
+	}
+	return g.each(func(s *node) error { return c.change(ctx, s, args...) })
+}
+
+// Renew only checks that a server still has the user.
+func (users) Renew(ctx context.Context, u target.User) error {
+	c, g, err := beginUserCall(ctx, u, "renew")
+	if err != nil {
+		return err
+	}
+	defer g.close()
+	for _, s := range g.servers {
+		there, err := s.user(ctx, u.Name)
+		if there != nil {
+			return nil
+		}
+		g.errs = append(g.errs, err)
+	}
+	return cmp.Or(cmp.Or(g.errs...), c.Permanent("there is no user %s at any of the servers", u.Name))
+}
+
+// Drop drops the user at all servers that answer. It fails as long as one does not.
+func (users) Drop(ctx context.Context, u target.User) error {
+	c, g, err := beginUserCall(ctx, u, "drop")
+	if err != nil {
+		return err
+	}
+	defer g.close()
+	var mark error
+	err = g.each(func(s *node) error {
+		err := c.change(ctx, s, "DELUSER", u.Name)
+		if err == nil {
+			mark = target.ErrPartly
+		}
+		return err
+	})
+	return target.Annotate(cmp.Or(cmp.Or(g.errs...), err), mark, "")
+}

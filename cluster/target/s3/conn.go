@@ -1,0 +1,192 @@
+package s3
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/minio/minio-go/v7/pkg/signer"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// awsResponse has the parts that we read of all answers of S3 and IAM.
+type awsResponse struct {
+	status int
+	date   time.Time // by the server's clock
+
+	Code    string      `xml:"Code"`
+	IAMCode string      `xml:"Error>Code"`
+	Made    accessKey   `xml:"CreateAccessKeyResult>AccessKey"`
+	Keys    []accessKey `xml:"ListAccessKeysResult>AccessKeyMetadata>member"`
+	Tags    []struct {
+		Key, Value string
+	} `xml:"ListUserTagsResult>Tags>member"`
+}
+
+type accessKey struct {
+	ID      string    `xml:"AccessKeyId"`
+	Secret  []byte    `xml:"SecretAccessKey"` // only in the answer to CreateAccessKey
+	User    string    `xml:"UserName"`
+	Status  string    `xml:"Status"`
+	Created time.Time `xml:"CreateDate"`
+}
+
+// key returns a key of a list, or the zero key.
+func (a awsResponse) key(id string) accessKey {
+	for _, k := range a.Keys {
+		if k.ID == id {
+			return k
+		}
+	}
+	return accessKey{}
+}
+
+var awsWord = regexp.MustCompile(`^\w{1,32}$`)
+
+// shownWord returns an error code or the id of a key for a message, unless the server has sent some other text in its place.
+func shownWord(text string) string {
+	if !awsWord.MatchString(text) {
+		return "?"
+	}
+	return text
+}
+
+// send makes one request, signed by AWS Signature Version 4: a call of IAM with this form, or ListBuckets if the form is nil. A status other
+// than 200 is an error, which comes with the answer.
+func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url.Values) (a awsResponse, err error) {
+	if !key.IsSet() {
+		return a, c.Permanent("a key is missing: the secret and the administrator's secret need the fields %s and %s", keyFields.UsernameField, keyFields.PasswordField)
+	}
+	method, service, region, action, body := http.MethodGet, "s3", c.region, "ListBuckets", form.Encode()
+	if form != nil {
+		method, service, region, action = http.MethodPost, "iam", c.iamRegion, form.Get("Action")
+	}
+	r, err := http.NewRequestWithContext(ctx, method, to.String(), strings.NewReader(body))
+	if err != nil {
+		return a, c.Permanent("the address %s does not make a request", to.Host)
+	}
+	if form != nil {
+		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	}
+	r.Header.Set("User-Agent", "hizo")
+	r.Header.Set("X-Amz-Content-Sha256", fmt.Sprintf("%x", sha256.Sum256([]byte(body))))
+	response, err := c.transport.RoundTrip(signer.SignV4WithServiceType(*r, key.Username, string(key.Password.Reveal()), "", region, service))
+	if err != nil {
+		return a, c.HTTPError(ctx, to, err)
+	}
+	defer response.Body.Close()
+	a.status = response.StatusCode
+	if a.date, err = http.ParseTime(response.Header.Get("Date")); err != nil {
+		a.date = time.Now()
+	}
+	if a.status == http.StatusOK && form == nil {
+		return a, nil
+	}
+	text, err := io.ReadAll(io.LimitReader(response.Body, 256<<10))
+	defer clear(text)
+	if err != nil {
+		return a, c.HTTPError(ctx, to, err)
+	}
+	if err := xml.Unmarshal(text, &a); err != nil {
+		return a, c.Transient(nil, "%s answers %s with status %d, and not in the format of AWS: check the address", to.Host, action, a.status)
+	}
+	a.Code += a.IAMCode
+	return a, c.describeError(to, key, action, a)
+}
+
+// describeError returns the error that an answer stands for, or nil.
+func (c *call) describeError(to *url.URL, key target.Login, action string, a awsResponse) error {
+	who := "the administrator's key"
+	switch key.Username {
+	case c.old.Username:
+		who = "the current key"
+	case c.new.Username:
+		who = "the new key"
+	}
+	switch {
+	case a.status == http.StatusOK:
+		return nil
+	case time.Since(a.date).Abs() > 15*time.Minute: // IAM calls that SignatureDoesNotMatch
+		return c.Transient(nil, "the clocks of %s and of this node differ by more than 15 minutes, so signatures are refused", to.Host)
+	case a.Code == "InvalidAccessKeyId", a.Code == "InvalidClientTokenId", a.Code == "SignatureDoesNotMatch":
+		return c.Transient(target.ErrRefused, "%s refuses %s (%s)", to.Host, who, a.Code)
+	case a.Code == "AccessDenied":
+		return c.Permanent("%s does not allow iam:%s to %s: its administrator has to allow that in a policy, also for the addresses of the nodes "+
+			"(aws:SourceIp); SeaweedFS needs -s3.iam.readOnly=false", to.Host, action, who)
+	case a.Code == "AuthorizationHeaderMalformed":
+		return c.Permanent("%s is in another region: set option region", to.Host)
+	case a.Code == "NoSuchEntity":
+		return c.Permanent("%s does not know the user: check option username", to.Host)
+	case a.status == http.StatusNotImplemented, a.status == http.StatusMethodNotAllowed, a.Code == "InvalidAction":
+		return c.Permanent("%s does not know the call %s: check the options iam and endpoint", to.Host, action)
+	}
+	return c.Transient(nil, "%s answers %s with status %d (%s)", to.Host, action, a.status, shownWord(a.Code))
+}
+
+// callIAM makes a call of IAM about the user. params are names and values in turn.
+func (c *call) callIAM(ctx context.Context, action string, params ...string) (awsResponse, error) {
+	form := url.Values{"Action": {action}, "Version": {"2010-05-08"}}
+	if c.user != "" {
+		form.Set("UserName", c.user)
+	}
+	for i := 0; i < len(params); i += 2 {
+		form.Set(params[i], params[i+1])
+	}
+	return c.send(ctx, c.iam, c.caller, form)
+}
+
+// list returns the user's keys. It also learns the user's name, which the calls for tags need.
+func (c *call) list(ctx context.Context) (awsResponse, error) {
+	a, err := c.callIAM(ctx, "ListAccessKeys")
+	if c.user == "" && len(a.Keys) > 0 {
+		c.user = a.Keys[0].User
+	}
+	return a, err
+}
+
+// delete deletes a key, unless it is gone already.
+func (c *call) delete(ctx context.Context, id string) error {
+	if a, err := c.callIAM(ctx, "DeleteAccessKey", "AccessKeyId", id); a.Code != "NoSuchEntity" {
+		return err
+	}
+	return nil
+}
+
+// verifyKeyAt returns nil if an endpoint accepts a key. Rights are checked after the signature, so AccessDenied proves the key too.
+func (c *call) verifyKeyAt(ctx context.Context, endpoint *url.URL, key target.Login) error {
+	if a, err := c.send(ctx, endpoint, key, nil); a.Code != "AccessDenied" {
+		return err
+	}
+	return nil
+}
+
+// verifyKey returns nil if all endpoints accept a key.
+func (c *call) verifyKey(ctx context.Context, key target.Login) error {
+	for _, endpoint := range c.endpoints {
+		if err := c.verifyKeyAt(ctx, endpoint, key); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checksKeys returns nil if an endpoint refuses a key that does not exist. Otherwise its answers prove nothing.
+func (c *call) checksKeys(ctx context.Context, endpoint *url.URL) error {
+	err := c.verifyKeyAt(ctx, endpoint, target.Login{Username: "AKIA0HIZO0NO0KEY0000", Password: target.NewPassword(40)})
+	switch {
+	case err == nil:
+		return c.Permanent("%s does not refuse a key that does not exist, so no key can be proven there: check option endpoint", endpoint.Host)
+	case errors.Is(err, target.ErrRefused):
+		return nil
+	}
+	return err
+}

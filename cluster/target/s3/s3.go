@@ -1,0 +1,299 @@
+// Package s3 rotates the access keys of an IAM user, who has two of them. The server makes the key, so it is valid from Stage on. Retire sets the
+// old key inactive, which a person can take back. The next Stage deletes it.
+//
+// Every change names one key by its id, and no call makes a key active. So a late call undoes nothing.
+package s3
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// rotator implements target.Target.
+type rotator struct{ guard target.Guard }
+
+// New returns the target of kind "s3". It sends no requests to addresses that a webhook may not reach.
+func New(guard target.Guard) target.Target { return rotator{guard} }
+
+var keyFields = target.Fields{UsernameField: "access_key_id", PasswordField: "secret_access_key"}
+
+// previousKeyField is the field of a value with the id of the key that the value has replaced.
+const previousKeyField = "previous_access_key_id"
+
+// propagationDelay is how long a new key may take to reach all endpoints.
+const propagationDelay = time.Minute
+
+// call is one call.
+type call struct {
+	target.Step
+	iam               *url.URL
+	endpoints         []*url.URL
+	region, iamRegion string
+	user              string // empty: the caller
+	deleteLost        bool
+	transport         *http.Transport
+
+	a        target.Attempt
+	old, new target.Login
+	caller   target.Login // signs the calls of IAM
+	self     bool         // there is no administrator
+}
+
+func (t rotator) read(config map[string]string) (*call, error) {
+	o := target.ReadOptions(config)
+	scheme := "https"
+	if o.Choice("tls", "verify-full", "disable") == "disable" {
+		scheme = "http"
+	}
+	origin := func(name, text string) *url.URL {
+		u, err := url.Parse(strings.TrimSuffix(text, "/") + "/")
+		if err != nil || u.Hostname() == "" || u.String() != scheme+"://"+u.Host+"/" {
+			o.Fail("option %s needs the form https://host:port, or with tls=disable http://host:port", name)
+		}
+		return u
+	}
+	c := &call{
+		iam: origin("iam", o.Text("iam", "")), region: o.Text("region", "us-east-1"), iamRegion: o.Text("iam_region", "us-east-1"),
+		user: o.Text("username", ""), deleteLost: o.Choice("lost_key", "keep", "delete") == "delete",
+		transport: t.guard.Transport(o.RootCAs(o.Text("ca", "")), o.Text("server_name", "")),
+	}
+	for text := range strings.SplitSeq(o.Text("endpoint", ""), ",") {
+		c.endpoints = append(c.endpoints, origin("endpoint", text))
+	}
+	if config[target.OptionAdmin] != "" && c.user == "" {
+		o.Fail("with option admin, option username has to name the IAM user whose keys are rotated")
+	}
+	return c, o.Err()
+}
+
+func (t rotator) Check(config map[string]string) error {
+	_, err := t.read(config)
+	return err
+}
+
+func (t rotator) begin(a target.Attempt, name string) (*call, error) {
+	c, err := t.read(a.Config)
+	c.Step, c.a, c.old, c.new, c.caller = target.Step{Kind: "s3", Name: name}, a, keyFields.LoginOf(a.Old), keyFields.LoginOf(a.New), keyFields.LoginOf(a.Admin)
+	if err != nil {
+		return nil, c.Permanent("%v", err)
+	}
+	if c.self = a.Admin == nil || a.Config[target.OptionAdmin] == a.Vault+"/"+a.Path; c.self {
+		c.caller = c.old
+	}
+	return c, nil
+}
+
+// checkEndpoint checks an endpoint before anything is changed.
+func (c *call) checkEndpoint(ctx context.Context, endpoint *url.URL) error {
+	if err := c.checksKeys(ctx, endpoint); err != nil || c.a.Old == nil || c.a.Reset && !c.self {
+		return err
+	}
+	err := c.verifyKeyAt(ctx, endpoint, c.old)
+	if target.IsRefused(err) {
+		return target.PermanentIfRefused(c.Transient(target.ErrRefused, "%s refuses the current key: store a valid one with `hizo secret put`, or set option admin and use "+
+			"`hizo rotation run --reset`", endpoint.Host))
+	}
+	return err
+}
+
+// plan returns the keys that Stage deletes before it makes one, and the server's time. It fails if that would leave no room.
+func (c *call) plan(ctx context.Context) (spent []string, now time.Time, err error) {
+	list, err := c.list(ctx)
+	switch {
+	case err != nil:
+		return nil, now, err
+	case !c.self && list.key(c.caller.Username).ID != "":
+		return nil, now, c.Permanent("the user %s is the administrator's own account: rotate the administrator's secret itself, without option admin", c.user)
+	case c.a.Old != nil && !c.a.Reset && list.key(c.old.Username).ID == "":
+		return nil, now, c.Permanent("the current key does not belong to this user at %s: check the options username and iam", c.iam.Host)
+	}
+	tag, err := c.readTag(ctx)
+	if unlessTagless(err) != nil {
+		return nil, now, err
+	}
+	if c.Name == "stage" && tag.attempt > c.attempt() {
+		tag = progressTag{} // this call is late, and the key of the later attempt may be in use
+	}
+	var other accessKey
+	for _, k := range list.Keys {
+		switch {
+		case k.ID == c.old.Username:
+		case k.ID == string(c.a.Old[previousKeyField].Reveal()) && k.Status == "Inactive", tag.made(k), c.deleteLost && tag.asked(k):
+			spent = append(spent, k.ID)
+		default:
+			other = k
+		}
+	}
+	switch {
+	case len(list.Keys)-len(spent) < 2:
+		return spent, list.date, nil
+	case tag.asked(other):
+		return nil, now, c.Permanent("the user has two keys already. %s was made just when an answer of CreateAccessKey was lost, so probably nobody has it: "+
+			"delete it, or set option lost_key=delete", shownWord(other.ID))
+	}
+	return nil, now, c.Permanent("the user has two keys already, and somebody else may use %s: Hizo leaves it alone, its owner has to delete it", shownWord(other.ID))
+}
+
+func (t rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, error) {
+	c, err := t.begin(a, "stage")
+	if err != nil {
+		return nil, err
+	}
+	for _, endpoint := range c.endpoints {
+		if err := c.checkEndpoint(ctx, endpoint); err != nil {
+			return nil, err
+		}
+	}
+	spent, now, err := c.plan(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, id := range spent {
+		if err := c.delete(ctx, id); err != nil {
+			return nil, err
+		}
+	}
+	key, err := c.create(ctx, now)
+	if err != nil {
+		return nil, err
+	}
+	defer clear(key.Secret)
+	v := target.Value{}
+	for name, b := range a.Old {
+		v[name] = b.Clone()
+	}
+	v[keyFields.UsernameField], v[keyFields.PasswordField] = secret.Copy([]byte(key.ID)), secret.Copy(key.Secret)
+	if c.old.IsSet() {
+		v[previousKeyField] = secret.Copy([]byte(c.old.Username))
+	}
+	return v, nil
+}
+
+// create asks for a key, and writes the tag before and after. The second write may fail, because the answer matters more than the tag.
+func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
+	if err := c.writeTag(ctx, "asked", strconv.FormatInt(now.Unix(), 10)); err != nil {
+		return accessKey{}, err
+	}
+	response, err := c.callIAM(ctx, "CreateAccessKey")
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	switch {
+	case response.status/100 == 4:
+		_ = c.writeTag(ctx, "done", "-")
+	case err != nil:
+	case response.Made.ID == "" || len(response.Made.Secret) == 0:
+		err = c.Permanent("%s answers CreateAccessKey without a key: check option iam", c.iam.Host)
+	default:
+		_ = c.writeTag(ctx, "made", response.Made.ID)
+	}
+	return response.Made, err
+}
+
+// Apply takes the key out of the tag. Jobs will get the key, so no Stage may delete it as lost, not even in a cluster restored from a backup.
+func (t rotator) Apply(ctx context.Context, a target.Attempt) error {
+	c, err := t.begin(a, "apply")
+	if err != nil {
+		return err
+	}
+	if _, err := c.list(ctx); err != nil {
+		if c.self {
+			return target.PermanentIfRefused(err)
+		}
+		return err
+	}
+	if tag, err := c.readTag(ctx); err != nil || tag.attempt > c.attempt() {
+		return unlessTagless(err)
+	}
+	return c.writeTag(ctx, "done", "-")
+}
+
+func (t rotator) Verify(ctx context.Context, a target.Attempt) error {
+	c, err := t.begin(a, "verify")
+	if err != nil {
+		return err
+	}
+	refusal := c.verifyKey(ctx, c.new)
+	if !target.IsRefused(refusal) {
+		return refusal
+	}
+	list, err := c.list(ctx)
+	if err != nil && !errors.Is(target.PermanentIfRefused(err), target.ErrPermanent) {
+		return err
+	}
+	if k := list.key(c.new.Username); k.Status == "Active" && k.ID != c.old.Username && list.date.Sub(k.Created) < propagationDelay {
+		return refusal
+	}
+	return target.PermanentIfRefused(refusal)
+}
+
+func (t rotator) Retire(ctx context.Context, a target.Attempt) error {
+	c, err := t.begin(a, "retire")
+	if err != nil || !c.old.IsSet() {
+		return err
+	}
+	if c.self {
+		c.caller = c.new
+	}
+	if err := c.verifyKey(ctx, c.new); err != nil {
+		return err
+	}
+	list, err := c.list(ctx)
+	if err != nil {
+		return err
+	}
+	if list.key(c.old.Username).ID != "" {
+		if _, err := c.callIAM(ctx, "UpdateAccessKey", "AccessKeyId", c.old.Username, "Status", "Inactive"); err != nil {
+			return err
+		}
+	}
+	for _, endpoint := range c.endpoints {
+		if err := c.verifyKeyAt(ctx, endpoint, c.old); err == nil {
+			return c.Transient(nil, "%s still accepts the old key", endpoint.Host)
+		} else if !target.IsRefused(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// Fence deletes the new key, unless the old one has ended: then nobody could log in.
+func (t rotator) Fence(ctx context.Context, a target.Attempt) error {
+	c, err := t.begin(a, "fence")
+	if err != nil || !c.new.IsSet() {
+		return err
+	}
+	list, err := c.list(ctx)
+	switch {
+	case c.self && target.IsRefused(err):
+		return nil
+	case err != nil, c.old.IsSet() && list.key(c.old.Username).Status != "Active":
+		return err
+	}
+	return c.delete(ctx, c.new.Username)
+}
+
+func (t rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
+	c, err := t.begin(a, "try")
+	if !r.Check(err, "the options are valid") {
+		return r
+	}
+	for _, endpoint := range c.endpoints {
+		r.Check(c.checkEndpoint(ctx, endpoint), "%s checks keys, and does not refuse the current one", endpoint.Host)
+	}
+	if _, _, err := c.plan(ctx); !r.Check(err, "%s lists the user's keys, and there is room for a new one", c.iam.Host) {
+		return r
+	}
+	if _, err := c.readTag(ctx); err != nil {
+		r.Add(target.Warning, "the user's tags can't be read (iam:ListUserTags): if the leader fails just after it has made a key, a person has to delete that key")
+	}
+	r.Add(target.Unchecked, "the rights iam:CreateAccessKey, iam:UpdateAccessKey, iam:DeleteAccessKey and iam:TagUser")
+	return r
+}

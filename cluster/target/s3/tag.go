@@ -1,0 +1,71 @@
+package s3
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// tagName is the tag of the IAM user in which Stage says how far it has come. Access keys have no names. So without the tag, nobody could
+// tell the key of a leader that crashed from a key that a person made. The value is one of:
+//
+//	SECRET ATTEMPT asked TIME   CreateAccessKey is sent next; TIME is in Unix seconds by the server's clock
+//	SECRET ATTEMPT made KEY     the answer has come, but the cluster may not have recorded it
+//	SECRET ATTEMPT done -       there is no key that the cluster does not know
+//
+// SECRET is a hash of cluster, vault and path. ATTEMPT is the attempt's id in hexadecimal.
+const tagName = "hizo-rotation"
+
+// requestWindow is how soon after "asked" a key has to be made to count as the probable result of that request.
+const requestWindow = 10 * time.Second
+
+// progressTag is the value of the tag. It is zero if there is none for this secret.
+type progressTag struct{ attempt, state, detail string }
+
+// made reports whether Hizo has certainly made the key.
+func (t progressTag) made(k accessKey) bool { return t.state == "made" && t.detail == k.ID }
+
+// asked reports whether the key was made just when Hizo asked for one and got no answer.
+func (t progressTag) asked(k accessKey) bool {
+	at, err := strconv.ParseInt(t.detail, 10, 64)
+	after := k.Created.Sub(time.Unix(at, 0))
+	return t.state == "asked" && err == nil && after >= 0 && after <= requestWindow
+}
+
+func (c *call) attempt() string { return hex.EncodeToString(c.a.ID[:]) }
+
+func (c *call) secretHash() string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%x/%s/%s", c.a.Cluster, c.a.Vault, c.a.Path))
+	return hex.EncodeToString(sum[:8])
+}
+
+func (c *call) readTag(ctx context.Context) (progressTag, error) {
+	a, err := c.callIAM(ctx, "ListUserTags")
+	for _, tag := range a.Tags {
+		if w := strings.Fields(tag.Value); tag.Key == tagName && len(w) == 4 && w[0] == c.secretHash() {
+			return progressTag{w[1], w[2], w[3]}, err
+		}
+	}
+	return progressTag{}, err
+}
+
+func (c *call) writeTag(ctx context.Context, state, detail string) error {
+	value := strings.Join([]string{c.secretHash(), c.attempt(), state, detail}, " ")
+	_, err := c.callIAM(ctx, "TagUser", "Tags.member.1.Key", tagName, "Tags.member.1.Value", value)
+	return unlessTagless(err)
+}
+
+// unlessTagless drops the error of a server that has no tags or does not allow them. Rotations work without the tag.
+func unlessTagless(err error) error {
+	if errors.Is(err, target.ErrPermanent) {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,74 @@
+package targettest
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/hizo/hizo/cluster/target"
+)
+
+// Options checks how a target validates its options. Each key of cases is a list of name=value,
+// separated by spaces, that is applied on top of a valid option host. Its value is a part of the
+// expected error, or "" if the options are valid.
+func Options(t *testing.T, to target.Target, cases map[string]string) {
+	t.Helper()
+	for pairs, want := range cases {
+		config := map[string]string{"host": "db.example"}
+		for pair := range strings.FieldsSeq(pairs) {
+			k, v, _ := strings.Cut(pair, "=")
+			config[k] = v
+		}
+		err := to.Check(config)
+		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v", pairs, err)
+		}
+		if err != nil {
+			if _, err := to.Stage(t.Context(), target.Attempt{Config: config}); err == nil {
+				t.Errorf("%s: a value is staged", pairs)
+			}
+		}
+	}
+}
+
+// VerifiesCurrent checks that a target that calls the user's code has that code verify a.Old in
+// Stage and in a dry run, but not in a reset. valid says whether the code accepts a.Old.
+func VerifiesCurrent(t *testing.T, to target.Target, a target.Attempt, valid bool) {
+	t.Helper()
+	a.New = nil
+	if _, err := to.Stage(t.Context(), a); (err == nil) != valid || errors.Is(err, target.ErrPermanent) == valid {
+		t.Errorf("valid %t: %v", valid, err)
+	}
+	found := to.(target.DryRunner).DryRun(t.Context(), a).Findings
+	if (found[0].Result == target.Fails) == valid || found[1].Result != target.Unchecked {
+		t.Errorf("valid %t: %v", valid, found)
+	}
+	a.Reset = true
+	if _, err := to.Stage(t.Context(), a); err != nil {
+		t.Errorf("reset: %v", err)
+	}
+}
+
+// DryRunAndStage stages a value. If refusal is not empty, the rehearsal and Stage both have to fail with this text.
+func DryRunAndStage(t *testing.T, to target.Target, a *target.Attempt, refusal string) (err error) {
+	t.Helper()
+	a.New = nil
+	found := to.(target.DryRunner).DryRun(t.Context(), *a).Findings
+	if slices.ContainsFunc(found, func(f target.Finding) bool { return f.Result == target.Fails && strings.Contains(f.Text, refusal) }) != (refusal != "") {
+		t.Errorf("the rehearsal found %v, want the refusal %q", found, refusal)
+	}
+	a.New, err = to.Stage(t.Context(), *a)
+	if (err != nil) != (refusal != "") || err != nil && !strings.Contains(err.Error(), refusal) {
+		t.Fatalf("stage: %v, want the refusal %q", err, refusal)
+	}
+	return err
+}
+
+// Finish applies, verifies and retires a staged attempt.
+func Finish(t *testing.T, to target.Target, a target.Attempt) {
+	t.Helper()
+	if err := errors.Join(to.Apply(t.Context(), a), to.Verify(t.Context(), a), to.Retire(t.Context(), a)); err != nil {
+		t.Fatal(err)
+	}
+}

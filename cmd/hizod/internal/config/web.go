@@ -1,0 +1,49 @@
+package config
+
+import (
+	"net"
+	"regexp"
+	"strings"
+
+	"github.com/hizo/hizo/cluster"
+)
+
+// Web is the port for browsers. The leader serves the page, so all nodes need it.
+type Web struct {
+	Listen string `yaml:"listen"`
+	// Name is the DNS name that people use for all nodes, with the port unless that is 443. Passkeys belong to the DNS name, so a new
+	// one makes all of them useless.
+	Name string `yaml:"name"`
+	// Certificate is a PEM file with the chain for the key of `hizod web-request`. It is read again when it changes. Only a
+	// development cluster on loopback works without one.
+	Certificate string `yaml:"certificate"`
+}
+
+var webName = regexp.MustCompile(`^[a-z0-9.-]+(:[1-9][0-9]{0,4})?$`)
+
+// Host returns Name without the port.
+func (w *Web) Host() string {
+	host, _, _ := strings.Cut(w.Name, ":")
+	return host
+}
+
+// Origin is the page's address as browsers write it (RFC 6454, section 6.2).
+func (w *Web) Origin() string {
+	if w.Certificate == "" {
+		return "http://" + strings.TrimSuffix(w.Name, ":80")
+	}
+	return "https://" + strings.TrimSuffix(w.Name, ":443")
+}
+
+func (w *Web) check(development bool, bad func(string, ...any)) {
+	host, _, err := net.SplitHostPort(w.Listen)
+	if err != nil {
+		bad("web.listen: %q is not HOST:PORT", w.Listen)
+	}
+	if net.ParseIP(w.Host()) != nil || !cluster.IsClientName(w.Host()) || !webName.MatchString(w.Name) {
+		bad("web.name: %q is not a DNS name in lower case, which passkeys need; write for example hizo.example.com or hizo.example.com:8443", w.Name)
+	}
+	if local := development && w.Host() == "localhost" && net.ParseIP(host).IsLoopback(); w.Certificate == "" && !local {
+		bad("web.certificate: missing; name the file for the certificate, then `hizod web-request` prints the request for your CA")
+	}
+}

@@ -1,0 +1,348 @@
+package dev
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/api/bootstrap"
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
+)
+
+const (
+	adminUser       = "admin"
+	operatorCount   = 3
+	unsealThreshold = 2              // how many of the operators unseal the cluster
+	tokenTTL        = 12 * time.Hour // how long a token is valid; it is renewed after half of this time
+)
+
+// localCluster is the running cluster.
+type localCluster struct {
+	dir     *clusterDir
+	out     *reporter
+	nodes   []*process
+	client  *client.Client
+	expires time.Time // of the token in admin.token
+}
+
+// start starts all nodes. Their addresses can't change, so it first checks that no other program uses them.
+func (c *localCluster) start(ctx context.Context) error {
+	for _, n := range c.nodes {
+		for _, addr := range []string{n.Clients, n.Peers, n.Gossip, n.vaultAddr(), c.dir.plan.webAddr(n.Number)} {
+			_, port, err := net.SplitHostPort(addr)
+			if err != nil {
+				return err
+			}
+			if p, err := strconv.Atoi(port); err != nil || !portFree(p) {
+				return fmt.Errorf("node %s: another program uses %s: end that program, or use another --dir", n.Name, addr)
+			}
+		}
+	}
+	for _, n := range c.nodes {
+		if err := context.Cause(ctx); err != nil {
+			return err
+		}
+		if err := n.start(); err != nil {
+			return err
+		}
+	}
+	kind := map[string]string{"software": "keys in files", "softhsm": "keys in SoftHSM2 tokens", "tpm": "keys in software TPMs"}[c.dir.plan.HSM]
+	c.out.step("%d %s started, %s", len(c.nodes), plural(len(c.nodes), "server process", "server processes"), kind)
+	return nil
+}
+
+func (c *localCluster) stop() error {
+	err := stopNodes(c.nodes, stopTimeout)
+	if c.client != nil {
+		err = errors.Join(err, c.client.Close())
+	}
+	return err
+}
+
+// bringUp returns when all nodes are unsealed members of the cluster.
+func (c *localCluster) bringUp(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, setupTimeout, fmt.Errorf("the cluster was not ready within %v: see the nodes' logs in %s", setupTimeout, filepath.Join(c.dir.shown, "nodes")))
+	defer cancel()
+	if c.dir.plan.Ready {
+		return c.resume(ctx)
+	}
+	if err := c.initialize(ctx); err != nil {
+		return err
+	}
+	if err := c.enroll(ctx); err != nil {
+		return err
+	}
+	if err := c.join(ctx); err != nil {
+		return err
+	}
+	if err := c.awaitMembers(ctx); err != nil {
+		return err
+	}
+	c.dir.plan.Ready = true
+	return c.dir.writePlan()
+}
+
+// initialize starts the cluster on the first node and stores the shares and codes of the answer, which are given out once.
+func (c *localCluster) initialize(ctx context.Context) error {
+	first := c.nodes[0]
+	var file bootstrap.File
+	err := first.waitFor(ctx, "it can be initialised", func() (ok bool, err error) {
+		if file, err = bootstrap.Read(filepath.Join(first.config.data, "bootstrap")); err != nil {
+			return false, err
+		}
+		// The node writes the file before it opens the port.
+		conn, err := net.DialTimeout("tcp", file.Address, time.Second)
+		if err != nil {
+			return false, err
+		}
+		return true, conn.Close()
+	})
+	if err != nil {
+		return err
+	}
+	pin, err := file.Pin()
+	if err != nil {
+		return err
+	}
+	recipients, err := c.dir.newOperators(operatorCount)
+	if err != nil {
+		return err
+	}
+	pinned, err := client.New(client.Config{Addrs: []string{file.Address}, PinnedKey: &pin})
+	if err != nil {
+		return err
+	}
+	defer pinned.Close()
+	response, err := pinned.Cluster().Init(ctx, &hizov1.InitRequest{
+		BootstrapToken: file.Token, Name: "development", Operators: recipients, Threshold: unsealThreshold,
+	})
+	if err != nil {
+		return fmt.Errorf("initialise: %w", err)
+	}
+	if err := c.dir.saveInitResponse(response); err != nil {
+		return err
+	}
+	c.out.step("cluster initialised on %s; the shares of %d operators are in %s, and any %d of them unseal it",
+		first.Name, operatorCount, filepath.Join(c.dir.shown, "operators"), unsealThreshold)
+	if c.client, err = c.dir.client(); err != nil {
+		return err
+	}
+	if err := c.awaitUnsealed(ctx, first); err != nil { // it gets its certificate from the new CA only after the answer
+		return err
+	}
+	return atomicfile.Write(c.dir.path("enrolment"), []byte(response.EnrolmentCode+"\n"))
+}
+
+// enroll creates the first SecurityEngineer and grants this user the other roles.
+func (c *localCluster) enroll(ctx context.Context) error {
+	code, err := readSecretLine(c.dir.path("enrolment"))
+	if err != nil {
+		return err
+	}
+	password := rand.Text()
+	if err := atomicfile.Write(c.dir.path("admin.password"), []byte(password+"\n")); err != nil {
+		return err
+	}
+	key := make([]byte, 32)
+	rand.Read(key)
+	login, err := c.client.Auth().Enrol(ctx, &hizov1.EnrolRequest{Code: code, User: adminUser, Password: []byte(password), ClientKey: key})
+	if err != nil {
+		return fmt.Errorf("create the first SecurityEngineer: %w", err)
+	}
+	if err := c.saveToken(login); err != nil {
+		return err
+	}
+	for _, role := range []string{"Operator", "Auditor"} {
+		if _, err := c.client.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: role, Name: adminUser}); err != nil {
+			return fmt.Errorf("grant %s to %s: %w", role, adminUser, err)
+		}
+	}
+	c.out.step("user %s created, with the roles SecurityEngineer, Operator and Auditor", adminUser)
+	return removeFile(c.dir.path("enrolment"))
+}
+
+// join gives each other node a join token for its key, waits until it has joined, and approves the key.
+func (c *localCluster) join(ctx context.Context) error {
+	keys := make(map[string]string)
+	for _, n := range c.nodes[1:] {
+		var key string
+		err := n.waitFor(ctx, "it has an identity", func() (ok bool, err error) {
+			key, err = readSecretLine(filepath.Join(n.config.data, "identity"))
+			return len(key) == 64, err // the file may still be incomplete
+		})
+		if err != nil {
+			return err
+		}
+		token, err := c.client.Cluster().CreateJoinToken(ctx, &hizov1.JoinTokenRequest{Node: n.Name, KeyFingerprint: key})
+		if err != nil {
+			return fmt.Errorf("join token for %s: %w", n.Name, err)
+		}
+		if err := atomicfile.Write(filepath.Join(n.dir, "join-token"), []byte(token.Token+"\n")); err != nil {
+			return err
+		}
+		keys[n.Name] = key
+	}
+	for _, n := range c.nodes[1:] {
+		err := n.waitFor(ctx, "it has joined", func() (bool, error) {
+			members, err := c.members(ctx)
+			return members[n.Name] != nil, err
+		})
+		if err != nil {
+			return err
+		}
+		if _, err := c.client.Cluster().Approve(ctx, &hizov1.ApproveRequest{Node: n.Name, KeyFingerprint: keys[n.Name]}); err != nil {
+			return fmt.Errorf("approve %s: %w", n.Name, err)
+		}
+		c.out.step("%s joined, and its key is approved", n.Name)
+	}
+	return nil
+}
+
+// awaitMembers waits until every node is an unsealed voter with a share of the root key. Clusters with fewer than three
+// voters have such shares in development mode only.
+func (c *localCluster) awaitMembers(ctx context.Context) error {
+	for _, n := range c.nodes {
+		err := n.waitFor(ctx, "it is a voter with a share", func() (bool, error) {
+			members, err := c.members(ctx)
+			return members[n.Name].GetVoter() && members[n.Name].GetHoldsShare(), err
+		})
+		if err != nil {
+			return err
+		}
+		if err := c.awaitUnsealed(ctx, n); err != nil {
+			return err
+		}
+	}
+	switch len(c.nodes) {
+	case 1:
+		c.out.step("unsealed; after a restart this node unseals itself, which only development mode allows")
+	default:
+		c.out.step("%d voters, all unsealed; after a restart they unseal each other, without operators", len(c.nodes))
+	}
+	return nil
+}
+
+func (c *localCluster) members(ctx context.Context) (map[string]*hizov1.Member, error) {
+	response, err := c.client.Cluster().Members(ctx, &hizov1.MembersRequest{})
+	if err != nil {
+		return nil, err
+	}
+	byName := make(map[string]*hizov1.Member)
+	for _, m := range response.Members {
+		byName[m.Id] = m
+	}
+	return byName, nil
+}
+
+func (c *localCluster) awaitUnsealed(ctx context.Context, n *process) error {
+	one, err := c.client.Node(n.Clients)
+	if err != nil {
+		return err
+	}
+	defer one.Close()
+	return n.waitFor(ctx, "it is unsealed", func() (bool, error) {
+		status, err := NodeStatus(ctx, one)
+		return status.GetInitialised() && !status.GetSealed() && status.GetLeaderId() != "", err
+	})
+}
+
+// NodeStatus asks one node and gives up after two seconds.
+func NodeStatus(ctx context.Context, one *client.Client) (*hizov1.StatusResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	return one.Cluster().Status(ctx, &hizov1.StatusRequest{})
+}
+
+// renewToken logs in again whenever half of the token's time has passed.
+func (c *localCluster) renewToken(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(max(time.Until(c.expires)/2, time.Minute)):
+		}
+		if err := c.login(ctx); err != nil && ctx.Err() == nil {
+			c.out.warn("the token in admin.token could not be renewed: %v", err)
+		}
+	}
+}
+
+func (c *localCluster) login(ctx context.Context) error {
+	password, err := readSecretLine(c.dir.path("admin.password"))
+	if err != nil {
+		return err
+	}
+	login, err := c.client.Auth().Login(ctx, &hizov1.LoginRequest{User: adminUser, Password: []byte(password), TtlSeconds: int64(tokenTTL.Seconds())})
+	if err != nil {
+		return fmt.Errorf("login of %s: %w", adminUser, err)
+	}
+	return c.saveToken(login)
+}
+
+func (c *localCluster) saveToken(login *hizov1.LoginResponse) error {
+	c.expires = time.Unix(login.ExpiresUnix, 0)
+	return atomicfile.Write(c.dir.path("admin.token"), []byte(login.Token+"\n"))
+}
+
+// watch reports nodes that end. With endWithLast, the run ends when none is left.
+func (c *localCluster) watch(ctx context.Context, cancel context.CancelCauseFunc, endWithLast bool) {
+	var mu sync.Mutex
+	left := len(c.nodes)
+	var all sync.WaitGroup
+	for _, n := range c.nodes {
+		all.Go(func() {
+			select {
+			case <-ctx.Done():
+				return
+			case <-n.done:
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			left--
+			c.out.step("%s (process %d) %s; %d of %d nodes run", n.Name, n.pid(), n.exitStatus(), left, len(c.nodes))
+			if endWithLast && left > 0 {
+				c.out.step("to start it again: %s", n.command())
+			}
+			if endWithLast && left == 0 {
+				cancel(errors.New("all nodes have ended: see their logs"))
+			}
+		})
+	}
+	all.Wait()
+}
+
+// command returns the command line that starts the node by hand.
+func (n *process) command() string {
+	words := make([]string, 0, len(n.config.env)+4)
+	for _, v := range n.config.env {
+		name, value, _ := strings.Cut(v, "=")
+		words = append(words, name+"="+shellWord(value))
+	}
+	return strings.Join(append(words, shellWord(n.exe), "server", "--config", shellWord(n.config.path)), " ")
+}
+
+func plural(n int, one, many string) string {
+	if n == 1 {
+		return one
+	}
+	return many
+}
+
+// readSecretLine reads the one line of a small file.
+func readSecretLine(path string) (string, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return "", err
+	}
+	return strings.TrimSpace(string(data)), nil
+}

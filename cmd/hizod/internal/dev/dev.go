@@ -1,0 +1,204 @@
+// Package dev implements `hizod dev`, which runs a whole development cluster on this machine.
+package dev
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"golang.org/x/term"
+)
+
+// Cmd runs a whole cluster on this machine, for trying things out.
+//
+// Each node is a process of `hizod server` with its own data, keys and ports. A real cluster keeps the operators' shares,
+// their keys and the first engineer's password apart. Here they are all in one directory, so the state is marked as
+// development for good.
+//
+// The nodes always end with this process: the kernel kills them when its main thread ends (Pdeathsig).
+type Cmd struct {
+	Nodes int    `help:"Number of nodes, 1 to 9 (default: 3, or as many as the cluster in --dir has)."`
+	Dir   string `default:"hizo-dev" type:"path" help:"Directory of the cluster. If it holds one, that cluster is started again."`
+	HSM   string `name:"hsm" enum:"auto,softhsm,tpm,software" default:"auto" help:"Where each node keeps its keys: softhsm (a SoftHSM2 token), tpm (a software TPM, swtpm), software (a file), or auto (softhsm if it is installed)."`
+	Exec  string `placeholder:"CMD" help:"Run CMD in a shell that can use the cluster, then stop the cluster and exit with the exit code of CMD."`
+}
+
+const maxNodes = 9
+
+// Time limits. They are far above the usual times, because the machine may be busy.
+const (
+	setupTimeout = 2 * time.Minute  // for initialising, joining and giving out shares
+	stopTimeout  = 10 * time.Second // from SIGTERM to SIGKILL
+)
+
+// interruption is the signal that ended a run. Without --exec, a signal is the normal end.
+type interruption struct{ signal syscall.Signal }
+
+func (i interruption) Error() string { return "ended by " + unix.SignalName(i.signal) }
+
+// exitCode is the exit code of the command that --exec ran. It is an error without a text.
+type exitCode int
+
+func (exitCode) Error() string   { return "" }
+func (c exitCode) ExitCode() int { return int(c) }
+
+// Run starts the cluster and runs until a signal or the command of --exec ends it.
+func (d *Cmd) Run() error {
+	// The kernel sends Pdeathsig when the thread that started a process ends, so this thread must live until the end.
+	runtime.LockOSThread()
+	ctx, cancel := context.WithCancelCause(context.Background())
+	defer cancel(nil)
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
+	defer signal.Stop(signals)
+	go func() {
+		select {
+		case s := <-signals:
+			signal.Stop(signals) // a second signal ends this process and the nodes immediately
+			if sig, ok := s.(syscall.Signal); ok {
+				cancel(interruption{sig})
+			}
+		case <-ctx.Done():
+		}
+	}()
+	err := d.run(ctx, newReporter(os.Stderr))
+	cause, ok := errors.AsType[interruption](context.Cause(ctx))
+	if !ok {
+		return err
+	}
+	if d.Exec == "" && err == nil {
+		return nil
+	}
+	return exitCode(128 + int(cause.signal))
+}
+
+// run returns nil if the cluster became ready and then ended normally: by a signal, or with the command of --exec.
+func (d *Cmd) run(ctx context.Context, out *reporter) error {
+	dir, err := openDir(d, out)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	exe, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	cluster := &localCluster{dir: dir, out: out}
+	for i, m := range dir.plan.Nodes {
+		node := &process{member: m, dir: dir.node(i), exe: exe, out: out}
+		if node.config, err = writeConfig(dir, i, out); err != nil {
+			return err
+		}
+		cluster.nodes = append(cluster.nodes, node)
+	}
+	defer func() {
+		// Delete the file env first: scripts wait for it to know that the cluster is ready.
+		if err := errors.Join(removeFile(dir.path("env")), removeFile(dir.path("env.ps1")), cluster.stop()); err != nil {
+			out.warn("%v", err)
+		}
+		if ctx.Err() != nil {
+			out.step("all nodes have stopped")
+		}
+	}()
+	if err := cluster.start(ctx); err != nil {
+		return err
+	}
+	balancing, stop := context.WithCancel(ctx)
+	defer stop()
+	if err := dir.plan.startLoadBalancer(balancing); err != nil {
+		return err
+	}
+	if err := cluster.bringUp(ctx); err != nil {
+		return err
+	}
+	var link string
+	if d.Exec == "" {
+		link = cluster.webLink(ctx)
+	}
+	env, err := cluster.writeEnv()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var background sync.WaitGroup
+	defer background.Wait()
+	defer cancel(nil)
+	background.Go(func() { cluster.renewToken(ctx) })
+	background.Go(func() { cluster.watch(ctx, cancel, d.Exec == "") })
+	if d.Exec != "" {
+		out.line("", "ready; running the command")
+		return runCommand(ctx, d.Exec, env)
+	}
+	out.ready(cluster, dir, link)
+	<-ctx.Done()
+	if err := context.Cause(ctx); !isInterruption(err) {
+		return err
+	}
+	return nil
+}
+
+func isInterruption(err error) bool {
+	_, ok := errors.AsType[interruption](err)
+	return ok
+}
+
+// reporter prints progress on standard error. Standard output is for the command of --exec.
+type reporter struct {
+	mu    sync.Mutex
+	file  *os.File
+	start time.Time
+	tty   bool
+}
+
+func newReporter(file *os.File) *reporter {
+	return &reporter{file: file, start: time.Now(), tty: term.IsTerminal(int(file.Fd()))}
+}
+
+// line prints one line of progress with the time since the start. mark is the escape sequence of a colour.
+func (r *reporter) line(mark, format string, args ...any) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	text := fmt.Sprintf(format, args...)
+	if r.tty && mark != "" {
+		text = mark + text + "\x1b[0m"
+	}
+	fmt.Fprintf(r.file, "%6.1fs  %s\n", time.Since(r.start).Seconds(), text)
+}
+
+func (r *reporter) step(format string, args ...any) { r.line("", format, args...) }
+
+func (r *reporter) warn(format string, args ...any) {
+	r.line("\x1b[33m", "WARNING: "+format, args...)
+}
+
+// ready shows the nodes and what to do next.
+func (r *reporter) ready(c *localCluster, dir *clusterDir, link string) {
+	var b strings.Builder
+	fmt.Fprintf(&b, "\nThe cluster is ready. All its keys are in %s, so use it only for trying things out.\n\n", dir.shown)
+	for _, n := range c.nodes {
+		fmt.Fprintf(&b, "  %s   clients %s   peers %s   process %-7d log %s\n",
+			n.Name, n.Clients, n.Peers, n.pid(), filepath.Join(dir.shown, "nodes", n.number(), "log"))
+	}
+	fmt.Fprintf(&b, "\nIn another terminal:\n\n  . %s\n  hizo whoami\n  hizo secret import ml/app .env\n",
+		shellWord(filepath.Join(dir.shown, "env")))
+	fmt.Fprintf(&b, "\nIn a browser (the link logs in once; later, use %s and the password in %s):\n\n  %s\n",
+		adminUser, filepath.Join(dir.shown, "admin.password"), link)
+	fmt.Fprintf(&b, "\nClients of Vault find their variables in %s.\n", filepath.Join(dir.shown, "vault.env"))
+	fmt.Fprintf(&b, "\nCtrl-C stops the cluster. The same command starts it again with its data.\n")
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, _ = r.file.WriteString(b.String()) // fails if standard error is closed
+}
+
+func (n *process) number() string { return strconv.Itoa(n.Number) }

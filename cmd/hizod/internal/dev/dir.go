@@ -1,0 +1,295 @@
+package dev
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
+	"github.com/hizo/hizo/crypto/seal/swtpm"
+)
+
+// clusterDir is the directory of a development cluster:
+//
+//	hizo-dev.json          the nodes and their addresses; marks the directory as ours
+//	lock                   locked by the hizod that runs the cluster
+//	env                    environment for shells; exists while the cluster is ready
+//	vault.env              environment for clients of Vault
+//	ca.pem  trust          the cluster's CA, and the trust file for verifying its audit log
+//	admin.password         of the first SecurityEngineer, mode 0600
+//	admin.token            that user's token, renewed while the cluster runs, mode 0600
+//	operators/<i>.key      age identity of operator i
+//	operators/<i>.share    share of operator i, encrypted to that identity
+//	backups/               what `hizo backup create` makes
+//	nodes/<i>/config.yaml  for `hizod server`
+//	nodes/<i>/data/        the node's data directory
+//	nodes/<i>/hsm/         its SoftHSM2 token and PIN, or the memory of its software TPM
+//	nodes/<i>/join-token   the token with which it joined; used up
+//	nodes/<i>/log
+//	nodes/<i>/pid          exists while the node runs
+//
+// hizo-dev.json has Ready set after the setup has finished. Before that nobody could store anything in the cluster, so an
+// interrupted setup starts again from nothing.
+type clusterDir struct {
+	root  string // absolute
+	shown string // the path for messages
+	plan  clusterPlan
+	lock  *os.File
+	tpms  []*swtpm.TPM // run until Close
+}
+
+// clusterPlan is hizo-dev.json.
+type clusterPlan struct {
+	Format int      `json:"format"`
+	Ready  bool     `json:"ready"`
+	HSM    string   `json:"hsm"` // softhsm, tpm or software
+	Nodes  []member `json:"nodes"`
+	// WebPort is the port of the web page. Node number i has its own at WebPort+i.
+	WebPort int `json:"web_port,omitempty"`
+}
+
+const planFormat = 1
+
+// member is the name and the addresses of a node. They can't change, because the cluster knows its members by them.
+type member struct {
+	Number  int    `json:"number"`
+	Name    string `json:"name"`
+	Clients string `json:"clients"`
+	Peers   string `json:"peers"`
+	Gossip  string `json:"gossip"`
+	Vault   string `json:"vault,omitempty"` // missing in directories of older releases
+}
+
+// vaultAddr is where the node answers Vault's API.
+func (m member) vaultAddr() string { return cmp.Or(m.Vault, m.Clients) }
+
+// errForeignDir means that `hizod dev` did not make the directory.
+var errForeignDir = errors.New("this directory holds other files: name one that is empty or does not exist, for example --dir ./hizo-dev")
+
+func openDir(cmd *Cmd, out *reporter) (_ *clusterDir, err error) {
+	if cmd.Nodes < 0 || cmd.Nodes > maxNodes {
+		return nil, fmt.Errorf("--nodes %d: 1 to %d nodes can be started", cmd.Nodes, maxNodes)
+	}
+	root, err := filepath.Abs(cmd.Dir)
+	if err != nil {
+		return nil, err
+	}
+	d := &clusterDir{root: root, shown: shownPath(root)}
+	entries, err := os.ReadDir(root)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		if err := os.MkdirAll(root, 0o700); err != nil {
+			return nil, err
+		}
+	case err != nil:
+		return nil, err
+	case len(entries) > 0 && !isClusterDir(entries):
+		return nil, fmt.Errorf("%s: %w", d.shown, errForeignDir)
+	}
+	if d.lock, err = lockFile(d.path("lock")); err != nil {
+		return nil, fmt.Errorf("%s: %w", d.shown, err)
+	}
+	defer func() {
+		if err != nil {
+			d.Close()
+		}
+	}()
+	if err := d.readPlan(); err != nil {
+		return nil, err
+	}
+	// A run that was killed leaves this file. Scripts wait for it, so it must not exist before the cluster is ready.
+	if err := errors.Join(removeFile(d.path("env")), removeFile(d.path("env.ps1"))); err != nil {
+		return nil, err
+	}
+	if d.plan.Ready {
+		return d, errors.Join(d.checkFlags(cmd), d.addWeb())
+	}
+	if d.plan.Format != 0 {
+		out.step("the setup of this cluster was interrupted; starting over")
+	}
+	return d, d.create(cmd, out)
+}
+
+// Close stops the software TPMs and unlocks the directory. It does not delete the lock file,
+// which another process may already have locked.
+func (d *clusterDir) Close() {
+	for _, t := range d.tpms {
+		t.Close()
+	}
+	d.lock.Close()
+}
+
+func (d *clusterDir) path(elem ...string) string {
+	return filepath.Join(append([]string{d.root}, elem...)...)
+}
+
+func (d *clusterDir) node(i int) string { return d.path("nodes", strconv.Itoa(d.plan.Nodes[i].Number)) }
+
+// isClusterDir reports whether `hizod dev` made the directory: it holds hizo-dev.json, or only the lock file.
+func isClusterDir(entries []fs.DirEntry) bool {
+	for _, e := range entries {
+		if e.Name() == "hizo-dev.json" {
+			return true
+		}
+	}
+	return len(entries) == 1 && entries[0].Name() == "lock"
+}
+
+func lockFile(path string) (*os.File, error) {
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		f.Close()
+		if errors.Is(err, unix.EWOULDBLOCK) {
+			return nil, errors.New("another `hizod dev` is running the cluster in this directory: stop it first, or use another --dir")
+		}
+		return nil, fmt.Errorf("lock: %w", err)
+	}
+	return f, nil
+}
+
+func (d *clusterDir) readPlan() error {
+	data, err := os.ReadFile(d.path("hizo-dev.json"))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	dec := json.NewDecoder(bytes.NewReader(data))
+	dec.DisallowUnknownFields()
+	if err := dec.Decode(&d.plan); err != nil || d.plan.Format != planFormat || len(d.plan.Nodes) == 0 {
+		return fmt.Errorf("%s was not written by this version of hizod dev: use another --dir", filepath.Join(d.shown, "hizo-dev.json"))
+	}
+	return nil
+}
+
+func (d *clusterDir) writePlan() error {
+	data, err := json.MarshalIndent(d.plan, "", "  ")
+	if err != nil {
+		return err
+	}
+	return atomicfile.Write(d.path("hizo-dev.json"), append(data, '\n'))
+}
+
+// checkFlags checks that the flags fit the cluster in the directory.
+func (d *clusterDir) checkFlags(cmd *Cmd) error {
+	if cmd.Nodes != 0 && cmd.Nodes != len(d.plan.Nodes) {
+		return fmt.Errorf("%s holds a cluster of %d nodes, not of %d; use another --dir", d.shown, len(d.plan.Nodes), cmd.Nodes)
+	}
+	if cmd.HSM != "auto" && cmd.HSM != d.plan.HSM {
+		return fmt.Errorf("%s holds a cluster with --hsm %s, not %s; use another --dir", d.shown, d.plan.HSM, cmd.HSM)
+	}
+	return nil
+}
+
+// create deletes the files of an interrupted setup and plans a new cluster.
+func (d *clusterDir) create(cmd *Cmd, out *reporter) error {
+	for _, name := range []string{"nodes", "operators", "ca.pem", "trust", "admin.password", "admin.token", "env"} {
+		if err := os.RemoveAll(d.path(name)); err != nil {
+			return err
+		}
+	}
+	kind, err := chooseHSM(cmd.HSM, out)
+	if err != nil {
+		return err
+	}
+	count := cmd.Nodes
+	if count == 0 {
+		count = 3
+	}
+	if d.plan, err = newPlan(count, kind); err != nil {
+		return err
+	}
+	for i := range d.plan.Nodes {
+		if err := os.MkdirAll(filepath.Join(d.node(i), "data"), 0o700); err != nil {
+			return err
+		}
+	}
+	if err := atomicfile.Write(d.path(".gitignore"), []byte("*\n")); err != nil { // the directory holds all keys of the cluster
+		return err
+	}
+	return d.writePlan()
+}
+
+func newPlan(count int, kind string) (clusterPlan, error) {
+	ports, err := FreePorts(5*count + 1)
+	if err != nil {
+		return clusterPlan{}, err
+	}
+	addr := func(i int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(ports[i])) }
+	plan := clusterPlan{Format: planFormat, HSM: kind, WebPort: ports[4*count]}
+	for i := range count {
+		plan.Nodes = append(plan.Nodes, member{
+			Number: i + 1, Name: fmt.Sprintf("n%d", i+1),
+			Clients: addr(3 * i), Peers: addr(3*i + 1), Gossip: addr(3*i + 2), Vault: addr(3*count + i),
+		})
+	}
+	return plan, nil
+}
+
+// FreePorts returns n consecutive free ports on loopback. They are below 32768, where the range begins from which Linux takes
+// ports for outgoing connections, so that they are still free at the next start.
+func FreePorts(n int) ([]int, error) {
+	for range 200 {
+		base := 10000 + rand.IntN(32000-10000-n)
+		ports := make([]int, 0, n)
+		for p := base; p < base+n && portFree(p); p++ {
+			ports = append(ports, p)
+		}
+		if len(ports) == n {
+			return ports, nil
+		}
+	}
+	return nil, fmt.Errorf("there are no %d consecutive free ports on 127.0.0.1: end other programs that listen there", n)
+}
+
+// portFree checks TCP and UDP, because gossip uses both.
+func portFree(port int) bool {
+	addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
+	tcp, err := net.Listen("tcp", addr)
+	if err != nil {
+		return false
+	}
+	tcp.Close()
+	udp, err := net.ListenPacket("udp", addr)
+	if err != nil {
+		return false
+	}
+	udp.Close()
+	return true
+}
+
+// shownPath returns a relative path if that is shorter.
+func shownPath(root string) string {
+	cwd, err := os.Getwd()
+	if err != nil {
+		return root
+	}
+	rel, err := filepath.Rel(cwd, root)
+	if err != nil || len(rel) >= len(root) || strings.HasPrefix(rel, "..") {
+		return root
+	}
+	return rel
+}
+
+// removeFile removes a file if it exists.
+func removeFile(path string) error {
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}

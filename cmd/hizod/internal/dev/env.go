@@ -1,0 +1,138 @@
+package dev
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
+)
+
+// writeEnv writes DIR/env, DIR/env.ps1 and DIR/vault.env, and returns the variables of the first for a command.
+func (c *localCluster) writeEnv() ([]string, error) {
+	addrs := make([]string, 0, len(c.nodes))
+	for _, n := range c.nodes {
+		addrs = append(addrs, n.Clients)
+	}
+	vars := [][2]string{
+		{"HIZO_ADDRS", strings.Join(addrs, ",")},
+		{"HIZO_CACERT", c.dir.path("ca.pem")},
+		{"HIZO_TOKEN_FILE", c.dir.path("admin.token")},
+		{"HIZO_TRUST", c.dir.path("trust")},
+	}
+	// Windows sees the directory under another path, so the files are named relative to the script.
+	script := fmt.Appendf(nil, "$env:%s = \"%s\"\n", vars[0][0], vars[0][1])
+	for _, v := range vars[1:] {
+		script = fmt.Appendf(script, "$env:%s = \"$PSScriptRoot/%s\"\n", v[0], filepath.Base(v[1]))
+	}
+	if err := atomicfile.Write(c.dir.path("env.ps1"), script); err != nil {
+		return nil, err
+	}
+	// These have their own file, because somebody who imports from Vault has them set for that server.
+	vault := fmt.Appendf(nil, "export VAULT_ADDR=https://%s\nexport VAULT_CACERT=%s\nexport VAULT_TOKEN=\"$(cat %s)\"\n",
+		c.nodes[0].vaultAddr(), shellQuote(c.dir.path("ca.pem")), shellQuote(c.dir.path("admin.token")))
+	if err := atomicfile.Write(c.dir.path("vault.env"), vault); err != nil {
+		return nil, err
+	}
+	var text strings.Builder
+	env := withoutHizo(os.Environ())
+	for _, v := range vars {
+		fmt.Fprintf(&text, "export %s=%s\n", v[0], shellQuote(v[1]))
+		env = append(env, v[0]+"="+v[1])
+	}
+	// If `hizo` is not in the PATH, add the directory of this program, which normally holds it.
+	if dir, ok := findSibling("hizo"); ok {
+		fmt.Fprintf(&text, "export PATH=\"$PATH\":%s\n", shellQuote(dir))
+		env = slices.DeleteFunc(env, func(v string) bool { return strings.HasPrefix(v, "PATH=") })
+		env = append(env, "PATH="+os.Getenv("PATH")+string(filepath.ListSeparator)+dir)
+	}
+	return env, atomicfile.Write(c.dir.path("env"), []byte(text.String()))
+}
+
+// findSibling returns the directory of this program if the given one is there and not in the PATH.
+func findSibling(program string) (string, bool) {
+	if _, err := exec.LookPath(program); err == nil {
+		return "", false
+	}
+	exe, err := os.Executable()
+	if err != nil {
+		return "", false
+	}
+	_, err = exec.LookPath(filepath.Join(filepath.Dir(exe), program))
+	return filepath.Dir(exe), err == nil
+}
+
+// shellQuote makes one word of s for any POSIX shell.
+func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
+
+// shellWord quotes s only if it has to.
+func shellWord(s string) string {
+	if strings.ContainsFunc(s, func(r rune) bool {
+		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune("/._-+,:@%", r)
+	}) || s == "" {
+		return shellQuote(s)
+	}
+	return s
+}
+
+// runCommand runs a shell command and returns its exit code as an error, or nil for 0. The command gets a process group of
+// its own, which is ended when this returns, and the terminal if there is one.
+func runCommand(ctx context.Context, command string, env []string) error {
+	cmd := exec.Command("/bin/sh", "-c", command)
+	cmd.Env = env
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	// If this process is in the foreground of a terminal, the command takes its place, so that it can read from the terminal
+	// and gets Ctrl-C. This process goes back to the foreground afterwards.
+	stdin := int(os.Stdin.Fd())
+	if group, err := unix.IoctlGetInt(stdin, unix.TIOCGPGRP); err == nil && group == unix.Getpgrp() {
+		cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, stdin
+		signal.Ignore(syscall.SIGTTOU)
+		defer signal.Reset(syscall.SIGTTOU)
+		defer func() { _ = unix.IoctlSetPointerInt(stdin, unix.TIOCSPGRP, unix.Getpgrp()) }() // the terminal may be gone
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	var err error
+	select {
+	case err = <-ended:
+		killGroup(cmd.Process.Pid)
+	case <-ctx.Done():
+		killGroup(cmd.Process.Pid)
+		<-ended
+		return context.Cause(ctx)
+	}
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
+			return exitCode(128 + int(status.Signal()))
+		}
+		return exitCode(exit.ExitCode())
+	}
+	return err
+}
+
+// killGroup ends all processes of a process group.
+func killGroup(group int) {
+	if unix.Kill(-group, unix.SIGTERM) != nil {
+		return // the group is empty
+	}
+	for deadline := time.Now().Add(stopTimeout); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+		if unix.Kill(-group, 0) != nil {
+			return
+		}
+	}
+	_ = unix.Kill(-group, unix.SIGKILL)
+}

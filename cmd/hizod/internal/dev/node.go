@@ -1,0 +1,170 @@
+package dev
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
+)
+
+// process is one `hizod server` process.
+type process struct {
+	member
+	dir    string
+	exe    string
+	config nodeConfig
+	out    *reporter
+
+	cmd  *exec.Cmd
+	done chan struct{} // closed when the process has ended and its pid file is gone
+}
+
+// start starts the process in a process group of its own. So Ctrl-C reaches only `hizod dev`, which then stops the nodes.
+func (n *process) start() error {
+	log, err := os.OpenFile(filepath.Join(n.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	cmd := exec.Command(n.exe, "server", "--config", n.config.path)
+	cmd.Env = append(withoutHizo(os.Environ()), n.config.env...)
+	cmd.Stdout, cmd.Stderr = log, log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		return fmt.Errorf("start node %s: %w", n.Name, err)
+	}
+	n.cmd, n.done = cmd, make(chan struct{})
+	pidFile := filepath.Join(n.dir, "pid")
+	err = atomicfile.Write(pidFile, []byte(strconv.Itoa(cmd.Process.Pid)+"\n"))
+	go func() {
+		_ = cmd.Wait() // cmd.ProcessState holds the result
+		_ = removeFile(pidFile)
+		close(n.done)
+	}()
+	return err
+}
+
+func (n *process) pid() int { return n.cmd.Process.Pid }
+
+func (n *process) running() bool {
+	select {
+	case <-n.done:
+		return false
+	default:
+		return true
+	}
+}
+
+// exitStatus says how the process ended. Call it only after done is closed.
+func (n *process) exitStatus() string {
+	status, ok := n.cmd.ProcessState.Sys().(syscall.WaitStatus)
+	switch {
+	case ok && status.Signaled():
+		return "was ended by " + unix.SignalName(status.Signal())
+	case n.cmd.ProcessState.Success():
+		return "ended"
+	default:
+		return fmt.Sprintf("failed with exit code %d", n.cmd.ProcessState.ExitCode())
+	}
+}
+
+// failure returns the error for a node that ended too early, with the last lines of its log.
+func (n *process) failure() error {
+	log := filepath.Join(n.dir, "log")
+	return fmt.Errorf("node %s %s; the end of its log, %s:\n%s", n.Name, n.exitStatus(), log, tail(log, 8))
+}
+
+// stopNodes sends SIGTERM to all nodes, and SIGKILL to those that still run after the time.
+func stopNodes(nodes []*process, timeout time.Duration) error {
+	var started []*process
+	for _, n := range nodes {
+		if n.cmd != nil {
+			started = append(started, n)
+			_ = n.cmd.Process.Signal(syscall.SIGTERM) // it may have ended already
+		}
+	}
+	limit := time.NewTimer(timeout)
+	defer limit.Stop()
+	var errs []error
+	expired := false
+	for _, n := range started {
+		if !expired {
+			select {
+			case <-n.done:
+				continue
+			case <-limit.C:
+				expired = true
+			}
+		}
+		if n.running() {
+			errs = append(errs, fmt.Errorf("node %s did not stop within %v and was killed", n.Name, timeout))
+			_ = n.cmd.Process.Kill()
+			<-n.done
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// waitFor calls check until it returns true. It returns an error if the process ends before.
+func (n *process) waitFor(ctx context.Context, what string, check func() (bool, error)) error {
+	for {
+		ok, err := check()
+		if ok {
+			return nil
+		}
+		select {
+		case <-n.done:
+			return n.failure()
+		case <-ctx.Done():
+			return fmt.Errorf("node %s: waiting until %s: %w", n.Name, what, errors.Join(context.Cause(ctx), err))
+		case <-time.After(50 * time.Millisecond):
+		}
+	}
+}
+
+// withoutHizo returns the environment without variables that name a cluster or a token.
+func withoutHizo(env []string) []string {
+	kept := make([]string, 0, len(env))
+	for _, v := range env {
+		if !strings.HasPrefix(v, "HIZO_") && !strings.HasPrefix(v, "SOFTHSM2_CONF=") {
+			kept = append(kept, v)
+		}
+	}
+	return kept
+}
+
+// tail returns the last lines of a file.
+func tail(path string, lines int) string {
+	f, err := os.Open(path)
+	if err != nil {
+		return err.Error()
+	}
+	defer f.Close()
+	const window = 8 << 10
+	if end, err := f.Seek(0, io.SeekEnd); err == nil && end > window {
+		_, err = f.Seek(-window, io.SeekEnd)
+		if err != nil {
+			return err.Error()
+		}
+	} else if _, err := f.Seek(0, io.SeekStart); err != nil {
+		return err.Error()
+	}
+	data, err := io.ReadAll(io.LimitReader(f, window))
+	if err != nil {
+		return err.Error()
+	}
+	all := bytes.Split(bytes.TrimRight(data, "\n"), []byte("\n"))
+	return string(bytes.Join(all[max(0, len(all)-lines):], []byte("\n")))
+}

@@ -1,0 +1,143 @@
+package dev
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"filippo.io/age"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizod/internal/sharefile"
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
+)
+
+// autoUnsealTimeout is how long the nodes have time to unseal each other. After that the operators' shares are entered.
+const autoUnsealTimeout = 10 * time.Second
+
+// newOperators makes an age identity for each operator and returns the public keys.
+func (d *clusterDir) newOperators(count int) ([]string, error) {
+	if err := os.MkdirAll(d.path("operators"), 0o700); err != nil {
+		return nil, err
+	}
+	recipients := make([]string, 0, count)
+	for i := range count {
+		identity, err := age.GenerateHybridIdentity()
+		if err != nil {
+			return nil, err
+		}
+		recipient := identity.Recipient().String()
+		text := "# public key: " + recipient + "\n" + identity.String() + "\n"
+		if err := atomicfile.Write(d.operator(i, "key"), []byte(text)); err != nil {
+			return nil, err
+		}
+		recipients = append(recipients, recipient)
+	}
+	return recipients, nil
+}
+
+func (d *clusterDir) operator(i int, kind string) string {
+	return d.path("operators", strconv.Itoa(i+1)+"."+kind)
+}
+
+// saveInitResponse stores the shares and the trust file, which are given out only once.
+func (d *clusterDir) saveInitResponse(response *hizov1.InitResponse) error {
+	if len(response.OperatorShares) != operatorCount {
+		return fmt.Errorf("initialise: %d shares for %d operators", len(response.OperatorShares), operatorCount)
+	}
+	for i, share := range response.OperatorShares {
+		if err := atomicfile.Write(d.operator(i, "share"), share); err != nil {
+			return err
+		}
+	}
+	trust := response.Trust
+	if !strings.HasPrefix(trust, "hizo-trust-") {
+		trust = "hizo-trust-v1 " + response.ClusterId + " " + trust
+	}
+	return errors.Join(
+		atomicfile.Write(d.path("ca.pem"), response.CaPem),
+		atomicfile.Write(d.path("trust"), []byte(strings.TrimSpace(trust)+"\n")),
+	)
+}
+
+func (d *clusterDir) client() (*client.Client, error) {
+	ca, err := os.ReadFile(d.path("ca.pem"))
+	if err != nil {
+		return nil, err
+	}
+	addrs := make([]string, 0, len(d.plan.Nodes))
+	for _, n := range d.plan.Nodes {
+		addrs = append(addrs, n.Clients)
+	}
+	return client.New(client.Config{Addrs: addrs, CA: ca, Token: client.TokenFile(d.path("admin.token"))})
+}
+
+// resume waits until an existing cluster is running again. Its nodes unseal each other. If they can't, resume enters the
+// operators' shares.
+func (c *localCluster) resume(ctx context.Context) error {
+	var err error
+	if c.client, err = c.dir.client(); err != nil {
+		return err
+	}
+	begin := time.Now()
+	entered := false
+	for _, n := range c.nodes {
+		one, err := c.client.Node(n.Clients)
+		if err != nil {
+			return err
+		}
+		err = n.waitFor(ctx, "it is unsealed", func() (bool, error) {
+			status, err := NodeStatus(ctx, one)
+			if err != nil || !status.GetInitialised() || status.GetLeaderId() == "" {
+				return false, err
+			}
+			if status.GetSealed() && time.Since(begin) >= autoUnsealTimeout {
+				entered = true
+				return false, c.enterShares(ctx, one)
+			}
+			return !status.GetSealed(), nil
+		})
+		one.Close()
+		if err != nil {
+			return err
+		}
+	}
+	how := "the nodes' own shares"
+	if entered {
+		how = "the operators' shares"
+	}
+	c.out.step("the cluster in %s is running again, unsealed with %s", c.dir.shown, how)
+	return c.login(ctx)
+}
+
+// enterShares enters operators' shares at one node until it is unsealed.
+func (c *localCluster) enterShares(ctx context.Context, one *client.Client) error {
+	for i := range unsealThreshold {
+		share, err := c.dir.share(i)
+		if err != nil {
+			return err
+		}
+		response, err := one.Cluster().Unseal(ctx, &hizov1.UnsealRequest{Share: share})
+		if err != nil {
+			return fmt.Errorf("operator %d's share: %w", i+1, err)
+		}
+		if !response.Sealed {
+			return nil
+		}
+	}
+	return nil
+}
+
+// share decrypts operator i's share.
+func (d *clusterDir) share(i int) (string, error) {
+	identities, err := sharefile.ReadIdentities(d.operator(i, "key"))
+	if err != nil {
+		return "", err
+	}
+	return sharefile.Read(d.operator(i, "share"), identities)
+}

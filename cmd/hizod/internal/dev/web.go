@@ -1,0 +1,84 @@
+package dev
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strconv"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// webAddr is where the node with this number serves browsers.
+func (p *clusterPlan) webAddr(number int) string {
+	return net.JoinHostPort("127.0.0.1", strconv.Itoa(p.WebPort+number))
+}
+
+// addWeb gives ports for the page to the directory of an older release.
+func (d *clusterDir) addWeb() error {
+	if d.plan.WebPort != 0 {
+		return nil
+	}
+	ports, err := FreePorts(1 + len(d.plan.Nodes))
+	if err != nil {
+		return err
+	}
+	d.plan.WebPort = ports[0]
+	return d.writePlan()
+}
+
+// startLoadBalancer does until ctx ends what a load balancer does in production: it gives the page one address that outlives any node.
+func (p *clusterPlan) startLoadBalancer(ctx context.Context) error {
+	var last atomic.Int64 // index of the node that took the last connection
+	pass := func(browser net.Conn) {
+		defer browser.Close()
+		first := int(last.Load())
+		for i := range p.Nodes {
+			at := (first + i) % len(p.Nodes)
+			node, err := net.Dial("tcp", p.webAddr(p.Nodes[at].Number))
+			if err != nil {
+				continue
+			}
+			last.Store(int64(at))
+			go func() {
+				defer node.Close()
+				_, _ = io.Copy(node, browser)
+			}()
+			_, _ = io.Copy(browser, node)
+			return
+		}
+	}
+	// Browsers try both addresses of localhost. Another program on either of them would get the link's code.
+	for _, host := range []string{"127.0.0.1", "::1"} {
+		l, err := net.Listen("tcp", net.JoinHostPort(host, strconv.Itoa(p.WebPort)))
+		if host == "::1" && err != nil && !errors.Is(err, syscall.EADDRINUSE) {
+			continue // this machine has no IPv6
+		} else if err != nil {
+			return fmt.Errorf("the web page: %w: end the program that uses the port, or use another --dir", err)
+		}
+		context.AfterFunc(ctx, func() { _ = l.Close() })
+		go func() {
+			for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+				go pass(conn)
+			}
+		}()
+	}
+	return nil
+}
+
+// webLink returns the address of the page with a code that logs adminUser in once. Without a code, the password still works.
+func (c *localCluster) webLink(ctx context.Context) string {
+	page := fmt.Sprintf("http://localhost:%d/", c.dir.plan.WebPort)
+	code := auth.NewToken(auth.LinkCode)
+	hash := code.Hash()
+	if _, err := c.client.Passkeys().CreateLink(ctx, &hizov1.CreateLinkRequest{User: adminUser, CodeHash: hash[:], Login: true, Passkey: true}); err != nil {
+		c.out.warn("no link that logs in could be made: %v", err)
+		return page
+	}
+	return page + "link#" + code.Reveal()
+}

@@ -1,0 +1,62 @@
+// Package sharefile reads key holders' unseal shares, and the age identities that decrypt them.
+package sharefile
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"filippo.io/age"
+
+	"filippo.io/age/armor"
+)
+
+// ReadIdentities reads files with age identities.
+func ReadIdentities(paths ...string) ([]age.Identity, error) {
+	var out []age.Identity
+	for _, path := range paths {
+		f, err := os.Open(path)
+		if err != nil {
+			return nil, fmt.Errorf("identity: %w", err)
+		}
+		list, err := age.ParseIdentities(f)
+		if err := errors.Join(err, f.Close()); err != nil {
+			return nil, fmt.Errorf("identity %s: %w", path, err)
+		}
+		out = append(out, list...)
+	}
+	return out, nil
+}
+
+// Read reads the text of a share from a file, which may be encrypted to one of the identities.
+func Read(path string, identities []age.Identity) (string, error) {
+	b, err := ReadSmall(path)
+	if err != nil {
+		return "", fmt.Errorf("share: %w", err)
+	}
+	if !bytes.HasPrefix(bytes.TrimSpace(b), []byte(armor.Header)) {
+		return strings.TrimSpace(string(b)), nil
+	}
+	if len(identities) == 0 {
+		return "", fmt.Errorf("share %s is encrypted: pass --identity FILE, the age identity of its operator", path)
+	}
+	opened, err := age.Decrypt(armor.NewReader(bytes.NewReader(b)), identities...)
+	if err != nil {
+		return "", fmt.Errorf("share %s: %w", path, err)
+	}
+	text, err := io.ReadAll(io.LimitReader(opened, 4<<10))
+	return strings.TrimSpace(string(text)), err
+}
+
+// ReadSmall reads a file of at most 1 MiB.
+func ReadSmall(path string) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, 1<<20))
+}
