@@ -34,7 +34,7 @@ type File interface {
 	Abort()
 }
 
-// Entry is a backup in a Place.
+// Entry is a backup in a Destination.
 type Entry struct {
 	Name string
 	Size int64
@@ -75,7 +75,7 @@ const (
 	freeStep = 4 << 20
 )
 
-// Create implements Place.
+// Create implements Destination.
 func (d Dir) Create(ctx context.Context, name string) (File, error) {
 	d.tidy(ctx)
 	f, err := os.OpenFile(filepath.Join(d.path, name+unfinished), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
@@ -97,7 +97,7 @@ func (d Dir) tidy(ctx context.Context) {
 	}
 }
 
-// Open implements Place.
+// Open implements Destination.
 func (d Dir) Open(_ context.Context, name string) (io.ReadCloser, error) {
 	f, err := os.Open(filepath.Join(d.path, name))
 	if err != nil {
@@ -106,7 +106,7 @@ func (d Dir) Open(_ context.Context, name string) (io.ReadCloser, error) {
 	return &uncached{file: f}, nil
 }
 
-// List implements Place.
+// List implements Destination.
 func (d Dir) List(context.Context) ([]Entry, error) {
 	list, err := os.ReadDir(d.path)
 	if err != nil {
@@ -124,7 +124,7 @@ func (d Dir) List(context.Context) ([]Entry, error) {
 	return out, nil
 }
 
-// Remove implements Place.
+// Remove implements Destination.
 func (d Dir) Remove(ctx context.Context, name string) error {
 	return remove(ctx, filepath.Join(d.path, name))
 }

@@ -1,5 +1,6 @@
-// Package backup writes and reads backup files, and keeps them in a directory or in an S3 bucket. It knows neither the state
-// machine nor the network between nodes. So the command-line tool can verify a file without them.
+// Package backup writes and reads backup files, and keeps them in a directory or in an S3 bucket.
+// It knows neither the state machine nor the network between nodes. So the command-line tool can
+// verify a file without them.
 //
 // A backup is one file:
 //

@@ -8,7 +8,7 @@ import (
 const (
 	stint       = 500 * time.Microsecond // of work between two rests; a request waits about so long for the processor
 	restPerWork = 2
-	longestRest = 20 * time.Millisecond // work that took longer has mostly waited for a slow place
+	longestRest = 20 * time.Millisecond // work that took longer has mostly waited for a slow destination
 )
 
 // Pace returns a function that long work calls between its small steps, from one goroutine. The function rests twice as long as the

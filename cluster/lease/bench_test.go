@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// callers is how many callers make requests. Each waits for its answer before the next request.
+// callers is how many callers make requests. Each waits for its response before the next request.
 const callers = 16
 
 // BenchmarkLeasesExpire opens 100,000 leases, restarts a node, and lets all leases expire at the same moment, while callers

@@ -17,7 +17,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// server replaces a database. It answers at once, so that benchmarks measure only the work of the cluster.
+// server replaces a database. It responds at once, so that benchmarks measure only the work of the
+// cluster.
 type server struct {
 	dropped  atomic.Int64
 	response atomic.Pointer[func(context.Context, target.User) error] // nil: yes

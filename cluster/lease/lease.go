@@ -1,4 +1,5 @@
-// Package lease makes and drops users of database servers. Each lease (fsm/lease.go) has one user, who is dropped when the lease ends.
+// Package lease makes and drops users of database servers. Each lease (fsm/lease.go) has one user,
+// who is dropped when the lease ends.
 //
 // What a crash leaves behind:
 //
@@ -48,10 +49,10 @@ type Config struct {
 	Users   map[string]target.Users // by kind
 	Logger  *slog.Logger
 	Timeout time.Duration // for dropping one user; default 10 s
-	Making  time.Duration // for making one user; default 4 s, which is less than clients wait for an answer
+	Making  time.Duration // for making one user; default 4 s, which is less than clients wait for a response
 	Workers int           // calls to one server at the same time; default 4
 	Batch   int           // results in one record; default 64, at most fsm.MaxLeaseBatch
-	Pause   time.Duration // the shortest time between two looks at what is due; default 200 ms
+	Pause   time.Duration // the shortest time between two checks of what is due; default 200 ms
 }
 
 // Engine makes and drops users. It keeps nothing that the next leader would need.
@@ -65,7 +66,7 @@ type Engine struct {
 
 // slots limit the calls to one server.
 type slots struct {
-	taken chan struct{} // one place for each user that is being made
+	taken chan struct{} // one slot for each user that is being made
 	calls int           // running or waiting; Engine.mu guards it
 }
 

@@ -17,10 +17,10 @@ import (
 // errChanged says that the MAC of a lease or of its role is wrong.
 var errChanged = errors.New("the lease or its role was changed outside the cluster, so the cluster does not act on it: drop the user by hand, then run `hizo lease dead clear`")
 
-// RunLeaderTask is a cluster.Duty. It ends the leases that are due and drops their users.
+// RunLeaderTask expires the leases that are due and drops their users, until ctx ends.
 //
 //	sweep     one goroutine puts leases that are due into the queue of their server. One batch is in flight at a time, so that
-//	          other requests find their place in the log, however many leases end together.
+//	          other requests still get into the log, however many leases end together.
 //	dispatch  another starts a goroutine for each server whose queue is due. A server that is down holds up its own queue only.
 func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.Term) {
 	var wg sync.WaitGroup

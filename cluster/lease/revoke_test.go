@@ -24,7 +24,8 @@ func (w *fixture) pass(d time.Duration) {
 	}
 }
 
-// A server that never answers holds up only the revocations at this server, however many there are.
+// A server that never responds holds up only the revocations at this server, however many there
+// are.
 func TestServerThatHangs(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)

@@ -102,8 +102,9 @@ func (t *runner) dryRun(ctx context.Context, r *fsm.Rotation) (none target.Repor
 	return found, nil
 }
 
-// Complete returns the options to store for a rotation that a person sets now: those given, and the target's defaults
-// (target.Completer). The caller has authorised the request. If the options are at fault, the error is a *target.Error.
+// Complete returns the options to store for a rotation that a person sets now: those given, and the
+// target's defaults (target.Completer). The caller has authorized the request. If the options are
+// at fault, the error is a *target.Error.
 //
 // A rotation that is only changed keeps what it had in place of the defaults: a new schedule must not bring another mode.
 func (e *Engine) Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation) (map[string]string, error) {

@@ -1,12 +1,14 @@
-// Package rotate rotates secrets: it changes a secret's value together with the server that knows it, on schedule or when
-// somebody asks. The leader does that as one of its duties (Engine.RunLeaderTask), in steps:
+// Package rotate rotates secrets: it changes a secret's value together with the server that knows
+// it, on schedule or when somebody asks. The leader does that as a leader task
+// (Engine.RunLeaderTask), in steps:
 //
 //	stage ─> apply ─> verify ─> promote ─> grace ─> retire
 //
-// How far an attempt has come is in the replicated state (fsm/rotation.go). Each turn reads it there, does the one step that is
-// due, and records the result. After a crash between the call at the server and its record, the next leader makes the call
-// again. That changes nothing: an attempt's new value never changes, and a target does the same when it is called twice.
-// DESIGN.md says why.
+// How far an attempt has come is in the replicated state (fsm/rotation.go). Each pass reads it
+// there, does the one step that is due, and records the result. After a crash between the call at
+// the server and its record, the next leader makes the call again. That changes nothing: an
+// attempt's new value never changes, and a target does the same when it is called twice. DESIGN.md
+// says why.
 package rotate
 
 import (
@@ -65,7 +67,7 @@ func (e *Engine) Check(kind string, options map[string]string) error {
 	return t.Check(options)
 }
 
-// RunLeaderTask is a cluster.Duty: it rotates until ctx ends.
+// RunLeaderTask runs the rotations that are due, until ctx ends.
 func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, term *cluster.Term) {
 	t := &runner{
 		Engine: e, Term: term, entries: make(map[string]*entry), finished: make(chan *entry),
@@ -95,7 +97,7 @@ type entry struct {
 	retry    bool      // retrying counts that worker
 	kind     string    // busy counts it under this kind
 	notUntil time.Time // the next try, after an error that is not in the state
-	up       int       // servers that answered the last probe
+	up       int       // servers that responded to the last probe
 }
 
 // look is how often the state is read for changes that wake nobody, such as consumers that move on, or an unsealing. idle is

@@ -22,10 +22,12 @@ const (
 	// each attempt may shut jobs out again.
 	againAfter = 5 * time.Minute
 	againTimes = 3
-	// eagerTries is how often the old value of an account with one value is put back in vain, before probes take the place of most tries.
+	// eagerTries is how often the old value of an account with one value is put back in vain,
+	// before probes replace most tries.
 	eagerTries = 60
 	probeLimit = 3 * time.Second
-	// giveUpPause is the longest pause while an attempt is given up, and silentPause the one while no server answers a probe.
+	// giveUpPause is the longest pause while an attempt is given up, and silentPause the one while
+	// no server responds to a probe.
 	giveUpPause = 30 * time.Second
 	silentPause = 5 * time.Minute
 )

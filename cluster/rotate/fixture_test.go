@@ -34,7 +34,8 @@ type fixture struct {
 	real  bool // in real time, for real servers
 	mu    sync.Mutex
 	build fsmtest.Builder
-	// lose decides what becomes of a record: what Propose answers instead, and whether it applies all the same.
+	// lose decides what becomes of a record: what Propose returns instead, and whether it applies
+	// all the same.
 	lose func(body fsm.Body) (err error, applies bool)
 }
 
@@ -96,7 +97,7 @@ func (w *fixture) must(cmd fsm.Command) fsm.Result {
 	return r
 }
 
-// leader is the world during one term. It refuses records after the end of the term.
+// leader is the fixture during one term. It refuses records after the end of the term.
 type leader struct {
 	*fixture
 	term uint64

@@ -22,7 +22,7 @@ import (
 
 var postgresTargets = map[string]target.Target{"postgresql": postgres.New()}
 
-// points are the names of all places between two steps, as the hook gets them.
+// points are the names of all points between two steps, as the hook gets them.
 var points = []string{
 	"before stage", "called stage", "recorded stage", "before apply", "called apply", "recorded apply", "before verify",
 	"called verify", "recorded verify", "before promote", "recorded promote", "before grace", "recorded grace",

@@ -72,19 +72,19 @@ func (g *group[S]) attempt() target.Attempt {
 	return target.Attempt{Vault: "ml", Path: "db", Config: g.options, Admin: g.admin, Old: g.first}
 }
 
-// finds checks that a rehearsal has a finding with this text, and none that is worse.
+// finds checks that a dry run has a finding with this text, and none that is worse.
 func (g *group[S]) finds(result target.Result, text string) {
 	g.t.Helper()
 	dryRunner, ok := g.target.(target.DryRunner)
 	if !ok {
-		g.t.Error("the target has no rehearsal")
+		g.t.Error("the target has no dry run")
 		return
 	}
 	findings, found := dryRunner.DryRun(g.t.Context(), g.attempt()).Findings, false
 	for _, f := range findings {
 		found = found || f.Result == result && strings.Contains(f.Text, text)
 		if f.Result == target.Fails && result != target.Fails || f.Result == target.Warning && result == target.Passed {
-			g.t.Errorf("the rehearsal finds %v", f)
+			g.t.Errorf("the dry run finds %v", f)
 		}
 	}
 	if !found {
@@ -92,7 +92,7 @@ func (g *group[S]) finds(result target.Result, text string) {
 	}
 }
 
-// refused checks that both the rehearsal and the rotation name a reason.
+// refused checks that both the dry run and the rotation name a reason.
 func (g *group[S]) refused(reason string) {
 	g.t.Helper()
 	g.finds(target.Fails, reason)

@@ -151,7 +151,7 @@ func apiRotate(t *testing.T, l topology, a target.Attempt) target.Attempt {
 	return a
 }
 
-// apiFindings rehearses, and returns the findings with these results, one in each line.
+// apiFindings does a dry run, and returns the findings with these results, one in each line.
 func apiFindings(t *testing.T, l topology, results ...target.Result) string {
 	var lines []string
 	for _, f := range l.target.(target.DryRunner).DryRun(t.Context(), apiAttempt(l)).Findings {
@@ -162,11 +162,11 @@ func apiFindings(t *testing.T, l topology, results ...target.Result) string {
 	return strings.Join(lines, "\n")
 }
 
-// apiRefused checks that the rehearsal and the rotation both refuse, for this reason.
+// apiRefused checks that the dry run and the rotation both refuse, for this reason.
 func apiRefused(t *testing.T, l topology, reason string) {
 	t.Helper()
 	if found := apiFindings(t, l, target.Fails); !strings.Contains(found, reason) {
-		t.Errorf("the rehearsal finds %q, want %q", found, reason)
+		t.Errorf("the dry run finds %q, want %q", found, reason)
 	}
 	l.refusal = reason
 	l.run(t)

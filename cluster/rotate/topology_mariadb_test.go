@@ -95,7 +95,7 @@ func TestTopologyMariaDB(t *testing.T) {
 		position := g.a.Position(t)
 		g.finds(target.Passed, fmt.Sprintf("primary %s:%d", servertest.Host, g.a.Port))
 		if g.a.Position(t) != position {
-			t.Error("the rehearsal has changed something")
+			t.Error("the dry run has changed something")
 		}
 		g.run(t)
 	})

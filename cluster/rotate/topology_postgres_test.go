@@ -50,7 +50,7 @@ func newPgTopology(t *testing.T, pg *servertest.Postgres, mode string) *pgTopolo
 			c, err := pgJob(ctx, port, v)
 			if err == nil {
 				err = c.Exec(ctx, "SELECT 1").Close()
-				_ = c.Close(ctx) // the query has been answered
+				_ = c.Close(ctx) // the query is done
 			}
 			cancel()
 			results = append(results, err)
@@ -132,9 +132,9 @@ func TestTopologyPostgreSQLSettings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { _ = held.Close(context.Background()) }) // it only took the place
+		t.Cleanup(func() { _ = held.Close(context.Background()) }) // it only occupied the connection slot
 		login := l.login
-		l.login = func(v target.Value) []error { // the job gets a place, and the node never does
+		l.login = func(v target.Value) []error { // the job gets a connection slot, and the node never does
 			pg.Exec(t, "ALTER ROLE "+l.role+" CONNECTION LIMIT -1")
 			defer pg.Exec(t, "ALTER ROLE "+l.role+" CONNECTION LIMIT 1")
 			return login(v)

@@ -87,7 +87,7 @@ func TestTopologyRedis(t *testing.T) {
 		before := users()
 		g.finds(target.Passed, strconv.Itoa(c.Port))
 		if users() != before {
-			t.Error("the rehearsal has changed the users")
+			t.Error("the dry run has changed the users")
 		}
 		g.run(t)
 	})

@@ -38,7 +38,8 @@ type topology struct {
 	// login logs in as a job does, at every server that runs. It returns one result for each.
 	login func(target.Value) []error
 
-	// trouble is called once, when the rotation comes to the point at (see points). mend is called after the next failed try. Both may be nil.
+	// trouble is called once, when the rotation comes to the point at (see points). repair is
+	// called after the next failed try. Both may be nil.
 	at              string
 	trouble, repair func()
 

@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// stepDryRun is a rehearsal. It belongs to no attempt and to no term.
+// stepDryRun is the step of a dry run. It belongs to no attempt and to no term.
 const stepDryRun = "try"
 
 // attempt releases the values that a step needs, with one audit record for each. wipe clears them.

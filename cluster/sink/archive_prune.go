@@ -44,7 +44,7 @@ func (a *archiver) prune(ctx context.Context) (err error) {
 			a.shown.Delete(a.sink.Name)
 		}
 	}()
-	// A range that is sent again may mend the archive, and an error here would hold it up.
+	// A range that is sent again may repair the archive, and an error here would hold it up.
 	if c := a.term.Store().SinkCursor(a.sink.Name); !a.sink.Archive || c.ResendFrom < c.ResendTo {
 		return nil
 	}
@@ -124,8 +124,9 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 	return false, failed
 }
 
-// allHaveShown reports whether the records below a number were read back from every archive. A damaged archive can be mended only
-// while the nodes have them. If the objects of two archives end at different records, the one that ends first prunes.
+// allHaveShown reports whether the records below a number were read back from every archive. A
+// damaged archive can be repaired only while the nodes have them. If the objects of two archives
+// end at different records, the one that ends first prunes.
 func (a *archiver) allHaveShown(below uint64) bool {
 	return !slices.ContainsFunc(a.term.Store().Sinks(), func(s fsm.Sink) bool { return s.Archive && !a.hasShown(s, below) })
 }

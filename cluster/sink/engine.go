@@ -64,7 +64,7 @@ type Status struct {
 	FailingSince int64          // cluster time of the first failure in a row, Unix milliseconds
 }
 
-// New makes an engine. Give its Duty to the node.
+// New makes an engine. Register its RunLeaderTask with the node.
 func New(cfg Config) *Engine {
 	cfg.Second = cmp.Or(cfg.Second, time.Second)
 	if cfg.Dial == nil {
@@ -143,7 +143,8 @@ func (e *Engine) sender(s fsm.Sink, credential secret.Bytes, t *cluster.Term) (S
 	return nil, errors.Join(err, sender.Close())
 }
 
-// shownError bounds an error for people and logs. It removes the credential, which a receiver may have quoted in its answer.
+// shownError bounds an error for people and logs. It removes the credential, which a receiver may
+// have quoted in its response.
 func shownError(err error, credential secret.Bytes) error {
 	if err == nil {
 		return nil

@@ -11,7 +11,8 @@ import (
 	"strings"
 )
 
-// maxBodyBytes limits requests and answers. Loki answers a much larger request with 429 at every attempt.
+// maxBodyBytes limits requests and responses. Loki rejects a much larger request with 429 at every
+// attempt.
 const maxBodyBytes = 1 << 20
 
 // httpsShape is what differs between the receivers that take batches by POST.
@@ -22,8 +23,8 @@ type httpsShape struct {
 	options     []string // beside url, ca, cert and user
 
 	encode func(b Batch, lines []Line) ([]byte, error)
-	// check returns nil if the answer says that the receiver has taken all lines. Its errors don't quote the answer, which may
-	// repeat the token or the private part of a record.
+	// check returns nil if the response says that the receiver has taken all lines. Its errors
+	// don't quote the response, which may repeat the token or the private part of a record.
 	check func(ctx context.Context, a httpsResponse, lines []Line) error
 }
 

@@ -18,7 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// networkTimeout limits each handshake, write, answer and request. Slow receivers block for a minute and more.
+// networkTimeout limits each handshake, write, response and request. Slow receivers block for a
+// minute and more.
 const networkTimeout = 10 * time.Second
 
 // endpoint is what all senders over the network know of their receiver.

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// NewOTLP makes a sender of OpenTelemetry logs over HTTPS. Its options are url, ca, cert and user. It sends protobuf, because
-// the collector answers JSON that it does not understand with 200.
+// NewOTLP makes a sender of OpenTelemetry logs over HTTPS. Its options are url, ca, cert and user.
+// It sends protobuf, because the collector responds to JSON that it does not understand with 200.
 func NewOTLP(s Settings) (Sender, error) {
 	return newHTTPSSender(s, httpsShape{
 		path: "/v1/logs", contentType: "application/x-protobuf", scheme: "Bearer", encode: encodeOTLP, check: checkOTLP,
@@ -39,7 +39,8 @@ func encodeOTLP(b Batch, lines []Line) ([]byte, error) {
 	}}})
 }
 
-// checkOTLP takes a partial success for a refusal. The answer does not name the rejected records, and splitting finds them.
+// checkOTLP takes a partial success for a refusal. The response does not name the rejected records,
+// and splitting finds them.
 func checkOTLP(_ context.Context, a httpsResponse, lines []Line) error {
 	if err := statusError(a.status); err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	relpWindow      = 500  // commands under way at once; their answers must fit into the buffer of the socket
+	relpWindow      = 500  // commands under way at once; their responses must fit into the buffer of the socket
 	relpMaxResponse = 4096 // bytes
 	relpOffer       = "relp_version=0\nrelp_software=hizo\ncommands=syslog"
 )
@@ -22,8 +22,8 @@ var errNotRELP = errors.New("the answer is not RELP; check the port")
 
 type relpSender struct{ *endpoint }
 
-// NewRELP makes a sender for rsyslog's Reliable Event Logging Protocol over TLS, in which each message gets an answer. Its options
-// are url (tls://HOST:2514), ca and cert.
+// NewRELP makes a sender for rsyslog's Reliable Event Logging Protocol over TLS, in which each
+// message gets a response. Its options are url (tls://HOST:2514), ca and cert.
 func NewRELP(s Settings) (Sender, error) {
 	e, err := newStreamEndpoint(s, "2514")
 	if err != nil {
@@ -65,7 +65,8 @@ type relpSession struct {
 	last int // number of the last command
 }
 
-// call sends the command once for each data, and waits for all answers, which may come in any order.
+// call sends the command once for each data, and waits for all responses, which may come in any
+// order.
 func (s *relpSession) call(command string, data ...[]byte) error {
 	var out []byte
 	waiting := map[int]bool{}

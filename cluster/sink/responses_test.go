@@ -18,7 +18,8 @@ import (
 	"github.com/hizo/hizo/cluster/sink"
 )
 
-// These tests play answers that real receivers don't give on demand, or only after minutes. They run in virtual time.
+// These tests play responses that real receivers don't give on demand, or only after minutes. They
+// run in virtual time.
 
 func authorityOf(s *httptest.Server) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}))
@@ -116,7 +117,7 @@ func TestResponsesOfRELP(t *testing.T) {
 
 func TestSilentReceiverCostsTenSeconds(t *testing.T) {
 	for _, kind := range networkKinds {
-		for _, reads := range []int64{0, 1, 1 << 30} { // it stops before the handshake, within the batch, before the answer
+		for _, reads := range []int64{0, 1, 1 << 30} { // it stops before the handshake, within the batch, before the response
 			played(t, kind, func(t *testing.T, conn net.Conn) {
 				io.CopyN(io.Discard, conn, reads)
 				<-t.Context().Done()

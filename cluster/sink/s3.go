@@ -160,15 +160,16 @@ func (b *bucket) lockedUntil(ctx context.Context, o fsm.ArchiveObject) (time.Tim
 	return lock.RetainUntilDate, err
 }
 
-// objectLock is the answer of GetObjectRetention.
+// objectLock is the response of GetObjectRetention.
 type objectLock struct {
 	Mode            minio.RetentionMode
 	RetainUntilDate time.Time
 	Code            string // of a refusal
 }
 
-// retention calls GetObjectRetention. The library's own call refuses the root element of versitygw's answer, and HeadObject shows no lock
-// there once the name has a newer version (findings/s3-lock-of-older-version.sh).
+// retention calls GetObjectRetention. The library's own call refuses the root element of
+// versitygw's response, and HeadObject shows no lock there once the name has a newer version
+// (findings/s3-lock-of-older-version.sh).
 func (b *bucket) retention(ctx context.Context, o fsm.ArchiveObject) (lock objectLock, err error) {
 	signed, err := b.client.Presign(ctx, http.MethodGet, b.name, b.prefix+o.Name, trialLock, url.Values{"retention": {""}, "versionId": {o.Version}})
 	if err != nil {
@@ -256,7 +257,7 @@ func (b *bucket) trialObject(ctx context.Context, lockFor time.Duration) (o fsm.
 	return o, err
 }
 
-// refused returns nil if answer is the store's refusal. Stores differ in its code.
+// refused returns nil if response is the store's refusal. Stores differ in its code.
 func (b *bucket) refused(what string, response error) error {
 	switch status := minio.ToErrorResponse(response).StatusCode; {
 	case response == nil:

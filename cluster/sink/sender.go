@@ -1,4 +1,5 @@
-// Package sink carries the audit log to the systems in which security teams look: files, syslog, HTTPS, OTLP and S3.
+// Package sink carries the audit log to the systems in which security teams look: files, syslog,
+// HTTPS, OTLP and S3.
 //
 // The leader runs one worker for each sink. A worker reads records from the state, gives them to a Sender, and moves the sink's
 // replicated cursor some seconds later. After a crash the next leader begins at the cursor, so a receiver gets each record at least

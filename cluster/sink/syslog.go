@@ -19,7 +19,8 @@ const (
 	syslogAdmitFor  = 30 * time.Second // less than the minute that the engine goes back after ErrLost
 )
 
-// syslogSender uses one connection for each batch, because the end of a connection is the only answer that syslog has.
+// syslogSender uses one connection for each batch, because the end of a connection is the only
+// response that syslog has.
 type syslogSender struct {
 	*endpoint
 	failing  bool      // ErrLost was returned for this outage

@@ -18,7 +18,8 @@ var defaultPorts = map[string]string{
 	"postgresql": "5432", "mariadb": "3306", "redis": "6379", "http": "80", "https": "443", "ldap": "389", "ldaps": "636",
 }
 
-// Endpoints lists the servers that options name. Servers that a target finds by itself are not among them.
+// Endpoints lists the servers that options name. Servers that a target finds by itself are not
+// among them.
 func Endpoints(kind string, config map[string]string) (list []Endpoint) {
 	if kind == "ldap" && config["tls"] != "disable" && config["starttls"] != "yes" {
 		kind = "ldaps"
@@ -68,8 +69,8 @@ func intersect(a, b []string) bool {
 	return slices.ContainsFunc(a, func(s string) bool { return s != "" && slices.Contains(b, s) })
 }
 
-// Changes reports whether the attempt would change the account of an administrator at the same server. config are the options with
-// which the administrator's secret is rotated, or nil.
+// Changes reports whether the attempt would change the account of an administrator at the same
+// server. config are the options with which the administrator's secret is rotated, or nil.
 func (a Attempt) Changes(admin Value, config map[string]string) bool {
 	if holds(a.Old, admin) {
 		return true

@@ -5,9 +5,11 @@ import (
 	"slices"
 )
 
-// PasswordServer is a server whose accounts hold one password each, and which can't make a change depend on a condition.
+// PasswordServer is a server whose accounts hold one password each, and which can't make a change
+// depend on a condition.
 type PasswordServer interface {
-	// VerifyLogin returns nil if the value logs in, and ErrRefused if it is wrong. Any other error says nothing about the value.
+	// VerifyLogin returns nil if the value logs in, and ErrRefused if it is wrong. Any other error
+	// says nothing about the value.
 	VerifyLogin(ctx context.Context, v Value) error
 	// Grant gives the value's account the value's password.
 	Grant(ctx context.Context, v Value) error
@@ -15,14 +17,16 @@ type PasswordServer interface {
 	Revoke(ctx context.Context, v Value) error
 }
 
-// Alternation has the steps for two accounts that take turns at a PasswordServer. Each change follows a login which shows that the server is still
-// where this attempt left it. So a call that begins after a later rotation changes nothing.
+// Alternation has the steps for two accounts that take turns at a PasswordServer. Each change
+// follows a login which shows that the server is still where this attempt left it. So a call that
+// begins after a later rotation changes nothing.
 type Alternation struct {
 	*PasswordCall
 	Server PasswordServer
 }
 
-// CheckNotAdmin refuses to end the administrator's password, unless this is the administrator's own secret.
+// CheckNotAdmin returns an error if the rotation would revoke the administrator's password, unless
+// this is the administrator's own secret.
 func (t Alternation) CheckNotAdmin() error {
 	where := t.Attempt.Config[OptionAdmin]
 	if where == t.Attempt.Vault+"/"+t.Attempt.Path {
@@ -41,7 +45,7 @@ func (t Alternation) CheckNotAdmin() error {
 	return nil
 }
 
-// VerifyOld proves the current value, if there is one that has to log in.
+// VerifyOld logs in with the current value, if there is one that has to log in.
 func (t Alternation) VerifyOld(ctx context.Context) error {
 	if t.Attempt.Old == nil || t.Attempt.Reset {
 		return nil
@@ -54,6 +58,7 @@ func (t Alternation) VerifyOld(ctx context.Context) error {
 	return err
 }
 
+// Apply sets the new password, provided that the old value still logs in.
 func (t Alternation) Apply(ctx context.Context) error {
 	if err := t.VerifyOld(ctx); err != nil {
 		return err
@@ -61,7 +66,7 @@ func (t Alternation) Apply(ctx context.Context) error {
 	return t.Server.Grant(ctx, t.Attempt.New)
 }
 
-// VerifyNew keeps Retire from ending the only value that logs in.
+// VerifyNew logs in with the new value, so that Retire never revokes the only valid one.
 func (t Alternation) VerifyNew(ctx context.Context) error {
 	err := t.Server.VerifyLogin(ctx, t.Attempt.New)
 	if IsRefused(err) {
@@ -70,6 +75,7 @@ func (t Alternation) VerifyNew(ctx context.Context) error {
 	return err
 }
 
+// Retire revokes the old value, provided that the new one logs in.
 func (t Alternation) Retire(ctx context.Context) error {
 	if valid, err := t.IsValid(ctx, t.Attempt.Old); !valid {
 		return err
@@ -80,6 +86,7 @@ func (t Alternation) Retire(ctx context.Context) error {
 	return t.revoke(ctx, t.Attempt.Old)
 }
 
+// Fence revokes the new value if it logs in.
 func (t Alternation) Fence(ctx context.Context) error {
 	if valid, err := t.IsValid(ctx, t.Attempt.New); !valid {
 		return err
@@ -94,6 +101,7 @@ func (t Alternation) revoke(ctx context.Context, v Value) error {
 	return t.VerifyRevoked(ctx, v)
 }
 
+// VerifyRevoked returns an error if v still logs in.
 func (t Alternation) VerifyRevoked(ctx context.Context, v Value) error {
 	valid, err := t.IsValid(ctx, v)
 	if valid {

@@ -13,7 +13,8 @@ const PasswordLength = 32
 // Alphanumeric is the alphabet of generated passwords.
 const Alphanumeric = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 
-// NewPassword generates n letters and digits. These need no quoting in any connection string, shell or configuration file.
+// NewPassword generates n letters and digits. These need no quoting in any connection string, shell
+// or configuration file.
 func NewPassword(n int) secret.Bytes { return RandomText(n, Alphanumeric) }
 
 // Login is a user's name with the password.
@@ -22,9 +23,11 @@ type Login struct {
 	Password secret.Bytes
 }
 
+// IsSet reports whether the login has both a name and a password.
 func (l Login) IsSet() bool { return l.Username != "" && l.Password.Len() > 0 }
 
-// Fields are the names of the two fields of a secret that hold a login. The other fields stay as they are.
+// Fields are the names of the two fields of a secret that hold a login. The other fields stay as
+// they are.
 type Fields struct{ UsernameField, PasswordField string }
 
 // Fields reads the options username_field and password_field.
@@ -44,7 +47,7 @@ func (f Fields) LoginOf(v Value) Login {
 // AdminLogin reads the administrator's login, whose fields have fixed names.
 func AdminLogin(v Value) Login { return Fields{"username", "password"}.LoginOf(v) }
 
-// WithNewPassword makes the value after an old one: the same fields, with this name and a new password.
+// WithNewPassword returns a copy of old with this user name and a new password.
 func (f Fields) WithNewPassword(old Value, username string, length int) Value {
 	v := make(Value, len(old)+2)
 	for name, b := range old {
@@ -55,7 +58,8 @@ func (f Fields) WithNewPassword(old Value, username string, length int) Value {
 	return v
 }
 
-// PasswordCall is one call about an attempt to change a password. PostgreSQL, MariaDB and Redis embed it in theirs.
+// PasswordCall is one call about an attempt to change a password. PostgreSQL, MariaDB and Redis
+// embed it in theirs.
 type PasswordCall struct {
 	Step
 	Fields
@@ -72,10 +76,11 @@ func (o *Options) PasswordCall() PasswordCall {
 	return PasswordCall{Fields: o.Fields(), InitialUsername: o.Text("username", ""), Length: o.PasswordLength()}
 }
 
+// PasswordLength reads the option length: 16 to 128 characters.
 func (o *Options) PasswordLength() int { return o.Number("length", PasswordLength, 16, 128) }
 
-// ReadMode reads the option mode. In mode=alternating, the option with this name lists two accounts. single is the name of
-// the other mode, which is the default.
+// ReadMode reads the option mode. In mode=alternating, the option with this name lists two
+// accounts. single is the name of the other mode, which is the default.
 func (c *PasswordCall) ReadMode(o *Options, single, name string) {
 	c.Accounts = o.List(name)
 	if o.Choice("mode", single, "alternating") != "alternating" {
@@ -92,7 +97,7 @@ func (c *PasswordCall) ReadMode(o *Options, single, name string) {
 	}
 }
 
-// Begin starts a call. wrong is what reading the options returned.
+// Begin starts a call. wrong is the error from reading the options; it becomes a permanent error.
 func (c *PasswordCall) Begin(kind, name string, a Attempt, wrong error) error {
 	c.Step, c.Attempt, c.Old, c.New = Step{kind, name}, a, c.LoginOf(a.Old), c.LoginOf(a.New)
 	if wrong != nil {
@@ -104,7 +109,8 @@ func (c *PasswordCall) Begin(kind, name string, a Attempt, wrong error) error {
 // SessionName is the name by which the server knows the connections of this attempt.
 func (c *PasswordCall) SessionName() string { return "hizo/" + hex.EncodeToString(c.Attempt.ID[:]) }
 
-// NextValue makes the next value. Its account is the one whose turn it is, or the one that the secret names already.
+// NextValue generates the next value. Its account is the one whose turn it is, or the one that the
+// secret names already.
 func (c *PasswordCall) NextValue() (Value, error) {
 	username := c.Old.Username
 	switch {
@@ -133,8 +139,8 @@ func RevealFields(v Value) map[string][]byte {
 	return out
 }
 
-// RandomText draws characters that are all equally likely. It leaves out bytes above the largest multiple of the alphabet's
-// size, because they would make the first characters likelier.
+// RandomText draws characters that are all equally likely. It leaves out bytes above the largest
+// multiple of the alphabet's size, because they would make the first characters likelier.
 func RandomText(length int, alphabet string) secret.Bytes {
 	out := make([]byte, 0, length)
 	limit := 256 - 256%len(alphabet)

@@ -9,20 +9,21 @@ import (
 
 // DryRunner is a Target that can look at its servers without changing anything.
 type DryRunner interface {
-	// DryRun checks what a rotation needs: addresses, rights, limits, host rules. a.New is nil. A server that does not answer is
-	// a finding like any other.
+	// DryRun checks what a rotation needs: addresses, rights, limits, host rules. a.New is nil. An
+	// unreachable server is a finding like any other.
 	DryRun(ctx context.Context, a Attempt) Report
 }
 
-// Report is what a Rehearser has found.
+// Report is the result of a dry run.
 type Report struct {
 	Findings []Finding
-	// Gap is set if the account holds one value only: the measured time from a change until the new value is proven at all servers.
-	// The leader adds the time of its records.
+	// Gap is set if the account holds one value only: the measured time from a change until the new
+	// value is proven at all servers. The leader adds the time of its records.
 	Gap time.Duration
 }
 
-// Finding is the result of one check. Like the message of an Error, Text holds neither a value nor the text of a server.
+// Finding is the result of one check. Like the message of an Error, Text holds neither a value nor
+// the text of a server.
 type Finding struct {
 	Result Result
 	Text   string
@@ -39,6 +40,7 @@ const (
 	Unchecked Result = "not checked" // only a change would show it, or the administrator may not look
 )
 
+// Add appends a finding.
 func (r *Report) Add(result Result, format string, args ...any) {
 	r.Findings = append(r.Findings, Finding{result, fmt.Sprintf(format, args...)})
 }

@@ -14,18 +14,20 @@ import (
 // Step is one call at one kind of target. Its methods make the errors of that call.
 type Step struct{ Kind, Name string }
 
-// Permanent makes an error that a person has to deal with.
+// Permanent returns an error with ErrPermanent: a retry would fail until a person corrects
+// something.
 func (s Step) Permanent(format string, args ...any) error {
 	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: ErrPermanent}
 }
 
-// Transient makes an error that may be gone at the next try.
+// Transient returns an error that wraps err, which may be nil. It is retried unless err has
+// ErrPermanent.
 func (s Step) Transient(err error, format string, args ...any) error {
 	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: err}
 }
 
-// NetworkError describes a failed connection. It repeats the text of an error only if the error is of dialling: such a text holds
-// addresses, never what was sent or received.
+// NetworkError describes a failed connection. It repeats the text of an error only if the error is
+// from dialing: such a text holds addresses, never what was sent or received.
 func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 	var (
 		unknown x509.UnknownAuthorityError
@@ -47,11 +49,12 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 	return s.Transient(nil, "the connection to %s broke", a)
 }
 
-// IsRefused reports whether a password was refused. The administrator's login may work at the next try, because that password may be
-// rotating too.
+// IsRefused reports whether a password was refused. The administrator's login may work at the next
+// try, because that password may be rotating too.
 func IsRefused(err error) bool { return errors.Is(err, ErrRefused) }
 
-// PermanentIfRefused makes a refused login permanent. Verify uses it: the new password had been set, so no further try helps.
+// PermanentIfRefused makes a refused login permanent. Verify uses it: the new password had been
+// set, so no further try helps.
 func PermanentIfRefused(err error) error {
 	if e, ok := errors.AsType[*Error](err); ok && IsRefused(err) {
 		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(ErrPermanent, ErrRefused)}
@@ -67,7 +70,7 @@ func MarkUnchanged(err error) error {
 	return err
 }
 
-// Pause waits a moment between two questions to a server.
+// Pause waits 10 ms between two polls of a server. It returns an error only if ctx ends.
 func Pause(ctx context.Context) error {
 	select {
 	case <-ctx.Done():

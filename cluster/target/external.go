@@ -5,10 +5,11 @@ import (
 	"errors"
 )
 
-// This file has what the targets webhook and command share. Their servers are reached by code of the user's, whose step verify is the
-// only way to look without a change.
+// This file has what the targets webhook and command share. Their servers are reached by code of
+// the user's, whose step verify is the only way to look without a change.
 
-// VerifyCurrent asks the user's code whether the present value is valid. A secret without the field has nothing to prove.
+// VerifyCurrent asks the user's code whether the current value is valid. A secret without the field
+// has nothing to verify.
 func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) error {
 	if a.Reset || a.Old[field].Len() == 0 {
 		return nil
@@ -26,8 +27,9 @@ func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) erro
 	return &Error{Kind: e.Kind, Step: "stage", Message: message, Err: e.Err}
 }
 
-// AttemptForVerify gives a question about the present value an attempt id of its own, just below the real one. The user's code may rely on
-// one value for each id, and may repeat the answer that it gave for an id before.
+// AttemptForVerify gives a check of the current value an attempt ID of its own, just below the real
+// one. The user's code may rely on one value for each id, and may repeat the response that it gave
+// for an id before.
 func AttemptForVerify(a Attempt) Attempt {
 	if holds(a.Old, a.New) {
 		clear(a.ID[12:])
@@ -35,6 +37,7 @@ func AttemptForVerify(a Attempt) Attempt {
 	return a
 }
 
+// DryRunByVerify is the dry run of a target that calls the user's code, which who names.
 func DryRunByVerify(ctx context.Context, to Target, a Attempt, field, who string) (r Report) {
 	if a.Old[field].Len() == 0 {
 		r.Add(Unchecked, "whether %s answers: the secret has no field %s to verify yet", who, field)

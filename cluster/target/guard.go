@@ -15,12 +15,13 @@ import (
 	"time"
 )
 
-// People who set a rotation choose where a node sends requests. A node can reach addresses that these people cannot reach: the
-// node itself, its neighbours on the link, the metadata services of clouds, and the members of the cluster. The guard refuses
-// these. It checks the address that is about to be dialled. So it does not help an attacker if a name resolves to another
-// address the second time.
+// People who set a rotation choose where a node sends requests. A node can reach addresses that
+// these people cannot reach: the node itself, its neighbors on the link, the metadata services of
+// clouds, and the members of the cluster. The guard refuses these. It checks the address that is
+// about to be dialled. So it does not help an attacker if a name resolves to another address the
+// second time.
 
-// blockedNetworks are the networks that are refused unless the node's configuration allows them.
+// blockedNetworks are refused unless the node's configuration allows them.
 var blockedNetworks = func() []netip.Prefix {
 	var all []netip.Prefix
 	for _, text := range []string{
@@ -45,7 +46,7 @@ type Guard struct {
 
 var errBlocked = errors.New("refused by this node")
 
-// Control is called by a dialler with each address before it connects.
+// Control is called by a dialer with each address before it connects.
 func (g Guard) Control(ctx context.Context, _, address string, _ syscall.RawConn) error {
 	where, err := netip.ParseAddrPort(address)
 	if err != nil {
@@ -89,8 +90,9 @@ func (g Guard) check(ctx context.Context, a netip.Addr) error {
 	return nil
 }
 
-// GuardedDialer returns a dialler that refuses what webhooks must not reach, except in the networks of allow. members gives the
-// hosts of the cluster. setting is the key of the node's configuration that allow is from, for the error.
+// GuardedDialer returns a dialer that refuses what webhooks must not reach, except in the networks
+// of allow. members gives the hosts of the cluster. setting is the key of the node's configuration
+// that allow is from, for the error.
 func GuardedDialer(allow []netip.Prefix, members func() []string, setting string) *net.Dialer {
 	g := Guard{Allow: allow, Cluster: members}
 	return &net.Dialer{ControlContext: func(ctx context.Context, network, address string, c syscall.RawConn) error {

@@ -10,11 +10,13 @@ import (
 
 // This file has what MariaDB and Redis share: accounts with two passwords, at several servers.
 
-// loginTimeout is how long one of several servers may take for a login. A server that hangs must leave time for the others.
+// loginTimeout is how long one of several servers may take for a login. A server that hangs must
+// leave time for the others.
 const loginTimeout = 5 * time.Second
 
-// VisitAll calls visit for all addresses at once, and returns their errors. A visit has loginTimeout, and at most half of the time that ctx
-// has left. Its context stays valid after it has returned, until ctx ends.
+// VisitAll calls visit for all addresses at once, and returns their errors. A visit has
+// loginTimeout, and at most half of the time that ctx has left. Its context stays valid after it
+// has returned, until ctx ends.
 func (s Step) VisitAll(ctx context.Context, all []Address, visit func(ctx context.Context, i int) error) []error {
 	timeout := loginTimeout
 	if end, ok := ctx.Deadline(); ok {
@@ -35,9 +37,11 @@ func (s Step) VisitAll(ctx context.Context, all []Address, visit func(ctx contex
 	return errs
 }
 
+// IsPermanent reports whether err is marked with ErrPermanent.
 func IsPermanent(err error) bool { return errors.Is(err, ErrPermanent) }
 
-// Annotate adds a mark, which may be nil, and a text to an error. It returns nil for nil.
+// Annotate adds a sentinel error, which may be nil, and a message suffix to an *Error. It returns
+// nil for nil.
 func Annotate(err, mark error, text string) error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message + text, Err: errors.Join(e.Err, mark)}
@@ -45,7 +49,7 @@ func Annotate(err, mark error, text string) error {
 	return err
 }
 
-// WrongPassword says that a server does not have the password of a login.
+// WrongPassword returns the permanent error that a server does not have the password of a login.
 func (c *PasswordCall) WrongPassword(l Login, at Address) error {
 	marks := errors.Join(ErrPermanent, ErrRefused)
 	if !l.Password.Equal(c.Old.Password) {
@@ -58,7 +62,8 @@ func (c *PasswordCall) WrongPassword(l Login, at Address) error {
 // MustVerifyOld reports whether the old value has to be valid before anything is changed.
 func (c *PasswordCall) MustVerifyOld() bool { return c.Old.IsSet() && !c.Attempt.Reset }
 
-// NextAccount returns the name of the account that the next value is for. Only its own secret may rotate the administrator.
+// NextAccount returns the name of the account that the next value is for. Only its own secret may
+// rotate the administrator.
 func (c *PasswordCall) NextAccount() (string, error) {
 	v, err := c.NextValue()
 	name := c.LoginOf(v).Username

@@ -12,12 +12,12 @@ import (
 	"strings"
 )
 
-// OptionAdmin names the secret that holds the administrator's login: VAULT/PATH. The engine of rotations reads that secret, and
-// gives it to the target as Attempt.Admin.
+// OptionAdmin names the secret that holds the administrator's login: VAULT/PATH. The engine of
+// rotations reads that secret, and gives it to the target as Attempt.Admin.
 const OptionAdmin = "admin"
 
-// Options reads the options of a target, and collects what is wrong with them. An option that no code has asked for is wrong
-// too: otherwise a misspelt option would be ignored.
+// Options reads the options of a target, and collects what is wrong with them. An option that no
+// code has asked for is wrong too: otherwise a misspelled option would be ignored.
 type Options struct {
 	config map[string]string
 	known  []string
@@ -80,7 +80,7 @@ func (o *Options) Fail(format string, args ...any) {
 	o.errs = append(o.errs, fmt.Sprintf(format, args...))
 }
 
-// Err returns everything that was wrong as one error.
+// Err returns all problems as one error, including options that nothing has read, or nil.
 func (o *Options) Err() error {
 	var unknown []string
 	for name := range o.config {
@@ -118,7 +118,7 @@ func (o *Options) Address(port int) Address {
 	return o.OptionalAddress(port)
 }
 
-// OptionalAddress is like address, but option host may be missing.
+// OptionalAddress is like Address, but option host may be missing.
 func (o *Options) OptionalAddress(port int) Address {
 	a := Address{Host: o.Text("host", ""), Port: o.Number("port", port, 1, 65535), ServerName: o.Text("server_name", "")}
 	ca, name := o.Text("ca", ""), cmp.Or(a.ServerName, a.Host)
@@ -126,7 +126,8 @@ func (o *Options) OptionalAddress(port int) Address {
 	case "verify-full":
 		a.TLS = &tls.Config{ServerName: name, MinVersion: tls.VersionTLS12, RootCAs: o.RootCAs(ca)}
 	case "require":
-		// The connection is encrypted, but any server may answer. This is for servers whose certificate cannot be checked.
+		// The connection is encrypted, but the server is not authenticated. This is for servers
+		// whose certificate cannot be checked.
 		a.TLS = &tls.Config{ServerName: name, MinVersion: tls.VersionTLS12, InsecureSkipVerify: true}
 	case "disable":
 		if ca != "" {
@@ -136,8 +137,8 @@ func (o *Options) OptionalAddress(port int) Address {
 	return a
 }
 
-// Addresses reads an option that lists HOST or HOST:PORT, such as verify_at. like is what address has returned: it gives the default port and
-// the settings of TLS.
+// Addresses reads an option that lists HOST or HOST:PORT, such as verify_at. like is what Address
+// has returned: it gives the default port and the settings of TLS.
 func (o *Options) Addresses(name string, like Address) []Address {
 	var all []Address
 	for _, text := range o.List(name) {
@@ -150,7 +151,8 @@ func (o *Options) Addresses(name string, like Address) []Address {
 	return all
 }
 
-// WithHost returns the address HOST or HOST:PORT with the settings of a. Its certificate must have the name in option server_name, or else HOST.
+// WithHost returns the address HOST or HOST:PORT with the settings of a. Its certificate must have
+// the name in option server_name, or else HOST.
 func (a Address) WithHost(text string) (_ Address, ok bool) {
 	a.Host = strings.Trim(text, "[]")
 	if host, port, err := net.SplitHostPort(text); err == nil {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// People who may write lease roles can add statements to the making and the dropping of a user. Two placeholders stand for
-// values, and each is replaced by text that is quoted as a whole:
+// People who may write lease roles can add statements to the making and the dropping of a user. Two
+// placeholders stand for values, and each is replaced by text that is quoted as a whole:
 //
 //	{{name}}      the user, as an identifier
 //	{{expires}}   when the lease ends at the latest, as a literal
@@ -19,6 +19,7 @@ var (
 	userName    = regexp.MustCompile(`^[A-Za-z0-9_-]{1,63}$`)
 )
 
+// Template reads an option with statements, and checks its placeholders.
 func (o *Options) Template(name string) string {
 	text := o.Text(name, "")
 	for _, p := range placeholder.FindAllString(text, -1) {
@@ -38,6 +39,7 @@ func (o *Options) Template(name string) string {
 	return text
 }
 
+// FillTemplate replaces the placeholders in text. name and expires must be quoted already.
 func FillTemplate(text, name, expires string) string {
 	return strings.NewReplacer("{{name}}", name, "{{expires}}", expires).Replace(text)
 }
@@ -49,7 +51,7 @@ type UserCall struct {
 	Admin Login
 }
 
-// Begin starts a call. wrong is what reading the options returned.
+// Begin starts a call. wrong is the error from reading the options; it becomes a permanent error.
 func (c *UserCall) Begin(kind, name string, u User, wrong error) error {
 	c.Step, c.User, c.Admin = Step{kind, name}, u, AdminLogin(u.Admin)
 	switch {

@@ -20,6 +20,7 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
+	s3target "github.com/hizo/hizo/cluster/target/s3"
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/testenv"
 )
@@ -89,7 +90,7 @@ func TestS3ClientChangesOver(t *testing.T) {
 	s3 := servertest.StartS3(t, 1)
 	old, gateway := s3.User(t, "train"), s3.Gateways[0]
 	loopback := target.Guard{Allow: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
-	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"s3": s3.New(loopback)}})
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"s3": s3target.New(loopback)}})
 	nodes := &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{
 		Options:   clustertest.Options{Clock: nodes, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.RunLeaderTask} }},

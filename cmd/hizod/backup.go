@@ -15,7 +15,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// openDestination opens the place of the backups. It returns nil if none is configured.
+// openDestination opens the backup destination. It returns nil if none is configured.
 func openDestination(c config.Backup) (backup.Destination, error) {
 	switch {
 	case c.Directory != "":
@@ -26,7 +26,7 @@ func openDestination(c config.Backup) (backup.Destination, error) {
 	return nil, nil
 }
 
-// newBackups returns the keeper that makes and deletes backups, or nil if no place is configured.
+// newBackups returns the backup scheduler, or nil if no destination is configured.
 func newBackups(c config.Backup, log *slog.Logger) (*scheduler.Scheduler, error) {
 	destination, err := openDestination(c)
 	if err != nil || destination == nil {
@@ -45,7 +45,7 @@ func newBackups(c config.Backup, log *slog.Logger) (*scheduler.Scheduler, error)
 	})
 }
 
-// backupAdapter adapts the keeper to the API.
+// backupAdapter adapts the scheduler to the API.
 type backupAdapter struct {
 	*scheduler.Scheduler
 	node *cluster.Node

@@ -36,7 +36,7 @@ func (c *healthCmd) Run() error {
 	return nil
 }
 
-// maxHealthResponse bounds the answer, in bytes. Real ones have less than 1 KiB.
+// maxHealthResponse bounds the response, in bytes. Real ones have less than 1 KiB.
 const maxHealthResponse = 64 << 10
 
 // probeHealth returns "alive" or "ready", or an error with the reasons why not.
@@ -76,7 +76,7 @@ func probeHealth(ctx context.Context, listen string, ready bool) (string, error)
 	return "", fmt.Errorf("not %s: %s", well, healthReasons(body, response.Status))
 }
 
-// healthReasons returns the reasons in an answer, or its HTTP status if it has none.
+// healthReasons returns the reasons in a response, or its HTTP status if it has none.
 func healthReasons(body []byte, status string) string {
 	var said struct {
 		Reasons []struct{ Reason, Text string }

@@ -54,7 +54,7 @@ func (o observing) Attach(node *cluster.Node, parts observe.Parts) {
 	}
 }
 
-// Stopping makes the probes answer that the node is stopping.
+// Stopping makes the probes report that the node is stopping.
 func (o observing) Stopping() {
 	if o.Server != nil {
 		o.Server.Stopping()

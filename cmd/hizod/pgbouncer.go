@@ -29,7 +29,8 @@ type pgbouncerCmd struct {
 	NoTLS    bool     `name:"no-tls" help:"Listen without TLS, for a rotation with tls=disable."`
 }
 
-// companionConnections keeps strangers from using up the open files, without which auth_file can't be written.
+// companionConnections keeps unauthenticated clients from exhausting the file descriptors, without
+// which auth_file can't be written.
 const companionConnections = 64
 
 func (c *pgbouncerCmd) Run() error {
@@ -59,7 +60,7 @@ func (c *pgbouncerCmd) serve(listener net.Listener) error {
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	server := http.Server{
 		ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second, MaxHeaderBytes: 8 << 10,
-		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug), // strangers cause these lines; a node reports its own failed handshake
+		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug), // unauthenticated clients cause these lines; a node reports its own failed handshake
 		Handler: &postgres.Companion{
 			AuthFile: authFile, PIDFile: c.PidFile, Roles: c.Roles, Key: secret.Copy(key),
 			Report: func(role string, err error) {

@@ -19,7 +19,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// probeTimeout is how long a node that is to be given up has time to answer. After that it counts as gone.
+// probeTimeout is how long a node that is to be given up has time to respond. After that it counts
+// as gone.
 const probeTimeout = 2 * time.Second
 
 type recoverCmd struct {
@@ -169,8 +170,9 @@ func readReport(path string) (string, error) {
 	return "", fmt.Errorf("%s holds no report: save the output of `hizod recover` on the other node in it", path)
 }
 
-// gone returns an error if a node that is to be given up answers. It may be alive and form a majority with others, and then
-// there would be two clusters with the same name. A new, empty node at the old address also answers; it must be stopped, too.
+// gone returns an error if a node that is to be given up responds. It may be alive and form a
+// majority with others, and then there would be two clusters with the same name. A new, empty node
+// at the old address also responds; it must be stopped, too.
 func gone(ctx context.Context, plan *cluster.Plan) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

@@ -160,7 +160,7 @@ func checkTime(now time.Time, h backup.Header, outside *cluster.Head, stated tim
 	return err
 }
 
-// source finds the backup as a file, or in the configured place of the backups.
+// source finds the backup as a file, or in the configured backup destination.
 func (c *restoreCmd) source(ctx context.Context, cfg *config.Config) (func() (io.ReadCloser, error), error) {
 	_, err := os.Stat(c.Backup)
 	if err == nil {

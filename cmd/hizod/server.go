@@ -250,7 +250,8 @@ func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node
 	}
 }
 
-// bootstrapFile is what `hizo cluster init` needs. It exists while this node waits to be initialised.
+// bootstrapFile is what `hizo cluster init` needs. It exists while this node waits to be
+// initialized.
 type bootstrapFile struct {
 	path  string
 	token string

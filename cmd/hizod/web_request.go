@@ -63,8 +63,8 @@ func (c *webRequestCmd) print(out io.Writer) error {
 	return pem.Encode(out, &pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der})
 }
 
-// webKeyFile in the data directory holds the page's P-256 key (SEC 1), wrapped by the seal. The key signs in memory, so the
-// handshakes of strangers never reach the HSM.
+// webKeyFile in the data directory holds the page's P-256 key (SEC 1), wrapped by the seal. The key
+// signs in memory, so the handshakes of unauthenticated clients never reach the HSM.
 const webKeyFile = "web-key"
 
 // webKey reads the key, or makes it if there is none.

@@ -49,7 +49,7 @@ func TestWebConfig(t *testing.T) {
 	}
 }
 
-// OpenSSL is the company's CA here. The node is not initialised, so it serves the Door itself.
+// OpenSSL is the company's CA here. The node is not initialized, so it serves the Door itself.
 func TestWebWithTheCompanysCertificate(t *testing.T) {
 	testenv.Programs(t, "openssl")
 	dir := t.TempDir()

@@ -109,7 +109,8 @@ func (b *Bucket) connect() (*minio.Client, error) {
 
 func (b *Bucket) told(what string, err error) error { return Told(b.String(), what, err) }
 
-// Told describes an error of the S3 client; nil stays nil. Of a store's answer it repeats only the code, because the rest may be any text.
+// Told describes an error of the S3 client; nil stays nil. Of a store's response it repeats only
+// the code, because the rest may be any text.
 func Told(bucket, what string, err error) error {
 	if err == nil || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err

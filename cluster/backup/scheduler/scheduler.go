@@ -1,9 +1,10 @@
-// Package keeper makes backups: when somebody asks for one, and on schedule while its node leads. It keeps them in one place,
-// reads each back after it was written, and removes old ones.
+// Package scheduler creates backups on request, and on schedule while its node is the leader. It
+// stores them in one destination, reads each back after it was written, and removes old ones.
 //
-// The state says when the newest backup was made (fsm.Backup), so a new leader knows that. But the file is in the place that is
-// configured at the node that made it. So the best place is one that all nodes share: a bucket, or a mounted directory. A crash
-// leaves at most an unfinished file, never one with the name of a backup.
+// The state says when the newest backup was made (fsm.Backup), so a new leader knows that. But the
+// file is in the destination that is configured on the node that created it. So the best
+// destination is one that all nodes share: a bucket, or a mounted directory. A crash leaves at most
+// an unfinished file, never one with the name of a backup.
 package scheduler
 
 import (
@@ -24,13 +25,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Config of a Keeper.
+// Config configures a Scheduler.
 type Config struct {
 	Destination backup.Destination
 	// Schedule says when the leader makes backups by itself; the zero Spec: never.
 	Schedule schedule.Spec
-	// The keeper removes a backup that is older than KeepFor if there are Keep newer ones of this cluster. Both 0: it removes
-	// none.
+	// The scheduler removes a backup that is older than KeepFor if there are Keep newer ones of
+	// this cluster. Both 0: it removes none.
 	Keep    int
 	KeepFor time.Duration
 
@@ -44,14 +45,14 @@ type Config struct {
 // ErrBusy says that another backup is under way.
 var ErrBusy = errors.New("a backup is being made already: wait for it (hizo backup list)")
 
-// DestinationError says that the place for backups failed, and not the cluster.
+// DestinationError says that the backup destination failed, and not the cluster.
 type DestinationError struct{ Err error }
 
 func (e *DestinationError) Error() string { return e.Err.Error() }
 
 func (e *DestinationError) Unwrap() error { return e.Err }
 
-// destinationFile marks errors of the place while the cluster writes a backup.
+// destinationFile marks errors of the destination while the cluster writes a backup.
 type destinationFile struct{ backup.File }
 
 func (p destinationFile) Write(b []byte) (int, error) {
@@ -62,7 +63,7 @@ func (p destinationFile) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// Scheduler makes and keeps backups of one node's cluster.
+// Scheduler creates, verifies and prunes the backups of one node's cluster.
 type Scheduler struct {
 	Made, Failed meter.Counter // backups since the process began
 
@@ -72,7 +73,7 @@ type Scheduler struct {
 	busy     sync.Mutex         // held while a backup is made
 }
 
-// New makes a keeper. It returns an error if the schedule is not valid.
+// New returns a Scheduler. It returns an error if the schedule is not valid.
 func New(cfg Config) (*Scheduler, error) {
 	s := &Scheduler{cfg: cfg, log: cfg.Logger}
 	if s.log == nil {
@@ -92,7 +93,7 @@ func New(cfg Config) (*Scheduler, error) {
 	return s, nil
 }
 
-// Destination names where backups are kept.
+// Destination describes where backups are stored.
 func (s *Scheduler) Destination() string { return s.cfg.Destination.String() }
 
 // Create makes a backup now.
@@ -174,7 +175,7 @@ func (p paced) Read(b []byte) (int, error) {
 	return p.Reader.Read(b)
 }
 
-// Stored is a file in the place for backups.
+// Stored is a file in the backup destination.
 type Stored struct {
 	backup.Entry
 	Header backup.Header

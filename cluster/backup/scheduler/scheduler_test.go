@@ -103,7 +103,7 @@ func TestBackupsOfBeforeARestoreStay(t *testing.T) {
 	}
 }
 
-// broken is a place for backups that fails at one step.
+// broken is a backup destination that fails at one step.
 type broken struct {
 	backup.Dir
 	create, commit error
@@ -137,7 +137,8 @@ func (f brokenFile) Commit() error {
 	return f.File.Commit()
 }
 
-// If the place fails, no file is left, and the error says that it was the place and not the cluster.
+// If the destination fails, no file is left, and the error blames the destination and not the
+// cluster.
 func TestBrokenDestination(t *testing.T) {
 	c := clustertest.Start(t, clustertest.Options{Nodes: 1})
 	full := errors.New("no space left")

@@ -8,17 +8,17 @@ import (
 	"github.com/hizo/hizo/cluster"
 )
 
-// Pauses of the duty.
+// Intervals of the leader task.
 const (
-	pollInterval = time.Second // between two looks at the schedule
+	pollInterval = time.Second // between two checks of the schedule
 	minBackoff   = time.Minute // after a backup that failed; doubled after each further failure
 	maxBackoff   = time.Hour
 )
 
 var _ cluster.Duty = (*Scheduler)(nil).RunLeaderTask
 
-// RunLeaderTask is a cluster.Duty: it makes backups on schedule. The state contains the time of the newest verified backup. So a new
-// leader neither repeats a backup nor leaves one out.
+// RunLeaderTask creates backups on schedule until ctx ends. The state contains the time of the
+// newest verified backup. So a new leader neither repeats a backup nor leaves one out.
 func (s *Scheduler) RunLeaderTask(ctx context.Context, n *cluster.Node, _ *cluster.Term) {
 	if s.schedule == nil {
 		return

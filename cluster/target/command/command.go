@@ -1,9 +1,10 @@
-// Package command changes a value by running a program, once for each step. The new value is made as for the target
-// "generated".
+// Package command changes a value by running a program, once for each step. The new value is made
+// as for the target "generated".
 //
-// The program reads one JSON object (input) from standard input. Its arguments and its environment hold no values. Its
-// exit code is the answer: 0 for success, 65 (EX_DATAERR) for a refusal that will stay, any other for a failure that may pass.
-// What the program prints is thrown away, because it may hold a value.
+// The program reads one JSON object (input) from standard input. Its arguments and its environment
+// hold no values. Its exit code is the result: 0 for success, 65 (EX_DATAERR) for a permanent
+// failure, any other for a transient one. What the program prints is thrown away, because it may
+// hold a value.
 //
 // The program runs in a process group of its own, with an empty environment, only its three descriptors, and no supplementary
 // groups. When its time is over, it is killed with everything that it has started.

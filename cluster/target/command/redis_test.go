@@ -71,8 +71,8 @@ func rotateRedis(r io.Reader) int {
 	return 1
 }
 
-// A program that changes a real server passes the tests of all targets. So it gets all that it needs on its standard input, and
-// its answers are understood.
+// A program that changes a real server passes the tests of all targets. So it gets all that it
+// needs on its standard input, and its exit codes are understood.
 func TestCommandRedis(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartRedis(t)

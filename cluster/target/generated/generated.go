@@ -1,5 +1,6 @@
-// Package generated is for values that no server has to accept: for example an API key that a service compares with the secret, or a
-// signing key whose public half is read from the secret. So only Stage does something.
+// Package generated is for values that no server has to accept: for example an API key that a
+// service compares with the secret, or a signing key whose public half is read from the secret. So
+// only Stage does something.
 //
 // The value goes to the field that option field names. It is random text (options length and alphabet) or a private key (option
 // key), whose public half goes to the same name with "_public". The other fields of the secret stay as they are.

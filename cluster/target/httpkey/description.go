@@ -28,7 +28,7 @@ type description struct {
 
 	Login *keyRequest // gets a short-lived token for Admin; optional
 	Check *keyRequest // succeeds if {account.username} can be rotated; optional
-	Make  *keyRequest // makes {new.password} valid, or takes it from the answer
+	Make  *keyRequest // makes {new.password} valid, or takes it from the response
 	Proof *keyRequest // uses {key.password}, and changes nothing
 	End   *keyRequest // ends {old.…}
 	Left  *keyRequest // lists the keys of an account; nil: an account has one key
@@ -39,8 +39,8 @@ type keyRequest struct {
 	Do          string // "DELETE /keys/{old.id}"
 	Headers     map[string]string
 	JSON        any
-	OK, Refused []string          // answers: "404", or "401 /reason=Login failed"
-	Take        map[string]string // placeholder: JSON pointer into the answer
+	OK, Refused []string          // responses: "404", or "401 /reason=Login failed"
+	Take        map[string]string // placeholder: JSON pointer into the response
 
 	Items, Name, ID string // of Left: pointers to the list, and into each of its items
 }
@@ -153,7 +153,7 @@ func (r *keyRequest) validate(part string, scopes []string) error {
 	case part != "proof" && r.Refused != nil, part != "left" && r.Items+r.Name+r.ID != "":
 		return errors.New("refused belongs to proof; items, name and id belong to left")
 	case part == "left":
-		pointers = append(pointers, r.Items+"/", r.Name, r.ID) // without items, the whole answer is the list
+		pointers = append(pointers, r.Items+"/", r.Name, r.ID) // without items, the whole response is the list
 	}
 	if slices.ContainsFunc(pointers, func(p string) bool { return !strings.HasPrefix(p, "/") }) {
 		return errors.New("take, items, name and id need JSON pointers, such as /data/id")

@@ -1,5 +1,6 @@
-// Package httpkey changes a key at a service, with the requests that a description lists (description.go). Either an account has several keys, which
-// the service lists, or two accounts with one key each take turns (target.Alternation).
+// Package httpkey changes a key at a service, with the requests that a description lists
+// (description.go). Either an account has several keys, which the service lists, or two accounts
+// with one key each take turns (target.Alternation).
 package httpkey
 
 import (

@@ -70,7 +70,8 @@ func TestDescriptionsAreChecked(t *testing.T) {
 	}
 }
 
-// respondWith starts a service that always gives this answer. It returns an attempt for it, and the requests that arrive.
+// respondWith starts a service that always gives this response. It returns an attempt for it, and
+// the requests that arrive.
 func respondWith(t *testing.T, status int, body string) (target.Attempt, chan string) {
 	requests := make(chan string, 20)
 	s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -148,7 +149,7 @@ func TestDryRunFindsAProofThatAcceptsAnyKey(t *testing.T) {
 	}
 	for len(requests) > 0 {
 		if request := <-requests; !strings.HasPrefix(request, "GET ") {
-			t.Errorf("the rehearsal sent %s", request)
+			t.Errorf("the dry run sent %s", request)
 		}
 	}
 }

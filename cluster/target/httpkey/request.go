@@ -108,7 +108,7 @@ func (c *call) send(ctx context.Context, r *keyRequest, common map[string]string
 	return c.api.Send(ctx, method, path, headers, body)
 }
 
-// do sends a request that has to succeed, takes values from the answer, and returns its body.
+// do sends a request that has to succeed, takes values from the response, and returns its body.
 func (c *call) do(ctx context.Context, r *keyRequest, common map[string]string) (any, error) {
 	response, err := c.send(ctx, r, common)
 	if err != nil {

@@ -63,7 +63,7 @@ func (c *call) connect(ctx context.Context, at target.Address, as target.Login) 
 	s.conn.Start()
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() }) // the library takes no context
 	s.close = func() {
-		_ = s.conn.Close() // no answer is outstanding
+		_ = s.conn.Close() // no response is outstanding
 		stop()
 	}
 	if c.startTLS && s.conn.StartTLS(at.TLS) != nil {

@@ -1,5 +1,5 @@
-// Package ldap changes the password of an entry in OpenLDAP. Its attribute userPassword holds the hashes of both passwords until the old one is
-// retired. Values of other passwords stay.
+// Package ldap changes the password of an entry in OpenLDAP. Its attribute userPassword holds the
+// hashes of both passwords until the old one is retired. Values of other passwords stay.
 //
 // Each change holds only if the entry is still as it was read. So the server refuses a change that arrives late.
 package ldap
@@ -98,7 +98,7 @@ func (c *call) atPrimary(ctx context.Context, f func(s *session, old []string) e
 	return f(s, old)
 }
 
-// verifyOld proves the current value, if it has to log in.
+// verifyOld logs in with the current value, if it has to log in.
 func (s *session) verifyOld(ctx context.Context) error {
 	if !s.Old.IsSet() || s.Attempt.Reset {
 		return nil

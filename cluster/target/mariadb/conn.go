@@ -46,8 +46,9 @@ type session struct {
 	target.Step
 }
 
-// openSession logs in. With several, one text may hold several statements. A password is never sent itself, only the answer to a
-// challenge: the methods that would send a password are switched off.
+// openSession logs in. With several, one text may hold several statements. A password is never sent
+// itself, only the response to a challenge: the methods that would send a password are switched
+// off.
 func openSession(ctx context.Context, s target.Step, a target.Address, l target.Login, name string, several bool) (*session, error) {
 	c := mysql.NewConfig()
 	c.Net, c.Addr, c.TLS = "tcp", a.String(), a.TLS
@@ -83,7 +84,7 @@ func openSession(ctx context.Context, s target.Step, a target.Address, l target.
 
 // close closes the connection, which releases the session's locks.
 func (m *session) close() {
-	_, _ = m.Conn.Close(), m.db.Close() // the server has answered everything
+	_, _ = m.Conn.Close(), m.db.Close() // no response is outstanding
 }
 
 func (m *session) exec(ctx context.Context, about, query string) error {

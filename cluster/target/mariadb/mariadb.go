@@ -9,10 +9,11 @@
 // not bring back a retired password. A session that changes an account holds a named lock on it, and the next session ends the
 // one that holds the lock.
 //
-// The order of the rules matters to clients. The server tries the first rule with what the client sent unasked, and asks the
-// client again for each further rule. go-sql-driver, PyMySQL and older C libraries answer such a question once. So the new
-// password comes first and the old one second, and both are of the kind that clients send unasked. The server always asks for
-// ed25519, so that is only for two accounts.
+// The order of the rules matters to clients. The server tries the first rule with what the client
+// sent unasked, and asks the client again for each further rule. go-sql-driver, PyMySQL and older C
+// libraries respond to only one such request. So the new password comes first and the old one
+// second, and both are of the kind that clients send unasked. The server always asks for ed25519,
+// so that is only for two accounts.
 //
 // NewUsers creates and drops accounts for leases.
 package mariadb
@@ -88,8 +89,9 @@ func (rotator) Stage(ctx context.Context, a target.Attempt) (v target.Value, err
 	return v, err
 }
 
-// verifyLogin checks that the account has the password at a server, and then logs in. The server answers a wrong password, a wrong host and a
-// missing certificate alike. The stored hash tells them apart.
+// verifyLogin checks that the account has the password at a server, and then logs in. The server
+// reports a wrong password, a wrong host and a missing certificate alike. The stored hash tells
+// them apart.
 func (c *call) verifyLogin(ctx context.Context, g *group, s *server, l target.Login) error {
 	if s == g.primary {
 		if err := c.has(ctx, s.session, l); err != nil {

@@ -21,7 +21,7 @@ const replicaLagTimeout = 2 * time.Second
 // serverOptions name the servers.
 type serverOptions struct {
 	hosts    []target.Address // one is the primary; the others may be down
-	verifyAt []target.Address // have to answer
+	verifyAt []target.Address // must be reachable
 	replica  bool             // a server that replicates from another may be changed
 }
 
@@ -40,7 +40,7 @@ type server struct {
 	doubtful bool // it has been a replica since it started, and the administrator may not see whether it still is one
 }
 
-// number returns a variable that look has read.
+// number returns a variable that readState has read.
 func (s *server) number(name string) float64 {
 	n, _ := strconv.ParseFloat(s.state[name], 64) // 0 if the server has no such variable
 	return n

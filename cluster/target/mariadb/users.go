@@ -125,8 +125,9 @@ func (users) Renew(ctx context.Context, u target.User) error {
 	return s.exec(ctx, c.account.String(), "ALTER USER "+c.account.quoted()+" "+expire(time.Unix(priv.Changed, 0), u.Expires))
 }
 
-// Drop drops the user at each named server that is no replica, because a former primary may have it alone. At the replicas it waits until
-// the user is gone, and ends the user's sessions. It fails as long as a named server does not answer.
+// Drop drops the user at each named server that is no replica, because a former primary may have it
+// alone. At the replicas it waits until the user is gone, and ends the user's sessions. It fails as
+// long as a named server is unreachable.
 func (users) Drop(ctx context.Context, u target.User) error {
 	c, g, err := beginUserCall(ctx, u, "drop")
 	if err != nil {

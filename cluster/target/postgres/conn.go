@@ -20,7 +20,7 @@ import (
 // lock for ever: its session ends, and the server rolls back what was not committed.
 const transactionLimits = `SET LOCAL statement_timeout = '10s'; SET LOCAL lock_timeout = '5s'; SET LOCAL idle_in_transaction_session_timeout = '10s'`
 
-// maxMessageBytes bounds the memory that an answer of the server can take.
+// maxMessageBytes bounds the memory that a response of the server can take.
 const maxMessageBytes = 1 << 20
 
 // server is a PostgreSQL server, and the database to connect to.
@@ -93,7 +93,8 @@ func (e *exchangeTracker) authenticated() bool {
 
 // loginError names the setting that keeps a role out. proven says that the server had accepted the password by then.
 func loginError(ctx context.Context, s target.Step, at server, err error, role string, proven bool) error {
-	// A wrong setting ends an attempt that can still end. Other calls wait until the setting is mended.
+	// A wrong setting ends an attempt that can still end. Other calls wait until the setting is
+	// corrected.
 	var setting error
 	if s.Name == "stage" || s.Name == "verify" {
 		setting = target.ErrPermanent
@@ -144,7 +145,7 @@ func markError(err, mark error) error {
 	return err
 }
 
-// close closes the connection. The server has answered everything by then.
+// close closes the connection. No response is outstanding by then.
 func (p *session) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// preflight looks at the servers before a change. Stage and DryRun run the same checks, so a rehearsal fails where a rotation would.
+// preflight looks at the servers before a change. Stage and DryRun run the same checks, so a dry
+// run fails where a rotation would.
 type preflight struct {
 	*call
 	found discovery // the servers of option host
@@ -86,7 +87,8 @@ func (v *preflight) checks() []preflightCheck {
 	return checks
 }
 
-// rejectPooler refuses a pooler as the place of a change: a login there does not show which password the server has.
+// rejectPooler rejects changes through a pooler: a login there does not show which password the
+// server has.
 func (p *session) rejectPooler() error {
 	if p.pooler {
 		return p.Permanent("%s is a connection pooler: set option host to PostgreSQL itself, and name the pooler in option verify_at", p.server)

@@ -95,15 +95,15 @@ func TestPostgresChecks_Slow(t *testing.T) {
 			}
 			dryRunner, ok := pg.(target.DryRunner)
 			if !ok {
-				t.Fatal("the target can't rehearse")
+				t.Fatal("the target has no dry run")
 			}
 			r := dryRunner.DryRun(t.Context(), a)
 			if !slices.ContainsFunc(r.Findings, func(f target.Finding) bool { return f.Result == c.result && strings.Contains(f.Text, named(c.text)) }) {
-				t.Errorf("the rehearsal: %+v", r)
+				t.Errorf("the dry run: %+v", r)
 			}
 			if c.result == target.Passed && ((r.Gap > 0) != (c.mode == "single") ||
 				slices.ContainsFunc(r.Findings, func(f target.Finding) bool { return f.Result == target.Fails || f.Result == target.Warning })) {
-				t.Errorf("the rehearsal of sound roles: %+v", r)
+				t.Errorf("the dry run of sound roles: %+v", r)
 			}
 			if !slices.Equal(before, db.Query(t, roles)) {
 				t.Error("a role has changed")

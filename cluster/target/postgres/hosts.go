@@ -95,7 +95,8 @@ func (f discovery) only() (*session, error) {
 	return f.primaries[0], nil
 }
 
-// failure says why no primary was found. The answer of a server says more than the silence of another.
+// failure says why no primary was found. The response of a server says more than the silence of
+// another.
 func (f discovery) failure() error {
 	if len(f.errs) > 0 {
 		return f.errs[max(0, slices.IndexFunc(f.errs, func(err error) bool { return !errors.Is(err, errDown) }))]
@@ -186,7 +187,8 @@ func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error
 	return describeError(ctx, c.Step, at.Address, s.exec(ctx, `SELECT 1`), l.Username) // a pooler logs in at the server only for a query
 }
 
-// verifyEverywhere proves a password at all servers. Only the primary's refusal is ErrRefused: a standby may be behind.
+// verifyEverywhere checks a password at all servers. Only the primary's refusal is ErrRefused: a
+// standby may be behind.
 func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
 	primary := sync.OnceValues(func() (int, error) {
 		if len(c.hosts) == 1 {

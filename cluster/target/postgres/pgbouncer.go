@@ -93,7 +93,7 @@ func (c *call) sendToCompanion(ctx context.Context, at target.Address, request c
 	if err != nil {
 		return c.NetworkError(ctx, at, err)
 	}
-	_ = response.Body.Close() // the status is the answer
+	_ = response.Body.Close() // only the status matters
 	switch response.StatusCode {
 	case http.StatusNoContent:
 		return nil

@@ -1,4 +1,5 @@
-// Package postgres changes the password of a PostgreSQL role, at the primary among the servers of option host (hosts.go).
+// Package postgres changes the password of a PostgreSQL role, at the primary among the servers of
+// option host (hosts.go).
 //
 //	mode=alternating   two roles with the same rights in turn; the old role's password ends when it is retired
 //	mode=single        one role; its old password ends when the new one is set
@@ -33,7 +34,7 @@ func New() target.Target { return rotator{} }
 type call struct {
 	target.PasswordCall
 	hosts      []server         // one of them is the primary
-	verifyAt   []server         // standbys and poolers, all of which have to answer
+	verifyAt   []server         // standbys and poolers, all of which must be reachable
 	companions []target.Address // of PgBouncer (pgbouncer.go)
 	disconnect bool             // end the old role's sessions when it is retired
 }

@@ -26,7 +26,7 @@ func TestPostgresUsers(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		defer func() { _ = c.Close(ctx) }() // asked and answered
+		defer func() { _ = c.Close(ctx) }() // the query is done
 		return c.Exec(ctx, query).Close()
 	}
 	maker := func(t *testing.T) targettest.Maker {

@@ -1,5 +1,5 @@
-// Package rabbitmq changes the passwords of two users in turn, through the management API. It never deletes a user, because the user's permissions
-// and connections would go too.
+// Package rabbitmq changes the passwords of two users in turn, through the management API. It never
+// deletes a user, because the user's permissions and connections would go too.
 package rabbitmq
 
 import (
@@ -72,7 +72,7 @@ func (rotator) call(name string, a target.Attempt, f func(*call) error) error {
 	return f(c)
 }
 
-// administer runs f at the first node that answers. The nodes of a cluster share their users.
+// administer runs f at the first reachable node. The nodes of a cluster share their users.
 func (m rotator) administer(ctx context.Context, name string, a target.Attempt, f func(*call) error) error {
 	return m.call(name, a, func(c *call) (err error) {
 		admin := target.AdminLogin(a.Admin)
@@ -255,7 +255,7 @@ func (c *call) send(ctx context.Context, as target.Login, method, path string, b
 	return response, err
 }
 
-// Answers to a right password.
+// Responses to a correct password.
 const (
 	responseNoTag    = "401 /reason=Not management user"
 	responseLoopback = "401 /reason=User can only log in via localhost"

@@ -29,7 +29,7 @@ type connection struct {
 	target.Step
 }
 
-// ioTimeout bounds each answer of the server, and each write to it.
+// ioTimeout bounds each response of the server, and each write to it.
 const ioTimeout = 10 * time.Second
 
 // dialAndLogin connects and logs in. When ctx ends, the connection closes and a waiting command fails.
@@ -80,7 +80,7 @@ func loginError(ctx context.Context, s target.Step, a target.Address, err error,
 
 func (r *connection) close() {
 	r.stop()
-	_ = r.conn.Close() // the server has answered everything
+	_ = r.conn.Close() // no response is outstanding
 }
 
 // do runs one command. An error names about, which is what the command reads or changes.
@@ -106,7 +106,8 @@ func (u *aclUser) sameAs(other *aclUser) bool {
 	return slices.Equal(u.passwords, other.passwords) && u.rights == other.rights
 }
 
-// replyFields reads an answer that has names and values in turn. A list of texts is joined with blanks. Other values are empty.
+// replyFields reads a response that has names and values in turn. A list of texts is joined with
+// blanks. Other values are empty.
 func replyFields(response any) map[string]string {
 	list, _ := response.([]any)
 	all := map[string]string{}

@@ -1,6 +1,6 @@
-// Package redis changes the password of a Redis ACL user, who can have both passwords until the old one is retired. Redis gets
-// and stores passwords as SHA-256 hashes. So no log holds a password; but this hash is fast to try, so passwords have to be
-// random.
+// Package redis changes the password of a Redis ACL user, who can have both passwords until the old
+// one is retired. Redis gets and stores passwords as SHA-256 hashes. So no log holds a password;
+// but this hash is fast to try, so passwords have to be random.
 //
 // Adding one password and removing another may be repeated or arrive late, and undo nothing. Apply also checks that the old
 // password is valid. So a call that arrives after another rotation does not bring back a retired password.
@@ -186,7 +186,8 @@ func (c *call) verifyLogin(ctx context.Context, g *group, l target.Login) error 
 	return nil
 }
 
-// logsIn tells a wrong password from the other reasons for which Redis answers WRONGPASS, or accepts any password.
+// logsIn tells a wrong password from the other reasons for which Redis returns WRONGPASS, or
+// accepts any password.
 func (c *call) logsIn(ctx context.Context, s *node, l target.Login) error {
 	switch {
 	case slices.Contains(s.account.flags, "off"):

@@ -269,7 +269,8 @@ func (s *node) findReplicas(ctx context.Context) error {
 	return err
 }
 
-// askSentinels returns HOST:PORT of all servers that any sentinel knows. One sentinel has to answer.
+// askSentinels returns HOST:PORT of all servers that any sentinel knows. One sentinel must be
+// reachable.
 func (r serverOptions) askSentinels(ctx context.Context, s target.Step, l target.Login) ([]string, error) {
 	heard := make([][]string, len(r.sentinels))
 	errs := s.VisitAll(ctx, r.sentinels, func(ctx context.Context, i int) error {

@@ -70,7 +70,8 @@ func (c *userCall) change(ctx context.Context, s *node, args ...any) error {
 	return s.save(ctx, c.save)
 }
 
-// Create makes the user at all servers that answer. Jobs get leases while a replica or a former primary is down.
+// Create makes the user at all reachable servers. Jobs get leases while a replica or a former
+// primary is down.
 func (users) Create(ctx context.Context, u target.User) error {
 	c, g, err := beginUserCall(ctx, u, "create")
 	if err != nil {
@@ -109,7 +110,7 @@ func (users) Renew(ctx context.Context, u target.User) error {
 	return cmp.Or(cmp.Or(g.errs...), c.Permanent("there is no user %s at any of the servers", u.Name))
 }
 
-// Drop drops the user at all servers that answer. It fails as long as one does not.
+// Drop drops the user at all reachable servers. It fails as long as one is unreachable.
 func (users) Drop(ctx context.Context, u target.User) error {
 	c, g, err := beginUserCall(ctx, u, "drop")
 	if err != nil {

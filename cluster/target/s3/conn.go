@@ -18,7 +18,7 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// awsResponse has the parts that we read of all answers of S3 and IAM.
+// awsResponse has the parts that we read of all responses of S3 and IAM.
 type awsResponse struct {
 	status int
 	date   time.Time // by the server's clock
@@ -34,7 +34,7 @@ type awsResponse struct {
 
 type accessKey struct {
 	ID      string    `xml:"AccessKeyId"`
-	Secret  []byte    `xml:"SecretAccessKey"` // only in the answer to CreateAccessKey
+	Secret  []byte    `xml:"SecretAccessKey"` // only in the response to CreateAccessKey
 	User    string    `xml:"UserName"`
 	Status  string    `xml:"Status"`
 	Created time.Time `xml:"CreateDate"`
@@ -60,8 +60,9 @@ func shownWord(text string) string {
 	return text
 }
 
-// send makes one request, signed by AWS Signature Version 4: a call of IAM with this form, or ListBuckets if the form is nil. A status other
-// than 200 is an error, which comes with the answer.
+// send makes one request, signed by AWS Signature Version 4: a call of IAM with this form, or
+// ListBuckets if the form is nil. A status other than 200 is an error, which comes with the
+// response.
 func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url.Values) (a awsResponse, err error) {
 	if !key.IsSet() {
 		return a, c.Permanent("a key is missing: the secret and the administrator's secret need the fields %s and %s", keyFields.UsernameField, keyFields.PasswordField)
@@ -103,7 +104,7 @@ func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url
 	return a, c.describeError(to, key, action, a)
 }
 
-// describeError returns the error that an answer stands for, or nil.
+// describeError returns the error that a response stands for, or nil.
 func (c *call) describeError(to *url.URL, key target.Login, action string, a awsResponse) error {
 	who := "the administrator's key"
 	switch key.Username {
@@ -179,7 +180,8 @@ func (c *call) verifyKey(ctx context.Context, key target.Login) error {
 	return nil
 }
 
-// checksKeys returns nil if an endpoint refuses a key that does not exist. Otherwise its answers prove nothing.
+// checksKeys returns nil if an endpoint refuses a key that does not exist. Otherwise its responses
+// prove nothing.
 func (c *call) checksKeys(ctx context.Context, endpoint *url.URL) error {
 	err := c.verifyKeyAt(ctx, endpoint, target.Login{Username: "AKIA0HIZO0NO0KEY0000", Password: target.NewPassword(40)})
 	switch {

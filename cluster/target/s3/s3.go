@@ -1,5 +1,6 @@
-// Package s3 rotates the access keys of an IAM user, who has two of them. The server makes the key, so it is valid from Stage on. Retire sets the
-// old key inactive, which a person can take back. The next Stage deletes it.
+// Package s3 rotates the access keys of an IAM user, who has two of them. The server makes the key,
+// so it is valid from Stage on. Retire sets the old key inactive, which a person can take back. The
+// next Stage deletes it.
 //
 // Every change names one key by its id, and no call makes a key active. So a late call undoes nothing.
 package s3
@@ -177,7 +178,8 @@ func (t rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, err
 	return v, nil
 }
 
-// create asks for a key, and writes the tag before and after. The second write may fail, because the answer matters more than the tag.
+// create asks for a key, and writes the tag before and after. The second write may fail, because
+// the response matters more than the tag.
 func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
 	if err := c.writeTag(ctx, "asked", strconv.FormatInt(now.Unix(), 10)); err != nil {
 		return accessKey{}, err

@@ -127,7 +127,7 @@ func TestS3Keys(t *testing.T) {
 	try("the answer of CreateAccessKey is lost", func(t *testing.T, user string, a target.Attempt) {
 		proxy, through := servertest.StartProxy(t, s.Port), a
 		through.Config = throughIAM(a.Config, proxy.Port)
-		// The server's data comes in a varying number of pieces, so a cut can miss that answer.
+		// The server's data comes in a varying number of pieces, so a cut can miss that response.
 		for n, tries := 0, 0; len(s.Keys(t, user)) == 1; n, tries = n+1, tries+1 {
 			proxy.Cut(n)
 			v, err := to.Stage(t.Context(), through)

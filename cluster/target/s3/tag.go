@@ -17,7 +17,7 @@ import (
 // tell the key of a leader that crashed from a key that a person made. The value is one of:
 //
 //	SECRET ATTEMPT asked TIME   CreateAccessKey is sent next; TIME is in Unix seconds by the server's clock
-//	SECRET ATTEMPT made KEY     the answer has come, but the cluster may not have recorded it
+//	SECRET ATTEMPT made KEY     the response has come, but the cluster may not have recorded it
 //	SECRET ATTEMPT done -       there is no key that the cluster does not know
 //
 // SECRET is a hash of cluster, vault and path. ATTEMPT is the attempt's id in hexadecimal.
@@ -32,7 +32,7 @@ type progressTag struct{ attempt, state, detail string }
 // made reports whether Hizo has certainly made the key.
 func (t progressTag) made(k accessKey) bool { return t.state == "made" && t.detail == k.ID }
 
-// asked reports whether the key was made just when Hizo asked for one and got no answer.
+// asked reports whether the key was made just when Hizo asked for one and got no response.
 func (t progressTag) asked(k accessKey) bool {
 	at, err := strconv.ParseInt(t.detail, 10, 64)
 	after := k.Created.Sub(time.Unix(at, 0))

@@ -53,7 +53,7 @@ func (s *RabbitMQ) dial(user, password string) (net.Conn, error) {
 	return c, nil
 }
 
-// amqpCall sends a request and reads one frame. The answer connection.close is an error.
+// amqpCall sends a request and reads one frame. The response connection.close is an error.
 func amqpCall(c net.Conn, request string) error {
 	if err := c.SetDeadline(time.Now().Add(Patience)); err != nil {
 		return err

@@ -23,7 +23,8 @@ type API struct {
 // URL returns the origin of an API at a port.
 func URL(port int) string { return fmt.Sprintf("https://%s:%d", Host, port) }
 
-// Do sends a request as the administrator, and returns the decoded answer. body is sent as JSON unless it is nil.
+// Do sends a request as the administrator, and returns the decoded response. body is sent as JSON
+// unless it is nil.
 func (s *API) Do(t testing.TB, method, path string, body map[string]any) map[string]any {
 	t.Helper()
 	response, err := s.request(s.authorization(), method, path, body)
@@ -33,7 +34,8 @@ func (s *API) Do(t testing.TB, method, path string, body map[string]any) map[str
 	return response
 }
 
-// request returns an error unless the status is 2xx. The answer is nil unless it is a JSON object.
+// request returns an error unless the status is 2xx. The response is nil unless it is a JSON
+// object.
 func (s *API) request(authorization, method, path string, body map[string]any) (result map[string]any, err error) {
 	var data []byte
 	if body != nil {
@@ -60,7 +62,7 @@ func (s *API) request(authorization, method, path string, body map[string]any) (
 	if response.StatusCode/100 != 2 {
 		err = fmt.Errorf("%s %s: %s: %s", method, path, response.Status, text)
 	}
-	_ = json.Unmarshal(text, &result) // not every answer is an object
+	_ = json.Unmarshal(text, &result) // not every response is an object
 	return result, errors.Join(err, response.Body.Close())
 }
 

@@ -41,7 +41,7 @@ func StartEtcd(t testing.TB, members int) []*Etcd {
 			}
 		}, func() error {
 			if len(all) < members {
-				return nil // a member answers only when a majority runs
+				return nil // a member responds only when there is a quorum
 			}
 			_, err := s.request("", "POST", "/v3/cluster/member/list", map[string]any{})
 			return err

@@ -20,7 +20,7 @@ func sparePort(t testing.TB) string {
 	return strconv.Itoa(port)
 }
 
-// Await waits until the answer to a command contains a text.
+// Await waits until the response to a command contains a text.
 func (s *Redis) Await(t testing.TB, text, command string, args ...any) {
 	t.Helper()
 	for deadline := time.Now().Add(Patience); !strings.Contains(fmt.Sprintf("%s", s.Do(t, command, args...)), text); {

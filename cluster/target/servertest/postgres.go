@@ -178,6 +178,6 @@ func (s *Postgres) with(port int, database string, f func(context.Context, *pgco
 	if err != nil {
 		return err
 	}
-	defer func() { _ = c.Close(ctx) }() // the answer has been read already
+	defer func() { _ = c.Close(ctx) }() // the response has been read already
 	return f(ctx, c)
 }

@@ -13,8 +13,9 @@ import (
 	"time"
 )
 
-// supervisorScript is the script of the shell that starts and stops a server. $1 is the server's directory, $2 the signal that stops it,
-// and the rest its command line. The shell answers each command with one line. It ends when its input ends.
+// supervisorScript is the script of the shell that starts and stops a server. $1 is the server's
+// directory, $2 the signal that stops it, and the rest its command line. The shell responds to each
+// command with one line. It ends when its input ends.
 const supervisorScript = `
 dir=$1 signal=$2; shift 2
 pid=
@@ -30,7 +31,7 @@ stop
 rm -rf -- "$dir"
 `
 
-// process is a server and its keeper.
+// process is a server and its supervisor.
 type process struct {
 	dir    string
 	cmd    *exec.Cmd
@@ -38,7 +39,8 @@ type process struct {
 	stdout *bufio.Reader
 }
 
-// supervise starts a keeper for a directory. It does not start the server, whose command line is command.
+// supervise starts a supervisor for a directory. It does not start the server, whose command line
+// is command.
 func (a account) supervise(dir, signal string, command ...string) (*process, error) {
 	cmd := exec.Command("/bin/sh", append([]string{"-c", supervisorScript, "supervisor", dir, signal}, command...)...)
 	cmd.SysProcAttr = a.attr()
@@ -58,7 +60,7 @@ func (a account) supervise(dir, signal string, command ...string) (*process, err
 	return &process{dir: dir, cmd: cmd, stdin: stdin, stdout: bufio.NewReader(stdout)}, nil
 }
 
-// say sends one command to the keeper and returns its answer.
+// say sends one command to the supervisor and returns its response.
 func (p *process) say(word string) (string, error) {
 	if _, err := io.WriteString(p.stdin, word+"\n"); err != nil {
 		return "", err

@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// Proxy stands between a client and a server. It counts the pieces of data that one of them sends, over all connections, and
-// cuts or freezes the connections after a chosen number. So a test can disturb a call at each of its answers.
+// Proxy stands between a client and a server. It counts the pieces of data that one of them sends,
+// over all connections, and cuts or freezes the connections after a chosen number. So a test can
+// disturb a call at each of its responses.
 type Proxy struct {
 	Port     int
 	upstream string

@@ -106,7 +106,8 @@ func (s *S3) Config() map[string]string {
 	return map[string]string{"iam": HTTPS(s.Port), "endpoint": strings.Join(endpoints, ","), "ca": s.CA}
 }
 
-// IAM makes a call as root, and returns the XML of the answer. params are names and values in turn.
+// IAM makes a call as root, and returns the XML of the response. params are names and values in
+// turn.
 func (s *S3) IAM(t testing.TB, action string, params ...string) []byte {
 	t.Helper()
 	response, err := s.Root.send(s.CA, s.Port, action, params...)

@@ -1,5 +1,6 @@
-// Package servertest starts real PostgreSQL, MariaDB and Redis servers for tests. It uses the programs of Debian's packages.
-// Each server has a loopback port, a directory and a TLS certificate of its own, and ends with the test.
+// Package servertest starts real PostgreSQL, MariaDB and Redis servers for tests. It uses the
+// programs of Debian's packages. Each server has a loopback port, a directory and a TLS certificate
+// of its own, and ends with the test.
 //
 //	db := servertest.StartPostgres(t)
 //	db.Exec(t, `CREATE ROLE train LOGIN PASSWORD 'old'`)

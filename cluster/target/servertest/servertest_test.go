@@ -113,7 +113,7 @@ func TestServersDieWithTheTest(t *testing.T) {
 			if time.Now().After(deadline) {
 				t.Fatalf("%s is still there", dir)
 			}
-			time.Sleep(10 * time.Millisecond) // between two looks at another process
+			time.Sleep(10 * time.Millisecond) // between two checks of another process
 		}
 	}
 	// The directory goes last: the server has ended by then.

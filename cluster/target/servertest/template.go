@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 )
 
-// template is a directory with the data of a new server. Each server gets a copy of it. The directory is deleted when the test
-// binary ends, by a keeper that has no server.
+// template is a directory with the data of a new server. Each server gets a copy of it. The
+// directory is deleted when the test binary ends, by a supervisor that has no server.
 type template struct {
 	account
 	dir              string

@@ -50,13 +50,14 @@ func VerifiesCurrent(t *testing.T, to target.Target, a target.Attempt, valid boo
 	}
 }
 
-// DryRunAndStage stages a value. If refusal is not empty, the rehearsal and Stage both have to fail with this text.
+// DryRunAndStage stages a value. If refusal is not empty, the dry run and Stage both have to fail
+// with this text.
 func DryRunAndStage(t *testing.T, to target.Target, a *target.Attempt, refusal string) (err error) {
 	t.Helper()
 	a.New = nil
 	found := to.(target.DryRunner).DryRun(t.Context(), *a).Findings
 	if slices.ContainsFunc(found, func(f target.Finding) bool { return f.Result == target.Fails && strings.Contains(f.Text, refusal) }) != (refusal != "") {
-		t.Errorf("the rehearsal found %v, want the refusal %q", found, refusal)
+		t.Errorf("the dry run found %v, want the refusal %q", found, refusal)
 	}
 	a.New, err = to.Stage(t.Context(), *a)
 	if (err != nil) != (refusal != "") || err != nil && !strings.Contains(err.Error(), refusal) {

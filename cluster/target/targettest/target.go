@@ -28,13 +28,14 @@ type Subject struct {
 	Through func(config map[string]string, port int) map[string]string
 
 	External bool // the target changes a server: Login fails with values that are not valid, and Fence undoes an attempt
-	Stride   int  // cut and freeze at each Stride-th answer (integration tier); 0, or HIZO_TEST_ALL=1: at each
+	Stride   int  // cut and freeze at each Stride-th response (integration tier); 0, or HIZO_TEST_ALL=1: at each
 
 	// Sessionless says that the server has no sessions that Fence could end. A request that is under way may take effect after Fence.
 	Sessionless bool
 	// ServerMakes says that the server makes the value in Stage. The value is valid from then on, and Apply need not call the server.
 	ServerMakes bool
-	// Count returns how many values the account has at the server. With ServerMakes it shows values whose answers were lost. It may be nil.
+	// Count returns how many values the account has at the server. With ServerMakes it shows values
+	// whose responses were lost. It may be nil.
 	Count func(testing.TB) int
 }
 
@@ -315,7 +316,7 @@ var (
 	}}
 )
 
-// lost cuts the connection at each answer of the server in turn, and repeats the call.
+// lost cuts the connection at each response of the server in turn, and repeats the call.
 func lost(l losing) func(*testing.T, *trial) {
 	return func(t *testing.T, x *trial) {
 		old := x.First
@@ -347,7 +348,8 @@ func lost(l losing) func(*testing.T, *trial) {
 	}
 }
 
-// lostInStage cuts the connection at each answer to Stage in turn. The next attempt must leave no value that nobody knows.
+// lostInStage cuts the connection at each response to Stage in turn. The next attempt must leave no
+// value that nobody knows.
 func lostInStage(t *testing.T, x *trial) {
 	old := x.First
 	atEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
@@ -372,8 +374,8 @@ func lostInStage(t *testing.T, x *trial) {
 	})
 }
 
-// frozen freezes a caller at each answer of the server in turn, with open connections. Meanwhile another caller finishes the
-// rotation.
+// frozen freezes a caller at each response of the server in turn, with open connections. Meanwhile
+// another caller finishes the rotation.
 func frozen(t *testing.T, x *trial) {
 	freezing(t, x, (*servertest.Proxy).Freeze, func(t *testing.T, a target.Attempt, thaw func()) target.Value {
 		x.do(t, a, apply, verify)
@@ -406,7 +408,8 @@ func givingUp(t *testing.T, x *trial, freeze freezer) target.Value {
 	})
 }
 
-// freezing freezes a caller of Apply at each answer in turn, and runs meanwhile, which returns the value that is valid then.
+// freezing freezes a caller of Apply at each response in turn, and runs meanwhile, which returns
+// the value that is valid then.
 func freezing(t *testing.T, x *trial, freeze freezer, meanwhile func(*testing.T, target.Attempt, func()) target.Value) target.Value {
 	old := x.First
 	atEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
@@ -416,7 +419,7 @@ func freezing(t *testing.T, x *trial, freeze freezer, meanwhile func(*testing.T,
 		frozen := freeze(proxy, n)
 		err := x.seen(until(t, frozen, func(ctx context.Context) error { return x.Target.Apply(ctx, through) }))
 		met := happened(frozen)
-		if err != nil { // nil: the target does not wait for the last answer, to its goodbye
+		if err != nil { // nil: the target does not wait for the last response, to its goodbye
 			if !met || !errors.Is(err, context.Canceled) {
 				t.Fatalf("frozen at answer %d: %v", n, err)
 			}

@@ -1,9 +1,11 @@
-// Package targettest tests rotation targets (Target) and makers of users for leases (Users) against real servers.
+// Package targettest tests rotation targets (Target) and makers of users for leases (Users) against
+// real servers.
 //
 //	targettest.Target(t, func(t *testing.T) targettest.Subject { … })   // the function makes a new account
 //	targettest.Users(t, func(t *testing.T) targettest.Maker { … })
 //
-// If a proxy can stand before the server, the tests also cut and freeze the connection at each of the server's answers.
+// If a proxy can stand before the server, the tests also cut and freeze the connection at each of
+// the server's responses.
 package targettest
 
 import (
@@ -37,7 +39,7 @@ func (s Server) reached() bool { return s.Port != 0 }
 // callTimeout bounds every call.
 const callTimeout = servertest.Patience
 
-// maxResponses is the number of answers after which a test gives up.
+// maxResponses is the number of responses after which a test gives up.
 const maxResponses = 100
 
 // watch remembers secret values, and the errors that must not contain them.
@@ -128,8 +130,9 @@ func happened(moment <-chan struct{}) bool {
 // freezer is a method of Proxy: Freeze or FreezeRequest.
 type freezer func(p *servertest.Proxy, n int) (frozen <-chan struct{})
 
-// atEachResponse runs round for the first answer of a server, for the second, and so on. round makes a call through the proxy,
-// and disturbs it after n answers. It returns false when the call had no more answers than that.
+// atEachResponse runs round for the first response of a server, for the second, and so on. round
+// makes a call through the proxy, and disturbs it after n responses. It returns false when the call
+// had no more responses than that.
 func atEachResponse(t *testing.T, server Server, stride int, round func(p *servertest.Proxy, n int) bool) {
 	t.Helper()
 	first := 0

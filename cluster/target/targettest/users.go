@@ -270,7 +270,8 @@ func (m *making) losing(t *testing.T, a act, before []act, after func(target.Use
 	})
 }
 
-// overtaken freezes a maker at each answer in turn, and at each of its requests. Meanwhile another caller drops the user.
+// overtaken freezes a maker at each response in turn, and at each of its requests. Meanwhile
+// another caller drops the user.
 func overtaken(t *testing.T, m *making) {
 	m.overtake(t, (*servertest.Proxy).Freeze)
 	m.overtake(t, (*servertest.Proxy).FreezeRequest)
@@ -285,7 +286,7 @@ func (m *making) overtake(t *testing.T, freeze freezer) {
 		frozen := freeze(proxy, n)
 		err := m.seen(until(t, frozen, func(ctx context.Context) error { return m.Users.Create(ctx, through) }))
 		met := happened(frozen)
-		if err != nil { // nil: the maker does not wait for the last answer, to its goodbye
+		if err != nil { // nil: the maker does not wait for the last response, to its goodbye
 			described(t, err, m.Kind)
 			if !met {
 				t.Fatal(err)

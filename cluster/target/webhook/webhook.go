@@ -1,6 +1,7 @@
-// Package webhook asks a service of the user's own to change a value. It sends one POST over HTTPS for each step, signed with a key
-// that both sides have (target.SignRequest). The service has to behave as Target says. If a request may have been lost, the same
-// request is sent again. The answer is the status code:
+// Package webhook asks a service of the user's own to change a value. It sends one POST over HTTPS
+// for each step, signed with a key that both sides have (target.SignRequest). The service has to
+// behave as Target says. If a request may have been lost, the same request is sent again. The
+// response is the status code:
 //
 //	2xx                  done
 //	401, 403             try again: the key may be rotating too

@@ -22,17 +22,19 @@ import (
 )
 
 const (
-	maxResponseBytes = 1 << 20          // bytes of the body of an answer
-	requestTimeout   = 10 * time.Second // for one request with its answer
+	maxResponseBytes = 1 << 20          // bytes of the body of a response
+	requestTimeout   = 10 * time.Second // for one request with its response
 )
 
-// Client is a JSON API at one origin, for one call of a target. It follows no redirect and uses no proxy.
+// Client is a JSON API at one origin, for one call of a target. It follows no redirect and uses no
+// proxy.
 type Client struct {
 	target.Step
 	Base      *url.URL
 	transport *http.Transport
 }
 
+// NewClient returns a client for the API at base. Its errors belong to the step s.
 func NewClient(s target.Step, base *url.URL, config *tls.Config, dialer *net.Dialer) Client {
 	return Client{s, base, &http.Transport{
 		DialContext: dialer.DialContext, TLSClientConfig: config, TLSHandshakeTimeout: requestTimeout,
@@ -40,9 +42,11 @@ func NewClient(s target.Step, base *url.URL, config *tls.Config, dialer *net.Dia
 	}}
 }
 
+// Close closes the idle connections.
 func (h Client) Close() { h.transport.CloseIdleConnections() }
 
-// Send makes one request. path is escaped and begins with a slash. body is sent as JSON unless it is nil. Any status is an answer.
+// Send makes one request. path is escaped and begins with a slash. body is sent as JSON unless it
+// is nil. No status is an error.
 func (h Client) Send(ctx context.Context, method, path string, headers map[string]string, body any) (Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -77,11 +81,11 @@ func (h Client) Send(ctx context.Context, method, path string, headers map[strin
 	result := Response{Status: response.StatusCode}
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.UseNumber()              // a float would round large ids
-	_ = decoder.Decode(&result.Body) // without JSON, the status alone is the answer
+	_ = decoder.Decode(&result.Body) // without JSON, only the status matters
 	return result, nil
 }
 
-// StatusError makes the error for an answer to the administrator. call must hold no value.
+// StatusError makes the error for a response to the administrator. call must hold no value.
 func (h Client) StatusError(call string, status int) error {
 	switch {
 	case status == http.StatusUnauthorized, status == http.StatusForbidden:
@@ -94,7 +98,7 @@ func (h Client) StatusError(call string, status int) error {
 	return h.Permanent("%s: %s gives an answer that is not expected, with status %d", call, h.Base.Host, status)
 }
 
-// Response is an answer of an API. Its body can hold keys, so no part of it goes into an error.
+// Response is a response of an API. Its body can hold keys, so no part of it goes into an error.
 type Response struct {
 	Status int
 	Body   any // decoded JSON, or nil
@@ -133,7 +137,8 @@ func BasicAuth(username, password string) string {
 	return "Basic " + base64.StdEncoding.EncodeToString([]byte(username+":"+password))
 }
 
-// Matches reports whether the answer matches one of the patterns. Anything but a string is compared as JSON.
+// Matches reports whether the response matches one of the patterns. Anything but a string is
+// compared as JSON.
 func (a Response) Matches(patterns ...string) bool {
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
 		status, condition, more := strings.Cut(pattern, " ")

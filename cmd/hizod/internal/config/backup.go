@@ -40,7 +40,7 @@ func (c Backup) Schedule() schedule.Spec {
 	return schedule.Spec{Every: c.Every, Cron: c.Cron, Zone: c.TimeZone}
 }
 
-// check returns all mistakes. It does not contact the place of the backups.
+// check returns all mistakes. It does not contact the backup destination.
 func (c Backup) check() error {
 	var errs []error
 	if c.Directory != "" && c.S3 != nil {

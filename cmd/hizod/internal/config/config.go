@@ -34,7 +34,7 @@ type Config struct {
 	Clients  Clients  `yaml:"clients"`  // gRPC for clients
 	Gossip   Gossip   `yaml:"gossip"`   // optional; tells where nodes are, and decides nothing
 	Seal     Seal     `yaml:"seal"`
-	Join     *Join    `yaml:"join"` // absent: this node waits to be initialised
+	Join     *Join    `yaml:"join"` // absent: this node waits to be initialized
 	Raft     Raft     `yaml:"raft"`
 	Log      Log      `yaml:"log"`
 	Rotation Rotation `yaml:"rotation"`
@@ -46,8 +46,8 @@ type Config struct {
 	VaultAPI *VaultAPI `yaml:"vault_api"` // absent: off
 	Web      *Web      `yaml:"web"`       // absent: off
 
-	// Development marks the node's state as a development cluster for good. Without this flag, `hizod server` refuses to
-	// start with such a state. `hizod dev` sets it.
+	// Development marks the node's state as a development cluster permanently. Without this flag,
+	// `hizod server` refuses to start with such a state. `hizod dev` sets it.
 	Development bool `yaml:"development"`
 	// MemoryLock keeps the process out of swap (mlockall); needs CAP_IPC_LOCK or a raised RLIMIT_MEMLOCK.
 	MemoryLock bool `yaml:"memory_lock"`

@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// VaultAPI turns Vault's HTTP API on. The leader answers for all nodes, so all of them need it.
+// VaultAPI turns Vault's HTTP API on. The leader serves it for all nodes, so all of them need it.
 type VaultAPI struct {
 	// Listen is a second port for clients, at which a follower always passes connections on to the leader. Empty: none.
 	Listen string `yaml:"listen"`

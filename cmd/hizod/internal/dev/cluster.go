@@ -92,7 +92,8 @@ func (c *localCluster) bringUp(ctx context.Context) error {
 	return c.dir.writePlan()
 }
 
-// initialize starts the cluster on the first node and stores the shares and codes of the answer, which are given out once.
+// initialize starts the cluster on the first node and stores the shares and codes of the response,
+// which are given out once.
 func (c *localCluster) initialize(ctx context.Context) error {
 	first := c.nodes[0]
 	var file bootstrap.File
@@ -137,7 +138,7 @@ func (c *localCluster) initialize(ctx context.Context) error {
 	if c.client, err = c.dir.client(); err != nil {
 		return err
 	}
-	if err := c.awaitUnsealed(ctx, first); err != nil { // it gets its certificate from the new CA only after the answer
+	if err := c.awaitUnsealed(ctx, first); err != nil { // it gets its certificate from the new CA only after the response
 		return err
 	}
 	return atomicfile.Write(c.dir.path("enrolment"), []byte(response.EnrolmentCode+"\n"))

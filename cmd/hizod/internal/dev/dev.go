@@ -19,7 +19,7 @@ import (
 	"golang.org/x/term"
 )
 
-// Cmd runs a whole cluster on this machine, for trying things out.
+// Cmd is the command `hizod dev`. It runs a development cluster on this machine.
 //
 // Each node is a process of `hizod server` with its own data, keys and ports. A real cluster keeps the operators' shares,
 // their keys and the first engineer's password apart. Here they are all in one directory, so the state is marked as
@@ -37,7 +37,7 @@ const maxNodes = 9
 
 // Time limits. They are far above the usual times, because the machine may be busy.
 const (
-	setupTimeout = 2 * time.Minute  // for initialising, joining and giving out shares
+	setupTimeout = 2 * time.Minute  // for initializing, joining and giving out shares
 	stopTimeout  = 10 * time.Second // from SIGTERM to SIGKILL
 )
 
@@ -165,7 +165,8 @@ func newReporter(file *os.File) *reporter {
 	return &reporter{file: file, start: time.Now(), tty: term.IsTerminal(int(file.Fd()))}
 }
 
-// line prints one line of progress with the time since the start. mark is the escape sequence of a colour.
+// line prints one line of progress with the time since the start. mark is the escape sequence of a
+// color.
 func (r *reporter) line(mark, format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -71,7 +71,7 @@ type member struct {
 	Vault   string `json:"vault,omitempty"` // missing in directories of older releases
 }
 
-// vaultAddr is where the node answers Vault's API.
+// vaultAddr is where the node serves Vault's API.
 func (m member) vaultAddr() string { return cmp.Or(m.Vault, m.Clients) }
 
 // errForeignDir means that `hizod dev` did not make the directory.
