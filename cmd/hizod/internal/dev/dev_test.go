@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // A signal may come before the first process was started; a caller that waits for a cluster must not read success.
@@ -21,4 +23,9 @@ func TestDevInterruptedBeforeTheFirstNode(t *testing.T) {
 	if err := d.run(ctx, newReporter(out)); !isInterruption(err) {
 		t.Errorf("interrupted before its first node: %v, want the interruption", err)
 	}
+}
+
+func TestMain(m *testing.M) {
+	testenv.Isolate()
+	os.Exit(m.Run())
 }
