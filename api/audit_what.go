@@ -196,7 +196,7 @@ func leaseValidity(store *fsm.Store, r *hizov1.Release) (state, remedy, why stri
 	case !ok:
 		return "ended", "", "the lease is over"
 	case l.State == fsm.LeaseDead:
-		return "unknown", "replace", "the user " + l.Username + " could not be dropped: see `hizo lease dead list`"
+		return "unknown", "replace", "the user " + l.Username + " could not be dropped: see `hizo lease failed list`"
 	case l.State == fsm.LeaseRevoking:
 		return "valid", "wait", "the user " + l.Username + " is being dropped"
 	default:

@@ -173,7 +173,7 @@ func (l *grants) rules() error {
 	for _, p := range l.store.Policies() {
 		permits, _, err := policy.Permits(policy.Source{Name: p.Name, Text: p.Text})
 		if p.By == l.person && (permits || err != nil) {
-			wanted[p.Name] = &hizov1.Grant{Name: grantPolicy + "/" + p.Name, Allows: "permits what `hizo policy get " + p.Name + "` shows"}
+			wanted[p.Name] = &hizov1.Grant{Name: grantPolicy + "/" + p.Name, Allows: "permits what `hizo policy show " + p.Name + "` shows"}
 			l.add(p.By, wanted[p.Name])
 		}
 	}
@@ -337,7 +337,7 @@ func (s *identityService) EndGrant(ctx context.Context, req *hizov1.EndGrantRequ
 		call.Subjects = onAccount(p)
 		call.Body = func(r *gate.Round) (fsm.Body, error) {
 			if r.Caller.Principal == p {
-				return nil, apierror.Conflict("%s is your own: if it is the wrong one, end it with `hizo sso unbind %s`", req.GetGrant(), p.Name)
+				return nil, apierror.Conflict("%s is your own: if it is the wrong one, end it with `hizo auth sso unbind %s`", req.GetGrant(), p.Name)
 			}
 			return rule(r, fsm.ObjSSOAccount(p.Name), func() string { a, _ := r.Store.SSOAccount(p.Name); return a.By }, &fsm.SSOUnbind{User: p.Name})
 		}
@@ -350,7 +350,7 @@ func (s *identityService) EndGrant(ctx context.Context, req *hizov1.EndGrantRequ
 		call.Subjects = []gate.Subject{gate.OnIdentity(policy.PasskeyRevoke, p)}
 		call.Body = func(r *gate.Round) (fsm.Body, error) {
 			if r.Caller.Principal == p {
-				return nil, apierror.Conflict("this passkey is your own: if you did not add it, end it with `hizo passkey revoke ID`")
+				return nil, apierror.Conflict("this passkey is your own: if you did not add it, end it with `hizo user passkey revoke ID`")
 			}
 			return dropPasskey(r, call, p.Name, none, func(k fsm.Passkey) bool { return passkey.ID(k.Key) == key && k.LinkBy == maker.String() })
 		}

@@ -121,7 +121,7 @@ func (s *idtokenService) IssueIDToken(ctx context.Context, req *hizov1.IssueIDTo
 			}
 			i := slices.IndexFunc(allowed.Audiences, func(a fsm.IDAudience) bool { return a.Name == audience })
 			if i < 0 {
-				return nil, gate.Deny("the pipeline does not have this audience: ask a SecurityEngineer for `hizo id-token allow %s AUDIENCE`", run.Name)
+				return nil, gate.Deny("the pipeline does not have this audience: ask a SecurityEngineer for `hizo auth id-token allow %s AUDIENCE`", run.Name)
 			}
 			ttl = allowed.Audiences[i].Seconds
 			if iss, key, err = signingKey(r); err != nil {

@@ -23,7 +23,7 @@ func onIDProvider(action policy.Action, detail string) []gate.Subject {
 func idProvider(v gate.View) (fsm.IDProvider, error) {
 	p, ok := v.Store.IDProvider()
 	if !ok {
-		return p, apierror.NotFound("ID tokens are off: a SecurityEngineer sets them up with `hizo id-token setup`")
+		return p, apierror.NotFound("ID tokens are off: a SecurityEngineer sets them up with `hizo auth id-token setup`")
 	}
 	return p, v.VerifyMAC(p, p.MAC, fsm.ObjIDProvider)
 }
@@ -37,7 +37,7 @@ func signingKey(r *gate.Round) (string, fsm.IDKey, error) {
 	}
 	i := idtoken.Keys(p.Keys).Signing(r.Now)
 	if i < 0 {
-		return "", fsm.IDKey{}, apierror.NotFound("no key for ID tokens is published yet: ask a SecurityEngineer for `hizo id-token publish DIR`")
+		return "", fsm.IDKey{}, apierror.NotFound("no key for ID tokens is published yet: ask a SecurityEngineer for `hizo auth id-token publish DIR`")
 	}
 	return p.URL, p.Keys[i], nil
 }
@@ -108,7 +108,7 @@ func (s *idtokenService) PutIDProvider(ctx context.Context, req *hizov1.PutIDPro
 			p.URL = iss
 			return addIDKey(r, p)
 		}
-		return apierror.Newf(hizov1.ReasonExists, "verifiers know this cluster as %s: to begin again with another URL, run `hizo id-token delete`", p.URL)
+		return apierror.Newf(hizov1.ReasonExists, "verifiers know this cluster as %s: to begin again with another URL, run `hizo auth id-token delete`", p.URL)
 	})
 }
 

@@ -116,7 +116,7 @@ func (s *sight) waitingLeases() (items []*nowItem) {
 	dead, _ := s.Store.DeadLeases("", scanBatch)
 	for _, l := range dead {
 		items = append(items, &nowItem{
-			Name: l.Principal, Failing: true, Command: "hizo lease dead list",
+			Name: l.Principal, Failing: true, Command: "hizo lease failed list",
 			Text: fmt.Sprintf("The user %s of %s/%s could not be dropped: %s", l.Username, l.Vault, l.Role, l.LastError),
 		})
 	}

@@ -122,7 +122,7 @@ func (s *passkeyService) RevokePasskey(ctx context.Context, req *hizov1.RevokePa
 	call.Mutation = req
 	call.Body = func(r *gate.Round) (fsm.Body, error) {
 		owner := cmp.Or(req.GetUser(), r.Caller.Principal.Name)
-		none := apierror.NotFound("user/%s has no passkey with this id: `hizo passkey list` shows the ids", owner)
+		none := apierror.NotFound("user/%s has no passkey with this id: `hizo user passkey list` shows the ids", owner)
 		return dropPasskey(r, call, owner, none, func(k fsm.Passkey) bool { return passkey.ID(k.Key) == req.GetId() })
 	}
 	a, err := s.gate.Do(ctx, call)

@@ -280,7 +280,7 @@ func noteOmitted(ctx context.Context, shown ...*hizov1.Rotation) {
 		omitted += r.GetLaggingOmitted()
 	}
 	if omitted > 0 {
-		text := fmt.Sprintf("%d more consumers lag behind than are shown: `hizo consumers --old` lists all", omitted)
+		text := fmt.Sprintf("%d more consumers lag behind than are shown: `hizo secret consumers --old` lists all", omitted)
 		_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, text)) // fails only if there is no client
 	}
 }

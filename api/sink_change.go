@@ -168,7 +168,7 @@ func changeBody(r *gate.Round, c fsm.SinkChange, now bool) (_ fsm.Body, err erro
 		c.MAC, err = r.MAC(c)
 		return &fsm.SinkPropose{Change: c}, err
 	case !r.Cluster.Development:
-		return nil, gate.Deny("--now works only in a cluster of `hizod dev`: leave it out, and test a receiver with `hizo audit sink try`")
+		return nil, gate.Deny("--now works only in a cluster of `hizod dev`: leave it out, and test a receiver with `hizo audit sink test`")
 	}
 	if err := r.VerifyMAC(r.Cluster, r.Cluster.MAC, fsm.ObjCluster); err != nil {
 		return nil, err

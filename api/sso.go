@@ -55,7 +55,7 @@ func onAccount(p name.Principal) []gate.Subject {
 func clientSecretBind(p fsm.SSOProvider) []byte { return []byte("hizo/sso/secret/v1/" + p.URL) }
 
 func errNoProvider() error {
-	return apierror.NotFound("single sign-on is off: a SecurityEngineer sets it up with `hizo sso put`")
+	return apierror.NotFound("single sign-on is off: a SecurityEngineer sets it up with `hizo auth sso put`")
 }
 
 // PutProvider sets the provider. It never takes over the old client secret, so nobody can have that sent to another server.

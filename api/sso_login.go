@@ -38,9 +38,9 @@ func errSSO(why issuer.Why) error {
 	case whyUnbound, whyLink:
 		next = "ask a SecurityEngineer for a one-time link that binds your account"
 	case whyEngineer:
-		next = "use the web page, a password or a certificate, or see `hizo sso put --help`"
+		next = "use the web page, a password or a certificate, or see `hizo auth sso put --help`"
 	case whyTaken:
-		next = "use another account, or ask a SecurityEngineer for `hizo sso unbind`"
+		next = "use another account, or ask a SecurityEngineer for `hizo auth sso unbind`"
 	}
 	return apierror.Newf(hizov1.ReasonUnauthenticated, "single sign-on failed (%s): %s", why, next)
 }
@@ -77,7 +77,7 @@ func (s *ssoService) call(ctx context.Context, method string) (*ssoCall, error) 
 	case (gate.WebOrigin(ctx) != "") != (method == gate.MethodSSO):
 		return nil, apierror.Newf(hizov1.ReasonPermissionDenied, "this kind of login does not work on this port: use the web page, or `hizo login --sso`")
 	case method == gate.MethodDevice && !p.DeviceCode:
-		return nil, apierror.NotFound("single sign-on is off for the command line: a SecurityEngineer allows it with `hizo sso put --device-code`")
+		return nil, apierror.NotFound("single sign-on is off for the command line: a SecurityEngineer allows it with `hizo auth sso put --device-code`")
 	}
 	provider, err := s.load(r.View, p)
 	return &ssoCall{gate: s.gate, round: r, method: method, issuer: p.URL, engineers: method == gate.MethodSSO || p.DeviceEngineers, Cluster: sso.Cluster{

@@ -247,7 +247,7 @@ func (c *canary) people(own, value string) {
 	c.refused(c.hizoWith(bob, "", "secret", "get", "ml/db/main", "--reason", c.fresh("reason of one who is refused")), 2)
 	c.refused(c.hizoWith(bob, value, "secret", "put", "ml/db/main", "password=-"), 2)
 	c.must(c.fresh("bob's next password")+"\n", "user", "password", "bob", "--password-stdin")
-	c.must("", "token", "revoke", "user/bob")
+	c.must("", "auth", "token", "revoke", "user/bob")
 	c.refused(c.hizoWith(bob, "", "whoami"), 2)
 }
 

@@ -74,7 +74,7 @@ func errLogin() error {
 
 // errFederated is the one answer to every workload identity that is not accepted.
 func errFederated() error {
-	return apierror.Newf(hizov1.ReasonUnauthenticated, "login failed: no binding accepts this workload identity; the audit log says why, and `hizo binding test` tries a token without logging in")
+	return apierror.Newf(hizov1.ReasonUnauthenticated, "login failed: no binding accepts this workload identity; the audit log says why, and `hizo auth binding test` tries a token without logging in")
 }
 
 // Login checks who the caller is, records the login, and only then returns a token. A failed attempt is on record before its

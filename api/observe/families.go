@@ -79,7 +79,7 @@ func Families() []Family {
 		g("hizo_rotations", "Scheduled rotations by state: waiting, due, running, failing, overdue, paused. A rotation can have several states.", "state"),
 		g("hizo_rotation_overdue_seconds", "How long the longest overdue rotation has been due, or its step has failed."),
 		g("hizo_key_rotations_due", "Renewals of the cluster's own keys that have begun and not ended."),
-		g("hizo_leases", "Leases: held, revoking (their user is about to be dropped), dead (nobody could drop it: hizo lease dead list).", "state"),
+		g("hizo_leases", "Leases: held, revoking (their user is about to be dropped), dead (nobody could drop it: hizo lease failed list).", "state"),
 
 		g("hizo_audit_sinks_failing", "Audit sinks whose last attempt failed. Only the leader counts them."),
 		g("hizo_audit_sink_lag_seconds", "Age of the oldest record that some sink has not taken. An archive waits for up to an hour."),

@@ -32,7 +32,7 @@ func loadAccount(r *request) (page, error) {
 	}
 	return page{
 		Title: "Account of " + view.User, Question: "Which passkeys can sign for this user?", Data: view,
-		Commands: []string{command("hizo passkey list --user", view.User), command("hizo passkey revoke ID --user", view.User)},
+		Commands: []string{command("hizo user passkey list --user", view.User), command("hizo user passkey revoke ID --user", view.User)},
 	}, nil
 }
 

@@ -34,5 +34,5 @@ func loadFind(r *request) (page, error) {
 	if text != "" {
 		args = append(args, text)
 	}
-	return page{Title: "Find", Question: "Where is it?", Commands: []string{command("hizo find", args...)}, Data: view}, err
+	return page{Title: "Find", Question: "Where is it?", Commands: []string{command("hizo search", args...)}, Data: view}, err
 }

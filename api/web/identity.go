@@ -72,8 +72,8 @@ func loadIdentity(r *request) (page, error) {
 	return page{
 		Title: v.Name, Question: "What can it do, what does it hold, and how do I stop it?", Data: v,
 		Commands: []string{
-			command("hizo identity show", v.Name), command("hizo lease list --identity", v.Name),
-			command("hizo audit what", v.Name) + since, command("hizo identity stop", v.Name) + since,
+			identityCommand("show", v.Name), command("hizo lease list --identity", v.Name),
+			command("hizo audit what", v.Name) + since, identityCommand("stop", v.Name) + since,
 		},
 	}, nil
 }
@@ -117,4 +117,12 @@ func stopIdentity(r *request) (outcome, error) {
 	req.Rotate = r.PostForm["rotate"]
 	_, err := hizov1.NewIdentityServiceClient(r.conn).Stop(r.ctx, req)
 	return outcome{Message: req.Principal + " is disabled. The steps show what has ended. If it got more values meanwhile, tick them and stop it again."}, err
+}
+
+// identityCommand returns the command line that applies verb to user/NAME or workload/NAME.
+func identityCommand(verb, principal string) string {
+	if name, ok := strings.CutPrefix(principal, "user/"); ok {
+		return command("hizo user "+verb, name)
+	}
+	return command("hizo workload "+verb, strings.TrimPrefix(principal, "workload/"))
 }

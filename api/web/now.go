@@ -50,7 +50,7 @@ func loadNow(r *request) (page, error) {
 	if !r.live && slices.Contains(now.Checked, "pipeline") {
 		view.Pipelines, view.PipelineErr = hizov1.NewPipelineServiceClient(r.conn).ListPipelines(r.ctx, &hizov1.ListPipelinesRequest{Limit: nowPipelines})
 	}
-	return page{Title: "Now", Question: "What waits for a person?", Commands: []string{"hizo now"}, Data: view}, nil
+	return page{Title: "Now", Question: "What waits for a person?", Commands: []string{"hizo status"}, Data: view}, nil
 }
 
 func nowLineOf(item *hizov1.NowResponse_Item) nowLine {

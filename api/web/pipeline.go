@@ -85,7 +85,7 @@ func (*pipelineView) SecretOf(source string) string {
 
 // Seal is the command that seals a value.
 func (v *pipelineView) Seal(variable string) string {
-	return command("hizo pipeline key", v.Name, "-o", "pipeline.pub") + " && " + command("hizo seal", "--pipeline", v.Name, "--name", variable, "--key", "pipeline.pub")
+	return command("hizo pipeline key", v.Name, "-o", "pipeline.pub") + " && " + command("hizo pipeline encrypt", "--pipeline", v.Name, "--name", variable, "--key", "pipeline.pub")
 }
 
 // pipelineDeclare declares a sealed variable. A new name is a grant, so a PipelineOwner gets a link for a SecurityEngineer instead.

@@ -22,10 +22,11 @@ var files embed.FS
 func parseTemplates() *template.Template {
 	return template.Must(template.New("").Funcs(template.FuncMap{
 		"link": link, "command": command, "join": strings.Join, "sentence": sentence,
-		"requestID": func() string { return uuid.Must(uuid.NewV7()).String() },
-		"unix":      func(n any) time.Time { return time.Unix(reflect.ValueOf(n).Int(), 0).UTC() },
-		"quoted":    func(text string) []string { return strings.Split(text, "`") },
-		"odd":       func(n int) bool { return n%2 == 1 },
+		"identityCommand": identityCommand,
+		"requestID":       func() string { return uuid.Must(uuid.NewV7()).String() },
+		"unix":            func(n any) time.Time { return time.Unix(reflect.ValueOf(n).Int(), 0).UTC() },
+		"quoted":          func(text string) []string { return strings.Split(text, "`") },
+		"odd":             func(n int) bool { return n%2 == 1 },
 	}).ParseFS(files, "templates/*.html"))
 }
 

@@ -72,7 +72,7 @@ func loadSecret(r *request) (page, error) {
 		v.Access, v.AccessErr = hizov1.NewPolicyServiceClient(r.conn).Who(r.ctx, &hizov1.WhoCanRequest{Resource: v.Name})
 		v.Given, v.GivenErr = hizov1.NewAuditServiceClient(r.conn).Who(r.ctx, &hizov1.WhoRequest{Resource: v.Name, Limit: secretReleases})
 	}
-	commands := []string{command("hizo secret versions", v.Name), command("hizo consumers", v.Name)}
+	commands := []string{command("hizo secret versions", v.Name), command("hizo secret consumers", v.Name)}
 	if v.Engineer {
 		commands = append(commands, command("hizo secret get", v.Name, "--field", "FIELD", "--reason", "REASON"), command("hizo secret set", v.Name, "FIELD"),
 			command("hizo rotation run", v.Name, "--wait"), command("hizo policy who", v.Name), command("hizo audit who", v.Name))

@@ -15,7 +15,7 @@ import (
 )
 
 // errChanged says that the MAC of a lease or of its role is wrong.
-var errChanged = errors.New("the lease or its role was changed outside the cluster, so the cluster does not act on it: drop the user by hand, then run `hizo lease dead clear`")
+var errChanged = errors.New("the lease or its role was changed outside the cluster, so the cluster does not act on it: drop the user by hand, then run `hizo lease failed clear`")
 
 // RunLeaderTask expires the leases that are due and drops their users, until ctx ends.
 //

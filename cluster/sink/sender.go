@@ -62,7 +62,7 @@ type Batch struct {
 	Records    []Record        // oldest first
 	Checkpoint *fsm.Checkpoint // the heartbeat: the newest checkpoint, whose size shows whether records are missing at the end
 	Time       int64           // of the heartbeat, Unix milliseconds; the checkpoint of an idle cluster is older
-	Test       bool            // from `hizo audit sink try`: Records has only the record of that call
+	Test       bool            // from `hizo audit sink test`: Records has only the record of that call
 }
 
 // Record is an audit record for a receiver.

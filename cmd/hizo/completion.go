@@ -11,6 +11,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
 type completionCmd struct {
@@ -49,8 +50,8 @@ Register-ArgumentCompleter -Native -CommandName hizo, hizo.exe -ScriptBlock {
 `,
 }
 
-func (c *completionCmd) Run(s *session) error {
-	_, err := s.stdout.WriteString(completionScripts[c.Shell])
+func (c *completionCmd) Run(s *cli.Session) error {
+	_, err := s.Stdout.WriteString(completionScripts[c.Shell])
 	return err
 }
 
@@ -59,12 +60,12 @@ type completeCmd struct {
 }
 
 // Run prints the completions of the last word on the command line.
-func (c *completeCmd) Run(s *session) error {
+func (c *completeCmd) Run(s *cli.Session) error {
 	words := c.Words
 	if len(words) > 0 && words[0] == "--" {
 		words = words[1:]
 	}
-	parser, err := newParser(&cli{})
+	parser, err := newParser(&grammar{})
 	if err != nil {
 		return err
 	}
@@ -72,16 +73,16 @@ func (c *completeCmd) Run(s *session) error {
 	if len(words) > 0 {
 		last, words = strings.TrimSpace(words[len(words)-1]), words[:len(words)-1]
 	}
-	for _, candidate := range s.complete(parser.Model.Node, words, last) {
+	for _, candidate := range complete(s, parser.Model.Node, words, last) {
 		if strings.HasPrefix(candidate, last) {
-			fmt.Fprintln(s.stdout, candidate)
+			fmt.Fprintln(s.Stdout, candidate)
 		}
 	}
 	return nil
 }
 
 // complete follows the words through the grammar and returns the candidates for the last one.
-func (s *session) complete(node *kong.Node, words []string, last string) []string {
+func complete(s *cli.Session, node *kong.Node, words []string, last string) []string {
 	flags := slices.Clone(node.Flags)
 	position := 0
 	for i := 0; i < len(words); i++ {
@@ -113,7 +114,7 @@ func (s *session) complete(node *kong.Node, words []string, last string) []strin
 		}
 	}
 	if position < len(node.Positional) {
-		out = append(out, s.liveValues(node.Positional[position], last)...)
+		out = append(out, liveValues(s, node.Positional[position], last)...)
 	}
 	return out
 }
@@ -145,7 +146,7 @@ func flagValues(f *kong.Flag) []string {
 }
 
 // liveValues returns candidates for an argument. It asks the cluster for names and gives up after two seconds.
-func (s *session) liveValues(p *kong.Positional, last string) []string {
+func liveValues(s *cli.Session, p *kong.Positional, last string) []string {
 	if p.Enum != "" {
 		return strings.Split(p.Enum, ",")
 	}
@@ -161,10 +162,10 @@ func (s *session) liveValues(p *kong.Positional, last string) []string {
 	default:
 		return nil
 	}
-	s.g.Timeout = 2 * time.Second
-	ctx, cancel := context.WithTimeout(s.ctx, s.g.Timeout)
+	s.Flags.Timeout = 2 * time.Second
+	ctx, cancel := context.WithTimeout(s.Ctx, s.Flags.Timeout)
 	defer cancel()
-	cl, err := s.connect()
+	cl, err := s.Connect()
 	if err != nil {
 		return nil
 	}
@@ -174,7 +175,7 @@ func (s *session) liveValues(p *kong.Positional, last string) []string {
 // A call that fails gives no candidates: there is nobody to read its error.
 
 func listPipelines(ctx context.Context, cl *client.Client, _ string) (out []string) {
-	l, _ := allPipelines(ctx, cl, "")
+	l, _ := cli.ListAllPipelines(ctx, cl, "")
 	for _, i := range l.GetItems() {
 		out = append(out, i.GetVault()+"/"+i.GetName())
 	}

@@ -6,80 +6,220 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// examples of commands, shown by --help and in docs/cli.md. TestHelpExamplesRun runs each of them.
-var examples = map[string][]string{
-	"cluster init": {
-		"hizo cluster init --bootstrap /var/lib/hizo/bootstrap --operator @anna.pub --operator @ben.pub --threshold 2 --out ~/init",
-	},
-	"cluster join-token": {"hizo cluster join-token --node n2 --fingerprint $(cat identity-of-n2) --out ~/join-token"},
-	"cluster unseal":     {"hizo --addrs 10.0.0.1:7300 cluster unseal --identity anna.key --share-file share-1.age"},
-	"login": {
+// examples are shown by --help and in docs/cli.md. Every command that takes arguments has one.
+// TestHelpExamplesRun_Slow runs them in this order against one cluster.
+var examples = []struct {
+	command string
+	lines   []string
+}{
+	{"completion", []string{"hizo completion bash >~/hizo.bash"}},
+	{"cluster init", []string{
+		"hizo cluster init --bootstrap /var/lib/hizo/bootstrap --operator @anna.pub --operator @ben.pub " +
+			"--threshold 2 --out ~/init",
+	}},
+	{"cluster join-token", []string{
+		"hizo cluster join-token --node n2 --fingerprint $(cat identity-of-n2) --out ~/join-token",
+	}},
+	{"cluster attest", []string{"hizo cluster attest n4 --roots vendors.pem"}},
+	{"cluster approve", []string{"hizo cluster approve n4"}},
+	{"cluster unseal", []string{
+		"hizo --addrs 10.0.0.1:7300 cluster unseal --identity anna.key --share-file share-1.age",
+	}},
+	{"operator approve-access", []string{
+		"hizo operator approve-access 5f3a9c1e --identity anna.key --share-file share-1.age",
+	}},
+	{"vault create", []string{"hizo vault create ml"}},
+	{"user create", []string{"hizo user create carol      # asks for a password"}},
+	{"user password", []string{"hizo user password carol"}},
+	{"role grant", []string{"hizo role grant Auditor carol"}},
+	{"user show", []string{"hizo user show carol"}},
+	{"user link", []string{"hizo user link carol --web https://hizo.example.com"}},
+	{"user passkey verify", []string{"hizo user passkey verify 1234"}},
+	{"user passkey revoke", []string{"hizo user passkey revoke 6f1c9e0d3b5a4c7f8e2d1a0b9c8d7e6f --user carol"}},
+	{"auth sso unbind", []string{"hizo auth sso unbind carol"}},
+	{"workload create", []string{"hizo workload create train"}},
+	{"workload secret-id", []string{"hizo workload secret-id train --out ~/train.id"}},
+	{"workload show", []string{"hizo workload show train"}},
+	{"login", []string{
 		"hizo login --user alice",
 		"hizo login --workload train --secret-id-file ~/train.id --token-file ~/train.token",
-	},
-	"token renew": {"hizo token renew --ttl 8h"},
-	"secret import": {
+	}},
+	{"auth token renew", []string{"hizo auth token renew --ttl 8h"}},
+	{"secret import", []string{
 		"hizo secret import ml/app .env --dry-run",
 		"hizo secret import ml/app .env",
 		"hizo secret import ml/app-prod .env",
-	},
-	"secret export": {"hizo secret export ml/app --dotenv", "hizo secret export --out ~/all-secrets.json"},
-	"secret set":    {"hizo secret set ml/app HF_TOKEN      # asks for the value"},
-	"secret diff": {
-		"hizo secret diff ml/app      # what the last version changed",
-		"hizo secret diff ml/app ml/app-prod",
-	},
-	"secret put": {
+	}},
+	{"secret export", []string{
+		"hizo secret export ml/app --dotenv",
+		"hizo secret export --out ~/all-secrets.json",
+	}},
+	{"secret put", []string{
 		"hizo secret put ml/db password      # asks for the value",
 		"hizo secret put ml/db username=@user.txt password=@password.txt",
-	},
-	"secret get":     {"hizo secret get ml/db --field password --reason 'login fails'"},
-	"secret destroy": {"hizo secret destroy ml/db --version 1,2 --dry-run"},
-	"role grant":     {"hizo role grant Auditor carol"},
-	"user disable": {
-		"hizo user disable dave            # lists what dave made, and asks",
-		"hizo user disable dave --end policy/old-job",
-		"hizo user disable dave --end all",
-	},
-	"workload secret-id": {"hizo workload secret-id train --out ~/train.id"},
-	"cert issue":         {"hizo cert issue workload/train --cert ~/train.pem --key ~/train.key"},
-	"issuer put": {
-		"hizo issuer put github --github",
-		"hizo issuer put k8s --url https://kubernetes.default.svc.cluster.local --keys jwks.json",
-	},
-	"slurm setup":     {"hizo slurm setup --url https://slurm.example --max-age 7d"},
-	"binding put":     {`hizo binding put train-main --issuer github --workload train --match 'repository == "org/model"'`},
-	"policy put":      {"hizo policy put train @train.cedar"},
-	"policy who":      {"hizo policy who ml/db", "hizo policy who ml/db --with train.cedar"},
-	"policy explain":  {"hizo policy explain workload/train inject ml/db"},
-	"lease role put":  {"hizo lease role put ml/trainer --kind postgresql --admin ml/db-admin --option host=$PGHOST --option port=$PGPORT --option ca=@db-ca.pem --option database=train --option 'creation=GRANT readers TO {{name}}'"},
-	"pipeline create": {"hizo pipeline create ml/train --identity train"},
-	"pipeline check":  {"hizo pipeline check ml/train"},
-	"pipeline env set": {
+	}},
+	{"secret set", []string{"hizo secret set ml/app HF_TOKEN      # asks for the value"}},
+	{"secret diff", []string{
+		"hizo secret diff ml/app      # what the last version changed",
+		"hizo secret diff ml/app ml/app-prod",
+	}},
+	{"secret unset", []string{"hizo secret unset ml/app HF_TOKEN"}},
+	{"secret rollback", []string{"hizo secret rollback ml/app --version 1"}},
+	{"secret edit", []string{"hizo secret edit ml/app"}},
+	{"secret fields", []string{"hizo secret fields ml/app"}},
+	{"secret get", []string{"hizo secret get ml/db --field password --reason 'login fails'"}},
+	{"secret list", []string{"hizo secret list ml"}},
+	{"secret versions", []string{"hizo secret versions ml/db"}},
+	{"secret delete", []string{"hizo secret delete ml/db --version 1"}},
+	{"secret undelete", []string{"hizo secret undelete ml/db --version 1"}},
+	{"secret destroy", []string{"hizo secret destroy ml/db --version 1,2 --dry-run"}},
+	{"secret watch", []string{"hizo secret watch ml --limit 1      # waits for the next change"}},
+	{"secret consumers", []string{"hizo secret consumers ml/db"}},
+	{"search", []string{"hizo search db --kind secret"}},
+	{"vault rotate-key", []string{"hizo vault rotate-key ml"}},
+	{"auth cert issue", []string{"hizo auth cert issue workload/train --cert ~/train.pem --key ~/train.key"}},
+	{"auth issuer put", []string{
+		"hizo auth issuer put github --github",
+		"hizo auth issuer put k8s --url https://kubernetes.default.svc.cluster.local --keys jwks.json",
+	}},
+	{"auth issuer show", []string{"hizo auth issuer show k8s"}},
+	{"auth binding put", []string{
+		`hizo auth binding put train-main --issuer github --workload train --match 'repository == "org/model"'`,
+		"hizo auth binding put pod --issuer k8s --workload train --match kubernetes.io.namespace=ml",
+	}},
+	{"auth binding show", []string{"hizo auth binding show pod"}},
+	{"auth binding test", []string{"hizo auth binding test pod --workload-token ~/pod.jwt"}},
+	{"policy put", []string{"hizo policy put train @train.cedar"}},
+	{"policy show", []string{"hizo policy show train"}},
+	{"policy explain", []string{"hizo policy explain workload/train inject ml/db"}},
+	{"policy who", []string{"hizo policy who ml/db", "hizo policy who ml/db --with train.cedar"}},
+	{"lease role put", []string{
+		"hizo lease role put ml/trainer --kind postgresql --admin ml/db-admin --option host=$PGHOST " +
+			"--option port=$PGPORT --option ca=@db-ca.pem --option database=train " +
+			"--option 'creation=GRANT readers TO {{name}}'",
+	}},
+	{"lease role list", []string{"hizo lease role list ml"}},
+	{"lease role show", []string{"hizo lease role show ml/trainer"}},
+	{"lease show", []string{"hizo lease show $LEASE_ID"}},
+	{"lease renew", []string{"hizo lease renew $LEASE_ID --ttl 1h"}},
+	{"lease revoke", []string{"hizo lease revoke --role ml/trainer"}},
+	{"lease failed retry", []string{"hizo lease failed retry --all"}},
+	{"lease failed clear", []string{"hizo lease failed clear --all --yes"}},
+	{"upstream put", []string{
+		"hizo upstream put ml/warehouse --kind postgresql --secret ml/db --option host=$PGHOST " +
+			"--option port=$PGPORT --option ca=@db-ca.pem --option database=train",
+	}},
+	{"upstream check", []string{"hizo upstream check ml/warehouse"}},
+	{"upstream list", []string{"hizo upstream list ml"}},
+	{"upstream show", []string{"hizo upstream show ml/warehouse"}},
+	{"pipeline create", []string{"hizo pipeline create ml/train --identity train"}},
+	{"pipeline list", []string{"hizo pipeline list ml"}},
+	{"pipeline check", []string{"hizo pipeline check ml/train"}},
+	{"pipeline env set", []string{
 		"hizo pipeline env set ml/train PGPASSWORD=hizo://ml/db#password",
 		"hizo pipeline env set ml/train API_KEY=sealed",
-	},
-	"pipeline key": {"hizo pipeline key ml/train -o train.pub"},
-	"seal":         {"hizo seal --pipeline ml/train --name API_KEY --key train.pub --from key.txt"},
-	"rotation set": {
-		"hizo rotation set ml/db --cron '0 3 * * *' --target postgresql --option host=$PGHOST --option port=$PGPORT --option ca=@db-ca.pem --option database=train --option admin=ml/db-admin --option roles=train_a,train_b",
-	},
-	"s3-credentials": {"hizo s3-credentials ml/s3 --kubernetes      # after credential_process = in ~/.aws/config"},
-	"run": {
+	}},
+	{"pipeline env confirm", []string{"hizo pipeline env confirm ml/train API_KEY"}},
+	{"pipeline show", []string{"hizo pipeline show ml/train"}},
+	{"pipeline identity add", []string{"hizo pipeline identity add ml/train evaluate"}},
+	{"pipeline identity remove", []string{"hizo pipeline identity remove ml/train evaluate"}},
+	{"pipeline allow", []string{"hizo pipeline allow ml/train user/carol"}},
+	{"pipeline disallow", []string{"hizo pipeline disallow ml/train user/carol"}},
+	{"pipeline set", []string{"hizo pipeline set ml/train --offline 1h"}},
+	{"pipeline key", []string{"hizo pipeline key ml/train -o train.pub"}},
+	{"pipeline encrypt", []string{
+		"hizo pipeline encrypt --pipeline ml/train --name API_KEY --key train.pub --from key.txt",
+	}},
+	{"pipeline reencrypt", []string{"hizo pipeline reencrypt job.env --dry-run"}},
+	{"auth id-token setup", []string{"hizo auth id-token setup --url https://id.example.com --publisher train"}},
+	{"auth id-token publish", []string{"hizo auth id-token publish ~/www"}},
+	{"auth id-token allow", []string{"hizo auth id-token allow ml/train sts.amazonaws.com"}},
+	{"auth id-token disallow", []string{"hizo auth id-token disallow ml/train sts.amazonaws.com"}},
+	{"rotation set", []string{
+		"hizo rotation set ml/db --cron '0 3 * * *' --target postgresql --option host=$PGHOST " +
+			"--option port=$PGPORT --option ca=@db-ca.pem --option database=train --option admin=ml/db-admin " +
+			"--option roles=train_a,train_b",
+	}},
+	{"rotation test", []string{"hizo rotation test ml/db"}},
+	{"rotation run", []string{"hizo rotation run ml/db --wait"}},
+	{"rotation list", []string{"hizo rotation list ml"}},
+	{"rotation status", []string{"hizo rotation status ml/db"}},
+	{"rotation history", []string{"hizo rotation history ml/db"}},
+	{"rotation pause", []string{"hizo rotation pause ml/db"}},
+	{"rotation resume", []string{"hizo rotation resume ml/db"}},
+	{"run", []string{
 		"hizo run -- python3 train.py      # with all variables of this workload's pipeline",
 		"hizo run --env DB_PASSWORD=hizo://ml/db#password -- python3 train.py",
-	},
-	"agent":         {"hizo agent --config agent.yaml"},
-	"audit who":     {"hizo audit who ml/db --since 30d"},
-	"audit what":    {"hizo audit what workload/train --since yesterday --valid"},
-	"audit search":  {"hizo audit search --resource ml/db --since 7d"},
-	"audit verify":  {"hizo audit verify --trust init/trust log.jsonl"},
-	"backup verify": {"hizo backup verify hizo.hizobackup --trust init/trust"},
+	}},
+	{"agent", []string{"hizo agent --config agent.yaml"}},
+	{"integration s3-credentials", []string{
+		"hizo integration s3-credentials ml/s3 --kubernetes      " +
+			"# after credential_process = in ~/.aws/config",
+	}},
+	{"integration slurm setup", []string{"hizo integration slurm setup --url https://slurm.example --max-age 7d"}},
+	{"audit who", []string{"hizo audit who ml/db --since 30d"}},
+	{"audit what", []string{"hizo audit what workload/train --since yesterday --valid"}},
+	{"audit search", []string{"hizo audit search --resource ml/db --since 7d"}},
+	{"audit verify", []string{"hizo audit verify --trust init/trust log.jsonl"}},
+	{"audit prove", []string{"hizo audit prove 1"}},
+	{"audit sink test", []string{
+		"hizo audit sink test siem --kind https --option url=https://siem.example.com/hizo " +
+			"--credential-file ~/siem.token",
+	}},
+	{"audit sink put", []string{
+		"hizo audit sink put siem --kind https --option url=https://siem.example.com/hizo " +
+			"--credential-file ~/siem.token",
+	}},
+	{"audit sink confirm", []string{"hizo audit sink confirm $CHANGE_ID"}},
+	{"audit sink cancel", []string{"hizo audit sink cancel $CHANGE_ID"}},
+	{"audit sink status", []string{"hizo audit sink status siem"}},
+	{"audit sink resend", []string{"hizo audit sink resend siem --from 1000 --to 2000"}},
+	{"audit sink delete", []string{"hizo audit sink delete siem"}},
+	{"backup verify", []string{"hizo backup verify hizo.hizobackup --trust init/trust"}},
+	{"pipeline revoke-seal", []string{"hizo pipeline revoke-seal ml/train $(cat key.seal)"}},
+	{"pipeline env unset", []string{"hizo pipeline env unset ml/train API_KEY"}},
+	{"auth token revoke", []string{"hizo auth token revoke user/carol"}},
+	{"role revoke", []string{"hizo role revoke Auditor carol"}},
+	{"user disable", []string{
+		"hizo user disable dave            # lists what dave created, and asks",
+		"hizo user disable dave --end policy/old-job",
+		"hizo user disable dave --end all",
+	}},
+	{"user enable", []string{"hizo user enable dave"}},
+	{"user stop", []string{"hizo user stop dave --reason 'stolen laptop'"}},
+	{"workload disable", []string{"hizo workload disable evaluate"}},
+	{"workload enable", []string{"hizo workload enable evaluate"}},
+	{"workload stop", []string{"hizo workload stop evaluate --reason 'leaked token' --since 7d"}},
+	{"auth binding delete", []string{"hizo auth binding delete pod"}},
+	{"auth issuer delete", []string{"hizo auth issuer delete k8s"}},
+	{"policy delete", []string{"hizo policy delete train"}},
+	{"pipeline delete", []string{"hizo pipeline delete ml/train --yes"}},
+	{"upstream delete", []string{"hizo upstream delete ml/warehouse"}},
+	{"lease role delete", []string{"hizo lease role delete ml/trainer"}},
+	{"rotation delete", []string{"hizo rotation delete ml/db --force"}},
+	{"cluster schedule set", []string{"hizo cluster schedule set vaults --every 90d"}},
+	{"cluster rotate", []string{"hizo cluster rotate certificates"}},
+	{"cluster transfer-leader", []string{"hizo cluster transfer-leader"}},
+	{"cluster demote", []string{"hizo cluster demote n3"}},
+	{"cluster promote", []string{"hizo cluster promote n3"}},
+	{"cluster quarantine", []string{"hizo cluster quarantine n3"}},
+	{"cluster remove", []string{"hizo cluster remove n3"}},
+}
+
+// examplesOf returns the examples of a command, or nil.
+func examplesOf(n *kong.Node) []string {
+	path := n.Path()
+	for _, e := range examples {
+		if e.command == path {
+			return e.lines
+		}
+	}
+	return nil
 }
 
 // addExamples puts the examples into the help texts of their commands.
 func addExamples(n *kong.Node) {
-	if lines := examples[n.Path()]; lines != nil {
+	if lines := examplesOf(n); lines != nil {
 		n.Detail = "Examples:\n\n  " + strings.Join(lines, "\n  ") // indented, so not wrapped
 	}
 	for _, c := range n.Children {

@@ -62,7 +62,7 @@ func newReader(t *testing.T, page string) *reader {
 		}
 	})
 	nodes, backups := 1, t.TempDir()
-	if page == "tasks" { // it hands leadership on
+	if page == "tasks" || page == "help" { // they transfer leadership
 		nodes = 3
 	}
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"postgresql": postgres.New()}})

@@ -9,8 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/alecthomas/kong"
-
 	"github.com/hizo/hizo/cmd/internal/pagetest"
 )
 
@@ -51,31 +49,22 @@ func TestGuides(t *testing.T) {
 	}
 }
 
-// The examples of all commands run against one cluster, in the order of docs/cli.md.
+// The examples of all commands run against one cluster, in the order of examples.go.
 func TestHelpExamplesRun_Slow(t *testing.T) {
 	t.Parallel()
 	r := newReader(t, "help")
 	r.givePostgres()
-	parser, err := newParser(&cli{})
-	r.must(err)
 	r.prepare("before start")
-	var visit func(*kong.Node)
-	visit = func(n *kong.Node) {
-		if lines := examples[n.Path()]; lines != nil {
-			r.prepare("before '" + n.Path() + "'")
-			for _, line := range lines {
-				r.example("", line, "")
-			}
-		}
-		for _, c := range n.Children {
-			visit(c)
+	for _, e := range examples {
+		r.prepare("before '" + e.command + "'")
+		for _, line := range e.lines {
+			r.example("", line, "")
 		}
 	}
-	visit(parser.Model.Node)
 }
 
 func TestPagesShowExistingCommands(t *testing.T) {
-	parser, err := newParser(&cli{})
+	parser, err := newParser(&grammar{})
 	if err != nil {
 		t.Fatal(err)
 	}

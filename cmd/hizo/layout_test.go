@@ -11,13 +11,13 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// `hizo secret put` stands in secret.go or secret_put.go, so that everybody finds it in one guess.
-func TestCommandsStandInTheFileOfTheirName(t *testing.T) {
-	files, err := filepath.Glob("*.go")
+// `hizo secret put` is in internal/command/secret, in put.go or secret.go, so that one guess finds it.
+func TestCommandsAreInTheFileOfTheirName(t *testing.T) {
+	files, err := filepath.Glob("internal/command/*/*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	fileOf := map[string]string{} // by type
+	fileOf := map[string]string{} // by PACKAGE.TYPE
 	for _, path := range files {
 		if strings.HasSuffix(path, "_windows.go") {
 			continue
@@ -28,21 +28,30 @@ func TestCommandsStandInTheFileOfTheirName(t *testing.T) {
 		}
 		ast.Inspect(parsed, func(n ast.Node) bool {
 			if spec, ok := n.(*ast.TypeSpec); ok {
-				fileOf[spec.Name.Name] = strings.TrimSuffix(path, ".go")
+				fileOf[parsed.Name.Name+"."+spec.Name.Name] = strings.TrimSuffix(filepath.Base(path), ".go")
 			}
 			return true
 		})
 	}
-	p, err := newParser(&cli{})
+	p, err := newParser(&grammar{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	var check func(*kong.Node)
 	check = func(n *kong.Node) {
-		if n.Leaf() && !n.Hidden {
-			name := strings.NewReplacer(" ", "_", "-", "_").Replace(n.Path())
-			if file := fileOf[n.Target.Type().Name()]; name != file && !strings.HasPrefix(name, file+"_") {
-				t.Errorf("hizo %s stands in %s.go", n.Path(), file)
+		if n.Leaf() && !n.Hidden && n.Path() != "completion" {
+			group, rest, _ := strings.Cut(n.Path(), " ")
+			rest = strings.NewReplacer(" ", "_", "-", "_").Replace(rest)
+			typ := n.Target.Type().String()
+			file := fileOf[typ]
+			if file != group && !strings.HasPrefix(rest+"_", file+"_") {
+				t.Errorf("hizo %s is in %s.go", n.Path(), file)
+			}
+			if group == "logout" || group == "whoami" {
+				group = "login"
+			}
+			if !strings.HasPrefix(typ, group+".") {
+				t.Errorf("hizo %s is implemented by %s", n.Path(), typ)
 			}
 		}
 		for _, c := range n.Children {

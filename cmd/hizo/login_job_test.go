@@ -12,6 +12,8 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/joblogin"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
@@ -24,8 +26,8 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 	setup := newWrapped(t, c, c.Engineer.Token).start(t, "bare", fmt.Sprintf(`set -e; exec >&2; cd %s
 		hizo secret put long/admin username=%s password=@%s
 		hizo lease role put long/db --kind postgresql --admin long/admin --option host=127.0.0.1 --option port=%d --option ca=@%s --ttl 6s --max-ttl 72h
-		hizo cert issue workload/long --cert cert --key key --ttl 48h
-		hizo cert issue workload/long --cert cert2 --key key2 --ttl 96h`, dir, pg.User, privateFile(t, pg.Password), pg.Port, privateFile(t, pg.CA)))
+		hizo auth cert issue workload/long --cert cert --key key --ttl 48h
+		hizo auth cert issue workload/long --cert cert2 --key key2 --ttl 96h`, dir, pg.User, privateFile(t, pg.Password), pg.Port, privateFile(t, pg.CA)))
 	if setup.end() != "exit status 0" {
 		t.Fatal(&setup.notes)
 	}
@@ -43,30 +45,22 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 			t.Errorf("%s should last %s: %s", what, want, &j.notes)
 		}
 	}
-	connect := func(t *testing.T, login *jobLogin) *client.Client {
-		s := &session{ctx: ctx, g: &Globals{Addrs: c.Addrs(), CACert: privateFile(t, string(c.CA))}, stderr: os.Stderr}
-		t.Cleanup(s.close)
-		cl, err := login.connect(s)
+	connect := func(t *testing.T, login *joblogin.Job) *client.Client {
+		s := &cli.Session{Ctx: ctx, Flags: &cli.Globals{Addrs: c.Addrs(), CACert: privateFile(t, string(c.CA))}, Stderr: os.Stderr}
+		t.Cleanup(s.Close)
+		cl, err := login.Connect(s)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return cl
 	}
-	// refreshed has the next refresh come now, and reports whether it gave another token.
-	refreshed := func(t *testing.T, tokens *workloadTokens, nearMaximum bool) bool {
+	refresh := func(t *testing.T, login *joblogin.Job, nearMaximum bool) joblogin.TokenState {
 		t.Helper()
-		tokens.mu.Lock()
-		old := tokens.token
-		tokens.renew, tokens.expires = time.Time{}, time.Now().Add(time.Minute)
-		if nearMaximum {
-			tokens.longest = tokens.expires.Unix()
+		state, err := login.ForceRefresh(ctx, nearMaximum)
+		if err != nil || time.Until(state.Expires) < 30*time.Minute {
+			t.Fatalf("the login ends at %s: %v", state.Expires, err)
 		}
-		tokens.mu.Unlock()
-		token, err := tokens.get(ctx)
-		if err != nil || time.Until(tokens.expires) < 30*time.Minute {
-			t.Fatalf("the login ends at %s: %v", tokens.expires, err)
-		}
-		return token != old
+		return state
 	}
 
 	t.Run("a query outlasts the login", func(t *testing.T) {
@@ -96,12 +90,13 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 		says(t, job, "the lease of long/db", 48*time.Hour)
 		says(t, job, "the login", 48*time.Hour)
 
-		login := &jobLogin{Cert: cert, Key: key}
+		login := &joblogin.Job{Cert: cert, Key: key}
 		connect(t, login)
-		if err := os.Rename(cert+"2", cert); err != nil || refreshed(t, login.tokens, false) {
+		if err := os.Rename(cert+"2", cert); err != nil || refresh(t, login, false).Replaced {
 			t.Errorf("while certificate and key don't match, the token should be renewed: %v", err)
 		}
-		if err := os.Rename(key+"2", key); err != nil || !refreshed(t, login.tokens, false) || login.tokens.credentialEnd < time.Now().Add(95*time.Hour).Unix() {
+		err := os.Rename(key+"2", key)
+		if state := refresh(t, login, false); err != nil || !state.Replaced || time.Until(state.CredentialEnd) < 95*time.Hour {
 			t.Errorf("the new certificate is not used: %v", err)
 		}
 	})
@@ -111,7 +106,7 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		login := &jobLogin{LoginWorkload: "long", SecretIDFile: privateFile(t, id.GetSecretId())}
+		login := &joblogin.Job{LoginWorkload: "long", SecretIDFile: privateFile(t, id.GetSecretId())}
 		value, _ := values.ParseWant("F", "hizo://long/key#f")
 		user, _ := values.ParseWant("U", "hizo-lease://long/db#username")
 		source := values.NewCluster(values.Job{Wants: []values.Want{value, user}}, connect(t, login), t.Logf)
@@ -119,7 +114,7 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 			if _, err := source.Fetch(ctx); err != nil {
 				t.Fatal(err)
 			}
-			if replaced := refreshed(t, login.tokens, nearMaximum); replaced != nearMaximum {
+			if replaced := refresh(t, login, nearMaximum).Replaced; replaced != nearMaximum {
 				t.Errorf("near its maximum: %v, token replaced: %v", nearMaximum, replaced)
 			}
 			c.Put("long", "key", "f", "next")
@@ -130,7 +125,7 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 		if err := source.Close(ctx); err != nil {
 			t.Errorf("the new token can't end the lease: %v", err)
 		}
-		_, err = c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{Workload: "long", SecretId: id.GetSecretId(), ClientKey: newClientKey(), Again: true})
+		_, err = c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{Workload: "long", SecretId: id.GetSecretId(), ClientKey: joblogin.NewClientKey(), Again: true})
 		if !client.IsReason(err, hizov1.ReasonUnauthenticated) {
 			t.Errorf("a thief of the used secret id: %v", err)
 		}

@@ -1,10 +1,11 @@
 // Hizo is the client of a Hizo cluster: it manages secrets and identities, runs commands with injected
 // secrets, and verifies the audit log.
 //
-// Each command stands in the file of its name: `hizo secret put` in secret_put.go or secret.go.
+// Each command group has a package in internal/command: `hizo secret put` is in secret/put.go.
 //
-// It exits with 0; with 1 for a mistake made here, or when no node can be reached; with 2 when the cluster
-// refuses; with 3 when it is not known whether a change took effect. `hizo run` exits with its command's code.
+// The exit code is 0 on success, 1 for a local error or an unreachable cluster, 2 if the cluster
+// denies or rejects the request, and 3 if it is unknown whether a change took effect. `hizo run`
+// exits with its command's code.
 package main
 
 import (
@@ -19,62 +20,78 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/agent"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/audit"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/auth"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/backup"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/cluster"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/integration"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/lease"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/login"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/operator"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/pipeline"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/policy"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/role"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/rotation"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/run"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/search"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/secret"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/status"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/upstream"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/user"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/vault"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/version"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/workload"
 	"github.com/hizo/hizo/cmd/internal/about"
 	"github.com/hizo/hizo/cmd/internal/timespan"
 )
 
-// cli is the grammar of the command line.
-type cli struct {
-	Globals `group:"globals"`
+// grammar declares the command line.
+type grammar struct {
+	cli.Globals `group:"globals"`
 
-	Operator   operatorCmd      `cmd:"" help:"Make and renew the keys and shares with which operators unseal a cluster."`
-	Cluster    clusterCmd       `cmd:"" help:"Initialise, unseal and change the cluster."`
-	Login      loginCmd         `cmd:"" help:"Log in and keep the token in the token file."`
-	Logout     logoutCmd        `cmd:"" help:"Revoke the token and delete the token file."`
-	Whoami     whoamiCmd        `cmd:"" name:"whoami" help:"Show which identity you are logged in as."`
-	Vault      vaultCmd         `cmd:"" help:"Create and list vaults."`
-	Now        nowCmd           `cmd:"" help:"List what waits for a person: failing rotations, nodes to approve, old backups and more."`
-	Find       findCmd          `cmd:"" help:"Search the names of secrets, pipelines and identities."`
-	Secret     secretCmd        `cmd:"" help:"Store, reveal and manage secrets."`
-	User       userCmd          `cmd:"" help:"Manage the identities of people."`
-	Passkey    passkeyCmd       `cmd:"" help:"List and revoke the passkeys of the web page, and verify what they signed."`
-	Role       roleCmd          `cmd:"" help:"Grant and revoke roles."`
-	Workload   workloadCmd      `cmd:"" help:"Manage workloads, the identities of jobs and services."`
-	Identity   identityCmd      `cmd:"" help:"Show what a person or workload holds, or stop it in an emergency."`
-	Cert       certCmd          `cmd:"" help:"Issue client certificates."`
-	Token      tokenCmd         `cmd:"" help:"Renew your login, or revoke the tokens of an identity."`
-	IDToken    idTokenCmd       `cmd:"" name:"id-token" help:"Let jobs prove their identity to clouds by signed tokens, without stored keys."`
-	SSO        ssoCmd           `cmd:"" name:"sso" help:"Let people log in through your company's identity provider."`
-	Issuer     issuerCmd        `cmd:"" help:"Manage the identity providers that the cluster trusts to log in workloads."`
-	Binding    bindingCmd       `cmd:"" help:"Say which tokens of an identity provider log in as which workload."`
-	Policy     policyCmd        `cmd:"" help:"Manage and explain policies."`
-	Lease      leaseCmd         `cmd:"" help:"Manage database users that are created for one run and dropped after it."`
-	Upstream   upstreamCmd      `cmd:"" help:"Say to which servers jobs may connect with credentials that they never hold."`
-	Pipeline   pipelineCmd      `cmd:"" help:"Manage pipelines: which workloads run them, and which variables a run gets."`
-	Seal       sealCmd          `cmd:"" help:"Encrypt a value for one variable of a pipeline, offline."`
-	Reseal     resealCmd        `cmd:"" help:"Encrypt the sealed values in files again, to the newest keys of their pipelines."`
-	Rotation   rotationCmd      `cmd:"" help:"Rotate secrets together with their servers, on schedule or on demand."`
-	Run        runCmd           `cmd:"" help:"Run a command with injected secrets."`
-	Agent      agentCmd         `cmd:"" help:"Keep files, a command or a socket supplied with secrets."`
-	S3         s3CredentialsCmd `cmd:"" name:"s3-credentials" help:"Give an S3 client its key with an end date, as its credential_process."`
-	Slurm      slurmCmd         `cmd:"" help:"Give each job of a Slurm cluster an identity of its own."`
-	Watch      watchCmd         `cmd:"" help:"Follow changes of secrets: names and versions, never values."`
-	Consumers  consumersCmd     `cmd:"" help:"List which processes use which version of a secret."`
-	Backup     backupCmd        `cmd:"" help:"Make, list and verify backups of the cluster."`
-	Audit      auditCmd         `cmd:"" help:"Read, export and verify the audit log."`
-	Version    versionCmd       `cmd:"" help:"Show the version of this program."`
-	Completion completionCmd    `cmd:"" help:"Print a completion script for a shell."`
-	Guard      guardCmd         `cmd:"" name:"__guard" hidden:"" help:"Removes files in memory when the program that made them has ended."`
-	Man        about.ManCmd     `cmd:"" name:"__man" hidden:"" help:"Prints the man page."`
-	Complete   completeCmd      `cmd:"" name:"__complete" hidden:"" help:"Candidates for a completion script."`
+	Run      run.Cmd         `cmd:"" group:"everyday" help:"Run a command with injected secrets."`
+	Secret   secret.Cmd      `cmd:"" group:"everyday" help:"Store, reveal and manage secrets."`
+	Pipeline pipeline.Cmd    `cmd:"" group:"everyday" help:"Manage pipelines: who runs them, and with which variables."`
+	Status   status.Cmd      `cmd:"" group:"everyday" help:"Show what needs attention, such as failing rotations."`
+	Search   search.Cmd      `cmd:"" group:"everyday" help:"Search secrets, pipelines and identities by name."`
+	Login    login.Cmd       `cmd:"" group:"everyday" help:"Log in and save the token in the token file."`
+	Logout   login.LogoutCmd `cmd:"" group:"everyday" help:"Revoke the token and delete the token file."`
+	Whoami   login.WhoamiCmd `cmd:"" group:"everyday" help:"Show which identity you are logged in as."`
+
+	Rotation    rotation.Cmd    `cmd:"" group:"credentials" help:"Rotate secrets on a schedule or on demand."`
+	Lease       lease.Cmd       `cmd:"" group:"credentials" help:"Manage dynamic credentials, which last for one run."`
+	Upstream    upstream.Cmd    `cmd:"" group:"credentials" help:"Manage the servers behind the credential proxy."`
+	Agent       agent.Cmd       `cmd:"" group:"credentials" help:"Keep files, a command or a socket supplied with secrets."`
+	Integration integration.Cmd `cmd:"" group:"credentials" help:"Integrate with S3 clients and Slurm."`
+
+	Vault    vault.Cmd    `cmd:"" group:"access" help:"Create and list vaults."`
+	User     user.Cmd     `cmd:"" group:"access" help:"Manage users and their passkeys."`
+	Role     role.Cmd     `cmd:"" group:"access" help:"Grant and revoke roles."`
+	Workload workload.Cmd `cmd:"" group:"access" help:"Manage workloads, the identities of jobs and services."`
+	Policy   policy.Cmd   `cmd:"" group:"access" help:"Manage and explain access policies."`
+	Auth     auth.Cmd     `cmd:"" group:"access" help:"Manage SSO, workload identity, certificates and tokens."`
+
+	Cluster  cluster.Cmd  `cmd:"" group:"operations" help:"Initialize, unseal and manage the cluster."`
+	Operator operator.Cmd `cmd:"" group:"operations" help:"Manage the keys and shares that unseal the cluster."`
+	Backup   backup.Cmd   `cmd:"" group:"operations" help:"Create, list and verify backups."`
+	Audit    audit.Cmd    `cmd:"" group:"operations" help:"Search, export and verify the audit log."`
+
+	Completion completionCmd `cmd:"" group:"other" help:"Print a shell completion script."`
+	Version    version.Cmd   `cmd:"" group:"other" help:"Show the version of this program."`
+
+	Guard    run.GuardCmd `cmd:"" name:"__guard" hidden:"" help:"Removes files in memory when the program that made them has ended."`
+	Man      about.ManCmd `cmd:"" name:"__man" hidden:"" help:"Prints the man page."`
+	Complete completeCmd  `cmd:"" name:"__complete" hidden:"" help:"Candidates for a completion script."`
 }
 
-func main() { os.Exit(run(os.Args[1:])) }
+func main() { os.Exit(execute(os.Args[1:])) }
 
-// run parses and runs one command line, and returns the exit code.
-func run(args []string) int {
-	var c cli
-	s := &session{g: &c.Globals, stdin: os.Stdin, stdout: os.Stdout, stderr: os.Stderr}
+// execute parses and runs one command line, and returns the exit code.
+func execute(args []string) int {
+	var c grammar
+	s := &cli.Session{Flags: &c.Globals, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
 	switch {
 	case len(args) == 0:
 		args = []string{"--help"}
@@ -85,32 +102,35 @@ func run(args []string) int {
 	}
 	command, err := parse(&c, args)
 	if err != nil {
-		return s.fail(err)
+		return s.Fail(err)
+	}
+	if c.JSON {
+		c.Format = "json"
 	}
 	// `run` and `agent` pass signals on to their commands.
-	s.ctx = context.Background()
+	s.Ctx = context.Background()
 	if name := strings.Fields(command.Command())[0]; name != "run" && name != "agent" {
 		var stop context.CancelFunc
-		s.ctx, stop = signal.NotifyContext(s.ctx, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+		s.Ctx, stop = signal.NotifyContext(s.Ctx, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 		defer stop()
 	}
-	defer s.close()
+	defer s.Close()
 	// A command whose Run takes a *client.Client gets one. Without a usable configuration it does not run.
-	if err := command.BindToProvider(s.connect); err != nil {
-		return s.fail(err)
+	if err := command.BindToProvider(s.Connect); err != nil {
+		return s.Fail(err)
 	}
 	if err := command.Run(s); err != nil {
-		return s.fail(err)
+		return s.Fail(err)
 	}
 	return 0
 }
 
 // parse parses a command line into c. Building the whole grammar takes longer than most commands do,
 // so parse first tries the grammar of the one command that args names.
-func parse(c *cli, args []string) (*kong.Context, error) {
+func parse(c *grammar, args []string) (*kong.Context, error) {
 	if command := namedCommand(args); command != nil {
 		root := &struct {
-			Globals `group:"globals"`
+			cli.Globals `group:"globals"`
 		}{}
 		if parser, err := newParser(root, command); err == nil {
 			if parsed, err := parser.Parse(args); err == nil {
@@ -125,7 +145,7 @@ func parse(c *cli, args []string) (*kong.Context, error) {
 	}
 	parsed, err := parser.Parse(args)
 	if err != nil {
-		return nil, usageError(err)
+		return nil, cli.UsageError(suggestCommand(err))
 	}
 	return parsed, nil
 }
@@ -137,7 +157,7 @@ func namedCommand(args []string) kong.Option {
 		return nil
 	}
 	for _, arg := range args {
-		for field := range reflect.TypeFor[cli]().Fields() {
+		for field := range reflect.TypeFor[grammar]().Fields() {
 			if _, ok := field.Tag.Lookup("cmd"); !ok || arg != cmp.Or(field.Tag.Get("name"), strings.ToLower(field.Name)) {
 				continue
 			}
@@ -152,12 +172,13 @@ func namedCommand(args []string) kong.Option {
 
 func newParser(grammar any, more ...kong.Option) (*kong.Kong, error) {
 	parser, err := kong.New(grammar, append(more, kong.Name("hizo"),
-		kong.Description("Secrets for machine-learning pipelines, kept by a Hizo cluster."),
+		kong.Description("Hizo is a secrets manager for machine-learning pipelines."),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, WrapUpperBound: 100}),
-		kong.ExplicitGroups([]kong.Group{{Key: "globals", Title: "Flags of every command:"}}),
+		kong.ExplicitGroups(groups),
+		kong.Help(printHelp),
 		kong.ValueFormatter(func(v *kong.Value) string { return v.Help }), // the help texts name environment variables themselves
 		timespan.Flags(),
-		kong.Vars{"role": roleHelp},
+		kong.Vars{"role": role.Help},
 	)...)
 	if err == nil {
 		addExamples(parser.Model.Node)

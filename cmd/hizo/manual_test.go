@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
@@ -21,7 +22,7 @@ func TestManual(t *testing.T) {
 	if !ok {
 		t.Fatalf("%s lost its marker %q", path, marker)
 	}
-	parser, err := newParser(&cli{})
+	parser, err := newParser(&grammar{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +53,7 @@ func describeNode(b *strings.Builder, n *kong.Node) {
 		if len(rows) > 0 {
 			fmt.Fprintf(b, "\n| | |\n|---|---|\n%s\n", strings.Join(rows, "\n"))
 		}
-		if lines := examples[n.Path()]; lines != nil {
+		if lines := examplesOf(n); lines != nil {
 			fmt.Fprintf(b, "\n```\n%s\n```\n", strings.Join(lines, "\n"))
 		}
 	}
@@ -84,22 +85,42 @@ func cell(s string) string { return strings.ReplaceAll(s, "|", `\|`) }
 
 // An example that does not parse, or that hangs on no command, would teach a mistake.
 func TestExamples(t *testing.T) {
-	for path, lines := range examples {
-		for _, line := range lines {
-			parser, err := newParser(&cli{})
-			if err != nil {
-				t.Fatal(err)
-			}
+	for _, e := range examples {
+		for _, line := range e.lines {
 			command, _, _ := strings.Cut(line, "  #")
-			ctx, err := parser.Parse(shellWords(command)[1:])
+			command, _, _ = strings.Cut(command, " >")
+			ctx, err := parse(&grammar{}, shellWords(command)[1:])
 			if err != nil {
 				t.Errorf("%s: %v", line, err)
 				continue
 			}
-			if got := ctx.Selected().Path(); got != path {
-				t.Errorf("%s: is an example of %q, not of %q", line, got, path)
+			if got := ctx.Selected().Path(); got != e.command {
+				t.Errorf("%s: is an example of %q, not of %q", line, got, e.command)
 			}
 		}
+	}
+}
+
+func TestEveryCommandWithArgumentsHasAnExample(t *testing.T) {
+	parser, err := newParser(&grammar{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, n := range parser.Model.Leaves(true) {
+		if len(n.Positional) > 0 && examplesOf(n) == nil {
+			t.Errorf("hizo %s has no example in examples.go", n.Path())
+		}
+	}
+}
+
+func TestHelpFitsOneScreen(t *testing.T) {
+	out, err := exec.Command("hizo", "--help").Output()
+	help := string(out)
+	if lines := strings.Count(help, "\n"); err != nil || lines > 45 {
+		t.Errorf("%d lines, %v:\n%s", lines, err, help)
+	}
+	if !regexp.MustCompile(`(?s)Everyday commands:\n  run .*\n  version .*Global flags:.*--json`).MatchString(help) {
+		t.Errorf("want the commands, and then the global flags:\n%s", help)
 	}
 }
 

@@ -1,19 +1,19 @@
 package main
 
 import (
-	"bytes"
-	"encoding/json"
-	"maps"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"unicode"
 
-	"github.com/goccy/go-yaml"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/audit"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/cluster"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/vault"
+	"github.com/hizo/hizo/cmd/hizo/internal/identities"
 )
 
 // golden compares with a file, or writes it with -update.
@@ -48,27 +48,27 @@ func TestFormats(t *testing.T) {
 	identity := &hizov1.Identity{Principal: "user/алиса", CreatedUnix: 1764000000, Roles: []string{"Auditor", "Operator"}}
 	for name, c := range map[string]struct {
 		message proto.Message
-		table   table
+		table   cli.Table
 	}{
-		"members":  {&hizov1.MembersResponse{Members: members}, memberTable(members...)},
-		"record":   {record, table{head: recordHead, rows: [][]string{recordRow(record)}}},
-		"identity": {identity, identityTable(identity)},
-		"empty":    {&hizov1.ListVaultsResponse{}, vaultTable()},
+		"members":  {&hizov1.MembersResponse{Members: members}, cluster.MemberTable(members...)},
+		"record":   {record, cli.Table{Head: audit.RecordHead, Rows: [][]string{audit.RecordRow(record)}}},
+		"identity": {identity, identities.Table(identity)},
+		"empty":    {&hizov1.ListVaultsResponse{}, vault.Table()},
 	} {
 		for _, format := range []string{"table", "json", "yaml"} {
-			golden(t, name+"."+format, render(t, format, func(s *session) error { return s.show(c.message, c.table) }))
+			golden(t, name+"."+format, render(t, format, func(s *cli.Session) error { return s.Show(c.message, c.table) }))
 		}
 	}
 }
 
-func render(t *testing.T, format string, show func(*session) error) string {
+func render(t *testing.T, format string, show func(*cli.Session) error) string {
 	t.Helper()
 	f, err := os.CreateTemp(t.TempDir(), "out")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if err := show(&session{g: &Globals{Format: format}, stdout: f}); err != nil {
+	if err := show(&cli.Session{Flags: &cli.Globals{Format: format}, Stdout: f}); err != nil {
 		t.Fatal(err)
 	}
 	b, err := os.ReadFile(f.Name())
@@ -76,52 +76,4 @@ func render(t *testing.T, format string, show func(*session) error) string {
 		t.Fatal(err)
 	}
 	return string(b)
-}
-
-func TestPrintable(t *testing.T) {
-	for in, want := range map[string]string{
-		"plain text, ünïcode 秘蔵": "plain text, ünïcode 秘蔵",
-		"a\nb\tc":                `a\nb\tc`,
-		"\x1b]0;title\x07":       `\u001b]0;title\u0007`,
-		"bad\xffbyte":            `bad\xffbyte`,
-		"left\u202eright":        `left\u202eright`,
-		"\u009b31m":              `\u009b31m`,
-		"�":                      "�",
-	} {
-		if got := printable(in); got != want {
-			t.Errorf("%q: got %q, want %q", in, got, want)
-		}
-	}
-}
-
-// Whatever text others wrote, programs read back exactly that, and terminals nothing else.
-func FuzzFormats(f *testing.F) {
-	f.Add("plain", "two\nlines\n")
-	f.Add("\x1b[31m", "left\u202eright")
-	f.Add("- a: [b]", "\U000e0001 #x")
-	f.Add("true", " 12 ")
-	f.Fuzz(func(t *testing.T, a, b string) {
-		want := map[string]string{"a": strings.ToValidUTF8(a, "?"), "b": strings.ToValidUTF8(b, "?")}
-		compact, err := marshalJSON(want)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, format := range []string{"json", "yaml"} {
-			text, err := encode(format, compact)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if i := bytes.IndexFunc(text, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }); i >= 0 {
-				t.Fatalf("%s: %q is not for terminals", format, text)
-			}
-			var got map[string]string
-			unmarshal := json.Unmarshal
-			if format == "yaml" {
-				unmarshal = func(b []byte, v any) error { return yaml.Unmarshal(b, v) }
-			}
-			if err := unmarshal(text, &got); err != nil || !maps.Equal(got, want) {
-				t.Fatalf("%s: %q: got %q, %v, want %q", format, text, got, err, want)
-			}
-		}
-	})
 }

@@ -108,7 +108,7 @@ func TestS3ClientChangesOver(t *testing.T) {
 	for file, content := range map[string]string{
 		"token": train.Token, "hizo.pem": string(c.CA), "s3.pem": s3.CA, "clock": "+0\n",
 		"config": "[default]\nregion = us-east-1\nca_bundle = s3.pem\n" +
-			"credential_process = hizo s3-credentials ml/s3 --lifetime 20m --token-file token --cacert hizo.pem --addrs " + strings.Join(c.Addrs(), ","),
+			"credential_process = hizo integration s3-credentials ml/s3 --lifetime 20m --token-file token --cacert hizo.pem --addrs " + strings.Join(c.Addrs(), ","),
 	} {
 		must(nil, os.WriteFile(filepath.Join(dir, file), []byte(content), 0o600))
 	}

@@ -48,5 +48,14 @@ func suggestCommand(err error) error {
 	if meant == nil {
 		return err
 	}
-	return fmt.Errorf("unknown command %q (%s)", word, name.DidYouMean(meant))
+	return &unknownCommandError{text: fmt.Sprintf("unknown command %q (%s)", word, name.DidYouMean(meant)), cause: err}
 }
+
+// unknownCommandError replaces the text of a parse error, and keeps it as the cause.
+type unknownCommandError struct {
+	text  string
+	cause error
+}
+
+func (e *unknownCommandError) Error() string { return e.text }
+func (e *unknownCommandError) Unwrap() error { return e.cause }

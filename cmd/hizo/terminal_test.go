@@ -17,6 +17,7 @@ import (
 
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
 // quickRace keeps the race detector from sleeping a second at the end of every process.
@@ -142,7 +143,7 @@ func testTerminal(t *testing.T, c *apitest.Cluster) {
 	})
 	t.Run("destroying asks", func(t *testing.T) {
 		out, code := onTerminal(t, hizoIn(t, asEngineer, "secret", "destroy", "terminal/db/main", "--version", "1"), "Type yes", "no\n")
-		if code != exitMistake || !strings.Contains(out, "Type yes") || !strings.Contains(out, "nothing was changed") {
+		if code != cli.ExitLocalError || !strings.Contains(out, "Type yes") || !strings.Contains(out, "nothing was changed") {
 			t.Errorf("exit code %d, output %q", code, out)
 		}
 	})
@@ -154,7 +155,7 @@ func testTerminal(t *testing.T, c *apitest.Cluster) {
 		for _, answer := range []struct {
 			typed, says string
 			code        int
-		}{{"\n", "nothing was changed", exitMistake}, {"all\n", "ended secret-id/", 0}} {
+		}{{"\n", "nothing was changed", cli.ExitLocalError}, {"all\n", "ended secret-id/", 0}} {
 			out, code := onTerminal(t, hizoIn(t, asEngineer, "user", "disable", "terminal-leaver"), "or names: ", answer.typed)
 			if code != answer.code || !strings.Contains(out, answer.says) {
 				t.Errorf("%q: exit code %d, output %q", answer.typed, code, out)
@@ -203,4 +204,23 @@ func exitCode(err error) (int, error) {
 		return 0, err
 	}
 	return e.ExitCode(), nil
+}
+
+func TestColorOnTerminals(t *testing.T) {
+	for env, want := range map[string]bool{"TERM=xterm": true, "TERM=xterm NO_COLOR=1": false, "TERM=dumb": false} {
+		for _, arg := range []string{"--help", "frobnicate"} {
+			cmd := exec.Command("hizo", arg)
+			cmd.Env = strings.Fields(env)
+			screen, err := pty.Start(cmd)
+			if err != nil {
+				t.Fatal(err)
+			}
+			printed, _ := io.ReadAll(screen) // fails when the command closes its terminal
+			_ = cmd.Wait()
+			screen.Close()
+			if got := strings.Contains(string(printed), "\x1b["); got != want || len(printed) == 0 {
+				t.Errorf("%s hizo %s: color is %v in %q", env, arg, got, printed)
+			}
+		}
+	}
 }

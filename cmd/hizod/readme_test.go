@@ -116,8 +116,8 @@ func TestFirstWeek(t *testing.T) {
 			"\none" + values + ",new\nhizo: user/carol may not reveal"},
 		{"use in CI", `hizo workload create ci
 			hizo pipeline identity add ml/app-prod ci
-			hizo issuer put gitlab --gitlab --keys jwks.json --audience hizo-ci
-			hizo binding put ci --issuer gitlab --workload ci --match project_path=org/model
+			hizo auth issuer put gitlab --gitlab --keys jwks.json --audience hizo-ci
+			hizo auth binding put ci --issuer gitlab --workload ci --match project_path=org/model
 			unset HIZO_TOKEN_FILE
 			HIZO_ID_TOKEN=$(cat id-token) hizo run --gitlab HIZO_ID_TOKEN -- python3 train.py`, "\n" + values + "\n$"},
 		{"roll back", "hizo secret rollback ml/app --version 1" + run, "\n" + values + "\n$"},

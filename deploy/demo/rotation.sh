@@ -48,7 +48,7 @@ as nightly hizo run --watch --on-change signal:HUP --splay 1s \
   -- "$DEMO_PYTHON" "$here/stream.py" 6 PgBouncer="$pgbouncer_port" standby="$standby_port" >"$files/stream.out" 2>&1 &
 job=$!
 await "the job trains" grep -q "6 passes done" "$files/stream.out"
-run hizo consumers ml/pg/train
+run hizo secret consumers ml/pg/train
 
 step "Its credential is rotated while it runs, and in the middle of that the leader is killed"
 leader=$(current_leader)

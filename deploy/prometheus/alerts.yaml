@@ -163,7 +163,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $value }} leased users could not be dropped and may still log in'
-          description: 'hizo lease dead list; then retry or clear.'
+          description: 'hizo lease failed list; then retry or clear.'
       - alert: HizoBackupOld
         expr: 'time() - max by (job) (hizo_backup_timestamp_seconds > 0) > 2 * 86400'
         for: 1h

@@ -49,8 +49,8 @@ func TestLifeOfAPasskey(t *testing.T) {
 	if record == nil {
 		t.Fatal(records)
 	}
-	id := regexp.MustCompile(`[0-9a-f]{32}`).FindString(c.Hizo(t, "passkey", "list", "--user", "pia"))
-	if out := c.Hizo(t, "passkey", "verify", record[1]); id == "" || !strings.Contains(out, id) || !strings.Contains(out, "Störung 7") {
+	id := regexp.MustCompile(`[0-9a-f]{32}`).FindString(c.Hizo(t, "user", "passkey", "list", "--user", "pia"))
+	if out := c.Hizo(t, "user", "passkey", "verify", record[1]); id == "" || !strings.Contains(out, id) || !strings.Contains(out, "Störung 7") {
 		t.Errorf("passkey %q:\n%s", id, out)
 	}
 	token := cookieAtOtherDoors(t, c, p)
@@ -59,7 +59,7 @@ func TestLifeOfAPasskey(t *testing.T) {
 	p.Type("Reason", "sold")
 	p.Press("Enter")
 	p.Wait("No passkey yet")
-	c.Hizo(t, "passkey", "verify", record[1])
+	c.Hizo(t, "user", "passkey", "verify", record[1])
 	p.Click("Log out")
 	p.Until(`location.pathname == "/door"`)
 	for _, stolen := range []string{token, c.file("admin.token")} {
@@ -122,7 +122,7 @@ func TestRevokeAPasskeyOnTheCommandLine(t *testing.T) {
 	p.Go(regexp.MustCompile(`/link#\S+`).FindString(c.Hizo(t, "user", "link", "paul", "--login")))
 	p.Click("Add a passkey")
 	p.Wait("The passkey is added")
-	c.Hizo(t, "passkey", "revoke", regexp.MustCompile(`[0-9a-f]{32}`).FindString(p.Text()), "--user", "paul")
+	c.Hizo(t, "user", "passkey", "revoke", regexp.MustCompile(`[0-9a-f]{32}`).FindString(p.Text()), "--user", "paul")
 	p.Go("/account")
 	p.Wait("No passkey yet")
 }

@@ -33,7 +33,7 @@ func TestPipelineOwnerFindsOutAndAsks(t *testing.T) {
 	grant("#declare")
 	key := t.TempDir() + "/pipeline.pub"
 	j.Hizo(t, "pipeline", "key", j.pipeline, "-o", key)
-	sealed := j.HizoIn(t, "tracking-key", "seal", "--pipeline", j.pipeline, "--name", "WANDB_API_KEY", "--key", key, "--expires", "6d")
+	sealed := j.HizoIn(t, "tracking-key", "pipeline", "encrypt", "--pipeline", j.pipeline, "--name", "WANDB_API_KEY", "--key", key, "--expires", "6d")
 	sendForm(p, "#declare", "sealed", strings.TrimSpace(sealed))
 	p.Wait("it ends in 6 days")
 	p.AtMostClicks(4)

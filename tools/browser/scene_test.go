@@ -51,7 +51,7 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 	must(t, errors.Join(err, job.Start()))
 	t.Cleanup(func() { _, _ = input.Close(), job.Wait() })
 	must(t, retry(patience, func() error {
-		if !strings.Contains(c.Hizo(t, "consumers", secret), s.workload) {
+		if !strings.Contains(c.Hizo(t, "secret", "consumers", secret), s.workload) {
 			return errors.New("the job is no consumer")
 		}
 		return nil
@@ -84,8 +84,8 @@ func (s scene) trust(t *testing.T, c *Cluster) string {
 	encode, issuer := base64.RawURLEncoding.EncodeToString, "https://"+s.vault+".example"
 	keys, token := filepath.Join(t.TempDir(), "keys"), filepath.Join(t.TempDir(), "token")
 	must(t, os.WriteFile(keys, fmt.Appendf(nil, `{"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "1", "x": %q}]}`, encode(public)), 0o600))
-	c.Hizo(t, "issuer", "put", s.vault, "--url", issuer, "--keys", keys, "--algorithm", "EdDSA", "--audience", "hizo")
-	c.Hizo(t, "binding", "put", s.vault, "--issuer", s.vault, "--workload", s.workload, "--match", "repository=org/model", "--carry", "ref")
+	c.Hizo(t, "auth", "issuer", "put", s.vault, "--url", issuer, "--keys", keys, "--algorithm", "EdDSA", "--audience", "hizo")
+	c.Hizo(t, "auth", "binding", "put", s.vault, "--issuer", s.vault, "--workload", s.workload, "--match", "repository=org/model", "--carry", "ref")
 	now := time.Now().Unix()
 	claims, err := json.Marshal(object{"iss": issuer, "aud": "hizo", "sub": s.claim, "ref": s.claim, "repository": "org/model", "iat": now, "exp": now + 3600})
 	must(t, err)

@@ -81,9 +81,9 @@ func startProvider(t *testing.T, c *Cluster) *provider {
 	t.Cleanup(server.Close)
 	ca := filepath.Join(t.TempDir(), "ca.pem")
 	must(t, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
-	out := c.HizoIn(t, clientSecret, "sso", "put", "--url", idp.url, "--client-id", "hizo", "--client-secret-file", "-", "--device-code", "--ca", ca, "--allow-local")
-	t.Cleanup(func() { c.Hizo(t, "sso", "delete") })
-	if !strings.Contains(out, c.URL+"/sso/callback") || out != c.Hizo(t, "sso", "show") {
+	out := c.HizoIn(t, clientSecret, "auth", "sso", "put", "--url", idp.url, "--client-id", "hizo", "--client-secret-file", "-", "--device-code", "--ca", ca, "--allow-local")
+	t.Cleanup(func() { c.Hizo(t, "auth", "sso", "delete") })
+	if !strings.Contains(out, c.URL+"/sso/callback") || out != c.Hizo(t, "auth", "sso", "show") {
 		t.Fatalf("sso put says:\n%s", out)
 	}
 	return idp
@@ -211,10 +211,10 @@ func TestSingleSignOn(t *testing.T) {
 	}
 
 	t.Log("unbinding ends the session and refuses the next login")
-	if list := c.Hizo(t, "sso", "list"); !regexp.MustCompile(`sso-erin\s+\S+\s+erin`).MatchString(list) {
+	if list := c.Hizo(t, "auth", "sso", "list"); !regexp.MustCompile(`sso-erin\s+\S+\s+erin`).MatchString(list) {
 		t.Errorf("sso list says:\n%s", list)
 	}
-	c.Hizo(t, "sso", "unbind", "sso-erin")
+	c.Hizo(t, "auth", "sso", "unbind", "sso-erin")
 	p.Go("/")
 	p.Wait(companyLogin)
 	begin(p)

@@ -63,8 +63,8 @@ class AtServer(unittest.TestCase):
         run("openssl", "genrsa", "-out", "issuer.key", "2048")
         modulus = bytes.fromhex(run("openssl", "rsa", "-in", "issuer.key", "-noout", "-modulus").split("=")[1])
         (DIR / "jwks").write_text(json.dumps({"keys": [{"kty": "RSA", "kid": "k", "e": "AQAB", "n": encode(modulus)}]}))
-        hizo("issuer put ci --url https://ci.example --keys jwks --audience hizo")
-        hizo("binding put ci --issuer ci --workload train --match sub=job")
+        hizo("auth issuer put ci --url https://ci.example --keys jwks --audience hizo")
+        hizo("auth binding put ci --issuer ci --workload train --match sub=job")
         claims = {"iss": "https://ci.example", "aud": "hizo", "sub": "job", "iat": int(time.time()), "exp": int(time.time()) + 600}
         text = ".".join(encode(json.dumps(part).encode()) for part in [{"alg": "RS256", "kid": "k"}, claims])
         signature = bytes.fromhex(run("openssl", "dgst", "-sha256", "-sign", "issuer.key", "-hex", stdin=text).split()[-1])

@@ -64,7 +64,7 @@ def test_an_open_session_keeps_the_old_password(cluster, postgres):
             until(lambda: user_at(job["URL"]) == second)
             assert user_at(postgres.url(first, password)) == first
             assert cluster.json(f"rotation status {secret}")["stage"] == "promoted"
-            assert [each["version"] for each in cluster.json(f"consumers {secret}")["consumers"]] == [1]
+            assert [each["version"] for each in cluster.json(f"secret consumers {secret}")["consumers"]] == [1]
             assert old.execute("SELECT current_user").fetchone() == (first,)
         until(lambda: cluster.json(f"rotation status {secret}")["stage"] == "idle")
 
@@ -92,7 +92,7 @@ def test_no_connection_fails(cluster, postgres, request, capsys, roles):
         results = collections.Counter(result for each in clients for result in each.result())
         assert set(results) == ({first, second} if roles == "two" else {first}), f"{results}\n{job.err.read_text()}"
         assert all(each.result() for each in clients)
-        assert len(cluster.json(f"consumers {secret}")["consumers"]) == 1
+        assert len(cluster.json(f"secret consumers {secret}")["consumers"]) == 1
         streams.append(job.err.read_bytes())
 
     # The broker's second try hides a refused login from the clients. Only a single role may need it.

@@ -101,8 +101,6 @@ var oversized = []string{
 	"api",
 
 	"cluster",
-
-	"cmd/hizo",
 }
 
 // size is the amount of hand-written source in a package.

@@ -118,7 +118,7 @@ forbid (
 unless { principal in Hizo::Role::"Operator" || principal in Hizo::Role::"SecurityEngineer" };
 
 @id("shipped/only-the-publisher-publishes")
-@reason("only the role SecurityEngineer and the workload of `hizo id-token setup --publisher` publish the keys for ID tokens")
+@reason("only the role SecurityEngineer and the workload of `hizo auth id-token setup --publisher` publish the keys for ID tokens")
 forbid (principal, action == Hizo::Action::"id-token.publish", resource)
 unless { principal in Hizo::Role::"SecurityEngineer" || principal is Hizo::Workload && context.granted };
 

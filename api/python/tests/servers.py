@@ -50,7 +50,7 @@ class Account:
         until(lambda: self.stage() == "idle", f"the old version of {self.secret} is retired")
 
     def consumers(self, flags=""):
-        return self.cluster.json(f"consumers {self.secret} {flags}").get("consumers", [])
+        return self.cluster.json(f"secret consumers {self.secret} {flags}").get("consumers", [])
 
 
 class Server(contextlib.ExitStack):

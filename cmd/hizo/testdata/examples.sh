@@ -84,12 +84,26 @@ before() {
       printf train_a >user.txt
       printf s3cret | tee password.txt >key.txt
       echo 'permit (principal == Hizo::Workload::"train", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");' >train.cedar
-      hizo vault create ml
-      hizo workload create train
-      user carol
+      cp "$GIVEN/pod-token" ~/pod.jwt
+      hizo workload create evaluate
       ;;
-    login) hizo workload secret-id train --out ~/train.id ;;
-    'workload secret-id') rm ~/train.id ;;
+    'secret edit') EDITOR='sed -i s/hf-/hf-new-/' VISUAL= ;;
+    'secret watch')
+      (until [ -e "$GIVEN/watched" ]; do hizo secret put ml/tick n=1 --replace; sleep 0.2; done) >/dev/null 2>&1 &
+      ;;
+    'secret consumers') touch "$GIVEN/watched" ;;
+    'lease show')
+      echo 'permit (principal == Hizo::Workload::"train", action == Hizo::Action::"lease", resource in Hizo::Vault::"ml");' >"$GIVEN/lease.cedar"
+      hizo policy put lease @"$GIVEN/lease.cedar"
+      # A run that is killed leaves its lease behind.
+      hizo --token-file ~/train.token run --env U=hizo-lease://ml/trainer#username -- sh -c 'kill -9 $PPID' || true
+      LEASE_ID=$(hizo lease list --role ml/trainer --json | grep -o '[0-9a-f]\{32\}' | sed -n 1p)
+      ;;
+    'pipeline reencrypt')
+      hizo pipeline encrypt --pipeline ml/train --name API_KEY --key train.pub --from key.txt >key.seal
+      echo "API_KEY=$(cat key.seal)" >job.env
+      ;;
+    'auth id-token publish') HIZO_TOKEN_FILE=~/train.token ;;
     'user disable')
       user dave
       hizo role grant SecurityEngineer dave
@@ -100,9 +114,7 @@ before() {
       hizo secret put ml/db-admin username="$PGUSER" password="$PGPASSWORD"
       PGPASSWORD=
       ;;
-    'rotation set') hizo secret put ml/db username=@user.txt password=@password.txt ;;
     run)
-      hizo seal --pipeline ml/train --name API_KEY --key train.pub --from key.txt >key.seal
       hizo pipeline env set ml/train API_KEY=@key.seal
       HIZO_TOKEN_FILE=~/train.token
       ;;
@@ -110,10 +122,7 @@ before() {
       printf 'pipeline: true\ncommand: {argv: [python3, train.py]}\n' >agent.yaml
       HIZO_TOKEN_FILE=~/train.token
       ;;
-    s3-credentials)
-      hizo secret put ml/s3 access_key_id=a secret_access_key=s3cret
-      hizo binding put pod --issuer k8s --workload train --match kubernetes.io.namespace=ml
-      ;;
+    'integration s3-credentials') hizo secret put ml/s3 access_key_id=a secret_access_key=s3cret ;;
     'audit verify') hizo audit export >log.jsonl ;;
     'backup verify') hizo backup create; cp "$BACKUPS"/*.hizobackup hizo.hizobackup ;;
   esac

@@ -48,7 +48,7 @@ spec:
             sources:
               - serviceAccountToken:
                   path: token
-                  audience: hizo:00000000000000000000000000000000 # printed by `hizo issuer put`
+                  audience: hizo:00000000000000000000000000000000 # printed by `hizo auth issuer put`
                   expirationSeconds: 600 # the minimum; the token of a deleted pod logs in until it expires
         - name: hizo-ca
           configMap: {name: hizo-ca}

@@ -23,7 +23,7 @@ class Hold:
     Attributes:
         fields: The values to log in with.
         version: Their version.
-        label: What `hizo consumers` shows if this hold lags behind. It may be changed.
+        label: What `hizo secret consumers` shows if this hold lags behind. It may be changed.
     """
 
     def __init__(self, follower: Follower, tracker: Tracker, fields: Fields, label: str) -> None:
@@ -104,7 +104,7 @@ class Follower:
     def hold(self, label: str = "connection") -> Hold:
         """Keeps the current version in use. Call it before you connect, and release it when the connection is closed.
 
-        `hizo consumers` shows the label of a hold that lags behind. Put no value into a label.
+        `hizo secret consumers` shows the label of a hold that lags behind. Put no value into a label.
         """
         return self._tracker().hold(self, label)
 

@@ -75,7 +75,7 @@ class Login:
         return self._owner == os.getpid() and self._hold.outdated
 
     def taken(self, by: str) -> None:
-        """Notes which line takes the connection from a pool, for `hizo consumers`."""
+        """Notes which line takes the connection from a pool, for `hizo secret consumers`."""
         self._hold.label = by
 
     def end(self) -> None:

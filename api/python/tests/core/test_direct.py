@@ -24,7 +24,7 @@ def test_a_person_follows_while_the_leader_dies(cluster, secret, job, use):
     try:
         assert hizo.get(f"{secret}#password").reveal() == "one"
         cluster.put(secret, password="two")
-        until(lambda: [consumer["version"] for consumer in cluster.json(f"consumers {secret}")["consumers"]] == [2])
+        until(lambda: [consumer["version"] for consumer in cluster.json(f"secret consumers {secret}")["consumers"]] == [2])
         assert password() == "two"
     finally:
         cluster.revive()

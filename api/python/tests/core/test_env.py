@@ -60,7 +60,7 @@ def test_an_agent_without_variables_is_an_error(agent):
 def test_sealed_values(cluster, use, tmp_path):
     job = cluster.job("KEY=sealed")
     (tmp_path / "key").write_text(cluster.hizo(f"pipeline key {job.pipeline}"))
-    sealed = cluster.hizo(f"seal --pipeline {job.pipeline} --name KEY --key {tmp_path}/key", "hunter2")
+    sealed = cluster.hizo(f"pipeline encrypt --pipeline {job.pipeline} --name KEY --key {tmp_path}/key", "hunter2")
     use(job.direct())
     with pytest.raises(hizo.Invalid, match="expects sealed values in KEY"):
         hizo.env()

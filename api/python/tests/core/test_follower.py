@@ -16,7 +16,7 @@ from hizo.testing import Fake
 
 
 def uses(cluster, secret):
-    return [(consumer["version"], consumer["note"]) for consumer in cluster.json(f"consumers {secret}")["consumers"]]
+    return [(consumer["version"], consumer["note"]) for consumer in cluster.json(f"secret consumers {secret}")["consumers"]]
 
 
 def until_named(cluster, secret, label):

@@ -125,7 +125,7 @@ def test_a_connection_that_does_not_drain_is_named(pool, account, kind, cluster)
     connection = pool.take()
     account.rotate()
     assert f"{kind.library} at pools.py:{kind.take.__code__.co_firstlineno + 1}" in held_by(account)
-    assert re.search(rf"\b{os.getpid()}\b.*pools.py", cluster.hizo(f"consumers {account.secret}"))
+    assert re.search(rf"\b{os.getpid()}\b.*pools.py", cluster.hizo(f"secret consumers {account.secret}"))
     assert account.stage() == "promoted"
     pool.give_back(connection)
     account.until_retired()

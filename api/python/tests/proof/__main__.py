@@ -65,7 +65,7 @@ class Proof:
         end = time.monotonic() + PATIENCE
         while not condition():
             self.check()
-            assert time.monotonic() < end, f"waited in vain until {what}:\n{self.cluster.hizo('consumers')}"
+            assert time.monotonic() < end, f"waited in vain until {what}:\n{self.cluster.hizo('secret consumers')}"
             time.sleep(1)
 
     def steps(self):
@@ -88,7 +88,7 @@ class Proof:
             self.cluster.kill_leader()
         self.until("the old passwords are retired", self.rotations_are_idle)
         took = time.monotonic() - began
-        assert len({use["id"] for use in self.cluster.json("consumers")["consumers"]}) == 1, "the job is not one consumer"
+        assert len({use["id"] for use in self.cluster.json("secret consumers")["consumers"]}) == 1, "the job is not one consumer"
         for account in self.accounts:
             assert not account.server.accepts(*self.logins[account]), f"the old password of {account.secret} still logs in"
             self.logins[account] = account.login()

@@ -14,7 +14,7 @@ HEAVY = ["processes-forkserver", "dataloader-fork", "dataloader-forkserver", "da
 @pytest.mark.parametrize("model", LIGHT + [pytest.param(model, marks=pytest.mark.heavy) for model in HEAVY])
 def test_workers_follow_and_acknowledge(cluster, secret, transport, tmp_path, model):
     def versions():
-        return [int(consumer["version"]) for consumer in cluster.json(f"consumers {secret}")["consumers"]]
+        return [int(consumer["version"]) for consumer in cluster.json(f"secret consumers {secret}")["consumers"]]
 
     env = {"SECRET": secret, "MARKS": str(tmp_path), "RAY_USAGE_STATS_ENABLED": "0"}
     with Process(sys.executable, Path(__file__).with_name("workers.py"), model, env=env) as job:

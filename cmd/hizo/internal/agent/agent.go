@@ -1,5 +1,5 @@
 // Package agent keeps the jobs of a host supplied with secrets. It writes files from templates, runs a command with the
-// values in its environment, and answers on a Unix socket. It tells the cluster which versions are in use, so that a
+// values in its environment, and serves them on a Unix socket. It tells the cluster which versions are in use, so that a
 // rotation can wait. If the pipeline allows it, the agent keeps the values on disk, encrypted, for a start while the
 // cluster can't be reached.
 //
@@ -37,7 +37,7 @@ type Agent struct {
 	source  values.Source
 	cluster *client.Client
 	id      string           // as a consumer
-	away    func(error) bool // reports whether an error means that the cluster can't answer now
+	away    func(error) bool // reports whether an error means that the cluster is unavailable
 	log     *slog.Logger
 	cache   *cache // nil: nothing is kept on disk
 
@@ -338,11 +338,11 @@ func (a *Agent) command(ctx context.Context, first *values.Set) result {
 	values.WarnOfReferences(cfg.Argv, a.environ, first, "list it below variables", func(format string, args ...any) {
 		a.log.Warn(strings.TrimPrefix(fmt.Sprintf(format, args...), "warning: "))
 	})
-	keeper := child.NewKeeper(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
-	defer keeper.Close()
+	supervisor := child.NewSupervisor(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
+	defer supervisor.Close()
 	status, err := supervise.Run(ctx, supervise.Config{
-		Job:    &job{path: path, argv: cfg.Argv, needs: cfg.Variables, environ: a.environ},
-		Keeper: keeper, First: first, News: a.news,
+		Job:        &job{path: path, argv: cfg.Argv, needs: cfg.Variables, environ: a.environ},
+		Supervisor: supervisor, First: first, News: a.news,
 		InUse:    func(versions map[string]uint32) { values.Replace(a.used, versions) },
 		OnChange: cfg.reaction, Splay: cfg.Splay.or(10 * time.Second), Stop: cfg.stop, Grace: cfg.KillAfter.or(30 * time.Second),
 		Note: a.note, Output: os.Stderr,

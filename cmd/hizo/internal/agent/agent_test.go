@@ -394,7 +394,7 @@ func TestNotAllowedIsNotCached(t *testing.T) {
 	}
 }
 
-func ask(t *testing.T, path, url string) (int, answer) {
+func ask(t *testing.T, path, url string) (int, valueResponse) {
 	t.Helper()
 	client := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
@@ -411,7 +411,7 @@ func ask(t *testing.T, path, url string) (int, answer) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var a answer
+	var a valueResponse
 	if err := json.Unmarshal(b, &a); err != nil {
 		t.Fatalf("%s: %v", b, err)
 	}
@@ -421,9 +421,9 @@ func ask(t *testing.T, path, url string) (int, answer) {
 func TestSocket(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "s")
-	stranger := os.Getuid() + 1
+	otherUser := os.Getuid() + 1
 	cfg := configure(t, dir, fmt.Sprintf("%s\nsocket:\n  path: s\n  allow:\n    - {user: %q, variables: [PW]}\n    - {user: %q, variables: [OTHER]}\n",
-		variables, strconv.Itoa(os.Getuid()), strconv.Itoa(stranger)))
+		variables, strconv.Itoa(os.Getuid()), strconv.Itoa(otherUser)))
 	src := newSource(set(1, "one", "a"), nil)
 	r := run(t, cfg, src)
 	await(t, "the socket", func() bool { c, err := net.Dial("unix", path); _ = err == nil && c.Close() == nil; return err == nil })
@@ -439,7 +439,7 @@ func TestSocket(t *testing.T) {
 	if code, a := ask(t, path, "/v1/values"); code != 200 || len(a.Values) != 1 || a.Values[0].Name != "PW" || a.Values[0].Value != nil {
 		t.Errorf("%d, %+v", code, a)
 	}
-	waited := make(chan answer)
+	waited := make(chan valueResponse)
 	go func() {
 		_, a := ask(t, path, "/v1/values/PW?after=1&wait=5m")
 		waited <- a

@@ -55,7 +55,7 @@ func (c *AWSConfig) check() (err error) {
 	return err
 }
 
-// awsCredentials is the answer that SDKs expect (AWS SDKs and Tools Reference Guide, "Container credential provider").
+// awsCredentials is the response that SDKs expect (AWS SDKs and Tools Reference Guide, "Container credential provider").
 type awsCredentials struct {
 	AccessKeyID     string `json:"AccessKeyId"`
 	SecretAccessKey string `json:"SecretAccessKey"`
@@ -84,7 +84,7 @@ func (s *secrets) accessKey(ctx context.Context, secret name.Resource, lifetime 
 	})
 }
 
-// listen starts to answer. environ has the variables that lead an SDK to the server.
+// listen starts serving. environ has the variables that lead an SDK to the server.
 func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, environ []string, err error) {
 	token, err := c.token()
 	if err != nil {
@@ -110,7 +110,7 @@ func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, e
 		if uid == nobody {
 			return maxOfUser
 		}
-		return maxOfCrowd
+		return maxOnDemand
 	}), log)
 	return server, []string{"AWS_CONTAINER_CREDENTIALS_FULL_URI=http://" + l.Addr().String() + "/", "AWS_CONTAINER_AUTHORIZATION_TOKEN=" + token}, nil
 }

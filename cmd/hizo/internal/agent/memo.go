@@ -9,16 +9,16 @@ import (
 // maxEntries bounds a memo. Above it, a new entry replaces a random one.
 const maxEntries = 4096
 
-// memo keeps answers of the cluster, so that any number of processes cause one call.
+// memo caches the cluster's responses, so that any number of processes cause one call.
 type memo[K comparable, V any] struct {
 	mu      sync.Mutex
 	entries map[K]*entry[V]
 }
 
-// entry is one call and its answer.
+// entry is one call and its response.
 type entry[V any] struct {
 	began time.Time
-	valid context.Context // ends when the answer must not be given to later callers
+	valid context.Context // ends when the response must not be given to later callers
 	drop  context.CancelFunc
 
 	ready chan struct{} // closed when value and err are set
@@ -26,7 +26,7 @@ type entry[V any] struct {
 	err   error
 }
 
-// get returns the valid entry of a key when it is ready. Without one it calls fetch, which also says how long its answer is valid.
+// get returns the valid entry of a key when it is ready. Without one it calls fetch, which also says how long its response is valid.
 // fetch goes on if ctx ends, because others may wait for it. The error is that of ctx, or that of the returned entry.
 func (m *memo[K, V]) get(ctx context.Context, key K, fetch func() (V, time.Duration, error)) (*entry[V], error) {
 	m.mu.Lock()
@@ -77,7 +77,7 @@ func (m *memo[K, V]) fill(key K, e *entry[V], fetch func() (V, time.Duration, er
 	})
 }
 
-// drop ends the entries that are outdated. It shows a call that has no answer yet with the zero value.
+// drop ends the entries that are outdated. It shows a call that has no response yet with the zero value.
 func (m *memo[K, V]) drop(outdated func(K, V) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -213,7 +213,7 @@ func (ps *processes) follow(ctx context.Context, secret name.Resource, f *follow
 func (ps *processes) sum(ctx context.Context, report func(map[string]uint32)) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	for values.Sleep(ctx, 10*time.Millisecond) { // a crowd is counted once, not once for each process
+	for values.Sleep(ctx, 10*time.Millisecond) { // one scan covers a burst of new processes
 		select {
 		case <-ps.changed:
 		case <-tick.C:

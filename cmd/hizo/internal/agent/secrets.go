@@ -15,7 +15,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// How long the agent gives out an answer of the cluster.
+// How long the agent caches a response.
 const (
 	keepWatched   = 15 * time.Minute // the watch ends it earlier, except where a policy reads the time
 	keepUnwatched = 10 * time.Second
@@ -101,7 +101,7 @@ func (s *secrets) changed(c client.Change) {
 	}
 }
 
-// keep says how long an answer is valid.
+// keep returns how long a response may be cached.
 func (s *secrets) keep(err error) time.Duration {
 	switch {
 	case err != nil && !refused(err):
@@ -128,7 +128,7 @@ func (s *secrets) get(ctx context.Context, ref name.Reference, followed bool) (*
 	})
 }
 
-// refresh makes the next get return an answer that is newer than this call. All processes together cause one call a second.
+// refresh makes the next get return a response that is newer than this call. All processes together cause one call a second.
 func (s *secrets) refresh(ctx context.Context, ref name.Reference, followed bool) {
 	asked := time.Now()
 	if e, _ := s.get(ctx, ref, followed); e != nil && e.began.Before(asked) && values.Sleep(ctx, keepAtLeast-time.Since(e.began)) {

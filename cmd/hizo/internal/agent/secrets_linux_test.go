@@ -23,8 +23,8 @@ import (
 )
 
 var (
-	crowdSize = flag.Int("processes", 64, "processes of one host in TestOnDemand/crowd")
-	fleetSize = flag.Int("hosts", 20, "agents in TestOnDemand/fleet, at most 1000")
+	processCount = flag.Int("processes", 64, "processes of one host in TestOnDemand/many")
+	fleetSize    = flag.Int("hosts", 20, "agents in TestOnDemand/fleet, at most 1000")
 )
 
 func TestOnDemand(t *testing.T) {
@@ -33,7 +33,7 @@ func TestOnDemand(t *testing.T) {
 		name string
 		test func(*site)
 	}{
-		{"changes", testChanges}, {"access", testAccess}, {"revoked", testRevoked}, {"crowd", testCrowd}, {"fleet", testFleet},
+		{"changes", testChanges}, {"access", testAccess}, {"revoked", testRevoked}, {"many", testManyProcesses}, {"fleet", testFleet},
 		{"dead", testDead}, {"aws", testAWS}, {"stuck", testStuck},
 	} {
 		t.Run(tt.name, func(t *testing.T) { tt.test(newSite(t, c, tt.name)) })
@@ -65,9 +65,9 @@ func testAccess(s *site) {
 	}
 	other := fmt.Sprintf("allow: [{user: '%d', secrets: ['*']}", os.Getuid()+1)
 	h := s.host(s.workload.Client, strings.Replace(allowing("access/db, access/team/"), "allow: [", other+", ", 1))
-	stranger := s.host(s.workload.Client, "socket: {path: s, "+other+"]}")
+	otherUser := s.host(s.workload.Client, "socket: {path: s, "+other+"]}")
 	for _, path := range []string{"secrets", "secrets/access/db", "processes/a"} {
-		stranger.answers("GET /v1/"+path, "", "403 Forbidden")
+		otherUser.answers("GET /v1/"+path, "", "403 Forbidden")
 	}
 	h.worker("a")
 	h.answers("GET /v1/secrets", "", `[{"secret":"access/db","version":1},{"secret":"access/team/a","version":1}]`)
@@ -103,9 +103,9 @@ func testRevoked(s *site) {
 // fork returns when n real processes have got db.
 func (h *host) fork(n int, mode string) (end func()) {
 	testenv.Programs(h.t, "perl")
-	cmd := exec.Command("perl", "testdata/crowd.pl", h.cfg.Socket.Path, h.db, strconv.Itoa(n), mode)
+	cmd := exec.Command("perl", "testdata/clients.pl", h.cfg.Socket.Path, h.db, strconv.Itoa(n), mode)
 	cmd.Stderr = os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // Linux shares processors by session, so the crowd does not starve the cluster
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // Linux shares CPU time by session, so the clients do not starve the cluster
 	in, err := cmd.StdinPipe()
 	h.must(nil, err)
 	out, err := cmd.StdoutPipe()
@@ -124,11 +124,11 @@ func (h *host) fork(n int, mode string) (end func()) {
 	return end
 }
 
-func testCrowd(s *site) {
+func testManyProcesses(s *site) {
 	h := s.host(s.workload.Client, "")
-	s.costs("inject:1", func() { h.fork(*crowdSize, "get")() })
+	s.costs("inject:1", func() { h.fork(*processCount, "get")() })
 	s.costs("consume:1", func() {
-		h.fork(*crowdSize, "follow")()
+		h.fork(*processCount, "follow")()
 		h.fork(8, "follow")() // the workers of the next epoch
 		s.shows(1, "")
 	})
@@ -228,7 +228,7 @@ func testAWS(s *site) {
 	addr, token := start(os.Getuid())
 	for _, got := range []map[string]string{get(addr, ""), get(addr, token+"x"), get(start(os.Getuid() + 1))} {
 		if got["reason"] != hizov1.ReasonPermissionDenied {
-			s.t.Errorf("a stranger got %v", got)
+			s.t.Errorf("another user got %v", got)
 		}
 	}
 	s.costs("inject:2", func() { // the two fields

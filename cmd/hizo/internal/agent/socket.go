@@ -32,17 +32,17 @@ import (
 //	GET /v1/values/NAME?after=3&wait=60s    the same, when the generation is newer or the time is over
 //
 // Encoding is "base64" for bytes that are not UTF-8. Errors are {"error": "…", "reason": "…"}. The kernel names the user of the process at
-// the other end (SO_PEERCRED). Values that the configuration does not allow this user are answered as not found.
+// the other end (SO_PEERCRED). Values that the configuration does not allow this user are reported as not found.
 
 // Limits of the socket.
 const (
 	maxWait       = 5 * time.Minute
 	maxHeader     = 8 << 10
 	headerTimeout = 10 * time.Second
-	writeTimeout  = 10 * time.Second // for a client that does not read its answer
+	writeTimeout  = 10 * time.Second // for a client that does not read its response
 	maxBody       = 64 << 10
 	maxOfUser     = 32       // connections of an allowed user, and of all other users together
-	maxOfCrowd    = 32 << 10 // connections of a user who gets secrets on demand: two for each process
+	maxOnDemand   = 32 << 10 // connections of a user who gets secrets on demand: two for each process
 )
 
 // socket is the listening socket and the values that it gives out.
@@ -68,7 +68,7 @@ func peerOf(r *http.Request) *counted {
 	return peer
 }
 
-// listen starts to answer at the socket.
+// listen starts serving on the socket.
 func listen(cfg SocketConfig, ps *processes, log *slog.Logger) (*socket, error) {
 	l, err := openSocket(cfg.Path, slices.ContainsFunc(cfg.Allow, func(a AllowConfig) bool { return int(a.uid) != os.Getuid() }))
 	if err != nil {
@@ -95,7 +95,7 @@ func (s *SocketConfig) user(conn net.Conn) uint32 {
 // connections returns how many connections a user may have open.
 func (s *SocketConfig) connections(uid uint32) int {
 	if len(s.secretsOf(uid)) > 0 {
-		return maxOfCrowd
+		return maxOnDemand
 	}
 	return maxOfUser
 }
@@ -182,15 +182,15 @@ func (s *socket) allowed(r *http.Request) []string {
 	return out
 }
 
-type answer struct {
-	Generation uint64   `json:"generation"`
-	Name       string   `json:"name,omitempty"`
-	Value      *string  `json:"value,omitempty"`
-	Encoding   string   `json:"encoding,omitempty"`
-	Secret     string   `json:"secret,omitempty"`
-	Version    uint32   `json:"version,omitempty"`
-	Values     []answer `json:"values,omitempty"`
-	Error      string   `json:"error,omitempty"`
+type valueResponse struct {
+	Generation uint64          `json:"generation"`
+	Name       string          `json:"name,omitempty"`
+	Value      *string         `json:"value,omitempty"`
+	Encoding   string          `json:"encoding,omitempty"`
+	Secret     string          `json:"secret,omitempty"`
+	Version    uint32          `json:"version,omitempty"`
+	Values     []valueResponse `json:"values,omitempty"`
+	Error      string          `json:"error,omitempty"`
 }
 
 // reply may have to wait until the client reads, so the caller must not hold a lock.
@@ -209,11 +209,11 @@ func refuse(w http.ResponseWriter, reason, text string) {
 func (s *socket) list(w http.ResponseWriter, r *http.Request) {
 	names := s.allowed(r)
 	s.mu.Lock()
-	a := answer{Generation: s.generation}
+	a := valueResponse{Generation: s.generation}
 	if s.set != nil {
 		for _, v := range s.set.Values {
 			if selects(names, v.Name) {
-				a.Values = append(a.Values, answer{Generation: s.generation, Name: v.Name, Secret: v.Secret, Version: v.Version})
+				a.Values = append(a.Values, valueResponse{Generation: s.generation, Name: v.Name, Secret: v.Secret, Version: v.Version})
 			}
 		}
 	}
@@ -249,7 +249,7 @@ func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	e := encode(v.Bytes.Reveal())
-	reply(w, http.StatusOK, answer{Generation: generation, Name: v.Name, Secret: v.Secret, Version: v.Version, Value: &e.Value, Encoding: e.Encoding})
+	reply(w, http.StatusOK, valueResponse{Generation: generation, Name: v.Name, Secret: v.Secret, Version: v.Version, Value: &e.Value, Encoding: e.Encoding})
 }
 
 // encoded is a value as JSON can carry it.

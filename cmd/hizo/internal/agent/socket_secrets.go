@@ -84,7 +84,7 @@ func (s *socket) listSecrets(w http.ResponseWriter, r *http.Request, peer *count
 	return nil
 }
 
-type secretAnswer struct {
+type secretResponse struct {
 	listed
 	Fields map[string]encoded `json:"fields"`
 }
@@ -106,7 +106,7 @@ func (s *socket) getSecret(w http.ResponseWriter, r *http.Request, peer *counted
 	if err != nil {
 		return err
 	}
-	a := secretAnswer{listed{secret.String(), got.GetVersion()}, map[string]encoded{}}
+	a := secretResponse{listed{secret.String(), got.GetVersion()}, map[string]encoded{}}
 	for field, value := range got.GetFields() {
 		a.Fields[field] = encode(value)
 	}
@@ -192,7 +192,7 @@ func denied(format string, args ...any) error {
 	return &client.Error{Reason: hizov1.ReasonPermissionDenied, Message: fmt.Sprintf(format, args...)}
 }
 
-// fail answers with an error and its reason.
+// fail responds with an error and its reason.
 func fail(w http.ResponseWriter, err error) {
 	reason := client.ReasonUnreachable
 	if e, ok := errors.AsType[*client.Error](err); ok {

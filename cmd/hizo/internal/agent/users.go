@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
 )
 
-// localUsers are the users of this machine whom a listener answers.
+// localUsers are the users of this machine whom a listener serves.
 type localUsers struct {
 	uids      []uint32
 	everybody bool

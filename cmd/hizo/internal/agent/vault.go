@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// vaultAPI answers the reads of Vault's HTTP API. It keeps no value: each read is an injection, so it is on record, and a
+// vaultAPI serves the reads of Vault's HTTP API. It keeps no value: each read is an injection, so it is audited, and a
 // revocation holds from the next read on. It drops every body, so the credentials of a client's login go nowhere.
 type vaultAPI struct {
 	*VaultConfig
@@ -27,7 +27,7 @@ type vaultAPI struct {
 	execution string
 }
 
-// localToken is the answer to every login. It gives no right: admit has decided already.
+// localToken is the response to every login. It grants no permission: admit has decided already.
 const localToken = "hizo-agent"
 
 func (v *vaultAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -43,7 +43,7 @@ func (v *vaultAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case req.IsStatus():
 		wire.WriteStatus(w, req, wire.Status{Initialised: true, ClusterName: "hizo-agent", ClusterID: "hizo-agent"})
 	default:
-		if a, err := v.answer(r, req); v.DeniedAsMissing && client.IsReason(err, hizov1.ReasonPermissionDenied) {
+		if a, err := v.respond(r, req); v.DeniedAsMissing && client.IsReason(err, hizov1.ReasonPermissionDenied) {
 			wire.WriteError(w, wire.NotFound())
 		} else if err != nil {
 			wire.WriteError(w, vaultError(err))
@@ -56,7 +56,7 @@ func (v *vaultAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // maxDropped is how many bytes of a body are read.
 const maxDropped = 32 << 20
 
-// dropBody reads the body, because many clients read no answer before they have sent everything. The server bounds the time.
+// dropBody reads the body, because many clients read no response before they have sent everything. The server bounds the time.
 func dropBody(r *http.Request) error {
 	n, err := io.CopyN(io.Discard, r.Body, maxDropped)
 	switch {
@@ -68,7 +68,7 @@ func dropBody(r *http.Request) error {
 	return nil
 }
 
-func (v *vaultAPI) answer(r *http.Request, req wire.Request) (*wire.Answer, error) {
+func (v *vaultAPI) respond(r *http.Request, req wire.Request) (*wire.Answer, error) {
 	now, post := time.Now(), req.Verb == http.MethodPost
 	token := wire.Token{Text: localToken, Principal: "workload/agent", Path: "auth/token/create", Issued: now.Unix(), Expires: now.Add(time.Hour).Unix()}
 	segments := strings.Split(req.Path, "/")
@@ -123,7 +123,7 @@ func (v *vaultAPI) read(ctx context.Context, req wire.Request, secret name.Resou
 	}
 	got, err := inject.FetchWhole(ctx, v.secrets, inject.WholeRequest{Execution: v.execution, Secret: secret, Version: number})
 	if client.IsReason(err, hizov1.ReasonDeleted) || client.IsReason(err, hizov1.ReasonDestroyed) {
-		known, _ := v.describe(ctx, secret.Vault, secret.Path) // without it, the answer is a plain 404
+		known, _ := v.describe(ctx, secret.Vault, secret.Path) // without it, the response is a plain 404
 		if gone := wire.Gone(known.GetVersions(), number); gone != nil {
 			return gone, nil
 		}

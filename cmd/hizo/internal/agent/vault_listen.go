@@ -14,7 +14,7 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// VaultConfig says where the agent answers the reads of Vault's HTTP API, and to whom.
+// VaultConfig says where the agent serves the reads of Vault's HTTP API, and to whom.
 type VaultConfig struct {
 	Socket  string   `yaml:"socket"`  // path of a Unix socket
 	Listen  string   `yaml:"listen"`  // a loopback address with its port
@@ -22,7 +22,7 @@ type VaultConfig struct {
 	Refresh Duration `yaml:"refresh"` // how often clients are told to read again; default 1m
 	// RequireHeader demands X-Vault-Request at Listen; default true. A program that is tricked into fetching a URL does not send it.
 	RequireHeader *bool `yaml:"require_request_header"`
-	// DeniedAsMissing answers 404 instead of 403 for what the identity may not have, for clients that try one path after another.
+	// DeniedAsMissing returns 404 instead of 403 for what the identity may not have, for clients that try one path after another.
 	DeniedAsMissing bool `yaml:"denied_as_missing"`
 
 	allowed localUsers
@@ -45,7 +45,7 @@ func (c *VaultConfig) check() (err error) {
 	return err
 }
 
-// listen starts to answer. Closing the server closes its listeners.
+// listen starts serving. Closing the server closes its listeners.
 func (v *vaultAPI) listen(log *slog.Logger) (*http.Server, error) {
 	server := newServer(v, log)
 	server.ReadTimeout = headerTimeout
@@ -68,7 +68,7 @@ func (v *vaultAPI) listen(log *slog.Logger) (*http.Server, error) {
 	return server, err
 }
 
-// admit refuses other users, and requests that an allowed user's browser or web server makes for a stranger.
+// admit refuses other users, and requests that an allowed user's browser or web server makes on behalf of a third party.
 func (c *VaultConfig) admit(r *http.Request) error {
 	if peerOf(r) == nil {
 		return wire.Denied("this user of the machine is not in vault_api.users of the agent")

@@ -103,7 +103,7 @@ func (c *connection) begin(ctx context.Context, refused *protocol.Credential) (*
 }
 
 // closeIfOutdated makes a client that keeps its connection between requests connect again, to the new route. What is left of an
-// answer can still be written. Broker.mu is held.
+// response can still be written. Broker.mu is held.
 func (c *connection) closeIfOutdated() {
 	if half, ok := c.conn.(interface{ CloseRead() error }); ok && c.route != c.u.route && len(c.sessions) == 0 {
 		_ = half.CloseRead() // it may be closed already

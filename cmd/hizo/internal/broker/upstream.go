@@ -65,7 +65,7 @@ func (b *Broker) newLeases(h *upstreams.Handle) *values.Leases {
 
 // watch has the cluster confirm the grant again and again.
 func (u *upstream) watch() {
-	var have upstreams.State // the zero state is answered at once
+	var have upstreams.State // a request with the zero state returns immediately
 	for pause := retryFirst; u.b.life.Err() == nil; {
 		asked := time.Now()
 		state, err := u.handle.Await(u.b.life, have)

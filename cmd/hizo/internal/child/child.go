@@ -7,7 +7,7 @@
 //     the foreground of its terminal, the child takes its place there.
 //   - If masked output goes to a terminal, the child gets a terminal of its own (a PTY) in a session of its own. Window
 //     sizes, keys and ^C are passed on. ^Z stops the child and this process, as a shell expects.
-//   - A Keeper starts children one after another, so that a command can be restarted.
+//   - A Supervisor starts children one after another, so that a command can be restarted.
 //
 // A child has ended when its first process has ended. Only Stop ends other processes that it left in its group. If this
 // process is killed (SIGKILL), the child goes on, but nobody reads its masked output any more.
@@ -68,7 +68,7 @@ func (s Status) ExitCode() int {
 }
 
 // Raise ends this process by the signal that ended the child, if that is SIGHUP, SIGINT, SIGTERM or SIGKILL. Otherwise it returns:
-// the Go runtime handles other signals itself, and process 1 can't end by a signal of its own. Close the Keeper first.
+// the Go runtime handles other signals itself, and process 1 can't end by a signal of its own. Close the Supervisor first.
 func (s Status) Raise() {
 	switch s.Signal {
 	case unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGKILL:
@@ -87,7 +87,7 @@ func (s Status) String() string {
 
 // Child is a running command.
 type Child struct {
-	k       *Keeper
+	k       *Supervisor
 	process *os.Process
 	pid     int      // also the id of its process group
 	pty     *os.File // our end of the child's own terminal; nil: it has none

@@ -42,7 +42,7 @@ func parent(value string, argv []string) int {
 	if value != "-" {
 		cmd.Masks = mask.New([]byte(value))
 	}
-	k := child.NewKeeper(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
+	k := child.NewSupervisor(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
 	defer k.Close()
 	c, err := k.Start(cmd)
 	if err != nil {
@@ -352,13 +352,13 @@ func TestForwardsSignals(t *testing.T) {
 	}
 }
 
-func start(t *testing.T, script string) (*child.Keeper, *child.Child, *bufio.Reader) {
+func start(t *testing.T, script string) (*child.Supervisor, *child.Child, *bufio.Reader) {
 	t.Helper()
 	r, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	k := child.NewKeeper(child.Streams{Out: w, Err: w})
+	k := child.NewSupervisor(child.Streams{Out: w, Err: w})
 	t.Cleanup(func() { k.Close(); r.Close() })
 	c, err := k.Start(child.Command{Path: "/bin/sh", Argv: []string{"sh", "-c", script}, Env: os.Environ()})
 	if err != nil {
@@ -425,7 +425,7 @@ func TestStatus(t *testing.T) {
 // A command without variables gets none. The environment of this process has its credentials.
 func TestNoVariablesAreNone(t *testing.T) {
 	t.Setenv("HIZO_TOKEN", "of the parent")
-	k := child.NewKeeper(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
+	k := child.NewSupervisor(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
 	defer k.Close()
 	c, err := k.Start(child.Command{Path: "/bin/sh", Argv: []string{"sh", "-c", `test -z "$HIZO_TOKEN"`}})
 	if err != nil {

@@ -40,7 +40,7 @@ func (e *StartError) Unwrap() error { return e.Err }
 
 // Replace runs the command and ends this process with the command's exit code. It returns only if the start fails.
 func (c Command) Replace() error {
-	child, err := NewKeeper(Streams{os.Stdin, os.Stdout, os.Stderr}).Start(c)
+	child, err := NewSupervisor(Streams{os.Stdin, os.Stdout, os.Stderr}).Start(c)
 	if err == nil {
 		os.Exit(child.Status().Code)
 	}
@@ -108,33 +108,33 @@ func (s Status) String() string { return fmt.Sprintf("exited with %d", s.Code) }
 // Streams are the standard streams of this process.
 type Streams struct{ In, Out, Err *os.File }
 
-// Keeper starts a child, and keeps this process alive until the child has ended.
-type Keeper struct {
+// Supervisor starts a child, and keeps this process alive until the child has ended.
+type Supervisor struct {
 	PassIgnored bool // has no meaning on Windows
 
 	streams Streams
 	signals chan os.Signal
 }
 
-// NewKeeper makes a Keeper. From now on Ctrl-C and Ctrl-Break don't end this process.
-func NewKeeper(s Streams) *Keeper {
-	k := &Keeper{streams: s, signals: make(chan os.Signal, 1)}
+// NewSupervisor returns a Supervisor. From now on Ctrl-C and Ctrl-Break don't end this process.
+func NewSupervisor(s Streams) *Supervisor {
+	k := &Supervisor{streams: s, signals: make(chan os.Signal, 1)}
 	// After signal.Ignore, Ctrl-C would still end this process. SIGTERM means that the console window is closing.
 	signal.Notify(k.signals, os.Interrupt, syscall.SIGTERM)
 	return k
 }
 
 // Close stops catching the events of the console.
-func (k *Keeper) Close() { signal.Stop(k.signals) }
+func (k *Supervisor) Close() { signal.Stop(k.signals) }
 
 // Signals returns the events of the console.
-func (k *Keeper) Signals() <-chan os.Signal { return k.signals }
+func (k *Supervisor) Signals() <-chan os.Signal { return k.signals }
 
 // Forward does nothing, because the console has told the child already.
-func (*Keeper) Forward(os.Signal) {}
+func (*Supervisor) Forward(os.Signal) {}
 
 // Start starts a command.
-func (k *Keeper) Start(command Command) (*Child, error) {
+func (k *Supervisor) Start(command Command) (*Child, error) {
 	cmd, err := command.prepare()
 	if err != nil {
 		return nil, err

@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// owned holds the children whose exit status a part of this program waits for. A Keeper reaps all others as orphans. The list is
+// owned holds the children whose exit status a part of this program waits for. A Supervisor reaps all others as orphans. The list is
 // global because children belong to the whole process.
 var owned = struct {
 	sync.Mutex
@@ -38,7 +38,7 @@ func startOwned(cmd *exec.Cmd) error {
 	})
 }
 
-// Run is cmd.Run for a process that may have a Keeper. The Keeper would otherwise take the command's exit status.
+// Run is cmd.Run for a process that may have a Supervisor. The Supervisor would otherwise take the command's exit status.
 func Run(cmd *exec.Cmd) error {
 	if err := startOwned(cmd); err != nil {
 		return err

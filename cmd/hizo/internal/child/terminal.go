@@ -118,7 +118,7 @@ const keyPoll = 200 * time.Millisecond
 
 // passKeys copies keys to the newest child's terminal while this process is in the foreground. In the background the kernel
 // would stop this process for reading.
-func (k *Keeper) passKeys() {
+func (k *Supervisor) passKeys() {
 	keys := make([]byte, 4096)
 	for {
 		select {
@@ -149,7 +149,7 @@ func (k *Keeper) passKeys() {
 
 // typed passes keys on. The suspend key (^Z) stops the child and this process. The child's own terminal could not do that,
 // because the kernel does not let it stop the leader of its session.
-func (k *Keeper) typed(keys []byte) {
+func (k *Supervisor) typed(keys []byte) {
 	c := k.newest()
 	for len(keys) > 0 {
 		n := len(keys)

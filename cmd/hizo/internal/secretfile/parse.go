@@ -29,7 +29,7 @@ var (
 	looksCSV    = regexp.MustCompile(`^Key,Value\r?\n`)
 )
 
-// Parse reads a file. The format is "env", "json" or "yaml" for plain names and values, or "auto", which also recognises
+// Parse reads a file. The format is "env", "json" or "yaml" for plain names and values, or "auto", which also recognizes
 // exports. The result has at least one secret, and each secret has at least one field.
 func Parse(text []byte, format string) (*File, error) {
 	text = bytes.TrimPrefix(text, []byte("\ufeff"))
@@ -121,7 +121,7 @@ func (f *File) documents(text []byte, auto bool) error {
 	for _, doc := range docs {
 		tool := ""
 		if auto {
-			tool = recognise(doc)
+			tool = recognize(doc)
 		}
 		f.Format = cmp.Or(tool, f.Format)
 		if err := f.export(tool, doc, len(docs) > 1); err != nil {

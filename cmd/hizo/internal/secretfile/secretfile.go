@@ -64,7 +64,7 @@ func Marshal(secrets map[string]Secret) []byte {
 	for path, s := range secrets {
 		objects[path] = s.Object()
 	}
-	if one := objects[""]; len(objects) == 1 && one != nil && recognise(one) == "" {
+	if one := objects[""]; len(objects) == 1 && one != nil && recognize(one) == "" {
 		return one
 	}
 	return marshal(map[string]any{"$secrets": objects})

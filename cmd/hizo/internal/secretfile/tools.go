@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// recognise names the tool that has written a JSON document, or returns "" for plain names and values.
-func recognise(doc []byte) string {
+// recognize names the tool that has written a JSON document, or returns "" for plain names and values.
+func recognize(doc []byte) string {
 	var list []json.RawMessage
 	var computed map[string]struct{ Computed json.RawMessage }
 	switch {

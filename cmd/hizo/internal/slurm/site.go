@@ -31,7 +31,7 @@ import (
 
 // Files in the directory of a site, beside the scripts prolog, task-prolog and epilog.
 const (
-	PublicKeys = "jwks.json"  // for `hizo issuer put`
+	PublicKeys = "jwks.json"  // for `hizo auth issuer put`
 	Settings   = "slurm.conf" // for Slurm
 	keyFile    = "key.json"   // the private key as a JWK; only root can read it
 	siteFile   = "site.json"
@@ -51,15 +51,15 @@ type Site struct {
 
 // rootScript takes the program, its command and the directory.
 const rootScript = `#!/bin/sh
-# Written by "hizo slurm setup". It exits with 0 whatever happens, because Slurm would drain the node.
+# Written by "hizo integration slurm setup". It exits with 0 whatever happens, because Slurm would drain the node.
 export PATH=/usr/bin:/bin
-timeout -s KILL 20 '%[1]s' slurm %[2]s --dir '%[3]s' 2>&1 | timeout -s KILL 21 logger -t "hizo-%[2]s"
+timeout -s KILL 20 '%[1]s' integration slurm %[2]s --dir '%[3]s' 2>&1 | timeout -s KILL 21 logger -t "hizo-%[2]s"
 exit 0
 `
 
 // taskScript takes the addresses, the CA file and RunDir.
 const taskScript = `#!/bin/sh
-# Written by "hizo slurm setup". It runs as the job's user, and Slurm changes the task's environment as it says.
+# Written by "hizo integration slurm setup". It runs as the job's user, and Slurm changes the task's environment as it says.
 echo 'export HIZO_ADDRS=%s'
 echo 'export HIZO_CACERT=%s'
 echo "export HIZO_WORKLOAD_TOKEN_FILE=%s/$SLURM_JOB_ID@$SLURMD_NODENAME/token"
@@ -70,7 +70,7 @@ echo 'unset HIZO_TOKEN_FILE'
 exit 0
 `
 
-const settings = `# Written by "hizo slurm setup".
+const settings = `# Written by "hizo integration slurm setup".
 Prolog=%[1]s/prolog
 TaskProlog=%[1]s/task-prolog
 Epilog=%[1]s/epilog

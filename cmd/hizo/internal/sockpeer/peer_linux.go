@@ -51,7 +51,7 @@ func peerCredentials(conn net.Conn) (*unix.Ucred, error) {
 	return cred, failed
 }
 
-// socketID, diagRequest and diagAnswer are inet_diag_sockid, inet_diag_req_v2 and inet_diag_msg of sock_diag(7).
+// socketID, diagRequest and diagResponse are inet_diag_sockid, inet_diag_req_v2 and inet_diag_msg of sock_diag(7).
 type socketID struct {
 	Ports     [2][2]byte // the socket's own, then its peer's; big-endian
 	Addresses [2][16]byte
@@ -66,7 +66,7 @@ type diagRequest struct {
 	ID                     socketID
 }
 
-type diagAnswer struct {
+type diagResponse struct {
 	unix.NlMsghdr
 	_, State, _, _      uint8
 	ID                  socketID
@@ -97,7 +97,7 @@ func loopbackUID(conn *net.TCPConn) (uint32, error) {
 	if err := binary.Write(kernel, binary.NativeEndian, req); err != nil {
 		return 0, err
 	}
-	var got diagAnswer
+	var got diagResponse
 	buffer := make([]byte, 1024)
 	n, err := kernel.Read(buffer)
 	if err == nil {

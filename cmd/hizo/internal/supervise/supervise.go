@@ -36,17 +36,17 @@ type Job interface {
 
 // Config of a supervision.
 type Config struct {
-	Job      Job
-	Keeper   *child.Keeper
-	First    *values.Set        // the values at the start
-	News     <-chan *values.Set // newer values; nil: there will be none
-	InUse    func(versions map[string]uint32)
-	OnChange Reaction
-	Splay    time.Duration  // longest random pause before acting
-	Stop     syscall.Signal // signal that asks the command to end; 0: SIGTERM
-	Grace    time.Duration  // time before SIGKILL, and for a reload command
-	Note     func(format string, args ...any)
-	Output   *os.File // of a reload command
+	Job        Job
+	Supervisor *child.Supervisor
+	First      *values.Set        // the values at the start
+	News       <-chan *values.Set // newer values; nil: there will be none
+	InUse      func(versions map[string]uint32)
+	OnChange   Reaction
+	Splay      time.Duration  // longest random pause before acting
+	Stop       syscall.Signal // signal that asks the command to end; 0: SIGTERM
+	Grace      time.Duration  // time before SIGKILL, and for a reload command
+	Note       func(format string, args ...any)
+	Output     *os.File // of a reload command
 }
 
 // supervision is the state of one Run. One goroutine owns it.
@@ -80,12 +80,12 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 			done = nil
 		}
 		select {
-		case sig := <-s.Keeper.Signals():
+		case sig := <-s.Supervisor.Signals():
 			switch sig {
 			case syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGHUP:
 				s.ending = true
 			}
-			s.Keeper.Forward(sig)
+			s.Supervisor.Forward(sig)
 		case <-done:
 			return s.child.Status(), nil
 		case set, ok := <-s.News:
@@ -118,7 +118,7 @@ func (s *supervision) start(set *values.Set) error {
 	if err != nil {
 		return err
 	}
-	c, err := s.Keeper.Start(cmd)
+	c, err := s.Supervisor.Start(cmd)
 	for _, f := range cmd.Files {
 		f.Close()
 	}

@@ -117,7 +117,7 @@ func start(t *testing.T, mode string, cfg supervise.Config) *run {
 	}
 	x := &run{t: t, news: make(chan *values.Set), out: bufio.NewReader(r), ended: make(chan struct{})}
 	cfg.Job = &job{dir: t.TempDir(), mode: mode}
-	cfg.Keeper = child.NewKeeper(child.Streams{Out: w, Err: w})
+	cfg.Supervisor = child.NewSupervisor(child.Streams{Out: w, Err: w})
 	cfg.First, cfg.News = set(1, "one", "uno"), x.news
 	cfg.Output = w
 	if cfg.Grace == 0 {
@@ -144,7 +144,7 @@ func start(t *testing.T, mode string, cfg supervise.Config) *run {
 			case <-time.After(20 * time.Millisecond):
 			}
 		}
-		cfg.Keeper.Close()
+		cfg.Supervisor.Close()
 		w.Close()
 		r.Close()
 	})

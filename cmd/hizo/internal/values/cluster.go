@@ -61,7 +61,7 @@ type MissingError struct {
 }
 
 func (e *MissingError) Error() string {
-	return fmt.Sprintf("the pipeline %s expects sealed values in these variables, which this job does not have: %s: set them in its environment or in an --env-file to the output of `hizo seal`",
+	return fmt.Sprintf("the pipeline %s expects sealed values in these variables, which this job does not have: %s: set them in its environment or in an --env-file to the output of `hizo pipeline encrypt`",
 		e.Pipeline, strings.Join(e.Variables, ", "))
 }
 

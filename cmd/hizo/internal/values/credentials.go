@@ -59,7 +59,7 @@ func listed(names []string, name string) bool {
 	return slices.ContainsFunc(names, func(n string) bool { return n == name || runtime.GOOS == "windows" && strings.EqualFold(n, name) })
 }
 
-// tokenText finds a token, a secret id or an enrolment code of Hizo (auth.TokenKind).
+// tokenText finds a token, a secret id or an enrollment code of Hizo (auth.TokenKind).
 var tokenText = regexp.MustCompile(`hizo[sel]?_[0-9A-Za-z]{49}`)
 
 // isForCluster reports whether a value is a JWT for a Hizo cluster. GitLab puts one into a variable whose name the job chooses.

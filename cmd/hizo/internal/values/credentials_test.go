@@ -40,18 +40,19 @@ func TestCredentialsAreNotInherited(t *testing.T) {
 // Code that reads another variable to log in would let commands inherit it.
 func TestAllCredentialVariablesAreListed(t *testing.T) {
 	harmless := []string{"HIZO_ADDRS", "HIZO_CACERT", "HIZO_TRUST", "XDG_RUNTIME_DIR", "VISUAL", "EDITOR"}
+	harmless = append(harmless, "COLUMNS", "TERM", "NO_COLOR")
 	harmless = append(harmless, `BAO_"+key`, `VAULT_"+key`) // an import reads from Vault with them; they log nobody in to Hizo
 	read := regexp.MustCompile(`(?:os\.Getenv|os\.LookupEnv)\(([^)]*)\)|env:"([^"]*)"`)
-	files, err := filepath.Glob("../../*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	more, err := filepath.Glob("../*/*.go")
-	if err != nil {
-		t.Fatal(err)
+	var files []string
+	for _, pattern := range []string{"../../*.go", "../*/*.go", "../command/*/*.go"} {
+		found, err := filepath.Glob(pattern)
+		if err != nil || len(found) == 0 {
+			t.Fatalf("no files match %s: %v", pattern, err)
+		}
+		files = append(files, found...)
 	}
 	seen := 0
-	for _, file := range append(files, more...) {
+	for _, file := range files {
 		if strings.HasSuffix(file, "_test.go") || strings.HasSuffix(file, "values/credentials.go") {
 			continue
 		}

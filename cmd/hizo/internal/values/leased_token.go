@@ -19,11 +19,11 @@ type holder struct {
 }
 
 // held makes a call with the holder's token. If there is none or it was revoked, it takes the client's token.
-func held[Request, Answer any](ctx context.Context, h *holder, req Request, call func(context.Context, Request, ...grpc.CallOption) (*Answer, error)) (*Answer, error) {
+func held[Request, Response any](ctx context.Context, h *holder, req Request, call func(context.Context, Request, ...grpc.CallOption) (*Response, error)) (*Response, error) {
 	if h.token != "" {
-		answer, err := call(client.WithToken(ctx, h.token), req)
+		response, err := call(client.WithToken(ctx, h.token), req)
 		if !client.IsReason(err, hizov1.ReasonUnauthenticated) {
-			return answer, err
+			return response, err
 		}
 	}
 	token, err := h.cluster.CurrentToken(ctx)
@@ -35,9 +35,9 @@ func held[Request, Answer any](ctx context.Context, h *holder, req Request, call
 }
 
 func (h *holder) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest, _ ...grpc.CallOption) (*hizov1.IssueLeaseResponse, error) {
-	answer, err := held(ctx, h, req, h.LeaseServiceClient.Issue)
-	h.until = answer.GetRenewableUnix()
-	return answer, err
+	response, err := held(ctx, h, req, h.LeaseServiceClient.Issue)
+	h.until = response.GetRenewableUnix()
+	return response, err
 }
 
 func (h *holder) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest, _ ...grpc.CallOption) (*hizov1.Lease, error) {

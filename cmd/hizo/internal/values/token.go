@@ -34,10 +34,10 @@ func KeepToken(ctx context.Context, auth hizov1.AuthServiceClient, note func(for
 		if !Sleep(ctx, max(time.Until(expires)/2, leastPause)) {
 			return
 		}
-		answer, err := auth.Renew(ctx, &hizov1.RenewRequest{TtlSeconds: int64(max(ttl, time.Minute) / time.Second)})
+		response, err := auth.Renew(ctx, &hizov1.RenewRequest{TtlSeconds: int64(max(ttl, time.Minute) / time.Second)})
 		switch {
 		case err == nil:
-			expires = time.Unix(answer.GetExpiresUnix(), 0)
+			expires = time.Unix(response.GetExpiresUnix(), 0)
 		case time.Until(expires) <= 0:
 			return
 		}

@@ -76,7 +76,7 @@ func Resolved(variable string, value []byte) error {
 }
 
 // WarnOfReferences warns of references that a command gets as text: in its arguments, or in inherited variables that set does not
-// replace. They are not resolved, because a stranger may have written them, as the title of a pull request for example.
+// replace. They are not resolved, because an attacker may have written them, as the title of a pull request for example.
 func WarnOfReferences(argv, inherited []string, set *Set, advice string, note func(format string, args ...any)) {
 	for _, entry := range inherited {
 		key, text, _ := strings.Cut(entry, "=")
@@ -104,7 +104,7 @@ type Job struct {
 // Empty reports whether the run gets no values.
 func (j Job) Empty() bool { return len(j.Wants) == 0 && !j.Pipeline }
 
-// request makes the request for all values. at holds the index in the answer for each of Wants, or that of its first part.
+// request makes the request for all values. at holds the index in the response for each of Wants, or that of its first part.
 func (j Job) request() (r inject.Request, at []int) {
 	r = inject.Request{Execution: j.Execution, Pipeline: j.Pipeline, Consumer: j.Consumer}
 	index := map[name.Reference]int{}

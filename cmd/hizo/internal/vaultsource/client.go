@@ -1,5 +1,5 @@
 // Package vaultsource reads the secrets of a running Vault or OpenBao, and names what can't be copied. It changes nothing
-// there. Errors never repeat an answer's body, which may hold a value.
+// there. Errors never repeat a response's body, which may hold a value.
 package vaultsource
 
 import (
@@ -19,10 +19,10 @@ import (
 	"time"
 )
 
-// maxAnswer bounds one answer, in bytes. Vault accepts requests of half this size.
-const maxAnswer = 64 << 20
+// maxResponse bounds one response, in bytes. Vault accepts requests of half this size.
+const maxResponse = 64 << 20
 
-// Answers that concern one path. Any other error ends the import.
+// Errors that concern one path. Any other error ends the import.
 var (
 	errDenied  = errors.New("the token may not read it")
 	errMissing = errors.New("it does not exist, or its current version is deleted")
@@ -74,7 +74,7 @@ func FromEnvironment() (*Client, error) {
 	return c, nil
 }
 
-// get decodes the member "data" of an answer.
+// get decodes the member "data" of a response.
 func (c *Client) get(ctx context.Context, path, query string, data any) error {
 	u := c.address
 	u.Path, u.RawQuery = u.Path+"/v1/"+path, query
@@ -88,7 +88,7 @@ func (c *Client) get(ctx context.Context, path, query string, data any) error {
 		return err
 	}
 	defer resp.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 	defer clear(body)
 	switch {
 	case err != nil:
@@ -98,7 +98,7 @@ func (c *Client) get(ctx context.Context, path, query string, data any) error {
 	case resp.StatusCode == http.StatusNotFound:
 		return errMissing
 	case resp.StatusCode != http.StatusOK:
-		return fmt.Errorf("%q: Vault answers with status %d: check `vault status`, and repeat the import", path, resp.StatusCode)
+		return fmt.Errorf("%q: Vault returned status %d: check `vault status`, and repeat the import", path, resp.StatusCode)
 	case json.Unmarshal(body, &struct{ Data any }{data}) != nil:
 		return fmt.Errorf("%q: the answer has an unexpected form: check VAULT_ADDR", path)
 	}

@@ -86,7 +86,7 @@ func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 	if len(r.Secrets)+len(r.Omitted) == 0 {
 		return nil, fmt.Errorf("the token sees nothing in Vault at %q: name MOUNT or MOUNT/PATH as for `vault kv get`", below)
 	}
-	// Vault answers an expired token as it answers a missing right. That must not pass for a finished import.
+	// Vault returns the same error for an expired token and a missing permission. That must not pass for a finished import.
 	_, err = c.mounts(ctx)
 	return &r.Content, err
 }
@@ -176,8 +176,8 @@ func (r *reading) secret(ctx context.Context, m mount, path string) error {
 
 // logins has the folder of each method's members, and what replaces one of them.
 var logins = map[string]struct{ folder, next string }{
-	"approle": {"role", "hizo workload create"}, "userpass": {"users", "hizo user create"}, "cert": {"certs", "hizo cert issue"},
-	"jwt": {"role", "hizo binding put"}, "kubernetes": {"role", "hizo binding put"},
+	"approle": {"role", "hizo workload create"}, "userpass": {"users", "hizo user create"}, "cert": {"certs", "hizo auth cert issue"},
+	"jwt": {"role", "hizo auth binding put"}, "kubernetes": {"role", "hizo auth binding put"},
 }
 
 // access names policies, roles and users. None is copied: Vault's "read" may mean reveal or inject, and a person has to choose.

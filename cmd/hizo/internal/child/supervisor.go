@@ -1,0 +1,259 @@
+//go:build unix
+
+package child
+
+import (
+	"os"
+	"os/signal"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/creack/pty"
+	"golang.org/x/sys/unix"
+)
+
+// Streams are the standard streams of this process.
+type Streams struct{ In, Out, Err *os.File }
+
+// Supervisor starts children one after another. It gives each the terminal and the signals of this process.
+type Supervisor struct {
+	// PassIgnored has children begin with SIGHUP and SIGINT ignored if this process did, as under nohup.
+	PassIgnored bool
+
+	ignored []os.Signal
+	streams Streams
+	witness *witness
+	signals chan os.Signal
+	tty     *terminal // of this process; nil: there is none
+
+	mu    sync.Mutex
+	child *Child // the newest one
+	keys  bool   // passKeys runs
+	over  chan struct{}
+}
+
+// caught returns the signals that are passed on to the child. These are not: SIGURG, which the Go runtime uses; SIGCHLD,
+// which is about the child; SIGPIPE, which is about our own output; SIGTTIN and SIGTTOU, which must stop this process when
+// it uses the terminal in the background (if they were caught, the kernel would repeat the call for ever); and the signals
+// that C libraries use.
+func caught() []os.Signal {
+	var out []os.Signal
+	for n := syscall.Signal(1); n <= 64; n++ {
+		switch n {
+		case unix.SIGKILL, unix.SIGSTOP, unix.SIGURG, unix.SIGCHLD, unix.SIGPIPE, unix.SIGTTIN, unix.SIGTTOU, 32, 33, 34:
+		default:
+			out = append(out, n)
+		}
+	}
+	return out
+}
+
+// NewSupervisor returns a Supervisor. It catches signals from now on, so that none is lost before the first child has started.
+func NewSupervisor(s Streams) *Supervisor {
+	k := &Supervisor{streams: s, signals: make(chan os.Signal, 64), over: make(chan struct{})}
+	k.tty = openTerminal(s.In)
+	for _, sig := range []os.Signal{unix.SIGHUP, unix.SIGINT} {
+		if signal.Ignored(sig) {
+			k.ignored = append(k.ignored, sig)
+		}
+	}
+	signal.Notify(k.signals, caught()...)
+	reapOrphans(k.over)
+	k.witness = newWitness()
+	return k
+}
+
+// Close restores the terminal and stops catching signals.
+func (k *Supervisor) Close() {
+	signal.Stop(k.signals)
+	k.witness.close()
+	close(k.over)
+	if k.tty != nil {
+		k.tty.close()
+	}
+}
+
+// Signals returns the signals that this process gets. The caller passes each to Forward.
+func (k *Supervisor) Signals() <-chan os.Signal { return k.signals }
+
+// Start starts a command. The previous child must be done.
+func (k *Supervisor) Start(cmd Command) (*Child, error) {
+	c := &Child{k: k, exited: make(chan struct{}), done: make(chan struct{}), reaped: make(chan struct{})}
+	files := []*os.File{k.streams.In, k.streams.Out, k.streams.Err}
+	attr := &syscall.SysProcAttr{Setpgid: true}
+	var theirs []*os.File // the child's ends, which are closed here after the start
+	defer func() {
+		for _, f := range theirs {
+			f.Close()
+		}
+	}()
+	if cmd.Masks != nil {
+		var err error
+		if theirs, err = c.connect(files, attr); err != nil {
+			c.outputs.close()
+			return nil, err
+		}
+	}
+	if c.pty == nil && k.tty != nil && k.tty.ours() {
+		attr.Foreground, attr.Ctty = true, k.tty.fd
+	}
+	for _, f := range cmd.Files {
+		for len(files) <= int(f.Fd()) {
+			files = append(files, nil)
+		}
+		files[f.Fd()] = f
+	}
+	if c.pty != nil && k.tty != nil {
+		k.tty.raw() // before the child writes, because its own terminal converts line ends already
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.PassIgnored && len(k.ignored) > 0 {
+		signal.Ignore(k.ignored...)
+		defer signal.Notify(k.signals, k.ignored...) // the child may set a handler
+	}
+	env := append([]string{}, cmd.Env...) // for nil, the child would inherit the environment of this process
+	err := own(func() (int, error) {
+		c.started = time.Now()
+		p, err := os.StartProcess(cmd.Path, cmd.Argv, &os.ProcAttr{Env: env, Files: files, Sys: attr})
+		if err == nil {
+			c.process, c.pid = p, p.Pid
+		}
+		return c.pid, err
+	})
+	if err != nil {
+		c.outputs.close()
+		return nil, &StartError{err}
+	}
+	k.child = c
+	c.outputs.start(cmd.Masks)
+	if c.pty != nil && k.tty != nil && !k.keys {
+		k.keys = true
+		go k.passKeys()
+	}
+	go c.watch()
+	return c, nil
+}
+
+// connect puts masks between the child and our output. The child gets a terminal if our output is one, and a pipe
+// otherwise. It returns the child's ends.
+func (c *Child) connect(files []*os.File, attr *syscall.SysProcAttr) (theirs []*os.File, err error) {
+	streams := c.k.streams
+	outs := []*os.File{streams.Out, streams.Err}
+	for i, out := range outs {
+		fd := i + 1
+		switch {
+		case !isTerminal(out):
+			w, err := c.outputs.pipe(out)
+			if err != nil {
+				return theirs, err
+			}
+			files[fd], theirs = w, append(theirs, w)
+		case c.pty != nil:
+			files[fd] = files[attr.Ctty]
+		default:
+			ours, slave, err := pty.Open()
+			if err != nil {
+				return theirs, err
+			}
+			c.pty = ours
+			c.outputs.add(ours, out)
+			files[fd], theirs = slave, append(theirs, slave)
+			_ = pty.InheritSize(out, ours) // a terminal without a size works too
+			// The terminal belongs to a new session of the child. Ctty is the descriptor's number in the child.
+			*attr = syscall.SysProcAttr{Setsid: true, Setctty: true, Ctty: fd}
+			if isTerminal(streams.In) {
+				files[0] = slave
+			}
+		}
+	}
+	return theirs, nil
+}
+
+func (k *Supervisor) newest() *Child {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.child
+}
+
+// Forward passes a signal on to the child's group, unless the sender has signaled every process of the job.
+func (k *Supervisor) Forward(sig os.Signal) {
+	n, ok := sig.(syscall.Signal)
+	c := k.newest()
+	if !ok || c == nil {
+		return
+	}
+	switch {
+	case n == unix.SIGWINCH && c.pty != nil: // the kernel then sends SIGWINCH to the child
+		c.resize()
+	case n == unix.SIGTSTP:
+		// The kernel ignores SIGTSTP for a child that leads a session of its own.
+		if c.pty != nil {
+			n = unix.SIGSTOP
+		}
+		c.Signal(n)
+		k.suspend(unix.Getpid())
+	case n == unix.SIGCONT:
+		k.resume(c)
+		c.Signal(n)
+	case !k.witness.saw(n, c.started):
+		c.Signal(n)
+	}
+}
+
+func (c *Child) resize() {
+	for _, out := range []*os.File{c.k.streams.Out, c.k.streams.Err} {
+		if isTerminal(out) {
+			_ = pty.InheritSize(out, c.pty) // the terminal may have gone
+			return
+		}
+	}
+}
+
+// suspend restores the terminal and stops this process, or its whole group if whom is 0. SIGCONT ends the stop and reaches
+// Forward.
+func (k *Supervisor) suspend(whom int) {
+	if k.tty != nil {
+		k.tty.park()
+	}
+	_ = unix.Kill(whom, unix.SIGSTOP)
+}
+
+// resume prepares the terminal for the child again, if this process is in the foreground.
+func (k *Supervisor) resume(c *Child) {
+	if k.tty == nil {
+		return
+	}
+	k.tty.unpark()
+	if !k.tty.ours() {
+		return
+	}
+	if c.pty == nil {
+		k.tty.give(c.pid)
+		return
+	}
+	c.resize()
+	k.tty.raw()
+}
+
+// stopped handles a child that was stopped. On a terminal this process stops as well, because the shell waits for it.
+func (k *Supervisor) stopped(c *Child, sig syscall.Signal) {
+	switch {
+	case k.tty == nil || sig == unix.SIGSTOP:
+		// Without a terminal nobody typed ^Z. SIGSTOP comes from this package, which then also stops this process.
+	case c.pty == nil && (sig == unix.SIGTTIN || sig == unix.SIGTTOU) && k.tty.ours():
+		// The shell has put this process into the foreground without a signal.
+		k.tty.give(c.pid)
+		c.Signal(unix.SIGCONT)
+	default:
+		k.suspend(0)
+	}
+}
+
+// ended takes the terminal back from a child that has ended.
+func (k *Supervisor) ended(c *Child) {
+	if k.tty != nil && c.pty == nil {
+		k.tty.takeFrom(c.pid)
+	}
+}

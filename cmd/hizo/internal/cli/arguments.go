@@ -1,0 +1,90 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/hizo/hizo/api/name"
+)
+
+// The types of this file are arguments that the command line library checks while it parses. A mistyped name is
+// therefore reported before a command reads a value, asks a question or sends anything.
+
+// SecretName is an argument VAULT/PATH.
+type SecretName struct{ name.Resource }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (n *SecretName) UnmarshalText(text []byte) (err error) {
+	if where, _, ok := strings.Cut(strings.TrimPrefix(string(text), name.Scheme), "#"); ok {
+		return fmt.Errorf("%s is a reference, as jobs have them: write %s here, and the field with --field if the command takes one", text, where)
+	}
+	n.Resource, err = name.ParseResource(string(text))
+	return err
+}
+
+// PipelineName is an argument VAULT/NAME.
+type PipelineName struct{ name.PipelineName }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (n *PipelineName) UnmarshalText(text []byte) (err error) {
+	n.PipelineName, err = name.ParsePipeline(string(text))
+	return err
+}
+
+// LeaseRoleName is an argument VAULT/ROLE.
+type LeaseRoleName struct{ name.LeaseRole }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (n *LeaseRoleName) UnmarshalText(text []byte) (err error) {
+	n.LeaseRole, err = name.ParseLeaseRole(string(text))
+	return err
+}
+
+// UpstreamName is an argument VAULT/NAME.
+type UpstreamName struct{ name.Upstream }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (n *UpstreamName) UnmarshalText(text []byte) (err error) {
+	n.Upstream, err = name.ParseUpstream(string(text))
+	return err
+}
+
+// VaultPrefix is an argument VAULT or VAULT/PREFIX.
+type VaultPrefix struct{ Text, Vault, Prefix string }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (p *VaultPrefix) UnmarshalText(text []byte) error {
+	p.Text = string(text)
+	p.Vault, p.Prefix, _ = strings.Cut(p.Text, "/")
+	_, err := name.Vault(p.Vault)
+	return err
+}
+
+// ParseOptions reads the values of --option: NAME=VALUE, or NAME=@FILE for a file's content. The last one of a name wins.
+func ParseOptions(list []string) (map[string]string, error) {
+	out := make(map[string]string, len(list))
+	for _, text := range list {
+		option, value, ok := strings.Cut(text, "=")
+		if !ok || option == "" {
+			return nil, fmt.Errorf("--option %s: write NAME=VALUE or NAME=@FILE", option)
+		}
+		if file, is := strings.CutPrefix(value, "@"); is {
+			content, err := ReadFile(file, MaxInput)
+			if err != nil {
+				return nil, fmt.Errorf("--option %s: %w", option, err)
+			}
+			value = string(content)
+		}
+		out[option] = value
+	}
+	return out, nil
+}
+
+// PageSize is how many items the next request asks for, given --limit and the number of items so far. 0 leaves it to
+// the server.
+func PageSize(limit, have int) uint32 {
+	if limit <= 0 {
+		return 0
+	}
+	return uint32(min(limit-have, 1000))
+}

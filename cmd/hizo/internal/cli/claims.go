@@ -1,0 +1,40 @@
+package cli
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// ClaimFlag is a claim of a workload identity, as NAME=VALUE.
+type ClaimFlag string
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (c *ClaimFlag) UnmarshalText(text []byte) error {
+	if key, _, ok := strings.Cut(string(text), "="); !ok || key == "" {
+		return errors.New("a claim is NAME=VALUE, such as slurm.job=42")
+	}
+	*c = ClaimFlag(text)
+	return nil
+}
+
+// IsIn reports whether the record of a login shows the claim.
+func (c ClaimFlag) IsIn(r *hizov1.AuditRecord) bool {
+	key, want, _ := strings.Cut(string(c), "=")
+	have, ok := r.GetClaims()["claim."+key]
+	return ok && have == want
+}
+
+// ClaimsText lists claims in the form that --claim takes.
+func ClaimsText(claims map[string]string, without ...string) string {
+	var out []string
+	for _, key := range slices.Sorted(maps.Keys(claims)) {
+		if !slices.Contains(without, key) {
+			out = append(out, key+"="+claims[key])
+		}
+	}
+	return strings.Join(out, " ")
+}

@@ -1,0 +1,30 @@
+package cli
+
+import (
+	"os"
+
+	"golang.org/x/term"
+)
+
+// Style adds ANSI colors to text. The zero value leaves text unchanged.
+type Style struct{ enabled bool }
+
+// StyleOf returns the style for output to f, which may be nil. Color needs a terminal, a TERM other
+// than "" and "dumb", and an empty NO_COLOR (https://no-color.org).
+func StyleOf(f *os.File) Style {
+	name := os.Getenv("TERM")
+	return Style{os.Getenv("NO_COLOR") == "" && name != "" && name != "dumb" && term.IsTerminal(int(f.Fd()))}
+}
+
+// Bold marks a heading.
+func (s Style) Bold(text string) string { return s.apply("1", text) }
+
+func (s Style) red(text string) string    { return s.apply("1;31", text) }
+func (s Style) yellow(text string) string { return s.apply("33", text) }
+
+func (s Style) apply(code, text string) string {
+	if !s.enabled {
+		return text
+	}
+	return "\x1b[" + code + "m" + text + "\x1b[0m"
+}

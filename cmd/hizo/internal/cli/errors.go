@@ -1,0 +1,109 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// Exit codes.
+const (
+	ExitLocalError     = 1
+	ExitRejected       = 2
+	ExitUnknownOutcome = 3
+)
+
+// ExitError exits with this code and prints nothing: the command has already reported the error.
+type ExitError struct{ Code int }
+
+func (e *ExitError) Error() string { return fmt.Sprintf("exit code %d", e.Code) }
+
+// Fail prints an error and returns the exit code that belongs to it.
+func (s *Session) Fail(err error) int {
+	if e, ok := errors.AsType[*ExitError](err); ok {
+		return e.Code
+	}
+	text, code := DescribeError(err)
+	signaled := s.Ctx != nil && s.Ctx.Err() != nil && errors.Is(err, context.Canceled)
+	if code != ExitUnknownOutcome && (signaled || errors.Is(err, errInterrupted)) {
+		text, code = s.interrupted()
+	}
+	if mayContainUntrustedText(err) {
+		text = Printable(text)
+	}
+	prefix := StyleOf(s.Stderr).red("hizo:") + " "
+	for line := range strings.SplitSeq(strings.TrimRight(text, "\n"), "\n") {
+		fmt.Fprintln(s.Stderr, prefix+Printable(line))
+		prefix = "      " // so that no line can pass for a message of its own
+	}
+	return code
+}
+
+// mayContainUntrustedText reports whether err can contain text that others wrote. That holds for all
+// errors from the cluster, except those about the caller's own request.
+func mayContainUntrustedText(err error) bool {
+	if e, ok := errors.AsType[*client.Error](err); ok {
+		return e.Reason != hizov1.ReasonInvalid
+	}
+	_, ok := errors.AsType[*RotationFailedError](err)
+	return ok
+}
+
+// DescribeError returns the text of an error, with the next step for the user, and the exit code.
+func DescribeError(err error) (string, int) {
+	if e, ok := errors.AsType[*client.UnknownOutcomeError](err); ok {
+		return e.Error(), ExitUnknownOutcome
+	}
+	if e, ok := errors.AsType[*RotationFailedError](err); ok {
+		return e.Error(), ExitRejected
+	}
+	if errors.Is(err, client.ErrNoToken) {
+		return err.Error() + ": run `hizo login` first", ExitLocalError
+	}
+	e, ok := errors.AsType[*client.Error](err)
+	if !ok {
+		return err.Error(), ExitLocalError
+	}
+	text := err.Error()
+	switch e.Reason {
+	case client.ReasonUnreachable, client.ReasonTimeout:
+		return text, ExitLocalError
+	case hizov1.ReasonPermissionDenied:
+		if missing := e.Metadata[hizov1.InfoMissing]; missing != "" && !strings.Contains(text, missing) {
+			text += "; missing: " + missing
+		}
+	case hizov1.ReasonUnauthenticated:
+		if !strings.Contains(text, "hizo login") {
+			text += " (`hizo login`)"
+		}
+	case hizov1.ReasonConflict:
+		if now := e.Metadata[hizov1.InfoCurrentVersion]; now != "" && !strings.Contains(text, now) {
+			text += "; the current version is " + now
+		}
+	case "":
+		text = fmt.Sprintf("the server returned %s (%s): check that it has the same version as this program", e.Code, text)
+	}
+	return text, ExitRejected
+}
+
+// UsageError adds the command that shows help to a mistake in the command line.
+func UsageError(err error) error {
+	path := "hizo"
+	if p, ok := errors.AsType[*kong.ParseError](err); ok && p.Context != nil {
+		if node := p.Context.Selected(); node != nil {
+			path = node.FullPath()
+		}
+	}
+	return fmt.Errorf("%w: see `%s --help`", err, path)
+}
+
+// RotationFailedError says why there is no new value.
+type RotationFailedError struct{ Text string }
+
+func (e *RotationFailedError) Error() string { return e.Text }

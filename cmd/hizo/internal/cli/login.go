@@ -1,0 +1,22 @@
+package cli
+
+import (
+	"strings"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// LinkURL puts the code behind #, which browsers send to no server.
+func LinkURL(web, code string) string { return strings.TrimRight(web, "/") + "/link#" + code }
+
+// ShowLogin shows the login that a call returned, or returns the call's error.
+func (s *Session) ShowLogin(l *hizov1.LoginResponse, err error) error {
+	if err != nil {
+		return err
+	}
+	roles := ""
+	if len(l.GetRoles()) > 0 {
+		roles = " (" + strings.Join(l.GetRoles(), ", ") + ")"
+	}
+	return s.ShowNote(l, "logged in as %s until %s%s", l.GetPrincipal(), FormatTime(l.GetExpiresUnix()), roles)
+}

@@ -1,0 +1,329 @@
+package cli
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf16"
+	"unicode/utf8"
+
+	"github.com/goccy/go-yaml"
+	"golang.org/x/term"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+)
+
+// Table is a result for people. Without a head, each row is a name and its value.
+type Table struct {
+	Head []string
+	Rows [][]string
+}
+
+// Add appends a row.
+func (t *Table) Add(cells ...string) { t.Rows = append(t.Rows, cells) }
+
+// Pair is a table of one name and its value.
+func Pair(name, value string) Table { return Table{Rows: [][]string{{name, value}}} }
+
+// Show prints a result in the format that --format asks for: the table, or the message as JSON or YAML with the field
+// names of the .proto file.
+func (s *Session) Show(m proto.Message, t Table) error {
+	if s.Flags.Format == "table" {
+		return s.ShowTable(t)
+	}
+	b, err := MessageJSON(m)
+	if err != nil {
+		return err
+	}
+	return s.ShowJSON(b)
+}
+
+// ShowResult shows what a call returned, or returns the call's error. The table may be made before: it is empty if the
+// call failed, because the getters of messages work on nil.
+func (s *Session) ShowResult(m proto.Message, err error, t Table) error {
+	if err != nil {
+		return err
+	}
+	return s.Show(m, t)
+}
+
+// ShowNote prints a confirmation for the table format, and the response m for the others.
+func (s *Session) ShowNote(m proto.Message, format string, args ...any) error {
+	if s.Flags.Format != "table" {
+		return s.Show(m, Table{})
+	}
+	s.Note(format, args...)
+	return nil
+}
+
+// ShowValue is Show for a result that is no protobuf message. v is encoded by encoding/json.
+func (s *Session) ShowValue(v any, t Table) error {
+	if s.Flags.Format == "table" {
+		return s.ShowTable(t)
+	}
+	b, err := MarshalJSON(v)
+	if err != nil {
+		return err
+	}
+	return s.ShowJSON(b)
+}
+
+// ShowText prints one bare text, such as a token, if the format is table, and the message otherwise.
+func (s *Session) ShowText(m proto.Message, text string) error {
+	if s.Flags.Format != "table" {
+		return s.Show(m, Table{})
+	}
+	_, err := fmt.Fprintln(s.Stdout, text)
+	return err
+}
+
+// ShowSecretText prints a one-time secret, or writes it to a new private file.
+func (s *Session) ShowSecretText(m proto.Message, text, path string) error {
+	if path == "" {
+		return s.ShowText(m, text)
+	}
+	return WriteNew(path, []byte(text+"\n"), 0o600)
+}
+
+// ShowJSON prints compact JSON as indented JSON or as YAML, depending on --format.
+func (s *Session) ShowJSON(compact []byte) error {
+	b, err := Encode(s.Flags.Format, compact)
+	if err != nil {
+		return err
+	}
+	_, err = s.Stdout.Write(b)
+	return err
+}
+
+// Encode turns compact JSON into indented JSON or into YAML. The order of the fields stays.
+func Encode(format string, compact []byte) ([]byte, error) {
+	compact = escapeJSON(compact)
+	if format == "yaml" {
+		b, err := yaml.JSONToYAML(compact)
+		if err == nil && sameAsJSON(b, compact) {
+			return b, nil
+		}
+		// The YAML encoder can't write every string (control characters). JSON is valid YAML, so it is used instead.
+	}
+	var b bytes.Buffer
+	if err := json.Indent(&b, compact, "", "  "); err != nil {
+		return nil, err
+	}
+	b.WriteByte('\n')
+	return b.Bytes(), nil
+}
+
+// sameAsJSON reports whether the YAML text is printable and holds the same values as the JSON.
+func sameAsJSON(text, compact []byte) bool {
+	if bytes.ContainsFunc(text, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }) {
+		return false
+	}
+	back, err := yaml.YAMLToJSON(text)
+	if err != nil {
+		return false
+	}
+	var got, want any
+	return json.Unmarshal(back, &got) == nil && json.Unmarshal(compact, &want) == nil && reflect.DeepEqual(got, want)
+}
+
+// escapeJSON escapes characters that a terminal would act on or hide: JSON encoders leave most of them as they are.
+// Such characters occur only inside JSON strings, where the escapes mean the same.
+func escapeJSON(compact []byte) []byte {
+	hidden := func(r rune) bool { return r >= 0x7f && !unicode.IsPrint(r) }
+	if !bytes.ContainsFunc(compact, hidden) {
+		return compact
+	}
+	var b []byte
+	for _, r := range string(compact) {
+		switch {
+		case !hidden(r):
+			b = utf8.AppendRune(b, r)
+		case r > 0xffff:
+			high, low := utf16.EncodeRune(r)
+			b = fmt.Appendf(b, `\u%04x\u%04x`, high, low)
+		default:
+			b = fmt.Appendf(b, `\u%04x`, r)
+		}
+	}
+	return b
+}
+
+// MessageJSON encodes a message as compact JSON. protojson adds random spaces on purpose, which are removed here.
+func MessageJSON(m proto.Message) ([]byte, error) {
+	b, err := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}.Marshal(m)
+	if err != nil {
+		return nil, err
+	}
+	var out bytes.Buffer
+	err = json.Compact(&out, b)
+	return out.Bytes(), err
+}
+
+// MarshalJSON encodes v as compact JSON without HTML escapes.
+func MarshalJSON(v any) ([]byte, error) {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	err := e.Encode(v)
+	return bytes.TrimSpace(b.Bytes()), err
+}
+
+// Stream prints results one by one as they arrive: lines of a table, one JSON object a line, or YAML documents.
+type Stream struct {
+	Session *Session
+	Format  string // of one line: the widths of its columns, because later cells are not known yet
+	Head    []string
+	begun   bool
+}
+
+// Print prints one result: the rows, or the compact JSON that encoded returns.
+func (p *Stream) Print(encoded func() ([]byte, error), rows ...[]string) error {
+	if p.Session.Flags.Format == "table" {
+		if !p.begun {
+			p.begun = true
+			rows = append([][]string{p.Head}, rows...)
+		}
+		for _, row := range rows {
+			cells := make([]any, len(row))
+			for i, cell := range row {
+				cells[i] = Printable(cell)
+			}
+			if _, err := fmt.Fprintln(p.Session.Stdout, strings.TrimRight(fmt.Sprintf(p.Format, cells...), " ")); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	b, err := encoded()
+	if err != nil {
+		return err
+	}
+	if p.Session.Flags.Format == "yaml" {
+		if b, err = Encode("yaml", b); err != nil {
+			return err
+		}
+		_, err = fmt.Fprintf(p.Session.Stdout, "---\n%s", b)
+		return err
+	}
+	_, err = fmt.Fprintf(p.Session.Stdout, "%s\n", escapeJSON(b))
+	return err
+}
+
+// ShowTable prints t regardless of --format.
+func (s *Session) ShowTable(t Table) error {
+	var b strings.Builder
+	t.Write(&b)
+	text := b.String()
+	if t.Head != nil {
+		head, rows, _ := strings.Cut(text, "\n")
+		text = StyleOf(s.Stdout).Bold(head) + "\n" + rows
+	}
+	_, err := io.WriteString(s.Stdout, text)
+	return err
+}
+
+// Write writes the table with aligned columns. Widths are counted in characters, not in bytes.
+func (t Table) Write(b *strings.Builder) {
+	var widths []int
+	lines := t.Rows
+	if t.Head != nil {
+		lines = append([][]string{t.Head}, t.Rows...)
+	}
+	for _, row := range lines {
+		for i, cell := range row {
+			if i == len(widths) {
+				widths = append(widths, 0)
+			}
+			widths[i] = max(widths[i], utf8.RuneCountInString(Printable(cell)))
+		}
+	}
+	for _, row := range lines {
+		var line strings.Builder
+		for i, cell := range row {
+			cell = Printable(cell)
+			line.WriteString(cell)
+			if i < len(row)-1 {
+				line.WriteString(strings.Repeat(" ", widths[i]-utf8.RuneCountInString(cell)+2))
+			}
+		}
+		b.WriteString(strings.TrimRight(line.String(), " "))
+		b.WriteByte('\n')
+	}
+}
+
+// Printable escapes characters that a terminal would act on or hide. Names and reasons that other people wrote pass
+// through here.
+func Printable(s string) string {
+	clean := func(r rune) bool { return r == utf8.RuneError || r != ' ' && !unicode.IsPrint(r) }
+	if strings.IndexFunc(s, clean) < 0 {
+		return s
+	}
+	var b strings.Builder
+	for i, r := range s {
+		switch {
+		case r == '\n':
+			b.WriteString(`\n`)
+		case r == '\t':
+			b.WriteString(`\t`)
+		case r == utf8.RuneError && !strings.HasPrefix(s[i:], "\uFFFD"):
+			fmt.Fprintf(&b, `\x%02x`, s[i])
+		case r == utf8.RuneError || r == ' ' || unicode.IsPrint(r):
+			b.WriteRune(r)
+		default:
+			fmt.Fprintf(&b, `\u%04x`, r)
+		}
+	}
+	return b.String()
+}
+
+// YesNo returns "yes" or "no".
+func YesNo(b bool) string {
+	if b {
+		return "yes"
+	}
+	return "no"
+}
+
+// FormatVersion shows a version, or a dash for 0.
+func FormatVersion(n uint32) string {
+	if n == 0 {
+		return "-"
+	}
+	return fmt.Sprint(n)
+}
+
+// OrDash returns s, or "-" if s is empty.
+func OrDash(s string) string {
+	if s == "" {
+		return "-"
+	}
+	return s
+}
+
+// ToTerminal reports whether a person reads the standard output.
+func (s *Session) ToTerminal() bool { return term.IsTerminal(int(s.Stdout.Fd())) }
+
+// AddOptions adds a row for each option of a server, with the first line of its value.
+func (t *Table) AddOptions(options map[string]string) {
+	for _, key := range slices.Sorted(maps.Keys(options)) {
+		value := options[key]
+		if line, _, more := strings.Cut(value, "\n"); more {
+			value = fmt.Sprintf("%s … (%d bytes)", line, len(value))
+		}
+		t.Add("option "+key, value)
+	}
+}
+
+// WithVersion is a secret with its version: VAULT/PATH@3. Version 0 is none.
+func WithVersion(secret string, version uint32) string {
+	if version == 0 {
+		return secret
+	}
+	return fmt.Sprintf("%s@%d", secret, version)
+}

@@ -1,0 +1,81 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/seal"
+)
+
+// VariableText shows where the value of a variable comes from. A sealed value is described, because its text is long.
+func VariableText(v *hizov1.PipelineVariable) string {
+	switch {
+	case v.GetReference() != "":
+		return v.GetReference()
+	case v.GetSeal() == "":
+		return "sealed"
+	}
+	sealed, err := seal.Parse(v.GetSeal())
+	if err != nil {
+		return "sealed, kept here, not readable"
+	}
+	return fmt.Sprintf("sealed, kept here, to key %x until %s", sealed.KeyID, FormatTime(sealed.Expires))
+}
+
+// ListAllPipelines returns all pipelines of a vault, or of all vaults if vault is empty.
+func ListAllPipelines(ctx context.Context, cl *client.Client, vault string) (*hizov1.ListPipelinesResponse, error) {
+	all := &hizov1.ListPipelinesResponse{}
+	for after := ""; ; {
+		page, err := cl.Pipelines().ListPipelines(ctx, &hizov1.ListPipelinesRequest{Vault: vault, After: after})
+		if err != nil {
+			return nil, err
+		}
+		all.Items = append(all.Items, page.GetItems()...)
+		if !page.GetMore() || len(page.GetItems()) == 0 {
+			return all, nil
+		}
+		last := page.GetItems()[len(page.GetItems())-1]
+		after = last.GetVault() + "/" + last.GetName()
+	}
+}
+
+// ParsePipelineVariable reads NAME=REFERENCE, NAME=sealed or NAME=hizo:v1:…. It refuses a plain value and does not repeat it in
+// the error, because the value may be a secret.
+func ParsePipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
+	if name.IsAllFields(arg) {
+		return &hizov1.PipelineVariable{Name: name.AllFields, Reference: arg}, nil
+	}
+	n, value, ok := strings.Cut(arg, "=")
+	if !ok {
+		return nil, errors.New("write a variable as NAME=hizo://VAULT/PATH#FIELD, NAME=sealed, NAME=hizo:v1:… or NAME=@FILE")
+	}
+	if _, err := name.Variable(n); err != nil {
+		return nil, err
+	}
+	if path, ok := strings.CutPrefix(value, "@"); ok {
+		text, err := ReadFile(path, int64(seal.MaxText+2))
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", n, err)
+		}
+		value = string(TrimNewline(text))
+	}
+	v := &hizov1.PipelineVariable{Name: n}
+	switch scheme, _, isReference := strings.Cut(value, "://"); {
+	case value == "sealed":
+	case seal.Is(value):
+		if _, err := seal.Parse(value); err != nil {
+			return nil, fmt.Errorf("%s: %w", n, err)
+		}
+		v.Seal = value
+	case isReference && strings.HasPrefix(scheme, "hizo"), name.IsComposition(value):
+		v.Reference = value
+	default:
+		return nil, fmt.Errorf("the value of %s is neither a reference (hizo://VAULT/PATH#FIELD), nor a sealed value, nor the word \"sealed\": encrypt a plain value with `hizo pipeline encrypt`, or store it with `hizo secret put`", n)
+	}
+	return v, nil
+}

@@ -1,0 +1,174 @@
+package cli
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"golang.org/x/term"
+)
+
+// MaxInput bounds standard input and files with values, in bytes. The cluster accepts less.
+const MaxInput = 1 << 20
+
+// Ask prompts for a secret and does not show what is typed. The terminal is restored even if a signal ends the program.
+func (s *Session) Ask(prompt string) ([]byte, error) {
+	fd := int(s.Stdin.Fd())
+	// Switch the echo off before the prompt appears. ReadPassword does so later, and would show what is typed until then.
+	before, err := term.MakeRaw(fd)
+	if err != nil {
+		return nil, fmt.Errorf("prompt: %w", err)
+	}
+	fmt.Fprintf(s.Stderr, "%s: ", prompt)
+	text, err := s.Interruptible(func() ([]byte, error) { return term.ReadPassword(fd) })
+	err = errors.Join(err, term.Restore(fd, before))
+	fmt.Fprintln(s.Stderr)
+	if err != nil {
+		clear(text)
+		return nil, err
+	}
+	return text, nil
+}
+
+// Interruptible returns what read returns, or errInterrupted as soon as a signal ends the program.
+func (s *Session) Interruptible(read func() ([]byte, error)) ([]byte, error) {
+	type answer struct {
+		text []byte
+		err  error
+	}
+	answered := make(chan answer, 1)
+	go func() { // ends when the read returns, or with the program
+		text, err := read()
+		answered <- answer{text, err}
+	}()
+	select {
+	case <-s.Ctx.Done():
+		return nil, errInterrupted
+	case a := <-answered:
+		if a.err != nil {
+			a.err = fmt.Errorf("prompt: %w", a.err)
+		}
+		return a.text, a.err
+	}
+}
+
+// ReadPassword reads a password from standard input, or asks for it. A new password is asked for twice.
+func (s *Session) ReadPassword(prompt string, fromStdin, isNew bool) ([]byte, error) {
+	if fromStdin {
+		return s.ReadStdinSecret(prompt)
+	}
+	if !s.Interactive() {
+		advice := "pass it with --password-stdin"
+		if OnWindows {
+			advice += ", or in Git Bash put winpty before hizo"
+		}
+		return nil, fmt.Errorf("%s: there is no terminal to type it in: %s", prompt, advice)
+	}
+	p, err := s.Ask(prompt)
+	if err != nil {
+		return nil, err
+	}
+	if len(p) == 0 {
+		return nil, fmt.Errorf("%s: nothing was entered: try again", prompt)
+	}
+	if isNew {
+		again, err := s.Ask(prompt + " again")
+		if err != nil {
+			return nil, err
+		}
+		defer clear(again)
+		if !bytes.Equal(p, again) {
+			clear(p)
+			return nil, fmt.Errorf("%s: the two entries differ: try again", prompt)
+		}
+	}
+	return p, nil
+}
+
+// ReadStdinSecret reads standard input without the newline at its end. what names the secret in errors.
+func (s *Session) ReadStdinSecret(what string) ([]byte, error) {
+	b, err := s.ReadStdin()
+	if err != nil {
+		return nil, err
+	}
+	b = TrimNewline(b)
+	if len(b) == 0 {
+		return nil, fmt.Errorf("%s: standard input is empty: pipe the text in", what)
+	}
+	return b, nil
+}
+
+// ReadStdin reads standard input up to maxInput bytes.
+func (s *Session) ReadStdin() ([]byte, error) {
+	b, err := io.ReadAll(io.LimitReader(s.Stdin, MaxInput+1))
+	if err != nil {
+		return nil, fmt.Errorf("standard input: %w", err)
+	}
+	if len(b) > MaxInput {
+		clear(b)
+		return nil, fmt.Errorf("standard input has more than %d bytes, which the cluster does not accept: pass a smaller value", MaxInput)
+	}
+	return b, nil
+}
+
+// TrimNewline removes one trailing line ending.
+func TrimNewline(b []byte) []byte {
+	return bytes.TrimSuffix(bytes.TrimSuffix(b, []byte("\n")), []byte("\r"))
+}
+
+// Confirm asks whether to go on, unless yes is set. Every answer but "yes" is an error.
+func (s *Session) Confirm(question string, yes bool) error {
+	if yes {
+		return nil
+	}
+	if !s.Interactive() {
+		return fmt.Errorf("%s There is no terminal to answer in: pass --yes to confirm", question)
+	}
+	fmt.Fprintf(s.Stderr, "%s Type yes to go on: ", Printable(question))
+	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
+	if err != nil {
+		return err
+	}
+	if string(bytes.TrimSpace(line)) != "yes" {
+		return errors.New("not confirmed: nothing was changed")
+	}
+	return nil
+}
+
+// ReadSecretFile reads a credential from a file, or from standard input for "-", without the newline at its end.
+func (s *Session) ReadSecretFile(path, what string) ([]byte, error) {
+	if path == "-" {
+		return s.ReadStdinSecret(what)
+	}
+	s.warnIfReadable(path)
+	b, err := ReadFile(path, MaxInput)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, fmt.Errorf("%s: the file %s does not exist: check the path", what, path)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", what, err)
+	}
+	b = TrimNewline(b)
+	if len(b) == 0 {
+		return nil, fmt.Errorf("%s: the file %s is empty: check the path", what, path)
+	}
+	return b, nil
+}
+
+// WarnNewline warns if a value of one line ends with a newline, which `echo value |` adds. Values of several lines, such
+// as keys, end with one on purpose.
+func (s *Session) WarnNewline(field string, value []byte) {
+	if i := bytes.IndexByte(value, '\n'); i >= 0 && i == len(value)-1 {
+		advice := "use printf '%s' to leave it out"
+		if OnWindows {
+			advice = fmt.Sprintf("write %s alone to be asked for the value, or %[1]s=@FILE for a file without a newline", field)
+		}
+		s.Note("warning: the value of %s ends with a newline, which is stored as well: %s", field, advice)
+	}
+}
+
+// MaxPolicy bounds a policy's text in bytes. The server accepts less.
+const MaxPolicy = 256 << 10

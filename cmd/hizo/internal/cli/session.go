@@ -1,0 +1,157 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/term"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/cmd/internal/about"
+)
+
+// Globals are the flags of every command.
+type Globals struct {
+	Addrs     []string      `env:"HIZO_ADDRS" placeholder:"HOST:PORT" help:"Client addresses of one or more nodes (HIZO_ADDRS)."`
+	CACert    string        `name:"cacert" env:"HIZO_CACERT" type:"path" placeholder:"FILE" help:"The cluster's CA in PEM (HIZO_CACERT)."`
+	TokenFile string        `env:"HIZO_TOKEN_FILE" type:"path" placeholder:"FILE" help:"Where the login's token is kept (HIZO_TOKEN_FILE; default: hizo/token in the user's configuration directory)."`
+	Format    string        `enum:"table,json,yaml" default:"table" help:"Output as table, json or yaml."`
+	JSON      bool          `name:"json" help:"Short for --format json."`
+	Timeout   time.Duration `default:"30s" help:"Longest time for one request, with all its retries at all nodes."`
+	Verbose   bool          `short:"v" help:"Report every retried request on standard error."`
+}
+
+// Session is what all commands share: the global flags, the standard streams and the client.
+type Session struct {
+	Ctx      context.Context
+	Flags    *Globals
+	Stdin    *os.File
+	Stdout   *os.File
+	Stderr   *os.File
+	Pipeline string         // VAULT/NAME that a run has named
+	Client   *client.Client // made at first use
+	sent     sync.Map       // keys are the methods that this command has called
+}
+
+// Close closes the client, if there is one.
+func (s *Session) Close() {
+	if s.Client != nil {
+		s.Client.Close()
+	}
+}
+
+// Config makes the configuration of a client from the global flags. It has no token yet.
+func (s *Session) Config() (client.Config, error) {
+	if len(s.Flags.Addrs) == 0 {
+		return client.Config{}, errors.New("no node's address is known: set HIZO_ADDRS or --addrs to HOST:PORT of one or more nodes")
+	}
+	cfg := client.Config{Addrs: s.Flags.Addrs, Timeout: s.Flags.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.RecordRequest, Pipeline: s.Pipeline}
+	if s.Flags.Verbose {
+		cfg.Logger = slog.New(slog.NewTextHandler(s.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	}
+	ca, err := s.ReadCA()
+	cfg.CA = ca
+	return cfg, err
+}
+
+// ReadCA reads the cluster's CA certificate, which every server and every pipeline key is checked against.
+func (s *Session) ReadCA() ([]byte, error) {
+	if s.Flags.CACert == "" {
+		return nil, errors.New("the cluster's CA is not known: set HIZO_CACERT or --cacert to the file that `hizo cluster init` wrote")
+	}
+	ca, err := ReadFile(s.Flags.CACert, 1<<20)
+	if err != nil {
+		return nil, fmt.Errorf("read the cluster's CA: %w", err)
+	}
+	return ca, nil
+}
+
+// Connect returns the client that uses the token file. It sends nothing yet.
+func (s *Session) Connect() (*client.Client, error) {
+	if s.Client != nil {
+		return s.Client, nil
+	}
+	cfg, err := s.Config()
+	if err != nil {
+		return nil, err
+	}
+	path, err := s.TokenPath()
+	if err != nil {
+		return nil, err
+	}
+	s.warnIfReadable(path)
+	cfg.Token = client.TokenFile(path)
+	cfg.Notice = s.NoticeOnce(path + ".notice")
+	s.Client, err = client.New(cfg)
+	return s.Client, err
+}
+
+// NoticeOnce returns a function that shows what the cluster has to tell the user. The file remembers what was shown last.
+func (s *Session) NoticeOnce(path string) func(string) {
+	var mu sync.Mutex
+	var shown string
+	return func(text string) {
+		mu.Lock()
+		defer mu.Unlock()
+		if shown == "" {
+			b, _ := os.ReadFile(path)
+			shown = string(b)
+		}
+		if text == shown {
+			return
+		}
+		shown = text
+		s.Note("notice: %s", text)
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			s.Note("this notice will come again: %v", err)
+		}
+	}
+}
+
+// TokenPath is where the token is kept.
+func (s *Session) TokenPath() (string, error) {
+	if s.Flags.TokenFile != "" {
+		return s.Flags.TokenFile, nil
+	}
+	dir, err := os.UserConfigDir()
+	if OnWindows {
+		dir, err = os.UserCacheDir() // %LocalAppData%, because companies copy %AppData% to a server
+	}
+	if err != nil {
+		return "", fmt.Errorf("no place for the token is known (%w): set HIZO_TOKEN_FILE", err)
+	}
+	return filepath.Join(dir, "hizo", "token"), nil
+}
+
+// warnIfReadable warns of a credential file that other users can read. It is no error, because mounted credentials
+// often have such a mode. Windows has no modes.
+func (s *Session) warnIfReadable(path string) {
+	if st, err := os.Stat(path); err == nil && !OnWindows && st.Mode().IsRegular() && st.Mode().Perm()&0o077 != 0 {
+		s.Note("warning: others can read %s (mode %04o): chmod 600 it", path, st.Mode().Perm())
+	}
+}
+
+// Note prints a message for a person on standard error. Standard output holds results only.
+func (s *Session) Note(format string, args ...any) {
+	text := Printable(fmt.Sprintf(format, args...))
+	if rest, ok := strings.CutPrefix(text, "warning:"); ok {
+		text = StyleOf(s.Stderr).yellow("warning:") + rest
+	}
+	fmt.Fprintln(s.Stderr, text)
+}
+
+// Interactive reports whether there is a person who can answer a question.
+func (s *Session) Interactive() bool {
+	return term.IsTerminal(int(s.Stdin.Fd())) && term.IsTerminal(int(s.Stderr.Fd()))
+}
+
+// OnWindows is true in builds for Windows.
+const OnWindows = runtime.GOOS == "windows"

@@ -1,0 +1,80 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/cmd/internal/timespan"
+)
+
+// Duration is an argument that is a length of time: 90m, 12h, 30d, 1d12h. A day has 24 hours.
+type Duration time.Duration
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (d *Duration) UnmarshalText(text []byte) error {
+	n, err := timespan.Parse(string(text))
+	*d = Duration(n)
+	return err
+}
+
+// Seconds rounds up: 0 means "the default" in many requests, which a short time must not become.
+func (d Duration) Seconds() int64 { return int64((time.Duration(d) + time.Second - 1) / time.Second) }
+
+// Time is an argument that is a point in time, in Unix milliseconds: a date, a time, or how long ago.
+type Time int64
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (m *Time) UnmarshalText(text []byte) (err error) {
+	*m, err = parseMoment(string(text), time.Now())
+	return err
+}
+
+// parseMoment returns 0 for an empty text. A day stands for its beginning. Without a zone a time is in UTC, as in all tables.
+func parseMoment(text string, now time.Time) (Time, error) {
+	switch today := now.UTC().Truncate(24 * time.Hour); strings.ToLower(text) {
+	case "":
+		return 0, nil
+	case "now":
+		return Time(now.UnixMilli()), nil
+	case "today":
+		return Time(today.UnixMilli()), nil
+	case "yesterday":
+		return Time(today.AddDate(0, 0, -1).UnixMilli()), nil
+	}
+	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04Z07:00", "2006-01-02T15:04", time.DateOnly} {
+		if t, err := time.Parse(layout, strings.Replace(text, " ", "T", 1)); err == nil {
+			return Time(t.UnixMilli()), nil
+		}
+	}
+	ago, err := timespan.Parse(strings.TrimSuffix(text, " ago"))
+	if err != nil {
+		return 0, fmt.Errorf("%q is neither a date (2026-01-31, today, yesterday), a time (2026-01-31T15:04:05Z) nor an age (90m, 12h, 7d)", text)
+	}
+	return Time(now.Add(-ago).UnixMilli()), nil
+}
+
+// TimeRange has the flags for the time that a question is about.
+type TimeRange struct {
+	Since Time `placeholder:"T" help:"From this time on, in UTC: yesterday, 2026-01-31, \"2026-01-31 15:04\", or how long ago: 90m, 12h, 7d."`
+	Until Time `placeholder:"T" help:"Only before this time. A day stands for its beginning."`
+}
+
+// FormatTime shows a Unix time in UTC, so that everybody sees the same text. 0 is no time.
+func FormatTime(unix int64) string {
+	if unix == 0 {
+		return "-"
+	}
+	return time.Unix(unix, 0).UTC().Format("2006-01-02 15:04:05Z")
+}
+
+// FormatTimeMilli is FormatTime for Unix milliseconds.
+func FormatTimeMilli(ms int64) string {
+	if ms == 0 {
+		return "-"
+	}
+	return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04:05.000Z")
+}
+
+// FormatSeconds shows a number of seconds: 1h30m0s.
+func FormatSeconds(seconds int64) string { return (time.Duration(seconds) * time.Second).String() }

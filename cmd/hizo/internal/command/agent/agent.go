@@ -1,0 +1,155 @@
+//go:build unix
+
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"syscall"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/agent"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/joblogin"
+	"github.com/hizo/hizo/cmd/hizo/internal/launch"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// Cmd is `hizo agent`.
+type Cmd struct {
+	Config string `required:"" type:"path" placeholder:"FILE" help:"Configuration in YAML: which files, command or socket get which secrets."`
+	Check  bool   `help:"Only check the configuration and list the secrets that it asks for."`
+
+	launch.BrokerFlags
+	joblogin.Job
+}
+
+func (c *Cmd) Run(s *cli.Session) error {
+	data, err := cli.ReadFile(c.Config, agent.MaxConfig)
+	if err != nil {
+		return fmt.Errorf("configuration: %w", err)
+	}
+	cfg, err := agent.ParseConfig(data, filepath.Dir(c.Config))
+	if err != nil {
+		return fmt.Errorf("configuration %s: %w", c.Config, err)
+	}
+	job, err := cfg.Job()
+	if err != nil {
+		return fmt.Errorf("configuration %s: %w", c.Config, err)
+	}
+	launch.HardenProcess()
+	exposed := c.exposed(s, cfg)
+	if c.Untrusted && exposed != nil {
+		return fmt.Errorf("--untrusted: %w", exposed)
+	}
+	if c.Check {
+		return c.show(s, job, cfg)
+	}
+	launch.SweepFiles(s)
+	ctx := s.Ctx
+	if cfg.Command == nil { // otherwise the command gets the signals, and the agent ends with the command
+		var stop context.CancelFunc
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
+		defer stop()
+	}
+	conf, err := s.Config()
+	if err != nil {
+		return err
+	}
+	cl, err := c.Connect(s)
+	if err != nil {
+		return err
+	}
+	log := slog.New(slog.NewTextHandler(s.Stderr, nil))
+	job.Consumer, job.ConsumerID = true, agent.ConsumerID()
+	source := values.NewCluster(job, cl, s.Note)
+	defer launch.CloseSource(s, source)
+	warn := func(format string, args ...any) { log.Warn(fmt.Sprintf(format, args...)) }
+	b, closeBroker := c.NewBroker(s, cl, cfg.Execution, "", warn)
+	defer closeBroker()
+	source.Broker = b.Resolve
+	if len(cfg.Connect) > 0 && exposed != nil {
+		warn("hostile code could get the credentials of the upstreams: %v", exposed)
+	}
+	a, err := agent.New(agent.Options{Broker: b, Config: cfg, Source: source, Cluster: cl, ID: job.ConsumerID, Away: away, CA: conf.CA, Log: log, Environ: c.InheritedEnv()})
+	if err != nil {
+		return err
+	}
+	keep, cancel := context.WithCancel(ctx)
+	defer cancel()
+	c.KeepAlive(keep, s, warn)
+	code, err := a.Run(ctx)
+	if err != nil {
+		return launch.CannotStart(s, "the command", err)
+	}
+	if cfg.Command != nil {
+		return &cli.ExitError{Code: code}
+	}
+	return nil
+}
+
+// exposed says how one of the configured users could get the agent's login, or returns nil.
+func (c *Cmd) exposed(s *cli.Session, cfg *agent.Config) error {
+	uids, shared := cfg.Untrusted()
+	if shared != nil {
+		if err := c.CheckExposure(s, os.Geteuid()); err != nil {
+			return fmt.Errorf("%w; %w", err, shared)
+		}
+		return shared
+	}
+	for _, uid := range uids {
+		if err := c.CheckExposure(s, int(uid)); err != nil {
+			return fmt.Errorf("as user %d, %w: give jobs a user without privileges, and the agent a file of mode 0600", uid, err)
+		}
+	}
+	return nil
+}
+
+// show lists the values that the configuration asks the cluster for.
+func (c *Cmd) show(s *cli.Session, job values.Job, cfg *agent.Config) error {
+	t := cli.Table{Head: []string{"VARIABLE", "SOURCE"}}
+	for _, w := range job.Wants {
+		switch {
+		case w.Ref != nil:
+			t.Add(w.Name, w.Ref.String())
+		case w.Lease != nil:
+			t.Add(w.Name, w.Lease.String())
+		case w.Connect != nil:
+			t.Add(w.Name, w.Connect.String())
+		default:
+			t.Add(w.Name, "sealed value")
+		}
+	}
+	if job.Pipeline {
+		t.Add("*", "the pipeline's variables")
+	}
+	for _, pattern := range cfg.OnDemand() {
+		t.Add("(on demand)", pattern)
+	}
+	for _, l := range cfg.Connect {
+		t.Add("(connect)", l.Upstream)
+	}
+	if cfg.VaultAPI != nil {
+		t.Add("(vault_api)", "whatever this identity may have injected")
+	}
+	return s.ShowTable(t)
+}
+
+// away reports whether an error means that the cluster is unavailable. Any other error is a response.
+func away(err error) bool {
+	e, ok := errors.AsType[*client.Error](err)
+	if !ok {
+		return false
+	}
+	switch e.Reason {
+	case client.ReasonUnreachable, client.ReasonTimeout, hizov1.ReasonSealed, hizov1.ReasonNotLeader, hizov1.ReasonShutdown:
+		return true
+	}
+	return false
+}

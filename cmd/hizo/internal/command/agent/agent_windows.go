@@ -1,0 +1,16 @@
+package agent
+
+import (
+	"errors"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+// Cmd takes any arguments, so that every use gets the same error.
+type Cmd struct {
+	Arguments []string `arg:"" optional:"" passthrough:"all" help:"The agent does not run on Windows."`
+}
+
+func (Cmd) Run(*cli.Session) error {
+	return errors.New("the agent does not run on Windows: use `hizo run`, or the client for Linux in WSL")
+}

@@ -1,0 +1,52 @@
+// Package audit implements `hizo audit`, which searches, exports and verifies the audit log,
+// and manages its sinks and retention.
+package audit
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/hizo/hizo/api/auth/passkey"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+// Cmd is `hizo audit`.
+type Cmd struct {
+	Who    whoCmd    `cmd:"" help:"Show who got a value, in whatever way, newest first."`
+	What   whatCmd   `cmd:"" help:"Show what a person or job got, and what is still valid of it. With --rotate, end it."`
+	Tail   tailCmd   `cmd:"" help:"Show the newest records. With --follow, also new ones as they are written."`
+	Search searchCmd `cmd:"" help:"Search records, newest first."`
+	Export exportCmd `cmd:"" help:"Write an export that can be verified offline."`
+	Prove  proveCmd  `cmd:"" help:"Prove that a record is in the log."`
+	Verify verifyCmd `cmd:"" help:"Verify an export offline, or the live log."`
+
+	Checker    checkerCmd    `cmd:"" help:"Write a web page that checks the proof of a record from disk, offline."`
+	Checkpoint checkpointCmd `cmd:"" help:"Write the newest checkpoint. Keep it outside the cluster: it later shows whether records were removed."`
+
+	Sink      sinkCmd      `cmd:"" help:"Have the cluster send the log to files, log servers and archives."`
+	Retention retentionCmd `cmd:"" help:"How long the nodes keep records."`
+}
+
+var RecordHead = []string{"SEQUENCE", "TIME", "PRINCIPAL", "ACTION", "RESOURCE", "DECISION", "OUTCOME", "ADDRESS", "DETAIL"}
+
+// RecordRow is an audit record as a row under recordHead.
+func RecordRow(r *hizov1.AuditRecord) []string {
+	var detail []string
+	if r.GetCount() > 1 {
+		detail = append(detail, fmt.Sprintf("%d times", r.GetCount()))
+	}
+	for _, text := range []string{r.GetDetail(), r.GetReason()} {
+		if text != "" {
+			detail = append(detail, text)
+		}
+	}
+	if r.GetClaims()[passkey.Claim] != "" {
+		detail = append(detail, "with a passkey")
+	}
+	return []string{
+		fmt.Sprint(r.GetSequence()), cli.FormatTimeMilli(r.GetTimeUnixMs()), cli.OrDash(r.GetPrincipal()), r.GetAction(),
+		cli.OrDash(cli.WithVersion(r.GetResource(), r.GetVersion())), r.GetDecision(), cli.OrDash(r.GetOutcome()), cli.OrDash(r.GetClientAddress()),
+		strings.Join(detail, "; "),
+	}
+}

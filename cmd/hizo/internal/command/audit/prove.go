@@ -1,0 +1,57 @@
+package audit
+
+import (
+	"encoding/hex"
+	"fmt"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/audit"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type proveCmd struct {
+	Sequence uint64 `arg:"" help:"Sequence number of the record."`
+	State    string `type:"path" placeholder:"FILE" help:"State that \"hizo audit verify --state\" keeps: the checkpoint's signatures are checked with the members that it names."`
+}
+
+func (c *proveCmd) Run(s *cli.Session, cl *client.Client) error {
+	p, err := cl.Audit().Prove(s.Ctx, &hizov1.ProveRequest{Sequence: c.Sequence})
+	if err != nil {
+		return err
+	}
+	note, err := checkProof(c.Sequence, p)
+	if err != nil {
+		return err
+	}
+	signed := fmt.Sprintf("%d signatures, not checked (--state FILE checks them)", len(note.Signatures))
+	if c.State != "" {
+		state, err := readState(c.State)
+		if err != nil {
+			return err
+		}
+		if err := state.CheckCheckpoint(note); err != nil {
+			return fmt.Errorf("the checkpoint does not fit the members in %s: %w; if members have changed since, run `hizo audit verify --state %s` first", c.State, err, c.State)
+		}
+		signed = fmt.Sprintf("%d signatures, a majority of the members verified", len(note.Signatures))
+	}
+	leaf := audit.LeafHash(p.GetLeaf())
+	return s.Show(p, cli.Table{Rows: [][]string{
+		{"record", fmt.Sprint(c.Sequence)},
+		{"leaf hash", hex.EncodeToString(leaf[:])},
+		{"proof", fmt.Sprintf("%d hashes, verified against a tree of %d records", len(p.GetPath()), note.Size)},
+		{"checkpoint", audit.TimeText(note.Time) + ", " + signed},
+	}})
+}
+
+// checkProof checks that the proof is about this record and returns the checkpoint that it leads to.
+func checkProof(sequence uint64, p *hizov1.ProveResponse) (audit.Note, error) {
+	record, note, err := audit.CheckProof(p.GetLeaf(), p.GetPath(), p.GetCheckpoint())
+	if err == nil && record.Seq != sequence {
+		err = fmt.Errorf("it is about record %d", record.Seq)
+	}
+	if err != nil {
+		return note, fmt.Errorf("the proof is not genuine: %w", err)
+	}
+	return note, nil
+}

@@ -1,0 +1,74 @@
+package audit
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type retentionCmd struct {
+	Set  retentionSetCmd  `cmd:"" help:"Say how long the nodes keep records that are in the archive. A shorter time takes effect 24 hours after a SecurityEngineer has confirmed it."`
+	Show retentionShowCmd `cmd:"" help:"Show the retention, and which records the nodes have."`
+}
+
+// keepSpan is a span that is not zero, or the word "forever", which is 0.
+type keepSpan cli.Duration
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (k *keepSpan) UnmarshalText(text []byte) error {
+	if *k = 0; string(text) == "forever" {
+		return nil
+	}
+	if err := (*cli.Duration)(k).UnmarshalText(text); err != nil || *k == 0 {
+		return fmt.Errorf("%q is no retention: write 90d or forever", text)
+	}
+	return nil
+}
+
+type retentionSetCmd struct {
+	Keep keepSpan `required:"" placeholder:"TIME" help:"How long the nodes keep records, such as 90d, or forever."`
+	nowFlag
+}
+
+func (c *retentionSetCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Sinks().SetRetention(s.Ctx, &hizov1.SetRetentionRequest{KeepSeconds: cli.Duration(c.Keep).Seconds(), Now: c.Now})
+	return showChange(s, resp, err)
+}
+
+type retentionShowCmd struct{}
+
+func (*retentionShowCmd) Run(s *cli.Session, cl *client.Client) error {
+	r, err := cl.Sinks().ShowSinks(s.Ctx, &hizov1.ShowSinksRequest{})
+	t := cli.Pair("keep", keepText(r.GetKeepSeconds()))
+	t.Add("on the nodes", fmt.Sprintf("records %d to %d", r.GetFirstRecord(), r.GetRecords()-1))
+	var archives []string
+	for _, st := range r.GetSinks() {
+		if st.GetSink().GetArchive() {
+			archives = append(archives, st.GetSink().GetName())
+		}
+	}
+	if len(archives) == 0 {
+		archives = []string{"none, so the nodes drop nothing"}
+	}
+	t.Add("archive", strings.Join(archives, ", "))
+	for _, c := range r.GetChanges() {
+		if c.GetSink() == nil {
+			t.Add("change "+c.GetId(), sinkChangeText(c)+"; "+sinkChangeState(c))
+		}
+	}
+	return s.ShowResult(r, err, t)
+}
+
+// keepText words how long something is kept. 0 is for ever.
+func keepText(seconds int64) string {
+	switch {
+	case seconds == 0:
+		return "for ever"
+	case seconds%86400 == 0:
+		return fmt.Sprintf("for %dd", seconds/86400)
+	}
+	return "for " + cli.FormatSeconds(seconds)
+}

@@ -1,0 +1,124 @@
+package audit
+
+import (
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type searchCmd struct {
+	Principal  string           `placeholder:"P" help:"Only requests of this identity: user/NAME, workload/NAME or node/NAME."`
+	Resource   string           `placeholder:"VAULT/PATH" help:"Only requests on this resource; with a slash at the end: on everything below it."`
+	Action     []string         `placeholder:"A" help:"Only these actions, such as reveal, inject or login."`
+	Decision   string           `placeholder:"D" help:"Only this decision: allowed, denied or failed."`
+	AsPipeline cli.PipelineName `placeholder:"VAULT/NAME" help:"Only requests that people made as this pipeline."`
+	Claim      cli.ClaimFlag    `placeholder:"NAME=VALUE" help:"Only logins that have kept this claim, such as slurm.job=42, and their requests."`
+	cli.TimeRange
+	ReleasesAndRefusals bool `help:"Only records by which a value left, or whose request was refused."`
+	Limit               int  `default:"100" help:"Show at most this many records; 0: all."`
+}
+
+func (c *searchCmd) Run(s *cli.Session, cl *client.Client) error {
+	question := &hizov1.SearchRequest{
+		Principal: c.Principal, Resource: c.Resource, Action: strings.Join(c.Action, ","), Decision: c.Decision,
+		SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until), ReleasesAndRefusals: c.ReleasesAndRefusals,
+	}
+	if c.AsPipeline.Name != "" {
+		question.AsPipeline = c.AsPipeline.String()
+	}
+	var found *hizov1.SearchResponse
+	var err error
+	if c.Claim != "" {
+		found, err = c.searchByClaim(s, cl, question)
+	} else {
+		found, err = searchAudit(s, cl, question, c.Limit, nil)
+	}
+	if err != nil {
+		return err
+	}
+	t := cli.Table{Head: RecordHead}
+	for _, r := range found.GetRecords() {
+		t.Add(RecordRow(r)...)
+	}
+	noteIncomplete(s, found.NextBefore, found.Gap)
+	return s.Show(found, t)
+}
+
+// searchAudit gets up to limit records (0: all), page by page. If keep is not nil, it selects among them.
+func searchAudit(s *cli.Session, cl *client.Client, question *hizov1.SearchRequest, limit int, keep func(*hizov1.AuditRecord) bool) (*hizov1.SearchResponse, error) {
+	found := &hizov1.SearchResponse{}
+	for {
+		if keep == nil {
+			question.Limit = cli.PageSize(limit, len(found.Records))
+		}
+		page, err := cl.Audit().Search(s.Ctx, question)
+		if err != nil {
+			return nil, err
+		}
+		found.Gap = page.GetGap()
+		for _, r := range page.GetRecords() {
+			if keep != nil && !keep(r) {
+				continue
+			}
+			if limit > 0 && len(found.Records) == limit {
+				found.NextBefore = r.GetSequence() + 1
+				return found, nil
+			}
+			found.Records = append(found.Records, r)
+		}
+		found.NextBefore = page.GetNextBefore()
+		if found.NextBefore == 0 || limit > 0 && len(found.Records) == limit {
+			return found, nil
+		}
+		question.Before, question.Continuation = page.GetNextBefore(), page.GetContinuation()
+	}
+}
+
+// longestLogin is how long before a request its login can have been, as the server has it.
+const longestLogin = 24 * time.Hour
+
+// searchByClaim finds the logins first, and then the records of their tokens. Only the record of a login has its claims, which
+// keeps the log small.
+func (c *searchCmd) searchByClaim(s *cli.Session, cl *client.Client, question *hizov1.SearchRequest) (*hizov1.SearchResponse, error) {
+	logins, err := searchAudit(s, cl, &hizov1.SearchRequest{
+		Principal: c.Principal, Action: "login", Decision: "allowed", Claim: string(c.Claim),
+		SinceUnixMs: max(0, int64(c.Since)-longestLogin.Milliseconds()), UntilUnixMs: int64(c.Until),
+	}, 0, c.Claim.IsIn) // an older server does not select by claims
+	if len(logins.GetRecords()) == 0 {
+		if err == nil { // the cluster has not checked the other filters yet
+			_, err = searchAudit(s, cl, question, 1, nil)
+		}
+		if err == nil {
+			s.Note("no login of that time has this claim")
+		}
+		return logins, err
+	}
+	tokens, principals, first := map[string]bool{}, map[string]bool{}, logins.Records[0].GetTimeUnixMs()
+	for _, r := range logins.Records {
+		tokens[r.GetClaims()["token"]], principals[r.GetPrincipal()], first = true, true, min(first, r.GetTimeUnixMs())
+	}
+	if len(principals) == 1 {
+		question.Principal = logins.Records[0].GetPrincipal()
+	}
+	question.SinceUnixMs = max(question.SinceUnixMs, first)
+	found, err := searchAudit(s, cl, question, c.Limit, func(r *hizov1.AuditRecord) bool {
+		return principals[r.GetPrincipal()] && tokens[r.GetClaims()["token"]]
+	})
+	if err == nil {
+		found.Gap = logins.Gap
+	}
+	return found, err
+}
+
+// noteIncomplete explains why a result may lack records.
+func noteIncomplete(s *cli.Session, nextBefore uint64, gap *hizov1.AuditGap) {
+	if s.Flags.Format == "table" && nextBefore != 0 {
+		s.Note("there may be more: raise --limit")
+	}
+	if gap != nil {
+		s.Note("this answer begins at %s (record %d): earlier records are only in the archive", cli.FormatTimeMilli(gap.FirstUnixMs), gap.FirstSequence)
+	}
+}

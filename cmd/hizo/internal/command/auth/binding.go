@@ -1,0 +1,187 @@
+package auth
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type bindingCmd struct {
+	Put    bindingPutCmd    `cmd:"" help:"Let tokens with certain claims log in as a workload."`
+	List   bindingListCmd   `cmd:"" help:"List bindings."`
+	Show   bindingShowCmd   `cmd:"" help:"Show a binding."`
+	Delete bindingDeleteCmd `cmd:"" help:"Delete a binding and end every login made with it."`
+	Test   bindingTestCmd   `cmd:"" help:"Show whether a token matches a binding, and why, without logging in."`
+}
+
+type bindingPutCmd struct {
+	Name      string       `arg:"" help:"Name of the binding."`
+	Issuer    string       `required:"" placeholder:"NAME" help:"The identity provider that signs the tokens."`
+	Workload  string       `required:"" placeholder:"NAME" help:"The workload that such tokens log in as."`
+	Match     []string     `sep:"none" placeholder:"EXPR" help:"Claims that must be equal: 'repository == \"org/model\" && ref == \"refs/heads/main\"', or repository=org/model. May be repeated; all of them must hold."`
+	Condition string       `placeholder:"CEDAR" help:"A Cedar expression over context.claims that must also hold; @FILE reads it from a file."`
+	Carry     []string     `placeholder:"CLAIM" help:"Further claims to pass on to policies in context.claims."`
+	MaxTTL    cli.Duration `name:"max-ttl" placeholder:"DURATION" help:"Longest time of a login with all its renewals (default: 1h; at most 24h)."`
+}
+
+func (c *bindingPutCmd) Run(s *cli.Session, cl *client.Client) error {
+	in := &hizov1.Binding{
+		Name: c.Name, Issuer: c.Issuer, Workload: c.Workload, Condition: c.Condition, Carry: c.Carry, MaxTtlSeconds: c.MaxTTL.Seconds(),
+	}
+	for _, text := range c.Match {
+		claims, err := parseMatch(text)
+		if err != nil {
+			return err
+		}
+		in.Match = append(in.Match, claims...)
+	}
+	if path, ok := strings.CutPrefix(c.Condition, "@"); ok {
+		text, err := cli.ReadFile(path, cli.MaxPolicy)
+		if err != nil {
+			return fmt.Errorf("condition: %w", err)
+		}
+		in.Condition = string(text)
+	}
+	b, err := cl.Issuers().PutBinding(s.Ctx, &hizov1.PutBindingRequest{Binding: in})
+	return s.ShowResult(b, err, bindingTable(b))
+}
+
+var errMatch = errors.New(`--match takes 'CLAIM == "VALUE" && CLAIM == "VALUE"' or CLAIM=VALUE: use --condition for any other expression`)
+
+// parseMatch reads one --match, which knows only == and &&. Everything else is Cedar, which the server parses.
+func parseMatch(text string) ([]*hizov1.Claim, error) {
+	name, value, plain := strings.Cut(text, "=")
+	if plain && !strings.HasPrefix(value, "=") && claimName(name) {
+		return []*hizov1.Claim{{Name: name, Value: value}}, nil
+	}
+	var out []*hizov1.Claim
+	for rest := text; ; {
+		name, after, ok := strings.Cut(rest, "==")
+		name = strings.TrimSpace(name)
+		if !ok || !claimName(name) {
+			return nil, errMatch
+		}
+		after = strings.TrimSpace(after)
+		quoted, err := strconv.QuotedPrefix(after)
+		if err != nil || quoted[0] != '"' {
+			return nil, errMatch
+		}
+		value, err := strconv.Unquote(quoted)
+		if err != nil {
+			return nil, errMatch
+		}
+		out = append(out, &hizov1.Claim{Name: name, Value: value})
+		after = strings.TrimSpace(after[len(quoted):])
+		if after == "" {
+			return out, nil
+		}
+		if rest, ok = strings.CutPrefix(after, "&&"); !ok {
+			return nil, errMatch
+		}
+	}
+}
+
+// claimName reports whether s can be the name of a claim without quotes.
+func claimName(s string) bool {
+	return s != "" && !strings.ContainsFunc(s, func(r rune) bool {
+		return r <= ' ' || strings.ContainsRune(`"'!<>=&|()`, r)
+	})
+}
+
+func bindingTable(b *hizov1.Binding) cli.Table {
+	t := cli.Table{Rows: [][]string{{"binding", b.GetName()}, {"issuer", b.GetIssuer()}, {"workload", b.GetWorkload()}}}
+	for _, m := range b.GetMatch() {
+		t.Add("match", matchText(m))
+	}
+	if b.GetCondition() != "" {
+		t.Add("condition", b.GetCondition())
+	}
+	if len(b.GetCarry()) > 0 {
+		t.Add("carries", strings.Join(b.GetCarry(), ", "))
+	}
+	t.Add("logins last", cli.FormatSeconds(b.GetMaxTtlSeconds()))
+	t.Add("by", b.GetBy())
+	t.Add("created", cli.FormatTime(b.GetCreatedUnix()))
+	if b.GetWarning() != "" {
+		t.Add("warning", b.GetWarning())
+	}
+	return t
+}
+
+func matchText(c *hizov1.Claim) string { return c.GetName() + " == " + strconv.Quote(c.GetValue()) }
+
+type bindingListCmd struct{}
+
+func (bindingListCmd) Run(s *cli.Session, cl *client.Client) error {
+	l, err := cl.Issuers().ListBindings(s.Ctx, &hizov1.ListBindingsRequest{})
+	t := cli.Table{Head: []string{"BINDING", "ISSUER", "WORKLOAD", "DEMANDS"}}
+	for _, b := range l.GetBindings() {
+		var demands []string
+		for _, m := range b.GetMatch() {
+			demands = append(demands, matchText(m))
+		}
+		if b.GetCondition() != "" {
+			demands = append(demands, b.GetCondition())
+		}
+		t.Add(b.GetName(), b.GetIssuer(), b.GetWorkload(), strings.Join(demands, " && "))
+		if b.GetWarning() != "" {
+			s.Note("warning: binding %s: %s", b.GetName(), b.GetWarning())
+		}
+	}
+	return s.ShowResult(l, err, t)
+}
+
+type bindingShowCmd struct {
+	Name string `arg:"" help:"Name of the binding."`
+}
+
+func (c *bindingShowCmd) Run(s *cli.Session, cl *client.Client) error {
+	b, err := cl.Issuers().GetBinding(s.Ctx, &hizov1.GetBindingRequest{Name: c.Name})
+	return s.ShowResult(b, err, bindingTable(b))
+}
+
+type bindingDeleteCmd struct {
+	Name string `arg:"" help:"Name of the binding."`
+	Yes  bool   `help:"Do not ask."`
+}
+
+func (c *bindingDeleteCmd) Run(s *cli.Session, cl *client.Client) error {
+	if err := s.Confirm(fmt.Sprintf("Delete the binding %s and end every login made with it?", c.Name), c.Yes); err != nil {
+		return err
+	}
+	r, err := cl.Issuers().DeleteBinding(s.Ctx, &hizov1.DeleteBindingRequest{Name: c.Name})
+	return s.ShowResult(r, err, cli.Pair("deleted", c.Name))
+}
+
+type bindingTestCmd struct {
+	Name          string `arg:"" help:"Name of the binding."`
+	WorkloadToken string `default:"-" placeholder:"FILE" help:"File with the token (JWT), or with the certificates of an X.509-SVID in PEM; - for standard input."`
+}
+
+func (c *bindingTestCmd) Run(s *cli.Session, cl *client.Client) error {
+	token, err := s.ReadSecretFile(c.WorkloadToken, "workload token")
+	if err != nil {
+		return err
+	}
+	out, err := cl.Issuers().TestBinding(s.Ctx, &hizov1.TestBindingRequest{Name: c.Name, Token: strings.TrimSpace(string(token))})
+	if err != nil {
+		return err
+	}
+	t := cli.Table{}
+	for _, check := range out.GetChecks() {
+		t.Add(map[bool]string{true: "ok", false: "NO"}[check.GetOk()], check.GetWhat(), check.GetDetail())
+	}
+	t.Add("", "matches", cli.YesNo(out.GetMatches()))
+	if err := s.Show(out, t); err != nil {
+		return err
+	}
+	if !out.GetMatches() {
+		return &cli.ExitError{Code: cli.ExitRejected}
+	}
+	return nil
+}

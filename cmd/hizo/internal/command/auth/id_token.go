@@ -1,0 +1,152 @@
+package auth
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
+)
+
+type idTokenCmd struct {
+	Setup    idTokenSetupCmd    `cmd:"" help:"Make the cluster an identity provider for its jobs, or change the publisher."`
+	Publish  idTokenPublishCmd  `cmd:"" help:"Write the discovery page and the public keys for a web server. Run it daily: it also rotates the keys."`
+	Allow    idTokenAllowCmd    `cmd:"" help:"Let the runs of a pipeline get tokens for an audience."`
+	Disallow idTokenDisallowCmd `cmd:"" help:"Take an audience away from a pipeline."`
+	Show     idTokenShowCmd     `cmd:"" help:"Show the URL and the keys."`
+	Rotate   idTokenRotateCmd   `cmd:"" help:"Make the next key ahead of the schedule. It signs a day after it is published."`
+	Delete   idTokenDeleteCmd   `cmd:"" help:"Switch ID tokens off and remove the keys."`
+}
+
+func showIDProvider(s *cli.Session, p *hizov1.IDProvider, err error) error {
+	t := cli.Table{Rows: [][]string{{"url", p.GetUrl()}, {"publisher", cmp.Or(p.GetPublisher(), "only SecurityEngineers")}}}
+	for _, k := range p.GetKeys() {
+		state := k.GetState()
+		switch state {
+		case "unpublished":
+			state += ": run `hizo auth id-token publish DIR`"
+		case "waiting":
+			state += " until " + cli.FormatTime(k.GetSignsFromUnix())
+		case "signing":
+			state += " since " + cli.FormatTime(k.GetSignsFromUnix())
+		}
+		t.Add("key", k.GetId()+" "+state)
+	}
+	return s.ShowResult(p, err, t)
+}
+
+type idTokenSetupCmd struct {
+	URL       string `name:"url" required:"" placeholder:"URL" help:"Where your web server will serve the published files: https://…"`
+	Publisher string `placeholder:"WORKLOAD" help:"A workload that may publish the keys (default: only SecurityEngineers)."`
+}
+
+func (c *idTokenSetupCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.IDTokens().PutIDProvider(s.Ctx, &hizov1.PutIDProviderRequest{Url: c.URL, Publisher: c.Publisher})
+	return showIDProvider(s, resp, err)
+}
+
+type idTokenPublishCmd struct {
+	Dir string `arg:"" type:"path" help:"The directory that the web server serves at the URL."`
+}
+
+// Run reports keys as published only after both files are written.
+func (c *idTokenPublishCmd) Run(s *cli.Session, cl *client.Client) error {
+	req, written := &hizov1.PublishIDKeysRequest{}, ""
+	for {
+		p, err := cl.IDTokens().PublishIDKeys(s.Ctx, req)
+		if err != nil || p.GetJwks() == written {
+			return showIDProvider(s, p, err)
+		}
+		if err := writePublic(c.Dir, "jwks.json", p.GetJwks()); err != nil {
+			return err
+		}
+		if err := writePublic(filepath.Join(c.Dir, ".well-known"), "openid-configuration", p.GetDiscovery()); err != nil {
+			return err
+		}
+		req.Written, written = nil, p.GetJwks()
+		for _, k := range p.GetKeys() {
+			req.Written = append(req.Written, k.GetId())
+		}
+	}
+}
+
+// writePublic replaces a file in one step. The web server's user can read it, whatever the umask is.
+func writePublic(dir, file, text string) error {
+	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
+		if err := cmp.Or(os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o755)); err != nil {
+			return err
+		}
+	}
+	return atomicfile.Replace(filepath.Join(dir, file), func(f *os.File) error {
+		_, err := f.WriteString(text + "\n")
+		return cmp.Or(err, f.Chmod(0o644))
+	})
+}
+
+type audienceArgs struct {
+	Pipeline string `arg:"" help:"The pipeline: VAULT/NAME."`
+	Audience string `arg:"" help:"The audience, exactly as the verifier expects it."`
+}
+
+func (c *audienceArgs) set(s *cli.Session, cl *client.Client, req *hizov1.SetIDAudienceRequest, done string) error {
+	p, err := name.ParsePipeline(c.Pipeline)
+	if err != nil {
+		return err
+	}
+	req.Vault, req.Pipeline, req.Audience = p.Vault, p.Name, c.Audience
+	out, err := cl.IDTokens().SetIDAudience(s.Ctx, req)
+	if err != nil {
+		return err
+	}
+	return s.ShowNote(out, done, p, c.Audience)
+}
+
+type idTokenAllowCmd struct {
+	audienceArgs
+	TTL time.Duration `name:"ttl" default:"10m" help:"Lifetime of a token, at most 1h."`
+}
+
+func (c *idTokenAllowCmd) Run(s *cli.Session, cl *client.Client) error {
+	req := &hizov1.SetIDAudienceRequest{TtlSeconds: int64(math.Ceil(c.TTL.Seconds()))}
+	return c.set(s, cl, req, "%s gets tokens for %s, with the subject pipeline:%[1]s:workload/NAME or pipeline:%[1]s:user/NAME")
+}
+
+type idTokenDisallowCmd struct{ audienceArgs }
+
+func (c *idTokenDisallowCmd) Run(s *cli.Session, cl *client.Client) error {
+	return c.set(s, cl, &hizov1.SetIDAudienceRequest{Remove: true}, "%s gets no more tokens for %s; earlier tokens work until they expire")
+}
+
+type idTokenShowCmd struct{}
+
+func (idTokenShowCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.IDTokens().GetIDProvider(s.Ctx, &hizov1.GetIDProviderRequest{})
+	return showIDProvider(s, resp, err)
+}
+
+type idTokenRotateCmd struct {
+	Now bool `help:"After a leak: drop all other keys. Jobs get no tokens until the new key is published, and then it signs at once."`
+}
+
+func (c *idTokenRotateCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.IDTokens().RotateIDKey(s.Ctx, &hizov1.RotateIDKeyRequest{Now: c.Now})
+	return showIDProvider(s, resp, err)
+}
+
+type idTokenDeleteCmd struct{}
+
+func (idTokenDeleteCmd) Run(s *cli.Session, cl *client.Client) error {
+	out, err := cl.IDTokens().DeleteIDProvider(s.Ctx, &hizov1.DeleteIDProviderRequest{})
+	if err != nil {
+		return err
+	}
+	return s.ShowNote(out, "ID tokens are off: remove the published files, and this provider at each verifier")
+}

@@ -1,0 +1,32 @@
+package auth
+
+import (
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type tokenCmd struct {
+	Renew  tokenRenewCmd  `cmd:"" help:"Make your login last longer, at most until the time that \"hizo whoami\" shows as \"renewable until\"."`
+	Revoke tokenRevokeCmd `cmd:"" help:"Revoke all tokens of an identity immediately."`
+}
+
+type tokenRenewCmd struct {
+	TTL cli.Duration `placeholder:"DURATION" help:"How long the login lasts from now on (default and limits are the server's)."`
+}
+
+func (c *tokenRenewCmd) Run(s *cli.Session, cl *client.Client) error {
+	return s.ShowLogin(cl.Auth().Renew(s.Ctx, &hizov1.RenewRequest{TtlSeconds: c.TTL.Seconds()}))
+}
+
+type tokenRevokeCmd struct {
+	Principal string `arg:"" help:"user/NAME or workload/NAME."`
+}
+
+func (c *tokenRevokeCmd) Run(s *cli.Session, cl *client.Client) error {
+	r, err := cl.Identities().RevokeTokens(s.Ctx, &hizov1.RevokeTokensRequest{Principal: c.Principal})
+	if err != nil {
+		return err
+	}
+	return s.ShowNote(r, "every token of %s is revoked", c.Principal)
+}

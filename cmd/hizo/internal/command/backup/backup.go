@@ -1,0 +1,151 @@
+// Package backup implements `hizo backup`, which creates, lists and verifies backups.
+package backup
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/audit"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+// Cmd is `hizo backup`.
+type Cmd struct {
+	Create createCmd `cmd:"" help:"Make a backup now, in the place that the nodes' configuration names."`
+	List   listCmd   `cmd:"" help:"List the backups in the place that the nodes' configuration names."`
+	Verify verifyCmd `cmd:"" help:"Verify a backup offline. To restore one, run \"hizod restore\" on a node."`
+}
+
+// backupTimeout replaces a shorter --timeout: the whole state is read, encrypted, written and read back, with rests.
+const backupTimeout = 6 * time.Hour
+
+type createCmd struct{}
+
+func (createCmd) Run(s *cli.Session, cl *client.Client) error {
+	ctx, cancel := context.WithTimeout(s.Ctx, max(s.Flags.Timeout, backupTimeout))
+	defer cancel()
+	b, err := cl.Backups().CreateBackup(ctx, &hizov1.CreateBackupRequest{})
+	return s.ShowResult(b, err, cli.Table{Rows: [][]string{
+		{"backup", b.GetName()},
+		{"in", b.GetPlace()},
+		{"audit records", fmt.Sprint(b.GetAuditRecords())},
+		{"sha256", hex.EncodeToString(b.GetSha256()) + " (of the file without the proof at its end; the audit log has the same)"},
+	}})
+}
+
+type listCmd struct{}
+
+func (listCmd) Run(s *cli.Session, cl *client.Client) error {
+	ctx, cancel := context.WithTimeout(s.Ctx, max(s.Flags.Timeout, 5*time.Minute))
+	defer cancel()
+	r, err := cl.Backups().ListBackups(ctx, &hizov1.ListBackupsRequest{})
+	if err != nil {
+		return err
+	}
+	t := cli.Table{Head: []string{"BACKUP", "MADE", "SIZE", "AUDIT RECORDS", "OPENED BY"}}
+	for _, b := range r.GetBackups() {
+		if b.GetProblem() != "" {
+			t.Add(b.GetName(), "-", sizeText(b.GetSize()), "-", b.GetProblem())
+			continue
+		}
+		t.Add(b.GetName(), cli.FormatTime(b.GetCreatedUnixMs()/1000), sizeText(b.GetSize()), fmt.Sprint(b.GetAuditRecords()),
+			fmt.Sprintf("%d of %d operators", b.GetOperatorsNeeded(), b.GetOperators()))
+	}
+	if s.Flags.Format == "table" {
+		s.Note("%s; the files are listed unchecked: `hizo backup verify FILE` checks one", r.GetPlace())
+	}
+	return s.Show(r, t)
+}
+
+// sizeText shows a number of bytes.
+func sizeText(n int64) string {
+	switch {
+	case n >= 1<<30:
+		return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
+	case n >= 1<<20:
+		return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
+	}
+	return fmt.Sprintf("%.1f KiB", float64(n)/(1<<10))
+}
+
+type verifyCmd struct {
+	File       string `arg:"" help:"The backup, or - for standard input."`
+	Trust      string `env:"HIZO_TRUST" type:"path" placeholder:"FILE" help:"The trust file that \"hizo cluster init\" wrote (HIZO_TRUST)."`
+	Checkpoint string `type:"path" placeholder:"FILE" help:"A checkpoint that was kept outside the cluster. It shows how many audit records the backup lacks."`
+	MinSigners int    `default:"1" placeholder:"N" help:"Fail unless the cluster that signed the backup has at least N members."`
+}
+
+// Run works offline: it needs the trust file, but no node and no operator's share.
+func (c *verifyCmd) Run(s *cli.Session) error {
+	if c.Trust == "" {
+		return errors.New("nothing is trusted yet: pass --trust FILE, which `hizo cluster init` wrote")
+	}
+	trust, err := cli.ReadTrust(c.Trust)
+	if err != nil {
+		return err
+	}
+	in := io.ReadCloser(s.Stdin)
+	if c.File != "-" {
+		if in, err = os.Open(c.File); err != nil {
+			return err
+		}
+		defer in.Close()
+	}
+	report, err := audit.VerifyBackup(in, trust)
+	if err != nil {
+		return fmt.Errorf("NOT VERIFIED: %w", err)
+	}
+	if n := len(report.State.Signers); n < c.MinSigners {
+		return fmt.Errorf("NOT VERIFIED: the cluster has %d members, fewer than --min-signers %d", n, c.MinSigners)
+	}
+	if n := len(report.State.Signers); n < 3 && c.MinSigners < 2 {
+		s.Note("the cluster has only %d members: whoever holds the keys of a majority of them could have written this backup", n)
+	}
+	h := report.Header
+	rows := [][]string{
+		{"verified", "yes"},
+		{"cluster", h.Cluster + " " + h.Name},
+		{"made", audit.TimeText(report.Time)},
+		{"audit records", fmt.Sprintf("%d (numbers 0 to %d); the record of this backup is number %d", h.Records, h.Records-1, report.Seq)},
+		{"signed by", fmt.Sprintf("a majority of the members (%d), over %d records", len(report.State.Signers), report.State.Size)},
+		{"opened by", fmt.Sprintf("%d of %d operators", h.Threshold, h.Operators)},
+		{"size of the state", sizeText(h.Bytes)},
+	}
+	behind := uint64(0)
+	if c.Checkpoint != "" {
+		note, err := cli.ReadCheckpoint(c.Checkpoint)
+		if err != nil {
+			return err
+		}
+		if note.Origin != h.Origin {
+			return fmt.Errorf("%s is of the log %s, the backup's is %s", c.Checkpoint, note.Origin, h.Origin)
+		}
+		text := "none: the backup is as new as the checkpoint, or newer"
+		if note.Size > h.Records {
+			behind = note.Size - h.Records
+			text = fmt.Sprintf("%d audit records, its own among them, up to the checkpoint of %s", behind, audit.TimeText(note.Time))
+		}
+		rows = append(rows, []string{"missing", text})
+	}
+	return s.ShowValue(struct {
+		Verified  bool   `json:"verified"`
+		Cluster   string `json:"cluster"`
+		Time      int64  `json:"time_unix_ms,string"`
+		Records   uint64 `json:"audit_records,string"`
+		Record    uint64 `json:"audit_record_of_it,string"`
+		Signers   int    `json:"signers"`
+		Threshold int    `json:"operators_needed"`
+		Operators int    `json:"operators"`
+		SHA256    string `json:"sha256"`
+		Missing   uint64 `json:"missing_records,string"`
+	}{
+		true, h.Cluster, report.Time, h.Records, report.Seq, len(report.State.Signers), h.Threshold, h.Operators, hex.EncodeToString(report.Digest[:]), behind,
+	}, cli.Table{Rows: rows})
+}

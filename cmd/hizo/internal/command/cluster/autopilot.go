@@ -1,0 +1,60 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type autopilotCmd struct {
+	Show autopilotShowCmd `cmd:"" default:"1" help:"Show when members become voters, and when unreachable members are removed."`
+	Set  autopilotSetCmd  `cmd:"" help:"Change when members become voters, and when unreachable members are removed. Settings without a flag stay as they are."`
+}
+
+type autopilotShowCmd struct{}
+
+func (autopilotShowCmd) Run(s *cli.Session, cl *client.Client) error {
+	m, err := cl.Cluster().GetMembership(s.Ctx, &hizov1.GetMembershipRequest{})
+	return s.ShowResult(m, err, membershipTable(m))
+}
+
+type autopilotSetCmd struct {
+	Stabilize    *time.Duration `placeholder:"TIME" help:"How long a member must stay up to date before it becomes a voter."`
+	CleanUpAfter *time.Duration `xor:"cleanup" placeholder:"TIME" help:"Remove members that have been unreachable for this long. At least three voters always stay, and nobody is removed while too few others are reachable."`
+	NoCleanUp    bool           `xor:"cleanup" help:"Never remove silent members (the default)."`
+}
+
+func (c *autopilotSetCmd) Run(s *cli.Session, cl *client.Client) error {
+	if c.NoCleanUp {
+		c.CleanUpAfter = new(time.Duration)
+	}
+	if c.Stabilize == nil && c.CleanUpAfter == nil {
+		return errors.New("nothing to change: pass --stabilize, --clean-up-after or --no-clean-up")
+	}
+	m, err := cl.Cluster().SetMembership(s.Ctx, &hizov1.SetMembershipRequest{StabiliseMs: milliseconds(c.Stabilize), CleanUpAfterMs: milliseconds(c.CleanUpAfter)})
+	return s.ShowResult(m, err, membershipTable(m))
+}
+
+// milliseconds keeps nil, which leaves a setting as it is.
+func milliseconds(d *time.Duration) *int64 {
+	if d == nil {
+		return nil
+	}
+	return new(d.Milliseconds())
+}
+
+func membershipTable(m *hizov1.MembershipSettings) cli.Table {
+	cleanUp := "never"
+	if m.GetCleanUpAfterMs() > 0 {
+		cleanUp = fmt.Sprintf("members silent for %v", time.Duration(m.GetCleanUpAfterMs())*time.Millisecond)
+	}
+	stabilise := (time.Duration(m.GetStabiliseMs()) * time.Millisecond).String()
+	if !m.GetSet() {
+		stabilise += " (default; the first three voters do not wait)"
+	}
+	return cli.Table{Rows: [][]string{{"stabilise", stabilise}, {"clean up", cleanUp}}}
+}

@@ -1,0 +1,176 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/hizo/hizo/api/bootstrap"
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/keyshare"
+	"github.com/hizo/hizo/cmd/internal/about"
+)
+
+type initCmd struct {
+	Bootstrap       string   `required:"" type:"path" placeholder:"FILE" help:"The file that the uninitialized node wrote into its data directory."`
+	Operator        []string `required:"" sep:"none" placeholder:"RECIPIENT" help:"The age recipient of an operator, or @FILE; one flag for each operator."`
+	Threshold       uint32   `required:"" placeholder:"N" help:"How many operators together unseal the cluster."`
+	Name            string   `default:"hizo" help:"The cluster's name."`
+	Out             string   `type:"path" placeholder:"DIR" help:"Write the CA, the trust file, the encrypted shares, the enrollment code and the one-time link into this directory, which must not hold those of another cluster."`
+	RequireHardware bool     `help:"Refuse nodes whose keys are not in an HSM."`
+}
+
+func (c *initCmd) Run(s *cli.Session) error {
+	boot, err := bootstrap.Read(c.Bootstrap)
+	if err != nil {
+		return err
+	}
+	operators, err := keyshare.ParseRecipients(c.Operator)
+	if err != nil {
+		return err
+	}
+	if c.Threshold < 1 || int(c.Threshold) > len(operators) {
+		return fmt.Errorf("--threshold %d does not fit %d operators: choose a number from 1 to %d", c.Threshold, len(operators), len(operators))
+	}
+	// Check the directory before the cluster exists: its shares are shown only once.
+	if c.Out != "" {
+		if err := c.prepare(len(operators)); err != nil {
+			return err
+		}
+	}
+	pin, err := boot.Pin()
+	if err != nil {
+		return err
+	}
+	addr := boot.Address
+	if len(s.Flags.Addrs) > 0 {
+		addr = s.Flags.Addrs[0]
+	}
+	cl, err := client.New(client.Config{Addrs: []string{addr}, PinnedKey: &pin, Timeout: s.Flags.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.RecordRequest})
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	made, err := cl.Cluster().Init(s.Ctx, &hizov1.InitRequest{
+		BootstrapToken: boot.Token, Name: c.Name, Operators: operators, Threshold: c.Threshold, RequireHardware: c.RequireHardware, Link: true,
+	})
+	if err != nil {
+		return err
+	}
+	if c.Out != "" {
+		if err := c.write(made); err != nil {
+			s.Note("warning: not every file could be written into %s (%v): keep the following output, it is not shown again", c.Out, err)
+			return c.print(s, made, "")
+		}
+	}
+	return c.print(s, made, c.Out)
+}
+
+func shareFile(i int) string { return fmt.Sprintf("share-%d.age", i+1) }
+
+// files returns the files of --out by their names. If the response is nil, they are empty.
+func (c *initCmd) files(made *hizov1.InitResponse, operators int) map[string][]byte {
+	files := map[string][]byte{
+		"ca.pem":    made.GetCaPem(),
+		"trust":     []byte(strings.TrimSpace(made.GetTrust()) + "\n"),
+		"enrolment": []byte(made.GetEnrolmentCode() + "\n"),
+	}
+	if made == nil || made.GetLinkCode() != "" {
+		files["link"] = []byte(cli.LinkURL("", made.GetLinkCode()) + "\n")
+	}
+	for i := range operators {
+		files[shareFile(i)] = nil
+		if shares := made.GetOperatorShares(); i < len(shares) {
+			files[shareFile(i)] = shares[i]
+		}
+	}
+	return files
+}
+
+// prepare makes the directory of --out and checks that all files can be written into it.
+func (c *initCmd) prepare(operators int) error {
+	if err := os.MkdirAll(c.Out, 0o700); err != nil {
+		return fmt.Errorf("--out: %w", err)
+	}
+	for name := range c.files(nil, operators) {
+		if _, err := os.Lstat(filepath.Join(c.Out, name)); !errors.Is(err, os.ErrNotExist) {
+			return fmt.Errorf("--out: %s exists in %s: choose another directory", name, c.Out)
+		}
+	}
+	probe, err := os.CreateTemp(c.Out, ".probe-*")
+	if err != nil {
+		return fmt.Errorf("--out: %w", err)
+	}
+	return errors.Join(probe.Close(), os.Remove(probe.Name()))
+}
+
+func (c *initCmd) write(made *hizov1.InitResponse) error {
+	var errs []error
+	for name, data := range c.files(made, len(made.GetOperatorShares())) {
+		mode := os.FileMode(0o600)
+		if name == "ca.pem" || name == "trust" {
+			mode = 0o644
+		}
+		errs = append(errs, cli.WriteNew(filepath.Join(c.Out, name), data, mode))
+	}
+	return errors.Join(errs...)
+}
+
+// initialized is the result as JSON. It has text where the protobuf message has bytes.
+type initialised struct {
+	ClusterID        string   `json:"cluster_id"`
+	CA               string   `json:"ca_pem"`
+	Trust            string   `json:"trust"`
+	OperatorShares   []string `json:"operator_shares"`
+	EnrolmentCode    string   `json:"enrolment_code"`
+	EnrolmentExpires int64    `json:"enrolment_expires_unix,string"`
+	Link             string   `json:"link,omitempty"`
+	Directory        string   `json:"directory,omitempty"`
+}
+
+func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) error {
+	r := initialised{
+		ClusterID: made.GetClusterId(), CA: string(made.GetCaPem()), Trust: made.GetTrust(),
+		EnrolmentCode: made.GetEnrolmentCode(), EnrolmentExpires: made.GetEnrolmentExpiresUnix(), Directory: dir,
+	}
+	if code := made.GetLinkCode(); code != "" {
+		r.Link = cli.LinkURL("", code)
+	}
+	for _, share := range made.GetOperatorShares() {
+		r.OperatorShares = append(r.OperatorShares, string(share))
+	}
+	if s.Flags.Format != "table" {
+		return s.ShowValue(r, cli.Table{})
+	}
+	var b strings.Builder
+	cli.Table{Rows: [][]string{{"cluster", r.ClusterID}, {"trust", r.Trust}}}.Write(&b)
+	enrol := "hizo login --enroll --user NAME"
+	if dir == "" {
+		fmt.Fprintf(&b, "\nCA of the cluster (save it as a file and set HIZO_CACERT to that file):\n%s", r.CA)
+		for i, share := range r.OperatorShares {
+			fmt.Fprintf(&b, "\nShare of operator %d, encrypted to that operator's key:\n%s", i+1, strings.TrimRight(share, "\n")+"\n")
+		}
+		fmt.Fprintf(&b, "\nEnrolment code of the first SecurityEngineer, good once until %s:\n%s\n", cli.FormatTime(r.EnrolmentExpires), r.EnrolmentCode)
+	} else { // the enrollment code stays in its file and is not shown on the terminal
+		fmt.Fprintf(&b, "\nIn %s: ca.pem, trust, share-1.age to %s for the operators, and enrolment,\nthe code of the first SecurityEngineer, good once until %s\n",
+			dir, shareFile(len(r.OperatorShares)-1), cli.FormatTime(r.EnrolmentExpires))
+		enrol += " --code-file " + filepath.Join(dir, "enrolment")
+	}
+	switch {
+	case r.Link == "":
+		s.Note("warning: the cluster made no one-time link for the web page: `hizo user link NAME --by-operators` makes one")
+	case dir == "":
+		fmt.Fprintf(&b, "\nOne-time link for that person's passkey, good as long. Put the address of the web page in front:\n%s\n", r.Link)
+	default:
+		b.WriteString("The file link has the one-time link for that person's passkey, good as long. Put the address of the web page in front.\n")
+	}
+	if _, err := s.Stdout.WriteString(b.String()); err != nil {
+		return err
+	}
+	s.Note("next: give each operator their share, then run: %s", enrol)
+	return nil
+}

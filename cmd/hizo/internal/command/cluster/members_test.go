@@ -1,0 +1,21 @@
+package cluster
+
+import (
+	"testing"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+func TestMembersShowHowFarBehind(t *testing.T) {
+	for want, m := range map[string]*hizov1.Member{
+		"-":           {},
+		"yes":         {AppliedIndex: 7, BehindMs: 300},
+		"10s behind":  {AppliedIndex: 7, BehindMs: 10_000},
+		"1m0s behind": {BehindMs: 60_000}, // still receives its first snapshot
+		"silent 5s":   {AppliedIndex: 7, BehindMs: 10_000, SilentMs: 5000},
+	} {
+		if got := formatReachability(m); got != want {
+			t.Errorf("%v: %q, want %q", m, got, want)
+		}
+	}
+}

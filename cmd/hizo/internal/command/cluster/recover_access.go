@@ -1,0 +1,41 @@
+package cluster
+
+import (
+	"encoding/hex"
+	"fmt"
+
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type recoverAccessCmd struct {
+	Out string `type:"path" placeholder:"FILE" help:"Write the code into this new file (mode 0600). Without it, the code is shown once."`
+}
+
+// Run makes a code on this machine. The cluster learns its hash from the operators, so the code is useless until they approve it.
+func (c *recoverAccessCmd) Run(s *cli.Session) error {
+	code := auth.NewToken(auth.EnrolmentCode)
+	hash := code.Hash()
+	id := hex.EncodeToString(hash[:])
+	out := struct {
+		ID   string `json:"id"`
+		Code string `json:"code,omitempty"`
+	}{ID: id}
+	t := cli.Pair("id", id)
+	enrol := "hizo login --enroll --user NAME"
+	if c.Out == "" {
+		out.Code = code.Reveal()
+		t.Add("code", out.Code)
+	} else {
+		if err := cli.WriteNew(c.Out, []byte(code.Reveal()+"\n"), 0o600); err != nil {
+			return fmt.Errorf("keep the code: %w", err)
+		}
+		enrol += " --code-file " + c.Out
+	}
+	if err := s.ShowValue(out, t); err != nil {
+		return err
+	}
+	s.Note("tell the operators the id, and nobody the code. Each operator runs: hizo operator approve-access %s", id)
+	s.Note("when enough of them have done so, run: %s", enrol)
+	return nil
+}

@@ -1,0 +1,69 @@
+package cluster
+
+import (
+	"fmt"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/keyshare"
+)
+
+type unsealCmd struct{ keyshare.Flags }
+
+// Run enters the shares at the first node that can be reached. Each node collects shares in its own memory, so all
+// operators have to enter theirs at the same node.
+func (c *unsealCmd) Run(s *cli.Session) error {
+	cfg, err := s.Config() // without a token: nobody can log in to a sealed cluster
+	if err != nil {
+		return err
+	}
+	all, err := client.New(cfg)
+	if err != nil {
+		return err
+	}
+	defer all.Close()
+	shares, err := c.ReadShares(s)
+	defer func() {
+		for _, share := range shares {
+			clear(share)
+		}
+	}()
+	if err != nil {
+		return err
+	}
+	for i, addr := range all.Addrs() {
+		one, err := all.Node(addr)
+		if err != nil {
+			return err
+		}
+		err = c.enter(s, one, addr, shares)
+		one.Close()
+		if client.IsReason(err, client.ReasonUnreachable) && i < len(all.Addrs())-1 {
+			s.Note("%v; trying the next node", err)
+			continue
+		}
+		return err
+	}
+	return nil
+}
+
+// enter sends shares to one node until it is unsealed or has them all.
+func (c *unsealCmd) enter(s *cli.Session, one *client.Client, addr string, shares [][]byte) error {
+	for i, share := range shares {
+		p, err := one.Cluster().Unseal(s.Ctx, &hizov1.UnsealRequest{Share: string(share)})
+		if err != nil {
+			return err
+		}
+		if i < len(shares)-1 && p.GetSealed() {
+			continue
+		}
+		t := cli.Table{Rows: [][]string{{"node", addr}, {"sealed", cli.YesNo(p.GetSealed())}}}
+		if p.GetSealed() {
+			t.Add("shares", fmt.Sprintf("%d of %d", p.GetHave(), p.GetNeed()))
+			s.Note("the next operator has to enter their share at the same node: --addrs %s", addr)
+		}
+		return s.Show(p, t)
+	}
+	return nil
+}

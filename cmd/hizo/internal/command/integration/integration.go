@@ -1,0 +1,8 @@
+// Package integration implements `hizo integration`, which serves S3 clients and Slurm.
+package integration
+
+// Cmd is `hizo integration`.
+type Cmd struct {
+	S3    s3CredentialsCmd `cmd:"" name:"s3-credentials" help:"Print an S3 key with its expiry, as an AWS credential_process."`
+	Slurm slurmCmd         `cmd:"" help:"Give each Slurm job its own identity."`
+}

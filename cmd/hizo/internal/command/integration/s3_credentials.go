@@ -1,0 +1,61 @@
+package integration
+
+import (
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/joblogin"
+	"github.com/hizo/hizo/cmd/hizo/internal/launch"
+)
+
+// Bounds of a key's lifetime. In the last 15 minutes of a key, boto3 asks for another one before every request. The cluster
+// allows one hour.
+const (
+	minKeyLifetime = 16 * time.Minute
+	maxKeyLifetime = time.Hour
+)
+
+type s3CredentialsCmd struct {
+	Secret   cli.SecretName `arg:"" name:"vault/path" help:"The secret, with the fields access_key_id and secret_access_key."`
+	Lifetime time.Duration  `default:"30m" help:"Time until the key's end date, from 16m to 1h. A rotation keeps the key valid that long."`
+
+	joblogin.Federated
+	Execution string `default:"s3-credentials" placeholder:"TEXT" help:"Name of this run in the audit log."`
+}
+
+// processCredentials is the output of a credential_process (AWS SDKs and Tools Reference Guide, "Process credential provider").
+type processCredentials struct {
+	Version         int    `json:"Version"`
+	AccessKeyID     string `json:"AccessKeyId"`
+	SecretAccessKey string `json:"SecretAccessKey"`
+	Expiration      string `json:"Expiration"`
+}
+
+func (c *s3CredentialsCmd) Run(s *cli.Session) error {
+	if c.Lifetime < minKeyLifetime || c.Lifetime > maxKeyLifetime {
+		return errors.New("--lifetime is from 16m to 1h: SDKs ask for the next key up to 15 minutes early, and a rotation has to wait for the end date")
+	}
+	launch.HardenProcess()
+	login := joblogin.Job{Federated: c.Federated}
+	cl, err := login.Connect(s)
+	if err != nil {
+		return err
+	}
+	where := name.Resource{Vault: c.Secret.Vault, Path: c.Secret.Path}
+	got, err := inject.Fetch(s.Ctx, cl.Secrets(), inject.Request{
+		Execution: c.Execution, Lifetime: c.Lifetime,
+		References: []name.Reference{{Resource: where, Field: "access_key_id"}, {Resource: where, Field: "secret_access_key"}},
+	})
+	if err != nil {
+		return err
+	}
+	defer got.Wipe()
+	return json.NewEncoder(s.Stdout).Encode(processCredentials{
+		Version: 1, AccessKeyID: string(got.Values[0].Value.Reveal()), SecretAccessKey: string(got.Values[1].Value.Reveal()),
+		Expiration: got.Until.UTC().Format(time.RFC3339),
+	})
+}

@@ -1,0 +1,73 @@
+package lease
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type failedCmd struct {
+	List  failedListCmd  `cmd:"" help:"List users that could not be dropped, with the last error."`
+	Retry failedRetryCmd `cmd:"" help:"Try again to drop users that could not be dropped."`
+	Clear failedClearCmd `cmd:"" help:"Remove users from this list. They stay at their servers, where they can still log in."`
+}
+
+type failedListCmd struct {
+	Limit int `default:"0" help:"Show at most this many; 0: all."`
+}
+
+func (c *failedListCmd) Run(s *cli.Session, cl *client.Client) error {
+	return listLeases(s, c.Limit, func(after string, limit uint32) (*hizov1.ListLeasesResponse, error) {
+		return cl.Leases().ListDead(s.Ctx, &hizov1.ListDeadLeasesRequest{After: after, Limit: limit})
+	})
+}
+
+// deadLeases selects leases whose users could not be dropped.
+type deadLeases struct {
+	ID  []string `arg:"" optional:"" name:"id" help:"Ids of the leases."`
+	All bool     `help:"All users that could not be dropped."`
+}
+
+type failedRetryCmd struct{ deadLeases }
+
+func (c *failedRetryCmd) Run(s *cli.Session, cl *client.Client) error {
+	return c.each(s, "tried again", func(r *hizov1.DeadLeasesRequest) (*hizov1.DeadLeasesResponse, error) {
+		return cl.Leases().RetryDead(s.Ctx, r)
+	})
+}
+
+type failedClearCmd struct {
+	deadLeases
+	Yes bool `help:"Do not ask."`
+}
+
+func (c *failedClearCmd) Run(s *cli.Session, cl *client.Client) error {
+	if err := s.Confirm("Remove these users from the list? They stay at their servers and can still log in.", c.Yes); err != nil {
+		return err
+	}
+	return c.each(s, "cleared", func(r *hizov1.DeadLeasesRequest) (*hizov1.DeadLeasesResponse, error) {
+		return cl.Leases().ClearDead(s.Ctx, r)
+	})
+}
+
+// each repeats a request until all selected leases are done, because one request handles a limited number.
+func (c *deadLeases) each(s *cli.Session, done string, ask func(*hizov1.DeadLeasesRequest) (*hizov1.DeadLeasesResponse, error)) error {
+	if c.All == (len(c.ID) > 0) {
+		return errors.New("say which leases: pass their ids, or --all")
+	}
+	sum := &hizov1.DeadLeasesResponse{}
+	for {
+		r, err := ask(&hizov1.DeadLeasesRequest{Ids: c.ID, All: c.All})
+		if err != nil {
+			return err
+		}
+		sum.Leases += r.GetLeases()
+		if !r.GetMore() {
+			break
+		}
+	}
+	return s.Show(sum, cli.Pair(done, fmt.Sprint(sum.GetLeases())))
+}

@@ -1,0 +1,183 @@
+// Package login implements `hizo login`, `hizo logout` and `hizo whoami`.
+package login
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/joblogin"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// Cmd is `hizo login`.
+type Cmd struct {
+	User          string `xor:"who" placeholder:"NAME" help:"Log in as a person, with a password."`
+	PasswordStdin bool   `help:"Read the password from standard input."`
+
+	SSO  bool `name:"sso" xor:"who" help:"Log in as a person, at your company's identity provider. You get a code to enter in a browser on any machine."`
+	Bind bool `help:"With --sso, the first time: bind your account to your user. The one-time link is asked for, or read from standard input."`
+
+	Enroll   bool   `help:"Create the user that --user names. You need a one-time enrollment code, which somebody gave you. Code and new password are asked for, or read from standard input as two lines."`
+	CodeFile string `type:"path" placeholder:"FILE" help:"Read the enrollment code from a file."`
+
+	Workload      string `xor:"who" placeholder:"NAME" help:"Log in as a workload, with a one-time secret id."`
+	SecretIDFile  string `name:"secret-id-file" xor:"secretid" placeholder:"FILE" help:"Read the secret id from a file."`
+	SecretIDStdin bool   `name:"secret-id-stdin" xor:"secretid" help:"Read the secret id from standard input."`
+
+	joblogin.Federated
+
+	Cert string `xor:"who" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM)."`
+	Key  string `type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
+
+	TTL cli.Duration `placeholder:"DURATION" help:"How long the login lasts (default and limits are the server's)."`
+}
+
+func (c *Cmd) Run(s *cli.Session) error {
+	if !c.SSO && c.User == "" && c.Workload == "" && c.Cert == "" && !c.Given() {
+		c.WorkloadToken = values.Identity(values.WorkloadTokenFile)
+	}
+	if err := c.check(); err != nil {
+		return err
+	}
+	path, err := s.TokenPath()
+	if err != nil {
+		return err
+	}
+	cfg, err := s.Config()
+	if err != nil {
+		return err
+	}
+	if c.Cert != "" {
+		if cfg.Certificate, err = joblogin.LoadCertificate(c.Cert, c.Key); err != nil {
+			return err
+		}
+	}
+	before := currentPrincipal(s, cfg, path)
+	cfg.Notice = s.NoticeOnce(path + ".notice")
+	response, err := c.login(s, cfg)
+	if err != nil {
+		return err
+	}
+	if before != "" && before != response.GetPrincipal() {
+		s.Note("warning: this login replaces that of %s in %s, whose token stays valid until it expires: set HIZO_TOKEN_FILE to keep several logins", before, path)
+	}
+	if err := cli.WritePrivate(path, []byte(response.GetToken()+"\n")); err != nil {
+		return fmt.Errorf("you are logged in, but the token can't be written to %s (%w): make that file writable and log in again", path, err)
+	}
+	response.Token = "" // the token is in its file only, never on the terminal
+	return s.ShowLogin(response, nil)
+}
+
+// currentPrincipal returns the identity that the token in a file belongs to. It is empty if there is no valid token, or if the
+// cluster does not respond in time.
+func currentPrincipal(s *cli.Session, cfg client.Config, path string) string {
+	cfg.Token, cfg.Certificate = client.TokenFile(path), nil
+	cl, err := client.New(cfg)
+	if err != nil {
+		return ""
+	}
+	defer cl.Close()
+	ctx, cancel := context.WithTimeout(s.Ctx, 2*time.Second)
+	defer cancel()
+	me, _ := cl.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{})
+	return me.GetPrincipal()
+}
+
+func (c *Cmd) check() error {
+	switch {
+	case c.Enroll && c.User == "":
+		return errors.New("--enroll creates a user: name the user with --user NAME")
+	case c.Bind && !c.SSO:
+		return errors.New("--bind binds an account at the identity provider: add --sso")
+	case !c.SSO && c.User == "" && c.Workload == "" && c.Cert == "" && !c.Given():
+		return errors.New("say who logs in: --user NAME, --sso, --workload NAME, --cert FILE --key FILE, or as a workload --workload-token FILE, --kubernetes, --github, --gitlab VARIABLE, --spiffe")
+	}
+	return nil
+}
+
+// login logs in with the credential that the flags name.
+func (c *Cmd) login(s *cli.Session, cfg client.Config) (*hizov1.LoginResponse, error) {
+	ttl := c.TTL.Seconds()
+	if c.Given() {
+		return c.Federated.Login(s.Ctx, s, cfg, ttl)
+	}
+	if cfg.Certificate != nil {
+		return joblogin.WithCertificate(s.Ctx, cfg, c.As, ttl)
+	}
+	cl, err := client.New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer cl.Close()
+	switch {
+	case c.SSO:
+		return c.bySSO(s, cl)
+	case c.Enroll:
+		return c.enroll(s, cl)
+	case c.User != "":
+		password, err := s.ReadPassword("Password", c.PasswordStdin, false)
+		if err != nil {
+			return nil, err
+		}
+		defer clear(password)
+		return cl.Auth().Login(s.Ctx, &hizov1.LoginRequest{User: c.User, Password: password, TtlSeconds: ttl})
+	}
+	file := c.SecretIDFile
+	if c.SecretIDStdin {
+		file = "-"
+	}
+	return joblogin.WithSecretID(s.Ctx, s, cl, c.Workload, file, ttl)
+}
+
+func (c *Cmd) enroll(s *cli.Session, cl *client.Client) (*hizov1.LoginResponse, error) {
+	code, password, err := c.readEnrollment(s)
+	if err != nil {
+		return nil, err
+	}
+	defer clear(password)
+	return cl.Auth().Enrol(s.Ctx, &hizov1.EnrolRequest{Code: string(code), User: c.User, Password: password, ClientKey: joblogin.NewClientKey()})
+}
+
+// readEnrollment returns the enrollment code and the new password. They come from --code-file, standard input or a prompt.
+func (c *Cmd) readEnrollment(s *cli.Session) (code, password []byte, err error) {
+	var lines [][]byte
+	if c.PasswordStdin || !s.Interactive() {
+		all, err := s.ReadStdin()
+		if err != nil {
+			return nil, nil, err
+		}
+		lines = bytes.Split(cli.TrimNewline(all), []byte("\n"))
+	}
+	next := func() (line []byte) {
+		if len(lines) > 0 {
+			line, lines = bytes.TrimSuffix(lines[0], []byte("\r")), lines[1:]
+		}
+		return line
+	}
+	switch {
+	case c.CodeFile != "":
+		code, err = s.ReadSecretFile(c.CodeFile, "enrolment code")
+	case lines != nil:
+		code = next()
+	default:
+		code, err = s.Ask("Enrolment code")
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	if lines != nil {
+		password = next()
+	} else if password, err = s.ReadPassword("New password", false, true); err != nil {
+		return nil, nil, err
+	}
+	if len(code) == 0 || len(password) == 0 || len(lines) > 0 {
+		return nil, nil, errors.New("standard input must hold the enrolment code and the new password, one line each (with --code-file the password alone)")
+	}
+	return bytes.TrimSpace(code), password, nil
+}

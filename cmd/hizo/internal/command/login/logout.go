@@ -1,0 +1,76 @@
+package login
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/joblogin"
+)
+
+// LogoutCmd is `hizo logout`.
+type LogoutCmd struct {
+	All    bool `help:"Revoke the tokens of all your logins, not only of this one."`
+	Leases bool `help:"End the leases of this login too. In a job with HIZO_WORKLOAD_TOKEN_FILE: those of the job."`
+	Force  bool `help:"Delete the token file even when no node can be reached to revoke the token."`
+}
+
+func (c *LogoutCmd) Run(s *cli.Session) error {
+	if job := (joblogin.Job{}); c.Leases && job.FromEnvironment(s) { // the job has no token file
+		cl, err := job.Connect(s)
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		revoked, err := c.end(s, cl)
+		if err != nil {
+			return err
+		}
+		return s.ShowNote(revoked, "the leases of this job are revoked")
+	}
+	path, err := s.TokenPath()
+	if err != nil {
+		return err
+	}
+	revoked, err := c.revoke(s)
+	switch {
+	case err == nil:
+	case c.Leases && !c.Force:
+		return fmt.Errorf("%w; the leases may last until they expire: `hizo lease list` shows them", err)
+	case errors.Is(err, client.ErrNoToken):
+		s.Note("you are not logged in: there is nothing to do")
+		return nil
+	case client.IsReason(err, hizov1.ReasonUnauthenticated):
+		s.Note("the token had expired or was revoked before")
+	case !c.Force:
+		return fmt.Errorf("%w; the token file was kept: `hizo logout --force` deletes it, but the token stays valid until it expires", err)
+	default:
+		s.Note("warning: the token was not revoked and stays valid until it expires: %v", err)
+	}
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("the token is revoked, but its file can't be deleted: %w", err)
+	}
+	return s.ShowNote(revoked, "logged out; revoked tokens: %d", revoked.GetRevoked())
+}
+
+// revoke connects by itself: --force also works without a configuration of the cluster.
+func (c *LogoutCmd) revoke(s *cli.Session) (*hizov1.LogoutResponse, error) {
+	cl, err := s.Connect()
+	if err != nil {
+		return &hizov1.LogoutResponse{}, err
+	}
+	return c.end(s, cl)
+}
+
+// end revokes the leases first, because that needs the token.
+func (c *LogoutCmd) end(s *cli.Session, cl *client.Client) (*hizov1.LogoutResponse, error) {
+	if c.Leases {
+		if _, err := cl.Leases().Revoke(s.Ctx, &hizov1.RevokeLeasesRequest{OwnLogin: true}); err != nil {
+			return &hizov1.LogoutResponse{}, err
+		}
+	}
+	return cl.Auth().Logout(s.Ctx, &hizov1.LogoutRequest{All: c.All})
+}

@@ -1,0 +1,34 @@
+package login
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+// WhoamiCmd is `hizo whoami`.
+type WhoamiCmd struct{}
+
+func (WhoamiCmd) Run(s *cli.Session, cl *client.Client) error {
+	me, err := cl.Auth().WhoAmI(s.Ctx, &hizov1.WhoAmIRequest{})
+	t := cli.Table{Rows: [][]string{
+		{"principal", me.GetPrincipal()},
+		{"roles", cli.OrDash(strings.Join(me.GetRoles(), ", "))},
+		{"logged in by", me.GetMethod()},
+		{"until", cli.FormatTime(me.GetExpiresUnix())},
+		{"renewable until", cli.FormatTime(me.GetMaxExpiresUnix())},
+		{"cluster", me.GetClusterId()},
+	}}
+	if me.GetBinding() != "" {
+		t.Add("issuer", me.GetIssuer())
+		t.Add("binding", me.GetBinding())
+	}
+	for _, claim := range slices.Sorted(maps.Keys(me.GetClaims())) {
+		t.Add("claim "+claim, me.GetClaims()[claim])
+	}
+	return s.ShowResult(me, err, t)
+}

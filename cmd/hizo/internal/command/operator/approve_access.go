@@ -1,0 +1,56 @@
+package operator
+
+import (
+	"encoding/hex"
+	"fmt"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/keyshare"
+)
+
+type approveAccessCmd struct {
+	ID      string `arg:"" help:"The id that \"hizo cluster recover-access\" showed. Ask the person who ran it."`
+	LinkFor string `placeholder:"USER" help:"The id is from \"hizo user link USER --by-operators\". It lets no new SecurityEngineer in."`
+	keyshare.Flags
+}
+
+func (c *approveAccessCmd) Run(s *cli.Session) error {
+	hash, err := hex.DecodeString(c.ID)
+	if err != nil || len(hash) != 32 {
+		return fmt.Errorf("%q is no id of `hizo cluster recover-access`: it has 64 hex digits", c.ID)
+	}
+	cfg, err := s.Config() // without a token: the share is the proof
+	if err != nil {
+		return err
+	}
+	cl, err := client.New(cfg)
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	shares, err := c.ReadShares(s)
+	defer func() {
+		for _, share := range shares {
+			clear(share)
+		}
+	}()
+	if err != nil {
+		return err
+	}
+	var p *hizov1.ApproveAccessResponse
+	for _, share := range shares {
+		if p, err = cl.Cluster().ApproveAccess(s.Ctx, &hizov1.ApproveAccessRequest{CodeHash: hash, Share: string(share), LinkFor: c.LinkFor}); err != nil {
+			return err
+		}
+	}
+	t := cli.Pair("approvals", fmt.Sprintf("%d of %d", p.GetHave(), p.GetNeed()))
+	if p.GetExpiresUnix() > 0 {
+		t.Add("code works until", cli.FormatTime(p.GetExpiresUnix()))
+	}
+	if n := p.GetOthers(); n > 0 {
+		s.Note("warning: %d other operators approved another id: compare the ids", n)
+	}
+	return s.Show(p, t)
+}

@@ -1,0 +1,137 @@
+// Package operator implements `hizo operator`, which manages the keys and shares of operators.
+package operator
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"filippo.io/age"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/keyshare"
+	"github.com/hizo/hizo/crypto/shares/sharetext"
+)
+
+// Cmd is `hizo operator`.
+type Cmd struct {
+	Keygen  keygenCmd        `cmd:"" help:"Make an operator's key pair: an age identity (hybrid post-quantum), whose recipient is printed."`
+	Shares  sharesCmd        `cmd:"" help:"Show the state of the operators' shares, and write them into files."`
+	Approve approveAccessCmd `cmd:"" name:"approve-access" help:"Approve that a new SecurityEngineer is let in, with your share."`
+	Confirm confirmCmd       `cmd:"" help:"Confirm that you can read your new share. The new shares come into force when enough operators have done so."`
+}
+
+type keygenCmd struct {
+	Output string `short:"o" type:"path" placeholder:"FILE" help:"Write the identity into this new file (mode 0600). Without it, the identity (the private key) is printed on standard output and the recipient (the public key) on standard error."`
+}
+
+// Run writes the format of age-keygen, so that the tools of age can read the file.
+func (c *keygenCmd) Run(s *cli.Session) error {
+	identity, err := age.GenerateHybridIdentity()
+	if err != nil {
+		return fmt.Errorf("make an age identity: %w", err)
+	}
+	recipient := identity.Recipient().String()
+	text := fmt.Sprintf("# created: %s\n# public key: %s\n%s\n", time.Now().UTC().Format(time.RFC3339), recipient, identity)
+	if c.Output == "" {
+		s.Note("Public key: %s", recipient)
+		_, err := io.WriteString(s.Stdout, text)
+		return err
+	}
+	if err := cli.WriteNew(c.Output, []byte(text), 0o600); err != nil {
+		return fmt.Errorf("write the identity: %w", err)
+	}
+	s.Note("the identity is in %s: keep it offline; whoever has it can decrypt your share", c.Output)
+	if s.Flags.Format == "table" {
+		_, err = fmt.Fprintln(s.Stdout, recipient)
+		return err
+	}
+	return s.ShowValue(struct {
+		Recipient string `json:"recipient"`
+		Identity  string `json:"identity_file"`
+	}{recipient, c.Output}, cli.Table{})
+}
+
+type sharesCmd struct {
+	Out string `type:"path" placeholder:"DIR" help:"Write each operator's encrypted share into DIR as operator-N.age."`
+}
+
+func (c *sharesCmd) Run(s *cli.Session, cl *client.Client) error {
+	l, err := cl.Keys().OperatorShares(s.Ctx, &hizov1.OperatorSharesRequest{})
+	if err != nil {
+		return err
+	}
+	if c.Out != "" {
+		if err := os.MkdirAll(c.Out, 0o700); err != nil {
+			return fmt.Errorf("--out: %w", err)
+		}
+		for _, share := range l.GetShares() {
+			path := filepath.Join(c.Out, fmt.Sprintf("operator-%d.age", share.GetOperator()))
+			if err := cli.WriteNew(path, share.GetFile(), 0o600); err != nil {
+				return fmt.Errorf("write the share of operator %d: %w", share.GetOperator(), err)
+			}
+		}
+	}
+	return s.Show(l, sharesTable(s, l))
+}
+
+func sharesTable(s *cli.Session, l *hizov1.OperatorSharesResponse) cli.Table {
+	if l.GetInForce() {
+		s.Note("these shares are in force: any %d of %d unseal the cluster", l.GetThreshold(), len(l.GetShares()))
+	} else {
+		s.Note("these shares are new: %d of %d confirmations have come; until then the old shares are in force (hizo operator confirm)", l.GetConfirmed(), l.GetNeeded())
+	}
+	t := cli.Table{Head: []string{"OPERATOR", "CONFIRMED", "RECIPIENT"}}
+	for _, share := range l.GetShares() {
+		recipient := share.GetRecipient()
+		if len(recipient) > 24 {
+			recipient = recipient[:24] + "…"
+		}
+		t.Add(fmt.Sprint(share.GetOperator()), cli.FormatTime(share.GetConfirmedUnix()), recipient)
+	}
+	return t
+}
+
+type confirmCmd struct {
+	Identity string `required:"" type:"path" placeholder:"FILE" help:"The operator's age identity."`
+	Out      string `type:"path" placeholder:"FILE" help:"Write the encrypted share into this new file. The same identity decrypts it."`
+}
+
+// Run finds the share that the identity can decrypt and sends a code that only a reader of the share can compute. The
+// share itself is not sent.
+func (c *confirmCmd) Run(s *cli.Session, cl *client.Client) error {
+	l, err := cl.Keys().OperatorShares(s.Ctx, &hizov1.OperatorSharesRequest{})
+	if err != nil {
+		return err
+	}
+	var last error
+	for _, one := range l.GetShares() {
+		plain, err := keyshare.OpenAge(one.GetFile(), c.Identity)
+		if err != nil {
+			last = err
+			continue
+		}
+		share, err := sharetext.Decode(string(plain))
+		clear(plain)
+		if err != nil {
+			return fmt.Errorf("the new share of operator %d: %w", one.GetOperator(), err)
+		}
+		code := sharetext.Confirmation(share)
+		clear(share)
+		if c.Out != "" {
+			if err := cli.WriteNew(c.Out, one.GetFile(), 0o600); err != nil {
+				return fmt.Errorf("keep the new share: %w", err)
+			}
+		}
+		r, err := cl.Keys().ConfirmOperatorShare(s.Ctx, &hizov1.ConfirmOperatorShareRequest{Operator: one.GetOperator(), Code: code})
+		if err != nil {
+			return err
+		}
+		return s.Show(r, sharesTable(s, r))
+	}
+	return fmt.Errorf("none of the %d new shares is for this identity: %w", len(l.GetShares()), last)
+}

@@ -1,0 +1,33 @@
+package pipeline
+
+import (
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type allowCmd struct {
+	pipelineOf
+	User []string `arg:"" help:"The people, as user/NAME."`
+}
+
+func (c *allowCmd) Run(s *cli.Session, cl *client.Client) error {
+	p, err := cl.Pipelines().SetUsers(s.Ctx, &hizov1.SetUsersRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Users: c.User})
+	if err == nil {
+		s.Note("%s may now use `hizo run --pipeline %s -- COMMAND`. The command can print the values that it gets.", strings.Join(c.User, ", "), c.Pipeline)
+		noteAllFields(s, p.GetVariables())
+	}
+	return showPipeline(s, p, err)
+}
+
+// noteAllFields tells the author of a grant which references will give more than they do today.
+func noteAllFields(s *cli.Session, variables []*hizov1.PipelineVariable) {
+	for _, v := range variables {
+		if ref, _ := name.ParseGrant(v.GetReference()); ref.Field == name.AllFields && ref.Version == 0 {
+			s.Note("Runs get all fields of %s, also those that are added later. Names such as PATH are left out.", ref.Resource)
+		}
+	}
+}

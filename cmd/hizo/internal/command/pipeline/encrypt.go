@@ -1,0 +1,111 @@
+package pipeline
+
+import (
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/seal"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+type encryptCmd struct {
+	Pipeline cli.PipelineName `required:"" placeholder:"VAULT/NAME" help:"The pipeline whose runs get the value."`
+	Name     string           `required:"" placeholder:"VAR" help:"The variable that gets the value. No other variable can."`
+	Key      string           `required:"" type:"path" placeholder:"FILE" help:"File with the pipeline's public key, as \"hizo pipeline key\" prints it."`
+	Expires  cli.Duration     `default:"90d" placeholder:"TIME" help:"How long runs can use the value, for example 90d or 12h; a year at most."`
+	From     string           `default:"-" placeholder:"FILE" help:"Read the value from a file instead of standard input."`
+}
+
+// sealedOut is the result as JSON.
+type sealedOut struct {
+	Pipeline    string `json:"pipeline"`
+	Variable    string `json:"variable"`
+	KeyID       string `json:"key_id"`
+	Digest      string `json:"digest"`
+	ExpiresUnix int64  `json:"expires_unix,string"`
+	Seal        string `json:"seal"`
+}
+
+// Run works offline. It needs the pipeline's key file and the cluster's CA, which signed it.
+func (c *encryptCmd) Run(s *cli.Session) error {
+	p := c.Pipeline.PipelineName
+	if _, err := name.Variable(c.Name); err != nil {
+		return err
+	}
+	key, err := pipelineKey(s, c.Key)
+	if err != nil {
+		return err
+	}
+	if at := (name.PipelineName{Vault: key.Vault, Name: key.Pipeline}); at != p {
+		return fmt.Errorf("%s is the key of the pipeline %s, not of %s: get the right one with `hizo pipeline key %s`", c.Key, at, p, p)
+	}
+	now := time.Now()
+	expires := now.Add(time.Duration(c.Expires)).Unix()
+	if err := seal.CheckExpiry(now, expires); err != nil {
+		return err
+	}
+	value, err := c.value(s)
+	defer clear(value)
+	if err != nil {
+		return err
+	}
+	sealed, err := seal.New(key.Public, key.Place(c.Name), expires, secret.New(value))
+	if err != nil {
+		return err
+	}
+	if s.Flags.Format == "table" {
+		_, err = fmt.Fprintln(s.Stdout, sealed.Text())
+		return err
+	}
+	digest := sealed.Digest()
+	return s.ShowValue(sealedOut{
+		Pipeline: p.String(), Variable: c.Name, KeyID: hex.EncodeToString(sealed.KeyID[:]), Digest: hex.EncodeToString(digest[:]),
+		ExpiresUnix: expires, Seal: sealed.Text(),
+	}, cli.Table{})
+}
+
+// pipelineKey reads a key file and checks that the cluster's CA signed it.
+func pipelineKey(s *cli.Session, path string) (*seal.Key, error) {
+	file, err := cli.ReadFile(path, seal.MaxKeyFile)
+	if err != nil {
+		return nil, fmt.Errorf("key file: %w", err)
+	}
+	key, err := seal.ParseKey(file)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	ca, err := s.ReadCA()
+	if err != nil {
+		return nil, fmt.Errorf("the key file can't be checked: %w", err)
+	}
+	if err := key.Verify(ca); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return key, nil
+}
+
+// value reads the value to encrypt.
+func (c *encryptCmd) value(s *cli.Session) ([]byte, error) {
+	var value []byte
+	var err error
+	switch {
+	case c.From != "-":
+		value, err = cli.ReadFile(c.From, cli.MaxInput)
+	case s.Interactive():
+		value, err = s.Ask("Value of " + c.Name)
+	default:
+		value, err = s.ReadStdin()
+	}
+	if err != nil {
+		return nil, err
+	}
+	if len(value) == 0 {
+		return nil, errors.New("the value is empty: pass it on standard input, or with --from FILE")
+	}
+	s.WarnNewline(c.Name, value)
+	return value, nil
+}

@@ -1,0 +1,93 @@
+package pipeline
+
+import (
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type envCmd struct {
+	List    envListCmd    `cmd:"" default:"1" help:"List the variables of all pipelines that no SecurityEngineer has confirmed."`
+	Set     envSetCmd     `cmd:"" help:"Add variables to a pipeline, or change them. Only SecurityEngineers may add one."`
+	Unset   envUnsetCmd   `cmd:"" help:"Remove variables from a pipeline."`
+	Confirm envConfirmCmd `cmd:"" help:"Let PipelineOwners change the values of variables that were added before only SecurityEngineers could add them."`
+}
+
+type envListCmd struct{}
+
+func (envListCmd) Run(s *cli.Session, cl *client.Client) error {
+	all, err := cli.ListAllPipelines(s.Ctx, cl, "")
+	if err != nil {
+		return err
+	}
+	type unconfirmed struct {
+		Pipeline string `json:"pipeline"`
+		Variable string `json:"variable"`
+	}
+	list, t := []unconfirmed{}, cli.Table{Head: []string{"PIPELINE", "VARIABLE", "VALUE"}}
+	for _, item := range all.GetItems() {
+		if item.GetUnconfirmed() == 0 {
+			continue
+		}
+		p, err := cl.Pipelines().GetPipeline(s.Ctx, &hizov1.GetPipelineRequest{Vault: item.GetVault(), Name: item.GetName()})
+		if err != nil {
+			return err
+		}
+		for _, v := range p.GetVariables() {
+			if v.GetUnconfirmed() {
+				u := unconfirmed{Pipeline: p.GetVault() + "/" + p.GetName(), Variable: v.GetName()}
+				list = append(list, u)
+				t.Add(u.Pipeline, u.Variable, cli.VariableText(v))
+			}
+		}
+	}
+	if len(list) == 0 {
+		s.Note("all variables of all pipelines are confirmed")
+	} else {
+		s.Note("runs get these variables. Only a SecurityEngineer can change them until they are confirmed: hizo pipeline env confirm PIPELINE VARIABLE...")
+	}
+	return s.ShowValue(list, t)
+}
+
+type envSetCmd struct {
+	pipelineOf
+	Variable []string `arg:"" sep:"none" name:"variable" help:"NAME=hizo://VAULT/PATH#FIELD injects a field of a secret, which only SecurityEngineers may grant. So does a text with such references in braces. NAME=hizo-connect://VAULT/NAME grants an upstream. NAME=sealed expects a sealed value in the job's own configuration. NAME=hizo:v1:... stores this sealed value in the pipeline. NAME=@FILE reads one of these from a file. 'hizo://VAULT/PATH#*' without a name gives all fields under their names, also those added later."`
+
+	AllowReserved bool `help:"Allow the references named here to set PATH, HOME, LD_* and other variables that decide what runs. It does not hold for the fields of #*."`
+}
+
+func (c *envSetCmd) Run(s *cli.Session, cl *client.Client) error {
+	req := &hizov1.SetVariablesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, AllowReserved: c.AllowReserved}
+	for _, arg := range c.Variable {
+		v, err := cli.ParsePipelineVariable(arg)
+		if err != nil {
+			return err
+		}
+		req.Set = append(req.Set, v)
+	}
+	p, err := cl.Pipelines().SetVariables(s.Ctx, req)
+	if err == nil {
+		noteAllFields(s, req.GetSet())
+	}
+	return showPipeline(s, p, err)
+}
+
+type envUnsetCmd struct {
+	pipelineOf
+	Variable []string `arg:"" name:"name" help:"Names of the variables, or 'hizo://VAULT/PATH#*'."`
+}
+
+func (c *envUnsetCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Pipelines().SetVariables(s.Ctx, &hizov1.SetVariablesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Unset: c.Variable})
+	return showPipeline(s, resp, err)
+}
+
+type envConfirmCmd struct {
+	pipelineOf
+	Variable []string `arg:"" name:"name" help:"Names of the variables."`
+}
+
+func (c *envConfirmCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Pipelines().SetVariables(s.Ctx, &hizov1.SetVariablesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Confirm: c.Variable})
+	return showPipeline(s, resp, err)
+}

@@ -1,0 +1,45 @@
+package pipeline
+
+import (
+	"fmt"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type keyCmd struct {
+	pipelineOf
+	Rotate bool         `help:"Make a new key first. Then encrypt the sealed values in your files again: hizo pipeline reencrypt FILE..."`
+	Keep   cli.Duration `default:"30d" placeholder:"TIME" help:"With --rotate: how long values that were sealed to older keys can still be used, for example 30d, 12h, or 0s."`
+	Output string       `short:"o" type:"path" placeholder:"FILE" help:"Write the key to a file instead of standard output."`
+}
+
+func (c *keyCmd) Run(s *cli.Session, cl *client.Client) error {
+	p := c.Pipeline
+	var out *hizov1.PipelineKeyResponse
+	var err error
+	if c.Rotate {
+		out, err = cl.Pipelines().RotatePipelineKey(s.Ctx, &hizov1.RotatePipelineKeyRequest{Vault: p.Vault, Name: p.Name, KeepSeconds: c.Keep.Seconds()})
+	} else {
+		out, err = cl.Pipelines().GetPipelineKey(s.Ctx, &hizov1.GetPipelineKeyRequest{Vault: p.Vault, Name: p.Name})
+	}
+	if err != nil {
+		return err
+	}
+	if c.Rotate {
+		old := fmt.Sprintf("can decrypt until %s: seal its values again before that (hizo pipeline reencrypt FILE...)", cli.FormatTime(out.GetOldUntilUnix()))
+		if c.Keep.Seconds() == 0 {
+			old = "can't decrypt any more"
+		}
+		s.Note("new key %s; the old key %s %s", out.GetKey().GetId(), out.GetOldId(), old)
+	}
+	if c.Output != "" {
+		return cli.WriteOver(c.Output, out.GetFile(), 0o644)
+	}
+	if s.Flags.Format != "table" {
+		return s.Show(out, cli.Table{})
+	}
+	_, err = s.Stdout.Write(out.GetFile())
+	return err
+}

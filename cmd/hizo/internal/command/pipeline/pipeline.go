@@ -1,0 +1,187 @@
+// Package pipeline implements `hizo pipeline`, which manages pipelines, their variables and
+// their encrypted values.
+package pipeline
+
+import (
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+// Cmd is `hizo pipeline`.
+type Cmd struct {
+	Create    createCmd    `cmd:"" help:"Create a pipeline, which has its own key for sealed values."`
+	List      listCmd      `cmd:"" help:"List pipelines."`
+	Show      showCmd      `cmd:"" help:"Show a pipeline's workloads, people, variables and keys."`
+	Check     checkCmd     `cmd:"" help:"Show what the next run would get, and why runs were refused. The exit code is 2 if a run would be refused."`
+	Delete    deleteCmd    `cmd:"" help:"Delete a pipeline with its variables and keys."`
+	Identity  identityCmd  `cmd:"" help:"Set which workloads run a pipeline."`
+	Allow     allowCmd     `cmd:"" help:"Let people run a pipeline under their own login."`
+	Disallow  disallowCmd  `cmd:"" help:"Stop people from running a pipeline, and end the leases of their runs."`
+	Env       envCmd       `cmd:"" help:"Set which variables a run gets, and list those that no SecurityEngineer has confirmed."`
+	Set       setCmd       `cmd:"" help:"Set how long \"hizo agent\" may keep the values, for times when the cluster can't be reached."`
+	Key       keyCmd       `cmd:"" help:"Print the public key that values are sealed to, or replace it."`
+	Revoke    revokeCmd    `cmd:"" name:"revoke-seal" help:"Revoke a sealed value, so that no run gets it any more."`
+	Encrypt   encryptCmd   `cmd:"" help:"Encrypt a value for one variable of a pipeline, offline."`
+	Reencrypt reencryptCmd `cmd:"" help:"Re-encrypt the encrypted variables in files to the newest keys of their pipelines."`
+}
+
+// pipelineOf is the pipeline that a command is about.
+type pipelineOf struct {
+	Pipeline cli.PipelineName `arg:"" name:"vault/name" help:"The pipeline."`
+}
+
+// showPipeline shows the pipeline that a call returned, or returns the call's error.
+func showPipeline(s *cli.Session, p *hizov1.Pipeline, err error) error {
+	return s.ShowResult(p, err, pipelineTable(p))
+}
+
+func pipelineTable(p *hizov1.Pipeline) cli.Table {
+	t := cli.Table{}
+	t.Add("pipeline", p.GetVault()+"/"+p.GetName())
+	for _, id := range slices.Concat(p.GetIdentities(), p.GetUsers()) {
+		t.Add("run by", id)
+	}
+	for _, v := range p.GetVariables() {
+		text := v.GetName() + "=" + cli.VariableText(v)
+		if v.GetName() == name.AllFields {
+			text = v.GetReference() + " (all fields)"
+		}
+		if v.GetUnconfirmed() {
+			text += " (not confirmed)"
+		}
+		t.Add("variable", text)
+	}
+	for _, a := range slices.Sorted(maps.Keys(p.GetAudiences())) {
+		t.Add("ID tokens for", a+", lasting "+cli.FormatSeconds(int64(p.GetAudiences()[a])))
+	}
+	for i, k := range p.GetKeys() {
+		until := "current"
+		if i < len(p.GetKeys())-1 {
+			until = "can decrypt until " + cli.FormatTime(k.GetUntilUnix())
+		}
+		t.Add("key", k.GetId()+" of "+cli.FormatTime(k.GetCreatedUnix())+", "+until)
+	}
+	if n := p.GetOfflineSeconds(); n > 0 {
+		t.Add("offline for", cli.FormatSeconds(int64(n)))
+	}
+	if n := p.GetRevokedSeals(); n > 0 {
+		t.Add("revoked sealed values", fmt.Sprint(n))
+	}
+	return t
+}
+
+type createCmd struct {
+	pipelineOf
+	Identity []string `placeholder:"WORKLOAD" help:"Workloads that run the pipeline. A workload runs one pipeline at most. Only SecurityEngineers may use this flag."`
+}
+
+func (c *createCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Pipelines().CreatePipeline(s.Ctx, &hizov1.CreatePipelineRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Identities: c.Identity})
+	return showPipeline(s, resp, err)
+}
+
+type listCmd struct {
+	Vault string `arg:"" optional:"" help:"Only pipelines of this vault."`
+}
+
+func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
+	all, err := cli.ListAllPipelines(s.Ctx, cl, c.Vault)
+	if err != nil {
+		return err
+	}
+	t := cli.Table{Head: []string{"PIPELINE", "RUN BY", "VARIABLES", "CREATED"}}
+	for _, i := range all.GetItems() {
+		t.Add(i.GetVault()+"/"+i.GetName(), fmt.Sprint(i.GetIdentities()), fmt.Sprint(i.GetVariables()), cli.FormatTime(i.GetCreatedUnix()))
+	}
+	return s.Show(all, t)
+}
+
+type showCmd struct{ pipelineOf }
+
+func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Pipelines().GetPipeline(s.Ctx, &hizov1.GetPipelineRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name})
+	return showPipeline(s, resp, err)
+}
+
+type deleteCmd struct {
+	pipelineOf
+	Yes bool `help:"Do not ask."`
+}
+
+func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
+	if err := s.Confirm(fmt.Sprintf("Delete the pipeline %s? Nobody can decrypt the values that were sealed for it any more.", c.Pipeline), c.Yes); err != nil {
+		return err
+	}
+	r, err := cl.Pipelines().DeletePipeline(s.Ctx, &hizov1.DeletePipelineRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name})
+	return s.ShowResult(r, err, cli.Pair("deleted", c.Pipeline.String()))
+}
+
+type identityCmd struct {
+	Add    identityAddCmd    `cmd:"" help:"Let workloads run a pipeline."`
+	Remove identityRemoveCmd `cmd:"" help:"Stop workloads from running a pipeline."`
+}
+
+type identityAddCmd struct {
+	pipelineOf
+	Workload []string `arg:"" help:"Workloads that will run the pipeline. A workload runs one pipeline at most."`
+}
+
+func (c *identityAddCmd) Run(s *cli.Session, cl *client.Client) error {
+	p, err := cl.Pipelines().SetIdentities(s.Ctx, &hizov1.SetIdentitiesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Add: c.Workload})
+	noteAllFields(s, p.GetVariables())
+	return showPipeline(s, p, err)
+}
+
+type identityRemoveCmd struct {
+	pipelineOf
+	Workload []string `arg:"" help:"Workloads that will no longer run the pipeline."`
+}
+
+func (c *identityRemoveCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Pipelines().SetIdentities(s.Ctx, &hizov1.SetIdentitiesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Remove: c.Workload})
+	return showPipeline(s, resp, err)
+}
+
+type setCmd struct {
+	pipelineOf
+	Offline cli.Duration `required:"" placeholder:"TIME" help:"How long \"hizo agent\" may keep the values on disk, encrypted, so that a run can start while the cluster can't be reached: 24h at most; 0s: not at all. Kept values stay usable for this time, even if access is revoked."`
+}
+
+func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
+	if c.Offline.Seconds() > math.MaxUint32 {
+		return errors.New("--offline is 24h at most")
+	}
+	resp, err := cl.Pipelines().SetOffline(s.Ctx, &hizov1.SetOfflineRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Seconds: uint32(c.Offline.Seconds())})
+	return showPipeline(s, resp, err)
+}
+
+type revokeCmd struct {
+	pipelineOf
+	Seal string `arg:"" help:"The sealed value (hizo:v1:...), - for standard input, or its digest: the SHA-256 of its text in hex."`
+}
+
+func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
+	req := &hizov1.RevokeSealRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Seal: c.Seal}
+	if c.Seal == "-" {
+		text, err := s.ReadStdin()
+		if err != nil {
+			return err
+		}
+		req.Seal = string(cli.TrimNewline(text))
+	}
+	if digest, err := hex.DecodeString(strings.TrimPrefix(req.GetSeal(), "seal:")); err == nil {
+		req.Seal, req.Digest = "", digest
+	}
+	r, err := cl.Pipelines().RevokeSeal(s.Ctx, req)
+	return s.ShowResult(r, err, cli.Table{Rows: [][]string{{"revoked", hex.EncodeToString(r.GetDigest())}, {"of", c.Pipeline.String()}}})
+}

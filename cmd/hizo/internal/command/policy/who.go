@@ -1,0 +1,51 @@
+package policy
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type whoCmd struct {
+	Secret  string `arg:"" name:"vault/path" help:"The secret, or one field as VAULT/PATH#FIELD."`
+	Action  string `placeholder:"ACTION" help:"Only one of reveal, inject and connect."`
+	With    string `placeholder:"FILE" help:"Try a draft policy without storing it, and show who gains and who loses; - for standard input."`
+	Without string `placeholder:"POLICY" help:"Try without this stored policy. With --with, the draft takes its place."`
+}
+
+func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
+	req := &hizov1.WhoCanRequest{Resource: c.Secret, Action: c.Action, DraftName: c.Without}
+	if c.With != "" {
+		var err error
+		if req.DraftText, err = policyText(s, c.With); err != nil {
+			return err
+		}
+		if req.DraftText == "" {
+			return errors.New("the draft is empty: write a policy into it")
+		}
+	}
+	who, err := cl.Policies().Who(s.Ctx, req)
+	t := cli.Table{Head: []string{"PRINCIPAL", "ACTION", "BY", "GETS", "DEPENDS ON", "TO END IT"}}
+	draft := c.With != "" || c.Without != ""
+	if draft {
+		t.Head[5] = "CHANGE"
+	}
+	for _, p := range who.GetPaths() {
+		gets, last := "all fields", p.GetEnd()
+		if len(p.GetReferences()) > 0 {
+			gets = strings.Join(p.GetReferences(), ", ")
+		}
+		if draft {
+			last = cli.OrDash(p.GetChange())
+		}
+		t.Add(p.GetPrincipal(), p.GetAction(), p.GetKind()+" "+p.GetName(), gets, cli.OrDash(strings.Join(p.GetDependsOn(), ", ")), last)
+	}
+	if n := who.GetOmitted(); n > 0 {
+		t.Add(fmt.Sprintf("and %d more", n), "", "", "", "", "")
+	}
+	return s.ShowResult(who, err, t)
+}

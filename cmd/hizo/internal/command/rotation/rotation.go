@@ -1,0 +1,245 @@
+// Package rotation implements `hizo rotation`, which configures, tests and runs rotations.
+package rotation
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/rotations"
+)
+
+// Cmd is `hizo rotation`.
+type Cmd struct {
+	Set     setCmd     `cmd:"" help:"Set when and at which server a secret is rotated."`
+	List    listCmd    `cmd:"" help:"List the rotations that are set up."`
+	Status  statusCmd  `cmd:"" help:"Show the state of a rotation, and who may still use the old value."`
+	Test    testCmd    `cmd:"" help:"Check whether the next rotation would work, without changing anything at the server."`
+	Run     runCmd     `cmd:"" help:"Rotate a secret now."`
+	Pause   pauseCmd   `cmd:"" help:"Stop a schedule until it is resumed. A rotation that is under way goes on."`
+	Resume  resumeCmd  `cmd:"" help:"Start a paused schedule again, counted from now."`
+	History historyCmd `cmd:"" help:"List the finished and failed rotations of a secret, newest first."`
+	Delete  deleteCmd  `cmd:"" help:"Delete a schedule. The secret stays as it is."`
+}
+
+// rotationOf is the secret that a command of a rotation is about.
+type rotationOf struct {
+	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret that is rotated."`
+}
+
+func (c rotationOf) request() *hizov1.RotationRequest {
+	return &hizov1.RotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path}
+}
+
+type setCmd struct {
+	rotationOf
+	Every    cli.Duration `placeholder:"24h" xor:"when" help:"Time between two rotations."`
+	Cron     string       `placeholder:"\"0 3 * * *\"" xor:"when" help:"Times of the rotations, as in crontab(5)."`
+	TZ       string       `name:"tz" placeholder:"ZONE" help:"Time zone of --cron and --window, such as Europe/Berlin (default: UTC)."`
+	Window   string       `placeholder:"\"Mon-Fri 02:00-05:00\"" help:"Start only in these hours. Separate several windows with semicolons."`
+	Target   string       `required:"" placeholder:"KIND" help:"Kind of server whose password changes with the secret: postgresql, mariadb, redis, ldap, s3, rabbitmq, http-key, webhook, command, or generated (no server)."`
+	Option   []string     `sep:"none" placeholder:"NAME=VALUE" help:"An option of the target, such as host=db.internal or admin=VAULT/PATH; NAME=@FILE reads a file; may be repeated. Never a secret value."`
+	Field    string       `placeholder:"FIELD" help:"Short for --option field=FIELD."`
+	Grace    cli.Duration `default:"10m" help:"How long the old value stays valid at least."`
+	Wait     bool         `name:"wait-for-consumers" help:"Keep the old value until all consumers use the new one, or until the deadline."`
+	Deadline cli.Duration `placeholder:"24h" help:"With --wait-for-consumers: how long the old value stays valid at most."`
+	Revoke   bool         `name:"revoke-issued" help:"When the old value ends, also revoke the leases that were created with it, and the tokens of consumers that still use it."`
+}
+
+func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
+	if c.Every == 0 && c.Cron == "" {
+		return errors.New("the time of the rotations is missing: pass --every 24h, or --cron \"0 3 * * *\" with --tz")
+	}
+	options, err := cli.ParseOptions(c.Option)
+	if err != nil {
+		return err
+	}
+	if c.Field != "" {
+		options["field"] = c.Field
+	}
+	resp, err := cl.Rotations().Set(s.Ctx, &hizov1.SetRotationRequest{
+		Vault: c.Secret.Vault, Path: c.Secret.Path, Target: c.Target, Options: options, EverySeconds: c.Every.Seconds(), Cron: c.Cron,
+		Zone: c.TZ, Window: c.Window, GraceSeconds: c.Grace.Seconds(), WaitForConsumers: c.Wait, DeadlineSeconds: c.Deadline.Seconds(),
+		RevokeIssued: c.Revoke,
+	})
+	if err := showRotation(s, resp, err); err != nil {
+		return err
+	}
+	return c.dryRun(s, cl)
+}
+
+// showRotation shows the rotation that a call returned, or returns the call's error.
+func showRotation(s *cli.Session, r *hizov1.Rotation, err error) error {
+	return s.ShowResult(r, err, rotationTable(r))
+}
+
+// duration formats seconds without trailing zero units: 24h for a day.
+func duration(seconds int64) string {
+	text := cli.FormatSeconds(seconds)
+	if strings.HasSuffix(text, "m0s") {
+		text = strings.TrimSuffix(text, "0s")
+	}
+	if strings.HasSuffix(text, "h0m") {
+		text = strings.TrimSuffix(text, "0m")
+	}
+	return text
+}
+
+// when shows the schedule of a rotation.
+func when(r *hizov1.Rotation) string {
+	text := "every " + duration(r.GetEverySeconds())
+	if r.GetCron() != "" {
+		text = r.GetCron()
+	}
+	if r.GetZone() != "" {
+		text += " " + r.GetZone()
+	}
+	if r.GetWindow() != "" {
+		text += ", in " + r.GetWindow()
+	}
+	return text
+}
+
+// next shows when a rotation starts next.
+func next(r *hizov1.Rotation) string {
+	if r.GetPaused() {
+		return "paused"
+	}
+	return cli.FormatTime(r.GetNextRunUnix())
+}
+
+// rotationTable shows the settings of a rotation, then its state.
+func rotationTable(r *hizov1.Rotation) cli.Table {
+	t := cli.Table{}
+	t.Add("secret", r.GetVault()+"/"+r.GetPath())
+	t.Add("target", r.GetTarget())
+	for _, option := range slices.Sorted(maps.Keys(r.GetOptions())) {
+		value, _, more := strings.Cut(r.GetOptions()[option], "\n")
+		if more {
+			value += " …"
+		}
+		t.Add("  "+option, value)
+	}
+	t.Add("when", when(r))
+	t.Add("old value", retires(r))
+	t.Add("set by", r.GetBy())
+	t.Add("next run", next(r))
+	t.Add("rotations", fmt.Sprint(r.GetAttempts()))
+	t.Add("stage", r.GetStage())
+	if r.GetVersion() != 0 {
+		t.Add("version", fmt.Sprintf("%d, after %d", r.GetVersion(), r.GetOldVersion()))
+		t.Add("began", cli.FormatTime(r.GetStartedUnix()))
+	}
+	if r.GetRetiresUnix() != 0 {
+		label := "old value ends"
+		if r.GetWaitForConsumers() {
+			label = "old value ends by"
+		}
+		t.Add(label, cli.FormatTime(r.GetRetiresUnix()))
+	}
+	if r.GetFailure() != "" {
+		t.Add("failure", r.GetFailure())
+		t.Add("failed", cli.FormatTime(r.GetFailedUnix()))
+	}
+	for _, version := range r.GetServerMayHave() {
+		text := fmt.Sprintf("version %d", version)
+		switch pending := r.GetVersion() != 0 && r.GetPromotedUnix() == 0; {
+		case pending && version == r.GetVersion():
+			text += ", which nobody is given; `hizo secret put` ends the attempt and keeps this version"
+		case pending, version == r.GetVersion():
+			text += ", which jobs are given"
+		}
+		t.Add("server may have", text)
+	}
+	if r.GetTries() != 0 {
+		t.Add("tries", fmt.Sprintf("%d, the next one at %s", r.GetTries(), cli.FormatTime(r.GetRetryUnix())))
+	}
+	for _, c := range r.GetLagging() {
+		t.Add("lags behind", fmt.Sprintf("%s %s at version %d, seen %s", c.GetPrincipal(), c.GetId(), c.GetVersion(), cli.FormatTime(c.GetSeenUnix())))
+	}
+	if n := r.GetLaggingOmitted(); n > 0 {
+		t.Add("lags behind", fmt.Sprintf("and %d more", n))
+	}
+	if len(r.GetLagging()) > 0 && !r.GetWaitForConsumers() {
+		t.Add("not waited for", "consumers that lag behind: set the rotation with --wait-for-consumers")
+	}
+	rotations.AddRecipients(&t, r)
+	return t
+}
+
+// retires says when the old value of a rotation ends.
+func retires(r *hizov1.Rotation) string {
+	text := "valid for " + duration(r.GetGraceSeconds())
+	if r.GetWaitForConsumers() {
+		text += fmt.Sprintf(" and until its consumers have moved, %s at most", duration(r.GetDeadlineSeconds()))
+	}
+	if r.GetRevokeIssued() {
+		text += "; then what it was good for is revoked"
+	}
+	return text
+}
+
+type listCmd struct {
+	Vault string `arg:"" optional:"" help:"Only rotations in this vault."`
+}
+
+func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
+	l, err := cl.Rotations().List(s.Ctx, &hizov1.ListRotationsRequest{Vault: c.Vault})
+	t := cli.Table{Head: []string{"SECRET", "TARGET", "WHEN", "NEXT RUN", "STAGE", "FAILURE"}}
+	for _, r := range l.GetRotations() {
+		t.Add(r.GetVault()+"/"+r.GetPath(), r.GetTarget(), when(r), next(r), r.GetStage(), cli.OrDash(r.GetFailure()))
+	}
+	return s.ShowResult(l, err, t)
+}
+
+type statusCmd struct{ rotationOf }
+
+func (c *statusCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Rotations().Show(s.Ctx, &hizov1.ShowRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
+	return showRotation(s, resp, err)
+}
+
+type pauseCmd struct{ rotationOf }
+
+func (c *pauseCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Rotations().Pause(s.Ctx, c.request())
+	return showRotation(s, resp, err)
+}
+
+type resumeCmd struct{ rotationOf }
+
+func (c *resumeCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Rotations().Resume(s.Ctx, c.request())
+	return showRotation(s, resp, err)
+}
+
+type historyCmd struct{ rotationOf }
+
+func (c *historyCmd) Run(s *cli.Session, cl *client.Client) error {
+	h, err := cl.Rotations().History(s.Ctx, c.request())
+	t := cli.Table{Head: []string{"ROTATION", "VERSION", "BEGAN", "CURRENT SINCE", "ENDED", "OUTCOME", "FAILURES", "DETAIL"}}
+	for _, a := range h.GetAttempts() {
+		t.Add(fmt.Sprint(a.GetNumber()), cli.FormatVersion(a.GetVersion()), cli.FormatTime(a.GetStartedUnix()), cli.FormatTime(a.GetPromotedUnix()),
+			cli.FormatTime(a.GetEndedUnix()), a.GetOutcome(), fmt.Sprint(a.GetFailures()), cli.OrDash(a.GetDetail()))
+	}
+	return s.ShowResult(h, err, t)
+}
+
+type deleteCmd struct {
+	rotationOf
+	Force bool `help:"Delete the schedule even while a rotation is under way. Its new value is kept as an old version, because the server may already have it."`
+	Yes   bool `help:"Do not ask."`
+}
+
+func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
+	if err := s.Confirm(fmt.Sprintf("Delete the rotation of %s?", c.Secret), c.Yes); err != nil {
+		return err
+	}
+	d, err := cl.Rotations().Delete(s.Ctx, &hizov1.DeleteRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Force: c.Force})
+	return s.ShowResult(d, err, cli.Pair("deleted", "the rotation of "+c.Secret.String()))
+}

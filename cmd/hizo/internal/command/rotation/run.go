@@ -1,0 +1,100 @@
+package rotation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/rotations"
+)
+
+type runCmd struct {
+	rotationOf
+	Wait        bool          `help:"Wait until the new value is current."`
+	Finished    bool          `help:"Wait until the old value has ended, too."`
+	Reset       bool          `help:"Set a new value even if the current one does not log in. The audit log records this."`
+	WaitTimeout time.Duration `default:"10m" help:"How long to wait. The rotation goes on after that."`
+}
+
+func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
+	if !c.Wait && !c.Finished {
+		before, _ := cl.Rotations().Show(s.Ctx, &hizov1.ShowRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path}) // start reports errors
+		asked, err := rotations.Start(s, cl, c.Secret, c.Reset, before)
+		return s.ShowResult(asked, err, cli.Table{Rows: [][]string{{"rotation", fmt.Sprint(asked.GetAttempt())}, {"status", "hizo rotation status " + c.Secret.String()}}})
+	}
+	ctx, cancel := context.WithCancel(s.Ctx)
+	defer cancel()
+	next, stop := iter.Pull2(cl.FollowRotation(ctx, c.request()))
+	defer stop()
+	before, err, _ := next()
+	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) { // a denied attempt to rotate must be audited
+		return err
+	}
+	asked, failed := rotations.Start(s, cl, c.Secret, c.Reset, before.GetRotation())
+	if failed != nil {
+		return failed
+	}
+	defer time.AfterFunc(c.WaitTimeout, cancel).Stop()
+	attempt := asked.GetAttempt()
+	var r *hizov1.Rotation
+	if err == nil {
+		r, err = c.wait(s, next, attempt)
+	}
+	switch _, ended := errors.AsType[*cli.RotationFailedError](err); {
+	case err == nil, ended:
+	case s.Ctx.Err() != nil:
+		s.Note("hizo: interrupted: rotation %d goes on in the cluster: `hizo rotation status %s`", attempt, c.Secret)
+		return &cli.ExitError{Code: cli.ExitUnknownOutcome}
+	case ctx.Err() == nil:
+		s.Note("rotation %d was asked for, and may go on in the cluster: `hizo rotation status %s`", attempt, c.Secret)
+	default:
+		err = fmt.Errorf("rotation %d of %s is still under way after %v and goes on: `hizo rotation status %s` shows its state", attempt, c.Secret, c.WaitTimeout, c.Secret)
+	}
+	return showRotation(s, r, err)
+}
+
+// wait returns when the rotation is where --wait or --finished wants it. Until then it reports each step on standard
+// error.
+func (c *runCmd) wait(s *cli.Session, next func() (*hizov1.FollowRotationResponse, error, bool), attempt uint32) (*hizov1.Rotation, error) {
+	state, failure := "", ""
+	for {
+		news, err, _ := next()
+		if err != nil {
+			return nil, err
+		}
+		r := news.GetRotation()
+		underWay := r.GetVersion() != 0 && r.GetAttempts() == attempt
+		if now := r.GetStage(); underWay && now != state {
+			s.Note("rotation %d: %s", attempt, now)
+			state = now
+		}
+		if now := r.GetFailure(); now != "" && now != failure && r.GetTries() > 0 {
+			s.Note("rotation %d: %s", attempt, now)
+			failure = now
+		}
+		if underWay && !c.Finished && (r.GetStage() == "promoted" || r.GetStage() == "retiring") {
+			return r, nil
+		}
+		if !underWay && r.GetAttempts() >= attempt {
+			return r, c.outcome(news.GetHistory(), attempt)
+		}
+	}
+}
+
+// outcome returns an error if a rotation that has ended did not make a new value current.
+func (c *runCmd) outcome(h *hizov1.RotationHistoryResponse, attempt uint32) error {
+	for _, a := range h.GetAttempts() {
+		if a.GetNumber() == attempt && a.GetOutcome() == "finished" {
+			return nil
+		}
+		if a.GetNumber() == attempt {
+			return &cli.RotationFailedError{Text: fmt.Sprintf("rotation %d of %s was %s: %s", attempt, c.Secret, a.GetOutcome(), a.GetDetail())}
+		}
+	}
+	return &cli.RotationFailedError{Text: fmt.Sprintf("the history no longer says how rotation %d ended: see `hizo audit search --resource %s`", attempt, c.Secret)}
+}

@@ -1,0 +1,76 @@
+package run
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
+	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// idTokenFile is one --id-token. A token is a file, because a variable can't be renewed.
+type idTokenFile struct{ variable, audience string }
+
+// idTokenFiles reads the flags --id-token. vars are the other variables of the command.
+func (c *Cmd) idTokenFiles(vars []variable) (out []idTokenFile, _ error) {
+	for _, flag := range c.IDToken {
+		key, audience, named := strings.Cut(flag, "=")
+		if !named || !dotenv.ValidName(key) {
+			key, audience = "HIZO_ID_TOKEN_FILE", flag
+		} else if !c.AllowReserved && name.ReservedVariable(key) {
+			return nil, errReserved(key)
+		}
+		if slices.ContainsFunc(out, func(f idTokenFile) bool { return f.variable == key }) ||
+			slices.ContainsFunc(vars, func(v variable) bool { return v.name == key }) {
+			return nil, fmt.Errorf("the variable %s is set twice: choose another with --id-token NAME=AUDIENCE", key)
+		}
+		out = append(out, idTokenFile{key, audience})
+	}
+	return out, nil
+}
+
+// keepIDTokens writes the job's ID tokens into its directory, and renews them until stop is called. Call stop also after an error.
+func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ error) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(s.Ctx)) // a job may need tokens while it shuts down
+	var renewing sync.WaitGroup
+	stop = func() { cancel(); renewing.Wait() }
+	for _, f := range j.idTokens {
+		write := func(ctx context.Context) (time.Duration, error) {
+			token, ttl, err := inject.FetchIDToken(ctx, s.Client.IDTokens(), f.audience, j.wants.Execution)
+			if err != nil {
+				return 0, err
+			}
+			defer token.Wipe()
+			return ttl, dir.Write(f.variable, token.Reveal(), j.mode)
+		}
+		ttl, err := write(s.Ctx)
+		if err != nil {
+			return stop, err
+		}
+		j.vars = append(j.vars, variable{name: f.variable, plain: dir.Path(f.variable)})
+		renewing.Go(func() { f.renew(ctx, ttl, write, s.Note) })
+	}
+	return stop, nil
+}
+
+// renew writes a new token after each third of the lifetime. After a failure the old token stays, and renew tries more often.
+func (f idTokenFile) renew(ctx context.Context, ttl time.Duration, write func(context.Context) (time.Duration, error), note func(string, ...any)) {
+	for wait, failing := ttl/3, false; values.Sleep(ctx, wait); {
+		next, err := write(ctx)
+		switch {
+		case err == nil:
+			ttl, wait, failing = next, next/3, false
+		case !failing && ctx.Err() == nil:
+			note("hizo: the ID token for %s was not renewed, trying again: %v", f.audience, err)
+			wait, failing = ttl/20, true
+		}
+	}
+}

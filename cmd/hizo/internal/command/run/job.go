@@ -1,0 +1,176 @@
+package run
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/child"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/launch"
+	"github.com/hizo/hizo/cmd/hizo/internal/mask"
+	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// runJob is the command of one `hizo run`, with the way in which it gets its values.
+type runJob struct {
+	path      string
+	argv      []string
+	vars      []variable // from environment, files and flags; those of the pipeline are added later
+	idTokens  []idTokenFile
+	wants     values.Job
+	pristine  bool
+	inherited []string    // variables of this process, without credentials
+	mode      os.FileMode // of files in memory
+	dir       *ramdir.Dir // of files in memory; nil: there are none
+	masks     *maskings   // nil: the output is not masked
+}
+
+func (j *runJob) hasFiles() bool {
+	return len(j.idTokens) > 0 || slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asFile })
+}
+
+// warnOfReferences warns of references that reach the command as text.
+func (j *runJob) warnOfReferences(set *values.Set, note func(format string, args ...any)) {
+	inherited := slices.DeleteFunc(slices.Clone(j.inherited), func(entry string) bool {
+		return j.pristine || slices.ContainsFunc(j.vars, func(v variable) bool { return strings.HasPrefix(entry, v.name+"=") })
+	})
+	values.WarnOfReferences(j.argv, inherited, set, "pass it with --env or --env-file", note)
+	for _, v := range j.vars {
+		if value, ok := set.Get(v.name); ok && v.as != asVariable && values.Resolved(v.name, value.Bytes.Reveal()) != nil {
+			note("warning: the file of %s has a reference, which the command gets as text: references inside of values are not resolved", v.name)
+		}
+	}
+}
+
+// Live implements supervise.Job.
+func (j *runJob) Live(name string) bool {
+	return slices.ContainsFunc(j.vars, func(v variable) bool { return v.name == name && v.as == asFile })
+}
+
+// Update implements supervise.Job.
+func (j *runJob) Update(set *values.Set) error {
+	for _, v := range j.vars {
+		if v.as != asFile {
+			continue
+		}
+		value, ok := set.Get(v.name)
+		if !ok {
+			return fmt.Errorf("there is no value for %s", v.name)
+		}
+		if err := j.dir.Write(v.name, value.Bytes.Reveal(), j.mode); err != nil {
+			return fmt.Errorf("%s: %w", v.name, err)
+		}
+	}
+	return nil
+}
+
+// Command implements supervise.Job.
+func (j *runJob) Command(set *values.Set) (child.Command, error) {
+	cmd := child.Command{Path: j.path, Argv: j.argv}
+	if err := j.Update(set); err != nil {
+		return cmd, err
+	}
+	if !j.pristine {
+		cmd.Env = slices.DeleteFunc(slices.Clone(j.inherited), func(entry string) bool {
+			key, _, _ := strings.Cut(entry, "=")
+			_, injected := set.Get(key)
+			return injected || slices.ContainsFunc(j.vars, func(v variable) bool { return v.name == key })
+		})
+	}
+	for _, v := range j.vars {
+		if v.want == nil {
+			if err := addVariable(&cmd, v.name, []byte(v.plain)); err != nil {
+				return cmd, err
+			}
+		}
+	}
+	for _, v := range set.Values {
+		if slices.ContainsFunc(j.vars, func(given variable) bool { return given.name == v.Name && given.want == nil }) {
+			continue // a plain value from a file wins over the pipeline's; a name must not occur twice in an environment
+		}
+		if err := j.add(&cmd, v); err != nil {
+			for _, f := range cmd.Files {
+				f.Close()
+			}
+			return cmd, err
+		}
+	}
+	if j.masks != nil {
+		cmd.Masks = j.masks.with(set)
+	}
+	return cmd, nil
+}
+
+func (j *runJob) add(cmd *child.Command, v values.Value) error {
+	as := asVariable
+	for _, given := range j.vars {
+		if given.name == v.Name {
+			as = given.as
+		}
+	}
+	switch as {
+	case asFile:
+		return addVariable(cmd, v.Name, []byte(j.dir.Path(v.Name)))
+	case asDescriptor:
+		f, err := launch.MemoryFile(v.Name, v.Bytes.Reveal(), j.mode)
+		if err != nil {
+			return fmt.Errorf("%s: %w", v.Name, err)
+		}
+		cmd.Files = append(cmd.Files, f)
+		return addVariable(cmd, v.Name, []byte(launch.DescriptorPath(f)))
+	}
+	return addVariable(cmd, v.Name, v.Bytes.Reveal())
+}
+
+// maxVariable is the longest NAME=VALUE that Linux takes, in bytes with the final NUL (MAX_ARG_STRLEN).
+const maxVariable = 128 << 10
+
+func addVariable(cmd *child.Command, name string, value []byte) error {
+	switch {
+	case bytes.IndexByte(value, 0) >= 0:
+		return fmt.Errorf("the value of %s has a NUL byte, which no variable can hold: use --secret-file", name)
+	case len(name)+len(value)+2 > maxVariable:
+		return fmt.Errorf("the value of %s is larger than a variable can be (%d bytes): use --secret-file", name, maxVariable)
+	}
+	cmd.Env = append(cmd.Env, name+"="+string(value))
+	return values.Resolved(name, value)
+}
+
+// maskings collects the values to hide in the output: the current ones and all earlier ones, which the command may still
+// print.
+type maskings struct {
+	note   func(format string, args ...any)
+	values [][]byte
+	made   *mask.Patterns
+}
+
+func (m *maskings) with(set *values.Set) *mask.Patterns {
+	grown := m.made == nil
+	for _, v := range set.WithParts() {
+		b := v.Bytes.Reveal()
+		if v.Brokered || slices.ContainsFunc(m.values, func(old []byte) bool { return bytes.Equal(old, b) }) {
+			continue
+		}
+		if len(b) > 0 && len(b) < 4 {
+			m.note("warning: a value has only %d bytes: they are masked wherever they occur in the output", len(b))
+		}
+		m.values = append(m.values, bytes.Clone(b))
+		grown = true
+	}
+	if grown {
+		// Make new patterns: the old ones may still be in use for the output of the previous command.
+		m.made = mask.New(m.values...)
+	}
+	return m.made
+}
+
+// GuardCmd is a process that removes the files of `hizo run --secret-file` after that process was killed.
+type GuardCmd struct {
+	Dir string `arg:""`
+}
+
+func (c *GuardCmd) Run(s *cli.Session) error { return ramdir.Guard(c.Dir, s.Stdin) }

@@ -1,0 +1,226 @@
+// Package run implements `hizo run`, which runs a command with injected secrets.
+package run
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"syscall"
+	"time"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/child"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/joblogin"
+	"github.com/hizo/hizo/cmd/hizo/internal/launch"
+	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
+	"github.com/hizo/hizo/cmd/hizo/internal/supervise"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// Cmd is `hizo run`.
+type Cmd struct {
+	Env           []string     `group:"variables" short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also takes a lease (hizo-lease://VAULT/ROLE#username), an upstream (hizo-connect://VAULT/NAME), a sealed value (hizo:v1:…), or a text with references in braces."`
+	EnvFile       []string     `group:"variables" type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in a file, whose references and sealed values are replaced by their values. A later file wins over an earlier one, --env wins over files, and all of them win over the pipeline's variables."`
+	Pipeline      pipelineFlag `group:"variables" xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. A person needs \"hizo pipeline allow\" for it. A workload may leave out the name, and gets its pipeline by default if there is no --env, --env-file, --secret-file or --secret-fd."`
+	NoPipeline    bool         `group:"variables" xor:"pipeline" help:"Set no variables of the workload's pipeline."`
+	Pristine      bool         `group:"variables" help:"Pass no variables of this environment to the command, only those set here."`
+	AllowReserved bool         `group:"variables" help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that decide what runs."`
+
+	SecretFile []string `group:"files" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value into a file in memory (tmpfs), and its path into the variable. The file is removed when the command ends. On macOS and Windows it is on the disk."`
+	SecretFD   []string `group:"files" name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an open file without a name, and its path (/proc/self/fd/N) in the variable."`
+	IDToken    []string `group:"files" name:"id-token" sep:"none" placeholder:"[NAME=]AUDIENCE" help:"Keep a fresh ID token of the pipeline in a file in memory, and its path in the variable (default: HIZO_ID_TOKEN_FILE)."`
+	SecretDir  string   `group:"files" type:"path" placeholder:"DIR" help:"Directory in memory (tmpfs) for --secret-file (default: XDG_RUNTIME_DIR, /run/user/UID or /dev/shm)."`
+	SecretMode string   `group:"files" default:"0400" placeholder:"MODE" help:"File mode for --secret-file and --secret-fd."`
+
+	Mask      bool   `group:"process" help:"Replace the values in the command's output by ****. The command then runs as a child process."`
+	Execution string `group:"process" placeholder:"TEXT" help:"Name of this run in the audit log (default: the command's name)."`
+
+	Hold       bool          `group:"rotation" help:"Stay as the parent of the command, and as a consumer of its values until it ends. A rotation with --wait-for-consumers keeps them valid that long, up to its deadline."`
+	Watch      bool          `group:"rotation" help:"Follow changes of the values while the command runs. Files are updated, and a rotation waits until this command uses the new version."`
+	OnChange   string        `group:"rotation" default:"none" placeholder:"none|restart|signal:NAME|exec:COMMAND" help:"With --watch: what to do after a value has changed."`
+	Splay      time.Duration `group:"rotation" default:"10s" help:"With --watch: wait a random time up to this before acting, so that not all jobs act at once."`
+	StopSignal string        `group:"rotation" default:"TERM" placeholder:"NAME" help:"With --on-change restart: signal that asks the command to end."`
+	KillAfter  time.Duration `group:"rotation" default:"30s" help:"With --on-change restart: kill the command if it has not ended after this time. With exec: the same for the reload command."`
+
+	launch.BrokerFlags `group:"proxy"`
+	joblogin.Job       `group:"login"`
+
+	Command []string `arg:"" passthrough:"partial" name:"command" help:"The command and its arguments, after --."`
+}
+
+// Run checks everything that can be checked on this machine before it uses a one-time credential or starts anything.
+func (c *Cmd) Run(s *cli.Session) error {
+	argv := c.Command
+	if len(argv) > 0 && argv[0] == "--" {
+		argv = argv[1:]
+	}
+	if len(argv) == 0 {
+		return errors.New("there is no command to run: hizo run --env NAME=hizo://VAULT/PATH#FIELD -- COMMAND")
+	}
+	s.Pipeline = c.Pipeline.name
+	job, err := c.job(argv)
+	if err != nil {
+		return err
+	}
+	reaction, stop, err := c.reaction()
+	if err != nil {
+		return err
+	}
+	if job.path, err = exec.LookPath(argv[0]); err != nil {
+		return launch.CannotStart(s, argv[0], err)
+	}
+	if err := c.fitSystem(s, job); err != nil {
+		return err
+	}
+	launch.HardenProcess()
+	exposed := c.CheckExposure(s, os.Geteuid())
+	if c.Untrusted && exposed != nil {
+		return fmt.Errorf("--untrusted: %w: use `hizo agent` under a user of its own, or log in from a pipe as a user without privileges", exposed)
+	}
+	c.RefuseCopies = c.Untrusted
+	launch.SweepFiles(s, c.SecretDir)
+	source, err := c.source(s, job.wants)
+	if err != nil {
+		return err
+	}
+	var status child.Status
+	defer func() { status.Raise() }() // after the consumer has left
+	defer launch.CloseSource(s, source)
+	b, closeBroker := c.NewBroker(s, source.Client(), job.wants.Execution, c.SecretDir, s.Note)
+	defer closeBroker()
+	source.Broker = b.Resolve
+	set, err := source.Fetch(s.Ctx)
+	if err == nil {
+		err = c.checkSpelling(job, set.Values)
+	}
+	if err != nil {
+		return err
+	}
+	job.warnOfReferences(set, s.Note)
+	if b.Active() && exposed != nil {
+		s.Note("hizo: this guards against accidents, not against hostile code (see --untrusted): %v", exposed)
+	}
+	if !c.Mask && !job.wants.Consumer && !job.hasFiles() && !source.Leased() {
+		cmd, err := job.Command(set)
+		if err != nil {
+			return err
+		}
+		set.Wipe()
+		s.Close()
+		return launch.CannotStart(s, argv[0], cmd.Replace())
+	}
+	status, err = c.supervise(s, job, source, set, supervise.Config{OnChange: reaction, Stop: stop})
+	if err != nil {
+		return launch.CannotStart(s, argv[0], err)
+	}
+	return &cli.ExitError{Code: status.ExitCode()}
+}
+
+// supervise runs the command as a child process: its output is masked, its files are removed, or its values held or followed.
+func (c *Cmd) supervise(s *cli.Session, job *runJob, source *values.Cluster, set *values.Set, cfg supervise.Config) (child.Status, error) {
+	ctx, cancel := context.WithCancel(s.Ctx)
+	defer cancel()
+	if job.hasFiles() {
+		dir, err := ramdir.New(c.SecretDir)
+		if err != nil {
+			return child.Status{}, err
+		}
+		defer func() {
+			if err := dir.Close(); err != nil {
+				s.Note("hizo: the files with secrets could not be removed: %v", err)
+			}
+		}()
+		job.dir = dir
+		stop, err := job.keepIDTokens(s, dir)
+		defer stop()
+		if err != nil {
+			return child.Status{}, err
+		}
+	}
+	if c.Mask {
+		job.masks = &maskings{note: s.Note}
+	}
+	cfg.Job, cfg.First, cfg.Note, cfg.Output = job, set, s.Note, s.Stderr
+	cfg.Splay, cfg.Grace = c.Splay, c.KillAfter
+	if len(job.idTokens) > 0 || !job.wants.Empty() && (job.wants.Consumer || source.Leased()) {
+		<-c.KeepAlive(ctx, s, s.Note)
+	}
+	if job.wants.Consumer {
+		// Register as a consumer before the command gets the values, so that a rotation waits for it from the start.
+		var err error
+		if cfg.First, err = source.Hold(ctx, set); err != nil {
+			return child.Status{}, err
+		}
+		cfg.InUse = values.NewAcknowledger(ctx, source, cfg.First.Versions(), s.Note).Uses
+	}
+	if c.Watch {
+		cfg.News = values.Follow(ctx, source, false, s.Note)
+	}
+	cfg.Supervisor = child.NewSupervisor(child.Streams{In: s.Stdin, Out: s.Stdout, Err: s.Stderr})
+	cfg.Supervisor.PassIgnored = c.Hold || cfg.OnChange.Kind == supervise.Keep // other reactions may need these signals
+	defer cfg.Supervisor.Close()
+	return supervise.Run(ctx, cfg)
+}
+
+// reaction reads the flags of --watch.
+func (c *Cmd) reaction() (supervise.Reaction, syscall.Signal, error) {
+	reaction, err := supervise.ParseReaction(c.OnChange)
+	if err != nil {
+		return reaction, 0, fmt.Errorf("--on-change: %w", err)
+	}
+	if reaction.Kind != supervise.Keep && !c.Watch {
+		return reaction, 0, errors.New("--on-change needs --watch, which notices changes")
+	}
+	stop, err := supervise.ParseSignal(c.StopSignal)
+	if err != nil {
+		return reaction, 0, fmt.Errorf("--stop-signal: %w", err)
+	}
+	return reaction, stop, nil
+}
+
+// job reads the flags that name the command's values.
+func (c *Cmd) job(argv []string) (*runJob, error) {
+	mode, err := strconv.ParseUint(c.SecretMode, 8, 32)
+	if err != nil || mode&^0o777 != 0 || mode&0o400 == 0 {
+		return nil, fmt.Errorf("--secret-mode %s is no file mode that its owner can read: use one such as 0400", c.SecretMode)
+	}
+	vars, err := c.variables(os.Environ())
+	if err != nil {
+		return nil, err
+	}
+	job := &runJob{argv: argv, vars: vars, pristine: c.Pristine, inherited: c.InheritedEnv(), mode: os.FileMode(mode)}
+	if job.idTokens, err = c.idTokenFiles(vars); err != nil {
+		return nil, err
+	}
+	job.wants.Consumer = c.Hold || c.Watch
+	job.wants.Execution = c.Execution
+	if job.wants.Execution == "" {
+		job.wants.Execution = filepath.Base(argv[0]) // without its arguments, which may be secrets
+	}
+	for _, v := range vars {
+		if v.want != nil {
+			job.wants.Wants = append(job.wants.Wants, *v.want)
+		}
+	}
+	job.wants.Pipeline = len(c.Env)+len(c.EnvFile)+len(c.SecretFile)+len(c.SecretFD) == 0
+	if c.Pipeline.given || c.NoPipeline {
+		job.wants.Pipeline = c.Pipeline.given
+	}
+	return job, nil
+}
+
+// source returns where the values come from. It logs in only if there are any.
+func (c *Cmd) source(s *cli.Session, wants values.Job) (*values.Cluster, error) {
+	if wants.Empty() && len(c.IDToken) == 0 {
+		return values.NewCluster(wants, nil, s.Note), nil
+	}
+	cl, err := c.Connect(s)
+	if err != nil {
+		return nil, err
+	}
+	return values.NewCluster(wants, cl, s.Note), nil
+}

@@ -1,0 +1,71 @@
+package run
+
+import (
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/child"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// This file has what `hizo run` does differently on Windows and macOS.
+
+// fitSystem refuses what this system can't do, and changes the job where the system has another way.
+func (c *Cmd) fitSystem(s *cli.Session, job *runJob) error {
+	if runtime.GOOS == "linux" {
+		return nil
+	}
+	if cli.OnWindows && (c.Watch || c.Mask) {
+		return errors.New("--watch and --mask do not work on Windows: leave them out, or use the client for Linux in WSL")
+	}
+	files := map[string]string{} // by their names in upper case
+	for i, v := range job.vars {
+		if v.as == asVariable {
+			continue
+		}
+		job.vars[i].as = asFile // only Linux has files without a name
+		if other, ok := files[strings.ToUpper(v.name)]; ok {
+			return fmt.Errorf("%s and %s would be the same file on this system: rename one of them", other, v.name)
+		}
+		files[strings.ToUpper(v.name)] = v.name
+	}
+	if len(files) > 0 {
+		s.Note("hizo: on this system, files with secrets are on a disk: they are private, and are removed when the command ends")
+	}
+	return errors.Join(c.checkSpelling(job, nil), child.Command{Path: job.path, Argv: job.argv}.Check())
+}
+
+// checkSpelling refuses names that are harmless elsewhere, but not on Windows, which ignores their case. The cluster does not know
+// where a pipeline runs, so the fetched values are checked as well.
+func (c *Cmd) checkSpelling(job *runJob, fetched []values.Value) error {
+	if !cli.OnWindows {
+		return nil
+	}
+	var names []string
+	for _, v := range job.vars {
+		names = append(names, v.name)
+	}
+	for _, v := range fetched {
+		names = append(names, v.Name)
+	}
+	spelled := map[string]string{}
+	for _, n := range names {
+		upper := strings.ToUpper(n)
+		if other, ok := spelled[upper]; ok && other != n {
+			return fmt.Errorf("%s and %s are the same variable on Windows: rename one of them", other, n)
+		}
+		spelled[upper] = n
+		if name.ReservedVariable(n) || c.AllowReserved {
+			continue // a name that is reserved everywhere comes this far only if it was allowed
+		}
+		if name.ReservedVariable(upper) || slices.Contains([]string{"PATHEXT", "COMSPEC", "SYSTEMROOT", "WINDIR", "PSMODULEPATH", "USERPROFILE"}, upper) {
+			return fmt.Errorf("on Windows the variable %s decides what runs and how: use another name, or allow it with --allow-reserved", n)
+		}
+	}
+	return nil
+}

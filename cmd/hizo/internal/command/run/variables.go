@@ -1,0 +1,159 @@
+package run
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// delivery is how a variable's value reaches the command.
+type delivery int
+
+const (
+	asVariable   delivery = iota
+	asFile                // a file in memory, whose path is in the variable
+	asDescriptor          // an open file without a name, whose path is in the variable
+)
+
+// variable is a variable of the command's environment.
+type variable struct {
+	name  string
+	plain string       // the value, if want is nil
+	want  *values.Want // the secret, lease or sealed value to get
+	as    delivery
+}
+
+// variables reads environment, files and flags. Later ones win over earlier ones.
+func (c *Cmd) variables(environ []string) ([]variable, error) {
+	var out []variable
+	set := func(v variable) {
+		out = slices.DeleteFunc(out, func(old variable) bool { return old.name == v.name })
+		out = append(out, v)
+	}
+	if !c.Pristine {
+		vars, err := fromEnvironment(environ)
+		if err != nil {
+			return nil, err
+		}
+		for _, v := range vars {
+			set(v)
+		}
+	}
+	for _, path := range c.EnvFile {
+		vars, err := fromFile(path)
+		if err != nil {
+			return nil, err
+		}
+		for _, v := range vars {
+			set(v)
+		}
+	}
+	for as, flags := range [][]string{asVariable: c.Env, asFile: c.SecretFile, asDescriptor: c.SecretFD} {
+		for _, flag := range flags {
+			v, err := fromFlag(flag)
+			if err != nil {
+				return nil, err
+			}
+			v.as = delivery(as)
+			set(v)
+		}
+	}
+	for _, v := range out {
+		if !c.AllowReserved && name.ReservedVariable(v.name) {
+			return nil, errReserved(v.name)
+		}
+	}
+	return out, nil
+}
+
+func errReserved(variable string) error {
+	return fmt.Errorf("the variable %s decides what runs and how: use another name, or allow it with --allow-reserved", variable)
+}
+
+// fromEnvironment finds sealed values in the environment, where the configuration of a job puts them. It ignores
+// references: they count only in flags and files, which were written for this run.
+func fromEnvironment(environ []string) ([]variable, error) {
+	var out []variable
+	for _, entry := range environ {
+		key, text, _ := strings.Cut(entry, "=")
+		if !values.Sealed(text) || !dotenv.ValidName(key) {
+			continue
+		}
+		want, err := values.ParseWant(key, text)
+		if err != nil {
+			return nil, fmt.Errorf("the environment variable %s: %w", key, err)
+		}
+		out = append(out, variable{name: key, want: &want})
+	}
+	return out, nil
+}
+
+func fromFile(path string) ([]variable, error) {
+	text, err := cli.ReadFile(path, dotenv.MaxFile)
+	if err != nil {
+		return nil, fmt.Errorf("environment file: %w", err)
+	}
+	parsed, err := dotenv.Parse(string(text))
+	if err != nil {
+		return nil, fmt.Errorf("environment file %s: %w", path, err)
+	}
+	var out []variable
+	for _, p := range parsed {
+		v := variable{name: p.Name, plain: p.Value}
+		if values.Wanted(p.Value) {
+			want, err := values.ParseWant(p.Name, p.Value)
+			if err != nil {
+				return nil, fmt.Errorf("environment file %s, line %d: %w", path, p.Line, err)
+			}
+			v.plain, v.want = "", &want
+		}
+		out = append(out, v)
+	}
+	return out, nil
+}
+
+func fromFlag(flag string) (variable, error) {
+	if name.IsAllFields(flag) {
+		_, err := name.ParseReference(flag) // says where it belongs
+		return variable{}, err
+	}
+	key, text, ok := strings.Cut(flag, "=")
+	if !ok || !dotenv.ValidName(key) {
+		return variable{}, errors.New("write a variable as NAME=hizo://VAULT/PATH#FIELD, with a name of letters, digits and '_'")
+	}
+	want, err := values.ParseWant(key, text)
+	if errors.Is(err, values.ErrPlain) {
+		return variable{}, fmt.Errorf("the value of %s is no reference (hizo://VAULT/PATH#FIELD): set plain values in the environment or in an --env-file", key)
+	}
+	if err != nil {
+		return variable{}, fmt.Errorf("%s: %w", key, err)
+	}
+	return variable{name: key, want: &want}, nil
+}
+
+// pipelineFlag is --pipeline of a run, with or without VAULT/NAME.
+type pipelineFlag struct {
+	given bool
+	name  string
+}
+
+// Decode implements kong.MapperValue.
+func (f *pipelineFlag) Decode(ctx *kong.DecodeContext) error {
+	f.given = true
+	if next := ctx.Scan.Peek(); next.IsEOL() || next.Type != kong.FlagValueToken && strings.HasPrefix(next.String(), "-") {
+		return nil
+	}
+	f.name = ctx.Scan.Pop().String()
+	if _, err := name.ParsePipeline(f.name); err != nil {
+		return fmt.Errorf("%w (a command stands after --)", err)
+	}
+	return nil
+}

@@ -1,0 +1,74 @@
+package secret
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type consumersCmd struct {
+	Under cli.VaultPrefix `arg:"" optional:"" name:"vault[/path]" help:"Only consumers of this secret; with a slash at the end, of all secrets below it (default: all vaults)."`
+	Old   bool            `help:"Only consumers that keep an older version in use. A rotation waits for them."`
+}
+
+func (c *consumersCmd) Run(s *cli.Session, cl *client.Client) error {
+	path := c.Under.Prefix
+	vaults := []string{c.Under.Vault}
+	if c.Under.Text == "" {
+		l, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})
+		if err != nil {
+			return err
+		}
+		vaults = nil
+		for _, v := range l.GetVaults() {
+			vaults = append(vaults, v.GetName())
+		}
+	}
+	found := &hizov1.ListConsumersResponse{}
+	for _, vault := range vaults {
+		request := &hizov1.ListConsumersRequest{
+			Vault: vault, Path: path, Prefix: path == "" || strings.HasSuffix(path, "/"),
+		}
+		for {
+			page, err := cl.Watches().ListConsumers(s.Ctx, request)
+			if err != nil {
+				return err
+			}
+			for _, k := range page.GetConsumers() {
+				if !c.Old || consumerState(k) == "old" {
+					found.Consumers = append(found.Consumers, k)
+				}
+			}
+			if request.After = page.GetNext(); request.After == "" {
+				break
+			}
+		}
+	}
+	t := cli.Table{Head: []string{"SECRET", "VERSION", "CURRENT", "STATE", "PRINCIPAL", "CONSUMER", "SINCE", "SEEN"}}
+	if slices.ContainsFunc(found.GetConsumers(), func(k *hizov1.ListConsumersResponse_Consumer) bool { return k.GetNote() != "" }) {
+		t.Head = append(t.Head, "HELD BY")
+	}
+	for _, k := range found.GetConsumers() {
+		row := []string{k.GetVault() + "/" + k.GetPath(), cli.FormatVersion(k.GetVersion()), fmt.Sprint(k.GetCurrent()), consumerState(k), k.GetPrincipal(), k.GetId(),
+			cli.FormatTime(k.GetSinceUnixMs() / 1000), cli.FormatTime(k.GetSeenUnixMs() / 1000), k.GetNote()}
+		t.Add(row[:len(t.Head)]...)
+	}
+	return s.Show(found, t)
+}
+
+// consumerState says whether a rotation has to wait for a consumer before it retires an older version: only for "old".
+func consumerState(k *hizov1.ListConsumersResponse_Consumer) string {
+	switch {
+	case k.GetStale():
+		return "stale"
+	case k.GetVersion() == 0:
+		return "waiting"
+	case k.GetVersion() < k.GetCurrent():
+		return "old"
+	}
+	return "current"
+}

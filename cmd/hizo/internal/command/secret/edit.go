@@ -1,0 +1,143 @@
+package secret
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
+	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
+)
+
+type editCmd struct {
+	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret. The editor is that of VISUAL or EDITOR, or vi."`
+	Prompt bool           `help:"Ask for the changes instead of starting an editor, and reveal nothing. This is the default on a machine without a file system in memory."`
+	Reason string         `default:"edit" placeholder:"TEXT" help:"Why you need the values. The audit log keeps the reason."`
+}
+
+func (c *editCmd) Run(s *cli.Session, cl *client.Client) error {
+	if c.Prompt || runtime.GOOS != "linux" {
+		return c.prompt(s, cl)
+	}
+	dir, err := ramdir.New("")
+	if errors.Is(err, ramdir.ErrNoMemory) {
+		return c.prompt(s, cl)
+	}
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	got, err := cl.Secrets().Reveal(s.Ctx, &hizov1.RevealRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Reason: c.Reason})
+	if err != nil {
+		return err
+	}
+	defer wipeFields(got.GetFields())
+	before := secretfile.Secret{Fields: got.GetFields(), JSON: got.GetJsonFields()}
+	after, err := edit(s, dir, before)
+	if err != nil {
+		return fmt.Errorf("%w; nothing was stored", err)
+	}
+	defer wipeFields(after.Fields)
+	if after.Equal(before) {
+		s.Note("nothing was changed")
+		return nil
+	}
+	put, err := cl.Secrets().Put(s.Ctx, &hizov1.PutRequest{
+		Vault: c.Secret.Vault, Path: c.Secret.Path, Fields: after.Fields, JsonFields: after.JSON, Cas: new(got.GetVersion()),
+	})
+	return showStored(s, c.Secret, put, err)
+}
+
+// edit shows a secret in the editor: as a .env file if that loses nothing, otherwise as JSON.
+func edit(s *cli.Session, dir *ramdir.Dir, secret secretfile.Secret) (none secretfile.Secret, err error) {
+	format := "env"
+	text, err := secret.Dotenv()
+	if err != nil || len(secret.JSON) > 0 {
+		format = "json"
+		if text, err = cli.Encode(format, secret.Object()); err != nil {
+			return none, err
+		}
+	}
+	defer clear(text)
+	file := "secret." + format
+	if err := dir.Write(file, text, 0o600); err != nil {
+		return none, err
+	}
+	editor := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), "vi")
+	if isVim(editor) { // it would keep copied lines and the undo history in the home directory
+		editor += " -n -i NONE -c 'set noundofile nobackup nowritebackup'"
+	}
+	for {
+		cmd := exec.Command("sh", "-c", editor+` "$1"`, "sh", dir.Path(file))
+		cmd.Stdin, cmd.Stdout, cmd.Stderr = s.Stdin, s.Stdout, s.Stderr
+		if err := cmd.Run(); err != nil {
+			return none, fmt.Errorf("the editor has failed (%w): check VISUAL and EDITOR", err)
+		}
+		edited, err := cli.ReadFile(dir.Path(file), maxImport)
+		if err != nil {
+			return none, err
+		}
+		parsed, err := secretfile.Parse(edited, format)
+		clear(edited)
+		if err == nil {
+			return parsed.Secrets[""], nil
+		}
+		if s.Confirm(err.Error()+". Edit again?", false) != nil {
+			return none, err
+		}
+	}
+}
+
+// isVim reports whether a command starts Vim or Neovim, under any name.
+func isVim(command string) bool {
+	program, _, _ := strings.Cut(command, " ")
+	path, _ := exec.LookPath(program)
+	path, err := filepath.EvalSymlinks(path)
+	return err == nil && strings.Contains(filepath.Base(path), "vim")
+}
+
+// prompt asks for changes, and stores them as one version.
+func (c *editCmd) prompt(s *cli.Session, cl *client.Client) error {
+	if !s.Interactive() {
+		return errors.New("there is no terminal to type the changes in: use `hizo secret set`")
+	}
+	names, version, err := fieldNames(s, cl, c.Secret, 0)
+	if err != nil {
+		return err
+	}
+	s.Note("%s has the fields %s", c.Secret, strings.Join(names, " "))
+	fmt.Fprint(s.Stderr, "Fields to set, and -FIELD for those to remove: ")
+	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
+	if err != nil {
+		return err
+	}
+	req := &hizov1.UpdateRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Cas: &version}
+	var set []string
+	for word := range strings.FieldsSeq(string(line)) {
+		if field, ok := strings.CutPrefix(word, "-"); ok {
+			req.Unset = append(req.Unset, field)
+		} else {
+			set = append(set, word)
+		}
+	}
+	if len(set)+len(req.Unset) == 0 {
+		s.Note("nothing was changed")
+		return nil
+	}
+	req.Set, err = fields(s, set)
+	defer wipeFields(req.Set)
+	if err != nil {
+		return err
+	}
+	put, err := cl.Secrets().Update(s.Ctx, req)
+	return showStored(s, c.Secret, put, err)
+}

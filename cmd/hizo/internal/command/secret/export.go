@@ -1,0 +1,112 @@
+package secret
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
+)
+
+type exportCmd struct {
+	Where  string `arg:"" optional:"" name:"vault[/path]" help:"One secret; a vault, or a path that ends with a slash, for all secrets below it; nothing for all vaults."`
+	Dotenv bool   `help:"Write one secret as a .env file, in which every value is text. The default is JSON."`
+	Out    string `short:"o" type:"path" placeholder:"FILE" help:"Write a new file that only you can read, instead of standard output."`
+	Reason string `default:"export" placeholder:"TEXT" help:"Why you need the values. The audit log keeps the reason."`
+}
+
+func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {
+	vault, path, _ := strings.Cut(c.Where, "/")
+	several := path == "" || strings.HasSuffix(path, "/")
+	if several && c.Dotenv {
+		return errors.New("a .env file holds one secret: name it as VAULT/PATH")
+	}
+	if err := cli.CheckNew(c.Out); err != nil {
+		return err
+	}
+	names, err := []string{c.Where}, error(nil)
+	if several {
+		if names, err = secretsBelow(s, cl, vault, path); err != nil {
+			return err
+		}
+	}
+	secrets := map[string]secretfile.Secret{}
+	for _, full := range names {
+		var secret cli.SecretName
+		if err := secret.UnmarshalText([]byte(full)); err != nil {
+			return err
+		}
+		got, err := cl.Secrets().Reveal(s.Ctx, &hizov1.RevealRequest{Vault: secret.Vault, Path: secret.Path, Reason: c.Reason})
+		if code := status.Code(err); several && (code == codes.PermissionDenied || code == codes.NotFound) {
+			s.Note("%s is left out: %v", full, err)
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		defer wipeFields(got.GetFields())
+		secrets[strings.TrimPrefix(strings.TrimPrefix(full, c.Where), "/")] = secretfile.Secret{Fields: got.GetFields(), JSON: got.GetJsonFields()}
+	}
+	if len(secrets) == 0 {
+		return errors.New("there is no secret here that you may reveal: `hizo secret list` shows what a vault holds")
+	}
+	text, err := c.text(s.Flags.Format, secrets)
+	if err != nil {
+		return err
+	}
+	defer clear(text)
+	if c.Out != "" {
+		return cli.WriteNew(c.Out, text, 0o600)
+	}
+	_, err = s.Stdout.Write(text)
+	return err
+}
+
+func (c *exportCmd) text(format string, secrets map[string]secretfile.Secret) ([]byte, error) {
+	if c.Dotenv {
+		return secrets[""].Dotenv()
+	}
+	compact := secretfile.Marshal(secrets)
+	defer clear(compact)
+	if format == "yaml" {
+		// The encoder rounds long numbers, among other things. Then JSON has to do, which is valid YAML.
+		text, _ := cli.Encode(format, compact)
+		if back, err := secretfile.Parse(text, "auto"); err == nil && maps.EqualFunc(back.Secrets, secrets, secretfile.Secret.Equal) {
+			return text, nil
+		}
+	}
+	return cli.Encode("json", compact)
+}
+
+// secretsBelow returns VAULT/PATH of the secrets whose paths begin with prefix. The vault "" stands for all that the caller may list.
+func secretsBelow(s *cli.Session, cl *client.Client, vault, prefix string) (names []string, err error) {
+	if vault == "" && prefix == "" {
+		all, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})
+		for _, v := range all.GetVaults() {
+			more, err := secretsBelow(s, cl, v.GetName(), "")
+			if client.IsReason(err, hizov1.ReasonPermissionDenied) {
+				s.Note("the vault %s is left out: %v", v.GetName(), err)
+			} else if err != nil {
+				return nil, err
+			}
+			names = append(names, more...)
+		}
+		return names, err
+	}
+	for req := (&hizov1.ListSecretsRequest{Vault: vault, Prefix: prefix}); ; {
+		page, err := cl.Secrets().List(s.Ctx, req)
+		for _, item := range page.GetItems() {
+			names, req.After = append(names, fmt.Sprintf("%s/%s", vault, item.GetPath())), item.GetPath()
+		}
+		if !page.GetMore() {
+			return names, err
+		}
+	}
+}

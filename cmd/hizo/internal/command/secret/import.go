@@ -1,0 +1,253 @@
+package secret
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
+)
+
+// maxImport bounds a file with whole secrets, in bytes.
+const maxImport = 64 << 20
+
+type importCmd struct {
+	Where      string           `arg:"" optional:"" name:"vault[/path]" help:"The secret. A file with several secrets is stored below this vault or path, and an export of all vaults below /. A missing vault is created."`
+	File       string           `arg:"" optional:"" help:"A .env, JSON or YAML file, or an export of Hizo, Vault, Doppler, Infisical, AWS Secrets Manager or 1Password; - reads standard input. With --from vault: MOUNT[/PATH] there (default: the same name as here; without both names, everything)."`
+	From       string           `enum:"auto,env,json,yaml,vault" default:"auto" help:"Read plain names and values as env, json or yaml, instead of recognizing the format. vault reads from the running Vault or OpenBao at VAULT_ADDR."`
+	Pipeline   cli.PipelineName `xor:"pipeline" placeholder:"VAULT/NAME" help:"The pipeline that gets the fields as variables (default: the secret's name). A missing one is created."`
+	NoPipeline bool             `xor:"pipeline" help:"Only store the values."`
+	Replace    bool             `help:"Drop the fields that the file lacks. With --from vault: also overwrite newer values."`
+	DryRun     bool             `help:"Only show what would happen."`
+}
+
+// importStep is one change of an import, and the rows that describe it.
+type importStep struct {
+	rows [][]string
+	do   func() error
+}
+
+// importPlan collects all steps before the first is done. So a dry run shows what a real one does.
+type importPlan struct {
+	s      *cli.Session
+	cl     *client.Client
+	steps  []importStep
+	vaults map[string]bool // that exist or will be created
+}
+
+func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
+	if c.From == "vault" {
+		return c.fromVault(s, cl)
+	}
+	if c.File == "" {
+		return errors.New("name a secret and a file, as in `hizo secret import ml/app .env`, or pass --from vault")
+	}
+	file, err := c.read(s)
+	if err != nil {
+		return err
+	}
+	_, single := file.Secrets[""]
+	if !single && c.Pipeline.Name != "" {
+		return errors.New("the file has several secrets: leave --pipeline out, and grant them with `hizo pipeline env set`")
+	}
+	plan := &importPlan{s: s, cl: cl, vaults: map[string]bool{}}
+	for _, path := range slices.Sorted(maps.Keys(file.Secrets)) {
+		content := file.Secrets[path]
+		defer wipeFields(content.Fields)
+		var secret cli.SecretName
+		if err := secret.UnmarshalText([]byte(strings.Trim(strings.TrimSuffix(c.Where, "/")+"/"+path, "/"))); err != nil {
+			return err
+		}
+		before, err := plan.store(secret, content, c.Replace)
+		if err != nil {
+			return err
+		}
+		if path != "" || c.NoPipeline {
+			continue
+		}
+		named := c.Pipeline.Name != ""
+		if !named && c.Pipeline.UnmarshalText([]byte(secret.String())) != nil {
+			return fmt.Errorf("a pipeline can't have the name %s: name one with --pipeline, or pass --no-pipeline", secret)
+		}
+		if err := plan.declare(c.Pipeline, named, secret, content, before); err != nil {
+			return err
+		}
+	}
+	return plan.run(c.DryRun)
+}
+
+func (c *importCmd) read(s *cli.Session) (*secretfile.File, error) {
+	read := s.ReadStdin
+	if c.File != "-" {
+		read = func() ([]byte, error) { return cli.ReadFile(c.File, maxImport) }
+	}
+	text, err := read()
+	if err != nil {
+		return nil, err
+	}
+	defer clear(text)
+	file, err := secretfile.Parse(text, c.From)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", c.File, err)
+	}
+	s.Note("format of the file: %s", file.Format)
+	for _, note := range file.Notes {
+		s.Note("warning: %s", note)
+	}
+	return file, nil
+}
+
+// run does the steps, and shows those that were done.
+func (p *importPlan) run(dry bool) (err error) {
+	t, list := cli.Table{Head: []string{"ACTION", "WHAT", "NOTE"}}, []map[string]string{}
+	for _, step := range p.steps {
+		if !dry {
+			if err = step.do(); err != nil {
+				p.s.Note("the import has stopped after the steps that are listed; it is safe to repeat it")
+				break
+			}
+		}
+		for _, row := range step.rows {
+			t.Add(row...)
+			list = append(list, map[string]string{"action": row[0], "what": row[1], "note": row[2]})
+		}
+	}
+	if dry {
+		p.s.Note("this would be done; nothing was changed")
+	}
+	return errors.Join(err, p.s.ShowValue(list, t))
+}
+
+// vault plans to create a vault if it is missing.
+func (p *importPlan) vault(vault string) error {
+	if p.vaults[vault] {
+		return nil
+	}
+	p.vaults[vault] = true
+	_, err := p.cl.Secrets().List(p.s.Ctx, &hizov1.ListSecretsRequest{Vault: vault, Limit: 1})
+	if !client.IsReason(err, hizov1.ReasonNotFound) {
+		return err
+	}
+	p.steps = append(p.steps, importStep{[][]string{{"create", "vault " + vault, ""}}, func() error {
+		_, err := p.cl.Vaults().CreateVault(p.s.Ctx, &hizov1.CreateVaultRequest{Name: vault})
+		if client.IsReason(err, hizov1.ReasonExists) {
+			return nil // another import was faster
+		}
+		return err
+	}})
+	return nil
+}
+
+// store plans one new version of a secret, and returns the names of the fields that it has now.
+func (p *importPlan) store(secret cli.SecretName, content secretfile.Secret, replace bool) ([]string, error) {
+	if err := p.vault(secret.Vault); err != nil {
+		return nil, err
+	}
+	have, version, err := fieldNames(p.s, p.cl, secret, 0)
+	if err != nil && status.Code(err) != codes.NotFound {
+		return nil, err
+	}
+	req := &hizov1.UpdateRequest{Vault: secret.Vault, Path: secret.Path, Set: content.Fields, JsonFields: content.JSON}
+	if replace {
+		req.Cas = &version
+	}
+	var rows [][]string
+	for _, field := range slices.Compact(slices.Sorted(slices.Values(append(content.Names(), have...)))) {
+		value, given := content.Fields[field]
+		action, note := "add", ""
+		switch {
+		case !given && replace:
+			action, req.Unset = "drop", append(req.Unset, field)
+		case !given:
+			action = "keep"
+		case slices.Contains(have, field):
+			action = "set"
+		}
+		if given && len(value) == 0 {
+			note = "empty"
+		}
+		rows = append(rows, []string{action, secret.String() + "#" + field, note})
+	}
+	p.steps = append(p.steps, importStep{rows, func() (err error) {
+		if version != 0 {
+			_, err = p.cl.Secrets().Update(p.s.Ctx, req)
+			return err
+		}
+		_, err = p.cl.Secrets().Put(p.s.Ctx, &hizov1.PutRequest{
+			Vault: secret.Vault, Path: secret.Path, Fields: content.Fields, JsonFields: content.JSON, RefuseDrop: true,
+		})
+		return err
+	}})
+	return have, nil
+}
+
+// declare plans the variables. A pipeline may lack fields on purpose. So if it has variables or somebody runs it, it gets a field that
+// the secret had before only if the field is in the file and the user has named the pipeline. None of its variables changes.
+func (p *importPlan) declare(pipeline cli.PipelineName, named bool, secret cli.SecretName, content secretfile.Secret, before []string) error {
+	have, err := p.cl.Pipelines().GetPipeline(p.s.Ctx, &hizov1.GetPipelineRequest{Vault: pipeline.Vault, Name: pipeline.Name})
+	if client.IsReason(err, hizov1.ReasonNotFound) {
+		err = p.vault(pipeline.Vault)
+		p.steps = append(p.steps, importStep{[][]string{{"create", "pipeline " + pipeline.String(), ""}}, func() error {
+			_, err := p.cl.Pipelines().CreatePipeline(p.s.Ctx, &hizov1.CreatePipelineRequest{Vault: pipeline.Vault, Name: pipeline.Name})
+			return err
+		}})
+	}
+	if err != nil {
+		return err
+	}
+	prefix := name.Scheme + secret.String() + "#"
+	req := &hizov1.SetVariablesRequest{Vault: pipeline.Vault, Name: pipeline.Name}
+	var rows [][]string
+	declared, all := map[string]string{}, false
+	wide := "" // a reference to all fields, over which a new variable would win
+	for _, v := range have.GetVariables() {
+		declared[v.GetName()], all = cli.VariableText(v), all || v.GetReference() == prefix+"*"
+		if name.IsAllFields(v.GetReference()) {
+			wide = v.GetReference()
+		}
+	}
+	if len(declared) == 0 && (len(before) == 0 || len(have.GetIdentities())+len(have.GetUsers()) == 0) {
+		v, err := cli.ParsePipelineVariable(prefix + "*")
+		if err != nil {
+			return err
+		}
+		req.Set, all = append(req.Set, v), true
+		rows = append(rows, []string{"grant", prefix + "*", "runs of " + pipeline.String() + " get all fields, also those added later"})
+	}
+	for _, field := range content.Names() {
+		_, invalid := name.Variable(field)
+		switch old := declared[field]; {
+		case old == prefix+field:
+		case old != "":
+			p.s.Note("warning: the variable %s of %s stays %s", field, pipeline, old)
+		case invalid != nil:
+			p.s.Note("warning: runs do not get %s, which is no name of a variable: `hizo pipeline env set %s NAME=%s` gives it one", field, pipeline, prefix+field)
+		case name.ReservedVariable(strings.ToUpper(field)): // as for a reference to all fields
+			p.s.Note("warning: runs do not get %s, which decides what a program runs: `hizo pipeline env set %s %s=%s --allow-reserved` allows it", field, pipeline, field, prefix+field)
+		case all:
+		case wide != "":
+			p.s.Note("warning: %s is not granted, because it could replace a value of %s: `hizo pipeline env set %s %[1]s=%[4]s` grants it", field, wide, pipeline, prefix+field)
+		case !named && slices.Contains(before, field):
+			p.s.Note("warning: %s still has no variable %s: pass --pipeline %[1]s to grant all names of the file", pipeline, field)
+		default:
+			req.Set = append(req.Set, &hizov1.PipelineVariable{Name: field, Reference: prefix + field})
+			rows = append(rows, []string{"grant", prefix + field, "to runs of " + pipeline.String()})
+		}
+	}
+	if len(rows) > 0 {
+		p.steps = append(p.steps, importStep{rows, func() error {
+			_, err := p.cl.Pipelines().SetVariables(p.s.Ctx, req)
+			return err
+		}})
+	}
+	return nil
+}

@@ -1,0 +1,99 @@
+package secret
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
+	"github.com/hizo/hizo/cmd/hizo/internal/vaultsource"
+)
+
+// fromVault copies secrets from a running Vault. It grants nothing.
+func (c *importCmd) fromVault(s *cli.Session, cl *client.Client) error {
+	if c.Pipeline.Name != "" {
+		return errors.New("an import from Vault grants nothing: leave --pipeline out, and use `hizo pipeline env set`")
+	}
+	source, err := vaultsource.FromEnvironment()
+	if err != nil {
+		return err
+	}
+	from := strings.Trim(cmp.Or(c.File, c.Where), "/")
+	content, err := source.Read(s.Ctx, from)
+	if err != nil {
+		return err
+	}
+	plan := &importPlan{s: s, cl: cl, vaults: map[string]bool{}}
+	for _, theirs := range content.Secrets {
+		defer wipeFields(theirs.Fields)
+		var secret cli.SecretName
+		rest := strings.TrimPrefix(strings.TrimPrefix(theirs.Path, from), "/")
+		if err := secret.UnmarshalText([]byte(strings.Trim(strings.Trim(c.Where, "/")+"/"+rest, "/"))); err != nil {
+			plan.remark("skip", theirs.Path, err.Error())
+		} else if err := plan.mirror(secret, theirs, c.Replace); err != nil {
+			return err
+		}
+	}
+	for _, o := range content.Omitted {
+		plan.remark("skip", o.What, o.Why)
+	}
+	s.Note("only current versions are copied, and Hizo gives them numbers of its own")
+	return plan.run(c.DryRun)
+}
+
+// remark adds a row without a change.
+func (p *importPlan) remark(action, what, note string) {
+	p.steps = append(p.steps, importStep{[][]string{{action, what, note}}, func() error { return nil }})
+}
+
+// mirror plans to make a secret equal to Vault's. People repeat the import while both systems run, so it adds no version
+// for an equal value, and replaces a newer one only on request.
+func (p *importPlan) mirror(secret cli.SecretName, theirs vaultsource.Secret, replace bool) error {
+	if err := p.vault(secret.Vault); err != nil {
+		return err
+	}
+	req := &hizov1.PutRequest{Vault: secret.Vault, Path: secret.Path, Fields: theirs.Fields, JsonFields: theirs.JSON, Cas: new(uint32), AllowEmpty: true}
+	versions, err := p.cl.Secrets().Versions(p.s.Ctx, &hizov1.VersionsRequest{Vault: secret.Vault, Path: secret.Path})
+	if err != nil && status.Code(err) != codes.NotFound {
+		return err
+	}
+	if items := versions.GetItems(); len(items) > 0 {
+		ours, err := p.cl.Secrets().Reveal(p.s.Ctx, &hizov1.RevealRequest{Vault: secret.Vault, Path: secret.Path, Reason: "compare with Vault for an import"})
+		if !slices.Contains([]codes.Code{codes.OK, codes.NotFound, codes.PermissionDenied}, status.Code(err)) {
+			return err
+		}
+		defer wipeFields(ours.GetFields())
+		last := items[len(items)-1]
+		switch {
+		case err == nil && theirs.Equal(secretfile.Secret{Fields: ours.GetFields(), JSON: ours.GetJsonFields()}):
+			p.remark("same", secret.String(), "")
+			return nil
+		case replace:
+			req.Cas = nil
+		case max(last.GetCreatedUnix(), last.GetDeletedUnix()) >= theirs.Created.Unix():
+			p.remark("skip", secret.String(), "Hizo's version may be newer: --replace overwrites it")
+			return nil
+		default:
+			*req.Cas = versions.GetCurrent()
+		}
+	}
+	row := []string{"copy", secret.String(), strings.Join(theirs.Names(), ", ")}
+	p.steps = append(p.steps, importStep{[][]string{row}, func() error {
+		_, err := p.cl.Secrets().Put(p.s.Ctx, req)
+		if client.IsReason(err, hizov1.ReasonTooLarge) || status.Code(err) == codes.InvalidArgument {
+			row[0], row[2] = "skip", err.Error()
+		} else if err != nil {
+			return fmt.Errorf("%s: %w", secret, err)
+		}
+		return nil
+	}})
+	return nil
+}

@@ -1,0 +1,239 @@
+// Package secret implements `hizo secret`, which stores, reveals, imports and watches secrets.
+package secret
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+// Cmd is `hizo secret`.
+type Cmd struct {
+	Import    importCmd    `cmd:"" help:"Store the values of a .env, JSON or YAML file or of another tool's export, and give them to a pipeline."`
+	Export    exportCmd    `cmd:"" help:"Reveal a secret, a vault or everything, in a form that \"hizo secret import\" reads."`
+	Put       putCmd       `cmd:"" help:"Store a new version of a secret, with all its fields."`
+	Set       setCmd       `cmd:"" help:"Change or add fields. The other fields stay."`
+	Unset     unsetCmd     `cmd:"" help:"Remove fields. The other fields stay."`
+	Edit      editCmd      `cmd:"" help:"Change a secret in your editor. The file stays in memory."`
+	Rollback  rollbackCmd  `cmd:"" help:"Store an earlier version again, as the newest one."`
+	Fields    fieldsCmd    `cmd:"" help:"List the names of a secret's fields."`
+	Diff      diffCmd      `cmd:"" help:"Show which fields differ between versions or environments, without their values."`
+	Get       getCmd       `cmd:"" help:"Reveal a secret. Only SecurityEngineers may."`
+	List      listCmd      `cmd:"" help:"List the paths of a vault."`
+	Versions  versionsCmd  `cmd:"" help:"List the versions of a secret."`
+	Delete    deleteCmd    `cmd:"" help:"Delete versions. \"hizo secret undelete\" brings them back."`
+	Undelete  undeleteCmd  `cmd:"" help:"Bring deleted versions back."`
+	Destroy   destroyCmd   `cmd:"" help:"Destroy versions and their keys permanently."`
+	Watch     watchCmd     `cmd:"" help:"Follow changes of secrets: names and versions, never values."`
+	Consumers consumersCmd `cmd:"" help:"List which processes use which version of a secret."`
+}
+
+type listCmd struct {
+	Where cli.VaultPrefix `arg:"" name:"vault[/prefix]" help:"The vault, and optionally how the paths begin."`
+	Limit int             `default:"0" help:"Show at most this many; 0: all."`
+}
+
+func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
+	all := &hizov1.ListSecretsResponse{}
+	after := ""
+	for {
+		page, err := cl.Secrets().List(s.Ctx, &hizov1.ListSecretsRequest{Vault: c.Where.Vault, Prefix: c.Where.Prefix, After: after, Limit: cli.PageSize(c.Limit, len(all.Items))})
+		if err != nil {
+			return err
+		}
+		all.Items = append(all.Items, page.GetItems()...)
+		all.More = page.GetMore()
+		if !page.GetMore() || len(page.GetItems()) == 0 || c.Limit > 0 && len(all.Items) >= c.Limit {
+			break
+		}
+		after = page.GetItems()[len(page.GetItems())-1].GetPath()
+	}
+	t := cli.Table{Head: []string{"PATH", "CURRENT", "UPDATED"}}
+	for _, i := range all.GetItems() {
+		t.Add(i.GetPath(), fmt.Sprint(i.GetCurrent()), cli.FormatTime(i.GetUpdatedUnix()))
+	}
+	if s.Flags.Format == "table" && all.GetMore() {
+		s.Note("there are more: raise --limit")
+	}
+	return s.Show(all, t)
+}
+
+type versionsCmd struct {
+	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+}
+
+func (c *versionsCmd) Run(s *cli.Session, cl *client.Client) error {
+	v, err := cl.Secrets().Versions(s.Ctx, &hizov1.VersionsRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
+	return s.ShowResult(v, err, versionTable(v.GetItems()))
+}
+
+func versionTable(items []*hizov1.VersionsResponse_Item) cli.Table {
+	t := cli.Table{Head: []string{"VERSION", "STAGE", "CREATED", "BY", "DELETED"}}
+	for _, i := range items {
+		t.Add(fmt.Sprint(i.GetVersion()), i.GetStage(), cli.FormatTime(i.GetCreatedUnix()), cli.OrDash(i.GetBy()), cli.FormatTime(i.GetDeletedUnix()))
+	}
+	return t
+}
+
+type deleteCmd struct {
+	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Version []uint32       `placeholder:"N" help:"Versions to delete (default: the current one)."`
+}
+
+func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
+	r, err := cl.Secrets().Delete(s.Ctx, changeVersions(c.Secret, c.Version))
+	return showVersions(s, "deleted", c.Secret, r, err)
+}
+
+type undeleteCmd struct {
+	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Version []uint32       `placeholder:"N" help:"Versions to bring back (default: the current one)."`
+}
+
+func (c *undeleteCmd) Run(s *cli.Session, cl *client.Client) error {
+	r, err := cl.Secrets().Undelete(s.Ctx, changeVersions(c.Secret, c.Version))
+	return showVersions(s, "brought back", c.Secret, r, err)
+}
+
+type destroyCmd struct {
+	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Version []uint32       `required:"" placeholder:"N" help:"Versions to destroy."`
+	DryRun  bool           `help:"Only show what would be destroyed."`
+	Yes     bool           `help:"Do not ask."`
+}
+
+func (c *destroyCmd) Run(s *cli.Session, cl *client.Client) error {
+	if c.DryRun {
+		return c.dryRun(s, cl)
+	}
+	if err := s.Confirm(fmt.Sprintf("Destroy %s of %s for good?", versionList(c.Version), c.Secret), c.Yes); err != nil {
+		return err
+	}
+	r, err := cl.Secrets().Destroy(s.Ctx, changeVersions(c.Secret, c.Version))
+	return showVersions(s, "destroyed", c.Secret, r, err)
+}
+
+func (c *destroyCmd) dryRun(s *cli.Session, cl *client.Client) error {
+	v, err := cl.Secrets().Versions(s.Ctx, &hizov1.VersionsRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
+	if err != nil {
+		return err
+	}
+	would := &hizov1.VersionsResponse{}
+	for _, i := range v.GetItems() {
+		if slices.Contains(c.Version, i.GetVersion()) {
+			would.Items = append(would.Items, i)
+		}
+	}
+	if len(would.GetItems()) == 0 {
+		return errors.New("there is no such version: `hizo secret versions` lists them")
+	}
+	s.Note("would be destroyed; nothing was changed")
+	return s.Show(would, versionTable(would.GetItems()))
+}
+
+func changeVersions(secret cli.SecretName, versions []uint32) *hizov1.ChangeVersionsRequest {
+	return &hizov1.ChangeVersionsRequest{Vault: secret.Vault, Path: secret.Path, Versions: versions}
+}
+
+// showVersions shows which versions a call has changed, or returns the call's error.
+func showVersions(s *cli.Session, done string, secret cli.SecretName, r *hizov1.ChangeVersionsResponse, err error) error {
+	return s.ShowResult(r, err, cli.Pair(done, versionList(r.GetVersions())+" of "+secret.String()))
+}
+
+func versionList(versions []uint32) string {
+	if len(versions) == 0 {
+		return "the current version"
+	}
+	var words []string
+	for _, v := range versions {
+		words = append(words, strconv.FormatUint(uint64(v), 10))
+	}
+	if len(words) == 1 {
+		return "version " + words[0]
+	}
+	return "versions " + strings.Join(words, ", ")
+}
+
+type unsetCmd struct {
+	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Fields []string       `arg:"" name:"field" help:"Names of the fields. Earlier versions keep them."`
+	Cas    *uint32        `placeholder:"N" help:"Store only if the current version is N."`
+}
+
+func (c *unsetCmd) Run(s *cli.Session, cl *client.Client) error {
+	put, err := cl.Secrets().Update(s.Ctx, &hizov1.UpdateRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Unset: c.Fields, Cas: c.Cas})
+	return showStored(s, c.Secret, put, err)
+}
+
+type rollbackCmd struct {
+	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Version uint32         `placeholder:"N" help:"The version to go back to (default: the previous one)."`
+}
+
+func (c *rollbackCmd) Run(s *cli.Session, cl *client.Client) error {
+	req := &hizov1.UpdateRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, FromVersion: c.Version}
+	if c.Version == 0 {
+		previous, current, err := lastVersions(s, cl, c.Secret)
+		if err != nil {
+			return err
+		}
+		req.FromVersion, req.Cas = previous, &current
+	}
+	put, err := cl.Secrets().Update(s.Ctx, req)
+	if err == nil {
+		s.Note("version %d has the fields and values of version %d", put.GetVersion(), req.GetFromVersion())
+	}
+	return showStored(s, c.Secret, put, err)
+}
+
+// lastVersions returns the numbers of the previous and the current version. It is an error if one of them is missing.
+func lastVersions(s *cli.Session, cl *client.Client, secret cli.SecretName) (previous, current uint32, err error) {
+	v, err := cl.Secrets().Versions(s.Ctx, &hizov1.VersionsRequest{Vault: secret.Vault, Path: secret.Path})
+	for _, item := range v.GetItems() {
+		switch item.GetStage() {
+		case "previous":
+			previous = item.GetVersion()
+		case "current":
+			current = item.GetVersion()
+		}
+	}
+	if err == nil && (previous == 0 || current == 0) {
+		err = fmt.Errorf("%s does not have both a current and a previous version: name one that `hizo secret versions %s` lists", secret, secret)
+	}
+	return previous, current, err
+}
+
+type fieldsCmd struct {
+	Secret  cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Version uint32         `placeholder:"N" help:"List the fields of this version instead of the current one."`
+}
+
+func (c *fieldsCmd) Run(s *cli.Session, cl *client.Client) error {
+	names, version, err := fieldNames(s, cl, c.Secret, c.Version)
+	if err != nil {
+		return err
+	}
+	t := cli.Table{Head: []string{"FIELD"}}
+	for _, field := range names {
+		t.Add(field)
+	}
+	return s.ShowValue(map[string]any{"version": version, "fields": names}, t)
+}
+
+// fieldNames returns the sorted names of a version's fields, and its number. Version 0 is the current one.
+func fieldNames(s *cli.Session, cl *client.Client, secret cli.SecretName, version uint32) (names []string, found uint32, err error) {
+	got, err := cl.Secrets().Fields(s.Ctx, &hizov1.FieldsRequest{Refs: []*hizov1.FieldsRequest_Ref{{Vault: secret.Vault, Path: secret.Path, Version: version}}})
+	if err != nil {
+		return nil, 0, err
+	}
+	for _, f := range got.GetFields() {
+		names = append(names, f.GetName())
+	}
+	return names, got.GetVersions()[0], nil
+}

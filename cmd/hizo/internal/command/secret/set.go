@@ -1,0 +1,23 @@
+package secret
+
+import (
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+type setCmd struct {
+	Secret cli.SecretName `arg:"" name:"vault/path" help:"The secret."`
+	Fields []string       `arg:"" sep:"none" name:"field" help:"FIELD alone asks for the value without showing it; FIELD=- reads standard input; FIELD=@FILE reads a file; FIELD= is an empty value; FIELD=VALUE takes the value from the command line, which your shell's history keeps."`
+	Cas    *uint32        `placeholder:"N" help:"Store only if the current version is N."`
+}
+
+func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
+	fields, err := fields(s, c.Fields)
+	defer wipeFields(fields)
+	if err != nil {
+		return err
+	}
+	put, err := cl.Secrets().Update(s.Ctx, &hizov1.UpdateRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Set: fields, Cas: c.Cas})
+	return showStored(s, c.Secret, put, err)
+}

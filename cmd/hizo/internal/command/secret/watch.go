@@ -1,0 +1,98 @@
+package secret
+
+import (
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
+)
+
+type watchCmd struct {
+	Under  cli.VaultPrefix  `arg:"" optional:"" name:"vault[/prefix]" help:"Watch all secrets of this vault, or below this prefix (default without --secret: those of the pipeline that this workload runs)."`
+	Secret []cli.SecretName `short:"s" placeholder:"VAULT/PATH" help:"Watch this secret; may be repeated."`
+	Cursor string           `type:"path" placeholder:"FILE" help:"Remember in this file which changes were shown, and continue after them."`
+	Limit  int              `short:"n" placeholder:"N" help:"End after N changes."`
+}
+
+func (c *watchCmd) Run(s *cli.Session, cl *client.Client) error {
+	cfg := client.WatchConfig{Pipeline: c.Under.Text == "" && len(c.Secret) == 0}
+	for _, secret := range c.Secret {
+		cfg.Secrets = append(cfg.Secrets, secret.String())
+	}
+	if c.Under.Text != "" {
+		cfg.Prefixes = []string{c.Under.Text}
+	}
+	if c.Cursor != "" {
+		b, err := os.ReadFile(c.Cursor)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		cfg.Cursor = strings.TrimSpace(string(b))
+	}
+	cfg.Retry = func(err error) { s.Note("the connection broke and the watch continues at another node: %v", err) }
+	out := &cli.Stream{Session: s, Head: []string{"TIME", "CHANGE", "WHAT"}, Format: "%-24s  %-16s  %s"}
+	shown := 0
+	for change, err := range cl.Watch(s.Ctx, cfg) {
+		if s.Ctx.Err() != nil {
+			return nil // Ctrl-C is the normal end of a watch
+		}
+		if err != nil {
+			return err
+		}
+		if change.Kind != client.ChangeHeartbeat {
+			if err := showChange(out, change); err != nil {
+				return err
+			}
+		}
+		if c.Cursor != "" { // written after the change was shown: after a crash the change is shown again, not lost
+			if err := atomicfile.Write(c.Cursor, []byte(change.Cursor+"\n")); err != nil {
+				return err
+			}
+		}
+		switch change.Kind {
+		case client.ChangeHeartbeat, client.ChangeStart, client.ChangeReset:
+			continue
+		}
+		if shown++; shown == c.Limit {
+			return nil
+		}
+	}
+	return nil
+}
+
+// changeLine is a change as JSON and YAML show it.
+type changeLine struct {
+	Kind       string            `json:"kind"`
+	Vault      string            `json:"vault,omitempty"`
+	Path       string            `json:"path,omitempty"`
+	Version    uint32            `json:"version,omitempty"`
+	TimeUnixMs int64             `json:"time_unix_ms,omitempty,string"`
+	Current    map[string]uint32 `json:"current,omitempty"`
+	Cursor     string            `json:"cursor"`
+}
+
+func showChange(out *cli.Stream, c client.Change) error {
+	line := changeLine{Kind: string(c.Kind), Vault: c.Vault, Path: c.Path, Version: c.Version, Current: c.Current, Cursor: c.Cursor}
+	if !c.Time.IsZero() {
+		line.TimeUnixMs = c.Time.UnixMilli()
+	}
+	var rows [][]string
+	switch c.Kind {
+	case client.ChangeStart, client.ChangeReset:
+		for _, secret := range slices.Sorted(maps.Keys(c.Current)) {
+			rows = append(rows, []string{"now", "current", cli.WithVersion(secret, c.Current[secret])})
+		}
+		if c.Kind == client.ChangeReset && out.Session.Flags.Format == "table" {
+			out.Session.Note("the cluster no longer knows what has changed since the cursor: all current versions follow")
+		}
+	default:
+		rows = [][]string{{cli.FormatTimeMilli(line.TimeUnixMs), string(c.Kind), cli.WithVersion(c.Vault+"/"+c.Path, c.Version)}}
+	}
+	return out.Print(func() ([]byte, error) { return cli.MarshalJSON(line) }, rows...)
+}

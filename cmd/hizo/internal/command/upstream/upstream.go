@@ -1,0 +1,101 @@
+// Package upstream implements `hizo upstream`, which manages the servers behind the
+// credential proxy.
+package upstream
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+// Cmd is `hizo upstream`.
+type Cmd struct {
+	Put    putCmd    `cmd:"" help:"Create or replace an upstream. Running brokers follow the change."`
+	Check  checkCmd  `cmd:"" help:"Log in from this machine, and say what a job could do to learn or replace the credential."`
+	List   listCmd   `cmd:"" help:"List the upstreams of a vault."`
+	Show   showCmd   `cmd:"" help:"Show an upstream."`
+	Delete deleteCmd `cmd:"" help:"Delete an upstream. Its brokers stop making connections."`
+}
+
+type upstreamOf struct {
+	Upstream cli.UpstreamName `arg:"" name:"vault/upstream" help:"Name of the upstream."`
+}
+
+func (c upstreamOf) request() *hizov1.UpstreamRequest {
+	return &hizov1.UpstreamRequest{Vault: c.Upstream.Vault, Name: c.Upstream.Name}
+}
+
+type putCmd struct {
+	upstreamOf
+	Kind      string   `required:"" placeholder:"KIND" help:"Kind of server: postgresql or http."`
+	Secret    string   `placeholder:"VAULT/PATH" help:"The secret with which the broker logs in. With --lease-role it has only the client certificate."`
+	LeaseRole string   `placeholder:"VAULT/ROLE" help:"The lease role that makes a user for each broker."`
+	Option    []string `placeholder:"K=V" sep:"none" help:"An option of the server, such as host=db.example; K=@FILE reads a file; may be repeated."`
+	Record    string   `default:"count" enum:"count,each" placeholder:"HOW" help:"count: record the number of connections every ten seconds. each: record each one before it opens."`
+}
+
+func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
+	options, err := cli.ParseOptions(c.Option)
+	if err != nil {
+		return err
+	}
+	put, err := cl.Upstreams().PutUpstream(s.Ctx, &hizov1.PutUpstreamRequest{
+		Vault: c.Upstream.Vault, Name: c.Upstream.Name, Kind: c.Kind, Options: options, Secret: c.Secret, LeaseRole: c.LeaseRole, RecordEach: c.Record == "each",
+	})
+	return s.ShowResult(put, err, upstreamTable(put))
+}
+
+func upstreamTable(u *hizov1.Upstream) cli.Table {
+	t, record := cli.Table{}, "count"
+	if u.GetRecordEach() {
+		record = "each"
+	}
+	t.Add("reference", name.ConnectScheme+u.GetVault()+"/"+u.GetName())
+	t.Add("kind", u.GetKind())
+	t.AddOptions(u.GetOptions())
+	t.Add("secret", cli.OrDash(u.GetSecret()))
+	t.Add("lease role", cli.OrDash(u.GetLeaseRole()))
+	t.Add("record", record)
+	t.Add("by", u.GetBy())
+	return t
+}
+
+type listCmd struct {
+	Vault string `arg:"" help:"Name of the vault."`
+}
+
+func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
+	l, err := cl.Upstreams().ListUpstreams(s.Ctx, &hizov1.ListUpstreamsRequest{Vault: c.Vault})
+	t := cli.Table{Head: []string{"UPSTREAM", "KIND", "SERVER", "SECRET", "LEASE ROLE"}}
+	for _, u := range l.GetUpstreams() {
+		o := u.GetOptions()
+		server := cmp.Or(o["url"], strings.TrimSuffix(o["host"]+":"+o["port"], ":"))
+		t.Add(u.GetVault()+"/"+u.GetName(), u.GetKind(), server, cli.OrDash(u.GetSecret()), cli.OrDash(u.GetLeaseRole()))
+	}
+	return s.ShowResult(l, err, t)
+}
+
+type showCmd struct{ upstreamOf }
+
+func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
+	u, err := cl.Upstreams().ShowUpstream(s.Ctx, c.request())
+	return s.ShowResult(u, err, upstreamTable(u))
+}
+
+type deleteCmd struct {
+	upstreamOf
+	Yes bool `help:"Do not ask."`
+}
+
+func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
+	if err := s.Confirm(fmt.Sprintf("Delete the upstream %s and end the connections of its jobs?", c.Upstream), c.Yes); err != nil {
+		return err
+	}
+	r, err := cl.Upstreams().DeleteUpstream(s.Ctx, c.request())
+	return s.ShowResult(r, err, cli.Pair("deleted", c.Upstream.String()))
+}

@@ -1,0 +1,104 @@
+// Package workload implements `hizo workload`, which manages workload identities.
+package workload
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/identities"
+)
+
+// Cmd is `hizo workload`.
+type Cmd struct {
+	Create   createCmd   `cmd:"" help:"Create the identity of a job or service."`
+	List     listCmd     `cmd:"" help:"List workloads."`
+	Show     showCmd     `cmd:"" help:"Show a workload's roles, logins, certificates and consumers."`
+	SecretID secretIDCmd `cmd:"" name:"secret-id" help:"Make a secret id for a workload's next login, or for several."`
+	Disable  disableCmd  `cmd:"" help:"Disable a workload. All its tokens end immediately."`
+	Enable   enableCmd   `cmd:"" help:"Enable a disabled workload again."`
+	Stop     stopCmd     `cmd:"" help:"In an emergency: disable a workload, revoke its leases, and rotate the values it received, with no grace period."`
+}
+
+type createCmd struct {
+	Name string `arg:"" help:"Name of the new workload."`
+}
+
+func (c *createCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Identities().CreateWorkload(s.Ctx, &hizov1.CreateWorkloadRequest{Name: c.Name})
+	return identities.Show(s, resp, err)
+}
+
+type listCmd struct{}
+
+func (listCmd) Run(s *cli.Session, cl *client.Client) error {
+	l, err := cl.Identities().ListWorkloads(s.Ctx, &hizov1.ListIdentitiesRequest{})
+	return s.ShowResult(l, err, identities.Table(l.GetIdentities()...))
+}
+
+type secretIDCmd struct {
+	Name string       `arg:"" help:"Name of the workload."`
+	TTL  cli.Duration `placeholder:"DURATION" help:"How long the secret id can be used (default 1h)."`
+	Uses *uint32      `placeholder:"N" help:"How many logins the secret id gives (default 1). Clients of Vault log in again and again."`
+	Out  string       `type:"path" placeholder:"FILE" help:"Write the secret id into a new file that only its owner can read."`
+}
+
+func (c *secretIDCmd) Run(s *cli.Session, cl *client.Client) error {
+	if err := cli.CheckNew(c.Out); err != nil {
+		return err
+	}
+	req := &hizov1.CreateSecretIDRequest{Workload: c.Name, TtlSeconds: c.TTL.Seconds()}
+	if c.Uses != nil {
+		if req.Uses = *c.Uses; req.Uses == 0 {
+			return cli.UsageError(errors.New("--uses is 1 or more: no secret id works without limit"))
+		}
+	}
+	id, err := cl.Identities().CreateSecretID(s.Ctx, req)
+	if err != nil {
+		return err
+	}
+	logins := "one login"
+	if req.Uses > 1 {
+		logins = fmt.Sprintf("%d logins", req.Uses)
+	}
+	s.Note("good for %s as workload/%s until %s", logins, c.Name, cli.FormatTime(id.GetExpiresUnix()))
+	return s.ShowSecretText(id, id.GetSecretId(), c.Out)
+}
+
+type disableCmd struct {
+	Name string `arg:"" help:"Name of the workload."`
+}
+
+func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Identities().DisableWorkload(s.Ctx, &hizov1.DisableRequest{Name: c.Name})
+	return identities.Show(s, resp, err)
+}
+
+type enableCmd struct {
+	Name string `arg:"" help:"Name of the workload."`
+}
+
+func (c *enableCmd) Run(s *cli.Session, cl *client.Client) error {
+	resp, err := cl.Identities().DisableWorkload(s.Ctx, &hizov1.DisableRequest{Name: c.Name, Enable: true})
+	return identities.Show(s, resp, err)
+}
+
+type showCmd struct {
+	Name string `arg:"" help:"Name of the workload."`
+}
+
+func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
+	return identities.Describe(s, cl, "workload/"+strings.TrimPrefix(c.Name, "workload/"))
+}
+
+type stopCmd struct {
+	Name string `arg:"" help:"Name of the workload."`
+	identities.StopFlags
+}
+
+func (c *stopCmd) Run(s *cli.Session, cl *client.Client) error {
+	return c.Stop(s, cl, "workload/"+strings.TrimPrefix(c.Name, "workload/"))
+}

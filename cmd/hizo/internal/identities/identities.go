@@ -1,0 +1,119 @@
+// Package identities implements the subcommands that `hizo user` and `hizo workload` share.
+package identities
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+// Describe prints the roles, credentials and consumers of user/NAME or workload/NAME.
+func Describe(s *cli.Session, cl *client.Client, principal string) error {
+	r, err := cl.Identities().Show(s.Ctx, &hizov1.ShowIdentityRequest{Principal: principal})
+	if err != nil {
+		return err
+	}
+	t := cli.Table{Rows: [][]string{
+		{"identity", r.GetIdentity().GetPrincipal()},
+		{"disabled", cli.YesNo(r.GetIdentity().GetDisabled())},
+		{"roles", cli.OrDash(strings.Join(r.GetIdentity().GetRoles(), ", "))},
+		{"pipelines", cli.OrDash(strings.Join(r.Pipelines, ", "))},
+		{"named in policies", cli.OrDash(strings.Join(r.Policies, ", "))},
+		{"last login", cli.FormatTime(r.LastLoginUnix)},
+	}}
+	for _, held := range r.Credentials {
+		t.Add(held.Kind, "until "+cli.FormatTime(held.ExpiresUnix)+", "+held.Detail)
+	}
+	for _, use := range r.Consumers {
+		t.Add("consumer", use.Id+" uses "+cli.WithVersion(use.Secret, use.Version))
+	}
+	if r.More {
+		s.Note("warning: there are more than the list holds")
+	}
+	return s.Show(r, t)
+}
+
+// StopFlags are the flags of `hizo user stop` and `hizo workload stop`.
+type StopFlags struct {
+	Reason string           `placeholder:"TEXT" help:"Why, for the audit log."`
+	Since  cli.Time         `placeholder:"T" help:"Rotate only what it got from this time on, such as 7d (default: everything)."`
+	Keep   []cli.SecretName `placeholder:"VAULT/PATH" help:"Do not rotate these secrets."`
+}
+
+// Stop disables the principal and rotates what it received. It disables first, so that the list
+// of received values is final.
+func (c *StopFlags) Stop(s *cli.Session, cl *client.Client, principal string) error {
+	stopped, err := cl.Identities().Stop(s.Ctx, &hizov1.StopIdentityRequest{Principal: principal, Reason: c.Reason})
+	if err != nil {
+		return err
+	}
+	principal = stopped.GetPrincipal()
+	s.Note("%s is disabled, and its logins and leases are revoked", principal)
+	rotate, left, err := c.values(s, cl, principal)
+	if err != nil {
+		return fmt.Errorf("%s is disabled, but its values are not rotated: run the command again: %w", principal, err)
+	}
+	for some := range slices.Chunk(rotate, hizov1.MaxStopRotations) {
+		if _, err := cl.Identities().Stop(s.Ctx, &hizov1.StopIdentityRequest{Principal: principal, Reason: c.Reason, Rotate: some}); err != nil {
+			return fmt.Errorf("%s is disabled, but some rotations may not have begun: run the command again: %w", principal, err)
+		}
+		s.Note("rotating without grace: %s", strings.Join(some, ", "))
+	}
+	for _, line := range left {
+		s.Note("left to do: %s", cli.Printable(line))
+	}
+	if user, ok := strings.CutPrefix(principal, "user/"); ok {
+		s.Note("what %s made for others still works: `hizo user disable %s` lists and ends it", user, user)
+	}
+	s.Note("`hizo audit what %s --valid` shows what has not ended yet", principal)
+	if err := Show(s, stopped, nil); err != nil || len(left) == 0 {
+		return err
+	}
+	return &cli.ExitError{Code: cli.ExitRejected}
+}
+
+// values returns the secrets to rotate, and a line for each value that the cluster can't end.
+func (c *StopFlags) values(s *cli.Session, cl *client.Client, principal string) (rotate, left []string, err error) {
+	question := &hizov1.WhatRequest{Principal: principal, SinceUnixMs: int64(c.Since)}
+	for {
+		page, err := cl.Audit().What(s.Ctx, question)
+		if err != nil {
+			return nil, nil, err
+		}
+		for _, v := range page.Values {
+			switch resource := v.GetLast().GetResource(); {
+			case slices.ContainsFunc(c.Keep, func(keep cli.SecretName) bool { return keep.String() == resource }):
+			case v.EndsByRotation():
+				rotate = append(rotate, resource)
+			case v.Remedy == "replace":
+				left = append(left, fmt.Sprintf("change %s where it is checked (%s)", resource, v.Why))
+			}
+		}
+		if question.Before, question.Continuation = page.NextBefore, page.Continuation; question.Before == 0 {
+			if page.Gap != nil {
+				left = append(left, cli.ArchiveAdvice(page.Gap))
+			}
+			slices.Sort(rotate)
+			slices.Sort(left)
+			return slices.Compact(rotate), slices.Compact(left), nil
+		}
+	}
+}
+
+// Show shows the user or workload that a call returned, or returns the call's error.
+func Show(s *cli.Session, i *hizov1.Identity, err error) error {
+	return s.ShowResult(i, err, Table(i))
+}
+
+// Table formats users or workloads with one row each.
+func Table(all ...*hizov1.Identity) cli.Table {
+	t := cli.Table{Head: []string{"PRINCIPAL", "ROLES", "DISABLED", "CREATED"}}
+	for _, i := range all {
+		t.Add(i.GetPrincipal(), cli.OrDash(strings.Join(i.GetRoles(), ", ")), cli.YesNo(i.GetDisabled()), cli.FormatTime(i.GetCreatedUnix()))
+	}
+	return t
+}

@@ -1,0 +1,138 @@
+package joblogin
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// byCertificate logs in with a client certificate. Each login reads the files again, so that they can be replaced during a run.
+func (c *Job) byCertificate(s *cli.Session, cfg client.Config) (*client.Client, error) {
+	c.tokens.login = func(context.Context) (_ *hizov1.LoginResponse, err error) {
+		cfg := cfg
+		if cfg.Certificate, err = LoadCertificate(c.Cert, c.Key); err != nil {
+			return nil, err
+		}
+		return WithCertificate(s.Ctx, cfg, c.As, 0)
+	}
+	return c.tokens.connect(s, cfg)
+}
+
+// againBefore is how long before a token's maximum a secret id is used again. It is longer than the time between two renewals.
+const againBefore = 2 * time.Hour
+
+var errSpent = errors.New("the credential of this job gives no further login")
+
+// bySecretID logs in with a secret id. Until the secret id expires, this process can replace its token: only it knows the client key.
+func (c *Job) bySecretID(s *cli.Session, cfg client.Config) (*client.Client, error) {
+	request, err := secretIDRequest(s, c.LoginWorkload, c.SecretIDFile, 0)
+	if err == nil {
+		err = c.checkNoCopy(request.GetSecretId())
+	}
+	if err != nil {
+		return nil, err
+	}
+	t := c.tokens
+	t.unbroken = true
+	t.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
+		request.Again = t.token != ""
+		if request.Again && (t.credentialEnd <= t.longest || t.now().Add(againBefore).Unix() < t.longest) {
+			return nil, errSpent
+		}
+		return t.auth.LoginWorkload(ctx, request)
+	}
+	return t.connect(s, cfg)
+}
+
+// connect makes the session's client with these tokens, and logs in.
+func (t *workloadTokens) connect(s *cli.Session, cfg client.Config) (_ *client.Client, err error) {
+	cfg.Token = t.get
+	if s.Client, err = client.New(cfg); err != nil {
+		return nil, err
+	}
+	t.auth = s.Client.Auth()
+	_, err = t.get(s.Ctx)
+	return s.Client, err
+}
+
+// refresh logs in again. If that fails, it renews the token: the identity of a CI job, for example, lasts only minutes.
+func (t *workloadTokens) refresh(ctx context.Context) error {
+	response, err := t.login(ctx)
+	if err == nil {
+		t.token, t.longest, t.credentialEnd = response.GetToken(), response.GetMaxExpiresUnix(), response.GetCredentialExpiresUnix()
+	} else if t.auth != nil && t.now().Before(t.expires) {
+		response, err = t.auth.Renew(client.WithToken(ctx, t.token), &hizov1.RenewRequest{})
+	}
+	if err == nil {
+		t.expires = time.Unix(response.GetExpiresUnix(), 0)
+	}
+	return err
+}
+
+// keepAlive refreshes the token in time, also while no call needs it. It returns when ctx or the login has ended.
+func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string, args ...any)) {
+	for values.Sleep(ctx, retryLogin) {
+		_, _ = t.get(ctx) // it fails only after the token's end
+		t.mu.Lock()
+		over := !t.now().Before(t.expires)
+		t.mu.Unlock()
+		if over {
+			note("hizo: the login has expired: without a new one, changes of the values are not followed and no rotation waits for this run")
+			return
+		}
+	}
+}
+
+// KeepAlive says until when the login lasts, and renews it in the background until ctx ends. The channel is closed when that is said, or
+// when the cluster did not respond.
+func (c *Job) KeepAlive(ctx context.Context, s *cli.Session, note func(format string, args ...any)) <-chan struct{} {
+	said := make(chan struct{})
+	t := c.tokens
+	if t == nil {
+		go values.KeepToken(ctx, s.Client.Auth(), note, said)
+		return said
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	further := ""
+	if c.Cert != "" {
+		further = ", and longer if the certificate is replaced in time"
+	} else if c.Given() {
+		further = ", and longer while this job's identity is valid"
+	}
+	if end := max(t.longest, t.credentialEnd); end != 0 { // older servers don't say it
+		note("hizo: the login is renewed until %s%s", time.Unix(end, 0).UTC().Format(time.RFC3339), further)
+	}
+	close(said)
+	go t.keepAlive(ctx, note)
+	return said
+}
+
+// TokenState describes the token of a job.
+type TokenState struct {
+	Replaced      bool      // the last refresh logged in again instead of renewing the token
+	Expires       time.Time // of the token
+	CredentialEnd time.Time // of the credential that can obtain further tokens
+}
+
+// ForceRefresh refreshes the token as if it expired in a minute. With atMaximum, it also acts as if
+// the token could not be renewed beyond that. Tests use it instead of waiting for hours.
+func (c *Job) ForceRefresh(ctx context.Context, atMaximum bool) (TokenState, error) {
+	t := c.tokens
+	t.mu.Lock()
+	old := t.token
+	t.renew, t.expires = time.Time{}, t.now().Add(time.Minute)
+	if atMaximum {
+		t.longest = t.expires.Unix()
+	}
+	t.mu.Unlock()
+	token, err := t.get(ctx)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return TokenState{Replaced: token != old, Expires: t.expires, CredentialEnd: time.Unix(t.credentialEnd, 0)}, err
+}

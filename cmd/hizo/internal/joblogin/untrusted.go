@@ -1,0 +1,87 @@
+package joblogin
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// The cluster can't tell a broker from a job that has the broker's login. This file finds the ways from a job to that login.
+
+// CheckExposure says how a job of a user could get the login of this process. It returns nil if it finds no way.
+func (c *Job) CheckExposure(s *cli.Session, uid int) error {
+	own := uid == os.Geteuid()
+	var found error
+	switch {
+	case c.KeepIdentity && own:
+		found = errors.New("--keep-identity gives the job the identity that hizo logs in with")
+	case (c.SPIFFE || c.SPIFFEJWT) && own:
+		found = fmt.Errorf("the job could get the identity that hizo logs in with from %s", values.Identity(values.SPIFFESocket))
+	case c.GitHub || c.GitLab != "":
+		found = fmt.Errorf("the job could read the identity that hizo logs in with from the CI runner, for example in /proc/%d/environ", os.Getppid())
+	case c.loginFile(s) != "":
+		if path := readableBy(uid, c.loginFile(s)); path != "" {
+			found = fmt.Errorf("the job could read %s, which hizo logs in with", path)
+		}
+	}
+	if found == nil && own {
+		path, _ := s.TokenPath() // without a path there is no such login
+		if st, err := os.Stat(path); err == nil && st.Mode().IsRegular() {
+			found = fmt.Errorf("the job could read %s, which holds another login", path)
+		}
+	}
+	memory := memoryExposure(uid)
+	if found != nil && memory != nil {
+		return fmt.Errorf("%w, and %w", found, memory)
+	}
+	return cmp.Or(found, memory)
+}
+
+// loginFile names the file that connect takes the credential from: "-" for standard input, "" if there is none.
+func (c *Job) loginFile(s *cli.Session) string {
+	switch {
+	case c.Kubernetes:
+		return cmp.Or(values.Identity(values.KubernetesTokenFile), kubernetesToken)
+	case c.Cert != "":
+		return c.Key
+	case c.LoginWorkload != "":
+		return c.SecretIDFile
+	case c.Given() || c.FromEnvironment(s):
+		return c.WorkloadToken
+	}
+	path, _ := s.TokenPath() // connect reports the error
+	return path
+}
+
+// checkNoCopy refuses a credential that a job of this user finds among the variables or arguments of a process. A pipe is often
+// filled from there. Only the first call checks, which is before the job starts.
+func (w *Federated) checkNoCopy(credential string) error {
+	if !w.RefuseCopies {
+		return nil
+	}
+	w.RefuseCopies = false
+	refuse := func(where string) error {
+		return fmt.Errorf("--untrusted: the job could read %s, which holds what hizo logs in with: pass it through the pipe only", where)
+	}
+	credential = strings.TrimSpace(credential)
+	for _, entry := range os.Environ() { // harden has closed the file of this process
+		if variable, value, _ := strings.Cut(entry, "="); strings.Contains(value, credential) {
+			return refuse("the variable " + variable)
+		}
+	}
+	processes, _ := filepath.Glob("/proc/[0-9]*") // the pattern is valid
+	for _, dir := range processes {
+		for _, path := range []string{dir + "/environ", dir + "/cmdline"} {
+			if text, _ := os.ReadFile(path); strings.Contains(string(text), credential) { // the job would get the same error
+				return refuse(path)
+			}
+		}
+	}
+	return nil
+}

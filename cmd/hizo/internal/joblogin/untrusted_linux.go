@@ -1,0 +1,68 @@
+package joblogin
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// readableBy returns the real path of a file if a user may be able to read it after this process has, and otherwise "".
+// The groups of a future process are unknown, so every right of a group counts. That covers ACLs, whose mask is in the same bits.
+func readableBy(uid int, path string) string {
+	if path == "-" {
+		path = "/proc/self/fd/0"
+	}
+	var st unix.Stat_t
+	var fs unix.Statfs_t
+	if unix.Stat(path, &st) != nil || unix.Statfs(path, &fs) != nil {
+		return path // it may appear before the login
+	}
+	if fs.Type == unix.PIPEFS_MAGIC || fs.Type == unix.SOCKFS_MAGIC || st.Mode&unix.S_IFMT == unix.S_IFCHR {
+		return "" // what was read is gone; a named pipe does not count, because its writer may serve the next reader too
+	}
+	if abs, err := filepath.Abs(path); err == nil {
+		path = abs
+	}
+	if resolved, err := filepath.EvalSymlinks(path); err == nil {
+		path = resolved
+	}
+	if uid == 0 || uid == os.Geteuid() {
+		return path
+	}
+	closed := func(bits uint32) bool { return int(st.Uid) != uid && st.Mode&bits == 0 }
+	if closed(0o044) {
+		return ""
+	}
+	if st.Nlink > 1 || strings.HasPrefix(path, "/proc/") {
+		return path // the directories of its other names are unknown
+	}
+	for dir := filepath.Dir(path); dir != "/" && dir != "."; dir = filepath.Dir(dir) {
+		if unix.Stat(dir, &st) == nil && closed(0o011) {
+			return ""
+		}
+	}
+	return path
+}
+
+// memoryExposure says why a job of a user could read the memory of this process after harden.
+func memoryExposure(uid int) error {
+	own := uid == os.Geteuid()
+	if uid == 0 || own && os.Getuid() == 0 {
+		return errors.New("the job runs as root, who can read the memory of hizo")
+	}
+	if !own {
+		return nil
+	}
+	var caps [2]unix.CapUserData
+	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &caps[0])
+	if err != nil || caps[0].Permitted&^(1<<unix.CAP_NET_BIND_SERVICE|1<<unix.CAP_IPC_LOCK) != 0 || caps[1].Permitted&^(1<<(unix.CAP_WAKE_ALARM-32)) != 0 {
+		return errors.New("the job would inherit capabilities, with which it may read the memory of hizo")
+	}
+	if dumpable, err := unix.PrctlRetInt(unix.PR_GET_DUMPABLE, 0, 0, 0, 0); err != nil || dumpable != 0 {
+		return errors.New("the kernel does not close the memory of hizo to the job")
+	}
+	return nil
+}

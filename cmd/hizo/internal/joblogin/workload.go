@@ -1,0 +1,425 @@
+package joblogin
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/spiffe/go-spiffe/v2/svid/jwtsvid"
+	"github.com/spiffe/go-spiffe/v2/workloadapi"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/slurm"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// Federated has the flags for logging in with an identity that the machine has already, from Kubernetes, a CI system
+// or SPIFFE. That identity and the token that it is exchanged for stay in memory.
+type Federated struct {
+	WorkloadToken string `xor:"who" placeholder:"FILE" help:"Log in as a workload with the signed token (JWT) in this file; - for standard input. Without another login: HIZO_WORKLOAD_TOKEN_FILE."`
+	Kubernetes    bool   `xor:"who" help:"Log in as a workload with the pod's projected token in /var/run/secrets/hizo/token (or in the file that HIZO_KUBERNETES_TOKEN_FILE names)."`
+	GitHub        bool   `name:"github" xor:"who" help:"Log in as a workload with the identity of this GitHub Actions job (permissions: id-token: write)."`
+	GitLab        string `name:"gitlab" xor:"who" placeholder:"VARIABLE" help:"Log in as a workload with the GitLab token in this variable, which the job sets under id_tokens."`
+	SPIFFE        bool   `name:"spiffe" xor:"who" help:"Log in as a workload with an X.509-SVID from the SPIFFE Workload API (SPIFFE_ENDPOINT_SOCKET)."`
+	SPIFFEJWT     bool   `name:"spiffe-jwt" xor:"who" help:"Log in as a workload with a JWT-SVID from the SPIFFE Workload API."`
+
+	Audience string `placeholder:"TEXT" help:"Audience that --github and --spiffe-jwt ask a token for (default: this cluster, as its CA names it)."`
+	As       string `placeholder:"WORKLOAD" help:"Which workload to log in as, if bindings give this identity several."`
+
+	RefuseCopies bool `kong:"-"` // see checkNoCopy
+}
+
+// kubernetesToken is the path at which the guides in docs/guides mount the projected token.
+const kubernetesToken = "/var/run/secrets/hizo/token"
+
+// Bounds and times of asking for identities.
+const (
+	maxIdentity     = 16 << 10 // bytes, as the server has it
+	identityTimeout = 10 * time.Second
+)
+
+// Given reports whether one of these flags was used.
+func (w *Federated) Given() bool {
+	return w.WorkloadToken != "" || w.Kubernetes || w.GitHub || w.GitLab != "" || w.SPIFFE || w.SPIFFEJWT
+}
+
+// FromEnvironment takes the workload token that HIZO_WORKLOAD_TOKEN_FILE names, and reports whether there is one. It is for
+// commands without a flag that says who logs in. A token file that was named wins.
+func (w *Federated) FromEnvironment(s *cli.Session) bool {
+	if s.Flags.TokenFile == "" {
+		w.WorkloadToken = values.Identity(values.WorkloadTokenFile)
+	}
+	return w.WorkloadToken != ""
+}
+
+// Login logs in once, over a connection of its own.
+func (w *Federated) Login(ctx context.Context, s *cli.Session, cfg client.Config, ttl int64) (*hizov1.LoginResponse, error) {
+	if w.SPIFFE {
+		cert, err := fetchSVID(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return loginSPIFFE(ctx, cfg, cert, w.As, ttl)
+	}
+	cl, err := client.New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer cl.Close()
+	return w.loginToken(ctx, s, cfg, cl, ttl)
+}
+
+// loginToken logs in with a JWT.
+func (w *Federated) loginToken(ctx context.Context, s *cli.Session, cfg client.Config, cl *client.Client, ttl int64) (*hizov1.LoginResponse, error) {
+	token, err := w.token(ctx, s, cfg)
+	if err == nil {
+		err = w.checkNoCopy(token)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return cl.Auth().LoginToken(ctx, &hizov1.LoginTokenRequest{Token: token, Workload: w.As, ClientKey: NewClientKey(), TtlSeconds: ttl})
+}
+
+// NewClientKey makes the key of one login. If the response is lost and the login is sent again, the key shows the cluster that
+// the same client asks.
+func NewClientKey() []byte {
+	key := make([]byte, 32)
+	rand.Read(key) // never fails
+	return key
+}
+
+func loginSPIFFE(ctx context.Context, cfg client.Config, cert *tls.Certificate, as string, ttl int64) (*hizov1.LoginResponse, error) {
+	cfg.Certificate = func() (*tls.Certificate, error) { return cert, nil }
+	cl, err := client.New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer cl.Close()
+	return cl.Auth().LoginSPIFFE(ctx, &hizov1.LoginSPIFFERequest{Workload: as, TtlSeconds: ttl})
+}
+
+// isSVID reports whether a certificate has the form of an X.509-SVID: one URI, with the scheme spiffe.
+func isSVID(cert *tls.Certificate) bool {
+	return cert.Leaf != nil && len(cert.Leaf.URIs) == 1 && cert.Leaf.URIs[0].Scheme == "spiffe"
+}
+
+func fetchSVID(ctx context.Context) (*tls.Certificate, error) {
+	if values.Identity(values.SPIFFESocket) == "" {
+		return nil, errNoWorkloadAPI
+	}
+	ctx, cancel := context.WithTimeout(ctx, identityTimeout)
+	defer cancel()
+	svid, err := workloadapi.FetchX509SVID(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("no X.509-SVID came from the SPIFFE Workload API: %w: check that this workload is registered", err)
+	}
+	cert := &tls.Certificate{PrivateKey: svid.PrivateKey, Leaf: svid.Certificates[0]}
+	for _, c := range svid.Certificates {
+		cert.Certificate = append(cert.Certificate, c.Raw)
+	}
+	return cert, nil
+}
+
+var errNoWorkloadAPI = errors.New("the address of the SPIFFE Workload API is missing: set SPIFFE_ENDPOINT_SOCKET, for example to unix:///run/spire/agent.sock")
+
+// token returns the JWT to log in with.
+func (w *Federated) token(ctx context.Context, s *cli.Session, cfg client.Config) (string, error) {
+	switch {
+	case w.Kubernetes:
+		path := kubernetesToken
+		if p := values.Identity(values.KubernetesTokenFile); p != "" {
+			path = p
+		}
+		token, err := cli.ReadFile(path, maxIdentity)
+		if errors.Is(err, os.ErrNotExist) {
+			return "", fmt.Errorf("there is no token in %s: mount a projected one there, or set HIZO_KUBERNETES_TOKEN_FILE to its path", path)
+		}
+		return tokenFrom(token, err)
+	case w.WorkloadToken == "-":
+		return tokenFrom(s.ReadStdinSecret("workload token"))
+	case w.WorkloadToken != "":
+		return tokenFrom(cli.ReadFile(w.WorkloadToken, maxIdentity))
+	case w.GitLab != "":
+		value := os.Getenv(w.GitLab)
+		if value == "" {
+			return "", fmt.Errorf("the variable %s is not set: add it to the job under id_tokens", w.GitLab)
+		}
+		return tokenFrom([]byte(value), nil)
+	}
+	audience := w.Audience
+	if audience == "" {
+		var err error
+		if audience, err = ClusterAudience(cfg.CA); err != nil {
+			return "", err
+		}
+	}
+	if w.GitHub {
+		return githubToken(ctx, audience)
+	}
+	if values.Identity(values.SPIFFESocket) == "" {
+		return "", errNoWorkloadAPI
+	}
+	ctx, cancel := context.WithTimeout(ctx, identityTimeout)
+	defer cancel()
+	svid, err := workloadapi.FetchJWTSVID(ctx, jwtsvid.Params{Audience: audience})
+	if err != nil {
+		return "", fmt.Errorf("no JWT-SVID came from the SPIFFE Workload API: %w: check that this workload is registered", err)
+	}
+	return svid.Marshal(), nil
+}
+
+func tokenFrom(data []byte, err error) (string, error) {
+	if err != nil {
+		return "", fmt.Errorf("workload token: %w", err)
+	}
+	text := string(bytes.TrimSpace(data))
+	if strings.Count(text, ".") != 2 {
+		return "", errors.New("the workload token is not a signed JWT: check the file or variable that it comes from")
+	}
+	return text, nil
+}
+
+// ClusterAudience returns the audience of tokens for this cluster. The CA certificate holds the cluster's id.
+func ClusterAudience(ca []byte) (string, error) {
+	if block, _ := pem.Decode(ca); block != nil {
+		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && cert.Subject.SerialNumber != "" {
+			return hizov1.AudiencePrefix + cert.Subject.SerialNumber, nil
+		}
+	}
+	return "", errors.New("the CA file does not name its cluster: pass the audience that `hizo auth issuer show` lists as --audience")
+}
+
+// githubToken gets a token from GitHub for the job that runs this program.
+func githubToken(ctx context.Context, audience string) (string, error) {
+	address, bearer := values.Identity(values.GitHubAddress), values.Identity(values.GitHubBearer)
+	if address == "" || bearer == "" {
+		return "", errors.New("this job may not get a token from GitHub: add `permissions: id-token: write` to it")
+	}
+	u, err := url.Parse(address)
+	if err != nil || u.Scheme != "https" {
+		return "", errors.New("ACTIONS_ID_TOKEN_REQUEST_URL is not an https address: --github works in GitHub Actions only")
+	}
+	q := u.Query()
+	q.Set("audience", audience)
+	u.RawQuery = q.Encode()
+	ctx, cancel := context.WithTimeout(ctx, identityTimeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
+	if err != nil {
+		return "", errors.New("ACTIONS_ID_TOKEN_REQUEST_URL is not an address")
+	}
+	req.Header.Set("Authorization", "Bearer "+bearer)
+	req.Header.Set("Accept", "application/json")
+	// Follow no redirect: whoever has the bearer token can act as this job, so it is sent to this address only.
+	cl := &http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	resp, err := cl.Do(req)
+	if err != nil {
+		if e, ok := errors.AsType[*url.Error](err); ok {
+			err = e.Err // without the URL, which may hold secrets
+		}
+		return "", fmt.Errorf("no token came from GitHub: %w", err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("no token came from GitHub (HTTP %d): check the job's permissions", resp.StatusCode)
+	}
+	var response struct {
+		Value string `json:"value"`
+	}
+	body, err := io.ReadAll(io.LimitReader(resp.Body, 4*maxIdentity))
+	if err != nil || json.Unmarshal(body, &response) != nil {
+		return "", errors.New("no token came from GitHub: its answer has an unknown form")
+	}
+	return tokenFrom([]byte(response.Value), nil)
+}
+
+// loggedIn returns a client that has logged in over its own connection, and logs in again shortly before a token expires. Each
+// login reads the machine's identity again, because projected tokens and SVIDs are replaced from time to time.
+func (w *Federated) loggedIn(s *cli.Session, cfg client.Config, tokens *workloadTokens) (*client.Client, error) {
+	cfg.Token = tokens.get
+	var svid atomic.Pointer[tls.Certificate] // set during the first login only
+	if w.SPIFFE {
+		cert, err := fetchSVID(s.Ctx)
+		if err != nil {
+			return nil, err
+		}
+		svid.Store(cert)
+		defer svid.Store(nil)
+		cfg.Certificate = func() (*tls.Certificate, error) { return cmp.Or(svid.Load(), &tls.Certificate{}), nil }
+	}
+	cl, err := client.New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	tokens.auth = cl.Auth()
+	tokens.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
+		switch {
+		case w.WorkloadToken == "-" && tokens.token != "": // standard input belongs to the command now
+			return nil, errSpent
+		case !w.SPIFFE:
+			return w.loginToken(ctx, s, cfg, cl, 0)
+		case svid.Load() != nil:
+			return cl.Auth().LoginSPIFFE(ctx, &hizov1.LoginSPIFFERequest{Workload: w.As})
+		}
+		return w.Login(ctx, s, cfg, 0) // only a new handshake can show a new SVID
+	}
+	if _, err := tokens.get(s.Ctx); err != nil {
+		cl.Close()
+		return nil, err
+	}
+	return cl, nil
+}
+
+// workloadTokens keeps one valid token.
+type workloadTokens struct {
+	login    func(ctx context.Context) (*hizov1.LoginResponse, error)
+	now      func() time.Time
+	auth     hizov1.AuthServiceClient // for renewals; nil: there are none
+	unbroken bool                     // a further login needs a token that has not expired
+
+	mu      sync.Mutex
+	token   string
+	renew   time.Time // from this time on, log in again
+	expires time.Time
+	// In Unix seconds: the end of the token with all renewals, and of the credential that gives further tokens.
+	longest, credentialEnd int64
+}
+
+// loginQueueTimeout is how long a job waits for its turn when many jobs log in from one address.
+const loginQueueTimeout = 10 * time.Minute
+
+// retryLogin is the pause after a failed login while the old token is still valid.
+const retryLogin = 10 * time.Second
+
+func (t *workloadTokens) get(ctx context.Context) (string, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := t.now()
+	if t.token != "" && now.Before(t.renew) && now.Before(t.expires) {
+		return t.token, nil
+	}
+	if t.token != "" && t.unbroken && !now.Before(t.expires) {
+		return t.token, nil // it still keeps its leases
+	}
+	if err := t.refresh(ctx); err != nil {
+		if t.token != "" && now.Before(t.expires) {
+			t.renew = now.Add(retryLogin)
+			return t.token, nil
+		}
+		return "", err
+	}
+	t.renew = t.expires.Add(-max(t.expires.Sub(now)/5, 0))
+	return t.token, nil
+}
+
+// Job has the login flags of commands that run in jobs. Without any of them, the token file is used.
+type Job struct {
+	Federated
+	LoginWorkload string `xor:"who" placeholder:"NAME" help:"Log in as this workload with a one-time secret id. The token stays in memory."`
+	SecretIDFile  string `name:"secret-id-file" type:"path" placeholder:"FILE" help:"File with the secret id for --login-workload."`
+	Cert          string `xor:"who" and:"cert" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM), again and again while it is valid. The token stays in memory."`
+	Key           string `and:"cert" type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
+	KeepIdentity  bool   `help:"Leave the identity that GitHub, GitLab, Kubernetes or SPIFFE gives this job in the command's environment. The command can then log in as this workload."`
+
+	tokens *workloadTokens // set by connect; nil: the token file is used
+}
+
+// InheritedEnv is the environment that a command gets from this process.
+func (c *Job) InheritedEnv() []string {
+	return slurm.ExportAll(values.WithoutCredentials(os.Environ(), c.KeepIdentity, c.GitLab))
+}
+
+// Connect returns a client that is logged in. A token that it gets for that is not written anywhere. The login and later calls
+// share one connection, because a new one costs three round trips.
+func (c *Job) Connect(s *cli.Session) (*client.Client, error) {
+	if c.LoginWorkload == "" && c.Cert == "" && !c.Given() && !c.FromEnvironment(s) {
+		return s.Connect()
+	}
+	cfg, err := s.Config()
+	if err != nil {
+		return nil, err
+	}
+	cfg.LoginQueue = loginQueueTimeout
+	c.tokens = &workloadTokens{now: time.Now}
+	switch {
+	case c.Given():
+		return c.loggedIn(s, cfg, c.tokens)
+	case c.Cert != "":
+		return c.byCertificate(s, cfg)
+	}
+	return c.bySecretID(s, cfg)
+}
+
+// WithSecretID logs in as a workload with a secret id.
+func WithSecretID(ctx context.Context, s *cli.Session, cl *client.Client, workload, file string, ttl int64) (*hizov1.LoginResponse, error) {
+	request, err := secretIDRequest(s, workload, file, ttl)
+	if err != nil {
+		return nil, err
+	}
+	return cl.Auth().LoginWorkload(ctx, request)
+}
+
+// secretIDRequest reads the secret id from a file. Without a file it asks for the secret id.
+func secretIDRequest(s *cli.Session, workload, file string, ttl int64) (*hizov1.LoginWorkloadRequest, error) {
+	var id []byte
+	var err error
+	switch {
+	case file != "":
+		id, err = s.ReadSecretFile(file, "secret id")
+	case s.Interactive():
+		id, err = s.Ask("Secret id")
+	default:
+		err = errors.New("the secret id is missing: pass --secret-id-file FILE")
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer clear(id)
+	return &hizov1.LoginWorkloadRequest{
+		Workload: workload, SecretId: string(id), ClientKey: NewClientKey(), TtlSeconds: ttl,
+	}, nil
+}
+
+// WithCertificate logs in with cfg.Certificate, which is an X.509-SVID or a certificate of the
+// cluster's CA. as selects the workload of an SVID. ttl is in seconds, and 0 means the default.
+func WithCertificate(ctx context.Context, cfg client.Config, as string, ttl int64) (*hizov1.LoginResponse, error) {
+	if cert, err := cfg.Certificate(); err == nil && isSVID(cert) {
+		return loginSPIFFE(ctx, cfg, cert, as, ttl)
+	}
+	cl, err := client.New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer cl.Close()
+	return cl.Auth().LoginCertificate(ctx, &hizov1.LoginCertificateRequest{TtlSeconds: ttl})
+}
+
+// LoadCertificate reads a client certificate and its private key from PEM files.
+func LoadCertificate(cert, key string) (client.Certificate, error) {
+	if key == "" {
+		return nil, errors.New("the certificate's private key is missing: pass --key FILE")
+	}
+	pair, err := tls.LoadX509KeyPair(cert, key)
+	if err != nil {
+		return nil, fmt.Errorf("client certificate: %w", err)
+	}
+	return func() (*tls.Certificate, error) { return &pair, nil }, nil
+}

@@ -1,0 +1,76 @@
+package keyshare
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"filippo.io/age"
+	"filippo.io/age/armor"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+// Each operator has an age identity. The operator's share of the key that unseals the cluster is encrypted to it.
+
+// ParseRecipients reads the --operator flags. Each is an age recipient, or @FILE with one in it.
+func ParseRecipients(flags []string) ([]string, error) {
+	var out []string
+	for _, f := range flags {
+		text := f
+		if path, ok := strings.CutPrefix(f, "@"); ok {
+			b, err := cli.ReadFile(path, 64<<10)
+			if err != nil {
+				return nil, fmt.Errorf("--operator: %w", err)
+			}
+			text = string(b)
+		}
+		parsed, err := age.ParseRecipients(strings.NewReader(text))
+		if err != nil || len(parsed) != 1 {
+			return nil, errors.New("--operator takes one age recipient (age1…), or @FILE with one: `hizo operator keygen` makes them")
+		}
+		for line := range strings.Lines(text) {
+			if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
+				out = append(out, line)
+			}
+		}
+	}
+	return out, nil
+}
+
+// isAge reports whether age encrypted the file, with or without armor.
+func isAge(b []byte) bool {
+	b = bytes.TrimSpace(b)
+	return bytes.HasPrefix(b, []byte(armor.Header)) || bytes.HasPrefix(b, []byte("age-encryption.org/"))
+}
+
+// OpenAge decrypts an operator's share with the age identity in a file.
+func OpenAge(sealed []byte, identityFile string) ([]byte, error) {
+	f, err := cli.ReadFile(identityFile, 1<<20)
+	if err != nil {
+		return nil, fmt.Errorf("age identity: %w", err)
+	}
+	defer clear(f)
+	identities, err := age.ParseIdentities(bytes.NewReader(f))
+	if err != nil {
+		return nil, fmt.Errorf("%s is not an identity file of age: pass the file that `hizo operator keygen` wrote", identityFile)
+	}
+	var in io.Reader = bytes.NewReader(sealed)
+	if trimmed := bytes.TrimSpace(sealed); bytes.HasPrefix(trimmed, []byte(armor.Header)) {
+		in = armor.NewReader(bytes.NewReader(trimmed))
+	}
+	r, err := age.Decrypt(in, identities...)
+	if _, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
+		return nil, fmt.Errorf("the share belongs to another operator: the identity in %s can't decrypt it", identityFile)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("decrypt the share: %w", err)
+	}
+	plain, err := io.ReadAll(io.LimitReader(r, cli.MaxInput))
+	if err != nil {
+		return nil, fmt.Errorf("decrypt the share: %w", err)
+	}
+	return plain, nil
+}

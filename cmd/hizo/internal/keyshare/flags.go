@@ -1,0 +1,58 @@
+package keyshare
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+// Flags say where the operators' shares are.
+type Flags struct {
+	File      []string `arg:"" optional:"" type:"path" help:"Files with one share each, as with --share-file."`
+	ShareFile []string `type:"path" sep:"none" placeholder:"FILE" help:"File with a share, encrypted or not; may be repeated (default: ask, or read standard input)."`
+	Identity  string   `short:"i" type:"path" placeholder:"FILE" help:"The age identity that opens an encrypted share."`
+}
+
+// ReadShares reads and decrypts the shares. It returns those read so far with an error, for wiping.
+func (c *Flags) ReadShares(s *cli.Session) ([][]byte, error) {
+	var out [][]byte
+	for _, path := range slices.Concat(c.File, c.ShareFile) {
+		b, err := cli.ReadFile(path, cli.MaxInput)
+		if err != nil {
+			return out, fmt.Errorf("share: %w", err)
+		}
+		out = append(out, b)
+	}
+	if len(out) == 0 {
+		b, err := c.typed(s)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, b)
+	}
+	for i, b := range out {
+		if !isAge(b) {
+			out[i] = bytes.TrimSpace(b)
+			continue
+		}
+		if c.Identity == "" {
+			return out, errors.New("the share is encrypted: pass --identity FILE, the age identity of its operator")
+		}
+		plain, err := OpenAge(b, c.Identity)
+		if err != nil {
+			return out, err
+		}
+		out[i] = bytes.TrimSpace(plain)
+	}
+	return out, nil
+}
+
+func (c *Flags) typed(s *cli.Session) ([]byte, error) {
+	if s.Interactive() {
+		return s.Ask("Share (hizoshare1…)")
+	}
+	return s.ReadStdinSecret("share")
+}

@@ -1,0 +1,81 @@
+// Package launch has what `hizo run` and `hizo agent` share to start a command: process hardening,
+// files in memory, the credential proxy, and the exit codes of shells.
+package launch
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/child"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// startAdvice says how to write a command that a shell would have started, or returns "".
+func startAdvice(command string, err error) string {
+	switch {
+	case cli.OnWindows && strings.EqualFold(filepath.Ext(command), ".ps1"):
+		return "write powershell -File " + command
+	case errors.Is(err, exec.ErrDot):
+		return "write ." + string(filepath.Separator) + command
+	}
+	return ""
+}
+
+// Exit codes of shells for a command that can't be started.
+const (
+	exitNotExecutable = 126
+	exitNotFound      = 127
+)
+
+// closeTimeout bounds how long the end of a run waits for the cluster.
+const closeTimeout = 10 * time.Second
+
+// CloseSource gives leases back and tells the cluster that this consumer has ended.
+func CloseSource(s *cli.Session, source *values.Cluster) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.Ctx), closeTimeout)
+	defer cancel()
+	if err := source.Close(ctx); err != nil {
+		s.Note("hizo: the cluster did not hear that this run has ended (%v): its leases end when they expire", err)
+	}
+}
+
+// CannotStart reports a command that the system did not start, with the exit code that shells use. It returns any other
+// error as it is.
+func CannotStart(s *cli.Session, command string, err error) error {
+	if e, ok := errors.AsType[*exec.Error](err); ok {
+		err = e.Err
+	} else if e, ok := errors.AsType[*child.StartError](err); ok {
+		err = e.Err
+	} else {
+		return err
+	}
+	if e, ok := errors.AsType[syscall.Errno](err); ok {
+		err = e
+	}
+	check := "check the command"
+	if advice := startAdvice(command, err); advice != "" {
+		check = advice
+	} else if strings.Contains(command, " ") {
+		check += ": its arguments are separate words, not in the same quotes"
+	}
+	s.Note("hizo: cannot run %q: %v: %s", command, err, check)
+	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
+		return &cli.ExitError{Code: exitNotFound}
+	}
+	return &cli.ExitError{Code: exitNotExecutable}
+}
+
+// SweepFiles removes the files that killed runs have left in memory.
+func SweepFiles(s *cli.Session, under ...string) {
+	if err := ramdir.Sweep(under...); err != nil {
+		s.Note("warning: the files of a killed run could not be removed from memory: %v", err)
+	}
+}

@@ -1,0 +1,36 @@
+package launch
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// HardenProcess keeps the values out of core dumps and away from debuggers of the same user. The command itself is not
+// affected: exec resets the setting.
+func HardenProcess() { _ = unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) } // if the kernel refuses, go on without
+
+// MemoryFile makes a read-only file in memory, without a name. It is gone when its last descriptor is closed.
+func MemoryFile(label string, content []byte, mode os.FileMode) (*os.File, error) {
+	fd, err := unix.MemfdCreate("hizo-"+label, unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	if err != nil {
+		return nil, fmt.Errorf("make a file in memory: %w", err)
+	}
+	f := os.NewFile(uintptr(fd), label)
+	if _, err := f.Write(content); err != nil {
+		return nil, errors.Join(fmt.Errorf("fill a file in memory: %w", err), f.Close())
+	}
+	if err := f.Chmod(mode); err != nil { // it begins as 0777, which ssh and libpq refuse
+		return nil, errors.Join(fmt.Errorf("set the mode of a file in memory: %w", err), f.Close())
+	}
+	const seals = unix.F_SEAL_SEAL | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_WRITE
+	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, seals); err != nil {
+		return nil, errors.Join(fmt.Errorf("seal a file in memory: %w", err), f.Close())
+	}
+	return f, nil
+}
+
+// DescriptorPath is the path of f for a process that has it open under the same number.
+func DescriptorPath(f *os.File) string { return fmt.Sprintf("/proc/self/fd/%d", f.Fd()) }

@@ -1,0 +1,35 @@
+// Package rotations starts rotations for `hizo rotation run` and `hizo audit what --rotate`, and
+// describes who received the old value.
+package rotations
+
+import (
+	"fmt"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+// Start requests a rotation of secret; reset skips the check of the current value. before is
+// the rotation's state before the request, or nil. If an earlier attempt is still in progress, the
+// error is a [cli.RotationFailedError].
+func Start(s *cli.Session, cl *client.Client, secret cli.SecretName, reset bool, before *hizov1.Rotation) (*hizov1.RunRotationResponse, error) {
+	run := cl.Rotations().Run
+	if reset {
+		run = cl.Rotations().Reset
+	}
+	asked, err := run(s.Ctx, &hizov1.RotationRequest{Vault: secret.Vault, Path: secret.Path})
+	if err != nil {
+		return nil, err
+	}
+	attempt := asked.GetAttempt()
+	if before.GetAttempts() == attempt && before.GetStage() == "promoted" {
+		return nil, &cli.RotationFailedError{Text: fmt.Sprintf("no new rotation began: rotation %d has made its value current, and the value before it is valid until %s. "+
+			"Run it again after that, or end the old value now with `hizo rotation set` and `--grace 0s`, unless it was given out with an end date", attempt, cli.FormatTime(before.GetRetiresUnix()))}
+	}
+	noteRecipients(s, before)
+	if before.GetAttempts() == attempt && before.GetStage() == "retiring" {
+		return nil, &cli.RotationFailedError{Text: fmt.Sprintf("no new rotation began: rotation %d tries again now to end its old value: `hizo rotation status %s`", attempt, secret)}
+	}
+	return asked, nil
+}
