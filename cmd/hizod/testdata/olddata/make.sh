@@ -25,7 +25,7 @@ hizo policy put train @train.cedar
 hizo pipeline create ml/train --identity train
 hizo pipeline env set ml/train DB_PASSWORD=hizo://ml/db#password API_KEY=sealed
 hizo pipeline key ml/train -o train.key
-printf sealed-in-2026 | hizo seal --pipeline ml/train --name API_KEY --key train.key --expires 365d >api-key.seal
+printf sealed-in-2026 | hizo pipeline encrypt --pipeline ml/train --name API_KEY --key train.key --expires 365d >api-key.seal
 hizo rotation set ml/token --target generated --every 720h
 hizo rotation run ml/token --wait
 hizo cluster rotate root
