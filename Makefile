@@ -109,9 +109,6 @@ generate: tools ## Regenerate the Go code and the OpenAPI description from the .
 	@tools/install-deps.sh --require protobuf-compiler
 	tools/generate.sh $(TOOLS)
 
-# Packages, releases and the image use profile-guided optimization, which recompiles everything. PGO=off skips it.
-deb dist e2e-dist image bench-throughput bench-http: PGO ?= cmd/hizod/bench.pgo
-
 .PHONY: deb
 deb: build ## Build the Debian packages into build/deb
 	@deploy/debian/build.sh
@@ -122,7 +119,7 @@ image: build ## Build the container image localhost/hizo:local; BASE=IMAGE ENGIN
 
 .PHONY: dist
 dist: ## Build the release archives into build/dist; CLIENTS=darwin/arm64 SERVERS=linux/amd64
-	GO='$(GO)' GOFLAGS='-trimpath -tags=$(TAGS)' PGO='$(PGO)' CYCLONEDX=$(CYCLONEDX) deploy/release/build.sh
+	GO='$(GO)' GOFLAGS='-trimpath -tags=$(TAGS)' CYCLONEDX=$(CYCLONEDX) deploy/release/build.sh
 
 .PHONY: clean
 clean: ## Remove bin/ and build/
@@ -137,7 +134,7 @@ hizo:
 .PHONY: hizod
 hizod:
 	@tools/install-deps.sh gcc
-	CGO_ENABLED=1 $(GO) build $(BUILDFLAGS) -pgo=$(or $(PGO),off) -ldflags '$(LDFLAGS)' -o bin/hizod ./cmd/hizod
+	CGO_ENABLED=1 $(GO) build $(BUILDFLAGS) -ldflags '$(LDFLAGS)' -o bin/hizod ./cmd/hizod
 
 .PHONY: tools
 tools:

@@ -44,7 +44,7 @@ func (s *authService) LoginWorkload(ctx context.Context, req *hizov1.LoginWorklo
 			}
 			if stored.Uses != 0 {
 				l.SecretID, l.Until = hash[:], stored.KeptUntil()
-			} else if r.Store.Level() >= fsm.LongLoginLevel {
+			} else {
 				l.CredentialEnd = stored.Expires
 			}
 			if req.GetAgain() {

@@ -57,7 +57,7 @@ func (s *backupService) ListBackups(ctx context.Context, req *hizov1.ListBackups
 	newestFirst := sortedAfter(list, req.GetAfter(), func(k scheduler.Stored) string {
 		return fmt.Sprintf("%019d %s", math.MaxInt64-max(k.Header.Created, 0), k.Name)
 	})
-	items, next, err := pageOrAll(s.limits, req.After, newestFirst, func(k scheduler.Stored) *hizov1.Backup {
+	items, next := fillPage(s.limits.room(s.limits.ListPage), newestFirst, func(k scheduler.Stored) *hizov1.Backup {
 		b := &hizov1.Backup{
 			Name: k.Name, Size: k.Size, CreatedUnixMs: k.Header.Created, AuditRecords: k.Header.Records, Index: k.Header.Index,
 			Cluster: k.Header.Cluster, OperatorsNeeded: uint32(k.Header.Threshold), Operators: uint32(k.Header.Operators),
@@ -67,7 +67,7 @@ func (s *backupService) ListBackups(ctx context.Context, req *hizov1.ListBackups
 		}
 		return b
 	})
-	return &hizov1.ListBackupsResponse{Backups: items, Place: s.backups.Destination(), Next: next}, err
+	return &hizov1.ListBackupsResponse{Backups: items, Place: s.backups.Destination(), Next: next}, nil
 }
 
 // ofPlace tells the client what went wrong at the place of the backups.

@@ -86,20 +86,20 @@ func identityOut(store *fsm.Store, p name.Principal) *hizov1.Identity {
 // ListUsers lists the users.
 func (s *identityService) ListUsers(ctx context.Context, req *hizov1.ListIdentitiesRequest) (*hizov1.ListIdentitiesResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.UserList)}}, func(a *gate.Answer) (*hizov1.ListIdentitiesResponse, error) {
-		items, next, err := pageOrAll(s.limits, req.After, a.Store.UsersAfter(req.GetAfter()), func(u fsm.User) *hizov1.Identity {
+		items, next := fillPage(s.limits.room(s.limits.ListPage), a.Store.UsersAfter(req.GetAfter()), func(u fsm.User) *hizov1.Identity {
 			return identityOut(a.Store, name.Principal{Kind: name.KindUser, Name: u.Name})
 		})
-		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, err
+		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, nil
 	})
 }
 
 // ListWorkloads lists the workloads.
 func (s *identityService) ListWorkloads(ctx context.Context, req *hizov1.ListIdentitiesRequest) (*hizov1.ListIdentitiesResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.WorkloadList)}}, func(a *gate.Answer) (*hizov1.ListIdentitiesResponse, error) {
-		items, next, err := pageOrAll(s.limits, req.After, a.Store.WorkloadsAfter(req.GetAfter()), func(w fsm.Workload) *hizov1.Identity {
+		items, next := fillPage(s.limits.room(s.limits.ListPage), a.Store.WorkloadsAfter(req.GetAfter()), func(w fsm.Workload) *hizov1.Identity {
 			return identityOut(a.Store, name.Principal{Kind: name.KindWorkload, Name: w.Name})
 		})
-		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, err
+		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, nil
 	})
 }
 
@@ -320,10 +320,10 @@ func (s *identityService) role(ctx context.Context, action policy.Action, req *h
 func (s *identityService) ListRoles(ctx context.Context, req *hizov1.ListRolesRequest) (*hizov1.ListRolesResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.RoleList)}}, func(answer *gate.Answer) (*hizov1.ListRolesResponse, error) {
 		bindings := sortedAfter(answer.Store.Bindings(), req.GetAfter(), func(b fsm.RoleBinding) string { return b.Role + " " + b.Principal })
-		items, next, err := pageOrAll(s.limits, req.After, bindings, func(b fsm.RoleBinding) *hizov1.ListRolesResponse_Binding {
+		items, next := fillPage(s.limits.room(s.limits.ListPage), bindings, func(b fsm.RoleBinding) *hizov1.ListRolesResponse_Binding {
 			return &hizov1.ListRolesResponse_Binding{Role: b.Role, Principal: b.Principal, By: b.By, CreatedUnix: b.Created / 1000}
 		})
-		return &hizov1.ListRolesResponse{Bindings: items, Next: next}, err
+		return &hizov1.ListRolesResponse{Bindings: items, Next: next}, nil
 	})
 }
 

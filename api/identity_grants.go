@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -31,8 +30,6 @@ const (
 	grantPolicy      = "policy"
 )
 
-const enrolled = policy.Action("login") // the record of an enrolment, which sets the first password
-
 // ListGrants lists what a person made that still lets somebody in, or permits something. Who leaves may have kept a copy of each
 // credential, and may have written rules with a way back in. One-time links are not listed, because they end with their maker.
 func (s *identityService) ListGrants(ctx context.Context, req *hizov1.ListGrantsRequest) (*hizov1.ListGrantsResponse, error) {
@@ -53,14 +50,9 @@ func (s *identityService) ListGrants(ctx context.Context, req *hizov1.ListGrants
 		if err := l.rules(); err != nil {
 			return nil, err
 		}
-		sorted := sortedAfter(l.found, req.GetAfter(), func(g *hizov1.Grant) string {
-			if g.GetMakerUnknown() {
-				return "~" + g.GetName() // behind all others
-			}
-			return g.GetName()
-		})
-		items, next, err := pageOrAll(s.limits, req.After, sorted, asIs)
-		return &hizov1.ListGrantsResponse{Grants: items, Next: next}, cmp.Or(l.err, err)
+		sorted := sortedAfter(l.found, req.GetAfter(), (*hizov1.Grant).GetName)
+		items, next := fillPage(s.limits.room(s.limits.ListPage), sorted, asIs)
+		return &hizov1.ListGrantsResponse{Grants: items, Next: next}, nil
 	})
 }
 
@@ -70,15 +62,11 @@ type grants struct {
 	now    int64
 	person string
 	found  []*hizov1.Grant
-	err    error
-
-	searched int // audit records that earlierMaker has read
 }
 
-// add adds a grant that the person made, or of which nobody knows who did. by is empty if that is not known.
+// add adds a grant if the person made it.
 func (l *grants) add(by string, g *hizov1.Grant) {
-	if by == "" || by == l.person {
-		g.MakerUnknown = by == ""
+	if by == l.person {
 		l.found = append(l.found, g)
 	}
 }
@@ -97,21 +85,21 @@ func (l *grants) credentials() {
 			}
 		}
 		if until > l.now {
-			l.add(l.maker(object, id.Changed, "workload/"+id.Workload, policy.WorkloadSecretID), &hizov1.Grant{
+			l.add(l.store.Origin(object).By, &hizov1.Grant{
 				Name: grantName(grantSecretID, id.Hash), Allows: allows, ExpiresUnix: until / 1000, UsedUnix: l.used(object),
 			})
 		}
 	}
 	for _, c := range l.store.Certificates() {
 		if object := fsm.ObjCertificate(c.Key); c.Expires > l.now && c.Principal != l.person { // one's own ends with the person
-			l.add(l.maker(object, c.Changed, c.Principal, policy.CertificateIssue), &hizov1.Grant{
+			l.add(l.store.Origin(object).By, &hizov1.Grant{
 				Name: grantName(grantCertificate, c.Key), Allows: c.Principal + " logs in", ExpiresUnix: c.Expires / 1000, UsedUnix: l.used(object),
 			})
 		}
 	}
 	for _, j := range l.store.JoinTokens() {
 		if !j.Used && j.Expires > l.now {
-			l.add(l.maker(fsm.ObjJoinToken(j.Hash), j.Changed, "node/"+j.Node, policy.ClusterJoinToken), &hizov1.Grant{
+			l.add(l.store.Origin(fsm.ObjJoinToken(j.Hash)).By, &hizov1.Grant{
 				Name: grantName(grantJoinToken, j.Hash), Allows: "node/" + j.Node + " asks to join", ExpiresUnix: j.Expires / 1000,
 			})
 		}
@@ -124,7 +112,7 @@ func (l *grants) passwords() {
 	for _, u := range l.store.Users() {
 		object := fsm.ObjUser(u.Name)
 		if object != l.person && len(u.Password) > 0 {
-			l.add(l.maker(object, u.Changed, object, policy.UserCreate, policy.PasswordSet, enrolled), &hizov1.Grant{
+			l.add(l.store.Origin(object).By, &hizov1.Grant{
 				Name: grantPassword + "/" + u.Name, Allows: object + " logs in with a password that somebody else set", UsedUnix: l.used(object),
 			})
 		}
@@ -194,73 +182,6 @@ func (l *grants) rules() error {
 }
 
 func (l *grants) used(object string) int64 { return l.store.Origin(object).Used / 1000 }
-
-// maker says who made an object, empty if that is not known. Older objects don't say so. For them it asks the audit records of the
-// log entry that changed the object last, and then earlier ones.
-func (l *grants) maker(object string, changed uint64, resource string, by ...policy.Action) string {
-	if o := l.store.Origin(object); o.By != "" {
-		return o.By
-	}
-	record := func(seq uint64) (r fsm.AuditRecord) {
-		leaf, err := l.store.AuditLeaf(seq)
-		if err == nil {
-			r, err = fsm.ParseLeaf(leaf)
-		}
-		if err != nil {
-			l.err = fmt.Errorf("find out who made %s: %w", object, err)
-		}
-		return r
-	}
-	makes := func(r fsm.AuditRecord) bool {
-		action := policy.Action(r.Action)
-		return r.Resource == resource && r.Decision == fsm.Allowed && r.Outcome == fsm.CodeOK && slices.Contains(by, action) &&
-			(action != enrolled || r.Detail == gate.MethodEnrolment)
-	}
-	size, found := l.store.AuditSize(), ""
-	first, err := l.store.AuditBefore(changed)
-	l.err = cmp.Or(l.err, err)
-	for seq := first; seq < size && l.err == nil; seq++ {
-		r := record(seq)
-		if r.Index != changed {
-			break
-		}
-		if makes(r) && found != l.person {
-			found = r.Principal // if two people made one in the same moment, it may be the one's or the other's
-		}
-	}
-	if found == "" {
-		return l.earlierMaker(first, makes, object == resource)
-	}
-	return found
-}
-
-// earlierMaker searches the records before a sequence number for the maker of an object that was used or changed since. If each such
-// object replaces the last, as passwords do, the newest record counts. Otherwise records don't say which object they made, so the maker
-// is known only if they all name the same person.
-func (l *grants) earlierMaker(before uint64, makes func(fsm.AuditRecord) bool, replaces bool) (found string) {
-	if !replaces && l.store.AuditFirst() > 0 {
-		return "" // a pruned record may name somebody else
-	}
-	for r, err := range l.store.AuditRecordsBackward(0, before) {
-		if l.searched++; err != nil || l.searched > maxMakerSearch {
-			l.err = cmp.Or(l.err, err)
-			return ""
-		}
-		switch {
-		case !makes(r):
-		case replaces:
-			return r.Principal
-		case found != "" && found != r.Principal:
-			return ""
-		default:
-			found = r.Principal
-		}
-	}
-	return found
-}
-
-// maxMakerSearch is how many audit records one call reads for earlierMaker. That takes about two seconds.
-const maxMakerSearch = 2_000_000
 
 func grantName(kind string, hash []byte) string { return kind + "/" + hex.EncodeToString(hash) }
 

@@ -111,9 +111,6 @@ func TestWhatALeaverMade(t *testing.T) {
 	}
 	used := 0
 	for _, g := range grants {
-		if g.GetMakerUnknown() {
-			t.Errorf("the maker is not known: %v", g)
-		}
 		if g.GetUsedUnix() > 0 {
 			used++
 		}
@@ -165,29 +162,6 @@ func TestWhatALeaverMade(t *testing.T) {
 	}
 	if _, err := c.Engineer.Identities().ListGrants(ctx, &hizov1.ListGrantsRequest{User: "nobody"}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("a list of nobody: %v", err)
-	}
-}
-
-// What was made before makers were stored has its maker in the audit log.
-func TestMakersOfOlderGrants(t *testing.T) {
-	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Levels: map[string]uint32{"n1": 1}}})
-	startLeaver(t, c)
-	c.User("erin")
-	if _, err := c.Engineer.Identities().DisableUser(t.Context(), &hizov1.DisableRequest{Name: "dave"}); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := c.Engineer.Identities().CreateSecretID(t.Context(), &hizov1.CreateSecretIDRequest{Workload: "job"}); err != nil {
-		t.Fatal(err)
-	}
-	grants := grantsOf(t, c, "mallory")
-	if got := kindsOf(grants); got != "certificate join-token password policy secret-id secret-id" {
-		t.Fatalf("made: %s", got)
-	}
-	for _, g := range grants { // also of the secret id that was used since, and of the password of a user who was disabled since
-		if g.GetMakerUnknown() {
-			t.Errorf("%v", g)
-		}
 	}
 }
 

@@ -48,7 +48,7 @@ func (s *identityService) Stop(ctx context.Context, req *hizov1.StopIdentityRequ
 				return nil, err
 			}
 			if len(rotate) == 0 {
-				return disable, nil // at every feature level
+				return disable, nil
 			}
 			return &fsm.PrincipalStop{Disable: *disable, Rotate: rotate}, nil
 		},

@@ -35,7 +35,6 @@ type idSite struct {
 func startIDSite(t *testing.T, nodes int) *idSite {
 	s := &idSite{t: t}
 	s.Cluster = apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: nodes}})
-	s.Await("feature level 6", func() bool { return s.Leader().Store().Level() >= 6 })
 	s.web = httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p := s.served.Load()
 		_, _ = io.WriteString(w, map[string]string{"/jwks.json": p.GetJwks(), "/.well-known/openid-configuration": p.GetDiscovery()}[r.URL.Path])

@@ -120,12 +120,12 @@ func issuerOut(i fsm.Issuer) *hizov1.Issuer {
 // ListIssuers lists the issuers by name.
 func (s *issuerService) ListIssuers(ctx context.Context, req *hizov1.ListIssuersRequest) (*hizov1.ListIssuersResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.IssuerList)}}, func(answer *gate.Answer) (*hizov1.ListIssuersResponse, error) {
-		items, next, err := pageOrAll(s.limits, req.After, answer.Store.IssuersAfter(req.GetAfter()), func(i fsm.Issuer) *hizov1.Issuer {
+		items, next := fillPage(s.limits.room(s.limits.ListPage), answer.Store.IssuersAfter(req.GetAfter()), func(i fsm.Issuer) *hizov1.Issuer {
 			one := issuerOut(i)
 			one.Keys, one.Ca = nil, nil // GetIssuer has them
 			return one
 		})
-		return &hizov1.ListIssuersResponse{Issuers: items, Next: next}, err
+		return &hizov1.ListIssuersResponse{Issuers: items, Next: next}, nil
 	})
 }
 

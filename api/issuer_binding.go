@@ -95,7 +95,7 @@ func (s *issuerService) PutBinding(ctx context.Context, req *hizov1.PutBindingRe
 	if now, ok := answer.Store.ClaimBinding(record.Name); ok {
 		record = now
 	}
-	return bindingOut(answer.Store, record), nil
+	return bindingOut(record), nil
 }
 
 func matchesIn(in []*hizov1.Claim) ([]fsm.Claim, error) {
@@ -175,15 +175,6 @@ func tenant(url string, match []fsm.Claim, c *policy.Condition) error {
 	return apierror.Invalid("match", "this issuer signs for everybody who has an account there, and strangers can fulfil this binding: compare one of %s with your own", strings.Join(slices.Sorted(maps.Keys(own)), ", "))
 }
 
-// warning says what is wrong with a binding that an older release accepted. It is empty if nothing is.
-func warning(store *fsm.Store, b fsm.ClaimBinding) string {
-	i, _ := store.Issuer(b.Issuer)
-	if err := storedTenant(i.URL, b); err != nil {
-		return err.Error()
-	}
-	return ""
-}
-
 // storedTenant is tenant for a stored binding.
 func storedTenant(url string, b fsm.ClaimBinding) error {
 	if shared[strings.TrimSuffix(url, "/")] == nil {
@@ -211,10 +202,10 @@ func checkBindings(r *gate.Round, next *fsm.Issuer) error {
 	return nil
 }
 
-func bindingOut(store *fsm.Store, b fsm.ClaimBinding) *hizov1.Binding {
+func bindingOut(b fsm.ClaimBinding) *hizov1.Binding {
 	return &hizov1.Binding{
 		Name: b.Name, Issuer: b.Issuer, Workload: b.Workload, Match: claimsOut(b.Match), Condition: b.Condition, Carry: b.Carry,
-		MaxTtlSeconds: b.MaxTTL / 1000, By: b.By, CreatedUnix: b.Created / 1000, Warning: warning(store, b),
+		MaxTtlSeconds: b.MaxTTL / 1000, By: b.By, CreatedUnix: b.Created / 1000,
 	}
 }
 
@@ -229,12 +220,12 @@ func claimsOut(in []fsm.Claim) []*hizov1.Claim {
 // ListBindings lists the bindings by name.
 func (s *issuerService) ListBindings(ctx context.Context, req *hizov1.ListBindingsRequest) (*hizov1.ListBindingsResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.BindingList)}}, func(answer *gate.Answer) (*hizov1.ListBindingsResponse, error) {
-		items, next, err := pageOrAll(s.limits, req.After, answer.Store.ClaimBindingsAfter(req.GetAfter()), func(b fsm.ClaimBinding) *hizov1.Binding {
-			one := bindingOut(answer.Store, b)
+		items, next := fillPage(s.limits.room(s.limits.ListPage), answer.Store.ClaimBindingsAfter(req.GetAfter()), func(b fsm.ClaimBinding) *hizov1.Binding {
+			one := bindingOut(b)
 			one.Condition = shorten(one.Condition, 80) // GetBinding has all of it
 			return one
 		})
-		return &hizov1.ListBindingsResponse{Bindings: items, Next: next}, err
+		return &hizov1.ListBindingsResponse{Bindings: items, Next: next}, nil
 	})
 }
 
@@ -248,7 +239,7 @@ func (s *issuerService) GetBinding(ctx context.Context, req *hizov1.GetBindingRe
 		if !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
-		return bindingOut(answer.Store, b), nil
+		return bindingOut(b), nil
 	})
 }
 

@@ -16,7 +16,6 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/crypto/hybrid"
-	"github.com/hizo/hizo/fsm"
 )
 
 // ci is a cluster with an issuer "ci" whose keys are static, and the binding "main": who runs on main of org/model is
@@ -521,36 +520,6 @@ func TestStrangersFulfilNoBinding(t *testing.T) {
 		_, err := c.Engineer.Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{Binding: &hizov1.Binding{Name: "b", Issuer: "github", Workload: "train", Match: a.match, Condition: a.condition}})
 		if (err == nil) != a.ok || err != nil && apitest.Reason(err) != hizov1.ReasonInvalid {
 			t.Errorf("%v %s: %v", a.match, a.condition, err)
-		}
-	}
-
-	// An older release accepted such a binding. It works, and the list warns.
-	leader := c.Leader()
-	old, _ := leader.Store().ClaimBinding("b")
-	old.Name, old.Condition, old.Match = "old", "", []fsm.Claim{{Name: "job_workflow_ref", Value: "x"}}
-	keys, err := leader.Keyring()
-	if err != nil {
-		t.Fatal(err)
-	}
-	state, _ := leader.Store().Cluster()
-	if old.MAC, err = keys.MAC(state.MACGeneration, old.MACDomain(), old.MACBody()); err != nil {
-		t.Fatal(err)
-	}
-	if r, err := leader.Propose(ctx, fsm.Command{
-		Principal: "user/alice", Body: &fsm.ClaimBindingPut{Binding: old}, Audits: []fsm.Audit{{Action: "binding.put", Decision: fsm.Allowed}},
-	}); err != nil || r.Code != fsm.CodeOK {
-		t.Fatalf("%+v, %v", r, err)
-	}
-	if _, err := c.try(c.GitHub(c.audience, map[string]any{"iss": github, "repository": "evil/model", "job_workflow_ref": "x"}), ""); err != nil {
-		t.Errorf("a login by the old binding: %v", err)
-	}
-	list, err := c.Engineer.Issuers().ListBindings(ctx, &hizov1.ListBindingsRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, b := range list.GetBindings() {
-		if (b.GetWarning() != "") != (b.GetName() == "old") {
-			t.Errorf("%s: the warning is %q", b.GetName(), b.GetWarning())
 		}
 	}
 }

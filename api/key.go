@@ -166,7 +166,7 @@ func (s *keyService) SetKeySchedule(ctx context.Context, req *hizov1.SetKeySched
 			if errors.Is(err, schedule.ErrSpec) {
 				return nil, apierror.Invalid("schedule", "%s", err)
 			}
-			return &fsm.KeySchedule{Name: what, Every: k.Every, Cron: k.Cron, Zone: k.Zone, Window: k.Window, Next: next}, err
+			return &fsm.KeySchedule{Name: what, Every: k.Every, Cron: k.Cron, Zone: k.Zone, Window: k.Window, Next: next}, nil
 		},
 	})
 	if err != nil {
@@ -218,7 +218,7 @@ func (s *keyService) ListKeyRotations(ctx context.Context, req *hizov1.ListKeyRo
 			}
 			return "rotation " + m.(*hizov1.KeyRotation).GetSubject()
 		})
-		items, next, err := pageOrAll(s.limits, req.After, sorted, asIs)
+		items, next := fillPage(s.limits.room(s.limits.ListPage), sorted, asIs)
 		out := &hizov1.ListKeyRotationsResponse{Next: next}
 		for _, m := range items {
 			switch m := m.(type) {
@@ -228,7 +228,7 @@ func (s *keyService) ListKeyRotations(ctx context.Context, req *hizov1.ListKeyRo
 				out.Vaults = append(out.Vaults, m)
 			}
 		}
-		return out, err
+		return out, nil
 	})
 }
 

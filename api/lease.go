@@ -191,13 +191,11 @@ func (w *leaseWish) open(ctx context.Context, r *gate.Round, req *hizov1.IssueLe
 		Vault: m.role.Vault, Role: m.role.Name, Revision: m.role.Revision, Server: m.role.Server, Principal: r.Caller.Name, Pipeline: w.pipeline,
 		Issued: r.Now, Expires: r.Now + ttl, MaxExpires: r.Now + m.role.MaxTTL, AdminVersion: m.admin.Version,
 	}
-	if r.Store.Level() >= fsm.LeaseLoginLevel {
-		token, ok := r.Store.Token(r.Caller.TokenHash[:])
-		if !ok {
-			return m, gate.ErrSuperseded
-		}
-		l.Login, l.Claims = fsm.LoginScope(token), token.Claims
+	token, ok := r.Store.Token(r.Caller.TokenHash[:])
+	if !ok {
+		return m, gate.ErrSuperseded
 	}
+	l.Login, l.Claims = fsm.LoginScope(token), token.Claims
 	rand.Read(l.ID[:])
 	l.Username, m.password = lease.NewUser(l.ID)
 	l.MAC, err = r.MAC(l)

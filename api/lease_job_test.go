@@ -9,13 +9,11 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/fsm"
 )
 
 // Three jobs share a workload. The leases of each end without those of the others.
 func leasesOfOneJob(t *testing.T, l *leases) {
 	ctx := t.Context()
-	l.Await("the feature level", func() bool { return l.Leader().Store().Level() >= fsm.LeaseLoginLevel })
 	c := &ci{Cluster: l.Cluster, Issuer: issuertest.New(t), t: t, audience: fmt.Sprintf("%s%x", hizov1.AudiencePrefix, l.Cluster.ID)}
 	c.issuer(&hizov1.Issuer{Name: "ci", Url: c.URL, Keys: c.JWKS()})
 	c.bind(&hizov1.Binding{Name: "jobs", Issuer: "ci", Workload: "train", Match: match("repository", "org/model"), Carry: []string{"job"}})

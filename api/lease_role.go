@@ -133,8 +133,8 @@ func (s *leaseService) ListRoles(ctx context.Context, req *hizov1.ListLeaseRoles
 	t.Name = req.GetVault()
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(answer *gate.Answer) (*hizov1.ListLeaseRolesResponse, error) {
 		roles := answer.Store.LeaseRolesAfter(req.GetVault(), req.GetAfter())
-		items, next, err := pageOrAll(s.limits, req.After, roles, func(r fsm.LeaseRole) *hizov1.LeaseRole { return leaseRoleOut(answer.Store, r) })
-		return &hizov1.ListLeaseRolesResponse{Roles: items, Next: next}, err
+		items, next := fillPage(s.limits.room(s.limits.ListPage), roles, func(r fsm.LeaseRole) *hizov1.LeaseRole { return leaseRoleOut(answer.Store, r) })
+		return &hizov1.ListLeaseRolesResponse{Roles: items, Next: next}, nil
 	})
 }
 

@@ -16,7 +16,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
@@ -181,23 +180,6 @@ func TestNoListIsForgotten(t *testing.T) {
 		}
 		return true
 	})
-}
-
-// A client that knows no pages gets the whole list or an error.
-func TestOlderClientsGetNoPartOfAList(t *testing.T) {
-	f := newFiller(t)
-	f.workloads(1500)
-	f.rotations(10)
-	older := &hizov1.WhoAmIRequest{} // has no fields
-	var workloads hizov1.ListIdentitiesResponse
-	f.check(f.Engineer.Invoke(t.Context(), hizov1.IdentityService_ListWorkloads_FullMethodName, older, &workloads))
-	if got := len(workloads.GetIdentities()); got != 1500 {
-		t.Errorf("%d workloads of 1500", got)
-	}
-	err := f.Engineer.Invoke(t.Context(), hizov1.RotationService_List_FullMethodName, older, &hizov1.ListRotationsResponse{})
-	if apitest.Reason(err) != hizov1.ReasonLimit || !strings.Contains(err.Error(), "upgrade this client") {
-		t.Errorf("a list above 2 MiB: %v", err)
-	}
 }
 
 func methodNamed(t *testing.T, method string) protoreflect.MethodDescriptor {

@@ -126,7 +126,7 @@ func (s *sight) waitingLeases() (items []*nowItem) {
 func (s *sight) waitingPipelines() (items []*nowItem) {
 	for name, p := range s.pipelinesAfter("") {
 		for _, v := range p.Variables {
-			item := s.waitingVariable(&p, v)
+			item := s.waitingVariable(v)
 			if item != nil && s.mayDo(gate.Subject{Action: policy.PipelineShow, Resource: policy.Pipeline(p.Vault, p.Name), Name: name}) {
 				item.Name, item.Command = name, "hizo pipeline show "+name
 				items = append(items, item)
@@ -136,10 +136,7 @@ func (s *sight) waitingPipelines() (items []*nowItem) {
 	return items
 }
 
-func (s *sight) waitingVariable(p *fsm.Pipeline, v fsm.PipelineVariable) *nowItem {
-	if !p.IsConfirmed(v.Name) {
-		return &nowItem{Text: "The variable " + shownName(v.Name) + " waits for a SecurityEngineer to confirm it."}
-	}
+func (s *sight) waitingVariable(v fsm.PipelineVariable) *nowItem {
 	sealed, err := seal.Parse(string(v.SealedValue))
 	if err != nil {
 		return nil // the pipeline keeps no sealed value for it

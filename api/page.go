@@ -4,14 +4,10 @@ import (
 	"fmt"
 	"iter"
 	"maps"
-	"math"
 	"slices"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
-
-	"github.com/hizo/hizo/api/apierror"
-	"github.com/hizo/hizo/api/hizov1"
 )
 
 // A list is a sequence of items with their cursors. The cursor of an item is what a request names as "after" to go on behind it.
@@ -46,20 +42,6 @@ func fillPage[T any, M proto.Message](r *room, list iter.Seq2[string, T], show f
 		items, next = append(items, m), cursor
 	}
 	return items, ""
-}
-
-// pageOrAll answers a request whose field "after" is optional. A client that does not set it may know nothing of pages, and would
-// take the first page for the whole list. It gets the whole list or an error.
-func pageOrAll[T any, M proto.Message](l *Limits, after *string, list iter.Seq2[string, T], show func(T) M) ([]M, *string, error) {
-	if after != nil {
-		items, next := fillPage(l.room(l.ListPage), list, show)
-		return items, &next, nil
-	}
-	items, next := fillPage(&room{items: math.MaxInt, bytes: l.answer()}, list, show)
-	if next != "" {
-		return nil, nil, apierror.Newf(hizov1.ReasonLimit, `the list is too long for one answer: upgrade this client, or ask for pages with the field "after"`)
-	}
-	return items, nil, nil
 }
 
 // answer is the size of the largest answer in bytes. An answer holds names and proofs beside the value.

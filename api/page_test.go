@@ -23,8 +23,8 @@ func TestPagesEndByCountOrByBytes(t *testing.T) {
 	}
 	// The list goes on in the same place although the cursor's item is gone.
 	f.check(f.propose("user/alice", &fsm.RotationDelete{Vault: "ml", Path: padded(2, name.MaxPath)}))
-	last, err := f.Engineer.Rotations().List(t.Context(), &hizov1.ListRotationsRequest{After: first.Next})
-	if got := len(last.GetRotations()); got != 3 || last.Next == nil || last.GetNext() != "" {
+	last, err := f.Engineer.Rotations().List(t.Context(), &hizov1.ListRotationsRequest{After: &first.Next})
+	if got := len(last.GetRotations()); got != 3 || last.GetNext() != "" {
 		t.Errorf("%d rotations on the last page, next %q: %v", got, last.GetNext(), err)
 	}
 }

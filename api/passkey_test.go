@@ -385,12 +385,3 @@ func TestLinkByOperators(t *testing.T) {
 	code = auth.NewToken(auth.LinkCode)
 	endsWith(t, "beside another engineer", approve(0, "alice"), "bob can make this link")
 }
-
-// An older leader would take a cookie at its gRPC port, and could not read context.confirmed.
-func TestWebSessionNeedsLevel5(t *testing.T) {
-	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Levels: map[string]uint32{"n1": 4}}})
-	_, login := hizov1.NewAuthServiceClient(webForm{c: c}).Login(t.Context(), &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password)})
-	endsWith(t, "login", login, "feature level 5")
-	endsWith(t, "policy", webPolicy(`forbid(principal, action == Hizo::Action::"reveal", resource) unless { context.confirmed };`)(c.Engineer), "feature level 5")
-}

@@ -281,15 +281,9 @@ func (s *pipelineService) ListPipelines(ctx context.Context, req *hizov1.ListPip
 		found := a.Store.Pipelines(vault, req.GetAfter(), limit+1)
 		list := sortedAfter(found, req.GetAfter(), func(p fsm.Pipeline) string { return p.Vault + "/" + p.Name })
 		items, next := fillPage(s.limits.room(limit), list, func(p fsm.Pipeline) *hizov1.ListPipelinesResponse_Item {
-			item := &hizov1.ListPipelinesResponse_Item{
+			return &hizov1.ListPipelinesResponse_Item{
 				Vault: p.Vault, Name: p.Name, Identities: uint32(len(p.Identities)), Variables: uint32(len(p.Variables)), CreatedUnix: p.Created / 1000,
 			}
-			for _, v := range p.Variables {
-				if !p.IsConfirmed(v.Name) {
-					item.Unconfirmed++
-				}
-			}
-			return item
 		})
 		return &hizov1.ListPipelinesResponse{Items: items, More: next != ""}, nil
 	})
@@ -307,7 +301,7 @@ func pipelineNow(a *gate.Answer, n name.PipelineName) (*hizov1.Pipeline, error) 
 	}
 	for _, v := range p.Variables {
 		out.Variables = append(out.Variables, &hizov1.PipelineVariable{
-			Name: shownName(v.Name), Reference: v.Reference, Seal: string(v.SealedValue), Unconfirmed: !p.IsConfirmed(v.Name),
+			Name: shownName(v.Name), Reference: v.Reference, Seal: string(v.SealedValue),
 		})
 	}
 	allowed, _ := a.Store.IDAudiences(n.Vault, n.Name)

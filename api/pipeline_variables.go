@@ -19,7 +19,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SetVariables sets, removes and confirms variables of a pipeline. A new name is a grant, because many variables have an interpreter
+// SetVariables sets and removes variables of a pipeline. A new name is a grant, because many variables have an interpreter
 // or a tool run other code, and no list can name them all. Setting, replacing and removing a reference is a grant too.
 func (s *pipelineService) SetVariables(ctx context.Context, req *hizov1.SetVariablesRequest) (*hizov1.Pipeline, error) {
 	p, err := pipelineName(req.GetVault(), req.GetName())
@@ -59,7 +59,7 @@ func checkVariables(req *hizov1.SetVariablesRequest) error {
 		named[storedName(n, n)] = true
 		return nil
 	}
-	if n := len(req.GetSet()) + len(req.GetUnset()) + len(req.GetConfirm()); n == 0 || n > fsm.MaxPipelineVariables {
+	if n := len(req.GetSet()) + len(req.GetUnset()); n == 0 || n > fsm.MaxPipelineVariables {
 		return apierror.Invalid("set", "name one variable at least and %d at most", fsm.MaxPipelineVariables)
 	}
 	for _, n := range req.GetUnset() {
@@ -75,11 +75,6 @@ func checkVariables(req *hizov1.SetVariablesRequest) error {
 			return apierror.Invalid(n, "a pipeline can't set %s, which decides what a program runs: use another name, or set it to a reference with --allow-reserved", n)
 		}
 		return check(n)
-	}
-	for _, n := range req.GetConfirm() {
-		if err := allow(n, false); err != nil {
-			return err
-		}
 	}
 	for _, v := range req.GetSet() {
 		n := v.GetName()
@@ -168,15 +163,9 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 		case !exists:
 			t.Action = policy.PipelineGrant
 			t.Hint = fmt.Sprintf("only the role SecurityEngineer adds a variable: ask for `hizo pipeline env set %s %s=sealed`, then set its value", p, v.GetName())
-		case !have.IsConfirmed(v.GetName()):
-			t.Action = policy.PipelineGrant
-			t.Hint = fmt.Sprintf("no SecurityEngineer has confirmed the variable %s: ask for `hizo pipeline env confirm %s %s`", v.GetName(), p, v.GetName())
 		}
 		t.Detail = "variable " + shownName(v.GetName()) + " " + is
 		out = append(out, t)
-	}
-	for _, n := range req.GetConfirm() {
-		out = append(out, onPipeline(policy.PipelineGrant, p, "variable "+n+" is confirmed"))
 	}
 	for _, n := range req.GetUnset() {
 		action, was := policy.PipelineSet, ""
@@ -190,21 +179,12 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 
 // setVariables edits. A sealed value that is to be kept must open as a run's would: who sets one learns of a mistake now.
 func (s *pipelineService) setVariables(r *gate.Round, next *fsm.Pipeline, req *hizov1.SetVariablesRequest) error {
-	for _, n := range slices.Concat(req.GetUnset(), req.GetConfirm()) {
+	for _, n := range req.GetUnset() {
 		if _, ok := next.Variable(n); !ok {
 			return apierror.NotFound("the pipeline has no variable %s: `hizo pipeline show` lists them", shownName(n))
 		}
 	}
 	for i, v := range req.GetSet() { // their subjects are the first, in this order
-		if name.IsComposition(v.GetReference()) && r.Store.Level() < 3 { // an older leader would not release its parts
-			return apierror.Conflict("a composed variable needs feature level 3: upgrade hizod on all nodes")
-		}
-		if name.IsAllFields(v.GetReference()) && r.Store.Level() < 4 { // an older leader would refuse every run
-			return apierror.Conflict("a reference to all fields needs feature level 4: upgrade hizod on all nodes")
-		}
-		if name.IsConnectReference(v.GetReference()) && r.Store.Level() < fsm.UpstreamLevel {
-			return apierror.Conflict("a reference to an upstream needs feature level %d: upgrade hizod on all nodes", fsm.UpstreamLevel)
-		}
 		if v.GetSeal() == "" {
 			continue
 		}
@@ -218,15 +198,10 @@ func (s *pipelineService) setVariables(r *gate.Round, next *fsm.Pipeline, req *h
 		return slices.Contains(req.GetUnset(), old.Name) ||
 			slices.ContainsFunc(req.GetSet(), func(v *hizov1.PipelineVariable) bool { return v.GetName() == old.Name })
 	})
-	sealed, confirmed := 0, slices.Concat(next.Confirmed, req.GetConfirm())
+	sealed := 0
 	for _, v := range req.GetSet() {
 		next.Variables = append(next.Variables, fsm.PipelineVariable{Name: v.GetName(), Reference: v.GetReference(), SealedValue: []byte(v.GetSeal())})
-		if r.Store.Level() >= 2 { // older builds can't store it; then a SecurityEngineer confirms the name later
-			confirmed = append(confirmed, v.GetName()) // the name was confirmed, or the caller is a SecurityEngineer
-		}
 	}
-	slices.Sort(confirmed)
-	next.Confirmed = slices.DeleteFunc(slices.Compact(confirmed), func(n string) bool { return slices.Contains(req.GetUnset(), n) })
 	for _, v := range next.Variables {
 		sealed += len(v.SealedValue)
 	}
@@ -235,8 +210,6 @@ func (s *pipelineService) setVariables(r *gate.Round, next *fsm.Pipeline, req *h
 		return apierror.Invalid("set", "a pipeline has at most %d variables: split the job into several pipelines", fsm.MaxPipelineVariables)
 	case len(referencesOf(next)) > fsm.MaxPipelineVariables:
 		return apierror.Invalid("set", "the variables of a pipeline have at most %d references in all", fsm.MaxPipelineVariables)
-	case max(len(next.Variables), len(referencesOf(next))) > fsm.CountsAt(r.Store.Level()).Variables:
-		return apierror.Conflict("more than %d variables or references need feature level 4: upgrade hizod on all nodes", fsm.CountsAt(1).Variables)
 	case sealed > fsm.MaxPipelineSealed:
 		return apierror.Invalid("set", "a pipeline keeps at most %d bytes of sealed values: leave them in the job's configuration (NAME=sealed), or use references", fsm.MaxPipelineSealed)
 	}

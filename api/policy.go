@@ -56,12 +56,6 @@ func (s *policyService) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequ
 			if err := valid(); err != nil {
 				return nil, err
 			}
-			if r.Store.Level() < 5 && policy.ReadsConfirmed(policy.Source{Name: req.GetName(), Text: req.GetText()}) {
-				return nil, apierror.Newf(hizov1.ReasonLevel, "context.confirmed needs feature level 5: upgrade hizod on all nodes")
-			}
-			if r.Store.Level() < fsm.UpstreamLevel && policy.NamesUpstreams(policy.Source{Name: req.GetName(), Text: req.GetText()}) {
-				return nil, apierror.Newf(hizov1.ReasonLevel, "a policy about upstreams needs feature level %d: upgrade hizod on all nodes", fsm.UpstreamLevel)
-			}
 			// Every decision depends on the policies. If another policy changes now, Apply refuses this one.
 			sources := append(policiesBeside(r.Store, req.GetName()), policy.Source{Name: req.GetName(), Text: req.GetText()})
 			if _, err := policy.Compile(sources); err != nil {
@@ -98,8 +92,8 @@ func policiesAfter(store *fsm.Store, after string) iter.Seq2[string, *hizov1.Pol
 // ListPolicies lists the shipped policies, then the others by name.
 func (s *policyService) ListPolicies(ctx context.Context, req *hizov1.ListPoliciesRequest) (*hizov1.ListPoliciesResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.PolicyList)}}, func(answer *gate.Answer) (*hizov1.ListPoliciesResponse, error) {
-		items, next, err := pageOrAll(s.limits, req.After, policiesAfter(answer.Store, req.GetAfter()), asIs)
-		return &hizov1.ListPoliciesResponse{Policies: items, Next: next}, err
+		items, next := fillPage(s.limits.room(s.limits.ListPage), policiesAfter(answer.Store, req.GetAfter()), asIs)
+		return &hizov1.ListPoliciesResponse{Policies: items, Next: next}, nil
 	})
 }
 

@@ -273,7 +273,7 @@ var stateText = map[fsm.RotationState]string{
 	fsm.RotationRetired: "finished", fsm.RotationGivenUp: "given up", fsm.RotationDropped: "dropped",
 }
 
-// noteOmitted sends a notice if an answer does not name all lagging consumers. Older clients don't know the field that says so.
+// noteOmitted sends a notice if an answer does not name all lagging consumers.
 func noteOmitted(ctx context.Context, shown ...*hizov1.Rotation) {
 	var omitted uint32
 	for _, r := range shown {
@@ -362,9 +362,9 @@ func (s *rotationService) List(ctx context.Context, req *hizov1.ListRotationsReq
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(a *gate.Answer) (*hizov1.ListRotationsResponse, error) {
 		rotations := a.Store.RotationsAfter(req.GetVault(), req.GetAfter())
-		items, next, err := pageOrAll(s.limits, req.After, rotations, func(r fsm.Rotation) *hizov1.Rotation { return s.describe(a.Store, &r) })
+		items, next := fillPage(s.limits.room(s.limits.ListPage), rotations, func(r fsm.Rotation) *hizov1.Rotation { return s.describe(a.Store, &r) })
 		noteOmitted(ctx, items...)
-		return &hizov1.ListRotationsResponse{Rotations: items, Next: next}, err
+		return &hizov1.ListRotationsResponse{Rotations: items, Next: next}, nil
 	})
 }
 

@@ -12,7 +12,7 @@ import (
 func releaseBody(store *fsm.Store, d fsm.Delivery) fsm.Body {
 	rotates := func(r fsm.Ref) bool { return store.Index(fsm.ObjRotation(r.Vault, r.Path)) != 0 }
 	switch {
-	case d.Lifetime > 0, slices.ContainsFunc(d.Injection.Refs, rotates) && store.Level() >= 3:
+	case d.Lifetime > 0, slices.ContainsFunc(d.Injection.Refs, rotates):
 		return new(d)
 	case len(d.Injection.SealedValues) > 0:
 		return new(d.Injection)

@@ -23,13 +23,6 @@ func TestOnlyRotatedSecretsHaveRecipients(t *testing.T) {
 	var b fsmtest.Builder
 	set := &fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: "db", Target: "generated", Every: 1000}}
 	store.Apply(b.Entry(b.Genesis(), b.Vault("ml"), b.Command("user/alice", "rotation.set", "ml/db", set)))
-	if !plain("db") {
-		t.Error("a release needs a level that the cluster does not have")
-	}
-	store.Apply(b.Entry(
-		b.Command("node/n1", "", "", &fsm.MemberUpdate{Member: fsm.Member{ID: "n1", Level: 3}}),
-		b.Command("node/n1", "level", "cluster", &fsm.LevelRaise{Level: 3}),
-	))
 	if plain("db") || !plain("other") {
 		t.Errorf("a plain read with a rotation: %t, without one: %t", plain("db"), plain("other"))
 	}

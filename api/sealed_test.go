@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
-	"errors"
 	"slices"
 	"strings"
 	"sync"
@@ -414,9 +413,6 @@ func testNewNamesAreGrants(t *testing.T, p *pipelines) {
 	unset := func(as *apitest.Session, names ...string) error {
 		return errorOf(as.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Unset: names}))
 	}
-	confirm := func(as *apitest.Session, names ...string) error {
-		return errorOf(as.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Confirm: names}))
-	}
 	refused := func(what string, err error, reason, says string) {
 		t.Helper()
 		if apitest.Reason(err) != reason || !strings.Contains(err.Error(), says) {
@@ -439,51 +435,6 @@ func testNewNamesAreGrants(t *testing.T, p *pipelines) {
 		t.Errorf("an owner removes a variable: %v", err)
 	}
 	refused("a name that was removed", p.set(p.owner, "train", "API_KEY"), denied, "adds a variable")
-
-	// A pipeline of an older build: nothing in it is confirmed.
-	kept := []byte(p.seal("train", "OLD", "kept"))
-	if err := p.StoreOldPipeline(ctx, "ml", "train", func(old *fsm.Pipeline) {
-		old.Variables = []fsm.PipelineVariable{{Name: "DB", Reference: "hizo://ml/db#password"}, {Name: "LD_DEBUG"}, {Name: "OLD", SealedValue: kept}, {Name: "TWO"}}
-	}); err != nil {
-		t.Fatal(err)
-	}
-	if got, err := fetch(ctx, p.train, inject.Request{Pipeline: true}); err != nil || variables(got)["OLD"] != "kept" {
-		t.Errorf("a run of an older pipeline: %v, %v", got, err)
-	}
-	unconfirmed := func() (names []string) {
-		t.Helper()
-		now, err := p.owner.Pipelines().GetPipeline(ctx, &hizov1.GetPipelineRequest{Vault: "ml", Name: "train"})
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, v := range now.GetVariables() {
-			if v.GetUnconfirmed() {
-				names = append(names, v.GetName())
-			}
-		}
-		list, err := p.owner.Pipelines().ListPipelines(ctx, &hizov1.ListPipelinesRequest{})
-		if err != nil || int(list.GetItems()[0].GetUnconfirmed()) != len(names) {
-			t.Errorf("the list says %v, %v", list, err)
-		}
-		return names
-	}
-	if got := unconfirmed(); !slices.Equal(got, []string{"LD_DEBUG", "OLD", "TWO"}) {
-		t.Errorf("unconfirmed are %v", got)
-	}
-	refused("the value of an unconfirmed name", p.set(p.owner, "train", "OLD"), denied, "ask for `hizo pipeline env confirm ml/train OLD`")
-	refused("an owner confirms", confirm(p.owner, "OLD"), denied, "SecurityEngineer")
-	refused("a name that the list forbids", confirm(p.Engineer, "LD_DEBUG"), hizov1.ReasonInvalid, "LD_DEBUG")
-	refused("a name that is not there", confirm(p.Engineer, "API_KEY"), hizov1.ReasonNotFound, "API_KEY")
-	if err := errors.Join(confirm(p.Engineer, "OLD"), unset(p.owner, "LD_DEBUG")); err != nil {
-		t.Error(err)
-	}
-	if err := p.set(p.owner, "train", "OLD"); err != nil {
-		t.Errorf("after it was confirmed: %v", err)
-	}
-	p.mustSet("train", "TWO") // a SecurityEngineer who sets a variable confirms it
-	if got := unconfirmed(); len(got) != 0 {
-		t.Errorf("unconfirmed are %v", got)
-	}
 
 	// A name that was removed after the owner's change was decided is new when the change applies.
 	var once sync.Once

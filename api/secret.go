@@ -97,9 +97,6 @@ func (s *secretService) store(ctx context.Context, t gate.Subject, req writeRequ
 			if err != nil {
 				return nil, err
 			}
-			if len(req.GetJsonFields()) > 0 && r.Store.Level() < 4 { // an older leader would show the marks as fields
-				return nil, apierror.Newf(hizov1.ReasonLevel, "values other than text need feature level 4: put them in quotes, or upgrade hizod on all nodes")
-			}
 			place, err = s.versions.reserve(ctx, t.Name, alone || r.Last, func() uint32 {
 				if sec, ok := r.Store.Secret(req.GetVault(), req.GetPath()); ok {
 					return sec.Next
@@ -115,7 +112,7 @@ func (s *secretService) store(ctx context.Context, t gate.Subject, req writeRequ
 			}
 			r.Turn = &place.turn
 			put := &fsm.SecretPut{Vault: vault.Name, Path: req.GetPath(), Version: place.version, CAS: cas, Data: data}
-			if cas >= 0 && req.GetRetryKey() != "" && r.Store.Level() >= 5 {
+			if cas >= 0 && req.GetRetryKey() != "" {
 				return (*fsm.SecretPutOnce)(put), nil
 			}
 			return put, nil

@@ -119,10 +119,9 @@ func TestStrangersCauseNoWorkForTokens(t *testing.T) {
 	for _, state := range []string{"unsealed", "sealed"} {
 		for name, visit := range map[string]func(){
 			"client port":           func() { servedKey(t, c, n) },
-			"as an older peer":      func() { knock(t, n, "hizo-raft/1") },
-			"as an older joiner":    func() { knock(t, n, "hizo-join/1") },
-			"as a peer":             func() { knock(t, n, "hizo-peer/1", "hizo-delegation/1") },
-			"as a joiner":           func() { knock(t, n, "hizo-join/1", "hizo-delegation/1") },
+			"as a peer":             func() { knock(t, n, "hizo-peer/1") },
+			"as a Raft peer":        func() { knock(t, n, "hizo-raft/1") },
+			"as a joiner":           func() { knock(t, n, "hizo-join/1") },
 			"an uninitialised node": func() { knock(t, fresh, "hizo-join/1") },
 			"status and health": func() {
 				cl := c.Client()
@@ -153,16 +152,12 @@ func TestStrangersCauseNoWorkForTokens(t *testing.T) {
 	}
 }
 
-// The key for clients: the identity key while an older build could come back, then one in memory, which survives restarts, changes
-// with the certificate, and can be lost.
+// The key for clients is in memory. It survives restarts, changes with
+// the certificate, and can be lost.
 func TestServingKeyThroughItsLife(t *testing.T) {
 	t.Parallel()
-	levels := map[string]uint32{"n1": 3}
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Levels: levels}})
+	c := apitest.Start(t, apitest.Options{})
 	n := c.Nodes[1]
-	if servedKey(t, c, n) != n.Key() || knock(t, n, "hizo-peer/1") != n.Key() {
-		t.Error("at level 3 the node does not answer with its identity key")
-	}
 	seen := [][32]byte{n.Key()}
 	awaitNew := func(why string) [32]byte {
 		t.Helper()
@@ -173,10 +168,10 @@ func TestServingKeyThroughItsLife(t *testing.T) {
 		seen = append(seen, servedKey(t, c, n))
 		return seen[len(seen)-1]
 	}
-	clear(levels)
-	c.Restart(c.Nodes[0])
-	awaitNew("after the upgrade")
-	c.Await("the peer port to follow", func() bool { return knock(t, n, "hizo-peer/1") != n.Key() })
+	awaitNew("after the join")
+	if knock(t, n, "hizo-peer/1") == n.Key() {
+		t.Error("the peer port answers with the identity key")
+	}
 	c.AwaitReady()
 	issued := time.Now().Unix() // certificates have whole seconds
 	c.Await("another second", func() bool { return time.Now().Unix() > issued })

@@ -130,10 +130,10 @@ func (s *ssoService) DeleteProvider(ctx context.Context, req *hizov1.DeleteProvi
 // ListAccounts lists the accounts by the names of their users.
 func (s *ssoService) ListAccounts(ctx context.Context, req *hizov1.ListAccountsRequest) (*hizov1.ListAccountsResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: onSSO(policy.BindingList)}, func(answer *gate.Answer) (*hizov1.ListAccountsResponse, error) {
-		items, next, err := pageOrAll(s.limits, req.After, answer.Store.SSOAccountsAfter(req.GetAfter()), func(a fsm.SSOAccount) *hizov1.SSOAccount {
+		items, next := fillPage(s.limits.room(s.limits.ListPage), answer.Store.SSOAccountsAfter(req.GetAfter()), func(a fsm.SSOAccount) *hizov1.SSOAccount {
 			return &hizov1.SSOAccount{User: a.User, Issuer: a.Issuer, Subject: a.Subject, CreatedUnix: a.Created / 1000}
 		})
-		return &hizov1.ListAccountsResponse{Accounts: items, Next: next}, err
+		return &hizov1.ListAccountsResponse{Accounts: items, Next: next}, nil
 	})
 }
 

@@ -203,8 +203,8 @@ func (s *upstreamService) ListUpstreams(ctx context.Context, req *hizov1.ListUps
 		if _, ok := a.Store.Vault(req.GetVault()); !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
-		items, next, err := pageOrAll(s.limits, req.After, a.Store.UpstreamsAfter(req.GetVault(), req.GetAfter()), upstreamOut)
-		return &hizov1.ListUpstreamsResponse{Upstreams: items, Next: next}, err
+		items, next := fillPage(s.limits.room(s.limits.ListPage), a.Store.UpstreamsAfter(req.GetVault(), req.GetAfter()), upstreamOut)
+		return &hizov1.ListUpstreamsResponse{Upstreams: items, Next: next}, nil
 	})
 }
 

@@ -16,7 +16,6 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/fsm"
@@ -32,7 +31,6 @@ type brokered struct {
 }
 
 func newBrokered(t *testing.T, c *apitest.Cluster, n string) *brokered {
-	c.Await("the feature level", func() bool { return c.Leader().Store().Level() >= fsm.UpstreamLevel })
 	b := &brokered{pipelines: &pipelines{Cluster: c, t: t}, name: name.Upstream{Vault: "ml", Name: n}, job: c.Workload(n, "")}
 	b.Handle = upstreams.New(b.job.Client, b.name, "run 7")
 	b.put = &hizov1.PutUpstreamRequest{
@@ -359,17 +357,4 @@ func TestUpstreamsAreWithdrawnAcrossLeaders(t *testing.T) {
 	case <-time.After(testenv.TimeLimit(time.Second)):
 		t.Error("the broker was not told within a second")
 	}
-}
-
-func TestUpstreamsNeedTheirLevel(t *testing.T) {
-	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Levels: map[string]uint32{"n1": fsm.UpstreamLevel - 1}}})
-	c.Vault("ml")
-	c.Put("ml", "key", "key", "x")
-	b := &brokered{pipelines: &pipelines{Cluster: c, t: t}, name: name.Upstream{Vault: "ml", Name: "api"}}
-	b.put = &hizov1.PutUpstreamRequest{Vault: "ml", Name: "api", Kind: "http", Secret: "ml/key", Options: map[string]string{"url": "https://api.example", "allow": "GET /**"}}
-	b.create("train")
-	b.refused(hizov1.ReasonLevel, b.store())
-	b.refused(hizov1.ReasonLevel, b.policy(`forbid(principal, action, resource == Hizo::Upstream::"%s");`))
-	b.refused(hizov1.ReasonConflict, b.set(c.Engineer, "train", "DB=hizo-connect://ml/api"))
 }

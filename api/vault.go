@@ -54,9 +54,9 @@ func wrapped(k keyring.WrappedKey, now int64) fsm.WrappedKey {
 // ListVaults lists the vaults.
 func (s *vaultService) ListVaults(ctx context.Context, req *hizov1.ListVaultsRequest) (*hizov1.ListVaultsResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.VaultList)}}, func(answer *gate.Answer) (*hizov1.ListVaultsResponse, error) {
-		items, next, err := pageOrAll(s.limits, req.After, answer.Store.VaultsAfter(req.GetAfter()), func(v fsm.Vault) *hizov1.Vault {
+		items, next := fillPage(s.limits.room(s.limits.ListPage), answer.Store.VaultsAfter(req.GetAfter()), func(v fsm.Vault) *hizov1.Vault {
 			return &hizov1.Vault{Name: v.Name, KeyGeneration: v.Generation, CreatedUnix: v.Created / 1000}
 		})
-		return &hizov1.ListVaultsResponse{Vaults: items, Next: next}, err
+		return &hizov1.ListVaultsResponse{Vaults: items, Next: next}, nil
 	})
 }

@@ -21,14 +21,14 @@ import (
 // knows, and its leaders propose it all the time. At that level identity keys may be on P-384, and its software seal makes them so.
 var nextLevel = []overlay.Edit{
 	{File: "crypto/identity/identity.go", Old: "return []Algorithm{\n", New: `return []Algorithm{
-		{Level: 7, Hash: crypto.SHA384, TLS: tls.ECDSAWithP384AndSHA384, X509: x509.ECDSAWithSHA384, fits: onCurve(elliptic.P384())},
+		{Level: 2, Hash: crypto.SHA384, TLS: tls.ECDSAWithP384AndSHA384, X509: x509.ECDSAWithSHA384, fits: onCurve(elliptic.P384())},
 `},
 	{File: "crypto/seal/software/software.go", Old: "GenerateKey(elliptic.P256()", New: "GenerateKey(elliptic.P384()"},
 	{File: "crypto/seal/software/software.go", Old: " || key.Curve != elliptic.P256()", New: ""},
 	{File: "crypto/seal/software/software.go", Old: "CheckDigest(digest, opts); err != nil", New: "CheckDigest(digest, opts); err != nil && s.key.Curve == elliptic.P256()"},
 
-	{File: "fsm/level.go", Old: "const HighestLevel = 6", New: "const HighestLevel = 7"},
-	{File: "fsm/kinds.go", Old: "	{Number: 180,", New: "	{Number: 179, Body: &LevelTest{}, Since: 7},\n	{Number: 180,"},
+	{File: "fsm/level.go", Old: "const HighestLevel = 1", New: "const HighestLevel = 2"},
+	{File: "fsm/kinds.go", Old: "	{Number: 180,", New: "	{Number: 179, Body: &LevelTest{}, Since: 2},\n	{Number: 180,"},
 	{File: "fsm/level.go", Old: "// ObjLevel is", New: "type LevelTest struct{ N uint64 }\n\nfunc (*LevelTest) apply(*tx) outcome { return done() }\n\n// ObjLevel is"},
 	{File: "cluster/leader.go", Old: "	wg.Go(func() { n.levelDuty(ctx, term) })\n", New: `	wg.Go(func() { n.levelDuty(ctx, term) })
 	wg.Go(func() {
@@ -122,14 +122,14 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 				if now, _ := l.leader(); now == n {
 					l.must("", "cluster", "transfer-leader")
 				}
-				return within(leader.log()+others[0].log(), "this needs feature level 7, and the cluster is at 6: upgrade hizod on "+n.name)
+				return within(leader.log()+others[0].log(), "this needs feature level 2, and the cluster is at 1: upgrade hizod on "+n.name)
 			})
 			p384.start()
 			l.await("a key of the new algorithm is refused", func() error {
 				if now, _ := l.leader(); now == n {
 					l.must("", "cluster", "transfer-leader")
 				}
-				return within(p384.log(), "this needs feature level 7, and the cluster is at 6: upgrade hizod on "+n.name)
+				return within(p384.log(), "this needs feature level 2, and the cluster is at 1: upgrade hizod on "+n.name)
 			})
 			p384.end(syscall.SIGTERM)
 			progress("writes go on with mixed builds")
@@ -168,7 +168,7 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 	last := others[1]
 	last.end(syscall.SIGTERM)
 	last.program = ""
-	last.failsToStart("the cluster is at feature level 7, and this hizod knows levels up to 6", "Install the version of hizod that the other nodes run")
+	last.failsToStart("the cluster is at feature level 2, and this hizod knows levels up to 1", "Install the version of hizod that the other nodes run")
 	last.program = next
 	last.start()
 	l.awaitUnsealed(last)

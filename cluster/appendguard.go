@@ -25,7 +25,7 @@ const maxAppendBytes = 256 << 10
 // own log instead. If that log still ends in an entry of a deposed leader, the follower applies this entry and its state
 // differs from the others for good. The guard therefore lowers LeaderCommitIndex to the last entry that the request vouches for
 // (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", figure 2, AppendEntries, step 5). It does so
-// where this node sends, and also where it receives, because a leader of an older build does not.
+// where this node sends, and also where it receives, so that its own state does not depend on the sender.
 type appendGuard struct {
 	raftRPC
 	snapshot func() (index, term uint64) // this node's newest; see appendguard_snapshot.go

@@ -93,7 +93,7 @@ func TestUncommittedTailIsNotApplied(t *testing.T) {
 	}
 }
 
-// A leader lowers the commit index itself, because a follower of an older build does not check it.
+// A leader lowers the commit index itself, and does not rely on the follower to check it.
 func TestCommitIndexSent(t *testing.T) {
 	_, trans := raft.NewInmemTransport("leader")
 	to, follower := raft.NewInmemTransport("follower")

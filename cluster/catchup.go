@@ -162,7 +162,7 @@ func (c *catchUp) caughtUp() bool {
 	defer cancel()
 	applied, err := c.applied(ctx, leader)
 	if err != nil {
-		return errors.Is(peerError(err), ErrNotAllowed) // an older leader answers only voters
+		return errors.Is(peerError(err), ErrNotAllowed) // the leader does not answer this member yet
 	}
 	return c.store.WaitApplied(ctx, applied-min(applied, slack)) == nil
 }

@@ -68,7 +68,7 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	if len(req.EnrolmentRoles) == 0 {
 		req.EnrolmentRoles = []string{fsm.RoleSecurityEngineer}
 	}
-	serving, err := n.keys.serving.first(ctx, n.store.HighestLevel())
+	serving, err := n.keys.serving.first(ctx)
 	if err != nil {
 		return InitResult{}, fmt.Errorf("%w: %w", ErrInitSeal, err)
 	}
@@ -181,7 +181,7 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 		Key: public, SealKind: string(cfg.Seal.Kind()), Approved: true, Level: level,
 	}
 	// Clients trust the CA from now on, so this node needs a certificate from it at once.
-	genesis.Member.ClientCert, err = nodeCertificates(ring, ca, genesis.Member, serving, cfg.clientNamesAt(level), cfg.Clock())
+	genesis.Member.ClientCert, err = nodeCertificates(ring, ca, genesis.Member, serving, cfg.ClientNames, cfg.Clock())
 	if err != nil {
 		return fail(err)
 	}

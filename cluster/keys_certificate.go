@@ -194,16 +194,13 @@ func (c *Custody) issueNodeCertificates(m fsm.Member, serving []byte) ([]byte, e
 		return nil, err
 	}
 	cl, _ := c.store.Cluster()
-	return nodeCertificates(ring, cl.CA, m, serving, c.cfg.clientNamesAt(c.store.Level()), c.now())
+	return nodeCertificates(ring, cl.CA, m, serving, c.cfg.ClientNames, c.now())
 }
 
-// nodeCertificates signs a member's serving key (PKIX; nil below memoryKeysLevel), and then its identity key. With the second
+// nodeCertificates signs a member's serving key (PKIX), and then its identity key. With the second
 // certificate, operators can still unseal a node that has lost the file of its serving keys.
 func nodeCertificates(ring *keyring.Keyring, ca []byte, m fsm.Member, serving []byte, names []string, now time.Time) (list []byte, _ error) {
 	for _, key := range [][]byte{serving, m.Key} {
-		if key == nil {
-			continue
-		}
 		public, err := x509.ParsePKIXPublicKey(key)
 		if err != nil {
 			return nil, fmt.Errorf("member %s: %w", m.ID, err)
@@ -232,15 +229,6 @@ func nodeTemplate(m fsm.Member, names []string, now time.Time) *x509.Certificate
 		}
 	}
 	return template
-}
-
-// clientNamesAt returns no names below feature level 5. A member of an older build takes a certificate with further names as due,
-// so it would make new keys without end.
-func (c *Config) clientNamesAt(level uint32) []string {
-	if level < 5 {
-		return nil
-	}
-	return c.ClientNames
 }
 
 // IsClientName says whether a text may be one of Config.ClientNames. A DNS name may begin with "*.".

@@ -24,10 +24,6 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// memoryKeysLevel is the feature level from which both ports answer with keys in memory only. An older build takes a member's
-// certificate for one of its identity key, and knows no delegated keys.
-const memoryKeysLevel = 4
-
 const servingName = "serving-keys"
 
 // servingKeys sign the TLS handshakes of clients, so that the HSM does not have to. A node unwraps them once, at its start:
@@ -145,11 +141,8 @@ func (s *servingKeys) save(ctx context.Context, renew bool) error {
 	return nil
 }
 
-// first returns the offer of the first node of a cluster at this level, which certifies itself.
-func (s *servingKeys) first(ctx context.Context, level uint32) ([]byte, error) {
-	if level < memoryKeysLevel {
-		return nil, nil
-	}
+// first returns the offer of the first node of a cluster, which certifies itself.
+func (s *servingKeys) first(ctx context.Context) ([]byte, error) {
 	err := s.save(ctx, false)
 	return s.offer(), err
 }
@@ -160,7 +153,7 @@ func (c *Custody) servingLoop() {
 	var renewed time.Time
 	c.reconcile(c.ctx, func() error {
 		m, _ := c.store.Member(c.cfg.ID)
-		if c.store.Level() < memoryKeysLevel || !bytes.Equal(m.Key, identity) {
+		if !bytes.Equal(m.Key, identity) {
 			return nil
 		}
 		now := c.now()

@@ -33,8 +33,6 @@ type shareFiles struct {
 	node string
 	mu   sync.Mutex // one change at a time
 
-	beforeKey func() error // if set, runs before the HSM key for a share is made
-
 	foundMu sync.Mutex            // guards found
 	found   map[uint64]foundShare // results of opens in the last seconds
 	swept   uint64                // the deal in force at the last sweep; used by retireShares only
@@ -60,7 +58,7 @@ func openShareFiles(dir string, s seal.Seal, node string) (*shareFiles, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range left { // of a crash before the rename; the first builds named these files .tmp-NUMBER
+	for _, name := range left { // of a crash before the rename
 		if err := os.Remove(name); err != nil {
 			return nil, fmt.Errorf("share files: %w", err)
 		}
@@ -170,11 +168,6 @@ func (f *shareFiles) put(ctx context.Context, number uint64, deal shares.Deal, s
 		return shares.Share{}, err
 	}
 	defer clear(plain)
-	if f.beforeKey != nil {
-		if err := f.beforeKey(); err != nil {
-			return shares.Share{}, err
-		}
-	}
 	handle := seal.ShareHandle(share.Deal)
 	if err := seal.EnsureKey(ctx, f.seal, handle); err != nil {
 		return shares.Share{}, fmt.Errorf("HSM key for deal %d: %w", number, err)

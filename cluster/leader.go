@@ -145,17 +145,16 @@ func (n *Node) Leader() (LeaderInfo, bool) {
 }
 
 // ClientsGoTo says to which node a follower may pass on the connections of its clients: the leader, or "" if there is none beside
-// this node. port is the leader's address for clients. It is set if the leader does not take them at its peer port, because its
-// build is older than feature level 2 or because this node is not approved.
+// this node. port is the leader's address for clients. It is set if the leader does not take them at its peer port, because this
+// node is not approved.
 func (n *Node) ClientsGoTo() (leader, port string) {
 	info := n.leaderInfo()
 	if info.ID == n.cfg.ID {
 		return "", ""
 	}
-	leads, _ := n.store.Member(info.ID)
 	self, _ := n.store.Member(n.cfg.ID)
 	switch {
-	case levelOf(leads) >= 2 && trusted(self):
+	case info.ID != "" && trusted(self):
 		return info.ID, ""
 	case info.ClientAddr != "":
 		return info.ID, info.ClientAddr

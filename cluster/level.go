@@ -41,15 +41,12 @@ func (n *Node) mayPropose(cmd fsm.Command) error {
 	}
 	e := &LevelError{Needs: needs, Has: has}
 	for _, m := range n.store.Members() {
-		if levelOf(m) < needs {
+		if m.Level < needs {
 			e.Behind = append(e.Behind, m.ID)
 		}
 	}
 	return e
 }
-
-// levelOf is the level that a member has announced. The first build did not announce one.
-func levelOf(m fsm.Member) uint32 { return max(m.Level, 1) }
 
 // levelDuty raises the cluster's level when every member knows a higher one. Members that are down or wait for approval count
 // too, because they will apply the log.
@@ -62,8 +59,8 @@ func (n *Node) levelDuty(ctx context.Context, t *Term) {
 		to := n.store.HighestLevel()
 		var each []string
 		for _, m := range members {
-			to = min(to, levelOf(m))
-			each = append(each, fmt.Sprintf("%s:%d", m.ID, levelOf(m)))
+			to = min(to, m.Level)
+			each = append(each, fmt.Sprintf("%s:%d", m.ID, m.Level))
 		}
 		if from := n.store.Level(); to > from {
 			slices.Sort(each)

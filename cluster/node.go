@@ -4,7 +4,7 @@
 // These files are below DataDir:
 //
 //	raft.db      Raft's log and vote (package logstore)
-//	raft.journal the newest entries of the log, from feature level 4 on
+//	raft.journal the newest entries of the log
 //	state/       the replicated state (package fsm); after a crash it is brought up to date from the log
 //	snapshots/   snapshots of the state
 //	shares/      this node's share of each deal that is still needed, encrypted by its HSM (keys_sharefile.go)
@@ -53,7 +53,6 @@ type Transport interface {
 	PeerOf(ctx context.Context) (Peer, bool)
 	Warm(ctx context.Context, ids []string)
 	Drop(id string)
-	AnswerOlderBuilds(on bool)
 	Limited() limit.Flood
 }
 
@@ -73,7 +72,7 @@ type Config struct {
 	// Seeds returns peer addresses to try for members that are not at the address in the state. nil: there are none.
 	Seeds func() []string
 	// ClientNames are DNS names and IP addresses by which clients reach the cluster. While this node leads, it puts them into the
-	// certificates of all members, from feature level 5 on.
+	// certificates of all members.
 	ClientNames []string
 
 	Profile     Profile
@@ -218,6 +217,9 @@ func Open(cfg Config) (_ *Node, err error) {
 		}
 	}()
 
+	if err := CheckFormat(cfg.DataDir); err != nil {
+		return nil, err
+	}
 	if err := finishRestore(cfg.DataDir); err != nil {
 		return nil, err
 	}
@@ -269,7 +271,7 @@ func Open(cfg Config) (_ *Node, err error) {
 
 	n.leaders.follow(n.raft, &n.meter.leaderChanges)
 	for _, loop := range []func(){
-		n.followState, n.followFiles, n.followLeadership, n.startJournal, n.snapshotLoop, n.catchUp.loop, n.diskLoop,
+		n.followState, n.followFiles, n.followLeadership, n.snapshotLoop, n.catchUp.loop, n.diskLoop,
 		n.keys.unsealLoop, n.keys.servingLoop, n.roster.announceLoop, n.roster.locateLoop, n.gossip.loop,
 	} {
 		n.wg.Go(loop)
@@ -295,7 +297,6 @@ func (n *Node) makeParts() error {
 	if n.keys.files, err = openShareFiles(n.path("shares"), n.cfg.Seal, n.cfg.ID); err != nil {
 		return err
 	}
-	n.keys.files.beforeKey = n.upgradeSeal
 	return nil
 }
 

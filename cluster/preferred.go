@@ -7,9 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/hizo/hizo/cluster/peerpb"
 	"github.com/hizo/hizo/crypto/seal"
 )
@@ -66,7 +63,7 @@ func (n *Node) overrulePreference(to string) {
 	ctx, cancel := context.WithTimeout(n.ctx, returnCall)
 	defer cancel()
 	_, err := n.peers.of(to).KeepLead(ctx, &peerpb.KeepLeadRequest{})
-	if err != nil && status.Code(err) != codes.Unimplemented { // an older build keeps leadership anyway
+	if err != nil {
 		n.log.Warn("the new leader may hand over to a preferred leader: repeat hizo cluster transfer-leader", "leader", to, "error", err)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 	"time"
 
@@ -27,8 +28,7 @@ type applier interface {
 	ApplyLog(raft.Log, time.Duration) raft.ApplyFuture
 }
 
-// proposer commits records in groups. While Raft commits one entry, new records queue up, and the next entry takes them all. Only
-// on a busy node does a record wait for others: see gather.
+// proposer commits records in groups. While Raft commits one entry, new records queue up, and the next entry takes them all.
 //
 // The proposer has three states:
 //
@@ -64,9 +64,6 @@ type proposer struct {
 	last   int64  // cluster time of the newest entry proposed
 	jump   func() // called when the clock is too far ahead of last, once for each openAt
 	ended  bool   // shut down
-
-	awaited int       // gather waits for so many records,
-	until   time.Time // but no longer than this
 
 	stepped func(now int64) bool // whether the clock was set forward since a majority confirmed it; nil: nobody confirms it
 
@@ -115,7 +112,6 @@ type flight struct {
 	meter   *proposerMeter
 	batch   []*proposal
 	records [][]byte // copies from batch, because a caller reuses its proposal as soon as shutdown has answered it
-	sent    time.Time
 	once    sync.Once
 }
 
@@ -277,7 +273,7 @@ func (p *proposer) enqueue(it *proposal) error {
 	}
 	p.queue = append(p.queue, it)
 	p.bytes += len(it.record)
-	wake := len(p.queue) == 1 || len(p.queue) == p.awaited
+	wake := len(p.queue) == 1
 	p.mu.Unlock()
 	if wake {
 		p.signal()
@@ -369,7 +365,7 @@ func (p *proposer) run() {
 			case <-p.stop:
 				return
 			}
-			p.gather()
+			runtime.Gosched() // calls that only wait for a processor join the entry
 			f, at := p.take()
 			if f == nil {
 				<-p.slots
@@ -407,7 +403,7 @@ func (p *proposer) take() (*flight, int64) {
 		}
 		n++
 	}
-	f := &flight{meter: p.meter, batch: make([]*proposal, n), records: make([][]byte, n), sent: time.Now()}
+	f := &flight{meter: p.meter, batch: make([]*proposal, n), records: make([][]byte, n)}
 	copy(f.batch, p.queue)
 	for i, it := range f.batch {
 		f.records[i] = it.record
@@ -454,7 +450,6 @@ func (p *proposer) await(f *flight, future raft.ApplyFuture) {
 func (p *proposer) land(f *flight) {
 	p.mu.Lock()
 	delete(p.flying, f)
-	p.expectAfter(f)
 	if p.landed != nil {
 		close(p.landed)
 		p.landed = nil

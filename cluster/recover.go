@@ -110,6 +110,9 @@ func OpenOffline(ctx context.Context, id, dataDir string, s seal.Seal, log *slog
 	if _, err := os.Stat(filepath.Join(dataDir, "raft.db")); err != nil {
 		return nil, fmt.Errorf("%s contains no data of a node: %w", dataDir, err)
 	}
+	if err := CheckFormat(dataDir); err != nil {
+		return nil, err
+	}
 	var rc raft.Config
 	if err := o.n.openStorage(&rc, &o.undo); err != nil {
 		return nil, fmt.Errorf("%w (is hizod still running here? stop it first)", err)

@@ -293,7 +293,7 @@ func (r *restoring) begin(ctx context.Context, cl fsm.Cluster, ring *keyring.Key
 	if err != nil {
 		return err
 	}
-	serving, err := keys.first(ctx, r.store.Level())
+	serving, err := keys.first(ctx)
 	if err != nil {
 		return err
 	}
@@ -375,10 +375,10 @@ func (r *restoring) snapshot() error {
 }
 
 // restoredParts are the parts of a data directory that a restore makes, in the order in which they are moved.
-var restoredParts = []string{"state", "snapshots", "raft.db"}
+var restoredParts = []string{"state", "snapshots", logstore.JournalPath("raft.db"), "raft.db"}
 
 func removeParts(dataDir string) error {
-	for _, part := range append([]string{logstore.JournalPath("raft.db")}, restoredParts...) {
+	for _, part := range restoredParts {
 		if err := os.RemoveAll(filepath.Join(dataDir, part)); err != nil {
 			return err
 		}
@@ -421,6 +421,9 @@ func finishRestore(dataDir string) error {
 // Restorable returns an error if a data directory belongs to a member of a cluster, or if a server uses it. It may belong to a
 // server that was never initialised.
 func Restorable(dataDir string) error {
+	if err := CheckFormat(dataDir); err != nil {
+		return err
+	}
 	if errors.Is(finishRestore(dataDir), ErrInterrupted) {
 		return nil // the other files come from the interrupted restore
 	}

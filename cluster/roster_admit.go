@@ -195,8 +195,8 @@ func (r *Roster) admit(ctx context.Context, key [32]byte, req *peerpb.JoinReques
 	case cl.RequireHardware && req.SealKind == string(seal.Software):
 		return refuse("this cluster requires a hardware seal")
 	}
-	if level := r.store.Level(); max(req.Level, 1) < level {
-		return nil, fmt.Errorf("%w (it knows levels up to %d, the cluster is at %d)", ErrTooOld, max(req.Level, 1), level)
+	if level := r.store.Level(); req.Level < level {
+		return nil, fmt.Errorf("%w (it knows levels up to %d, the cluster is at %d)", ErrTooOld, req.Level, level)
 	}
 	if m, ok := r.store.Member(req.Node); ok && bytes.Equal(m.Key, req.PublicKey) && token.Used {
 		if slices.Contains(r.voters(), req.Node) {
@@ -257,7 +257,7 @@ func sameKey(m fsm.Member, key []byte) string {
 
 // joined is the answer to a node that was admitted. It names the members that will open Raft streams to it.
 func (r *Roster) joined(cl fsm.Cluster) *peerpb.JoinReply {
-	reply := &peerpb.JoinReply{Cluster: cl.ID[:], Level: r.store.Level()}
+	reply := &peerpb.JoinReply{Cluster: cl.ID[:]}
 	for _, p := range peersOf(r.store.Members(), r.mayVote) {
 		if p.Raft {
 			reply.Members = append(reply.Members, &peerpb.Member{Id: p.ID, PeerAddr: p.Addr, Key: p.Key[:]})

@@ -115,11 +115,9 @@ func (r *Roster) refreshDirectory() {
 	r.refreshing.Lock()
 	defer r.refreshing.Unlock()
 	peers := peersOf(r.store.Members(), r.mayVote)
-	level := r.store.Level()
 	if r.seeded() {
-		peers, level = r.seeds.Load().peers(), r.seeds.Load().Level
+		peers = r.seeds.Load().peers()
 	}
-	r.cfg.Transport.AnswerOlderBuilds(len(peers) > 0 && level < memoryKeysLevel)
 	for _, id := range r.cfg.Directory.set(peers) {
 		r.cfg.Transport.Drop(id)
 		if r.peers != nil {

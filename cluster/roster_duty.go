@@ -40,19 +40,16 @@ func (r *Roster) memberDuty(ctx context.Context, t *Term) {
 // maxOffer bounds the key that a member can have written to the log, in bytes.
 const maxOffer = 4 << 10
 
-// certify gives a member new certificates if they are due. From memoryKeysLevel on, they are due when the member offers another
+// certify gives a member new certificates if they are due. They are due when the member offers another
 // key, or the names have changed. The key never comes from the state, because no MAC covers certificates there.
 func (r *Roster) certify(ctx context.Context, t *Term, m fsm.Member) (err error) {
 	var serving []byte
-	due := r.keys.needsCertificate(m, r.now()) || !hasNames(m, nil)
-	if r.store.Level() >= memoryKeysLevel {
-		if m.ID == r.cfg.ID {
-			serving = r.keys.serving.offer()
-		} else if offer, ok := r.offers.LoadAndDelete(string(m.Key)); ok {
-			serving = offer.([]byte)
-		}
-		due = len(serving) > 0 && len(serving) <= maxOffer && (!certifies(m, serving) || !hasNames(m, r.cfg.clientNamesAt(r.store.Level())))
+	if m.ID == r.cfg.ID {
+		serving = r.keys.serving.offer()
+	} else if offer, ok := r.offers.LoadAndDelete(string(m.Key)); ok {
+		serving = offer.([]byte)
 	}
+	due := len(serving) > 0 && len(serving) <= maxOffer && (!certifies(m, serving) || !hasNames(m, r.cfg.ClientNames))
 	if !trusted(m) || !due {
 		return nil // a certificate speaks for the whole cluster
 	}
@@ -139,12 +136,6 @@ func (r *Roster) reconcileServers(ctx context.Context, t *Term) error {
 		r.handover.try(ctx, "this node is to have no vote any more", "")
 	case voterCleanUp:
 		return r.cleanUp(ctx, t, c.id, e)
-	case voterNothing:
-		if r.store.Level() >= 2 && r.store.Index(fsm.ObjVoters) == 0 {
-			r.log.Info("writes Raft's configuration again: the state does not know the voters yet, since the cluster was upgraded")
-			self := r.cfg.ID
-			return await(ctx, r.raft.AddVoter(raft.ServerID(self), raft.ServerAddress(self), 0, confChange))
-		}
 	}
 	return nil
 }

@@ -19,7 +19,6 @@ import (
 type seedFile struct {
 	Cluster []byte
 	Index   uint64 // Raft index that Members are as of
-	Level   uint32 // of the cluster; 0: not known
 	Members []seedMember
 }
 
@@ -150,7 +149,7 @@ func (r *Roster) askToJoin(ctx context.Context, token joinToken) (*seedFile, err
 			if !bytes.Equal(reply.Cluster, token.cluster[:]) {
 				return nil, fmt.Errorf("%s belongs to another cluster: %w", ask[i].Addr, ErrJoinToken)
 			}
-			seeds := &seedFile{Cluster: reply.Cluster, Index: reply.Index, Level: reply.Level}
+			seeds := &seedFile{Cluster: reply.Cluster, Index: reply.Index}
 			for _, m := range reply.Members {
 				seeds.Members = append(seeds.Members, seedMember{ID: m.Id, Addr: m.PeerAddr, Key: m.Key})
 			}

@@ -15,9 +15,6 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// hmacLevel is the feature level from which all builds read records of seal.FormatHMAC.
-const hmacLevel = 4
-
 // memberFiles are files that only the seal of a member writes, with the names that their contents are bound to.
 var memberFiles = []struct{ file, name string }{{knownName, knownName}, {headFile, headName}, {gossipFile, gossipFile}, {seedName, seedName}}
 
@@ -86,19 +83,6 @@ func probeSeal(ctx context.Context, s seal.Seal) (err error) {
 	back, err := s.Unwrap(ctx, seal.Local, record, purpose)
 	if errors.Is(err, seal.ErrAuth) || err == nil && !bytes.Equal(back, text) {
 		return &seal.UnsupportedError{Lacks: "a way to unwrap", Err: errors.New("it does not give back what it has just wrapped")}
-	}
-	return err
-}
-
-// upgradeSeal lets the seal make HMAC keys, once the feature level on this node's disk keeps older builds from starting.
-func (n *Node) upgradeSeal() error {
-	upgrader, ok := n.cfg.Seal.(seal.Upgrader)
-	if !ok {
-		return nil
-	}
-	level, err := n.store.DurableLevel()
-	if level >= hmacLevel {
-		upgrader.AllowHMAC()
 	}
 	return err
 }

@@ -14,14 +14,13 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/software"
-	"github.com/hizo/hizo/fsm"
 )
 
 // sealFaults are shared by the seals of a cluster.
 type sealFaults struct {
-	noWrap, busy       atomic.Bool
-	busyChecks, allows atomic.Int64
-	file               string // if set, the next start opens this seal instead of the node's own
+	noWrap, busy atomic.Bool
+	busyChecks   atomic.Int64
+	file         string // if set, the next start opens this seal instead of the node's own
 }
 
 type faultySeal struct {
@@ -42,8 +41,6 @@ func (f *sealFaults) open(t testing.TB, dir, _ string) seal.Seal {
 	}
 	return faultySeal{s, f}
 }
-
-func (s faultySeal) AllowHMAC() { s.allows.Add(1) }
 
 func (s faultySeal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) ([]byte, error) {
 	if s.noWrap.Load() {
@@ -130,29 +127,5 @@ func TestBusySealKeepsTheLead(t *testing.T) {
 	c.Await("three checks of the seal", func() bool { return faults.busyChecks.Load() >= 3 })
 	if now := c.Leader(); now != leader {
 		t.Errorf("%s has handed over to %s", leader.ID, now.ID)
-	}
-}
-
-// No seal may make an HMAC key while its node can go back to the older build.
-func TestHMACKeysWaitForTheLevel(t *testing.T) {
-	t.Parallel()
-	var faults sealFaults
-	levels := map[string]uint32{"n1": 3, "n2": 4, "n3": 4}
-	c := clustertest.Start(t, clustertest.Options{Levels: levels, OpenSeal: faults.open})
-	if faults.allows.Load() != 0 {
-		t.Fatal("shares of a cluster at level 3 got HMAC keys")
-	}
-	levels["n1"] = 4
-	c.Restart(c.Nodes[0])
-	c.Await("level 4", func() bool {
-		return !slices.ContainsFunc(c.Nodes, func(n *clustertest.Node) bool { return n.Store().Level() != 4 })
-	})
-	n := c.Nodes[1]
-	if level, err := n.Store().DurableLevel(); level != 4 {
-		t.Fatal(level, err)
-	}
-	c.Kill(n)
-	if _, err := fsm.Open(fsm.Options{Dir: filepath.Join(n.Dir, "data", "state"), Level: 3}); !errors.As(err, new(*fsm.LevelError)) {
-		t.Fatalf("the older build opens the state after a crash: %v", err)
 	}
 }

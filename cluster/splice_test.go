@@ -6,11 +6,11 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// Followers pass their clients on to the leader's peer port, where it learns the clients' addresses. A leader whose build is
-// older takes them at its client port, and so does every leader from a node that is not approved.
+// Followers pass their clients on to the leader's peer port, where it learns the clients' addresses. A node that
+// is not approved passes them on to the leader's client port.
 func TestWhereClientsGo(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, clustertest.Options{Levels: map[string]uint32{"n1": 1}})
+	c := clustertest.Start(t, clustertest.Options{})
 	port := func(id string) string { return id + ".test.invalid:8443" }
 	is := func(n *clustertest.Node, id, port string) {
 		t.Helper()
@@ -19,13 +19,13 @@ func TestWhereClientsGo(t *testing.T) {
 			return gotID == id && gotPort == port
 		})
 	}
-	older, newer, other := c.Nodes[0], c.Nodes[1], c.Nodes[2]
-	c.Transfer(c.Leader(), older)
-	is(older, "", "")
-	is(newer, "n1", port("n1"))
-	c.Transfer(older, newer)
-	is(newer, "", "")
-	is(older, "n2", "")
+	first, second, other := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+	c.Transfer(c.Leader(), first)
+	is(first, "", "")
+	is(second, "n1", "")
+	c.Transfer(first, second)
+	is(second, "", "")
+	is(first, "n2", "")
 	is(other, "n2", "")
 	fourth := c.Add()
 	c.Join(fourth)

@@ -14,17 +14,12 @@ const followEvery = 10 * time.Millisecond
 // for the HSM: while one hangs, removed members must still be cut off and keys dropped.
 func (n *Node) followState() {
 	var members, cluster uint64
-	var level uint32
 	var voters []string
 	seeded := n.roster.seeded()
 	n.eachChange(func() {
 		if c := n.store.Index(fsm.ObjCluster); c != cluster {
 			cluster = c
 			n.keys.clusterChanged()
-		}
-		if l := n.store.Level(); l != level {
-			level = l
-			n.roster.refreshDirectory()
 		}
 		if m, v, s := membersIndex(n.store), n.voters(), n.roster.seeded(); m != members || !slices.Equal(v, voters) || s != seeded {
 			members, voters, seeded = m, v, s

@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -10,6 +11,20 @@ import (
 	"github.com/hizo/hizo/cluster/logstore"
 	"github.com/hizo/hizo/fsm"
 )
+
+// ErrOldFormat means that a build from before the first release wrote a data directory.
+var ErrOldFormat = errors.New("an older build wrote this data directory, and this build cannot read it. " +
+	"Nothing was changed. Start the older build and run `hizo secret export`, " +
+	"then create a new cluster and run `hizo secret import`")
+
+// CheckFormat returns ErrOldFormat if dataDir has a format that no release reads. It writes nothing.
+// Call it before anything else opens files in dataDir.
+func CheckFormat(dataDir string) error {
+	if logstore.HasOldFormat(filepath.Join(dataDir, "raft.db")) {
+		return fmt.Errorf("%s: %w", dataDir, ErrOldFormat)
+	}
+	return nil
+}
 
 // openStorage opens the state, the snapshots and the log, and brings the state up to date with them before Raft starts. If the
 // state already contains the newest snapshot, Raft need not restore it. That is not always so: a crash may come after a
@@ -41,31 +56,6 @@ func (n *Node) openStorage(rc *raft.Config, undo *[]func()) error {
 		return fmt.Errorf("the state on this disk does not agree with its log: %w", err)
 	}
 	return nil
-}
-
-// journalLevel is the feature level from which all builds read the log's journal.
-const journalLevel = 4
-
-// startJournal gives the log a journal, once the feature level on this node's disk keeps older builds from starting.
-func (n *Node) startJournal() {
-	for n.ctx.Err() == nil && !n.logs.HasJournal() {
-		if changed := n.store.Changed(); n.store.Level() < journalLevel || n.disk.Status().Low {
-			select {
-			case <-changed:
-				Pause(n.ctx, followEvery)
-			case <-n.ctx.Done():
-			}
-			continue
-		}
-		level, err := n.store.DurableLevel()
-		if level >= journalLevel {
-			err = n.logs.UseJournal()
-		}
-		if err != nil {
-			n.log.Warn("the log has no journal yet, and is slower for that; the node tries again", "error", err)
-			Pause(n.ctx, 10*time.Second)
-		}
-	}
 }
 
 // snapshotLoop takes a snapshot when the log has grown by many bytes. Raft itself counts only entries. The loop also tells Raft

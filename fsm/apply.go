@@ -80,7 +80,7 @@ func superseded(object string) outcome {
 
 // apply decides one record. Its changes become visible to the records behind it only if it was accepted.
 func (t *tx) apply() Result {
-	if t.err != nil && (t.kind == nil || TooManyRefs(len(t.cmd.Audits), t.level)) {
+	if t.err != nil && (t.kind == nil || len(t.cmd.Audits) > MaxRefs) {
 		return Result{Code: CodeInvalid, Index: t.index, Time: t.time}
 	}
 	out := t.decide()
@@ -121,7 +121,7 @@ func (t *tx) decide() outcome {
 	if _, jump := t.kind.Body.(*ClockJump); t.timeTooFar && !(t.first && jump) {
 		return refuse(CodeClock)
 	}
-	if TooManyRefs(len(cmd.Audits), t.level) {
+	if len(cmd.Audits) > MaxRefs {
 		cmd.Audits = nil
 		return refuse(CodeInvalid)
 	}
@@ -156,7 +156,7 @@ func (t *tx) decide() outcome {
 // wellFormed checks everything that does not depend on the state.
 func (t *tx) wellFormed() bool {
 	cmd := &t.cmd
-	if cmd.Principal == "" || !isPath(cmd.Principal) || TooManyRefs(len(cmd.Reads), t.level) {
+	if cmd.Principal == "" || !isPath(cmd.Principal) || len(cmd.Reads) > MaxRefs {
 		return false
 	}
 	for i := range cmd.Reads {

@@ -373,7 +373,7 @@ func TestSweepIsBoundedAndFinishes(t *testing.T) {
 }
 
 func (w *world) jump(to int64) fsm.Command {
-	return w.Command("node/n1", "clock", "cluster", &fsm.ClockJump{To: to, Readings: []fsm.ClockReading{{Node: "n1"}}})
+	return w.Command("node/n1", "clock", "cluster", &fsm.ClockJump{To: to, Readings: []fsm.ClockReading{fsmtest.Reading(w.s, "n1", to)}})
 }
 
 func TestClusterTime(t *testing.T) {
@@ -416,7 +416,7 @@ func TestClusterTime(t *testing.T) {
 	for _, nodes := range [][]string{nil, {"stranger"}, {"n1", "stranger"}, {"n2"}, {"n1", "n2"}, {"n1", "n1"}} {
 		body := fsm.ClockJump{To: to + 1}
 		for _, n := range nodes {
-			body.Readings = append(body.Readings, fsm.ClockReading{Node: n})
+			body.Readings = append(body.Readings, fsmtest.Reading(w.s, n, to+1))
 		}
 		unbacked := w.jump(to + 1)
 		unbacked.Body = &body
@@ -450,9 +450,9 @@ func TestBadRecordStandsAlone(t *testing.T) {
 		return append(append(record[:end:end], 0xc4, byte(len(body))), body...)
 	}
 	many := w.Put("ml", "db", 2)
-	many.Audits = make([]fsm.Audit, fsm.CountsAt(1).Refs+1)
+	many.Audits = make([]fsm.Audit, fsm.MaxRefs+1)
 	deep := w.Put("ml", "db", 2)
-	deep.Reads = make([]fsm.Read, fsm.CountsAt(1).Refs+1)
+	deep.Reads = make([]fsm.Read, fsm.MaxRefs+1)
 	strange := w.Put("ml", "db", 2)
 	strange.Reads = []fsm.Read{{Object: "data/ml/db\x00\x00\x00\x00\x01"}}
 	nobody := w.Put("ml", "db", 2)

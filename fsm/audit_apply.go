@@ -54,16 +54,12 @@ func (t *tx) appendLeaf(r *AuditRecord) {
 	t.size++
 }
 
-// writeHashes writes the hashes that each leaf of this entry has completed: its own, and one for each subtree that ends with it.
-// From level 5 on it does so only for the last leaf of a pack.
+// writeHashes writes the hashes that the last leaf of a pack has completed: its own, and one for
+// each subtree that ends with it.
 func (t *tx) writeHashes() {
-	all := t.level() < levelPacks
-	if all {
-		t.s.packer.hashed = t.size
-	}
 	for n, rest := t.s.size, t.hashes; n < t.size; n++ {
 		size := (1 + bits.TrailingZeros64(n+1)) * tlog.HashSize
-		if all || (n+1)%packSize == 0 {
+		if (n+1)%packSize == 0 {
 			t.set(prefixHash, n, rest[:size])
 		}
 		rest = rest[size:]

@@ -112,7 +112,6 @@ func checkHashes(v *verifier, l *logReader, size uint64) error {
 	if err != nil {
 		return err
 	}
-	sparse := v.s.Level() >= levelPacks
 	err = l.stored(0, math.MaxUint64, func(seq uint64, leaf []byte) error {
 		if r, err := ParseLeaf(leaf); err != nil || r.Seq != seq || !bytes.Equal(r.LeafBytes(), leaf) {
 			return fmt.Errorf("leaf %d has the number %d, or is not in its canonical form (%v)", seq, r.Seq, err)
@@ -129,7 +128,7 @@ func checkHashes(v *verifier, l *logReader, size uint64) error {
 		for i, h := range hashes {
 			computed[tlog.StoredHashIndex(0, int64(seq))+int64(i)], joined = h, append(joined, h[:]...)
 		}
-		if have, ok := v.hashes[seq]; (ok || !sparse || (seq+1)%packSize == 0) && !bytes.Equal(joined, have) {
+		if (seq+1)%packSize == 0 && !bytes.Equal(joined, v.hashes[seq]) {
 			v.problem("leaf %d: its stored hashes are wrong", seq)
 		}
 		return err
@@ -138,7 +137,7 @@ func checkHashes(v *verifier, l *logReader, size uint64) error {
 		return err
 	}
 	for seq := range v.hashes {
-		if seq >= size || seq < l.Packed && (seq+1)%packSize != 0 {
+		if seq >= size || (seq+1)%packSize != 0 {
 			v.problem("leaf %d should have no stored hashes", seq)
 		}
 	}

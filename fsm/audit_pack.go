@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// A pack is the stored form of one complete subtree of the audit tree. Since feature level 5.
+// A pack is the stored form of one complete subtree of the audit tree.
 const (
 	packLevel  = 8
 	packSize   = 1 << packLevel // records; so one byte can name a text of a column
@@ -49,7 +49,6 @@ func (c *column) text(row int) []byte { return c.texts[c.of[row]] }
 type packer struct {
 	recent [4 * packSize][]byte // the newest leaves, by their number modulo the length; this saves reading them back
 	since  uint64               // recent has no leaf below this number
-	hashed uint64               // from this leaf on, only the last of each pack has stored hashes; this saves looking for others
 	last   pack
 	buffer []byte // for the stored form
 }

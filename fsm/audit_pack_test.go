@@ -36,16 +36,14 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-func newLogWorld(t *testing.T, level uint32) *logWorld {
+func newLogWorld(t *testing.T) *logWorld {
 	w := &logWorld{world: &world{Builder: &fsmtest.Builder{}, t: t}, disk: vfs.NewMem(), random: rand.NewChaCha8([32]byte{})}
 	w.s = must(fsm.Open(fsm.Options{Dir: "state", FS: w.disk}))
 	t.Cleanup(func() {
 		fsmtest.Check(t, w.s)
 		must(0, w.s.Close())
 	})
-	genesis := w.Genesis()
-	genesis.Body.(*fsm.Genesis).Level = level
-	w.ok(genesis, w.Enrol("alice", "t"))
+	w.ok(w.Genesis(), w.Enrol("alice", "t"))
 	return w
 }
 
@@ -104,10 +102,8 @@ func (w *logWorld) signed() (sizes []uint64) {
 }
 
 func (w *logWorld) admit(id string) {
-	w.ok(w.joinToken(id), w.join(id, func(b *fsm.MemberJoin) { b.Member.Level = 5 }), w.approve(id))
+	w.ok(w.joinToken(id), w.join(id, nil), w.approve(id))
 }
-
-func (w *logWorld) upgrade() { w.ok(announce(w.Builder, "n1", 5), raise(w.Builder, 5)) }
 
 func (w *logWorld) prune(want fsm.Code, below uint64) {
 	w.t.Helper()
@@ -207,17 +203,9 @@ func (w *logWorld) keys(prefix string) (n int, sum string) {
 	return n, fmt.Sprintf("%x", h.Sum(nil)[:12])
 }
 
-func TestAnOldLogIsPackedBitByBit(t *testing.T) {
-	w := newLogWorld(t, 4)
+func TestPackingAcrossRestarts(t *testing.T) {
+	w := newLogWorld(t)
 	w.fill(30)
-	w.prune(fsm.CodeLevel, w.sign())
-	for prefix, want := range map[string]int{"leaf": 1502, "leaf/": 1502, "hash/": 1502, "auditmarks": 0} {
-		if n, _ := w.keys(prefix); n != want {
-			t.Errorf("level 4 has %d keys %s, want %d", n, prefix, want)
-		}
-	}
-	w.compare()
-	w.upgrade()
 	for range 7 {
 		w.compare()
 		w.reopen()
@@ -230,7 +218,7 @@ func TestAnOldLogIsPackedBitByBit(t *testing.T) {
 
 // Nodes of different builds have to make the same packs and filters.
 func TestPacksKeepTheirForm(t *testing.T) {
-	w := newLogWorld(t, 5)
+	w := newLogWorld(t)
 	w.fill(12)
 	if _, sum := w.keys("leaf"); sum != "bc301828f93bb4b63800ab11" {
 		t.Errorf("the stored form has the hash %s", sum)
@@ -238,74 +226,69 @@ func TestPacksKeepTheirForm(t *testing.T) {
 }
 
 func TestPrunedLog_Slow(t *testing.T) {
-	for _, level := range []uint32{4, 5} { // with 4, pruning overtakes packing
-		w := newLogWorld(t, level)
-		var sizes []uint64
-		for i := range 9 {
+	w := newLogWorld(t)
+	var sizes []uint64
+	for i := range 9 {
+		w.fill(7)
+		if i == 3 {
+			w.admit("n2")
 			w.fill(7)
-			if i == 3 {
-				w.admit("n2")
-				w.fill(7)
+		}
+		sizes = append(sizes, w.sign())
+	}
+	w.fill(1)
+	w.prune(fsm.CodeInvalid, sizes[8]+1)
+	for _, below := range []uint64{2048, sizes[7] - 3} {
+		w.prune(fsm.CodeOK, below)
+		w.prune(fsm.CodeInvalid, below)
+		for range 2 {
+			w.compare()
+			for _, seq := range []uint64{0, 1403, 1404} { // genesis, join, approve
+				w.provable(seq)
 			}
-			sizes = append(sizes, w.sign())
-		}
-		if level == 4 {
-			w.upgrade()
-		}
-		w.fill(1)
-		w.prune(fsm.CodeInvalid, sizes[8]+1)
-		for _, below := range []uint64{2048, sizes[7] - 3} {
-			w.prune(fsm.CodeOK, below)
-			w.prune(fsm.CodeInvalid, below)
-			for range 2 {
-				w.compare()
-				for _, seq := range []uint64{0, 1403, 1404} { // genesis, join, approve
-					w.provable(seq)
+			for _, seq := range []uint64{1, 1402, below - 1} {
+				if _, err := w.s.AuditLeaf(seq); !errors.Is(err, fsm.ErrPruned) {
+					t.Fatalf("record %d: %v", seq, err)
 				}
-				for _, seq := range []uint64{1, 1402, below - 1} {
-					if _, err := w.s.AuditLeaf(seq); !errors.Is(err, fsm.ErrPruned) {
-						t.Fatalf("record %d: %v", seq, err)
-					}
-				}
-				var errs []error
-				for _, err := range w.s.AuditRecords(0, w.s.AuditSize()) {
-					errs = append(errs, err)
-				}
-				if len(errs) != 2 || errs[0] != nil || !errors.Is(errs[1], fsm.ErrPruned) {
-					t.Fatalf("reading over the gap: %v", errs)
-				}
-				w.reopen()
-				w.fill(4)
 			}
+			var errs []error
+			for _, err := range w.s.AuditRecords(0, w.s.AuditSize()) {
+				errs = append(errs, err)
+			}
+			if len(errs) != 2 || errs[0] != nil || !errors.Is(errs[1], fsm.ErrPruned) {
+				t.Fatalf("reading over the gap: %v", errs)
+			}
+			w.reopen()
+			w.fill(4)
 		}
-		if got, want := w.signed(), []uint64{sizes[0], sizes[2], sizes[3], sizes[7], sizes[8]}; !slices.Equal(got, want) {
-			t.Errorf("checkpoints %v, want %v", got, want)
-		}
-		w.want(fsm.CodeInvalid, w.checkpointOf(sizes[1]))
-		fsmtest.Check(t, w.s, restored(t, w.s))
+	}
+	if got, want := w.signed(), []uint64{sizes[0], sizes[2], sizes[3], sizes[7], sizes[8]}; !slices.Equal(got, want) {
+		t.Errorf("checkpoints %v, want %v", got, want)
+	}
+	w.want(fsm.CodeInvalid, w.checkpointOf(sizes[1]))
+	fsmtest.Check(t, w.s, restored(t, w.s))
 
-		if _, err := w.s.ProveRecord(600, 3000); !errors.Is(err, fsm.ErrPruned) {
-			t.Errorf("a proof in the gap: %v", err)
+	if _, err := w.s.ProveRecord(600, 3000); !errors.Is(err, fsm.ErrPruned) {
+		t.Errorf("a proof in the gap: %v", err)
+	}
+	archive := w.s.AuditHashes(func(from, to uint64) (leaves [][]byte, _ error) {
+		for _, r := range w.all[from:to] {
+			leaves = append(leaves, r.LeafBytes())
 		}
-		archive := w.s.AuditHashes(func(from, to uint64) (leaves [][]byte, _ error) {
-			for _, r := range w.all[from:to] {
-				leaves = append(leaves, r.LeafBytes())
-			}
-			return leaves, nil
-		})
-		if !slices.Equal(must(tlog.ProveRecord(3000, 600, archive)), must(tlog.ProveRecord(3000, 600, w))) {
-			t.Error("the proof with the archive is wrong")
-		}
-		w.all[610].Principal = "user/other"
-		if _, err := tlog.ProveRecord(3000, 600, archive); err == nil {
-			t.Error("a changed archive was accepted")
-		}
+		return leaves, nil
+	})
+	if !slices.Equal(must(tlog.ProveRecord(3000, 600, archive)), must(tlog.ProveRecord(3000, 600, w))) {
+		t.Error("the proof with the archive is wrong")
+	}
+	w.all[610].Principal = "user/other"
+	if _, err := tlog.ProveRecord(3000, 600, archive); err == nil {
+		t.Error("a changed archive was accepted")
 	}
 }
 
-func TestPackingAndPruningFreeTheDisk(t *testing.T) {
+func TestPruningFreesTheDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newLogWorld(t, 4)
+		w := newLogWorld(t)
 		used := func() (total int64) {
 			synctest.Wait()
 			for _, name := range must(w.disk.List("state/db-000001")) {
@@ -315,54 +298,44 @@ func TestPackingAndPruningFreeTheDisk(t *testing.T) {
 		}
 		w.fill(400)
 		w.reopen()
-		old := used()
-		w.upgrade()
-		for range 80 {
-			w.ok(w.tick())
-		}
 		packed := used()
 		w.prune(fsm.CodeOK, w.sign())
 		w.ok(w.tick())
-		if pruned := used(); packed > old/2 || pruned > packed/20 {
-			t.Errorf("%d bytes at level 4, %d packed, %d pruned", old, packed, pruned)
+		if pruned := used(); pruned > packed/20 {
+			t.Errorf("%d bytes packed, %d pruned", packed, pruned)
 		}
 	})
 }
 
 func TestOldCheckpointsAreThinned(t *testing.T) {
-	for _, level := range []uint32{4, 5} {
-		w := newLogWorld(t, level)
-		w.later(hour - w.Now()%hour)
-		var all []uint64
-		sign := func(n int) {
-			for range n {
-				w.ok(w.do(nil))
-				all = append(all, w.sign())
-			}
+	w := newLogWorld(t)
+	w.later(hour - w.Now()%hour)
+	var all []uint64
+	sign := func(n int) {
+		for range n {
+			w.ok(w.do(nil))
+			all = append(all, w.sign())
 		}
-		sign(4)
-		w.admit("n2")
-		sign(4)
-		w.later(hour)
-		sign(3)
-		w.fill(330)
-		sign(2)
-		w.later(hour)
-		sign(3)
-		w.later(23 * hour)
-		sign(1)
-		want := all
-		if level == 5 {
-			want = append([]uint64{all[0], all[3], all[4], all[7], all[10]}, all[12:]...)
-		}
-		if got := w.signed(); !slices.Equal(got, want) {
-			t.Errorf("level %d: %v, want %v", level, got, want)
-		}
+	}
+	sign(4)
+	w.admit("n2")
+	sign(4)
+	w.later(hour)
+	sign(3)
+	w.fill(330)
+	sign(2)
+	w.later(hour)
+	sign(3)
+	w.later(23 * hour)
+	sign(1)
+	want := append([]uint64{all[0], all[3], all[4], all[7], all[10]}, all[12:]...)
+	if got := w.signed(); !slices.Equal(got, want) {
+		t.Errorf("%v, want %v", got, want)
 	}
 }
 
 func TestReadersMissNothingWhileRecordsArePacked(t *testing.T) {
-	w := newLogWorld(t, 5)
+	w := newLogWorld(t)
 	w.fill(9)
 	size, next := w.s.AuditSize(), uint64(0)
 	for r, err := range w.s.AuditRecords(0, size) {
@@ -378,7 +351,7 @@ func TestReadersMissNothingWhileRecordsArePacked(t *testing.T) {
 
 // A search for an absent name does not notice that a pack is damaged, so it has not read the pack.
 func TestSearchesUseTheIndex(t *testing.T) {
-	w := newLogWorld(t, 5)
+	w := newLogWorld(t)
 	w.fill(12)
 	search := func(ctx context.Context, resource string) (last error) {
 		for _, last = range w.s.AuditFind(ctx, fsm.AuditSpan{To: 600}, fsm.AuditQuery{Resources: []string{resource}}) {
@@ -399,7 +372,7 @@ func TestSearchesUseTheIndex(t *testing.T) {
 }
 
 func TestVerifyFindsDamagedPacks(t *testing.T) {
-	w := newLogWorld(t, 5)
+	w := newLogWorld(t)
 	w.fill(18)
 	w.sign()
 	w.prune(fsm.CodeOK, 520)
@@ -422,10 +395,10 @@ func TestVerifyFindsDamagedPacks(t *testing.T) {
 // Each sublevel makes every read of the state slower.
 func TestPackingPilesUpNoSublevels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newLogWorld(t, 5)
+		w := newLogWorld(t)
 		for range 30 {
 			w.fill(6)
-			must(w.s.DurableLevel()) // flushes
+			must(0, w.s.Flush())
 			synctest.Wait()
 		}
 		if n := w.s.Sublevels(); n > 12 {
@@ -436,7 +409,7 @@ func TestPackingPilesUpNoSublevels(t *testing.T) {
 
 // The leaves that a node remembers may be those of another history.
 func TestPackingAfterARestore(t *testing.T) {
-	w, other := newLogWorld(t, 5), newLogWorld(t, 5)
+	w, other := newLogWorld(t), newLogWorld(t)
 	other.random = rand.NewChaCha8([32]byte{1})
 	w.fill(8)
 	other.fill(8)

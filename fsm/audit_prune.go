@@ -1,15 +1,9 @@
 package fsm
 
 import (
-	"errors"
 	"fmt"
 	"slices"
-
-	"github.com/cockroachdb/pebble/v2"
 )
-
-// levelPacks is the feature level from which on Apply packs records, prunes them, and thins checkpoints.
-const levelPacks = 5
 
 // keptRecords selects the records that are never pruned. Verifiers learn the signers of checkpoints from them.
 var keptRecords = AuditQuery{
@@ -43,9 +37,6 @@ func committedLog(t *tx) *logReader {
 // pruneAudit stages that the records below a number are pruned. A checkpoint of an earlier entry has to cover them. Readers miss
 // them at once, and the next entry deletes their packs.
 func (t *tx) pruneAudit(below uint64) Code {
-	if t.level() < levelPacks {
-		return CodeLevel
-	}
 	marks := marksOf(t)
 	if newest, _ := t.s.LatestCheckpoint(); below <= marks.First || below > newest.Size {
 		return CodeInvalid
@@ -55,13 +46,12 @@ func (t *tx) pruneAudit(below uint64) Code {
 	return CodeOK
 }
 
-// tidyAudit ends each entry. It drops what earlier entries have pruned, and packs what they have completed. It may make one pack more
-// than this entry fills, so that a log from before level 5 is packed bit by bit.
+// tidyAudit ends each entry. It drops what earlier entries have pruned, and packs what they have completed.
 func (t *tx) tidyAudit() {
 	before := marksOf(t.s)
 	dropTo := min(packStart(before.First), before.Packed)
-	packTo := min(packStart(t.s.size), before.Packed+packStart(t.size-t.s.size)+packSize)
-	if dropTo == before.Dropped && packTo == before.Packed || t.level() < levelPacks {
+	packTo := packStart(t.s.size)
+	if dropTo == before.Dropped && packTo == before.Packed {
 		return
 	}
 	if dropTo > before.Dropped {
@@ -78,9 +68,6 @@ func (t *tx) tidyAudit() {
 	t.put(objAuditMarks, &marks)
 	t.accept()
 }
-
-// reclaimEvery is after how many records of a log from before level 5 the space of their old form is given back.
-const reclaimEvery = 1 << 20
 
 // leavesOfPack returns the packSize leaves from first on, which earlier entries have written.
 func (t *tx) leavesOfPack(first uint64) [][]byte {
@@ -117,24 +104,6 @@ func (t *tx) pack(first uint64) {
 	// With this key all new tables of leaves overlap, so Pebble merges them. If each overlapped only the one before, they would pile up
 	// as sublevels of level 0, and every read of the state would look at each sublevel.
 	t.must(batchOf(t).Delete(numberedKey(prefixLeaf, 0), nil))
-	if t.hasHashes(first) { // it was written before level 5
-		t.deleteRange(prefixHash, first, end-1)
-		if end%reclaimEvery == 0 || !t.hasHashes(end) || end == packStart(t.s.size) {
-			t.reclaim(end, prefixHash, prefixLeaf)
-		}
-	}
-}
-
-// hasHashes reports whether the first leaf of a pack has stored hashes.
-func (t *tx) hasHashes(leaf uint64) bool {
-	if leaf >= t.s.packer.hashed {
-		return false
-	}
-	err := committedLog(t).get(prefixHash, leaf, func([]byte) error { return nil })
-	if !errors.Is(err, pebble.ErrNotFound) {
-		t.must(err)
-	}
-	return err == nil
 }
 
 // dropPacks deletes the packs and checkpoints of the records [from, to). The checkpoints on both sides of each change of signers

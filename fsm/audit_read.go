@@ -14,7 +14,7 @@ import (
 
 // Keys of the audit log. The number of a record follows the slash, big-endian. For a pack it is that of its first record.
 const (
-	prefixHash    = "hash/"        // the hashes that a leaf completed; from level 5 on only for the last leaf of a pack
+	prefixHash    = "hash/"        // the hashes that the last leaf of a pack completed
 	prefixLeaf    = "leaf/"        // a leaf that is not packed yet
 	prefixHashes  = "leafhashes/"  // the leaf hashes of a dropped pack that proofs still need
 	prefixIndex   = "leafindex/"   // the filter of a pack
@@ -32,7 +32,7 @@ func packStart(seq uint64) uint64 { return seq &^ (packSize - 1) }
 
 const objAuditMarks = "auditmarks"
 
-// auditMarks says in which form the audit log is stored. Before level 5 it is absent, and all marks are 0.
+// auditMarks says in which form the audit log is stored. While it is absent, all marks are 0.
 type auditMarks struct {
 	First   uint64 // records below it are pruned
 	Packed  uint64 // records below it were packed

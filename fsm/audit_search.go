@@ -8,22 +8,18 @@ import (
 // AuditSpan is the audit records [From, To).
 type AuditSpan struct{ From, To uint64 }
 
-// objClockBefore names what ObjClock was before the correction at a Raft index; zeros before the first. Since feature level 3.
+// objClockBefore names what ObjClock was before the correction at a Raft index; zeros before the first.
 func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(index)) }
 
 // AuditSpans returns where the records are whose time t has since <= t < until (Unix milliseconds; 0: no bound), newest span first.
-// Cluster time only goes back at a correction, so there is one binary search between each two corrections. Feature level 2 did not
-// keep the earlier corrections. So all records before a correction of that level are one span, whatever their times. No span
-// begins before AuditFirst.
+// Cluster time only goes back at a correction, so there is one binary search between each two corrections.
+// No span begins before AuditFirst.
 func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
 	var spans []AuditSpan
 	first := s.AuditFirst()
 	end := s.AuditSize() // before the mark, so that no correction below it is missed
 	mark, _ := read[clockMark](s, ObjClock)
-	for known := true; end > first; mark, known = read[clockMark](s, objClockBefore(mark.Changed)) {
-		if !known {
-			return append(spans, AuditSpan{first, end}), nil
-		}
+	for ; end > first; mark, _ = read[clockMark](s, objClockBefore(mark.Changed)) {
 		begin, err := s.AuditBefore(mark.Changed)
 		begin = min(begin, end)
 		span := AuditSpan{begin, end}

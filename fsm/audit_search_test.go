@@ -7,29 +7,27 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Cluster time is set back twice. No record is missed, and since level 3 no other record is read.
+// Cluster time is set back twice. No record is missed, and no other record is read.
 func TestAuditSpansAcrossCorrections(t *testing.T) {
-	for _, level := range []uint32{2, 3} {
-		w := clockWorldAt(t, level)
-		start := w.s.Time()
-		bounds := []int64{0, 1}
-		for _, hours := range []int64{2, 6, 1, 4, 7, 3, 5} {
-			w.moveTime(start + hours*hour)
-			w.ok(w.do(nil), w.do(nil))
-			bounds = append(bounds, w.s.Time(), w.s.Time()+1)
-		}
-		for _, since := range bounds {
-			for _, until := range bounds {
-				spans, err := w.s.AuditSpans(since, until)
-				if err != nil {
-					t.Fatal(err)
-				}
-				for r, err := range w.s.AuditRecords(0, w.s.AuditSize()) {
-					want := r.Time >= since && (until == 0 || r.Time < until)
-					got := slices.ContainsFunc(spans, func(s fsm.AuditSpan) bool { return s.From <= r.Seq && r.Seq < s.To })
-					if err != nil || got != want && (want || level >= 3) {
-						t.Fatalf("level %d, %d to %d: %v, but record %d is of %d (%v)", level, since, until, spans, r.Seq, r.Time, err)
-					}
+	w := clockWorld(t)
+	start := w.s.Time()
+	bounds := []int64{0, 1}
+	for _, hours := range []int64{2, 6, 1, 4, 7, 3, 5} {
+		w.moveTime(start + hours*hour)
+		w.ok(w.do(nil), w.do(nil))
+		bounds = append(bounds, w.s.Time(), w.s.Time()+1)
+	}
+	for _, since := range bounds {
+		for _, until := range bounds {
+			spans, err := w.s.AuditSpans(since, until)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for r, err := range w.s.AuditRecords(0, w.s.AuditSize()) {
+				want := r.Time >= since && (until == 0 || r.Time < until)
+				got := slices.ContainsFunc(spans, func(s fsm.AuditSpan) bool { return s.From <= r.Seq && r.Seq < s.To })
+				if err != nil || got != want {
+					t.Fatalf("%d to %d: %v, but record %d is of %d (%v)", since, until, spans, r.Seq, r.Time, err)
 				}
 			}
 		}

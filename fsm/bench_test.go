@@ -2,7 +2,6 @@ package fsm_test
 
 import (
 	"crypto/rand"
-	"flag"
 	"fmt"
 	"testing"
 
@@ -12,8 +11,6 @@ import (
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
-
-var benchLevel = flag.Uint("level", fsm.HighestLevel, "feature level of the benchmarks' state")
 
 // benchStore is a store on disk with a vault, 64 secrets and a workload with a token.
 func benchStore(b testing.TB, fs vfs.FS, dir string) (*fsm.Store, *fsmtest.Builder) {
@@ -32,7 +29,6 @@ func benchStore(b testing.TB, fs vfs.FS, dir string) (*fsm.Store, *fsmtest.Build
 		build.Genesis(), build.Enrol("alice", "token"), build.Vault("ml"),
 		build.Command("user/alice", "policy.put", "p", &fsm.PolicyPut{Policy: fsm.Policy{Name: "p", Text: "permit"}}),
 	}
-	setup[0].Body.(*fsm.Genesis).Level = uint32(*benchLevel)
 	for i := range 64 {
 		setup = append(setup, build.Put("ml", fmt.Sprintf("db/password-%d", i), 1))
 	}

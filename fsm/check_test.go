@@ -16,7 +16,7 @@ func TestVerifyFindsDamage(t *testing.T) {
 		object  object // nil: the key is removed
 		problem string
 	}{
-		"hash":           {prefixHash + string(be64(1)), nil, "hashes"},
+		"hash":           {prefixHash + string(be64(1)), &marker{}, "hash/1"},
 		"leaf":           {prefixLeaf + string(be64(1)), nil, "leaves"},
 		"version":        {objVersion("ml", "p", 1), nil, "lacks version"},
 		"data":           {objData("ml", "p", 1), nil, "ciphertext is there"},

@@ -35,9 +35,7 @@ func (b *Checkpoint) apply(t *tx) outcome {
 	slices.SortStableFunc(c.Signatures, func(a, b Signature) int { return strings.Compare(a.Node, b.Node) })
 	c.Signatures = slices.CompactFunc(c.Signatures, func(a, b Signature) bool { return a.Node == b.Node })
 	t.put(objCheckpoint(b.Size), &c)
-	if t.level() >= levelPacks {
-		t.thinCheckpoints()
-	}
+	t.thinCheckpoints()
 	return done()
 }
 

@@ -34,16 +34,13 @@ type ClockReading struct {
 
 // ClockState returns what makes a reading fresh: the index of the last correction and cluster time, 8 bytes each. A node signs its
 // own state with its clock, and Apply accepts the reading only in that state. No state returns once cluster time has moved, so a
-// leader can't keep readings for later. Below feature level 3 the state is empty.
+// leader can't keep readings for later.
 func (s *Store) ClockState() []byte {
 	m, _ := read[clockMark](s, ObjClock) // before the time: a correction in between then gives a state that is over
-	return clockState(s.Level(), m.Changed, s.Time())
+	return clockState(m.Changed, s.Time())
 }
 
-func clockState(level uint32, corrected uint64, now int64) []byte {
-	if level < 3 {
-		return nil
-	}
+func clockState(corrected uint64, now int64) []byte {
 	return append(be64(corrected), be64(uint64(now))...)
 }
 
@@ -81,7 +78,7 @@ func sortedTimes(readings []ClockReading) []int64 {
 // ObjVoters names the voters of Raft's configuration, as of the last change that has applied.
 const ObjVoters = "voters"
 
-// voters is that object. It is absent in clusters below level 2, and until the configuration changes for the first time after that.
+// voters is that object. It exists from Genesis on.
 type voters struct {
 	IDs     []string
 	Changed uint64
@@ -91,9 +88,7 @@ func (o *voters) changed() uint64 { return o.Changed }
 
 // putVoters stores the first voters: at genesis, and when one node continues alone.
 func (t *tx) putVoters(ids ...string) {
-	if t.level() >= 2 {
-		t.put(ObjVoters, &voters{IDs: ids, Changed: t.index})
-	}
+	t.put(ObjVoters, &voters{IDs: ids, Changed: t.index})
 }
 
 // ObjClock says that cluster time was set back.
@@ -141,11 +136,10 @@ func (b *ClockJump) apply(t *tx) outcome {
 	return done()
 }
 
-// reached checks readings, and returns the time that a majority of the voters has reached. A cluster that does not know its
-// voters takes any time that approved members name: there the proposer has checked the majority and the signatures.
+// reached checks readings, and returns the time that a majority of the voters has reached.
 func (t *tx) reached(readings []ClockReading) (int64, bool) {
 	known := find[voters](t, ObjVoters)
-	state := clockState(t.level(), t.correction().Changed, t.s.time)
+	state := clockState(t.correction().Changed, t.s.time)
 	named := make(map[string]bool, len(readings))
 	for _, r := range readings {
 		m := find[Member](t, ObjMember(r.Node))
@@ -153,12 +147,9 @@ func (t *tx) reached(readings []ClockReading) (int64, bool) {
 			return 0, false
 		}
 		named[m.ID] = true
-		if known != nil && (!slices.Contains(known.IDs, m.ID) || identity.Verify(m.Key, r.Message(t.cluster().ID, state), r.Signature) != nil) {
+		if !slices.Contains(known.IDs, m.ID) || identity.Verify(m.Key, r.Message(t.cluster().ID, state), r.Signature) != nil {
 			return 0, false
 		}
-	}
-	if known == nil {
-		return math.MaxInt64, len(readings) > 0
 	}
 	return Reached(readings, len(known.IDs))
 }

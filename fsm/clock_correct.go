@@ -16,9 +16,9 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 		return refuse(CodeClock)
 	}
 	now, ok := t.reached(b.Readings)
-	if known := find[voters](t, ObjVoters); ok && known != nil && t.level() >= 3 {
+	if ok {
 		// The earliest time that a majority has not passed. A majority has "reached" whatever early time one of them names.
-		now = sortedTimes(b.Readings)[len(known.IDs)/2]
+		now = sortedTimes(b.Readings)[len(find[voters](t, ObjVoters).IDs)/2]
 	}
 	if !ok || now <= 0 {
 		return refuse(CodeInvalid)
@@ -29,13 +29,11 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 	t.sweep(math.MaxInt)
 	t.sweepLeases(math.MaxInt)
 	t.dropEnded()
-	if t.level() >= 3 {
-		t.dropMisdated(now)
-		t.requeueLeases(now)
-		t.markPipelines()
-		t.markIssuers()
-		t.put(objClockBefore(t.index), new(t.correction()))
-	}
+	t.dropMisdated(now)
+	t.requeueLeases(now)
+	t.markPipelines()
+	t.markIssuers()
+	t.put(objClockBefore(t.index), new(t.correction()))
 	if a := find[Access](t, ObjAccess); a != nil && len(a.Approvals) > 0 {
 		t.del(ObjAccess) // operators approve again
 	}
@@ -179,9 +177,6 @@ func (t *tx) markIssuers() {
 // admitAssertion notes the use of a one-time assertion. It is false if the assertion may have been used, and forgotten, before
 // cluster time was set back.
 func (t *tx) admitAssertion(b *Login) bool {
-	if t.level() < 3 {
-		return true
-	}
 	clock, m := t.correction(), t.issuerMark(b.Token.Issuer)
 	if b.AssertionExpires <= clock.Latest && b.AssertionIssued <= max(clock.Corrected, m.Forgotten) {
 		return false

@@ -33,14 +33,6 @@ func TestOldReadingsMoveNoTime(t *testing.T) {
 	w.want(fsm.CodeInvalid, w.clock(&fsm.ClockJump{To: start + 2*hour, Readings: ahead}))
 }
 
-// Logs of level 2 have readings without a state.
-func TestReadingsOfLevel2(t *testing.T) {
-	w := clockWorldAt(t, 2)
-	early := w.readings(w.s.Time())
-	w.moveTime(w.s.Time() + hour)
-	w.want(fsm.CodeOK, w.clock(&fsm.ClockCorrect{Readings: early}))
-}
-
 // A leader puts its own early reading beside a right one.
 func TestMinorityDoesNotSetTimeBack(t *testing.T) {
 	w := clockWorld(t)

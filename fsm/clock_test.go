@@ -12,18 +12,11 @@ import (
 // clockWorld has a cluster that knows its voters: n1, n2 and n3, and the approved member n4 without a vote.
 func clockWorld(t *testing.T) *world {
 	t.Helper()
-	return clockWorldAt(t, fsm.HighestLevel)
-}
-
-func clockWorldAt(t *testing.T, level uint32) *world {
-	t.Helper()
 	w := emptyWorld(t)
-	genesis := w.Genesis()
-	genesis.Body.(*fsm.Genesis).Level = level
-	w.ok(genesis, w.Enrol("alice", "t"))
+	w.ok(w.Genesis(), w.Enrol("alice", "t"))
 	var c raft.Configuration
 	for _, id := range []string{"n2", "n3", "n4"} {
-		w.ok(w.joinToken(id), w.join(id, func(b *fsm.MemberJoin) { b.Member.Level = level }), w.approve(id))
+		w.ok(w.joinToken(id), w.join(id, nil), w.approve(id))
 	}
 	for _, id := range []string{"n1", "n2", "n3", "n4"} {
 		suffrage := raft.Voter

@@ -13,14 +13,14 @@ import (
 )
 
 // Everything stored is one format byte, followed by msgpack with structs as arrays. Fields have no names there, so renaming one
-// changes nothing. Moving or removing a field takes a new format number. A build that doesn't know a format number stops. The type
-// grown says how to add a field.
+// changes nothing. After a tagged release, adding, moving or removing a field takes a new format
+// number and a new feature level. A build that doesn't know a format number stops.
 
 // BodyFormat is the format version of command bodies this build writes.
-const BodyFormat = 1
+const BodyFormat = 2
 
 // objectFormat is the format version of stored objects this build writes.
-const objectFormat = 1
+const objectFormat = 2
 
 // UnknownFormatError says that another version of Hizo wrote something. A node can't skip it, because its state would differ from
 // that of the other nodes.
@@ -55,41 +55,17 @@ var (
 	decoders = sync.Pool{New: func() any { return codec.NewDecoderBytes(nil, handle) }}
 )
 
-// grown is a body or an object that has got new fields since the first release. While they are empty, it is written without them,
-// because builds of feature level 1 can't read a longer array. New fields stand last.
-type grown interface {
-	// firstForm returns the value as an array of its first fields. It returns nil if a new field is set. That needs feature level 2.
-	firstForm() any
-}
-
 // bodySince is the feature level that the content of a body needs.
 func bodySince(body Body) uint32 {
-	if usesLeaseLogins(body) {
-		return LeaseLoginLevel
-	}
 	if join, ok := body.(*MemberJoin); ok { // every member has to be able to check the signatures of the new one
 		if _, algorithm, err := identity.Parse(join.Member.Key); err == nil {
 			return algorithm.Level
 		}
 	}
-	if login, ok := body.(*Login); ok && login.Again {
-		return LongLoginLevel
-	}
-	if put, ok := body.(*SecretIDPut); ok && put.SecretID.Uses != 0 {
-		return 5
-	}
-	if g, ok := body.(grown); ok && g.firstForm() == nil {
-		return 2
-	}
 	return 0
 }
 
 func encode(format byte, v any) []byte {
-	if g, ok := v.(grown); ok {
-		if first := g.firstForm(); first != nil {
-			v = first
-		}
-	}
 	e := encoders.Get().(*codec.Encoder)
 	defer encoders.Put(e)
 	out := make([]byte, 0, 256)

@@ -221,7 +221,7 @@ func TestDecodersRefuse(t *testing.T) {
 		{"body where none belongs", body(1), []byte{1}, false},
 		{"empty body", body(10), nil, false},
 		{"deep body", body(2), deep, false},
-		{"body with one field more", body(75), []byte{1, 0x92, 0xc3, 0xc3}, false},
+		{"body with one field more", body(75), []byte{BodyFormat, 0x92, 0xc3, 0xc3}, false},
 	} {
 		err := c.decode(c.data)
 		_, unknown := errors.AsType[*UnknownFormatError](err)

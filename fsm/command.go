@@ -1,7 +1,7 @@
 package fsm
 
 // EntryFormat is the format of Entry that this build writes.
-const EntryFormat = 1
+const EntryFormat = 2
 
 // Entry is one entry of the Raft log. It has the records that the leader gathered for one commit.
 type Entry struct {
@@ -10,7 +10,7 @@ type Entry struct {
 }
 
 // CommandFormat is the format of Command that this build writes.
-const CommandFormat = 1
+const CommandFormat = 2
 
 // Command is one record of an entry. The proposer has put in everything that is random or comes from a clock, so that all nodes
 // decide the same.

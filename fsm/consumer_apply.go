@@ -7,7 +7,7 @@ import (
 
 // checkUses checks and sorts the list of what a consumer uses.
 func (t *tx) checkUses(list []Use) ([]Use, Code) {
-	if len(list) == 0 || len(list) > CountsAt(t.level()).Uses {
+	if len(list) == 0 || len(list) > MaxUses {
 		return nil, CodeInvalid
 	}
 	out := make([]Use, len(list))

@@ -169,7 +169,7 @@ func TestConsumersSayWhatTheyUse(t *testing.T) {
 
 func TestConsumersRefusals(t *testing.T) {
 	c := newConsumers(t)
-	many := make([]Use, CountsAt(1).Uses+1)
+	many := make([]Use, MaxUses+1)
 	for i := range many {
 		many[i] = use("db", 1)
 	}

@@ -21,14 +21,6 @@ type SecretID struct {
 	Logins uint32 // set by Apply: how many it has given
 }
 
-// firstForm implements grown.
-func (o *SecretID) firstForm() any {
-	if o.Uses != 0 {
-		return nil
-	}
-	return []any{o.Hash, o.Workload, o.Expires, o.MAC, o.UsedRequest, o.UsedClient, o.UsedToken, o.Used, o.Revocations, o.Changed}
-}
-
 // Spent reports whether the secret id has given all its logins.
 func (s SecretID) Spent() bool { return s.Used || s.Uses != 0 && s.Logins >= s.Uses }
 
@@ -70,16 +62,8 @@ type Certificate struct {
 
 func (o *Certificate) changed() uint64 { return o.Changed }
 
-// SecretIDPut stores a secret id of a workload. Several uses need feature level 5.
+// SecretIDPut stores a secret id of a workload.
 type SecretIDPut struct{ SecretID SecretID }
-
-// firstForm implements grown.
-func (b *SecretIDPut) firstForm() any {
-	if id := b.SecretID.firstForm(); id != nil {
-		return []any{id}
-	}
-	return nil
-}
 
 // EnrolmentPut stores a one-time enrolment.
 type EnrolmentPut struct{ Enrolment Enrolment }
@@ -92,8 +76,7 @@ type Enrol struct {
 	Token Token
 }
 
-// Origin says who made an object that lets somebody in, and when it last did. It is an object of its own, because a build of
-// level 1 would not read a longer SecretID, Certificate or User. There is none for what was made at level 1.
+// Origin says who made an object that lets somebody in, and when it last did.
 type Origin struct {
 	By   string // the principal that made it, or that set the password of a user; empty: not known
 	Made uint64 // Raft index; the renewal of a certificate leaves it
@@ -144,11 +127,7 @@ func (SecretID) MACDomain() string { return "hizo/mac/secretid/1" }
 
 // MACBody covers whom the secret id lets in. Apply records the use.
 func (s SecretID) MACBody() []byte {
-	body := tuple(nil).bytes(s.Hash).text(s.Workload).number(uint64(s.Expires))
-	if s.Uses != 0 {
-		body = body.number(uint64(s.Uses))
-	}
-	return body
+	return tuple(nil).bytes(s.Hash).text(s.Workload).number(uint64(s.Expires)).number(uint64(s.Uses))
 }
 
 // MACDomain of an enrolment.

@@ -144,18 +144,14 @@ func (b *CredentialEnd) apply(t *tx) outcome {
 
 // madeNow records who made an object that lets somebody in. made is Origin.Made.
 func (t *tx) madeNow(object string, made uint64) {
-	if t.level() >= 2 {
-		t.put(objOrigin(object), &Origin{By: t.cmd.Principal, Made: made})
-	}
+	t.put(objOrigin(object), &Origin{By: t.cmd.Principal, Made: made})
 }
 
 // usedNow records a login by an object.
 func (t *tx) usedNow(object string) {
-	if t.level() >= 2 {
-		next := originOf(t, object)
-		next.Used = t.time
-		t.put(objOrigin(object), &next)
-	}
+	next := originOf(t, object)
+	next.Used = t.time
+	t.put(objOrigin(object), &next)
 }
 
 // forget deletes an object and its origin.

@@ -406,10 +406,6 @@ func TestOriginOfCredentials(t *testing.T) {
 	key, id, join := fsmtest.HashOf("cert"), fsmtest.HashOf("id"), fsmtest.HashOf("join")
 	train := w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}})
 	w.ok(w.user("bob"), train)
-	if o := w.s.Origin(fsm.ObjUser("bob")); o != (fsm.Origin{}) {
-		t.Errorf("at level 1, older builds would stop at it: %+v", o)
-	}
-	w.ok(announce(w.Builder, "n1", 2), raise(w.Builder, 2))
 	certificate := func() fsm.Command {
 		return w.do(&fsm.Certificate{Principal: "workload/train", Key: key, Serial: "1", Expires: w.Now() + 3*hour})
 	}
@@ -464,7 +460,6 @@ func TestOriginOfCredentials(t *testing.T) {
 // Operators' approvals let a SecurityEngineer in. The proposer checks shares and counts; the state keeps what was decided.
 func TestAccessByOperators(t *testing.T) {
 	w := newWorld(t)
-	w.ok(announce(w.Builder, "n1", 2), raise(w.Builder, 2))
 	code := fsmtest.HashOf("code")
 	approvals := []fsm.AccessApproval{{Operator: 1, Deal: []byte("deal"), Code: code, At: w.Now()}}
 	w.ok(w.do(&fsm.AccessApprove{Approvals: approvals}))

@@ -33,6 +33,9 @@ func (s *Store) Overwrite(prefix string, n uint64, change func([]byte)) error {
 	})
 }
 
+// Flush writes the memtables to the disk.
+func (s *Store) Flush() error { return pebbleOf(s.db).Flush() }
+
 // Sublevels counts the sublevels of Pebble's level 0.
 func (s *Store) Sublevels() int32 { return pebbleOf(s.db).Metrics().Levels[0].Sublevels }
 

@@ -3,7 +3,6 @@ package fsm
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"encoding/hex"
 	"flag"
 	"fmt"
@@ -14,21 +13,6 @@ import (
 )
 
 var update = flag.Bool("update", false, "add formats that are new to the golden file")
-
-// firstNames are the first names of fields that were renamed. Texts in the golden file are the names of their fields, and the
-// file never changes.
-var firstNames = map[string]string{
-	"KeyRenewal.Name": "Subject", "KeyRenewalBegin.Name": "Subject", "KeySchedule.Name": "Subject",
-	"LeaseRole.Target": "Kind", "LeaseRole.Server": "Target", "Lease.Server": "Target",
-	"Config0.Name": "Key", "Config1.Name": "Key", // of LeaseRole
-}
-
-// laterFields are fields that the first release does not have. While they are empty, the lines of the first release stay as they
-// are. Forms that have them get a line of their own.
-var laterFields = map[string]bool{
-	"SecretID.Uses": true, "SecretID.Logins": true, "storedVersion.Fingerprint": true,
-	"Login.Again": true, "storedToken.LeasesUntil": true, "Pipeline.Confirmed": true, "Rotation.Reset": true, "Lease.Login": true, "Lease.Claims": true,
-}
 
 // fill sets every field below v to a value that is not zero and differs from that of its neighbours.
 func fill(v reflect.Value, path string, n *int) {
@@ -41,12 +25,7 @@ func fill(v reflect.Value, path string, n *int) {
 		fill(v.Elem(), path, n)
 	case reflect.Struct:
 		for i := range v.NumField() {
-			name := v.Type().Field(i).Name
-			if laterFields[v.Type().Name()+"."+name] {
-				continue
-			}
-			name = cmp.Or(firstNames[v.Type().Name()+"."+name], firstNames[path+"."+name], name)
-			fill(v.Field(i), name, n)
+			fill(v.Field(i), v.Type().Field(i).Name, n)
 		}
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), 2, 2))
@@ -124,11 +103,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 		fill(reflect.ValueOf(o), "", &n)
 		add("object/"+name, encodeObject(o), o, func(b []byte) (any, error) { return decodeObject(name, b) })
 	}
-	leased := filled(&Lease{})
-	leased.Login, leased.Claims = "Login", []Claim{{Name: "Name", Value: "Value"}}
-	add("object/lease/login", encodeObject(leased), leased, func(b []byte) (any, error) { return decodeObject("lease/x", b) })
-	add("mac/lease/login", leased.MACBody(), nil, nil)
-	add("scope/claim", []byte(ClaimScope(leased.Claims[0])), nil, nil)
+	add("scope/claim", []byte(ClaimScope(Claim{Name: "Name", Value: "Value"})), nil, nil)
 	leaf := *filled(&AuditRecord{})
 	add("leaf", leaf.LeafBytes(), leaf, func(b []byte) (any, error) { return ParseLeaf(b) })
 	add("position", Position{1, 2, 3}.encode(), nil, nil)
@@ -151,34 +126,20 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 	} {
 		add("mac/"+strings.ReplaceAll(r.MACDomain(), "/", "-"), r.MACBody(), nil, nil)
 	}
-	pipeline := filled(&Pipeline{})
-	pipeline.Confirmed = []string{"Confirmed0", "Confirmed1"}
-	put := &PipelinePut{Pipeline: *pipeline}
-	add("object/pipeline+2", encodeObject(pipeline), pipeline, func(b []byte) (any, error) { return decodeObject(ObjPipeline("v", "p"), b) })
-	add("body/100+2", EncodeBody(put), put, func(b []byte) (any, error) { return kindByNumber[100].decodeBody(b) })
-	add("mac/hizo-mac-pipeline-1+2", pipeline.MACBody(), nil, nil)
-	again, holding := filled(&Login{Again: true}), filled(&storedToken{LeasesUntil: 7})
-	add("body/36+4", EncodeBody(again), again, func(b []byte) (any, error) { return kindByNumber[36].decodeBody(b) })
-	add("object/token+4", encodeObject(holding), holding, func(b []byte) (any, error) { return decodeObject(ObjToken(nil), b) })
-	shared, once := filled(&SecretID{Uses: 9, Logins: 3}), filled(&storedVersion{Fingerprint: []byte{1, 2}})
-	add("object/secretid+5", encodeObject(shared), shared, func(b []byte) (any, error) { return decodeObject(ObjSecretID(nil), b) })
-	add("mac/hizo-mac-secretid-1+5", shared.MACBody(), nil, nil)
-	add("object/version+5", encodeObject(once), once, func(b []byte) (any, error) { return decodeObject("version/x", b) })
 	for _, o := range []MACed{filled(&Link{}), filled(&Passkeys{}), filled(&Upstream{})} {
 		kind := strings.Split(o.MACDomain(), "/")[2]
 		add("object/"+kind, encodeObject(o), o, func(b []byte) (any, error) { return decodeObject(kind+"/x", b) })
 		add("mac/"+kind, o.MACBody(), nil, nil)
 	}
-	reset := filled(&Rotation{Reset: true})
-	add("object/rotation+3", encodeObject(reset), reset, func(b []byte) (any, error) { return decodeObject(ObjRotation("v", "p"), b) })
 	add("checkpoint/note", filled(&Checkpoint{}).NoteText(), nil, nil)
 	return names, forms, back, values
 }
 
-// Every release must read the logs and disks of all earlier ones, so a line of the golden file never changes. A new format gets a new
-// format number and a line of its own. The flag -update only adds lines.
+// Every build must read the logs and disks of all tagged releases, so a line of the golden file
+// never changes after a tag. A new format gets a new format number and a line of its own. The flag
+// -update only adds lines.
 func TestFormatsAreGolden(t *testing.T) {
-	const path = "testdata/format1.golden"
+	const path = "testdata/format2.golden"
 	names, forms, back, values := goldens()
 	if *update {
 		out, err := os.ReadFile(path)

@@ -72,7 +72,7 @@ func bindingStands(f finder, t *Token) bool {
 		b.Issuer == t.Issuer && ObjWorkload(b.Workload) == t.Principal
 }
 
-// certificateStands says whether the client certificate of a token's login is still there. Logins at level 1 did not name it.
+// certificateStands says whether the client certificate of a token's login is still there.
 func certificateStands(f finder, t *Token) bool {
 	if t.Binding != "" || len(t.Claims) != 1 || t.Claims[0].Name != ClaimCertificate {
 		return true

@@ -35,7 +35,7 @@ func TestTableOfKinds(t *testing.T) {
 		}
 		listed += reflect.TypeOf(k.Body).Elem().Name() + " "
 		tx := newTx(s, 1, 1)
-		tx.overlay = map[string]object{ObjCluster: &Cluster{ID: [16]byte{1}}}
+		tx.overlay = map[string]object{ObjCluster: &Cluster{ID: [16]byte{1}}, ObjVoters: &voters{}}
 		tx.record, tx.first = record{cmd: Command{Body: k.newBody()}, kind: k}, true
 		if out := tx.cmd.Body.apply(tx); out.Code == 0 {
 			t.Errorf("kind %d has no outcome", k.Number)

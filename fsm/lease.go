@@ -107,23 +107,9 @@ type Lease struct {
 	LastError string
 	Changed   uint64
 
-	// From feature level 4 on.
 	Login  string  // names the login that asked for the lease; see LoginScope
 	Claims []Claim // that this login keeps, sorted
 }
-
-// firstForm implements grown.
-func (l *Lease) firstForm() any {
-	if l.namesLogin() {
-		return nil
-	}
-	return []any{
-		l.ID, l.Vault, l.Role, l.Revision, l.Server, l.Principal, l.Pipeline, l.Username, l.Issued, l.Expires, l.MaxExpires, l.AdminVersion, l.MAC,
-		l.State, l.Created, l.Deadline, l.Confirmed, l.Drops, l.Tries, l.NextTry, l.LastError, l.Changed,
-	}
-}
-
-func (l *Lease) namesLogin() bool { return l.Login != "" || len(l.Claims) > 0 }
 
 func (o *Lease) changed() uint64 { return o.Changed }
 
@@ -136,14 +122,6 @@ type LeaseRoleDelete struct{ Vault, Name string }
 // LeaseCreate opens a lease. A retry with the same request id revokes the first lease and opens another. The password of the
 // first may have been lost, and a call that is still under way could change the password of a user that both share.
 type LeaseCreate struct{ Lease Lease }
-
-// firstForm implements grown.
-func (b *LeaseCreate) firstForm() any {
-	if l := b.Lease.firstForm(); l != nil {
-		return []any{l}
-	}
-	return nil
-}
 
 // LeaseActivate lets the password be handed out. It is refused once the lease is being revoked.
 type LeaseActivate struct{ ID [16]byte }
@@ -198,11 +176,7 @@ func (Lease) MACDomain() string { return "hizo/mac/lease/1" }
 
 // MACBody covers everything that Apply does not set.
 func (l Lease) MACBody() []byte {
-	body := tuple(nil).bytes(l.ID[:]).text(l.Vault).text(l.Role).bytes(l.Revision[:]).text(l.Server).text(l.Principal).
+	return tuple(nil).bytes(l.ID[:]).text(l.Vault).text(l.Role).bytes(l.Revision[:]).text(l.Server).text(l.Principal).
 		text(l.Pipeline).text(l.Username).number(uint64(l.Issued)).number(uint64(l.Expires)).
-		number(uint64(l.MaxExpires)).number(uint64(l.AdminVersion))
-	if l.namesLogin() {
-		body = body.text(l.Login).claims(l.Claims)
-	}
-	return body
+		number(uint64(l.MaxExpires)).number(uint64(l.AdminVersion)).text(l.Login).claims(l.Claims)
 }

@@ -19,11 +19,8 @@ const (
 	LeasesOfLogin     = "login"     // see LoginScope
 	LeasesOfClaim     = "claim"     // see ClaimScope
 
-	leasesOfPipelineUser = "pipelineuser" // VAULT/NAME/user/NAME; people have leases from feature level 4 on
+	leasesOfPipelineUser = "pipelineuser" // VAULT/NAME/user/NAME
 )
-
-// LeaseLoginLevel is the feature level from which on a lease names its login and that login's claims.
-const LeaseLoginLevel = 4
 
 // LoginScope names a login for LeasesOfLogin. A job logs in again and again by its identity provider. So all such logins of one
 // principal with the same issuer and claims have the same name. Every other login has a name of its own.
@@ -40,17 +37,6 @@ func ClaimScope(c Claim) string { return scopeHash(tuple(nil).text(c.Name).text(
 func scopeHash(t tuple) string {
 	sum := sha256.Sum256(t)
 	return hex.EncodeToString(sum[:16])
-}
-
-// usesLeaseLogins reports whether a body needs LeaseLoginLevel.
-func usesLeaseLogins(body Body) bool {
-	switch b := body.(type) {
-	case *LeaseCreate:
-		return b.Lease.namesLogin()
-	case *LeaseRevoke:
-		return b.Of == LeasesOfLogin || b.Of == LeasesOfClaim
-	}
-	return false
 }
 
 func leaseScope(kind, name string) string { return kind + "/" + name }

@@ -11,11 +11,12 @@ import (
 // old build doesn't know. They belong to a new level. A cluster is at one level, which every member's build knows. When all
 // members have announced a higher one, the leader raises the cluster's level. Only then are the new commands proposed.
 //
-// When you add something that the last release doesn't know: raise HighestLevel, unless that was done since the release. Give new
-// commands their level (Kind.Since). Ask tx.level before you apply a new rule or write an object in a new form.
+// Only a tag freezes a format. When you add something that the last tagged release doesn't know,
+// raise HighestLevel, unless that was done since the tag. Give new commands their level
+// (Kind.Since). Ask tx.level before you apply a new rule or write an object in a new form.
 
 // HighestLevel is the highest level that this build knows.
-const HighestLevel = 6
+const HighestLevel = 1
 
 // ObjLevel is the name of the cluster's level. Its form never changes, so that an old build can read it and stop.
 const ObjLevel = "level"
@@ -44,18 +45,6 @@ func (o *level) changed() uint64 { return o.Changed }
 func (s *Store) Level() uint32 {
 	l, _ := read[level](s, ObjLevel)
 	return max(l.Level, 1)
-}
-
-// DurableLevel writes the state to the disk and returns its level. A build that does not know this level can't open the state
-// any more, not even after a crash. With an error it returns 0.
-func (s *Store) DurableLevel() (uint32, error) {
-	restoreID, level := s.Position().RestoreID, s.Level()
-	db, err := s.flushed(restoreID, 0, 0)
-	if err != nil {
-		return 0, fmt.Errorf("write the feature level to the disk: %w", err)
-	}
-	db.release()
-	return level, nil
 }
 
 // HighestLevel is the highest level that this node's build knows.

@@ -51,44 +51,6 @@ func code(t *testing.T, s *fsm.Store, log *raft.Log) fsm.Code {
 	return results[0].Code
 }
 
-// Builds of level 1 can't read which variables are confirmed. So no cluster of that level stores it.
-func TestConfirmedVariablesNeedTheirLevel(t *testing.T) {
-	var b fsmtest.Builder
-	s, _, err := build(t, vfs.NewMem(), 2)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.Close()
-	plain := fsmtest.Pipeline("ml", "train")
-	plain.Variables = []fsm.PipelineVariable{{Name: "A"}, {Name: "B", Reference: "hizo://ml/db#f"}}
-	confirmed, absent, twice := plain, plain, plain
-	confirmed.Confirmed, absent.Confirmed, twice.Confirmed = []string{"A"}, []string{"C"}, []string{"A", "A"}
-	put := func(p fsm.Pipeline, create bool) fsm.Command {
-		return b.Command("user/alice", "pipeline.grant", "ml/train", &fsm.PipelinePut{Pipeline: p, Create: create})
-	}
-	for i, step := range []struct {
-		do   fsm.Command
-		want fsm.Code
-	}{
-		{b.Genesis(), fsm.CodeOK},
-		{b.Vault("ml"), fsm.CodeOK},
-		{put(plain, true), fsm.CodeOK},
-		{put(confirmed, false), fsm.CodeLevel},
-		{announce(&b, "n1", 2), fsm.CodeOK},
-		{raise(&b, 2), fsm.CodeOK},
-		{put(confirmed, false), fsm.CodeOK},
-		{put(absent, false), fsm.CodeInvalid},
-		{put(twice, false), fsm.CodeInvalid},
-	} {
-		if got := code(t, s, b.Entry(step.do)); got != step.want {
-			t.Errorf("step %d: code %d, want %d", i, got, step.want)
-		}
-	}
-	if p, _ := s.Pipeline("ml", "train"); !p.IsConfirmed("A") || !p.IsConfirmed("B") || p.IsConfirmed("C") {
-		t.Errorf("confirmed are %v", p.Confirmed)
-	}
-}
-
 // One record raises the level, after every member has announced it.
 func TestLevelRaise(t *testing.T) {
 	var b fsmtest.Builder

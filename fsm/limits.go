@@ -7,7 +7,7 @@ import "time"
 const (
 	MaxEntry    = 256 << 10 // bytes of records after which the leader begins another entry
 	MaxRecord   = 1 << 20   // bytes of one encoded command
-	MaxRefs     = 1024      // references, audit records, and objects in the read set of one command; see CountsAt
+	MaxRefs     = 1024      // references, audit records, and objects in the read set of one command
 	MaxName     = 1024      // bytes in the name of an object
 	MaxRecords  = 4096      // records in one entry
 	MaxVersions = 100       // versions that are kept of one secret; one more removes the oldest
@@ -19,28 +19,11 @@ const (
 	MaxConsumers     = 20_000                    // registered consumers
 	MaxConsumersEach = 2000                      // of one principal
 	MaxConsumerID    = 128                       // bytes
-	MaxUses          = MaxPipelineVariables + 64 // secrets of one consumer: those of a pipeline and of a request; see CountsAt
+	MaxUses          = MaxPipelineVariables + 64 // secrets of one consumer: those of a pipeline and of a request
 	MaxRecipients    = 100                       // named recipients of one value; further ones are counted together
 
 	MaxWraps = 1 << 31 // data keys that one key generation wraps (random 96-bit nonces, NIST SP 800-38D section 8.3)
 )
-
-// Counts are the limits that depend on the feature level.
-type Counts struct{ Refs, Variables, Uses int }
-
-// CountsAt returns MaxRefs, MaxPipelineVariables and MaxUses as they are at a feature level.
-func CountsAt(level uint32) Counts {
-	if level < 4 {
-		return Counts{Refs: 256, Variables: 64, Uses: 64}
-	}
-	return Counts{Refs: MaxRefs, Variables: MaxPipelineVariables, Uses: MaxUses}
-}
-
-// TooManyRefs reports whether n references, audit records or reads are too many for one command. Most commands have few,
-// and then level is not called.
-func TooManyRefs(n int, level func() uint32) bool {
-	return n > CountsAt(1).Refs && n > CountsAt(level()).Refs
-}
 
 // MaxKeys lets RootRenew, which has every key generation, fit in one record. A generation takes at most 183 bytes there: purpose
 // "vault/" and 64 characters with its head 72, two generations 10, ciphertext 61 with its head 63, creation, wraps, live and change

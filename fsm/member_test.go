@@ -438,7 +438,7 @@ func TestManyCheckpoints(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.ok(w.do(&fsm.Checkpoint{
-			Origin: "hizo/x", Size: size, Root: root[:], Time: 5, Signatures: []fsm.Signature{{Node: "n1", Signature: []byte("a")}},
+			Origin: "hizo/x", Size: size, Root: root[:], Time: w.Now(), Signatures: []fsm.Signature{{Node: "n1", Signature: []byte("a")}},
 		}))
 		want = append(want, size)
 	}

@@ -17,9 +17,6 @@ type Pipeline struct {
 	Created     int64
 	MAC         []byte
 	Changed     uint64
-	// Confirmed are the names of variables that a SecurityEngineer has allowed, sorted. It came with feature level 2. Older pipelines
-	// have names that PipelineOwners chose.
-	Confirmed []string
 }
 
 // PipelineVariable is one variable of a run. Without Reference and SealedValue, the job's own configuration holds the sealed
@@ -116,27 +113,7 @@ func (p Pipeline) MACBody() []byte {
 	for _, k := range p.Keys {
 		t = t.bytes(k.ID).bytes(k.Salt).number(uint64(k.Generation)).number(uint64(k.Created)).number(uint64(k.Until))
 	}
-	t = t.number(uint64(p.Offline))
-	if len(p.Confirmed) > 0 { // without them, the MAC is the same as that of an older build
-		t = t.texts(p.Confirmed)
-	}
-	return t
-}
-
-// firstForm implements grown.
-func (p *Pipeline) firstForm() any {
-	if len(p.Confirmed) > 0 {
-		return nil
-	}
-	return []any{p.Vault, p.Name, p.Identities, p.Variables, p.Keys, p.Offline, p.Created, p.MAC, p.Changed}
-}
-
-// firstForm implements grown.
-func (b *PipelinePut) firstForm() any {
-	if p := b.Pipeline.firstForm(); p != nil {
-		return []any{p, b.Create}
-	}
-	return nil
+	return t.number(uint64(p.Offline))
 }
 
 // MACDomain of a revocation.
@@ -206,10 +183,4 @@ func (p *Pipeline) Variable(name string) (PipelineVariable, bool) {
 		return PipelineVariable{}, false
 	}
 	return p.Variables[i], true
-}
-
-// IsConfirmed reports whether a SecurityEngineer has allowed a variable of this name. Nobody else can set a reference.
-func (p *Pipeline) IsConfirmed(name string) bool {
-	v, _ := p.Variable(name)
-	return v.Reference != "" || slices.Contains(p.Confirmed, name)
 }

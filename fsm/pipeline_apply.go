@@ -24,11 +24,6 @@ func (p *Pipeline) valid() bool {
 			return false
 		}
 	}
-	for i, name := range p.Confirmed {
-		if _, exists := p.Variable(name); !exists || i > 0 && p.Confirmed[i-1] >= name {
-			return false
-		}
-	}
 	for i := range p.Keys {
 		k, last := &p.Keys[i], i == len(p.Keys)-1
 		if len(k.ID) != 16 || len(k.Salt) != 16 || k.Generation == 0 || last != (k.Until == 0) {
@@ -40,7 +35,7 @@ func (p *Pipeline) valid() bool {
 
 func (b *PipelinePut) apply(t *tx) outcome {
 	p := b.Pipeline
-	if !p.valid() || len(p.Variables) > CountsAt(t.level()).Variables {
+	if !p.valid() || len(p.Variables) > MaxPipelineVariables {
 		return refuse(CodeInvalid)
 	}
 	name := ObjPipeline(p.Vault, p.Name)

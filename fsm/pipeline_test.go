@@ -95,7 +95,7 @@ func TestMalformedPipelines(t *testing.T) {
 			p.Variables = []fsm.PipelineVariable{{Name: "A", Reference: "hizo://", SealedValue: []byte("x")}}
 		},
 		"offline for long":   func(p *fsm.Pipeline) { p.Offline = fsm.MaxPipelineOffline + 1 },
-		"too many variables": func(p *fsm.Pipeline) { p.Variables = many(fsm.CountsAt(1).Variables + 1) },
+		"too many variables": func(p *fsm.Pipeline) { p.Variables = many(fsm.MaxPipelineVariables + 1) },
 		"too much sealed": func(p *fsm.Pipeline) {
 			p.Variables = []fsm.PipelineVariable{{Name: "A", SealedValue: make([]byte, fsm.MaxPipelineSealed+1)}}
 		},
@@ -106,7 +106,7 @@ func TestMalformedPipelines(t *testing.T) {
 		w.want(fsm.CodeInvalid, w.pipeline(p, true))
 	}
 	p := fsmtest.Pipeline("ml", "train", "train")
-	p.Variables = many(fsm.CountsAt(1).Variables)
+	p.Variables = many(fsm.MaxPipelineVariables)
 	w.ok(w.pipeline(p, true))
 }
 
@@ -151,8 +151,7 @@ func TestRevokedSealsAreNotReleased(t *testing.T) {
 	}
 }
 
-// A log from before level 4 must give the same answers as it did then.
-func TestLargePipelinesNeedTheirLevel(t *testing.T) {
+func TestLargePipeline(t *testing.T) {
 	w := newWorld(t)
 	p := fsmtest.Pipeline("ml", "train")
 	w.ok(w.pipeline(p, true), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}))
@@ -162,11 +161,5 @@ func TestLargePipelinesNeedTheirLevel(t *testing.T) {
 		p.Variables = append(p.Variables, fsm.PipelineVariable{Name: names[i]})
 	}
 	allow := &fsm.PipelineUsersSet{Users: []fsm.PipelineUser{{Vault: "ml", Pipeline: "train", Principal: "user/bob"}}}
-	w.ok(w.user("bob"), w.Command("node/n1", "", "", &fsm.MemberUpdate{Member: fsm.Member{ID: "n1", Level: 4}}), w.do(&fsm.LevelRaise{Level: 3}))
-	w.want(fsm.CodeInvalid, w.pipeline(p, false))
-	if size := w.s.AuditSize(); code(t, w.s, w.Entry(w.inject("train", nil, names...))) != fsm.CodeInvalid || w.s.AuditSize() != size {
-		t.Error("512 values at level 3 were released or recorded")
-	}
-	w.want(fsm.CodeLevel, w.do(allow))
-	w.ok(w.do(&fsm.LevelRaise{Level: 4}), w.pipeline(p, false), w.inject("train", nil, names...), w.do(allow))
+	w.ok(w.user("bob"), w.pipeline(p, false), w.inject("train", nil, names...), w.do(allow))
 }

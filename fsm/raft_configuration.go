@@ -25,7 +25,7 @@ func (s *Store) StoreConfiguration(index uint64, configuration raft.Configuratio
 		}
 	}
 	next.Changed = index
-	store := t.cluster() != nil && t.level() >= 2 && s.Index(ObjVoters) < index
+	store := t.cluster() != nil && s.Index(ObjVoters) < index
 	encoded := encodeObject(&next)
 	if store {
 		t.must(batchOf(t).Set([]byte(ObjVoters), encoded, nil))

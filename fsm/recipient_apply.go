@@ -42,7 +42,7 @@ func timeText(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC
 
 // listsRecipients says whether releases of a secret are noted that have no end date.
 func (t *tx) listsRecipients(vault, path string) bool {
-	return t.level() >= 3 && t.lookup(ObjRotation(vault, path)) != nil
+	return t.lookup(ObjRotation(vault, path)) != nil
 }
 
 // recipients returns a copy of the recipients of a secret.
@@ -55,7 +55,7 @@ func (t *tx) recipients(vault, path string) *Recipients {
 
 // beginRecipients records from when on releases are noted. Call it before a rotation is stored.
 func (t *tx) beginRecipients(vault, path string) {
-	if t.level() >= 3 && t.lookup(ObjRotation(vault, path)) == nil && t.lookup(ObjSecret(vault, path)) != nil {
+	if t.lookup(ObjRotation(vault, path)) == nil && t.lookup(ObjSecret(vault, path)) != nil {
 		r := t.recipients(vault, path)
 		r.Current.Since = t.time
 		t.put(objRecipients(vault, path), r)
@@ -64,9 +64,6 @@ func (t *tx) beginRecipients(vault, path string) {
 
 // promoteRecipients makes the recipients of the current value those of the old one.
 func (t *tx) promoteRecipients(r *Rotation) {
-	if t.level() < 3 {
-		return
-	}
 	next := &Recipients{Promoted: r.Attempt.Version}
 	if r.Attempt.Old != 0 {
 		next.Old = t.recipients(r.Vault, r.Path).Current

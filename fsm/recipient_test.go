@@ -14,11 +14,9 @@ var (
 	firstDB   = fsm.Ref{Vault: "ml", Path: "db", Version: 1}
 )
 
-// newListed is a world at the level that lists recipients. It has no rotation yet.
+// newListed is a world without a rotation.
 func newListed(t *testing.T) *rotated {
-	w := &rotated{newWorld(t)}
-	w.ok(announce(w.Builder, "n1", 3), raise(w.Builder, 3))
-	return w
+	return &rotated{newWorld(t)}
 }
 
 // schedule sets a rotation without a grace, which waits one second for consumers.
@@ -119,14 +117,5 @@ func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	w.later(100)
 	if got := w.finish(); !strings.HasSuffix(got, "the last end date has passed") {
 		t.Errorf("the history says %q", got)
-	}
-}
-
-func TestRecipientsNeedTheirLevel(t *testing.T) {
-	w := newRotated(t, nil)
-	w.want(fsm.CodeLevel, w.deliver("workload/train", fsm.Delivery{}, currentDB))
-	w.toPromoted()
-	if got := w.s.Recipients("ml", "db"); got.Promoted != 0 {
-		t.Errorf("stored what older builds can't read: %+v", got)
 	}
 }

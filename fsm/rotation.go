@@ -75,21 +75,10 @@ type Rotation struct {
 	Created  int64
 	Changed  uint64
 
-	Reset bool // the attempt that is requested or under way does not prove the current value; since feature level 3
+	Reset bool // the attempt that is requested or under way does not prove the current value
 }
 
-// firstForm implements grown.
-func (r *Rotation) firstForm() any {
-	if r.Reset {
-		return nil
-	}
-	return []any{
-		r.Vault, r.Path, r.Target, r.Options, r.Every, r.Cron, r.Zone, r.Window, r.Grace, r.Wait, r.Deadline, r.RevokeIssued, r.By, r.MAC,
-		r.Paused, r.Requested, r.NextRun, r.Number, r.Attempt, r.Tries, r.RetryAt, r.Failure, r.FailedAt, r.Created, r.Changed,
-	}
-}
-
-// Stuck reports whether an attempt is under way whose last try has failed. From feature level 3 on, a SecretPut ends such an attempt.
+// Stuck reports whether an attempt is under way whose last try has failed. A SecretPut ends such an attempt.
 func (r *Rotation) Stuck() bool {
 	return r.Attempt.State == RotationGivingUp || r.underWay() && r.Tries > 0
 }
@@ -141,13 +130,6 @@ func (r Rotation) MACBody() []byte {
 // RotationSet stores the schedule of a secret. An attempt that is under way continues with the new settings.
 type RotationSet struct{ Rotation Rotation }
 
-// firstForm implements grown. Only Apply sets Reset, so the command never has it.
-func (b *RotationSet) firstForm() any {
-	r := b.Rotation
-	r.Reset = false
-	return []any{r.firstForm()}
-}
-
 // RotationDelete removes a schedule. While an attempt is under way this takes Force. The new value then stays as a version that
 // is not current, because the server may have it already.
 type RotationDelete struct {
@@ -195,7 +177,7 @@ type RotationFail struct {
 	Message     string // holds no secret value
 	RetryAt     int64
 	GiveUp      bool  // trying again will not help
-	NextRun     int64 // with GiveUp: when the next attempt is due. During an attempt it needs feature level 3, and 0 changes nothing
+	NextRun     int64 // with GiveUp: when the next attempt is due. During an attempt 0 changes nothing
 }
 
 // RotationUse releases the values that the present step needs at the server. Result.Value is []VersionData in the order of Refs.

@@ -114,7 +114,7 @@ func (b *RotationReset) apply(t *tx) outcome {
 // if the attempt goes on.
 func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	have := find[Rotation](t, ObjRotation(vault, path))
-	if t.level() < 3 || have == nil || !have.Stuck() {
+	if have == nil || !have.Stuck() {
 		return ""
 	}
 	r := *have
@@ -260,7 +260,7 @@ func (t *tx) canRetire(r *Rotation) (why string, due bool) {
 	if r.Wait {
 		behind = len(t.lagging(r.Vault, r.Path, r.Attempt.Version))
 	}
-	if why, due = CanRetire(r, t.time, behind); !due || t.level() < 3 {
+	if why, due = CanRetire(r, t.time, behind); !due {
 		return why, due
 	}
 	return t.recipientsAllow(r, why)
@@ -369,7 +369,7 @@ func (b *RotationFail) apply(t *tx) outcome {
 		r.Requested, r.Reset, r.NextRun, r.Tries, r.RetryAt = false, false, b.NextRun, 0, 0
 	case b.From == RotationStaged, b.From == RotationApplied, b.From == RotationVerified:
 		r.Attempt.State, r.Attempt.Since, r.Tries, r.RetryAt = RotationGivingUp, t.time, 0, 0
-		if b.NextRun != 0 && t.level() >= 3 {
+		if b.NextRun != 0 {
 			r.NextRun = b.NextRun
 		}
 	default:

@@ -360,10 +360,10 @@ func TestRotationWaitsForConsumers(t *testing.T) {
 	}{
 		{"moved", func(w *rotated) {
 			w.ok(w.Command("user/alice", "consumer", "run", &fsm.ConsumerAck{ID: "run", Uses: []fsm.Use{{Vault: "ml", Path: "db", Version: 2}}}))
-		}, "all consumers have moved"},
+		}, "all consumers have moved; other runs before 2025-06-15T15:06:40Z are not known"},
 		{"gone", func(w *rotated) {
 			w.ok(w.Command("user/alice", "consumer", "run", &fsm.ConsumerLeave{ID: "run"}))
-		}, "all consumers have moved"},
+		}, "all consumers have moved; other runs before 2025-06-15T15:06:40Z are not known"},
 		{"deadline", func(w *rotated) { w.later(200_000) }, "the deadline has passed; consumers that still use an older version: 1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -392,17 +392,14 @@ func TestRotationWaitsForConsumers(t *testing.T) {
 	}
 }
 
-// Logs of earlier levels replay as they did: there, a put never ends an attempt.
-func TestWaysOutOfARotationNeedTheirLevel(t *testing.T) {
+func TestWaysOutOfARotation(t *testing.T) {
 	w := newRotated(t, nil)
 	put := func(cas int64) fsm.Command {
 		return w.do(&fsm.SecretPut{Vault: "ml", Path: "db", Version: 3, CAS: cas, Data: fsmtest.Sealed("ml", "db", 3)})
 	}
 	reset := &fsm.RotationReset{Vault: "ml", Path: "db"}
-	w.want(fsm.CodeLevel, w.do(reset))
 	w.ok(w.stage(2), w.fail(fsm.RotationStaged, false))
-	w.want(fsm.CodeRotating, put(-1))
-	w.ok(announce(w.Builder, "n1", 3), raise(w.Builder, 3), w.advance(1, 2))
+	w.ok(w.advance(1, 2))
 	w.want(fsm.CodeRotating, put(-1)) // the attempt gets on again
 	w.want(fsm.CodeRotating, w.do(reset))
 	w.ok(w.fail(fsm.RotationApplied, true))

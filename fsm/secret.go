@@ -57,14 +57,6 @@ type storedVersion struct {
 	Fingerprint []byte // of the request, if a SecretPutOnce stored the version
 }
 
-// firstForm implements grown.
-func (v *storedVersion) firstForm() any {
-	if len(v.Fingerprint) > 0 {
-		return nil
-	}
-	return []any{v.Number, v.Created, v.By, v.Deleted, v.Destroyed, v.Size}
-}
-
 func (v *storedVersion) describe(head *Secret) Version {
 	stage := StageOld
 	switch {

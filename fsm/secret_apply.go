@@ -245,7 +245,7 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 	if len(numbers) == 0 {
 		numbers = []uint32{have.Current}
 	}
-	if TooManyRefs(len(numbers), t.level) {
+	if len(numbers) > MaxRefs {
 		return refuse(CodeLimit)
 	}
 	seen := make(map[uint32]bool, len(numbers))

@@ -32,7 +32,7 @@ func (w *world) enactSink(c fsm.SinkChange) {
 }
 
 func TestSinkChangeNeedsTwoPeopleAndADay(t *testing.T) {
-	w := clockWorldAt(t, 5)
+	w := clockWorld(t)
 	start, enact := w.s.Time(), &fsm.SinkEnact{ID: "a"}
 	w.sinkStep(fsm.CodeDenied, &fsm.SinkAtOnce{Change: sinkChange("a", "s")})
 	w.sinkStep(fsm.CodeOK, &fsm.SinkPropose{Change: sinkChange("a", "s")})
@@ -59,7 +59,7 @@ func TestSinkChangeNeedsTwoPeopleAndADay(t *testing.T) {
 }
 
 func TestOnePersonOnlyLengthensTheRetention(t *testing.T) {
-	w := clockWorldAt(t, 5)
+	w := clockWorld(t)
 	w.sinkStep(fsm.CodeDenied, &fsm.Retention{Keep: 90})
 	w.enactSink(fsm.SinkChange{ID: "a", By: "user/ann", Keep: 90})
 	w.sinkStep(fsm.CodeDenied, &fsm.Retention{Keep: 89})
@@ -69,7 +69,7 @@ func TestOnePersonOnlyLengthensTheRetention(t *testing.T) {
 }
 
 func TestSinkCursor(t *testing.T) {
-	w := clockWorldAt(t, 5)
+	w := clockWorld(t)
 	c, at := sinkChange("a", "s"), fsm.SinkCursor{Next: 3}
 	w.enactSink(c)
 	w.sinkStep(fsm.CodeInvalid, &fsm.SinkAdvance{Name: "s", New: fsm.SinkCursor{Next: 1 << 20}})

@@ -63,7 +63,7 @@ type snapshot struct {
 
 const (
 	metaFile   = "meta"
-	metaFormat = 1
+	metaFormat = 2
 	filesDir   = "db"
 	tmpSuffix  = ".tmp"
 )

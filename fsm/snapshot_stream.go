@@ -24,7 +24,7 @@ import (
 
 const (
 	streamMagic      = "HIZOSNAP"
-	streamFormat     = 1
+	streamFormat     = 2
 	streamHeaderSize = len(streamMagic) + 1 + 8 + 8 + 4 + sha256.Size
 	maxManifest      = 64 << 20
 )

@@ -18,8 +18,6 @@ func TestStopEndsOnlyWhatThePrincipalMayHave(t *testing.T) {
 	retire := func() fsm.Command { return w.advance(fsm.RotationPromoted, fsm.RotationRetiring) }
 	finish := func() { w.ok(retire(), w.advance(fsm.RotationRetiring, fsm.RotationRetired)) }
 	w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "thief"}}))
-	w.want(fsm.CodeLevel, stop("workload/thief"))
-	w.ok(announce(w.Builder, "n1", 5), raise(w.Builder, 5))
 
 	promote(2)
 	w.want(fsm.CodeNotFound, stop("workload/nobody"))

@@ -200,7 +200,7 @@ func (s *Store) adopt(db *database) error {
 		return err
 	}
 	s.db, s.position, s.time, s.size, s.edge = db, position, int64(now), size, edge
-	s.packer.since, s.packer.hashed = size, size
+	s.packer.since = size
 	s.history = history
 	s.sweeps = sweeps{}
 	s.cache = newCache(s.cache.limit)
@@ -291,7 +291,7 @@ func loadUint64(r pebble.Reader, key string) (uint64, error) {
 }
 
 // positionFormat is the first byte of the stored position.
-const positionFormat = 1
+const positionFormat = 2
 
 func (p Position) encode() []byte {
 	out := append(make([]byte, 0, 25), positionFormat)

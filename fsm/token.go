@@ -59,14 +59,6 @@ type Login struct {
 	Again bool
 }
 
-// firstForm implements grown.
-func (b *Login) firstForm() any {
-	if b.Again {
-		return nil
-	}
-	return []any{b.Token, b.SecretID, b.ClientKey, b.Certificate, b.Assertion, b.AssertionExpires, b.AssertionIssued}
-}
-
 // TokenRevoke revokes one token (Hash), or all tokens of a principal. With Credentials it also revokes the principal's client
 // certificates and unused secret ids.
 type TokenRevoke struct {

@@ -9,17 +9,6 @@ import (
 // A job may run longer than its login. So a token that has got or renewed a lease stays stored until the lease's maximum. After it has
 // expired, it can renew and revoke leases and log out, and do nothing else. Whatever revokes the token ends that too.
 
-// LongLoginLevel is the feature level from which on expired tokens keep their leases, and Login.Again is known.
-const LongLoginLevel = 4
-
-// firstForm implements grown.
-func (o *storedToken) firstForm() any {
-	if o.LeasesUntil != 0 {
-		return nil
-	}
-	return []any{o.Token, o.Revocations}
-}
-
 // deleteAt is the cluster time at which the token is deleted.
 func (o *storedToken) deleteAt() int64 {
 	return max(o.Token.Expires, o.LeasesUntil) + millis(TokenMemory)
@@ -34,7 +23,7 @@ func (s *Store) LeasesUntil(hash []byte) int64 {
 // holdLease lets the token of this command keep a lease.
 func (t *tx) holdLease(l *Lease) {
 	for _, read := range t.cmd.Reads {
-		if strings.HasPrefix(read.Object, ObjToken(nil)) && t.level() >= LongLoginLevel {
+		if strings.HasPrefix(read.Object, ObjToken(nil)) {
 			t.keepToken(read.Object, l.MaxExpires)
 		}
 	}

@@ -8,11 +8,9 @@ import (
 )
 
 // longWorld has the workload train, which has logged in with a secret id for three hours. Its token is "t".
-func longWorld(t *testing.T, level uint32) *world {
+func longWorld(t *testing.T) *world {
 	w := emptyWorld(t)
-	genesis := w.Genesis()
-	genesis.Body.(*fsm.Genesis).Level, genesis.Body.(*fsm.Genesis).Member.Level = level, level
-	w.ok(genesis, w.Enrol("alice", "a"), w.Vault("ml"), w.Put("ml", "db", 1))
+	w.ok(w.Genesis(), w.Enrol("alice", "a"), w.Vault("ml"), w.Put("ml", "db", 1))
 	w.ok(w.LeaseRole("ml", "db", "rev1", "db1"), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "train"}}),
 		w.do(&fsm.SecretIDPut{SecretID: fsm.SecretID{Hash: fsmtest.HashOf("id"), Workload: "train", Expires: w.Now() + 3*hour}}),
 		w.bySecretID("t", "client", false))
@@ -38,7 +36,7 @@ func (w *world) heldLease() *fsm.LeaseRenew {
 }
 
 func TestExpiredTokenKeepsOnlyItsLeases(t *testing.T) {
-	w := longWorld(t, fsm.LongLoginLevel)
+	w := longWorld(t)
 	renew := w.heldLease()
 	w.later(2*hour + 1)
 	w.want(fsm.CodeOK, w.withToken(renew))
@@ -60,12 +58,6 @@ func TestExpiredTokenKeepsOnlyItsLeases(t *testing.T) {
 	if _, ok := w.s.Token(fsmtest.HashOf("t")); ok {
 		t.Error("the token stayed after its lease's maximum")
 	}
-
-	w = longWorld(t, fsm.LongLoginLevel-1)
-	renew = w.heldLease()
-	w.want(fsm.CodeLevel, w.bySecretID("u", "client", true))
-	w.later(hour)
-	w.want(fsm.CodeExpired, w.withToken(renew))
 }
 
 func TestRevocationEndsLongLogins(t *testing.T) {
@@ -74,7 +66,7 @@ func TestRevocationEndsLongLogins(t *testing.T) {
 		&fsm.PrincipalDisable{Principal: "workload/train", Disabled: true},
 	} {
 		for _, age := range []int64{0, hour} {
-			w := longWorld(t, fsm.LongLoginLevel)
+			w := longWorld(t)
 			renew := w.heldLease()
 			w.later(age)
 			got := w.apply(w.do(revocation), w.withToken(renew), w.bySecretID("u", "client", true))
@@ -86,7 +78,7 @@ func TestRevocationEndsLongLogins(t *testing.T) {
 }
 
 func TestLoginAgainEndsWithTheSecretID(t *testing.T) {
-	w := longWorld(t, fsm.LongLoginLevel)
+	w := longWorld(t)
 	renew := w.heldLease()
 	w.want(fsm.CodeUsed, w.bySecretID("stolen", "thief", true))
 	for token := "t"; len(token) < 4; token += "t" {

@@ -6,9 +6,6 @@ import (
 	"strings"
 )
 
-// UpstreamLevel is the feature level from which on there are upstreams.
-const UpstreamLevel = 6
-
 // Limits of upstreams. They are replicated behaviour, as those in limits.go.
 const (
 	MaxUpstreams       = 256 // of one vault

@@ -4,30 +4,21 @@
 $(TOOLS)/etcd: tools/etcd/go.mod
 	$(GO) -C tools/etcd build -o ../../$@ go.etcd.io/etcd/server/v3
 
-# The builds that bench-throughput compares with. Any commit will do as BEFORE. WITHOUT_HTTP is the last one that had only gRPC.
-BEFORE       ?= a47d082
-WITHOUT_HTTP := 4cd1b82
-$(sort $(TOOLS)/$(BEFORE) $(TOOLS)/$(WITHOUT_HTTP)):
-	rm -rf $@.src && mkdir -p $@.src && git archive $(@F) | tar -x -C $@.src
+# BEFORE=COMMIT adds that commit to bench-throughput and bench-sizing.
+$(TOOLS)/hizod-at-%:
+	rm -rf $@.src && mkdir -p $@.src && git archive $* | tar -x -C $@.src
 	$(GO) -C $@.src build -buildvcs=false -o $(abspath $@) ./cmd/hizod
 	rm -rf $@.src
 
-bench-throughput: hizod $(TOOLS)/etcd $(TOOLS)/$(BEFORE) $(TOOLS)/$(WITHOUT_HTTP) ## Compare the speed with etcd and the commit BEFORE, and write docs/bench.md; ARGS='-bao PATH' adds OpenBao or Vault
+bench-throughput: hizod $(TOOLS)/etcd $(BEFORE:%=$(TOOLS)/hizod-at-%) ## Compare the speed with etcd, and write docs/bench.md; BEFORE=COMMIT adds that commit, ARGS='-bao PATH' adds OpenBao or Vault
 	@tools/install-deps.sh --require softhsm2
 	@$(GO) -C tools/bench build -o ../../$(TOOLS)/bench .
-	$(TOOLS)/bench -hizod bin/hizod -before $(TOOLS)/$(BEFORE) -without-http $(TOOLS)/$(WITHOUT_HTTP) -etcd $(TOOLS)/etcd -dir build/bench -out docs/bench.md $(ARGS)
+	$(TOOLS)/bench -hizod bin/hizod $(BEFORE:%=-before $(TOOLS)/hizod-at-%) -http-cost -etcd $(TOOLS)/etcd -dir build/bench -out docs/bench.md $(ARGS)
 
-bench-http: hizod $(TOOLS)/$(WITHOUT_HTTP) ## Only the part of throughput that compares HTTP with gRPC (3 minutes); PGO=off builds both without a profile
+bench-http: hizod ## Only the part of throughput that compares HTTP with gRPC (3 minutes)
 	@tools/install-deps.sh --require softhsm2
 	@$(GO) -C tools/bench build -o ../../$(TOOLS)/bench .
-	$(TOOLS)/bench -hizod bin/hizod -without-http $(TOOLS)/$(WITHOUT_HTTP) -ops '' -dir build/bench $(ARGS)
-
-bench-profile: ## Profile each node under the load of the benchmark into build/profiles, and write the profile that packages are optimised by
-	rm -rf build/profiles && mkdir -p build/profiles
-	$(GO) build -tags=$(TAGS),profile -o $(TOOLS)/hizod-profile ./cmd/hizod
-	@$(GO) -C tools/bench build -o ../../$(TOOLS)/bench .
-	PROFILES=$(abspath build/profiles) $(TOOLS)/bench -hizod $(TOOLS)/hizod-profile -rounds 1 -duration 6s $(ARGS)
-	$(GO) -C tools/bench run ./merge $(abspath build/profiles)/*.cpu >cmd/hizod/bench.pgo
+	$(TOOLS)/bench -hizod bin/hizod -http-cost -ops '' -dir build/bench $(ARGS)
 
 bench-connect: build ## Measure PostgreSQL directly and through the broker, and fail outside the limits of docs/connect-tests.md
 	api/python/test.sh -e connect -- bench.py $(ARGS)
@@ -65,10 +56,10 @@ $(TOOLS)/sizing-%:
 	$(GO) -C $@.src/tools/bench build -buildvcs=false -o $(abspath $@) ./sizing
 	rm -rf $@.src
 
-bench-sizing: $(TOOLS)/sizing-4cd1b82 ## Measure disk and memory for 1,000,000 secrets and 10,000,000 audit records; ARGS='-secrets 100000'
+bench-sizing: $(BEFORE:%=$(TOOLS)/sizing-%) ## Measure disk and memory for 1,000,000 secrets and 10,000,000 audit records; ARGS='-secrets 100000'
 	@mkdir -p $(TOOLS)
 	@$(GO) -C tools/bench build -o ../../$(TOOLS)/sizing ./sizing
-	$(TOOLS)/sizing -before $< -dir build/sizing $(ARGS)
+	$(TOOLS)/sizing $(addprefix -before ,$^) -dir build/sizing $(ARGS)
 
 bench-audit: ## Search, archive, prune, verify and restore 10,000,000 audit records (10 GB in TMPDIR); ARGS='-records 300000'
 	$(GO) test -vet=off -count=1 -v -timeout 2h ./chaos/retention -run TestLongLog_Slow -records 10000000 $(ARGS)

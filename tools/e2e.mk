@@ -132,4 +132,4 @@ e2e-compose: build ## Run deploy/compose with podman (root)
 
 e2e-dist: dist ## Check that the release is reproducible, and install it
 	@tools/install-deps.sh --require mandoc python3
-	PGO='$(PGO)' deploy/release/test.sh
+	deploy/release/test.sh

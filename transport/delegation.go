@@ -12,7 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -30,9 +29,7 @@ import (
 // memory nor on clocks. Only a node that joins does.
 
 const (
-	// offerDelegation is an ALPN name that is never chosen. A caller lists it to say that it understands delegated keys.
-	offerDelegation = "hizo-delegation/1"
-	delegatedName   = "hizo delegated key" // subject of the certificate
+	delegatedName = "hizo delegated key" // subject of the certificate
 
 	delegationLasts = 4 * time.Hour // before and after it was made, because clocks differ
 	delegateEvery   = time.Hour
@@ -43,18 +40,6 @@ var (
 	errDates      = errors.New("the node's certificate is not valid now; set the clocks of both machines, and check that node's HSM")
 	errTooOften   = errors.New("this member is not approved, or is quarantined, and connects too often")
 )
-
-// AnswerOlderBuilds says whether the cluster may have members that do not understand delegated keys. While it may, every caller can
-// pose as one, and have the identity key sign a handshake. The default is false.
-func (m *Mux) AnswerOlderBuilds(on bool) { m.olderBuilds.Store(on) }
-
-// certificateFor chooses the certificate with which this node answers a caller.
-func (m *Mux) certificateFor(hello *tls.ClientHelloInfo) *tls.Certificate {
-	if m.olderBuilds.Load() && !slices.Contains(hello.SupportedProtos, offerDelegation) {
-		return &m.cert
-	}
-	return m.delegated.Load()
-}
 
 // certify has the identity key sign a key under a name.
 func (m *Mux) certify(public crypto.PublicKey, name string) (*x509.Certificate, error) {
@@ -130,7 +115,7 @@ func (m *Mux) admission(s *Stream, shown *tls.Certificate) ([]byte, error) {
 	if s.proto == protoJoin {
 		peer, member = m.cfg.Directory.ByKey(s.peer.Key)
 	}
-	if !member || shown == &m.cert {
+	if !member {
 		return []byte{admitted}, nil
 	}
 	if !peer.Raft && !peer.Clients { // it may be stolen

@@ -21,7 +21,7 @@ func (k *countedKey) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts)
 	return k.Signer.Sign(rand, digest, opts)
 }
 
-// callWith opens a stream as an older build does, and returns the key of the handshake and the first byte.
+// callWith opens a stream with a certificate, and returns the key of the handshake and the first byte.
 func callWith(to *Mux, cert tls.Certificate) (key [32]byte, first byte, err error) {
 	conn, err := tls.Dial("tcp", to.Addr().String(), &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{cert}, NextProtos: []string{protoPeer}})
 	if err != nil {
@@ -30,17 +30,6 @@ func callWith(to *Mux, cert tls.Certificate) (key [32]byte, first byte, err erro
 	defer conn.Close()
 	err = binary.Read(conn, binary.BigEndian, &first)
 	return Fingerprint(conn.ConnectionState().PeerCertificates[0].PublicKey), first, err
-}
-
-func TestOlderBuildsGetTheIdentityKey(t *testing.T) {
-	dir := &members{}
-	a, b := listen(t, "a", dir), listen(t, "b", dir)
-	for _, on := range []bool{true, false} {
-		b.AnswerOlderBuilds(on)
-		if key, first, err := callWith(b, a.cert); err != nil || (key == b.Key()) != on || (first == admitted) != on {
-			t.Errorf("older builds %v: identity key %v, first byte %d, %v", on, key == b.Key(), first, err)
-		}
-	}
 }
 
 // A thief has copied b's memory, and sits at b's address.

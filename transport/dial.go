@@ -70,7 +70,7 @@ func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error
 	tc := tls.Client(conn, &tls.Config{
 		MinVersion:   tls.VersionTLS13,
 		Certificates: []tls.Certificate{m.cert},
-		NextProtos:   []string{proto, offerDelegation},
+		NextProtos:   []string{proto},
 		// Nodes have no CA. VerifyConnection compares the pinned key, instead of chain, name and dates.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(state tls.ConnectionState) error {

@@ -8,15 +8,10 @@ import (
 
 // Each node tells the others its peer address, in memberlist's metadata:
 //
-//	byte  format, 1
-//	byte  flags    ignored; 0
-//	      uvarint  ignored; 0
+//	byte  format, 2
 //	      length (uvarint) and bytes of the peer address
-//	      length (uvarint) and bytes of another address, ignored; empty
-//
-// Earlier builds sent more, which no node used. They and this build understand each other.
 const (
-	metaFormat  = 1
+	metaFormat  = 2
 	maxMetaAddr = 200 // bytes
 )
 
@@ -27,19 +22,15 @@ func encodeMeta(peerAddr string) ([]byte, error) {
 	if !validAddr(peerAddr) {
 		return nil, ErrMeta
 	}
-	b := binary.AppendUvarint([]byte{metaFormat, 0, 0}, uint64(len(peerAddr)))
-	return append(append(b, peerAddr...), 0), nil
+	b := binary.AppendUvarint([]byte{metaFormat}, uint64(len(peerAddr)))
+	return append(b, peerAddr...), nil
 }
 
 func decodeMeta(b []byte) (peerAddr string, err error) {
 	if len(b) < 2 || b[0] != metaFormat {
 		return "", ErrMeta
 	}
-	_, skip := binary.Uvarint(b[2:])
-	if skip <= 0 {
-		return "", ErrMeta
-	}
-	b = b[2+skip:]
+	b = b[1:]
 	size, n := binary.Uvarint(b)
 	if n <= 0 || size > maxMetaAddr || size > uint64(len(b)-n) {
 		return "", ErrMeta

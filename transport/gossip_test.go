@@ -2,7 +2,6 @@ package transport
 
 import (
 	"bytes"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -293,17 +292,12 @@ func TestMetaGolden(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := "01000003683a3100"; fmt.Sprintf("%x", got) != want {
+	if want := "0203683a31"; fmt.Sprintf("%x", got) != want {
 		t.Errorf("encoded as %x, want %s", got, want)
 	}
 	b, err := encodeMeta(strings.Repeat("x", maxMetaAddr))
 	if err != nil || len(b) > memberlist.MetaMaxSize {
 		t.Errorf("the longest has %d bytes, %v", len(b), err)
-	}
-	// As earlier builds say it, with a client address, flags and a position.
-	earlier, _ := hex.DecodeString("0101ac0203683a3104683a3232")
-	if addr, err := decodeMeta(earlier); addr != "h:1" || err != nil {
-		t.Errorf("an earlier build's address came out as %q, %v", addr, err)
 	}
 }
 

@@ -57,9 +57,8 @@ type Mux struct {
 	server *tls.Config
 	cert   tls.Certificate // of the identity key
 
-	delegated   atomic.Pointer[tls.Certificate] // of the key in memory that answers callers
-	olderBuilds atomic.Bool
-	untrusted   sync.Map // id to *rate.Limiter: confirmations for members without rights
+	delegated atomic.Pointer[tls.Certificate] // of the key in memory that answers callers
+	untrusted sync.Map                        // id to *rate.Limiter: confirmations for members without rights
 
 	raft, peers, joiners *lane
 	passing              *lane        // streams on which members pass on clients
@@ -243,8 +242,8 @@ func (m *Mux) handshake(conn net.Conn) {
 	defer cancel()
 	var shown *tls.Certificate
 	conf := m.server.Clone()
-	conf.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-		shown = m.certificateFor(hello)
+	conf.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+		shown = m.delegated.Load()
 		return shown, nil
 	}
 	tc := tls.Server(conn, conf)

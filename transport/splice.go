@@ -195,7 +195,7 @@ func (s *Splicer) present() *path {
 		return nil
 	}
 	if port != "" {
-		s.log.Warn("clients are passed on to the leader's client port, so the leader sees this node's address instead of theirs: this node is not approved yet, or the leader's hizod is older",
+		s.log.Warn("clients are passed on to the leader's client port, so the leader sees this node's address instead of theirs: this node is not approved yet",
 			"leader", id, "address", port)
 	}
 	s.path = newPath(s.cfg.Mux, id, port)

@@ -321,7 +321,7 @@ func TestSpliceIsBounded(t *testing.T) {
 	}
 }
 
-// The client port of an older leader may lead back here, as that of a load balancer does. This node then serves the client.
+// The client port of a leader may lead back here, as that of a load balancer does. This node then serves the client.
 func TestSpliceServesItsOwnConnections(t *testing.T) {
 	var dir members
 	var leader leadership

@@ -45,8 +45,7 @@ func joinPages(request, all proto.Message, get func(request, page proto.Message)
 		if err := get(ask.Interface(), page.Interface()); err != nil {
 			return err
 		}
-		// A node of a release without pages sends the whole list. During an upgrade it may become the leader between two pages.
-		if cursor == "" || !page.Has(next) {
+		if cursor == "" {
 			proto.Reset(all)
 		}
 		cursor = page.Get(next).String()

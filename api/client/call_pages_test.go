@@ -13,16 +13,15 @@ import (
 func TestJoinPages(t *testing.T) {
 	a, b := &hizov1.Vault{Name: "a"}, &hizov1.Vault{Name: "b"}
 	whole := &hizov1.ListVaultsResponse{Vaults: []*hizov1.Vault{a, b}}
-	first := &hizov1.ListVaultsResponse{Vaults: []*hizov1.Vault{a}, Next: new("a")}
+	first := &hizov1.ListVaultsResponse{Vaults: []*hizov1.Vault{a}, Next: "a"}
 	type pages map[string]*hizov1.ListVaultsResponse // by cursor
 	for name, tt := range map[string]struct {
 		pages pages
 		err   error
 	}{
-		"two pages":                        {pages: pages{"": first, "a": {Vaults: []*hizov1.Vault{b}, Next: new("")}}},
-		"an older node":                    {pages: pages{"": whole}},
-		"an older node becomes the leader": {pages: pages{"": first, "a": whole}},
-		"the second page fails":            {pages{"": first}, io.EOF},
+		"two pages":             {pages: pages{"": first, "a": {Vaults: []*hizov1.Vault{b}}}},
+		"one page":              {pages: pages{"": whole}},
+		"the second page fails": {pages{"": first}, io.EOF},
 	} {
 		request, all := &hizov1.ListVaultsRequest{}, &hizov1.ListVaultsResponse{}
 		err := joinPages(request, all, func(request, page proto.Message) error {

@@ -6,9 +6,6 @@ import (
 	"iter"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/hizo/hizo/api/hizov1"
 )
 
@@ -43,25 +40,6 @@ func (c *Client) followOnce(ctx context.Context, req *hizov1.RotationRequest, yi
 	if e, ok := errors.AsType[*Error](err); ok && begun && ctx.Err() == nil && judge(e) != final {
 		return true
 	}
-	if status.Code(err) == codes.Unimplemented {
-		c.pollRotation(ctx, req, yield)
-	} else {
-		yield(nil, err)
-	}
+	yield(nil, err)
 	return false
-}
-
-// pollRotation serves a leader of an older release. Its states have no consumers, and a history only between attempts.
-func (c *Client) pollRotation(ctx context.Context, req *hizov1.RotationRequest, yield func(*hizov1.FollowRotationResponse, error) bool) {
-	for show := (&hizov1.ShowRotationRequest{Vault: req.GetVault(), Path: req.GetPath()}); ; {
-		r, err := c.Rotations().Show(ctx, show)
-		state := &hizov1.FollowRotationResponse{Rotation: r}
-		if err == nil && r.GetVersion() == 0 {
-			state.History, err = c.Rotations().History(ctx, req)
-		}
-		if !yield(state, err) || err != nil {
-			return
-		}
-		show.After = r.GetRevision()
-	}
 }

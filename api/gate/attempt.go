@@ -9,7 +9,7 @@ import (
 // FirstAttempt is for a call whose effect lies outside of the log. It has the cluster remember a short, public note under the
 // call's request id, and returns the note of the first attempt with that id.
 //
-// If the cluster can't remember, this attempt counts as the first: without a request id, below feature level 5, or if the log takes
+// If the cluster can't remember, this attempt counts as the first: without a request id, or if the log takes
 // no such entry. So the call still works on a leader that is in trouble.
 func (a *Answer) FirstAttempt(ctx context.Context, note string) string {
 	id, err := requestID(ctx, a.Now)
@@ -21,8 +21,6 @@ func (a *Answer) FirstAttempt(ctx context.Context, note string) string {
 	if first, known := a.Store.Remembered(cmd.Principal, id); known {
 		return string(first.Fingerprint)
 	}
-	if a.Store.Level() >= cmd.Kind().Since {
-		_, _ = a.gate.node.Propose(ctx, cmd)
-	}
+	_, _ = a.gate.node.Propose(ctx, cmd)
 	return note
 }

@@ -254,9 +254,8 @@ func (g *Gate) prepare(ctx context.Context, c *Call, r *Round) (err error) {
 			return err
 		}
 	}
-	if fsm.TooManyRefs(len(r.Subjects), r.Store.Level) {
-		level := r.Store.Level()
-		return apierror.Invalid("request", "at feature level %d a request is about at most %d values: split it", level, fsm.CountsAt(level).Refs)
+	if len(r.Subjects) > fsm.MaxRefs {
+		return apierror.Invalid("request", "a request is about at most %d values: split it", fsm.MaxRefs)
 	}
 	return nil
 }

@@ -232,7 +232,7 @@ func (g *Gate) logIn(ctx context.Context, l *Login, r *Round) (*hizov1.LoginResp
 		token.Issuer, token.IssuerMade = p.Issuer.Name, p.Issuer.Made
 		token.Binding, token.BindingMade, token.Claims = p.Binding.Name, p.Binding.Made, p.Claims
 	}
-	if l.Certificate != nil && r.Store.Level() >= 2 {
+	if l.Certificate != nil {
 		token.Claims = []fsm.Claim{{Name: fsm.ClaimCertificate, Value: hex.EncodeToString(l.Certificate)}}
 		token.BindingMade = r.Store.Origin(fsm.ObjCertificate(l.Certificate)).Made
 	}

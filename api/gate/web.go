@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/hizo/hizo/api/apierror"
-	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/fsm"
 )
@@ -43,8 +41,6 @@ func (r *Round) asSession(account name.Principal, token *fsm.Token) error {
 		return nil
 	case account.Kind != name.KindUser:
 		return errLogin()
-	case r.Store.Level() < 5: // an older leader would take the token at its gRPC port
-		return apierror.Newf(hizov1.ReasonLevel, "the web page needs feature level 5: upgrade hizod on all nodes")
 	}
 	token.Method, token.Expires, token.MaxExpires = MethodWeb, r.Now+SessionIdle.Milliseconds(), r.Now+SessionMax.Milliseconds()
 	return nil

@@ -185,7 +185,7 @@ func (x *Backup) GetPlace() string {
 
 type ListBackupsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -231,7 +231,7 @@ type ListBackupsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Backups       []*Backup              `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
 	Place         string                 `protobuf:"bytes,2,opt,name=place,proto3" json:"place,omitempty"`
-	Next          *string                `protobuf:"bytes,3,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
+	Next          string                 `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -281,8 +281,8 @@ func (x *ListBackupsResponse) GetPlace() string {
 }
 
 func (x *ListBackupsResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -308,12 +308,11 @@ const file_hizov1_backup_proto_rawDesc = "" +
 	"\x05place\x18\v \x01(\tR\x05place\"9\n" +
 	"\x12ListBackupsRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"x\n" +
+	"\x06_after\"j\n" +
 	"\x13ListBackupsResponse\x12)\n" +
 	"\abackups\x18\x01 \x03(\v2\x0f.hizo.v1.BackupR\abackups\x12\x14\n" +
-	"\x05place\x18\x02 \x01(\tR\x05place\x12\x17\n" +
-	"\x04next\x18\x03 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next2\x9d\x01\n" +
+	"\x05place\x18\x02 \x01(\tR\x05place\x12\x12\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next2\x9d\x01\n" +
 	"\rBackupService\x12=\n" +
 	"\fCreateBackup\x12\x1c.hizo.v1.CreateBackupRequest\x1a\x0f.hizo.v1.Backup\x12M\n" +
 	"\vListBackups\x12\x1b.hizo.v1.ListBackupsRequest\x1a\x1c.hizo.v1.ListBackupsResponse\"\x03\x90\x02\x01B(Z&github.com/hizo/hizo/api/hizov1;hizov1b\x06proto3"
@@ -356,7 +355,6 @@ func file_hizov1_backup_proto_init() {
 		return
 	}
 	file_hizov1_backup_proto_msgTypes[2].OneofWrappers = []any{}
-	file_hizov1_backup_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -892,7 +892,7 @@ func (x *Vault) GetCreatedUnix() int64 {
 
 type ListVaultsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -937,7 +937,7 @@ func (x *ListVaultsRequest) GetAfter() string {
 type ListVaultsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vaults        []*Vault               `protobuf:"bytes,1,rep,name=vaults,proto3" json:"vaults,omitempty"`
-	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -980,8 +980,8 @@ func (x *ListVaultsResponse) GetVaults() []*Vault {
 }
 
 func (x *ListVaultsResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -997,10 +997,10 @@ type PutRequest struct {
 	// Refuse with CONFLICT and the detail "dropped_fields" if the current version has fields that the request lacks.
 	RefuseDrop bool `protobuf:"varint,5,opt,name=refuse_drop,json=refuseDrop,proto3" json:"refuse_drop,omitempty"`
 	// The fields whose values are JSON other than a string: a number, true, false, a list, an object, or no bytes for null. The
-	// cluster only remembers this for Reveal. It needs feature level 4.
+	// cluster only remembers this for Reveal.
 	JsonFields []string `protobuf:"bytes,6,rep,name=json_fields,json=jsonFields,proto3" json:"json_fields,omitempty"`
 	AllowEmpty bool     `protobuf:"varint,7,opt,name=allow_empty,json=allowEmpty,proto3" json:"allow_empty,omitempty"` // the version may have no fields
-	// For writers that can't keep a request id over their retries; only with cas, and from feature level 5. If this caller stored
+	// For writers that can't keep a request id over their retries; only with cas. If this caller stored
 	// version cas + 1 in the last five minutes by an equal request, retry_key included, that version is the answer.
 	RetryKey      string `protobuf:"bytes,8,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2646,7 +2646,7 @@ func (x *ShowIdentityResponse) GetMore() bool {
 type StopIdentityRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Principal     string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
-	Rotate        []string               `protobuf:"bytes,2,rep,name=rotate,proto3" json:"rotate,omitempty"` // at most 100 of VAULT/PATH; those without a rotation are skipped. Needs feature level 5
+	Rotate        []string               `protobuf:"bytes,2,rep,name=rotate,proto3" json:"rotate,omitempty"` // at most 100 of VAULT/PATH; those without a rotation are skipped
 	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2706,7 +2706,7 @@ func (x *StopIdentityRequest) GetReason() string {
 type ListGrantsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
+	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2759,10 +2759,9 @@ type Grant struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// KIND/NAME: secret-id, certificate, join-token, password, binding, issuer or policy.
 	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Allows        string `protobuf:"bytes,2,opt,name=allows,proto3" json:"allows,omitempty"`                                  // for people: "workload/train logs in"
-	ExpiresUnix   int64  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`    // 0: never
-	UsedUnix      int64  `protobuf:"varint,4,opt,name=used_unix,json=usedUnix,proto3" json:"used_unix,omitempty"`             // last use; 0: none is known
-	MakerUnknown  bool   `protobuf:"varint,5,opt,name=maker_unknown,json=makerUnknown,proto3" json:"maker_unknown,omitempty"` // it is older than the records of who made it, so it may be somebody else's
+	Allows        string `protobuf:"bytes,2,opt,name=allows,proto3" json:"allows,omitempty"`                               // for people: "workload/train logs in"
+	ExpiresUnix   int64  `protobuf:"varint,3,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // 0: never
+	UsedUnix      int64  `protobuf:"varint,4,opt,name=used_unix,json=usedUnix,proto3" json:"used_unix,omitempty"`          // last use; 0: none is known
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2825,18 +2824,11 @@ func (x *Grant) GetUsedUnix() int64 {
 	return 0
 }
 
-func (x *Grant) GetMakerUnknown() bool {
-	if x != nil {
-		return x.MakerUnknown
-	}
-	return false
-}
-
 type ListGrantsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Grants        []*Grant               `protobuf:"bytes,1,rep,name=grants,proto3" json:"grants,omitempty"`
-	More          bool                   `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`      // only from releases without pages: end some of these, and ask again
-	Next          *string                `protobuf:"bytes,3,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
+	More          bool                   `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"` // only from releases without pages: end some of these, and ask again
+	Next          string                 `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`  // "": this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2886,8 +2878,8 @@ func (x *ListGrantsResponse) GetMore() bool {
 }
 
 func (x *ListGrantsResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -3186,7 +3178,7 @@ func (x *Identity) GetRoles() []string {
 
 type ListIdentitiesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3231,7 +3223,7 @@ func (x *ListIdentitiesRequest) GetAfter() string {
 type ListIdentitiesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Identities    []*Identity            `protobuf:"bytes,1,rep,name=identities,proto3" json:"identities,omitempty"`
-	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3274,8 +3266,8 @@ func (x *ListIdentitiesResponse) GetIdentities() []*Identity {
 }
 
 func (x *ListIdentitiesResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -3430,7 +3422,7 @@ func (x *RoleResponse) GetRoles() []string {
 
 type ListRolesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3475,7 +3467,7 @@ func (x *ListRolesRequest) GetAfter() string {
 type ListRolesResponse struct {
 	state         protoimpl.MessageState       `protogen:"open.v1"`
 	Bindings      []*ListRolesResponse_Binding `protobuf:"bytes,1,rep,name=bindings,proto3" json:"bindings,omitempty"`
-	Next          *string                      `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
+	Next          string                       `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3518,8 +3510,8 @@ func (x *ListRolesResponse) GetBindings() []*ListRolesResponse_Binding {
 }
 
 func (x *ListRolesResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -3572,7 +3564,7 @@ type CreateSecretIDRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Workload      string                 `protobuf:"bytes,1,opt,name=workload,proto3" json:"workload,omitempty"`
 	TtlSeconds    int64                  `protobuf:"varint,2,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"` // 0: 1 h
-	Uses          uint32                 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`                               // how many logins it gives; 0: one. More than one needs feature level 5
+	Uses          uint32                 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`                               // how many logins it gives; 0: one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4002,7 +3994,7 @@ func (x *Policy) GetCreatedUnix() int64 {
 
 type ListPoliciesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4047,7 +4039,7 @@ func (x *ListPoliciesRequest) GetAfter() string {
 type ListPoliciesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Policies      []*Policy              `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
-	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4090,8 +4082,8 @@ func (x *ListPoliciesResponse) GetPolicies() []*Policy {
 }
 
 func (x *ListPoliciesResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -8714,11 +8706,10 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fcreated_unix\x18\x03 \x01(\x03R\vcreatedUnix\"8\n" +
 	"\x11ListVaultsRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"^\n" +
+	"\x06_after\"P\n" +
 	"\x12ListVaultsResponse\x12&\n" +
-	"\x06vaults\x18\x01 \x03(\v2\x0e.hizo.v1.VaultR\x06vaults\x12\x17\n" +
-	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"\xb5\x03\n" +
+	"\x06vaults\x18\x01 \x03(\v2\x0e.hizo.v1.VaultR\x06vaults\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\xb5\x03\n" +
 	"\n" +
 	"PutRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
@@ -8951,18 +8942,16 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x11ListGrantsRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x19\n" +
 	"\x05after\x18\x02 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"\x98\x01\n" +
+	"\x06_after\"s\n" +
 	"\x05Grant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06allows\x18\x02 \x01(\tR\x06allows\x12!\n" +
 	"\fexpires_unix\x18\x03 \x01(\x03R\vexpiresUnix\x12\x1b\n" +
-	"\tused_unix\x18\x04 \x01(\x03R\busedUnix\x12#\n" +
-	"\rmaker_unknown\x18\x05 \x01(\bR\fmakerUnknown\"r\n" +
+	"\tused_unix\x18\x04 \x01(\x03R\busedUnix\"d\n" +
 	"\x12ListGrantsResponse\x12&\n" +
 	"\x06grants\x18\x01 \x03(\v2\x0e.hizo.v1.GrantR\x06grants\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\x12\x17\n" +
-	"\x04next\x18\x03 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\";\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\x12\x12\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\";\n" +
 	"\x0fEndGrantRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x14\n" +
 	"\x05grant\x18\x02 \x01(\tR\x05grant\"\x12\n" +
@@ -8984,13 +8973,12 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x05roles\x18\x04 \x03(\tR\x05roles\"<\n" +
 	"\x15ListIdentitiesRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"m\n" +
+	"\x06_after\"_\n" +
 	"\x16ListIdentitiesResponse\x121\n" +
 	"\n" +
 	"identities\x18\x01 \x03(\v2\x11.hizo.v1.IdentityR\n" +
-	"identities\x12\x17\n" +
-	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"<\n" +
+	"identities\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"<\n" +
 	"\x0eDisableRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06enable\x18\x02 \x01(\bR\x06enable\"5\n" +
@@ -9001,16 +8989,15 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x05roles\x18\x01 \x03(\tR\x05roles\"7\n" +
 	"\x10ListRolesRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"\xe5\x01\n" +
+	"\x06_after\"\xd7\x01\n" +
 	"\x11ListRolesResponse\x12>\n" +
-	"\bbindings\x18\x01 \x03(\v2\".hizo.v1.ListRolesResponse.BindingR\bbindings\x12\x17\n" +
-	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01\x1an\n" +
+	"\bbindings\x18\x01 \x03(\v2\".hizo.v1.ListRolesResponse.BindingR\bbindings\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\x1an\n" +
 	"\aBinding\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x1c\n" +
 	"\tprincipal\x18\x02 \x01(\tR\tprincipal\x12\x0e\n" +
 	"\x02by\x18\x03 \x01(\tR\x02by\x12!\n" +
-	"\fcreated_unix\x18\x04 \x01(\x03R\vcreatedUnixB\a\n" +
-	"\x05_next\"+\n" +
+	"\fcreated_unix\x18\x04 \x01(\x03R\vcreatedUnix\"+\n" +
 	"\x15CreateWorkloadRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"h\n" +
 	"\x15CreateSecretIDRequest\x12\x1a\n" +
@@ -9043,11 +9030,10 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fcreated_unix\x18\x05 \x01(\x03R\vcreatedUnix\":\n" +
 	"\x13ListPoliciesRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"e\n" +
+	"\x06_after\"W\n" +
 	"\x14ListPoliciesResponse\x12+\n" +
-	"\bpolicies\x18\x01 \x03(\v2\x0f.hizo.v1.PolicyR\bpolicies\x12\x17\n" +
-	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"&\n" +
+	"\bpolicies\x18\x01 \x03(\v2\x0f.hizo.v1.PolicyR\bpolicies\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"&\n" +
 	"\x10GetPolicyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\")\n" +
 	"\x13DeletePolicyRequest\x12\x12\n" +
@@ -9806,17 +9792,12 @@ func file_hizov1_hizo_proto_init() {
 	}
 	file_hizov1_access_proto_init()
 	file_hizov1_hizo_proto_msgTypes[14].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[15].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[16].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[17].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[41].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[43].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[49].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[50].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[54].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[55].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[65].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[66].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[77].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[80].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[83].OneofWrappers = []any{}

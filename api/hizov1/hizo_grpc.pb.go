@@ -630,11 +630,10 @@ type SecretServiceClient interface {
 	Delete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
 	Undelete(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
 	Destroy(ctx context.Context, in *ChangeVersionsRequest, opts ...grpc.CallOption) (*ChangeVersionsResponse, error)
-	// Purge destroys all versions and forgets the path, so the next Put stores version 1. It needs the right to destroy and feature
-	// level 5. It fails with CONFLICT while a rotation, a lease role or a running consumer uses the secret.
+	// Purge destroys all versions and forgets the path, so the next Put stores version 1. It needs the right to destroy.
+	// It fails with CONFLICT while a rotation, a lease role or a running consumer uses the secret.
 	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error)
-	// PutMetadata changes the custom metadata of a path, which need not have a version yet. It needs the right to put and feature
-	// level 5.
+	// PutMetadata changes the custom metadata of a path, which need not have a version yet. It needs the right to put.
 	PutMetadata(ctx context.Context, in *PutMetadataRequest, opts ...grpc.CallOption) (*PutMetadataResponse, error)
 }
 
@@ -798,11 +797,10 @@ type SecretServiceServer interface {
 	Delete(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
 	Undelete(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
 	Destroy(context.Context, *ChangeVersionsRequest) (*ChangeVersionsResponse, error)
-	// Purge destroys all versions and forgets the path, so the next Put stores version 1. It needs the right to destroy and feature
-	// level 5. It fails with CONFLICT while a rotation, a lease role or a running consumer uses the secret.
+	// Purge destroys all versions and forgets the path, so the next Put stores version 1. It needs the right to destroy.
+	// It fails with CONFLICT while a rotation, a lease role or a running consumer uses the secret.
 	Purge(context.Context, *PurgeRequest) (*PurgeResponse, error)
-	// PutMetadata changes the custom metadata of a path, which need not have a version yet. It needs the right to put and feature
-	// level 5.
+	// PutMetadata changes the custom metadata of a path, which need not have a version yet. It needs the right to put.
 	PutMetadata(context.Context, *PutMetadataRequest) (*PutMetadataResponse, error)
 	mustEmbedUnimplementedSecretServiceServer()
 }

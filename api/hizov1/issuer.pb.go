@@ -234,7 +234,7 @@ func (x *PutIssuerRequest) GetEndLogins() bool {
 
 type ListIssuersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -279,7 +279,7 @@ func (x *ListIssuersRequest) GetAfter() string {
 type ListIssuersResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Issuers       []*Issuer              `protobuf:"bytes,1,rep,name=issuers,proto3" json:"issuers,omitempty"`
-	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -322,8 +322,8 @@ func (x *ListIssuersResponse) GetIssuers() []*Issuer {
 }
 
 func (x *ListIssuersResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -515,7 +515,6 @@ type Binding struct {
 	MaxTtlSeconds int64                  `protobuf:"varint,7,opt,name=max_ttl_seconds,json=maxTtlSeconds,proto3" json:"max_ttl_seconds,omitempty"` // 0 in a request: 1 h
 	By            string                 `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`                                               // answers only, as those below
 	CreatedUnix   int64                  `protobuf:"varint,9,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	Warning       string                 `protobuf:"bytes,10,opt,name=warning,proto3" json:"warning,omitempty"` // an older release accepted the binding, and strangers can fulfil it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -613,13 +612,6 @@ func (x *Binding) GetCreatedUnix() int64 {
 	return 0
 }
 
-func (x *Binding) GetWarning() string {
-	if x != nil {
-		return x.Warning
-	}
-	return ""
-}
-
 type PutBindingRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Binding       *Binding               `protobuf:"bytes,1,opt,name=binding,proto3" json:"binding,omitempty"`
@@ -666,7 +658,7 @@ func (x *PutBindingRequest) GetBinding() *Binding {
 
 type ListBindingsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -711,7 +703,7 @@ func (x *ListBindingsRequest) GetAfter() string {
 type ListBindingsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Bindings      []*Binding             `protobuf:"bytes,1,rep,name=bindings,proto3" json:"bindings,omitempty"`
-	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -754,8 +746,8 @@ func (x *ListBindingsResponse) GetBindings() []*Binding {
 }
 
 func (x *ListBindingsResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -1087,11 +1079,10 @@ const file_hizov1_issuer_proto_rawDesc = "" +
 	"end_logins\x18\x02 \x01(\bR\tendLogins\"9\n" +
 	"\x12ListIssuersRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"b\n" +
+	"\x06_after\"T\n" +
 	"\x13ListIssuersResponse\x12)\n" +
-	"\aissuers\x18\x01 \x03(\v2\x0f.hizo.v1.IssuerR\aissuers\x12\x17\n" +
-	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"&\n" +
+	"\aissuers\x18\x01 \x03(\v2\x0f.hizo.v1.IssuerR\aissuers\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"&\n" +
 	"\x10GetIssuerRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\")\n" +
 	"\x13DeleteIssuerRequest\x12\x12\n" +
@@ -1099,7 +1090,7 @@ const file_hizov1_issuer_proto_rawDesc = "" +
 	"\x14DeleteIssuerResponse\"1\n" +
 	"\x05Claim\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value\"\xa0\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\x86\x02\n" +
 	"\aBinding\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06issuer\x18\x02 \x01(\tR\x06issuer\x12\x1a\n" +
@@ -1109,18 +1100,15 @@ const file_hizov1_issuer_proto_rawDesc = "" +
 	"\x05carry\x18\x06 \x03(\tR\x05carry\x12&\n" +
 	"\x0fmax_ttl_seconds\x18\a \x01(\x03R\rmaxTtlSeconds\x12\x0e\n" +
 	"\x02by\x18\b \x01(\tR\x02by\x12!\n" +
-	"\fcreated_unix\x18\t \x01(\x03R\vcreatedUnix\x12\x18\n" +
-	"\awarning\x18\n" +
-	" \x01(\tR\awarning\"?\n" +
+	"\fcreated_unix\x18\t \x01(\x03R\vcreatedUnix\"?\n" +
 	"\x11PutBindingRequest\x12*\n" +
 	"\abinding\x18\x01 \x01(\v2\x10.hizo.v1.BindingR\abinding\":\n" +
 	"\x13ListBindingsRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"f\n" +
+	"\x06_after\"X\n" +
 	"\x14ListBindingsResponse\x12,\n" +
-	"\bbindings\x18\x01 \x03(\v2\x10.hizo.v1.BindingR\bbindings\x12\x17\n" +
-	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"'\n" +
+	"\bbindings\x18\x01 \x03(\v2\x10.hizo.v1.BindingR\bbindings\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"'\n" +
 	"\x11GetBindingRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"*\n" +
 	"\x14DeleteBindingRequest\x12\x12\n" +
@@ -1222,9 +1210,7 @@ func file_hizov1_issuer_proto_init() {
 		return
 	}
 	file_hizov1_issuer_proto_msgTypes[2].OneofWrappers = []any{}
-	file_hizov1_issuer_proto_msgTypes[3].OneofWrappers = []any{}
 	file_hizov1_issuer_proto_msgTypes[10].OneofWrappers = []any{}
-	file_hizov1_issuer_proto_msgTypes[11].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -378,7 +378,7 @@ func (x *KeyRotation) GetLastUnix() int64 {
 
 type ListKeyRotationsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -424,7 +424,7 @@ type ListKeyRotationsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rotations     []*KeyRotation         `protobuf:"bytes,1,rep,name=rotations,proto3" json:"rotations,omitempty"`
 	Vaults        []*VaultKeys           `protobuf:"bytes,2,rep,name=vaults,proto3" json:"vaults,omitempty"`
-	Next          *string                `protobuf:"bytes,3,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
+	Next          string                 `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -474,8 +474,8 @@ func (x *ListKeyRotationsResponse) GetVaults() []*VaultKeys {
 }
 
 func (x *ListKeyRotationsResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -899,12 +899,11 @@ const file_hizov1_keys_proto_rawDesc = "" +
 	"\tlast_unix\x18\x05 \x01(\x03R\blastUnix\">\n" +
 	"\x17ListKeyRotationsRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"\x9c\x01\n" +
+	"\x06_after\"\x8e\x01\n" +
 	"\x18ListKeyRotationsResponse\x122\n" +
 	"\trotations\x18\x01 \x03(\v2\x14.hizo.v1.KeyRotationR\trotations\x12*\n" +
-	"\x06vaults\x18\x02 \x03(\v2\x12.hizo.v1.VaultKeysR\x06vaults\x12\x17\n" +
-	"\x04next\x18\x03 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"\xba\x01\n" +
+	"\x06vaults\x18\x02 \x03(\v2\x12.hizo.v1.VaultKeysR\x06vaults\x12\x12\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xba\x01\n" +
 	"\tVaultKeys\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12%\n" +
 	"\x0ekey_generation\x18\x02 \x01(\rR\rkeyGeneration\x12\x1b\n" +
@@ -1002,7 +1001,6 @@ func file_hizov1_keys_proto_init() {
 		return
 	}
 	file_hizov1_keys_proto_msgTypes[6].OneofWrappers = []any{}
-	file_hizov1_keys_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

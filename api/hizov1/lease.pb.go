@@ -302,7 +302,7 @@ func (x *LeaseRoleRequest) GetName() string {
 type ListLeaseRolesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
+	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -354,7 +354,7 @@ func (x *ListLeaseRolesRequest) GetAfter() string {
 type ListLeaseRolesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Roles         []*LeaseRole           `protobuf:"bytes,1,rep,name=roles,proto3" json:"roles,omitempty"`
-	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -397,8 +397,8 @@ func (x *ListLeaseRolesResponse) GetRoles() []*LeaseRole {
 }
 
 func (x *ListLeaseRolesResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -1347,11 +1347,10 @@ const file_hizov1_lease_proto_rawDesc = "" +
 	"\x15ListLeaseRolesRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x19\n" +
 	"\x05after\x18\x02 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"d\n" +
+	"\x06_after\"V\n" +
 	"\x16ListLeaseRolesResponse\x12(\n" +
-	"\x05roles\x18\x01 \x03(\v2\x12.hizo.v1.LeaseRoleR\x05roles\x12\x17\n" +
-	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"\x19\n" +
+	"\x05roles\x18\x01 \x03(\v2\x12.hizo.v1.LeaseRoleR\x05roles\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\x19\n" +
 	"\x17DeleteLeaseRoleResponse\"\xd3\x01\n" +
 	"\x11IssueLeaseRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
@@ -1523,7 +1522,6 @@ func file_hizov1_lease_proto_init() {
 		return
 	}
 	file_hizov1_lease_proto_msgTypes[3].OneofWrappers = []any{}
-	file_hizov1_lease_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -139,10 +139,9 @@ func (x *Pipeline) GetAudiences() map[string]uint32 {
 
 type PipelineVariable struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                // "*" with the reference hizo://VAULT/PATH#*: all fields under their names
-	Reference     string                 `protobuf:"bytes,2,opt,name=reference,proto3" json:"reference,omitempty"`      // hizo://…; empty: the variable is sealed
-	Seal          string                 `protobuf:"bytes,3,opt,name=seal,proto3" json:"seal,omitempty"`                // hizo:v1:… that the pipeline keeps; if reference and seal are empty, the job brings the sealed value
-	Unconfirmed   bool                   `protobuf:"varint,4,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // no SecurityEngineer has allowed this name yet, so PipelineOwners can't change it; ignored in requests
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`           // "*" with the reference hizo://VAULT/PATH#*: all fields under their names
+	Reference     string                 `protobuf:"bytes,2,opt,name=reference,proto3" json:"reference,omitempty"` // hizo://…; empty: the variable is sealed
+	Seal          string                 `protobuf:"bytes,3,opt,name=seal,proto3" json:"seal,omitempty"`           // hizo:v1:… that the pipeline keeps; if reference and seal are empty, the job brings the sealed value
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -196,13 +195,6 @@ func (x *PipelineVariable) GetSeal() string {
 		return x.Seal
 	}
 	return ""
-}
-
-func (x *PipelineVariable) GetUnconfirmed() bool {
-	if x != nil {
-		return x.Unconfirmed
-	}
-	return false
 }
 
 type PipelineKey struct {
@@ -719,7 +711,6 @@ type SetVariablesRequest struct {
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Set           []*PipelineVariable    `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty"`
 	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`                                       // names, or hizo://VAULT/PATH#*
-	Confirm       []string               `protobuf:"bytes,5,rep,name=confirm,proto3" json:"confirm,omitempty"`                                   // names that PipelineOwners may change from now on
 	AllowReserved bool                   `protobuf:"varint,6,opt,name=allow_reserved,json=allowReserved,proto3" json:"allow_reserved,omitempty"` // references in set may have names such as PATH; it does not hold for the fields of #*
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -779,13 +770,6 @@ func (x *SetVariablesRequest) GetSet() []*PipelineVariable {
 func (x *SetVariablesRequest) GetUnset() []string {
 	if x != nil {
 		return x.Unset
-	}
-	return nil
-}
-
-func (x *SetVariablesRequest) GetConfirm() []string {
-	if x != nil {
-		return x.Confirm
 	}
 	return nil
 }
@@ -1268,7 +1252,6 @@ type ListPipelinesResponse_Item struct {
 	Identities    uint32                 `protobuf:"varint,3,opt,name=identities,proto3" json:"identities,omitempty"`
 	Variables     uint32                 `protobuf:"varint,4,opt,name=variables,proto3" json:"variables,omitempty"`
 	CreatedUnix   int64                  `protobuf:"varint,5,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	Unconfirmed   uint32                 `protobuf:"varint,6,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // of the variables
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1334,13 +1317,6 @@ func (x *ListPipelinesResponse_Item) GetVariables() uint32 {
 func (x *ListPipelinesResponse_Item) GetCreatedUnix() int64 {
 	if x != nil {
 		return x.CreatedUnix
-	}
-	return 0
-}
-
-func (x *ListPipelinesResponse_Item) GetUnconfirmed() uint32 {
-	if x != nil {
-		return x.Unconfirmed
 	}
 	return 0
 }
@@ -1494,12 +1470,11 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	" \x03(\v2 .hizo.v1.Pipeline.AudiencesEntryR\taudiences\x1a<\n" +
 	"\x0eAudiencesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"z\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"X\n" +
 	"\x10PipelineVariable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\treference\x18\x02 \x01(\tR\treference\x12\x12\n" +
-	"\x04seal\x18\x03 \x01(\tR\x04seal\x12 \n" +
-	"\vunconfirmed\x18\x04 \x01(\bR\vunconfirmed\"_\n" +
+	"\x04seal\x18\x03 \x01(\tR\x04seal\"_\n" +
 	"\vPipelineKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12!\n" +
 	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\x12\x1d\n" +
@@ -1514,10 +1489,10 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\x14ListPipelinesRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\tR\x05after\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\rR\x05limit\"\x9c\x02\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\"\xfa\x01\n" +
 	"\x15ListPipelinesResponse\x129\n" +
 	"\x05items\x18\x01 \x03(\v2#.hizo.v1.ListPipelinesResponse.ItemR\x05items\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\x1a\xb3\x01\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\x1a\x91\x01\n" +
 	"\x04Item\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1e\n" +
@@ -1525,8 +1500,7 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"identities\x18\x03 \x01(\rR\n" +
 	"identities\x12\x1c\n" +
 	"\tvariables\x18\x04 \x01(\rR\tvariables\x12!\n" +
-	"\fcreated_unix\x18\x05 \x01(\x03R\vcreatedUnix\x12 \n" +
-	"\vunconfirmed\x18\x06 \x01(\rR\vunconfirmed\">\n" +
+	"\fcreated_unix\x18\x05 \x01(\x03R\vcreatedUnix\">\n" +
 	"\x12GetPipelineRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"A\n" +
@@ -1543,13 +1517,12 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
 	"\x05users\x18\x03 \x03(\tR\x05users\x12\x16\n" +
-	"\x06remove\x18\x04 \x01(\bR\x06remove\"\xc3\x01\n" +
+	"\x06remove\x18\x04 \x01(\bR\x06remove\"\xa9\x01\n" +
 	"\x13SetVariablesRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12+\n" +
 	"\x03set\x18\x03 \x03(\v2\x19.hizo.v1.PipelineVariableR\x03set\x12\x14\n" +
-	"\x05unset\x18\x04 \x03(\tR\x05unset\x12\x18\n" +
-	"\aconfirm\x18\x05 \x03(\tR\aconfirm\x12%\n" +
+	"\x05unset\x18\x04 \x03(\tR\x05unset\x12%\n" +
 	"\x0eallow_reserved\x18\x06 \x01(\bR\rallowReserved\"W\n" +
 	"\x11SetOfflineRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +

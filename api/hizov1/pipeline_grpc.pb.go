@@ -52,8 +52,8 @@ type PipelineServiceClient interface {
 	// SetUsers lets people run the pipeline under their own login, or takes that back. Only the role SecurityEngineer may call it.
 	// Such a person names the pipeline in the metadata key hizo-pipeline of each call of a run.
 	SetUsers(ctx context.Context, in *SetUsersRequest, opts ...grpc.CallOption) (*Pipeline, error)
-	// SetVariables sets, removes and confirms variables. Only the role SecurityEngineer may add a variable, confirm one, and set or
-	// remove a reference. A PipelineOwner may change and remove sealed values of variables that are confirmed.
+	// SetVariables sets and removes variables. Only the role SecurityEngineer may add a variable, and set or
+	// remove a reference. A PipelineOwner may change and remove sealed values.
 	SetVariables(ctx context.Context, in *SetVariablesRequest, opts ...grpc.CallOption) (*Pipeline, error)
 	// SetOffline sets how long a machine that runs the pipeline may keep its values. Only the role SecurityEngineer may call it.
 	SetOffline(ctx context.Context, in *SetOfflineRequest, opts ...grpc.CallOption) (*Pipeline, error)
@@ -224,8 +224,8 @@ type PipelineServiceServer interface {
 	// SetUsers lets people run the pipeline under their own login, or takes that back. Only the role SecurityEngineer may call it.
 	// Such a person names the pipeline in the metadata key hizo-pipeline of each call of a run.
 	SetUsers(context.Context, *SetUsersRequest) (*Pipeline, error)
-	// SetVariables sets, removes and confirms variables. Only the role SecurityEngineer may add a variable, confirm one, and set or
-	// remove a reference. A PipelineOwner may change and remove sealed values of variables that are confirmed.
+	// SetVariables sets and removes variables. Only the role SecurityEngineer may add a variable, and set or
+	// remove a reference. A PipelineOwner may change and remove sealed values.
 	SetVariables(context.Context, *SetVariablesRequest) (*Pipeline, error)
 	// SetOffline sets how long a machine that runs the pipeline may keep its values. Only the role SecurityEngineer may call it.
 	SetOffline(context.Context, *SetOfflineRequest) (*Pipeline, error)

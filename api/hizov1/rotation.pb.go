@@ -338,7 +338,7 @@ func (x *FollowRotationResponse) GetMoreConsumers() bool {
 type ListRotationsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`       // empty: of all vaults
-	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
+	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -390,7 +390,7 @@ func (x *ListRotationsRequest) GetAfter() string {
 type ListRotationsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rotations     []*Rotation            `protobuf:"bytes,1,rep,name=rotations,proto3" json:"rotations,omitempty"`
-	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -433,8 +433,8 @@ func (x *ListRotationsResponse) GetRotations() []*Rotation {
 }
 
 func (x *ListRotationsResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -1424,11 +1424,10 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x14ListRotationsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x19\n" +
 	"\x05after\x18\x02 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"j\n" +
+	"\x06_after\"\\\n" +
 	"\x15ListRotationsResponse\x12/\n" +
-	"\trotations\x18\x01 \x03(\v2\x11.hizo.v1.RotationR\trotations\x12\x17\n" +
-	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"W\n" +
+	"\trotations\x18\x01 \x03(\v2\x11.hizo.v1.RotationR\trotations\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"W\n" +
 	"\x15DeleteRotationRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -1610,7 +1609,6 @@ func file_hizov1_rotation_proto_init() {
 		return
 	}
 	file_hizov1_rotation_proto_msgTypes[4].OneofWrappers = []any{}
-	file_hizov1_rotation_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

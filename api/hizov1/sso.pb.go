@@ -398,7 +398,7 @@ func (x *ListAccountsRequest) GetAfter() string {
 type ListAccountsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Accounts      []*SSOAccount          `protobuf:"bytes,1,rep,name=accounts,proto3" json:"accounts,omitempty"`
-	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // empty on the last page
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // empty on the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -441,8 +441,8 @@ func (x *ListAccountsResponse) GetAccounts() []*SSOAccount {
 }
 
 func (x *ListAccountsResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -973,11 +973,10 @@ const file_hizov1_sso_proto_rawDesc = "" +
 	"\fcreated_unix\x18\x04 \x01(\x03R\vcreatedUnix\":\n" +
 	"\x13ListAccountsRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"i\n" +
+	"\x06_after\"[\n" +
 	"\x14ListAccountsResponse\x12/\n" +
-	"\baccounts\x18\x01 \x03(\v2\x13.hizo.v1.SSOAccountR\baccounts\x12\x17\n" +
-	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"#\n" +
+	"\baccounts\x18\x01 \x03(\v2\x13.hizo.v1.SSOAccountR\baccounts\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"#\n" +
 	"\rUnbindRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\"\x10\n" +
 	"\x0eUnbindResponse\"\x10\n" +
@@ -1091,7 +1090,6 @@ func file_hizov1_sso_proto_init() {
 	}
 	file_hizov1_hizo_proto_init()
 	file_hizov1_sso_proto_msgTypes[6].OneofWrappers = []any{}
-	file_hizov1_sso_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -315,7 +315,7 @@ func (*DeleteUpstreamResponse) Descriptor() ([]byte, []int) {
 type ListUpstreamsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // "": the first page; then next of the page before. Not set: the whole list, or an error
+	After         *string                `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -367,7 +367,7 @@ func (x *ListUpstreamsRequest) GetAfter() string {
 type ListUpstreamsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Upstreams     []*Upstream            `protobuf:"bytes,1,rep,name=upstreams,proto3" json:"upstreams,omitempty"`
-	Next          *string                `protobuf:"bytes,2,opt,name=next,proto3,oneof" json:"next,omitempty"` // "": this is the last page. Not set: this is the whole list
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -410,8 +410,8 @@ func (x *ListUpstreamsResponse) GetUpstreams() []*Upstream {
 }
 
 func (x *ListUpstreamsResponse) GetNext() string {
-	if x != nil && x.Next != nil {
-		return *x.Next
+	if x != nil {
+		return x.Next
 	}
 	return ""
 }
@@ -901,11 +901,10 @@ const file_hizov1_upstream_proto_rawDesc = "" +
 	"\x14ListUpstreamsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x19\n" +
 	"\x05after\x18\x02 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"j\n" +
+	"\x06_after\"\\\n" +
 	"\x15ListUpstreamsResponse\x12/\n" +
-	"\tupstreams\x18\x01 \x03(\v2\x11.hizo.v1.UpstreamR\tupstreams\x12\x17\n" +
-	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"\x9b\x01\n" +
+	"\tupstreams\x18\x01 \x03(\v2\x11.hizo.v1.UpstreamR\tupstreams\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\x9b\x01\n" +
 	"\x16ReleaseUpstreamRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12#\n" +
@@ -1015,7 +1014,6 @@ func file_hizov1_upstream_proto_init() {
 		return
 	}
 	file_hizov1_upstream_proto_msgTypes[4].OneofWrappers = []any{}
-	file_hizov1_upstream_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

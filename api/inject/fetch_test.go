@@ -113,7 +113,7 @@ func TestFetchBelievesNothing(t *testing.T) {
 	}
 }
 
-// An end date is never later than the cluster has recorded, by either clock. An older server records none.
+// An end date is never later than the cluster has recorded, by either clock.
 func TestFetchNeedsTheEndDateOnRecord(t *testing.T) {
 	fetch := func(recorded int64) (*inject.Values, error) {
 		cluster := &liar{t: t, change: func(r *hizov1.InjectResponse) { r.UntilUnix = recorded }}

@@ -69,8 +69,6 @@ type rule struct {
 	readsTime   bool // reads the time, or the context as a whole
 	readsFields bool // reads attributes of entities
 
-	readsConfirmed bool
-
 	bounds func() (narrow, wide *rule) // of a rule that varies; see assuming
 }
 
@@ -151,12 +149,6 @@ func Permits(source Source) (permits bool, forbids string, err error) {
 	return permits, forbids, err
 }
 
-// ReadsConfirmed reports whether a valid policy reads context.confirmed, which builds below feature level 5 do not know.
-func ReadsConfirmed(source Source) bool {
-	list, _ := parse(source.Name, source.Text)
-	return slices.ContainsFunc(list, func(p *cedar.Policy) bool { return newRule("", p).readsConfirmed })
-}
-
 // PolicyOf is the name of the policy that a statement of a decision belongs to.
 func PolicyOf(statement string) string {
 	name, _, _ := strings.Cut(statement, "#")
@@ -201,7 +193,6 @@ func (r *rule) note(expression ast.IsNode) {
 
 // noteField notes that the rule reads a field of a value. It reports whether the value has to be inspected too.
 func (r *rule) noteField(of ast.IsNode, field string) bool {
-	r.readsConfirmed = r.readsConfirmed || field == "confirmed" // no entity has such an attribute
 	if v, ok := of.(ast.NodeTypeVariable); !ok || v.Name != "context" {
 		r.readsFields = true
 		return true

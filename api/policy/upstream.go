@@ -2,9 +2,7 @@ package policy
 
 import (
 	"regexp"
-	"slices"
 
-	"github.com/cedar-policy/cedar-go"
 	"github.com/cedar-policy/cedar-go/types"
 )
 
@@ -55,9 +53,3 @@ func (r *rule) coversConnect() bool {
 }
 
 var upstreamWords = regexp.MustCompile(`Hizo::Upstream\b|Hizo::Action::"connect"`)
-
-// NamesUpstreams reports whether a valid policy speaks of upstreams, which builds below feature level 6 do not know.
-func NamesUpstreams(source Source) bool {
-	list, _ := parse(source.Name, source.Text)
-	return slices.ContainsFunc(list, func(p *cedar.Policy) bool { return upstreamWords.Match(p.MarshalCedar()) })
-}

@@ -4,7 +4,7 @@
 //
 // A backup is one file:
 //
-//	hizo-backup-v1 LF
+//	hizo-backup-v2 LF
 //	header                    one line of JSON (Header)
 //	chunk …                   length (4, big endian) ‖ AES-256-GCM of up to 64 KiB; only the last may be shorter
 //	0                         4 bytes, the end of the chunks
@@ -43,7 +43,8 @@ import (
 )
 
 const (
-	magic     = "hizo-backup-v1\n"
+	magic     = "hizo-backup-v2\n"
+	oldMagic  = "hizo-backup-v1\n" // of builds from before the first release
 	chunkSize = 64 << 10
 	maxHeader = 64 << 10
 	maxProof  = 64 << 20
@@ -52,6 +53,10 @@ const (
 var (
 	// ErrDamaged says that a file is not a complete backup. It was cut or changed, or is no backup at all.
 	ErrDamaged = errors.New("the backup is damaged")
+	// ErrOldFormat says that a build from before the first release wrote the file.
+	ErrOldFormat = errors.New("an older build wrote this backup, and this build cannot read it. " +
+		"Restore it with the older build and run `hizo secret export`, " +
+		"then create a new cluster and run `hizo secret import`")
 	// ErrFormat says that a newer release wrote the file.
 	ErrFormat = errors.New("the backup has a format that this release does not know: use the release that made it, or a newer one")
 )
@@ -281,6 +286,9 @@ func NewReader(r io.Reader) (*Reader, error) {
 	begin := make([]byte, len(magic))
 	if _, err := io.ReadFull(e.in, begin); err != nil {
 		return nil, e.short(err, "it ends in its first line")
+	}
+	if string(begin) == oldMagic {
+		return nil, ErrOldFormat
 	}
 	if string(begin) != magic {
 		if bytes.HasPrefix(begin, []byte("hizo-backup-v")) {

@@ -112,7 +112,7 @@ func TestFileHoldsTheState(t *testing.T) {
 
 // Files of the first release must stay readable. If this test has to change, the format has changed.
 func TestFormatIsGolden(t *testing.T) {
-	path := filepath.Join("testdata", "v1"+backup.Suffix)
+	path := filepath.Join("testdata", "v2"+backup.Suffix)
 	body := state(70_000)
 	if *update {
 		if err := os.WriteFile(path, write(t, body), 0o644); err != nil {
@@ -126,7 +126,7 @@ func TestFormatIsGolden(t *testing.T) {
 	if got, err := read(t, file); err != nil || !bytes.Equal(got, body) {
 		t.Fatalf("%d bytes come back, %v", len(got), err)
 	}
-	if !bytes.HasPrefix(file, []byte("hizo-backup-v1\n{\"cluster\":\"000102030405060708090a0b0c0d0e0f\",")) {
+	if !bytes.HasPrefix(file, []byte("hizo-backup-v2\n{\"cluster\":\"000102030405060708090a0b0c0d0e0f\",")) {
 		t.Error("the file does not say what it is")
 	}
 	r, err := backup.NewReader(bytes.NewReader(file))
@@ -146,7 +146,7 @@ func TestFormatIsGolden(t *testing.T) {
 func TestChunksKnowTheirPosition(t *testing.T) {
 	body := state(4 << 16)
 	file := write(t, body)
-	start := bytes.IndexByte(file[len("hizo-backup-v1\n"):], '\n') + len("hizo-backup-v1\n") + 1
+	start := bytes.IndexByte(file[len("hizo-backup-v2\n"):], '\n') + len("hizo-backup-v2\n") + 1
 	const chunk = 4 + 64<<10 + 29
 	at := func(i int) []byte { return file[start+i*chunk : start+(i+1)*chunk] }
 	for name, chunks := range map[string][]int{
@@ -174,7 +174,7 @@ func TestChunksKnowTheirPosition(t *testing.T) {
 // Reading any file either fails, or gives values that are written as the same file again.
 func FuzzReader(f *testing.F) {
 	f.Add(write(f, state(100)))
-	f.Add([]byte("hizo-backup-v1\n{}\n"))
+	f.Add([]byte("hizo-backup-v2\n{}\n"))
 	f.Add([]byte("hizo-backup-v2\n"))
 	f.Fuzz(func(t *testing.T, file []byte) {
 		r, err := backup.NewReader(bytes.NewReader(file))

@@ -39,20 +39,15 @@ func measure(b *testing.B, write func(i int) error) {
 // BenchmarkAppend appends entries of the sizes that 1 and 64 clients cause. Its figures include the moves to bbolt.
 func BenchmarkAppend(b *testing.B) {
 	for _, size := range []int{400, 12000} {
-		for _, journal := range []bool{false, true} {
-			b.Run(fmt.Sprintf("bytes=%d/journal=%v", size, journal), func(b *testing.B) {
-				s, err := Open(filepath.Join(b.TempDir(), "raft.db"), Config{})
-				if err == nil && journal {
-					err = s.UseJournal()
-				}
-				if err != nil {
-					b.Fatal(err)
-				}
-				defer s.Close()
-				data := make([]byte, size)
-				measure(b, func(i int) error { return s.StoreLog(&raft.Log{Index: uint64(i + 1), Term: 1, Data: data}) })
-			})
-		}
+		b.Run(fmt.Sprintf("bytes=%d", size), func(b *testing.B) {
+			s, err := Open(filepath.Join(b.TempDir(), "raft.db"), Config{})
+			if err != nil {
+				b.Fatal(err)
+			}
+			defer s.Close()
+			data := make([]byte, size)
+			measure(b, func(i int) error { return s.StoreLog(&raft.Log{Index: uint64(i + 1), Term: 1, Data: data}) })
+		})
 	}
 }
 

@@ -17,8 +17,9 @@ import (
 //	entry         Extensions = caller's extensions ‖ crc (4 bytes, big endian) ‖ format (1 byte)
 //	stable value  value = caller's value ‖ crc (4 bytes, big endian) ‖ format (1 byte)
 const (
-	sumFormat = 1
-	sumSize   = 5
+	sumFormat    = 2
+	oldSumFormat = 1 // of builds from before the first release
+	sumSize      = 5
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

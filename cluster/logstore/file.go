@@ -75,10 +75,28 @@ func create(path string, lock time.Duration) error {
 	return durable.SyncDir(filepath.Dir(path))
 }
 
-// inspect reads and checks the database and its journal before either is written. bbolt itself does not handle damage: it panics
-// on a damaged page, partly in a goroutine of its own where the panic cannot be recovered. It causes a memory fault on a page
-// that is missing at the end of the file. And it takes an empty file for a new database.
-func inspect(path string, size int64, lock time.Duration) (held marks, err error) {
+// HasOldFormat reports whether a build from before the first release wrote the log at path. It
+// writes nothing. The result is false if the log is missing, damaged or in use; Open reports that.
+func HasOldFormat(path string) (old bool) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return false
+	}
+	_ = viewFile(path, info.Size(), time.Millisecond, func(tx *bbolt.Tx) error {
+		if conf := tx.Bucket([]byte("conf")); conf != nil {
+			term := conf.Get(keyCurrentTerm) // Raft writes it at each start
+			old = len(term) == 8+sumSize && term[len(term)-1] == oldSumFormat
+		}
+		return nil
+	})
+	return old
+}
+
+// viewFile calls view in a read-only transaction. bbolt itself does not handle damage: it panics on
+// a damaged page, partly in a goroutine of its own where the panic cannot be recovered. It causes a
+// memory fault on a page that is missing at the end of the file. And it takes an empty file for a
+// new database.
+func viewFile(path string, size int64, lock time.Duration, view func(*bbolt.Tx) error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
@@ -86,18 +104,25 @@ func inspect(path string, size int64, lock time.Duration) (held marks, err error
 		}
 	}()
 	if size < int64(2*os.Getpagesize()) {
-		return held, &CorruptError{Path: path, Err: fmt.Errorf("the file has only %d bytes", size)}
+		return &CorruptError{Path: path, Err: fmt.Errorf("the file has only %d bytes", size)}
 	}
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: lock})
 	if err != nil {
-		return held, openError(path, err)
+		return openError(path, err)
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
-	var anchored []byte
-	err = db.View(func(tx *bbolt.Tx) error {
+	return db.View(func(tx *bbolt.Tx) error {
 		if tx.Size() > size {
 			return &CorruptError{Path: path, Err: fmt.Errorf("the file has %d of %d bytes", size, tx.Size())}
 		}
+		return view(tx)
+	})
+}
+
+// inspect reads and checks the database and its journal before either is written.
+func inspect(path string, size int64, lock time.Duration) (held marks, err error) {
+	var anchored []byte
+	err = viewFile(path, size, lock, func(tx *bbolt.Tx) error {
 		return tx.ForEach(func(name []byte, bucket *bbolt.Bucket) error {
 			var before []byte
 			return bucket.ForEach(func(k, v []byte) error {

@@ -24,8 +24,6 @@ const (
 // Appends fill one half of the file, while a goroutine moves the entries of the other half to bbolt. A move stores the entries
 // first and the anchor second. After a crash between the two, the next start stores the same entries again. That is harmless,
 // because no entry is deleted or replaced before the anchor has passed its record.
-//
-// Without a file, all calls go to bbolt.
 type journal struct {
 	backend
 	path  string // of the database
@@ -48,28 +46,8 @@ type journal struct {
 	broken  error       // a failed append may still be in the file
 }
 
-// UseJournal has appends go through a journal, from now on and after each later Open. Builds without a journal can't open the log
-// afterwards. After an error the log works as before, and the call may be repeated.
-func (s *Store) UseJournal() error {
-	if err := s.guard("add a journal to", func() error { return s.journal.create(block + JournalBytes) }); err != nil {
-		return fmt.Errorf("create the journal of raft log %s: %w", s.path, err)
-	}
-	return nil
-}
-
-// HasJournal reports whether appends go through a journal.
-func (s *Store) HasJournal() bool {
-	s.journal.writing.Lock()
-	defer s.journal.writing.Unlock()
-	return s.journal.file != nil
-}
-
+// create gives a new database a journal of size bytes.
 func (j *journal) create(size int) error {
-	j.writing.Lock()
-	defer j.writing.Unlock()
-	if j.file != nil {
-		return nil
-	}
 	a, err := createJournal(j.path, size)
 	if err != nil {
 		return err
@@ -82,10 +60,14 @@ func (j *journal) create(size int) error {
 	return err
 }
 
-// open moves the entries of the database's journal to bbolt, if it has one, and adds them to held.
-func (j *journal) open(held *marks) error {
+// open moves the entries of the database's journal to bbolt, and adds them to held. A new database
+// gets a journal of size bytes.
+func (j *journal) open(held *marks, size int) error {
 	stored, err := j.backend.Get(keyAnchor)
 	if isNotFound(err) {
+		if err := j.create(size); err != nil {
+			return fmt.Errorf("create the journal of raft log %s: %w", j.path, err)
+		}
 		return nil
 	}
 	if err != nil {

@@ -28,8 +28,6 @@ const (
 	journalMagic = "hizo journal 1\n"
 	recordHead   = 36
 	entryHead    = 25
-	// anchorFormat differs from sumFormat, so that a build without a journal refuses the database.
-	anchorFormat = 2
 )
 
 var keyAnchor = []byte("Journal")
@@ -46,7 +44,7 @@ type anchor struct {
 func (a anchor) encode() []byte {
 	b := binary.BigEndian.AppendUint64(a.id[:], uint64(a.size))
 	b = binary.BigEndian.AppendUint64(b, a.next)
-	return append(binary.BigEndian.AppendUint32(b, stableSum(keyAnchor, b)), anchorFormat)
+	return appendSum(b, stableSum(keyAnchor, b))
 }
 
 func decodeAnchor(b []byte) (anchor, error) {

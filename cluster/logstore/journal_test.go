@@ -15,6 +15,9 @@ import (
 // smallJournal is the size of a journal with four blocks in each half.
 const smallJournal = 9 * block
 
+// fullJournal is the size of a journal that no record fits in, so that all appends go to bbolt.
+const fullJournal = block + 2
+
 // faultyFile is a journal whose writes are the operation "journal" of a faulty.
 type faultyFile struct {
 	syncedFile
@@ -27,9 +30,8 @@ func (f faultyFile) WriteAt(b []byte, at int64) (n int, err error) {
 }
 
 func openJournal(t *testing.T, cfg Config) (*Store, *faulty) {
-	s, f := openFaulty(t, path(t), cfg)
-	must(t, s.journal.create(smallJournal))
-	return s, f
+	cfg.journalSize = smallJournal
+	return openFaulty(t, path(t), cfg)
 }
 
 func appendEach(t *testing.T, s *Store, from, to uint64) {
@@ -79,29 +81,22 @@ func assertLog(t *testing.T, s *Store, from, to uint64, want string) {
 	}
 }
 
-func TestJournalContinuesAnOldLog(t *testing.T) {
-	s, f := openFaulty(t, path(t), Config{})
-	appendEach(t, s, 1, 2)
-	if crashed(t, s).HasJournal() || imageOf(s.path).journal != nil {
-		t.Fatal("there is a journal that nobody has asked for")
-	}
-	for _, persisted := range []bool{false, true, false} {
+// A start that fails while it creates the journal leaves files that the next start completes.
+func TestJournalIsCreatedAfterAFailedStart(t *testing.T) {
+	for _, persisted := range []bool{false, true} {
+		p, f := path(t), &faulty{}
 		f.set(persisted, "set")
-		if err := s.UseJournal(); !errors.Is(err, errDisk) {
+		if _, err := Open(p, Config{wrap: func(b backend) backend { f.backend = b; return f }}); !errors.Is(err, errDisk) {
 			t.Fatalf("got %v", err)
 		}
-		assertLog(t, crashed(t, s), 1, 3, "1:1 2:1 3:-")
-	}
-	f.set(false, "append") // of bbolt
-	must(t, s.UseJournal())
-	appendEach(t, s, 3, 4)
-	after := crashed(t, s)
-	assertLog(t, after, 1, 5, "1:1 2:1 3:1 4:1 5:-")
-	if !after.HasJournal() || after.Bytes() != s.Bytes() {
-		t.Errorf("after a crash: journal %v, %d of %d bytes", after.HasJournal(), after.Bytes(), s.Bytes())
-	}
-	if _, err := openStable(s.path, keyAnchor, s.journal.head.encode()); err == nil {
-		t.Error("the check of older builds accepts a database with a journal")
+		s, f := openFaulty(t, p, Config{})
+		f.set(false, "append") // of bbolt
+		appendEach(t, s, 1, 2)
+		after := crashed(t, s)
+		assertLog(t, after, 1, 3, "1:1 2:1 3:-")
+		if after.Bytes() != s.Bytes() {
+			t.Errorf("after a crash: %d of %d bytes", after.Bytes(), s.Bytes())
+		}
 	}
 }
 
@@ -112,6 +107,8 @@ func TestDamagedJournal(t *testing.T) {
 	must(t, s.journal.awaitMove())
 	whole := imageOf(s.path)
 	other, _ := openJournal(t, Config{})
+	bare := path(t)
+	must(t, create(bare, time.Second))
 	flipped := func(at int) image {
 		b := bytes.Clone(whole.journal)
 		b[at] ^= 1
@@ -127,7 +124,7 @@ func TestDamagedJournal(t *testing.T) {
 		"another journal":          {whole.db, imageOf(other.path).journal},
 		"no database":              {nil, whole.journal},
 		"earlier database":         {early.db, whole.journal},
-		"database without anchor":  {imageOf(open(t, path(t), Config{}).path).db, whole.journal},
+		"database without anchor":  {imageOf(bare).db, whole.journal},
 		"anchor":                   {bytes.ReplaceAll(whole.db, s.journal.head.id[:], make([]byte, 16)), whole.journal},
 	} {
 		p := damaged.restore(t)
@@ -305,15 +302,13 @@ func FuzzJournal(f *testing.F) {
 // Prepare promises space only where bbolt is not needed, and refuses while the disk is full.
 func TestPrepare(t *testing.T) {
 	var room error
-	s := open(t, path(t), Config{Room: func(int) error { return room }})
+	s := open(t, path(t), Config{Room: func(int) error { return room }, journalSize: smallJournal})
 	expect := func(size int, want bool) {
 		t.Helper()
 		if got, err := s.Prepare([]*raft.Log{entry(9, 1, strings.Repeat("x", size))}); got != want || !errors.Is(err, room) {
 			t.Errorf("%d bytes: %v, %v", size, got, err)
 		}
 	}
-	expect(1, false)
-	must(t, s.journal.create(smallJournal))
 	expect(1, true)
 	appendEach(t, s, 1, 3)
 	expect(block, false)

@@ -105,8 +105,7 @@ func TestPowerCutAtEveryWrite(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			start := func(from image) (*Store, *cutter) {
 				c := &cutter{path: from.restore(t), rng: rng}
-				s := open(t, c.path, Config{wrap: func(b backend) backend { c.backend = b; return c }})
-				must(t, s.journal.create(smallJournal))
+				s := open(t, c.path, Config{wrap: func(b backend) backend { c.backend = b; return c }, journalSize: smallJournal})
 				s.journal.file = cutFile{s.journal.file, c}
 				return s, c
 			}

@@ -190,9 +190,6 @@ func (n *node) start(bootstrap ...*node) {
 		Exit:     func(err error) { panic(err) },
 	})
 	check(n.t, err)
-	if n.id != "b" { // one node is without, as shortly after an upgrade
-		check(n.t, n.store.UseJournal())
-	}
 	n.state = &list{}
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(n.id)

@@ -7,7 +7,7 @@
 //	               "LastVote"    -> format, term, candidate, checksum (stable.go)
 //	               "Journal"     -> the anchor of the journal (journal_format.go)
 //
-// After UseJournal, the newest entries are in a second file, until they are moved to the database (journal.go).
+// The newest entries are in a second file, until they are moved to the database (journal.go).
 //
 // What a crash leaves behind: each write is one bbolt transaction or one record of the journal, so all of it is there or nothing of
 // it. A prefix of the log is deleted in several transactions from the front: a crash leaves a shorter prefix, never a hole. A
@@ -17,6 +17,7 @@
 package logstore
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -42,7 +43,8 @@ type Config struct {
 	Room          func(bytes int) error // returns an error if the disk has no room for commands of this size; nil: there always is
 	Appends       *meter.Histogram      // gets the ns that each append takes, its sync included; nil: not measured
 
-	wrap func(backend) backend // tests make writes fail
+	wrap        func(backend) backend // tests make writes fail
+	journalSize int                   // bytes of a new journal; tests make it small
 }
 
 // backend is what a Store needs of raft-boltdb.
@@ -119,7 +121,7 @@ func Open(path string, cfg Config) (*Store, error) {
 	}
 	s.journal = &journal{backend: raw, path: path, log: s.log, guard: s.guard}
 	s.file = &checked{backend: s.journal, path: path}
-	if err := s.journal.open(&s.marks); err != nil {
+	if err := s.journal.open(&s.marks, cmp.Or(cfg.journalSize, block+JournalBytes)); err != nil {
 		return nil, errors.Join(err, s.file.Close())
 	}
 	if s.cache, err = raft.NewLogCache(cacheEntries, s.file); err != nil {

@@ -38,6 +38,9 @@ func open(t *testing.T, path string, cfg Config) *Store {
 	if cfg.Exit == nil {
 		cfg.Exit = func(err error) { panic("unexpected exit: " + err.Error()) }
 	}
+	if cfg.journalSize == 0 {
+		cfg.journalSize = fullJournal
+	}
 	s, err := Open(path, cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -357,6 +360,7 @@ func TestSizes(t *testing.T) {
 func TestGoldenFormats(t *testing.T) {
 	kv := make(map[string][]byte)
 	s := open(t, path(t), Config{wrap: func(b backend) backend { return &spy{backend: b, kv: kv} }})
+	delete(kv, string(keyAnchor)) // its id is random; goldenAnchor has its format
 	must(t, s.SetUint64(keyCurrentTerm, 0x0102))
 	must(t, s.SetUint64(keyLastVoteTerm, 0x0304))
 	must(t, s.Set(keyLastVoteCand, []byte("node-b")))
@@ -364,9 +368,9 @@ func TestGoldenFormats(t *testing.T) {
 	e.Extensions = []byte("ext")
 	must(t, s.StoreLog(e))
 	want := map[string]string{
-		"CurrentTerm": "0000000000000102" + "457086b5" + "01",
-		"LastVote":    "01" + "0000000000000304" + "6e6f64652d62" + "5cbc7dc6" + "01",
-		"extensions":  "657874" + "5b0f40ee" + "01",
+		"CurrentTerm": "0000000000000102" + "457086b5" + "02",
+		"LastVote":    "01" + "0000000000000304" + "6e6f64652d62" + "5cbc7dc6" + "02",
+		"extensions":  "657874" + "5b0f40ee" + "02",
 	}
 	if len(kv) != len(want) {
 		t.Errorf("wrote %d values, want %d", len(kv), len(want))

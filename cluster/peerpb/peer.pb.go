@@ -1488,7 +1488,6 @@ type JoinReply struct {
 	Members       []*Member              `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
 	Index         uint64                 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`  // Raft index of the state that members shows
 	Leader        *Member                `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"` // the leader, if the called node does not lead; then nothing else is set
-	Level         uint32                 `protobuf:"varint,5,opt,name=level,proto3" json:"level,omitempty"`  // feature level of the cluster; builds up to level 3 do not say it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1549,13 +1548,6 @@ func (x *JoinReply) GetLeader() *Member {
 		return x.Leader
 	}
 	return nil
-}
-
-func (x *JoinReply) GetLevel() uint32 {
-	if x != nil {
-		return x.Level
-	}
-	return 0
 }
 
 type Member struct {
@@ -1714,13 +1706,12 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\tpeer_addr\x18\x05 \x01(\tR\bpeerAddr\x12\x1f\n" +
 	"\vclient_addr\x18\x06 \x01(\tR\n" +
 	"clientAddr\x12\x14\n" +
-	"\x05level\x18\a \x01(\rR\x05level\"\xaf\x01\n" +
+	"\x05level\x18\a \x01(\rR\x05level\"\x99\x01\n" +
 	"\tJoinReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\fR\acluster\x12.\n" +
 	"\amembers\x18\x02 \x03(\v2\x14.hizo.peer.v1.MemberR\amembers\x12\x14\n" +
 	"\x05index\x18\x04 \x01(\x04R\x05index\x12,\n" +
-	"\x06leader\x18\x03 \x01(\v2\x14.hizo.peer.v1.MemberR\x06leader\x12\x14\n" +
-	"\x05level\x18\x05 \x01(\rR\x05level\"G\n" +
+	"\x06leader\x18\x03 \x01(\v2\x14.hizo.peer.v1.MemberR\x06leader\"G\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\bpeerAddr\x12\x10\n" +

@@ -104,7 +104,7 @@ func TestTry(t *testing.T) {
 	})
 }
 
-func TestNewDefaultsAreForNewRotations(t *testing.T) {
+func TestDefaultsAreForNewRotations(t *testing.T) {
 	const server = "host=db admin=ml/admin "
 	e := engine(map[string]target.Target{"postgresql": postgres.New()})
 	for _, c := range []struct{ stored, given, want string }{

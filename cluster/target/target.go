@@ -68,7 +68,7 @@ type Prober interface {
 	CountReachable(ctx context.Context, config map[string]string) int
 }
 
-// Completer is a Target whose defaults have changed. Stored options keep their meaning.
+// Completer is a Target whose default options are stored with the rotation when it is set.
 type Completer interface {
 	// Complete returns the options to store for a rotation that is set now. present is the current
 	// value, or nil.

@@ -119,7 +119,6 @@ var examples = []struct {
 		"hizo pipeline env set ml/train PGPASSWORD=hizo://ml/db#password",
 		"hizo pipeline env set ml/train API_KEY=sealed",
 	}},
-	{"pipeline env confirm", []string{"hizo pipeline env confirm ml/train API_KEY"}},
 	{"pipeline show", []string{"hizo pipeline show ml/train"}},
 	{"pipeline identity add", []string{"hizo pipeline identity add ml/train evaluate"}},
 	{"pipeline identity remove", []string{"hizo pipeline identity remove ml/train evaluate"}},

@@ -37,8 +37,8 @@ func golden(t *testing.T, name, got string) {
 // Programs read these: names, order and shape are a contract.
 func TestFormats(t *testing.T) {
 	members := []*hizov1.Member{
-		{Id: "n1", PeerAddr: "10.0.0.1:7301", ClientAddr: "10.0.0.1:7300", KeyFingerprint: strings.Repeat("ab", 32), SealKind: "pkcs11", Approved: true, Voter: true, Leader: true, HoldsShare: true},
-		{Id: "node-two", PeerAddr: "10.0.0.2:7301", KeyFingerprint: strings.Repeat("cd", 32), SealKind: "software", Quarantined: true},
+		{Id: "n1", Level: 1, PeerAddr: "10.0.0.1:7301", ClientAddr: "10.0.0.1:7300", KeyFingerprint: strings.Repeat("ab", 32), SealKind: "pkcs11", Approved: true, Voter: true, Leader: true, HoldsShare: true},
+		{Id: "node-two", Level: 1, PeerAddr: "10.0.0.2:7301", KeyFingerprint: strings.Repeat("cd", 32), SealKind: "software", Quarantined: true},
 	}
 	record := &hizov1.AuditRecord{
 		Sequence: 41, TimeUnixMs: 1764000000123, Principal: "user/alice", Action: "reveal", Resource: "ml/db", Version: 3,

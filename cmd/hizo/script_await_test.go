@@ -10,14 +10,12 @@ import (
 
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/fsm"
 )
 
 // awaiting are commands of scripts. Most of them wait for what a process in the background does:
 //
 //	shows FILE TEXT           FILE holds TEXT
 //	consumed SECRET VERSION   there is one consumer of SECRET, and it uses VERSION; "none": there is none
-//	older PIPELINE            stores PIPELINE as an older build did
 func awaiting(c *apitest.Cluster) map[string]func(*testscript.TestScript, bool, []string) {
 	await := func(ts *testscript.TestScript, what string, f func() (bool, string)) {
 		var got string
@@ -31,13 +29,6 @@ func awaiting(c *apitest.Cluster) map[string]func(*testscript.TestScript, bool, 
 	}
 	return map[string]func(*testscript.TestScript, bool, []string){
 		"one-connection": oneConnection(c),
-		"older": func(ts *testscript.TestScript, neg bool, args []string) {
-			if neg || len(args) != 1 {
-				ts.Fatalf("usage: older PIPELINE")
-			}
-			vault, pipeline, _ := strings.Cut(args[0], "/")
-			ts.Check(c.StoreOldPipeline(c.T.Context(), vault, pipeline, func(*fsm.Pipeline) {}))
-		},
 		"shows": func(ts *testscript.TestScript, neg bool, args []string) {
 			if neg || len(args) != 2 {
 				ts.Fatalf("usage: shows FILE TEXT")

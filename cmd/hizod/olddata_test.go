@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"os/exec"
@@ -21,6 +23,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/cmd/hizod/internal/dev"
@@ -29,8 +32,9 @@ import (
 
 // TestOldData reads what an earlier hizod stored: state, snapshot, log, backup, a sealed value and the audit log.
 //
-// testdata/olddata holds archives, each named after the commit that wrote it. To add one, build hizo and hizod of that
-// commit and run testdata/olddata/make.sh, which says how. Never replace an archive: what it holds must stay readable.
+// testdata/olddata holds one archive for each tagged release. To add one, build hizo and hizod of
+// that tag and run testdata/olddata/make.sh, which says how. Never replace the archive of a tag.
+// Only unreleased.tar.gz may be made again, because only a tag freezes a format.
 func TestOldData(t *testing.T) {
 	archives, err := filepath.Glob("testdata/olddata/*.tar.gz")
 	if err != nil || len(archives) == 0 {
@@ -50,6 +54,48 @@ func TestOldData(t *testing.T) {
 			t.Run("backup", func(t *testing.T) { unpack(t, archive).restore(t) })
 		})
 	}
+}
+
+// A data directory or a backup from before the first release is refused, and no file changes.
+func TestPrereleaseDataIsRefused(t *testing.T) {
+	c, log := unpack(t, "testdata/prerelease.tar.gz"), slog.New(slog.DiscardHandler)
+	backups, err := filepath.Glob(c.path("backups", "*"))
+	if err != nil || len(backups) != 1 {
+		t.Fatalf("backups: %q, %v", backups, err)
+	}
+	restore := restoreCmd{Backup: backups[0], Trust: c.path("trust"), TrustOutput: c.path("new-trust"), Waive: "a test"}
+	before := readTree(t, c.root)
+	for name, err := range map[string]error{
+		"server":                     serve(t.Context(), c.config, log),
+		"recover":                    new(recoverCmd).recover(t.Context(), c.config, log, io.Discard),
+		"restore of the backup":      restore.restore(t.Context(), c.nodeConfig(t, c.path("restored")), log),
+		"restore into the directory": cluster.Restorable(c.config.DataDir),
+	} {
+		if text := fmt.Sprint(err); !strings.Contains(text, "`hizo secret export`") || !strings.Contains(text, "`hizo secret import`") {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	if !maps.Equal(readTree(t, c.root), before) {
+		t.Error("files were changed, added or removed")
+	}
+}
+
+// readTree returns the contents of all files below root by their paths. Directories are empty.
+func readTree(t *testing.T, root string) map[string]string {
+	t.Helper()
+	files := make(map[string]string)
+	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+		var content []byte
+		if err == nil && !d.IsDir() {
+			content, err = os.ReadFile(path)
+		}
+		files[path] = string(content)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return files
 }
 
 // oldCluster is an unpacked archive: the directory of a `hizod dev` with one node.
@@ -198,8 +244,6 @@ func (c *oldCluster) read(t *testing.T) {
 		t.Errorf("rotation: %v, %v", rotation, err)
 	}
 	c.inject(t, cl)
-	c.confirm(t, cl)
-	c.inject(t, cl)
 	c.verifyAudit(t, cl)
 }
 
@@ -226,21 +270,6 @@ func (c *oldCluster) inject(t *testing.T, cl *client.Client) {
 	}
 	if len(values) != 2 || values["API_KEY"] != "sealed-in-2026" || values["DB_PASSWORD"] != "password-5" {
 		t.Errorf("the workload got %q", values)
-	}
-}
-
-// confirm has a SecurityEngineer confirm the variable that the old hizod let anybody add who owns pipelines.
-func (c *oldCluster) confirm(t *testing.T, cl *client.Client) {
-	p, err := cl.Pipelines().GetPipeline(t.Context(), &hizov1.GetPipelineRequest{Vault: "ml", Name: "train"})
-	if err != nil || !p.GetVariables()[0].GetUnconfirmed() || p.GetVariables()[1].GetUnconfirmed() {
-		t.Fatalf("the pipeline is %v, %v", p, err)
-	}
-	await(t, "the feature level of this build", func() bool {
-		p, err = cl.Pipelines().SetVariables(c.change(t), &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Confirm: []string{"API_KEY"}})
-		return err == nil
-	})
-	if p.GetVariables()[0].GetUnconfirmed() {
-		t.Errorf("API_KEY is still unconfirmed: %v", p)
 	}
 }
 

@@ -21,6 +21,9 @@ const identityFile = "identity"
 
 // openNodeSeal opens the configured seal. If data_dir belongs to a member, it refuses every seal but that member's.
 func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
+	if err := cluster.CheckFormat(cfg.DataDir); err != nil { // opening a seal may write to data_dir
+		return nil, err
+	}
 	if err := cfg.CheckTPMOfMember(); err != nil {
 		return nil, err
 	}

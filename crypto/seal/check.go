@@ -39,13 +39,6 @@ func Check(ctx context.Context, s Seal, measure time.Duration) (Report, error) {
 	if err := s.Healthy(ctx); err != nil {
 		return Report{}, err
 	}
-	// A node makes its first key before the cluster allows FormatHMAC, so both kinds of key have to work.
-	if u, ok := s.(Upgrader); ok {
-		if _, err := checkKey(ctx, s, "check-first", 0); err != nil {
-			return Report{}, err
-		}
-		u.AllowHMAC()
-	}
 	r, err := checkKey(ctx, s, "check", measure)
 	if err != nil {
 		return Report{}, err

@@ -121,13 +121,6 @@ type Seal interface {
 	Close() error
 }
 
-// Upgrader is a seal that older builds could open too. It makes keys of FormatAES where it can, so that a node can go back to its
-// older build during an upgrade.
-type Upgrader interface {
-	// AllowHMAC says that no older build will open this seal again. Keys that exist keep their format.
-	AllowHMAC()
-}
-
 // Describer is a seal that can tell people what it is.
 type Describer interface {
 	Describe() Description

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the files of a release into build/dist. Run it by `make dist`, which sets GO, GOFLAGS, PGO and CYCLONEDX.
+# Builds the files of a release into build/dist. Run it by `make dist`, which sets GO, GOFLAGS and CYCLONEDX.
 #
 # The bytes depend on the commit, its tag and the tools that BUILD.txt names. They don't depend on the clone, the user or the time.
 set -euo pipefail
@@ -39,14 +39,14 @@ compiler() {
 
 # build PROGRAM PLATFORM: builds the program once into its folder, with the licences of all modules in it.
 build() (
-  dir=$work/$1/$2 about=github.com/hizo/hizo/cmd/internal/about profile=off
+  dir=$work/$1/$2 about=github.com/hizo/hizo/cmd/internal/about
   [ ! -d "$dir" ] || return 0
   export GOOS=${2%/*} GOARCH=${2#*/}
   if [ "$1" = hizod ]; then
-    CC=$(compiler "$2") profile=$PGO
+    CC=$(compiler "$2")
     export CC CGO_ENABLED=1
   fi
-  "$GO" build -buildvcs=false -pgo="$profile" -ldflags "-s -w -X $about.release=$release -X $about.commit=$commit" -o "$dir/" "./cmd/$1"
+  "$GO" build -buildvcs=false -ldflags "-s -w -X $about.release=$release -X $about.commit=$commit" -o "$dir/" "./cmd/$1"
   {
     echo "go $("$GO" env GOROOT)"
     "$GO" list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}' "./cmd/$1" | sort -u
@@ -84,7 +84,7 @@ for platform in $servers; do archive hizod "$platform"; done
 
 install -m 755 deploy/release/install.sh "$out"
 {
-  printf 'release %s\ncommit %s\nprofile %s\n' "$release" "$commit" "$PGO"
+  printf 'release %s\ncommit %s\n' "$release" "$commit"
   "$GO" version
   tar --version | sed -n 1p
   gzip --version | sed -n 1p

@@ -90,7 +90,7 @@ func (r *Random) lease(who, vault string) fsm.Command {
 		}
 		l.Expires -= int64(r.rng.IntN(3_600_000))
 		l.AdminVersion = uint32(1 + r.rng.IntN(3))
-		if r.store.Level() >= fsm.LeaseLoginLevel && l.AdminVersion > 1 {
+		if l.AdminVersion > 1 {
 			l.Login, l.Claims = l.Principal, []fsm.Claim{{Name: "job", Value: role}}
 		}
 		return r.Lease(l)

@@ -46,7 +46,7 @@ func (r *Random) pipeline(who string) fsm.Command {
 			body.SealedValues = append(body.SealedValues, HashOf(r.name("seal", 9)))
 		}
 		c := r.Command(who, "open", where, &body)
-		if r.store.Level() >= 3 && len(body.SealedValues) < 2 {
+		if len(body.SealedValues) < 2 {
 			c.Body = &fsm.Delivery{Injection: body, Lifetime: r.rng.Int64N(2) * 1000, Consumer: r.rng.IntN(4) == 0}
 		}
 		for len(c.Audits) < len(body.Refs)+len(body.SealedValues) {
@@ -69,11 +69,6 @@ func (r *Random) pipeline(who string) fsm.Command {
 			next.Variables = append(next.Variables, v)
 		case 2:
 			next.Variables = append(next.Variables, v)
-		}
-	}
-	for _, v := range next.Variables {
-		if r.store.Level() >= 2 && len(v.SealedValue) > 0 {
-			next.Confirmed = append(next.Confirmed, v.Name)
 		}
 	}
 	if exists && r.rng.IntN(3) == 0 && len(have.Keys) < fsm.MaxPipelineKeys+1 {

@@ -166,19 +166,19 @@ func (r *Random) make() fsm.Command {
 	if r.rng.IntN(8) == 0 {
 		return r.keys(who, vault)
 	}
-	if r.store.Level() >= 6 && r.rng.IntN(40) == 0 {
+	if r.rng.IntN(40) == 0 {
 		return r.idToken(who)
 	}
-	if r.store.Level() >= 5 && r.rng.IntN(7) == 0 {
+	if r.rng.IntN(7) == 0 {
 		return r.sink(who)
 	}
-	if r.store.Level() >= 5 && r.rng.IntN(30) == 0 {
+	if r.rng.IntN(30) == 0 {
 		return r.link(who)
 	}
-	if r.store.Level() >= fsm.UpstreamLevel && r.rng.IntN(50) == 0 {
+	if r.rng.IntN(50) == 0 {
 		return r.upstream(who, vault)
 	}
-	if r.store.Level() >= 5 && r.rng.IntN(30) == 0 {
+	if r.rng.IntN(30) == 0 {
 		return r.sso(who)
 	}
 	switch r.rng.IntN(44) {
@@ -194,15 +194,15 @@ func (r *Random) make() fsm.Command {
 		if r.rng.IntN(4) == 0 {
 			body.CAS = int64(head.Current) - int64(r.rng.IntN(2))
 		}
-		if body.CAS >= 0 && r.Index%2 == 0 && r.store.Level() >= 5 {
+		if body.CAS >= 0 && r.Index%2 == 0 {
 			return r.Command(who, "put", vault+"/"+path, (*fsm.SecretPutOnce)(&body))
 		}
 		return r.Command(who, "put", vault+"/"+path, &body)
 	case 7, 8:
-		if r.Index%8 == 0 && r.store.Level() >= 5 {
+		if r.Index%8 == 0 {
 			return r.Command(who, "destroy", vault+"/"+path, &fsm.SecretPurge{Vault: vault, Path: path})
 		}
-		if r.Index%8 == 1 && r.store.Level() >= 5 {
+		if r.Index%8 == 1 {
 			return r.Command(who, "put", vault+"/"+path, &fsm.MetadataPut{
 				Vault: vault, Path: path, Replace: r.Index%3 == 0, Set: []fsm.MetadataPair{{Key: r.name("k", 4), Value: who}}, Unset: []string{"k1"},
 			})
@@ -246,7 +246,7 @@ func (r *Random) make() fsm.Command {
 		return r.Command(who, "revoke", "", &body)
 	case 23:
 		var uses uint32
-		if r.Index%4 == 0 && r.store.Level() >= 5 {
+		if r.Index%4 == 0 {
 			uses = 2
 		}
 		return r.Command(who, "secretid", "", &fsm.SecretIDPut{SecretID: fsm.SecretID{
@@ -259,7 +259,7 @@ func (r *Random) make() fsm.Command {
 			body.SecretID = HashOf(r.name("id", 20))
 			if id, ok := r.store.SecretID(body.SecretID); ok {
 				body.Token.Principal = "workload/" + id.Workload
-				body.Again = id.Used && r.Index%2 == 0 && r.store.Level() >= fsm.LongLoginLevel
+				body.Again = id.Used && r.Index%2 == 0
 			}
 		}
 		return r.Command(principal, "login", principal, &body)
@@ -419,17 +419,9 @@ func (r *Random) member(who string) fsm.Command {
 	})
 }
 
-// readings returns signed clocks: that of the only voter if the state knows it, otherwise those of all approved members.
-func (r *Random) readings(at int64) (list []fsm.ClockReading) {
-	if r.store.Index(fsm.ObjVoters) != 0 {
-		return []fsm.ClockReading{Reading(r.store, "n1", at)}
-	}
-	for _, m := range r.store.Members() {
-		if m.Approved {
-			list = append(list, fsm.ClockReading{Node: m.ID})
-		}
-	}
-	return list
+// readings returns the signed clock of the only voter.
+func (r *Random) readings(at int64) []fsm.ClockReading {
+	return []fsm.ClockReading{Reading(r.store, "n1", at)}
 }
 
 func (r *Random) deal() fsm.Command {

@@ -3,7 +3,6 @@ module github.com/hizo/hizo/tools/bench
 go 1.26.0
 
 require (
-	github.com/google/pprof v0.0.0-20261207092506-5fc685c84086
 	github.com/google/uuid v1.6.0
 	github.com/hashicorp/raft v1.7.3
 	github.com/hizo/hizo v0.0.0

@@ -91,7 +91,7 @@ func startHizo(ctx context.Context, name, program, dir string, o options) (_ *hi
 		name: name, version: fmt.Sprintf("%s (%s, %s)", name, commitOf(program), h.status.SealKind),
 		put: h.put, read: h.reveal, pids: leaderFirst(pids, slices.Index(addrs, leader)),
 	}
-	if name != hizoBefore && name != hizoNoHTTP {
+	if name != hizoBefore {
 		h.http = h.overHTTP(leader, ca)
 	}
 	for range connections {

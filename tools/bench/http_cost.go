@@ -22,14 +22,13 @@ var httpAims = []aim{
 	{text: "servers' processor time for a JSON reveal over HTTP/2, to gRPC", op: "json2", base: cell{hizoNow, "read", costClients}, of: serversTime, most: 2},
 	{text: "KV reads a second over HTTP/1.1, to reveals by gRPC", op: "kv1", base: cell{hizoNow, "read", costClients}, of: rate, least: 0.5},
 	{text: "KV reads a second over HTTP/2, to reveals by gRPC", op: "kv2", base: cell{hizoNow, "read", costClients}, of: rate, least: 0.5},
-	{text: "servers' processor time for a reveal by gRPC", base: cell{hizoNoHTTP, "read", costClients}, of: serversTime, most: 1},
 }
 
 // costRound measures the cells of httpAims once. Their order is random in each turn, so that none always follows the same other.
 func (r *report) costRound(ctx context.Context, out io.Writer) error {
 	now := r.system(hizoNow)
-	cells := []cell{{hizoNoHTTP, "read", costClients}, {hizoNow, "read", costClients}}
-	ops := []operation{r.system(hizoNoHTTP).read, now.read}
+	cells := []cell{{hizoNow, "read", costClients}}
+	ops := []operation{now.read}
 	for _, name := range httpReads {
 		cells, ops = append(cells, cell{hizoNow, name, costClients}), append(ops, now.http[name])
 	}

@@ -27,7 +27,7 @@ import (
 type options struct {
 	hizod, dir, out   string
 	before, etcd, bao string
-	withoutHTTP       string
+	httpCost          bool
 	ops               []string
 	clients           []int
 	duration          time.Duration
@@ -49,7 +49,7 @@ func main() {
 	flag.IntVar(&o.valueSize, "value", 256, "size of a value in bytes")
 	flag.StringVar(&o.hsm, "hsm", "auto", "seal of the Hizo nodes: auto, softhsm or software")
 	flag.StringVar(&o.before, "before", "", "path of an older hizod to compare with")
-	flag.StringVar(&o.withoutHTTP, "without-http", "", "path of the last hizod without HTTP; adds the rounds for the cost of HTTP")
+	flag.BoolVar(&o.httpCost, "http-cost", false, "add the rounds that compare HTTP with gRPC")
 	flag.StringVar(&o.etcd, "etcd", "", "path of etcd to compare with")
 	flag.StringVar(&o.bao, "bao", "", "path of OpenBao or Vault to compare with")
 	flag.StringVar(&ops, "ops", "put,read,"+strings.Join(httpReads, ","), "operations, separated by commas; empty: only the rounds for the cost of HTTP")
@@ -92,7 +92,7 @@ func run(ctx context.Context, o options, out io.Writer) (err error) {
 		rep.systems = append(rep.systems, etcd.system)
 	}
 	type build struct{ name, program string }
-	builds := []build{{hizoNow, o.hizod}, {hizoNoHTTP, o.withoutHTTP}, {hizoBefore, o.before}}
+	builds := []build{{hizoNow, o.hizod}, {hizoBefore, o.before}}
 	for i, program := range flag.Args() {
 		builds = append(builds, build{fmt.Sprint("build ", i+1), program})
 	}
@@ -115,7 +115,7 @@ func run(ctx context.Context, o options, out io.Writer) (err error) {
 		defer bao.Close()
 		rep.systems = append(rep.systems, bao.system)
 	}
-	if o.withoutHTTP != "" { // first, while both clusters are new
+	if o.httpCost { // first, while the cluster is new
 		cost := report{o: o, systems: rep.systems, cells: make(map[cell][]measurement)}
 		for round := range o.rounds {
 			fmt.Fprintln(out, "cost of HTTP, round", round+1)
@@ -124,7 +124,6 @@ func run(ctx context.Context, o options, out io.Writer) (err error) {
 			}
 		}
 		rep.httpCost = cost.costMarkdown()
-		rep.systems = slices.DeleteFunc(rep.systems, func(s system) bool { return s.name == hizoNoHTTP })
 	}
 	if len(o.ops) == 0 {
 		fmt.Fprint(out, rep.httpCost)

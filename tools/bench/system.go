@@ -17,7 +17,6 @@ import (
 const (
 	hizoNow    = "Hizo"
 	hizoBefore = "Hizo before"
-	hizoNoHTTP = "Hizo without HTTP"
 	etcdName   = "etcd"
 	baoName    = "Bao or Vault"
 )

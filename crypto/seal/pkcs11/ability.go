@@ -139,20 +139,6 @@ func (c *connection) failedTry(need string, err error) error {
 
 // nextTemplate returns the template for a new key. The caller holds s.objects for writing.
 func (s *Seal) nextTemplate(c *connection) (_ *template, err error) {
-	if !s.hmacAllowed.Load() {
-		if s.can.aes {
-			return aesTemplate, nil
-		}
-		// An older build may have used this token although the try failed, for example because its records are short.
-		var local key
-		err := c.with(func(s session) (err error) { local, err = s.key(seal.Local); return err })
-		if err != nil && !errors.Is(err, seal.ErrNoKey) {
-			return nil, err
-		}
-		if local.format == seal.FormatAES {
-			return aesTemplate, nil
-		}
-	}
 	if s.can == (ability{}) {
 		if s.can, err = c.findAbility(); err != nil {
 			return nil, err

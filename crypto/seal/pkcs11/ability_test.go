@@ -4,15 +4,12 @@ import (
 	"crypto"
 	"crypto/rand"
 	"errors"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/ThalesGroup/crypto11"
 
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/pkcs11"
@@ -71,10 +68,10 @@ func refused(t *testing.T, cfg pkcs11.Config, words ...string) error {
 
 func TestKindOfKeyIsFoundByTrying(t *testing.T) {
 	const aes, hmac = seal.FormatAES, seal.FormatHMAC
-	for behaviour, formats := range map[string][2]byte{ // before and after AllowHMAC
-		"plain": {aes, hmac}, "no-hmac": {aes, aes},
-		"no-gcm": {hmac, hmac}, "own-iv": {hmac, hmac}, "appended-iv": {hmac, hmac}, "short-gcm": {hmac, hmac},
-		"few-attributes": {hmac, hmac}, "typed-hmac stored-keys-only": {hmac, hmac},
+	for behaviour, format := range map[string]byte{
+		"plain": hmac, "no-hmac": aes,
+		"no-gcm": hmac, "own-iv": hmac, "appended-iv": hmac, "short-gcm": hmac,
+		"few-attributes": hmac, "typed-hmac stored-keys-only": hmac,
 	} {
 		t.Run(behaviour, func(t *testing.T) {
 			token := provision(t, "hizo")[0]
@@ -83,13 +80,11 @@ func TestKindOfKeyIsFoundByTrying(t *testing.T) {
 			if n := objects(t, token); n != 2 {
 				t.Errorf("Open has left %d objects, want the two halves of the identity key", n)
 			}
-			wraps(t, s, "before", formats[0])
-			s.AllowHMAC()
-			wraps(t, s, "after", formats[1])
-			wraps(t, s, "before", formats[0])
+			wraps(t, s, "before", format)
 			must(t, s.Close())
 			s = open(t, cfg)
-			wraps(t, s, "after", formats[1])
+			wraps(t, s, "before", format)
+			wraps(t, s, "after", format)
 			if keys, err := s.Keys(t.Context()); !slices.Equal(keys, []seal.Handle{"after", "before"}) {
 				t.Errorf("keys %v, %v", keys, err)
 			}
@@ -112,7 +107,7 @@ func TestTokenIsNamedWithWhatItLacks(t *testing.T) {
 			t.Errorf("%s: %d objects are left", behaviour, n)
 		}
 	}
-	module.Set()
+	module.Set("no-hmac")
 	s := open(t, cfg)
 	wraps(t, s, seal.Local, seal.FormatAES)
 	module.Set("no-gcm")
@@ -135,48 +130,21 @@ func TestFullTokenServesItsNode(t *testing.T) {
 	wraps(t, s, "new", seal.FormatHMAC)
 }
 
-// Builds before feature level 4 wrapped with the AEAD of crypto11, also on tokens that take only short plaintexts.
-func TestRecordsOfOlderBuild(t *testing.T) {
-	cfg, _ := quirky(t, provision(t, "hizo")[0], "short-gcm")
-	pin, err := os.ReadFile(cfg.PINFile)
-	must(t, err)
-	older, err := crypto11.Configure(&crypto11.Config{Path: cfg.Module, TokenLabel: "hizo", Pin: strings.TrimSpace(string(pin)), GCMIVLength: 12})
-	must(t, err)
-	defer older.Close()
-	key, err := older.GenerateSecretKeyWithLabel([]byte("hizo/key/local"), []byte("hizo/key/local"), 256, crypto11.CipherAES)
-	must(t, err)
-	gcm, err := key.NewGCM()
-	must(t, err)
-	old := gcm.Seal([]byte("\x01twelve bytes"), []byte("twelve bytes"), []byte("old"), []byte("node"))
-
-	s := open(t, cfg)
-	record := wraps(t, s, "meanwhile", seal.FormatAES)
-	key, err = older.FindKey(nil, []byte("hizo/key/meanwhile"))
-	must(t, err)
-	gcm, err = key.NewGCM()
-	must(t, err)
-	if got, err := gcm.Open(nil, record[1:13], record[13:], []byte("node")); string(got) != "share" {
-		t.Errorf("the older build reads a record from the middle of the upgrade as %q, %v", got, err)
-	}
-	s.AllowHMAC()
-	if got, err := s.Unwrap(t.Context(), seal.Local, old, []byte("node")); string(got) != "old" {
-		t.Errorf("the old record: %q, %v", got, err)
-	}
-}
-
 func TestRecordOfAnotherToken(t *testing.T) {
-	tokens := provision(t, "one", "two")
-	one, two := open(t, config(tokens[0])), open(t, config(tokens[1]))
-	for i, h := range []seal.Handle{"aes", "hmac"} {
-		format := []byte{seal.FormatAES, seal.FormatHMAC}[i]
-		wraps(t, two, h, format)
-		_, err := two.Unwrap(t.Context(), h, wraps(t, one, h, format), []byte("node"))
-		if !errors.Is(err, seal.ErrAuth) || errors.Is(err, seal.ErrDevice) || !strings.Contains(err.Error(), "belong to the same node") {
-			t.Errorf("%s: %v", h, err)
-		}
-		wraps(t, two, h, format)
-		one.AllowHMAC()
-		two.AllowHMAC()
+	for behavior, format := range map[string]byte{"no-hmac": seal.FormatAES, "plain": seal.FormatHMAC} {
+		t.Run(behavior, func(t *testing.T) {
+			tokens := provision(t, "one", "two")
+			first, _ := quirky(t, tokens[0], behavior)
+			second := config(tokens[1])
+			second.Module = first.Module
+			one, two := open(t, first), open(t, second)
+			wraps(t, two, "key", format)
+			_, err := two.Unwrap(t.Context(), "key", wraps(t, one, "key", format), []byte("node"))
+			if !errors.Is(err, seal.ErrAuth) || errors.Is(err, seal.ErrDevice) || !strings.Contains(err.Error(), "belong to the same node") {
+				t.Error(err)
+			}
+			wraps(t, two, "key", format)
+		})
 	}
 }
 
@@ -184,7 +152,7 @@ func TestSignaturesLeaveSessionsForDuties(t *testing.T) {
 	cfg, module := quirky(t, provision(t, "hizo")[0])
 	cfg.Timeout = 2 * time.Second
 	s := open(t, cfg)
-	record := wraps(t, s, seal.Local, seal.FormatAES)
+	record := wraps(t, s, seal.Local, seal.FormatHMAC)
 	module.Set("held-signatures")
 	defer module.Set()
 	var signers sync.WaitGroup

@@ -412,7 +412,7 @@ func TestLostToken(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 3 { // nothing gets worse by trying
-		_, err := s.Unwrap(t.Context(), "share-1", append([]byte{seal.FormatAES}, make([]byte, 64)...), nil)
+		_, err := s.Unwrap(t.Context(), "share-1", append([]byte{seal.FormatHMAC}, make([]byte, 64)...), nil)
 		want(t, "unwrap", err, seal.ErrDevice)
 		_, err = s.Wrap(t.Context(), "share-1", []byte("x"), nil)
 		want(t, "wrap", err, seal.ErrDevice)

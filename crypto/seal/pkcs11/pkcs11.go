@@ -24,7 +24,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/crypto/seal"
@@ -71,7 +70,6 @@ type Seal struct {
 	cfg                Config
 	calls              calls
 	signatures, duties lane
-	hmacAllowed        atomic.Bool
 	refused            chan error
 
 	// Open sets these.
@@ -93,7 +91,6 @@ type Seal struct {
 
 var _ interface {
 	seal.Seal
-	seal.Upgrader
 	seal.Describer
 } = (*Seal)(nil)
 
@@ -312,9 +309,6 @@ func (s *Seal) drop(conn *connection) {
 
 // Refused delivers one error if the token refuses the PIN when the seal connects again. The seal is then of no more use.
 func (s *Seal) Refused() <-chan error { return s.refused }
-
-// AllowHMAC implements seal.Upgrader.
-func (s *Seal) AllowHMAC() { s.hmacAllowed.Store(true) }
 
 // Describe implements seal.Describer.
 func (s *Seal) Describe() seal.Description { return s.description }

@@ -62,15 +62,14 @@ func TestConformance(t *testing.T) {
 	})
 }
 
-func TestConformanceHMAC(t *testing.T) {
+func TestConformanceAES(t *testing.T) {
 	sealtest.Run(t, func(t *testing.T) sealtest.Device {
-		token := provision(t, "hizo")[0]
+		cfg, _ := quirky(t, provision(t, "hizo")[0], "no-hmac")
 		return sealtest.Device{Open: func(t *testing.T) seal.Seal {
-			s, err := pkcs11.Open(config(token))
+			s, err := pkcs11.Open(cfg)
 			if err != nil {
 				t.Fatal(err)
 			}
-			s.AllowHMAC()
 			return s
 		}}
 	})

@@ -53,7 +53,7 @@ func chosenToken(t *testing.T) token {
 }
 
 // device removes the keys when the test t ends.
-func (tok token) device(t *testing.T, upgraded bool) sealtest.Device {
+func (tok token) device(t *testing.T) sealtest.Device {
 	t.Cleanup(func() {
 		if err := tok.clear(); err != nil {
 			t.Error(err)
@@ -65,9 +65,6 @@ func (tok token) device(t *testing.T, upgraded bool) sealtest.Device {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { s.Close() }) // a test that fails may leave it open
-		if upgraded {
-			s.(seal.Upgrader).AllowHMAC()
-		}
 		return s
 	}}
 }
@@ -102,20 +99,14 @@ func TestToken(t *testing.T) {
 	if err := errors.Join(err, s.Close(), tok.clear()); err != nil {
 		t.Error(err)
 	}
-	suite := func(upgraded bool) func(*testing.T) {
-		return func(sub *testing.T) {
-			sealtest.Run(sub, func(test *testing.T) sealtest.Device {
-				if t.Failed() || ctx.Err() != nil {
-					test.SkipNow()
-				}
-				return tok.device(test, upgraded)
-			})
-		}
-	}
-	t.Run("first keys", suite(false))
-	if _, ok := s.(seal.Upgrader); ok {
-		t.Run("later keys", suite(true))
-	}
+	t.Run("suite", func(sub *testing.T) {
+		sealtest.Run(sub, func(test *testing.T) sealtest.Device {
+			if t.Failed() || ctx.Err() != nil {
+				test.SkipNow()
+			}
+			return tok.device(test)
+		})
+	})
 	if t.Failed() {
 		line(description, "fails the suite", "")
 		return

@@ -31,7 +31,6 @@ import (
 )
 
 type options struct {
-	level            uint
 	dir, out, before string
 	secrets, records int
 }
@@ -42,8 +41,7 @@ func main() {
 	flag.StringVar(&o.out, "out", "", "also write the table to this file, as Markdown")
 	flag.IntVar(&o.secrets, "secrets", 1_000_000, "number of secrets, with one version each")
 	flag.IntVar(&o.records, "records", 10_000_000, "number of audit records")
-	flag.StringVar(&o.before, "before", "", "compare with this program, built from a commit before feature level 5")
-	flag.UintVar(&o.level, "level", fsm.HighestLevel, "feature level of the state; 4 has no packs and no index")
+	flag.StringVar(&o.before, "before", "", "compare with this program, built from another commit")
 	flag.Parse()
 	if err := measure(o); err != nil {
 		fmt.Fprintln(os.Stderr, "sizing:", err)
@@ -130,7 +128,6 @@ func (w *world) begin() error {
 		return err
 	}
 	genesis := w.Genesis()
-	genesis.Body.(*fsm.Genesis).Level = uint32(w.level)
 	w.cluster = genesis.Body.(*fsm.Genesis).Cluster.ID
 	var wrapped []keyring.WrappedKey
 	var err error

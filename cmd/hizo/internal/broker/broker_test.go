@@ -23,7 +23,6 @@ import (
 	"github.com/hizo/hizo/cluster/target/postgres"
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/testenv"
-	"github.com/hizo/hizo/fsm"
 )
 
 func TestBroker(t *testing.T) {
@@ -31,7 +30,6 @@ func TestBroker(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Leases: func(string) *lease.Engine {
 		return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": postgres.NewUsers()}})
 	}})
-	c.Await("the feature level", func() bool { return c.Leader().Store().Level() >= fsm.UpstreamLevel })
 	c.Vault("ml")
 	var all sync.WaitGroup // most of their time is waiting, so they all run at once
 	var staging sync.Mutex

@@ -5,8 +5,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-
-	"github.com/hizo/hizo/api/hizov1"
 )
 
 // ClaimFlag is a claim of a workload identity, as NAME=VALUE.
@@ -19,13 +17,6 @@ func (c *ClaimFlag) UnmarshalText(text []byte) error {
 	}
 	*c = ClaimFlag(text)
 	return nil
-}
-
-// IsIn reports whether the record of a login shows the claim.
-func (c ClaimFlag) IsIn(r *hizov1.AuditRecord) bool {
-	key, want, _ := strings.Cut(string(c), "=")
-	have, ok := r.GetClaims()["claim."+key]
-	return ok && have == want
 }
 
 // ClaimsText lists claims in the form that --claim takes.

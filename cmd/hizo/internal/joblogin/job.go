@@ -105,7 +105,7 @@ func (c *Job) KeepAlive(ctx context.Context, s *cli.Session, note func(format st
 	} else if c.Given() {
 		further = ", and longer while this job's identity is valid"
 	}
-	if end := max(t.longest, t.credentialEnd); end != 0 { // older servers don't say it
+	if end := max(t.longest, t.credentialEnd); end != 0 {
 		note("hizo: the login is renewed until %s%s", time.Unix(end, 0).UTC().Format(time.RFC3339), further)
 	}
 	close(said)

@@ -13,7 +13,7 @@ import (
 )
 
 // lockedSuffix ends the name of a directory that is locked as long as it is in use. A directory gets this name after its lock. So Sweep
-// takes neither one that is being made, nor one of an older release, which locks nothing.
+// does not take one that is being made.
 const lockedSuffix = ".locked"
 
 // hold locks a new directory until the returned file is closed, and returns the directory's new path.

@@ -1,1 +1,2 @@
 vaults: []
+next: ""

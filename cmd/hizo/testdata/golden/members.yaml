@@ -10,7 +10,7 @@ members:
   leader: true
   holds_share: true
   non_voter: false
-  level: 0
+  level: 1
   silent_ms: "0"
   applied_index: "0"
   behind_ms: "0"
@@ -25,7 +25,7 @@ members:
   leader: false
   holds_share: false
   non_voter: false
-  level: 0
+  level: 1
   silent_ms: "0"
   applied_index: "0"
   behind_ms: "0"

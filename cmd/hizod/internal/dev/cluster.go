@@ -38,7 +38,7 @@ type localCluster struct {
 // start starts all nodes. Their addresses can't change, so it first checks that no other program uses them.
 func (c *localCluster) start(ctx context.Context) error {
 	for _, n := range c.nodes {
-		for _, addr := range []string{n.Clients, n.Peers, n.Gossip, n.vaultAddr(), c.dir.plan.webAddr(n.Number)} {
+		for _, addr := range []string{n.Clients, n.Peers, n.Gossip, n.Vault, c.dir.plan.webAddr(n.Number)} {
 			_, port, err := net.SplitHostPort(addr)
 			if err != nil {
 				return err

@@ -2,7 +2,6 @@ package dev
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -56,10 +55,10 @@ type clusterPlan struct {
 	HSM    string   `json:"hsm"` // softhsm, tpm or software
 	Nodes  []member `json:"nodes"`
 	// WebPort is the port of the web page. Node number i has its own at WebPort+i.
-	WebPort int `json:"web_port,omitempty"`
+	WebPort int `json:"web_port"`
 }
 
-const planFormat = 1
+const planFormat = 2
 
 // member is the name and the addresses of a node. They can't change, because the cluster knows its members by them.
 type member struct {
@@ -68,11 +67,8 @@ type member struct {
 	Clients string `json:"clients"`
 	Peers   string `json:"peers"`
 	Gossip  string `json:"gossip"`
-	Vault   string `json:"vault,omitempty"` // missing in directories of older releases
+	Vault   string `json:"vault"`
 }
-
-// vaultAddr is where the node serves Vault's API.
-func (m member) vaultAddr() string { return cmp.Or(m.Vault, m.Clients) }
 
 // errForeignDir means that `hizod dev` did not make the directory.
 var errForeignDir = errors.New("this directory holds other files: name one that is empty or does not exist, for example --dir ./hizo-dev")
@@ -113,7 +109,7 @@ func openDir(cmd *Cmd, out *reporter) (_ *clusterDir, err error) {
 		return nil, err
 	}
 	if d.plan.Ready {
-		return d, errors.Join(d.checkFlags(cmd), d.addWeb())
+		return d, d.checkFlags(cmd)
 	}
 	if d.plan.Format != 0 {
 		out.step("the setup of this cluster was interrupted; starting over")
@@ -172,7 +168,9 @@ func (d *clusterDir) readPlan() error {
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(&d.plan); err != nil || d.plan.Format != planFormat || len(d.plan.Nodes) == 0 {
-		return fmt.Errorf("%s was not written by this version of hizod dev: use another --dir", filepath.Join(d.shown, "hizo-dev.json"))
+		return fmt.Errorf("%s was not written by this version of hizod dev: use another --dir. "+
+			"To keep the secrets, run `hizo secret export` with the version that wrote it, then `hizo secret import`",
+			filepath.Join(d.shown, "hizo-dev.json"))
 	}
 	return nil
 }

@@ -40,7 +40,7 @@ func (c *localCluster) writeEnv() ([]string, error) {
 	}
 	// These have their own file, because somebody who imports from Vault has them set for that server.
 	vault := fmt.Appendf(nil, "export VAULT_ADDR=https://%s\nexport VAULT_CACERT=%s\nexport VAULT_TOKEN=\"$(cat %s)\"\n",
-		c.nodes[0].vaultAddr(), shellQuote(c.dir.path("ca.pem")), shellQuote(c.dir.path("admin.token")))
+		c.nodes[0].Vault, shellQuote(c.dir.path("ca.pem")), shellQuote(c.dir.path("admin.token")))
 	if err := atomicfile.Write(c.dir.path("vault.env"), vault); err != nil {
 		return nil, err
 	}

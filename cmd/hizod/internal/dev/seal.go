@@ -44,7 +44,7 @@ func writeConfig(dir *clusterDir, i int, out *reporter) (nodeConfig, error) {
 		DataDir:     filepath.Join(home, "data"),
 		Peers:       config.Peers{Listen: m.Peers},
 		Clients:     config.Clients{Listen: m.Clients, Names: []string{"127.0.0.1", "localhost"}},
-		VaultAPI:    &config.VaultAPI{Listen: m.vaultAddr()},
+		VaultAPI:    &config.VaultAPI{Listen: m.Vault},
 		Web:         &config.Web{Listen: dir.plan.webAddr(m.Number), Name: fmt.Sprint("localhost:", dir.plan.WebPort)},
 		Gossip:      config.Gossip{Listen: m.Gossip, CIDRs: []string{"127.0.0.0/8"}},
 		Backup:      config.Backup{Directory: dir.path("backups")},

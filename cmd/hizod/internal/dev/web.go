@@ -19,19 +19,6 @@ func (p *clusterPlan) webAddr(number int) string {
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(p.WebPort+number))
 }
 
-// addWeb gives ports for the page to the directory of an older release.
-func (d *clusterDir) addWeb() error {
-	if d.plan.WebPort != 0 {
-		return nil
-	}
-	ports, err := FreePorts(1 + len(d.plan.Nodes))
-	if err != nil {
-		return err
-	}
-	d.plan.WebPort = ports[0]
-	return d.writePlan()
-}
-
 // startLoadBalancer does until ctx ends what a load balancer does in production: it gives the page one address that outlives any node.
 func (p *clusterPlan) startLoadBalancer(ctx context.Context) error {
 	var last atomic.Int64 // index of the node that took the last connection

@@ -86,7 +86,7 @@ func (c *searchCmd) searchByClaim(s *cli.Session, cl *client.Client, question *h
 	logins, err := searchAudit(s, cl, &hizov1.SearchRequest{
 		Principal: c.Principal, Action: "login", Decision: "allowed", Claim: string(c.Claim),
 		SinceUnixMs: max(0, int64(c.Since)-longestLogin.Milliseconds()), UntilUnixMs: int64(c.Until),
-	}, 0, c.Claim.IsIn) // an older server does not select by claims
+	}, 0, nil)
 	if len(logins.GetRecords()) == 0 {
 		if err == nil { // the cluster has not checked the other filters yet
 			_, err = searchAudit(s, cl, question, 1, nil)

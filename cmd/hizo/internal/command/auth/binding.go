@@ -107,9 +107,6 @@ func bindingTable(b *hizov1.Binding) cli.Table {
 	t.Add("logins last", cli.FormatSeconds(b.GetMaxTtlSeconds()))
 	t.Add("by", b.GetBy())
 	t.Add("created", cli.FormatTime(b.GetCreatedUnix()))
-	if b.GetWarning() != "" {
-		t.Add("warning", b.GetWarning())
-	}
 	return t
 }
 
@@ -129,9 +126,6 @@ func (bindingListCmd) Run(s *cli.Session, cl *client.Client) error {
 			demands = append(demands, b.GetCondition())
 		}
 		t.Add(b.GetName(), b.GetIssuer(), b.GetWorkload(), strings.Join(demands, " && "))
-		if b.GetWarning() != "" {
-			s.Note("warning: binding %s: %s", b.GetName(), b.GetWarning())
-		}
 	}
 	return s.ShowResult(l, err, t)
 }

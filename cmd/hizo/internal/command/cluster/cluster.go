@@ -53,7 +53,7 @@ func MemberTable(members ...*hizov1.Member) cli.Table {
 		if len(key) > 16 {
 			key = key[:16] + "…"
 		}
-		t.Add(m.GetId(), memberState(m), cli.YesNo(m.GetApproved()), cli.YesNo(m.GetHoldsShare()), formatReachability(m), fmt.Sprint(max(1, m.GetLevel())), cli.OrDash(m.GetSealKind()),
+		t.Add(m.GetId(), memberState(m), cli.YesNo(m.GetApproved()), cli.YesNo(m.GetHoldsShare()), formatReachability(m), fmt.Sprint(m.GetLevel()), cli.OrDash(m.GetSealKind()),
 			cli.OrDash(m.GetClientAddr()), cli.OrDash(m.GetPeerAddr()), key)
 	}
 	return t

@@ -7,46 +7,8 @@ import (
 )
 
 type envCmd struct {
-	List    envListCmd    `cmd:"" default:"1" help:"List the variables of all pipelines that no SecurityEngineer has confirmed."`
-	Set     envSetCmd     `cmd:"" help:"Add variables to a pipeline, or change them. Only SecurityEngineers may add one."`
-	Unset   envUnsetCmd   `cmd:"" help:"Remove variables from a pipeline."`
-	Confirm envConfirmCmd `cmd:"" help:"Let PipelineOwners change the values of variables that were added before only SecurityEngineers could add them."`
-}
-
-type envListCmd struct{}
-
-func (envListCmd) Run(s *cli.Session, cl *client.Client) error {
-	all, err := cli.ListAllPipelines(s.Ctx, cl, "")
-	if err != nil {
-		return err
-	}
-	type unconfirmed struct {
-		Pipeline string `json:"pipeline"`
-		Variable string `json:"variable"`
-	}
-	list, t := []unconfirmed{}, cli.Table{Head: []string{"PIPELINE", "VARIABLE", "VALUE"}}
-	for _, item := range all.GetItems() {
-		if item.GetUnconfirmed() == 0 {
-			continue
-		}
-		p, err := cl.Pipelines().GetPipeline(s.Ctx, &hizov1.GetPipelineRequest{Vault: item.GetVault(), Name: item.GetName()})
-		if err != nil {
-			return err
-		}
-		for _, v := range p.GetVariables() {
-			if v.GetUnconfirmed() {
-				u := unconfirmed{Pipeline: p.GetVault() + "/" + p.GetName(), Variable: v.GetName()}
-				list = append(list, u)
-				t.Add(u.Pipeline, u.Variable, cli.VariableText(v))
-			}
-		}
-	}
-	if len(list) == 0 {
-		s.Note("all variables of all pipelines are confirmed")
-	} else {
-		s.Note("runs get these variables. Only a SecurityEngineer can change them until they are confirmed: hizo pipeline env confirm PIPELINE VARIABLE...")
-	}
-	return s.ShowValue(list, t)
+	Set   envSetCmd   `cmd:"" help:"Add variables to a pipeline, or change them. Only SecurityEngineers may add one."`
+	Unset envUnsetCmd `cmd:"" help:"Remove variables from a pipeline."`
 }
 
 type envSetCmd struct {
@@ -79,15 +41,5 @@ type envUnsetCmd struct {
 
 func (c *envUnsetCmd) Run(s *cli.Session, cl *client.Client) error {
 	resp, err := cl.Pipelines().SetVariables(s.Ctx, &hizov1.SetVariablesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Unset: c.Variable})
-	return showPipeline(s, resp, err)
-}
-
-type envConfirmCmd struct {
-	pipelineOf
-	Variable []string `arg:"" name:"name" help:"Names of the variables."`
-}
-
-func (c *envConfirmCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Pipelines().SetVariables(s.Ctx, &hizov1.SetVariablesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Confirm: c.Variable})
 	return showPipeline(s, resp, err)
 }

@@ -56,9 +56,6 @@ func pipelineTable(p *hizov1.Pipeline) cli.Table {
 		if v.GetName() == name.AllFields {
 			text = v.GetReference() + " (all fields)"
 		}
-		if v.GetUnconfirmed() {
-			text += " (not confirmed)"
-		}
 		t.Add("variable", text)
 	}
 	for _, a := range slices.Sorted(maps.Keys(p.GetAudiences())) {

@@ -91,13 +91,12 @@ func (c *disableCmd) grants(s *cli.Session, cl *client.Client) ([]*hizov1.Grant,
 
 // choose returns the names of what is to end.
 func (c *disableCmd) choose(s *cli.Session, grants []*hizov1.Grant) ([]string, error) {
-	made := slices.ContainsFunc(grants, func(g *hizov1.Grant) bool { return !g.GetMakerUnknown() })
 	switch {
 	case c.Keep:
 		return nil, nil
 	case len(c.End) > 0:
 		return find(grants, c.End)
-	case !made:
+	case len(grants) == 0:
 		return nil, nil
 	}
 	showGrants(s, grants)
@@ -147,9 +146,7 @@ func (c *disableCmd) endGrants(s *cli.Session, cl *client.Client, names []string
 			}
 			names = names[:0]
 			for _, g := range grants {
-				if !g.GetMakerUnknown() {
-					names = append(names, g.GetName())
-				}
+				names = append(names, g.GetName())
 			}
 		}
 		failed = failed[:0]
@@ -180,11 +177,7 @@ func shortGrant(g *hizov1.Grant) string {
 func grantTable(grants []*hizov1.Grant) cli.Table {
 	t := cli.Table{Head: []string{"NAME", "LETS IN OR PERMITS", "LAST USED", "ENDS"}}
 	for _, g := range grants {
-		allows := g.GetAllows()
-		if g.GetMakerUnknown() {
-			allows += " (maker not known)"
-		}
-		t.Add(shortGrant(g), allows, cli.FormatTime(g.GetUsedUnix()), cli.FormatTime(g.GetExpiresUnix()))
+		t.Add(shortGrant(g), g.GetAllows(), cli.FormatTime(g.GetUsedUnix()), cli.FormatTime(g.GetExpiresUnix()))
 	}
 	return t
 }
