@@ -58,7 +58,7 @@ func TestHangingUpHidesNoPermission(t *testing.T) {
 	c.Await("the approval on record", func() bool { return counted(t, c, "anonymous", "access.approve", fsm.Allowed) == 1 })
 }
 
-// Nobody guards a one-time credential after its use. Whoever finds one is a stranger, and writes as few records.
+// Nobody guards a one-time credential after its use. Whoever finds one is an unauthenticated client, and writes as few records.
 func TestSpentCredentialsAreCounted(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)

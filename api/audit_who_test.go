@@ -179,27 +179,28 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 // Code that decrypts or copies values either is a way of TestEveryReleaseShowsInWho_Slow, or gives nothing out.
 func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 	want := map[string]int{
-		"api/secret.go":              1, // reveal
-		"api/secret_fields.go":       1, // compare
-		"api/secret_inject.go":       2, // inject, open
-		"api/secret_inject_whole.go": 1, // inject
-		"api/upstream_broker.go":     1, // connect, upstream.check
-		"api/lease.go":               1, // lease
-		"cluster/lease/lease.go":     1, // lease.admin
-		"cluster/rotate/values.go":   2, // rotation
-		"cluster/backup.go":          1, // backup
-		"api/gate/call.go":           2, // serves the calls above
-		"cluster/duty.go":            1, // the same
-		"api/gate/draft.go":          2, // gives only ciphertext and the names of fields
-		"api/policy.go":              1, // says only whether a field exists
-		"api/pipeline_seal.go":       2, // seals again
-		"api/pipeline_key.go":        1, // the same
-		"api/pipeline_variables.go":  1, // checks a sealed value
-		"api/pipeline_check.go":      1, // the same
+		"api/service/secret/service.go":      1, // reveal
+		"api/service/secret/fields.go":       1, // compare
+		"api/service/secret/inject.go":       2, // inject, open
+		"api/service/secret/inject_whole.go": 1, // inject
+		"api/service/upstream/broker.go":     1, // connect, upstream.check
+		"api/service/lease/service.go":       1, // lease
+		"cluster/lease/lease.go":             1, // lease.admin
+		"cluster/rotate/values.go":           2, // rotation
+		"cluster/backup.go":                  1, // backup
+		"api/gate/call.go":                   2, // serves the calls above
+		"cluster/duty.go":                    1, // the same
+		"api/gate/draft.go":                  2, // gives only ciphertext and the names of fields
+		"api/service/policy/service.go":      1, // says only whether a field exists
+		"api/service/pipeline/seal.go":       1, // seals again
+		"api/internal/grant/sealed.go":       1, // serves the callers of OpenSealed
+		"api/service/pipeline/key.go":        1, // the same
+		"api/service/pipeline/variables.go":  1, // checks a sealed value
+		"api/service/pipeline/check.go":      1, // the same
 
 		"cmd/hizod/internal/sharefile/sharefile.go": 1, // the share file of an operator
 	}
-	opens := regexp.MustCompile(`\.Decrypt(Typed)?\(|envelope\.OpenValue\(|= openSealed\(|sealed\.Open\(|\.Release\(ctx|inject\.SealLease\(|\.Export\(fsm\.`)
+	opens := regexp.MustCompile(`\.Decrypt(Typed)?\(|envelope\.OpenValue\(|= (grant\.)?OpenSealed\(|sealed\.Open\(|\.Release\(ctx|inject\.SealLease\(|\.Export\(fsm\.`)
 	got, root := map[string]int{}, os.DirFS("..")
 	for _, dir := range []string{"api", "cluster", "cmd/hizod"} {
 		must(0, fs.WalkDir(root, dir, func(path string, _ fs.DirEntry, err error) error {
@@ -212,7 +213,7 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 		}))
 	}
 	if !maps.Equal(got, want) {
-		t.Errorf("if a value can leave in a new way, add it to releaseWays and to TestEveryReleaseShowsInWho_Slow:\n got %v\nwant %v", got, want)
+		t.Errorf("if a value can leave in a new way, add it to auditquery.ReleaseKinds and to TestEveryReleaseShowsInWho_Slow:\n got %v\nwant %v", got, want)
 	}
 }
 

@@ -93,7 +93,7 @@ func TestOperatorsLetASecurityEngineerIn(t *testing.T) {
 		t.Errorf("one operator is enough: %v", err)
 	}
 
-	// A stranger gets nowhere. Another operator who approves another code takes nothing away.
+	// An outsider gets nowhere. Another operator who approves another code takes nothing away.
 	hash := right.code.Hash()
 	for _, share := range []string{"", "hizoshare1nonsense", strings.Repeat("x", 10<<10)} {
 		if _, err := c.Client().Cluster().ApproveAccess(ctx, &hizov1.ApproveAccessRequest{CodeHash: hash[:], Share: share}); err == nil {

@@ -31,7 +31,7 @@ import (
 // serve starts the API of one node without a cluster.
 func serve(t *testing.T, n *clustertest.Node, token string) (*api.Server, string) {
 	t.Helper()
-	s, err := api.NewServer(api.Config{Node: n.Node, BootstrapToken: token, Passwords: apitest.FastPasswords, Version: "test"})
+	s, err := api.New(api.Config{Node: n.Node, BootstrapToken: token, Passwords: apitest.FastPasswords, Version: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -200,7 +200,7 @@ func TestInitAndUnseal(t *testing.T) {
 		t.Errorf("sealed: %v", st)
 	}
 	if st.GetTerm() != 0 || st.GetLastIndex() != 0 {
-		t.Errorf("a stranger is told too much: %v", st)
+		t.Errorf("an unauthenticated client is told too much: %v", st)
 	}
 	secrets := hizov1.NewSecretServiceClient(again)
 	if _, err := secrets.Reveal(bearer(ctx, login.GetToken()), &hizov1.RevealRequest{Vault: "ml", Path: "db"}); reasonOf(err) != hizov1.ReasonSealed {

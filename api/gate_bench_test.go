@@ -12,6 +12,11 @@ import (
 
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/account"
+	"github.com/hizo/hizo/api/server"
+	authservice "github.com/hizo/hizo/api/service/auth"
+	"github.com/hizo/hizo/api/service/secret"
+	"github.com/hizo/hizo/api/service/vault"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/transport/limit"
@@ -48,28 +53,31 @@ func BenchmarkRevealGate(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	s, err := NewServer(Config{Node: &canned{Node: c.Leader().Node}, Passwords: cheap,
-		Limits: Limits{Principal: limit.Rate{Every: 1, Burst: 1 << 30}}})
-	if err != nil {
-		b.Fatal(err)
-	}
+	var env server.Environment
+	s := server.New(server.Config{
+		Node:     &canned{Node: c.Leader().Node},
+		Limits:   Limits{Principal: limit.Rate{Every: 1, Burst: 1 << 30}},
+		Register: func(_ grpc.ServiceRegistrar, e server.Environment) { env = e },
+	})
 	defer s.Shutdown(context.Background())
 	from := peer.NewContext(b.Context(), &peer.Peer{Addr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1234}})
 	ctx := func(method, token string) context.Context {
 		ctx := grpc.NewContextWithServerTransportStream(from, stream(method))
 		return metadata.NewIncomingContext(ctx, metadata.Pairs(hizov1.MetaAuthorization, "Bearer "+token, hizov1.MetaRequestID, newID(b)))
 	}
-	auths := &authService{gate: s.gate, passwords: &passwords{hasher: hasher}, regulars: s.knownNetworks}
+	auths := authservice.New(authservice.Config{
+		Gate: env.Gate, Passwords: &account.Passwords{Hasher: hasher}, KnownNetworks: env.KnownNetworks,
+	})
 	login, err := auths.Enrol(ctx(hizov1.AuthService_Enrol_FullMethodName, ""), &hizov1.EnrolRequest{
 		Code: code.Reveal(), User: "alice", Password: []byte("correct horse battery"), ClientKey: make([]byte, 32),
 	})
 	if err != nil {
 		b.Fatal(err)
 	}
-	if _, err := (&vaultService{gate: s.gate}).CreateVault(ctx(hizov1.VaultService_CreateVault_FullMethodName, login.GetToken()), &hizov1.CreateVaultRequest{Name: "ml"}); err != nil {
+	if _, err := vault.New(vault.Config{Gate: env.Gate}).CreateVault(ctx(hizov1.VaultService_CreateVault_FullMethodName, login.GetToken()), &hizov1.CreateVaultRequest{Name: "ml"}); err != nil {
 		b.Fatal(err)
 	}
-	secrets := &secretService{gate: s.gate, limits: &s.limits, versions: newReservations()}
+	secrets := secret.New(secret.Config{Gate: env.Gate, Limits: env.Limits})
 	if _, err := secrets.Put(ctx(hizov1.SecretService_Put_FullMethodName, login.GetToken()), &hizov1.PutRequest{
 		Vault: "ml", Path: "db/main", Fields: map[string][]byte{"password": make([]byte, 256)},
 	}); err != nil {

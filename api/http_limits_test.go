@@ -121,16 +121,16 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 	opts.Configure = mountWriter
 	c := apitest.Start(t, opts)
 	c.Vault("ml")
-	server, regular := c.Server(c.Leader().ID), web{t: t, c: c, token: c.Engineer.Token}
-	watches := []func(string) string{regular.events("prefix=ml"), web{t: t, c: c, token: regular.token, h2: true}.events("prefix=ml")}
-	_, malformed := regular.deaf(1, []byte("\x00\x02te\x04gzip")...)
+	server, loggedIn := c.Server(c.Leader().ID), web{t: t, c: c, token: c.Engineer.Token}
+	watches := []func(string) string{loggedIn.events("prefix=ml"), web{t: t, c: c, token: loggedIn.token, h2: true}.events("prefix=ml")}
+	_, malformed := loggedIn.deaf(1, []byte("\x00\x02te\x04gzip")...)
 	refusal := func(why string) string { return why + ": try again later" }
 
 	t.Run("slow senders", func(t *testing.T) {
 		w := web{t: t, c: c, from: "127.0.1.1"}
 		_, headers := w.raw("POST / HTTP/1.1\r\n")
 		var bodies []*bufio.Reader
-		for range 4 { // all places of strangers
+		for range 4 { // all slots of unauthenticated clients
 			_, answers := w.raw(w.head("/v1/auth/x", 100, "Expect: 100-continue\r\n"))
 			_, err := http.ReadResponse(answers, nil) // the node waits for the body
 			w.must(err)
@@ -138,7 +138,7 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		}
 		w.post(whoPath, "{}").is(429, "message", refusal(gate.TooManyCalls))
 		w.get("/v1/sys/health").is(200)
-		w.token, w.h2 = regular.token, true
+		w.token, w.h2 = loggedIn.token, true
 		w.post(whoPath, "{}").is(200)
 		never, _ := io.Pipe()
 		w.read(w.open("POST", putPath, never)).is(429, "message", refusal(gate.TooLate))
@@ -149,7 +149,7 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		w.rest(headers)
 	})
 	t.Run("a call gives its place back", func(t *testing.T) {
-		for range 5 { // one more than strangers have
+		for range 5 { // one more than unauthenticated clients have
 			web{t: t, c: c, from: "127.0.1.5", h2: true}.post(whoPath, "{}").is(401)
 		}
 	})
@@ -158,10 +158,10 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		conn, answers := w.raw(w.head(putPath, 1<<20, "") + strings.Repeat(" ", 20<<10))
 		w.next(answers).is(429, "message", refusal(gate.TooManyBytes))
 		w.must(conn.Close())
-		conn, _ = regular.raw(regular.head(putPath, 1<<20, "") + strings.Repeat(" ", 20<<10))
-		c.Await("the body to count", func() bool { return server.Incoming() >= 1<<20 })
+		conn, _ = loggedIn.raw(loggedIn.head(putPath, 1<<20, "") + strings.Repeat(" ", 20<<10))
+		c.Await("the body to count", func() bool { return server.Hooks().Incoming() >= 1<<20 })
 		w.must(conn.Close())
-		c.Await("the memory to be free", func() bool { return server.Incoming() == 0 })
+		c.Await("the memory to be free", func() bool { return server.Hooks().Incoming() == 0 })
 	})
 	t.Run("unread answers", func(t *testing.T) {
 		w := web{t: t, c: c, from: "127.0.1.3"}
@@ -170,9 +170,9 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		}
 	})
 	t.Run("an answer counts until it is gone", func(t *testing.T) {
-		w := web{t: t, c: c, token: regular.token}
+		w := web{t: t, c: c, token: loggedIn.token}
 		await := func(n int) {
-			c.Await(fmt.Sprint(n, " unread answers"), func() bool { return server.Unread()/(16<<10) == n })
+			c.Await(fmt.Sprint(n, " unread answers"), func() bool { return server.Hooks().Unread()/(16<<10) == n })
 		}
 		conn, frames := w.deaf(10)
 		await(10)
@@ -202,14 +202,14 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 			_, _ = io.Copy(io.Discard, resp.Body)
 		}
 		if n < 10 || n == 200 {
-			t.Errorf("a stranger could ask for the document %d times", n)
+			t.Errorf("an unauthenticated client could ask for the document %d times", n)
 		}
 	})
 
 	// The watches have outlasted all time limits. They end with the server, and do not delay it.
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	regular.must(server.Shutdown(ctx))
+	loggedIn.must(server.Shutdown(ctx))
 	for _, next := range watches {
 		next("event: error")
 		if data := next("data: "); !strings.Contains(data, hizov1.ReasonShutdown) {

@@ -50,7 +50,7 @@ func misfit(doc, schema, value any) string {
 func httpFitsOpenAPI(w web) {
 	doc := w.get("/openapi.json").is(200, "openapi", "3.1.0").json
 	paths := dig(doc, "paths").(map[string]any)
-	served := append(w.c.Server(w.c.Leader().ID).Methods(), "/openapi.json", "/watch/events", "/watch/poll")
+	served := append(w.c.Server(w.c.Leader().ID).Hooks().Methods(), "/openapi.json", "/watch/events", "/watch/poll")
 	if len(paths) != len(served) || slices.ContainsFunc(served, func(path string) bool { return paths[path] == nil }) {
 		w.t.Fatalf("the document has %d paths, and the server has others: %v", len(paths), served)
 	}

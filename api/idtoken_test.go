@@ -137,10 +137,10 @@ func TestIDTokensNeedTheirGrant(t *testing.T) {
 	s.refuses("another audience", s.job, "Cloud", denied)
 	s.refuses("an audience that would change the record", s.job, "cloud;x", hizov1.ReasonInvalid)
 	s.refuses("a SecurityEngineer", s.Engineer, "cloud", denied)
-	stranger := s.Workload("other", "")
-	s.refuses("no pipeline", stranger, "cloud", denied)
+	outsider := s.Workload("other", "")
+	s.refuses("no pipeline", outsider, "cloud", denied)
 	s.pipeline("other")
-	s.refuses("another pipeline", stranger, "cloud", denied)
+	s.refuses("another pipeline", outsider, "cloud", denied)
 	for _, who := range []*apitest.Session{s.job, s.User("olga", "PipelineOwner", "Operator", "Auditor")} {
 		_, put := who.IDTokens().PutIDProvider(ctx, &hizov1.PutIDProviderRequest{Url: s.web.URL})
 		_, publish := who.IDTokens().PublishIDKeys(ctx, &hizov1.PublishIDKeysRequest{})
@@ -171,7 +171,7 @@ func TestIDTokensNeedTheirGrant(t *testing.T) {
 	copied, _ := s.Leader().Store().IDAudiences("ml", "train")
 	copied.Pipeline = "other"
 	s.store(&copied)
-	if _, err := s.token(stranger, "cloud"); err == nil {
+	if _, err := s.token(outsider, "cloud"); err == nil {
 		t.Error("audiences that were copied from another pipeline give a token")
 	}
 	p, _ := s.Leader().Store().IDProvider()

@@ -8,7 +8,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// A binding that is safe with one's own provider is open to strangers if its issuer becomes one that signs for everybody.
+// A binding that is safe with one's own provider is open to outsiders if its issuer becomes one that signs for everybody.
 func TestAnotherIssuerOpensNoBinding(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)

@@ -485,8 +485,8 @@ func TestIssuersAndBindings(t *testing.T) {
 	}
 }
 
-// GitHub signs for everybody. What a stranger's repository can fulfil says nothing about whose job it is.
-func TestStrangersFulfilNoBinding(t *testing.T) {
+// GitHub signs for everybody. What an outsider's repository can fulfil says nothing about whose job it is.
+func TestOutsidersSatisfyNoBinding(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)
 	ctx := t.Context()

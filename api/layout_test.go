@@ -4,7 +4,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -12,25 +12,26 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// The handler of an RPC is in a file whose name begins with its service: SecretService/Inject is in secret*.go.
-func TestHandlersAreInTheFilesOfTheirService(t *testing.T) {
-	files := make(map[string]string) // by receiver and method
-	entries, err := os.ReadDir(".")
+// The name of an RPC leads to its handler: SecretService/Inject is the method Inject of the type
+// Service in service/secret.
+func TestHandlersAreInThePackageOfTheirService(t *testing.T) {
+	files, err := filepath.Glob("service/*/*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, e := range entries {
-		if !strings.HasSuffix(e.Name(), ".go") {
+	handlers := make(map[string]bool) // by directory, receiver and method
+	for _, file := range files {
+		if strings.HasSuffix(file, "_test.go") {
 			continue
 		}
-		parsed, err := parser.ParseFile(token.NewFileSet(), e.Name(), nil, parser.SkipObjectResolution)
+		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, d := range parsed.Decls {
 			if f, ok := d.(*ast.FuncDecl); ok && f.Recv != nil {
 				if p, ok := f.Recv.List[0].Type.(*ast.StarExpr); ok {
-					files[p.X.(*ast.Ident).Name+"."+f.Name.Name] = e.Name()
+					handlers[filepath.Base(filepath.Dir(file))+"."+p.X.(*ast.Ident).Name+"."+f.Name.Name] = true
 				}
 			}
 		}
@@ -38,11 +39,11 @@ func TestHandlersAreInTheFilesOfTheirService(t *testing.T) {
 	protoregistry.GlobalFiles.RangeFilesByPackage("hizo.v1", func(file protoreflect.FileDescriptor) bool {
 		for i := range file.Services().Len() {
 			service := file.Services().Get(i)
-			prefix := strings.ToLower(strings.TrimSuffix(string(service.Name()), "Service"))
+			dir := strings.ToLower(strings.TrimSuffix(string(service.Name()), "Service"))
 			for j := range service.Methods().Len() {
 				method := string(service.Methods().Get(j).Name())
-				if where := files[prefix+"Service."+method]; !strings.HasPrefix(where, prefix) {
-					t.Errorf("the handler of %s/%s is in %q, not in %s*.go", service.Name(), method, where, prefix)
+				if !handlers[dir+".Service."+method] {
+					t.Errorf("the handler of %s/%s is not in service/%s", service.Name(), method, dir)
 				}
 			}
 		}

@@ -29,7 +29,7 @@ type webForm struct {
 func (f webForm) Invoke(ctx context.Context, method string, args, reply any, _ ...grpc.CallOption) error {
 	ctx = metadata.AppendToOutgoingContext(ctx,
 		hizov1.MetaAuthorization, "Bearer "+f.token, hizov1.MetaRequestID, f.id, hizov1.MetaReason, f.reason, hizov1.MetaPasskey, f.passkey)
-	return f.c.Server(f.c.Leader().ID).InvokeAsPage(ctx, pageOrigin, method, args, reply)
+	return f.c.Server(f.c.Leader().ID).Hooks().InvokeAsPage(ctx, pageOrigin, method, args, reply)
 }
 
 // webCall is one request.

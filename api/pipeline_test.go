@@ -14,7 +14,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/seal"
+	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/crypto/secret"
 )
 
@@ -97,7 +97,7 @@ func (p *pipelines) set(as *apitest.Session, pipeline string, variables ...strin
 	for _, v := range variables {
 		n, value, _ := strings.Cut(v, "=")
 		set := &hizov1.PipelineVariable{Name: n}
-		if seal.Is(value) {
+		if sealedvalue.Is(value) {
 			set.Seal = value
 		} else {
 			set.Reference = value
@@ -116,13 +116,13 @@ func (p *pipelines) mustSet(pipeline string, variables ...string) {
 }
 
 // key is the pipeline's public key, checked as a client would.
-func (p *pipelines) key(pipeline string) *seal.Key {
+func (p *pipelines) key(pipeline string) *sealedvalue.Key {
 	p.t.Helper()
 	out, err := p.owner.Pipelines().GetPipelineKey(p.t.Context(), &hizov1.GetPipelineKeyRequest{Vault: "ml", Name: pipeline})
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	k, err := seal.ParseKey(out.GetFile())
+	k, err := sealedvalue.ParseKey(out.GetFile())
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -138,9 +138,9 @@ func (p *pipelines) seal(pipeline, variable, value string) string {
 	return sealUntil(p.t, p.key(pipeline), variable, value, time.Now().Add(24*time.Hour).Unix())
 }
 
-func sealUntil(t *testing.T, k *seal.Key, variable, value string, expires int64) string {
+func sealUntil(t *testing.T, k *sealedvalue.Key, variable, value string, expires int64) string {
 	t.Helper()
-	s, err := seal.New(k.Public, k.Place(variable), expires, secret.New([]byte(value)))
+	s, err := sealedvalue.New(k.Public, k.Place(variable), expires, secret.New([]byte(value)))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -100,7 +100,7 @@ func TestRetirementWaits(t *testing.T) {
 	// What a node's targets take, only those hear who may set rotations.
 	guess := &hizov1.SetRotationRequest{Vault: "ml", Path: "db", Target: "command", EverySeconds: 1}
 	if _, err := c.Client().Rotations().Set(ctx, guess); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
-		t.Errorf("a stranger: %v", err)
+		t.Errorf("an outsider: %v", err)
 	}
 	if _, err := c.User("bob").Rotations().Set(ctx, guess); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("a user without a role: %v", err)

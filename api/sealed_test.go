@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/seal"
+	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/fsm"
 )
@@ -42,7 +42,7 @@ func (p *pipelines) refused(what string, as *apitest.Session, r inject.Request, 
 func testSealedValuesOpenInTheirPlaceOnly(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	fork := p.Workload("fork", "")
-	stranger := p.Workload("stranger", "")
+	outsider := p.Workload("outsider", "")
 	p.create("fork", "fork")
 	for _, pipeline := range []string{"train", "fork"} {
 		p.mustSet(pipeline, "A", "B", "REF=hizo://ml/db#password")
@@ -62,23 +62,23 @@ func testSealedValuesOpenInTheirPlaceOnly(t *testing.T, p *pipelines) {
 	p.refused("a value under another variable", p.train, sealed("A", b), denied, "variable A: the sealed value does not open here")
 	p.refused("two values swapped", p.train, inject.Request{Sealed: []inject.Sealed{{Name: "A", Text: b}, {Name: "B", Text: a}}}, denied, elsewhere)
 	p.refused("a replay under another pipeline", fork, sealed("A", a), denied, "not sealed to a key of the pipeline ml/fork")
-	p.refused("a fork's configuration, run by an identity of no pipeline", stranger, sealed("A", a), denied, "workload/stranger runs no pipeline")
+	p.refused("a fork's configuration, run by an identity of no pipeline", outsider, sealed("A", a), denied, "workload/outsider runs no pipeline")
 	p.refused("a variable that is not declared", p.train, sealed("C", p.seal("train", "C", "x")), denied, "declares no variable C")
 	p.refused("a variable that is a reference", p.train, sealed("REF", p.seal("train", "REF", "x")), denied, "as a reference")
 	p.refused("a user", p.Engineer, sealed("A", a), denied, "user/alice may not open: a person gets values only as a pipeline")
 	p.refused("a user who asks for a pipeline", p.owner, inject.Request{Pipeline: true}, denied, "user/olga may not open: a person gets values only as a pipeline")
-	p.refused("an identity of no pipeline that asks for it", stranger, inject.Request{Pipeline: true}, denied, "workload/stranger runs no pipeline")
+	p.refused("an identity of no pipeline that asks for it", outsider, inject.Request{Pipeline: true}, denied, "workload/outsider runs no pipeline")
 
 	// The pipeline is the caller's, whatever was sealed for whom: a key of one's own pipeline in the head of another's
 	// value opens nothing.
 	own, other := p.key("fork"), p.key("train")
-	mixed := sealUntil(t, &seal.Key{Cluster: own.Cluster, Vault: "ml", Pipeline: "train", Public: own.Public}, "A", "x", inADay())
+	mixed := sealUntil(t, &sealedvalue.Key{Cluster: own.Cluster, Vault: "ml", Pipeline: "train", Public: own.Public}, "A", "x", inADay())
 	p.refused("another pipeline's name under one's own key", fork, sealed("A", mixed), denied, elsewhere)
-	mixed = sealUntil(t, &seal.Key{Cluster: [16]byte{1}, Vault: "ml", Pipeline: "train", Public: other.Public}, "A", "x", inADay())
+	mixed = sealUntil(t, &sealedvalue.Key{Cluster: [16]byte{1}, Vault: "ml", Pipeline: "train", Public: other.Public}, "A", "x", inADay())
 	p.refused("another cluster's id", p.train, sealed("A", mixed), denied, elsewhere)
 
 	// Every byte of the text counts. What no longer parses is invalid, the rest does not open or names another key.
-	for _, i := range []int{0, 5, len(seal.Prefix), len(seal.Prefix) + 25, len(seal.Prefix) + 50, 200, 1600, len(a) - 1} {
+	for _, i := range []int{0, 5, len(sealedvalue.Prefix), len(sealedvalue.Prefix) + 25, len(sealedvalue.Prefix) + 50, 200, 1600, len(a) - 1} {
 		flipped := []byte(a)
 		flipped[i] ^= 1
 		if _, err := fetch(ctx, p.train, sealed("A", string(flipped))); err == nil {
@@ -88,17 +88,17 @@ func testSealedValuesOpenInTheirPlaceOnly(t *testing.T, p *pipelines) {
 	invalid := hizov1.ReasonInvalid
 	p.refused("cut off in the head", p.train, sealed("A", a[:30]), invalid, "variable A: not a sealed value")
 	p.refused("cut off in the middle", p.train, sealed("A", a[:1000]), invalid, "variable A: not a sealed value")
-	raw, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(a, seal.Prefix))
+	raw, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(a, sealedvalue.Prefix))
 	if err != nil {
 		t.Fatal(err)
 	}
 	rewritten := func(raw []byte) inject.Request {
-		return sealed("A", seal.Prefix+base64.RawURLEncoding.EncodeToString(raw))
+		return sealed("A", sealedvalue.Prefix+base64.RawURLEncoding.EncodeToString(raw))
 	}
 	p.refused("cut off at the end", p.train, rewritten(raw[:len(raw)-1]), denied, elsewhere)
 	p.refused("longer than it was", p.train, rewritten(append(raw, 0)), denied, elsewhere)
 	p.refused("a plain value", p.train, sealed("A", "hunter2"), invalid, "variable A: not a sealed value")
-	if _, err := fetch(ctx, p.train, sealed("A", a+strings.Repeat("A", seal.MaxText))); apitest.Reason(err) != invalid {
+	if _, err := fetch(ctx, p.train, sealed("A", a+strings.Repeat("A", sealedvalue.MaxText))); apitest.Reason(err) != invalid {
 		t.Errorf("over-long: %v", err)
 	}
 	twice := inject.Request{Sealed: []inject.Sealed{{Name: "A", Text: a}, {Name: "A", Text: a}}}
@@ -244,8 +244,8 @@ func testReseal(t *testing.T, p *pipelines) {
 	}
 	for i, variable := range []string{"A", "B"} {
 		text := out.GetItems()[i].GetSeal()
-		was, _ := seal.Parse([]string{a, b}[i])
-		is, err := seal.Parse(text)
+		was, _ := sealedvalue.Parse([]string{a, b}[i])
+		is, err := sealedvalue.Parse(text)
 		id := p.key("train").ID()
 		if err != nil || is.KeyID != id || is.Expires != was.Expires || is.ID == was.ID || out.GetItems()[i].GetPipeline() != "ml/train" {
 			t.Errorf("%s became %+v (%v)", variable, is, err)
@@ -289,7 +289,7 @@ func strangeSeal(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return sealUntil(t, &seal.Key{Vault: "ml", Pipeline: "train", Public: key.Public()}, "A", "x", inADay())
+	return sealUntil(t, &sealedvalue.Key{Vault: "ml", Pipeline: "train", Public: key.Public()}, "A", "x", inADay())
 }
 
 // References are grants: what a pipeline declares, its identities get, and nothing beside it.
@@ -541,7 +541,7 @@ func testForgedPipelinesGrantNothing(t *testing.T, p *pipelines) {
 	}
 	p.Await("the attempts on record", func() bool {
 		return slices.ContainsFunc(p.newest("workload/train", 10), func(r *hizov1.AuditRecord) bool {
-			return r.GetAction() == "authorise" && r.GetDecision() == "failed" && strings.Contains(r.GetDetail(), "changed outside the cluster")
+			return r.GetAction() == "authorize" && r.GetDecision() == "failed" && strings.Contains(r.GetDetail(), "changed outside the cluster")
 		})
 	})
 	forge(func(*fsm.Pipeline) {}) // as it was: authentic again

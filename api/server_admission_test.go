@@ -36,7 +36,7 @@ func TestRequestsOfManyElementsAreNotDecoded(t *testing.T) {
 		w.post(inject, `{"refs":[`+strings.Repeat("{},", 300_000)+`{}]}`).is(tt.status, reasonAt, tt.reason)
 		w.post(inject, string(wire), "Content-Type", "application/proto").is(tt.status, reasonAt, tt.reason)
 	}
-	c.Await("the memory to be released", func() bool { return c.Server(c.Leader().ID).Incoming() == 0 })
+	c.Await("the memory to be released", func() bool { return c.Server(c.Leader().ID).Hooks().Incoming() == 0 })
 }
 
 // All streams of a principal count against one limit, whatever their method, and free their slots.

@@ -20,13 +20,13 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-func TestConnectionsOfStrangersEnd(t *testing.T) {
+func TestUnauthenticatedConnectionsTimeOut(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{UnauthenticatedConnectionTimeout: 3 * time.Second}))
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
 	defer cancel()
-	regular := dial(t, c, c.Leader().ID)
-	if _, err := hizov1.NewAuthServiceClient(regular).WhoAmI(bearer(ctx, c.Engineer.Token), &hizov1.WhoAmIRequest{}); err != nil {
+	loggedIn := dial(t, c, c.Leader().ID)
+	if _, err := hizov1.NewAuthServiceClient(loggedIn).WhoAmI(bearer(ctx, c.Engineer.Token), &hizov1.WhoAmIRequest{}); err != nil {
 		t.Fatal(err)
 	}
 	watch, err := grpc_health_v1.NewHealthClient(dial(t, c, c.Leader().ID, fromAddr("127.0.1.1"))).Watch(ctx, &grpc_health_v1.HealthCheckRequest{})
@@ -34,9 +34,9 @@ func TestConnectionsOfStrangersEnd(t *testing.T) {
 		_, err = watch.Recv()
 	}
 	if status.Code(err) != codes.Unavailable {
-		t.Errorf("the watch of a stranger: %v", err)
+		t.Errorf("the watch of an unauthenticated client: %v", err)
 	}
-	if state := regular.GetState(); state != connectivity.Ready {
+	if state := loggedIn.GetState(); state != connectivity.Ready {
 		t.Errorf("the older connection of a client with a login is %v", state)
 	}
 }
@@ -65,7 +65,7 @@ func TestUnreadAnswersAreBounded(t *testing.T) {
 			t.Fatalf("%s: the node keeps 100 answers in 1 MiB", method)
 		}
 	}
-	c.Await("the answers of a login to count", func() bool { return c.Server(c.Leader().ID).Unread() >= 10*16<<10 })
+	c.Await("the answers of a login to count", func() bool { return c.Server(c.Leader().ID).Hooks().Unread() >= 10*16<<10 })
 	c.Await("a count of what was refused", func() bool { return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 2 })
 	if state := reader.GetState(); state != connectivity.Ready {
 		t.Errorf("the connection of a client that reads is %v", state)
@@ -81,10 +81,10 @@ func TestUnreadMessagesOfEndedStreamsCount(t *testing.T) {
 	}
 	const endStream = 1
 	rawCalls(t, c, c.Engineer.Token, hizov1.AuditService_Tail_FullMethodName, append([]byte{0, 0, 0, 0, byte(len(tail))}, tail...), endStream, 10)
-	c.Await("the messages to count", func() bool { return c.Server(c.Leader().ID).Unread() >= 10*16<<10 })
+	c.Await("the messages to count", func() bool { return c.Server(c.Leader().ID).Hooks().Unread() >= 10*16<<10 })
 }
 
-func TestLongAnswersToStrangersAreCharged_Slow(t *testing.T) {
+func TestLargeUnauthenticatedResponsesAreCharged_Slow(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{}))
 	talk, err := reflectionpb.NewServerReflectionClient(dial(t, c, c.Leader().ID, fromAddr("127.0.1.1"))).ServerReflectionInfo(t.Context())
@@ -100,7 +100,7 @@ func TestLongAnswersToStrangersAreCharged_Slow(t *testing.T) {
 		}
 	}
 	if err == nil || size < 1<<20 {
-		t.Errorf("a stranger got %d bytes: %v", size, err)
+		t.Errorf("an unauthenticated client got %d bytes: %v", size, err)
 	}
 }
 

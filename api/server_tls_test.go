@@ -111,7 +111,7 @@ func knock(t *testing.T, n *clustertest.Node, protos ...string) [32]byte {
 	return transport.Fingerprint(conn.ConnectionState().PeerCertificates[0].PublicKey)
 }
 
-func TestStrangersCauseNoWorkForTokens(t *testing.T) {
+func TestUnauthenticatedClientsCauseNoHSMWork(t *testing.T) {
 	t.Parallel()
 	tokens := &slowTokens{}
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, OpenSeal: tokens.open}})
@@ -293,7 +293,7 @@ func withLogin(ctx context.Context, c *apitest.Cluster, _ int) error {
 	return err
 }
 
-// newClients starts a cluster with a server's budget for strangers, and has new clients from one address make one call each, eight at a time,
+// newClients starts a cluster with a server's budget for unauthenticated clients, and has new clients from one address make one call each, eight at a time,
 // with at least pause between two starts. It returns the sorted times of the clients.
 func newClients(t testing.TB, tokens *slowTokens, count int, pause time.Duration, call newClient) (each []time.Duration, all time.Duration) {
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{OpenSeal: tokens.open}})

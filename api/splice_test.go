@@ -30,20 +30,20 @@ func TestClientsOfAFollowerKeepTheirAddress(t *testing.T) {
 	_, others := followers(c)
 	follower := others[0].ID
 
-	stranger, guess := hizov1.NewAuthServiceClient(dial(t, c, follower, fromAddr("127.0.0.8"))), auth.NewToken(auth.SecretID).Reveal()
+	attacker, guess := hizov1.NewAuthServiceClient(dial(t, c, follower, fromAddr("127.0.0.8"))), auth.NewToken(auth.SecretID).Reveal()
 	refused := false
 	for range 30 {
-		_, err := stranger.LoginWorkload(client.WithRequestID(ctx, client.NewRequestID()), &hizov1.LoginWorkloadRequest{Workload: "train", SecretId: guess, ClientKey: apitest.ClientKey()})
+		_, err := attacker.LoginWorkload(client.WithRequestID(ctx, client.NewRequestID()), &hizov1.LoginWorkloadRequest{Workload: "train", SecretId: guess, ClientKey: apitest.ClientKey()})
 		refused = refused || reasonOf(err) == hizov1.ReasonRateLimited
 	}
 	if !refused {
-		t.Error("nothing limits the stranger")
+		t.Error("nothing limits the attacker")
 	}
 	for ip, want := range map[string]string{"127.0.0.9": "", "127.0.0.10": hizov1.ReasonPermissionDenied} {
 		conn := dial(t, c, follower, fromAddr(ip))
 		login, err := hizov1.NewAuthServiceClient(conn).Login(client.WithRequestID(ctx, client.NewRequestID()), &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password)})
 		if err != nil {
-			t.Fatalf("the stranger's attempts count against %s: %v", ip, err)
+			t.Fatalf("the attacker's attempts count against %s: %v", ip, err)
 		}
 		_, err = hizov1.NewSecretServiceClient(conn).Reveal(bearer(ctx, login.GetToken()), &hizov1.RevealRequest{Vault: "ml", Path: "db"})
 		if got := reasonOf(err); got != want {

@@ -15,6 +15,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	watchservice "github.com/hizo/hizo/api/service/watch"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/fsm"
@@ -306,7 +307,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			}
 		}
 		req := vaultFilter("")
-		req.Cursor = api.CursorText(c.ID, fsm.Cursor{Index: 1 << 40})
+		req.Cursor = watchservice.EncodeCursor(c.ID, fsm.Cursor{Index: 1 << 40})
 		direct := metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, "Bearer "+c.Engineer.Token)
 		stream, err := hizov1.NewWatchServiceClient(raw(t, c.Addr(follower.ID))).Watch(direct, req)
 		if err != nil {
@@ -315,7 +316,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 		if m, err := stream.Recv(); why(err) != hizov1.ReasonBehind {
 			t.Errorf("a cursor that no node has come to: %v, %v", m, err)
 		}
-		req.Cursor = api.CursorText(c.ID, fsm.Cursor{History: 5, Index: 1})
+		req.Cursor = watchservice.EncodeCursor(c.ID, fsm.Cursor{History: 5, Index: 1})
 		if _, m, err := opened(t, cl, req); err != nil || !m.GetPosition().GetStartOver() {
 			t.Errorf("a cursor of another history: %v, %v", m, err)
 		}

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Generates Go code and api/openapi.json from every .proto file.
+# Generates Go code and api/server/openapi.json from every .proto file.
 #
 #   tools/generate.sh PLUGINS          writes the generated files next to their .proto files
 #   tools/generate.sh --check PLUGINS  only checks whether the generated files are up to date

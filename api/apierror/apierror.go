@@ -18,7 +18,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
-	"github.com/hizo/hizo/api/seal"
+	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/backup/scheduler"
 	"github.com/hizo/hizo/crypto/hybrid"
@@ -137,7 +137,7 @@ var reasons = map[string]reason{
 		errs: []error{
 			name.ErrNotCanonical, policy.ErrDuplicate, hybrid.ErrPublicKey, shares.ErrThreshold, auth.ErrWeakPassword,
 			cluster.ErrCSR, cluster.ErrJoinToken, cluster.ErrNoRecipients, shares.ErrRecipient,
-			seal.ErrFormat, seal.ErrOpen, seal.ErrTooLarge, seal.ErrExpiry,
+			sealedvalue.ErrFormat, sealedvalue.ErrOpen, sealedvalue.ErrTooLarge, sealedvalue.ErrExpiry,
 		},
 	},
 	hizov1.ReasonTooLarge: {

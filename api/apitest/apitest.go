@@ -201,7 +201,7 @@ func (c *Cluster) serve(n *clustertest.Node, l net.Listener) {
 	if c.opts.Configure != nil {
 		c.opts.Configure(&conf)
 	}
-	s, err := api.NewServer(conf)
+	s, err := api.New(conf)
 	if err != nil {
 		c.T.Fatal(err)
 	}

@@ -94,7 +94,7 @@ type Hasher struct {
 	logins  lane
 	changes lane
 
-	strangers *limit.Pool   // logins that wait or run, from networks where nobody has logged in lately
+	throttled *limit.Pool   // logins that wait or run, from networks where nobody has logged in lately
 	turns     chan struct{} // held by those of them that use logins
 	dummy     phc           // is checked for users that do not exist
 	key       func(password, salt []byte, p Params, length uint32) []byte
@@ -113,10 +113,10 @@ func newLane(slots int) lane {
 // changing is how many hashes for password changes run at the same time.
 const changing = 1
 
-// perNetwork is how many logins of strangers from one network may wait or run.
+// perNetwork is how many throttled logins from one network may wait or run.
 const perNetwork = 2
 
-// waiting is how many calls may wait for each slot. After that, the answer is ErrBusy.
+// waiting is how many calls may wait for each slot. After that, the result is ErrBusy.
 const waiting = 16
 
 // NewHasher makes a Hasher that computes at most concurrency hashes for logins at the same time, and one more for password
@@ -133,7 +133,7 @@ func NewHasher(p Params, concurrency int) (*Hasher, error) {
 		logins:  newLane(concurrency),
 		changes: newLane(changing),
 
-		strangers: limit.NewPool(waiting, perNetwork),
+		throttled: limit.NewPool(waiting, perNetwork),
 		turns:     make(chan struct{}, max(1, concurrency/2)),
 		key:       argon2id,
 	}
@@ -183,16 +183,17 @@ func (h *Hasher) Verify(ctx context.Context, hash string, password []byte) (bool
 	return h.verify(ctx, h.logins, hash, password)
 }
 
-// VerifyForStranger is Verify for a client from whose network nobody has logged in lately. All of them together use half of the slots,
-// and each network has few places in their queue. So guesses delay nobody who logs in regularly.
-func (h *Hasher) VerifyForStranger(ctx context.Context, from limit.Client, hash string, password []byte) (bool, error) {
+// VerifyThrottled is Verify for a client from a network without a recent login. Such clients share
+// half of the slots, and each network has a short queue. So password guessing does not delay
+// clients from known networks.
+func (h *Hasher) VerifyThrottled(ctx context.Context, from limit.Client, hash string, password []byte) (bool, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	place, ok := h.strangers.Take(from, 1, func() { cancel(ErrBusy) })
+	slot, ok := h.throttled.Take(from, 1, func() { cancel(ErrBusy) })
 	if !ok {
 		return false, ErrBusy
 	}
-	defer place.Leave()
+	defer slot.Leave()
 	select {
 	case h.turns <- struct{}{}:
 		defer func() { <-h.turns }()
@@ -215,7 +216,7 @@ func (h *Hasher) verify(ctx context.Context, l lane, hash string, password []byt
 			return false, err
 		}
 	}
-	if len(password) > MaxPassword { // the answer does not depend on the user
+	if len(password) > MaxPassword { // the result does not depend on the user
 		return false, nil
 	}
 	got, err := h.derive(ctx, l, password, want, uint32(len(want.key)))

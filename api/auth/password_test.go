@@ -332,8 +332,8 @@ func BenchmarkVerify(b *testing.B) {
 	}
 }
 
-// TestStrangersDelayNobody: guesses from a few networks take at most half of the slots, and leave room in the queue for other strangers.
-func TestStrangersDelayNobody(t *testing.T) {
+// TestPasswordGuessesDelayNobody: guesses from a few networks take at most half of the slots, and leave room in the queue for other unauthenticated clients.
+func TestPasswordGuessesDelayNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHasher(t, cheap, 2)
 		release := make(chan struct{})
@@ -350,7 +350,7 @@ func TestStrangersDelayNobody(t *testing.T) {
 		for i := range 400 {
 			from := limit.Network(netip.AddrFrom4([4]byte{192, 0, 2, byte(i % 4)}))
 			wg.Go(func() {
-				if _, err := h.VerifyForStranger(t.Context(), from, "", []byte("a guess")); errors.Is(err, ErrBusy) {
+				if _, err := h.VerifyThrottled(t.Context(), from, "", []byte("a guess")); errors.Is(err, ErrBusy) {
 					busy.Add(1)
 				}
 			})
@@ -364,7 +364,7 @@ func TestStrangersDelayNobody(t *testing.T) {
 		}
 		other := make(chan error, 1)
 		wg.Go(func() {
-			_, err := h.VerifyForStranger(t.Context(), limit.Network(netip.MustParseAddr("198.51.100.1")), "", []byte("a login"))
+			_, err := h.VerifyThrottled(t.Context(), limit.Network(netip.MustParseAddr("198.51.100.1")), "", []byte("a login"))
 			other <- err
 		})
 		synctest.Wait()

@@ -54,8 +54,9 @@ func NewToken(kind TokenKind) Token {
 // seedBytes is the least that a token may be derived from.
 const seedBytes = 32
 
-// DeriveToken computes a token from a secret seed of at least 32 bytes. The same seed gives the same token, so a retry of a
-// request gets the same answer although the cluster stores only the hash. Everybody who has the seed has the token.
+// DeriveToken computes a token from a secret seed of at least 32 bytes. The same seed gives the
+// same token, so a retry of a request gets the same response although the cluster stores only the
+// hash. Everybody who has the seed has the token.
 func DeriveToken(kind TokenKind, seed []byte) Token {
 	if len(seed) < seedBytes {
 		panic("auth: a token needs a seed of 32 bytes") // a token from less could be guessed
@@ -121,7 +122,7 @@ func hashText(domain, text string) [sha256.Size]byte {
 	return sha256.Sum256([]byte(domain + "\x00" + text)) // no domain contains a zero byte
 }
 
-// Reveal returns the text of the token. It is for the answer or the file of the owner only.
+// Reveal returns the text of the token. It is for the response or the file of the owner only.
 func (t Token) Reveal() string { return t.text }
 
 func (Token) String() string               { return redactedText }

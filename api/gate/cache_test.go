@@ -61,7 +61,7 @@ func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 	}
 	fields := &cache[fieldName, fieldName]{limit: fieldNamesBytes}
 	known := limit.NewRegulars(nil)
-	rates, f, budget := newCallers(), newFloods(limits, known), limit.NewBudget(time.Second, known)
+	rates, f, budget := newCallers(), newAuditThrottle(limits, known), limit.NewBudget(time.Second, known)
 	attempts := limit.NewLimiter(limit.LimiterConfig{Total: limit.Rate{Every: time.Microsecond, Burst: 1 << 30}}, known)
 	for _, tc := range []struct {
 		name         string
@@ -78,14 +78,14 @@ func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 		}},
 		{"rates of principals", 10, 40_000, func(i int) {
 			rates.budget(principal(i), limits)
-			f.worthRecord(&Round{Caller: &Caller{Name: principal(i)}}, fsm.Denied)
+			f.worthRecord(&Attempt{Caller: &Caller{Name: principal(i)}}, fsm.Denied)
 		}},
 		{"counts of refusals", 8, 30_000, func(i int) {
-			f.count(floodKey{principal: principal(i / maxExamples)}, addr(i), text(i, name.MaxVault+1+name.MaxPath))
+			f.count(countKey{principal: principal(i / maxExamples)}, addr(i), text(i, name.MaxVault+1+name.MaxPath))
 		}},
 		{"attempts", 24, 25_000, func(i int) { attempts.Allow(addr(i), principal(i)) }},
 		{"debts", 2, 40_000, func(i int) { budget.Charge(addr(i), time.Second) }},
-		{"regulars", 4, 80_000, func(i int) { known.Add(addr(i)) }},
+		{"knownNetworks", 4, 80_000, func(i int) { known.Add(addr(i)) }},
 	} {
 		before, most := liveHeap(), 0
 		for i := range tc.entries {

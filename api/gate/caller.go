@@ -73,8 +73,9 @@ func readOrigin(ctx context.Context, headers []string) origin {
 	return o
 }
 
-// ReadToken reads the token from the headers of a call, before its message arrives. It returns whose token it is, or "" if the
-// cluster has no such token, or if it has expired. Whether the token is genuine and sufficient is decided later.
+// ReadToken reads the token from the headers of a call, before its message arrives. It returns
+// whose token it is, or "" if the cluster has no such token, or if it has expired. Its MAC and
+// permissions are checked later.
 func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Context, principal string) {
 	o := readOrigin(ctx, headers)
 	if o.bears {
@@ -114,7 +115,7 @@ func (g *Gate) KnowsToken(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	c, err := g.authenticate(ctx, &Round{View: v, gate: g, origin: originOf(ctx), Now: g.now(v.Store)})
+	c, err := g.authenticate(ctx, &Attempt{View: v, gate: g, origin: originOf(ctx), Now: g.now(v.Store)})
 	if err == nil {
 		notify(ctx, v.Store, c.Principal, c.Roles)
 	}
@@ -196,8 +197,8 @@ func newCallers() *callers {
 	return &callers{cache: cache[[32]byte, *Caller]{limit: callersBytes}, budgets: make(map[string]*budget)}
 }
 
-// budget returns the budget of a principal. Principals are authenticated, so strangers can't fill the table. If there are more
-// principals than it holds, all start anew with a full budget.
+// budget returns the budget of a principal. Principals are authenticated, so an attacker can't fill
+// the table. If there are more principals than it holds, all start anew with a full budget.
 func (cs *callers) budget(principal string, l Limits) *budget {
 	cs.budgeting.Lock()
 	defer cs.budgeting.Unlock()
@@ -228,27 +229,27 @@ func current(store *fsm.Store, reads []fsm.Read) bool {
 // authenticate finds out who calls, from the token alone. Cluster time decides whether the token has expired, because a node
 // whose own clock is far ahead would refuse everybody. After the cluster was off, cluster time is far behind: then the record
 // of the call decides. It waits until cluster time has moved on, and Apply checks the token again.
-func (g *Gate) authenticate(ctx context.Context, r *Round) (*Caller, error) {
-	if !r.origin.bears {
-		return nil, g.stranger(ctx, r.origin)
+func (g *Gate) authenticate(ctx context.Context, a *Attempt) (*Caller, error) {
+	if !a.origin.bears {
+		return nil, g.rejectUnauthenticated(ctx, a.origin)
 	}
-	c := g.callers.get(r.origin.token)
-	if c == nil || !current(r.Store, c.reads) {
+	c := g.callers.get(a.origin.token)
+	if c == nil || !current(a.Store, c.reads) {
 		var err error
-		if c, err = g.identify(ctx, r); err != nil {
+		if c, err = g.identify(ctx, a); err != nil {
 			return nil, err
 		}
 		g.callers.put(c.TokenHash, c)
 	}
 	end := c.Expires
-	if r.holders {
-		end = max(end, r.Store.LeasesUntil(c.TokenHash[:]))
+	if a.holders {
+		end = max(end, a.Store.LeasesUntil(c.TokenHash[:]))
 	}
-	if !r.origin.takes(c.Method) || expired(r.Store, r.Now, end) {
-		return nil, g.stranger(ctx, r.origin)
+	if !a.origin.takes(c.Method) || expired(a.Store, a.Now, end) {
+		return nil, g.rejectUnauthenticated(ctx, a.origin)
 	}
-	if !r.origin.known && g.vouched != nil {
-		g.vouched(ctx)
+	if !a.origin.known && g.onAuthenticated != nil {
+		g.onAuthenticated(ctx)
 	}
 	return c, nil
 }
@@ -258,10 +259,11 @@ func expired(store *fsm.Store, now, end int64) bool {
 	return min(now, store.Time()+fsm.MaxClockStep.Milliseconds()) >= end
 }
 
-// stranger counts a call without a valid token, and answers it. The answer needs no record, so the gate has to ask whether this
-// node still leads: if the process was suspended, a new leader may have issued the token meanwhile.
-func (g *Gate) stranger(ctx context.Context, o origin) error {
-	if wait, ok := g.floods.stranger(o.addr); !ok {
+// rejectUnauthenticated counts a call without a valid token, and returns its error. No record is
+// committed for it, so the gate must confirm that this node is still the leader: if the process was
+// suspended, a new leader may have issued the token meanwhile.
+func (g *Gate) rejectUnauthenticated(ctx context.Context, o origin) error {
+	if wait, ok := g.throttle.allowUnauthenticated(o.addr); !ok {
 		return apierror.RateLimited(wait)
 	}
 	if err := g.confirmLead(ctx); err != nil {
@@ -272,15 +274,15 @@ func (g *Gate) stranger(ctx context.Context, o origin) error {
 
 // identify reads the token, its principal and the roles. It reads each index before the object: if the object changes in
 // between, the command carries the older index, and Apply refuses it.
-func (g *Gate) identify(ctx context.Context, r *Round) (*Caller, error) {
-	hash := r.origin.token
+func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
+	hash := a.origin.token
 	object := fsm.ObjToken(hash[:])
-	reads := []fsm.Read{{Object: object, Index: r.Store.Index(object)}}
-	token, ok := r.Store.Token(hash[:])
+	reads := []fsm.Read{{Object: object, Index: a.Store.Index(object)}}
+	token, ok := a.Store.Token(hash[:])
 	if !ok {
-		return nil, g.stranger(ctx, r.origin)
+		return nil, g.rejectUnauthenticated(ctx, a.origin)
 	}
-	if err := r.VerifyMAC(token, token.MAC, object); err != nil {
+	if err := a.VerifyMAC(token, token.MAC, object); err != nil {
 		return nil, err
 	}
 	principal, err := name.ParsePrincipal(token.Principal)
@@ -288,39 +290,39 @@ func (g *Gate) identify(ctx context.Context, r *Round) (*Caller, error) {
 		return nil, err
 	}
 	object = ObjPrincipal(principal)
-	reads = append(reads, fsm.Read{Object: object, Index: r.Store.Index(object)})
-	enabled, err := r.Enabled(principal)
+	reads = append(reads, fsm.Read{Object: object, Index: a.Store.Index(object)})
+	enabled, err := a.Enabled(principal)
 	if err != nil {
 		return nil, err
 	}
 	if !enabled {
-		return nil, g.stranger(ctx, r.origin)
+		return nil, g.rejectUnauthenticated(ctx, a.origin)
 	}
 	object = fsm.ObjRoles(token.Principal)
-	reads = append(reads, fsm.Read{Object: object, Index: r.Store.Index(object)})
-	roles, err := r.rolesOf(token.Principal)
+	reads = append(reads, fsm.Read{Object: object, Index: a.Store.Index(object)})
+	roles, err := a.rolesOf(token.Principal)
 	if err != nil {
 		return nil, err
 	}
 	// The role may be newer than the login. The provider needs no read of its own, because each change of it ends the token.
 	if token.Method == MethodDevice && slices.Contains(roles, policy.SecurityEngineer) {
-		p, _ := r.Store.SSOProvider()
+		p, _ := a.Store.SSOProvider()
 		if !p.DeviceEngineers {
-			return nil, g.stranger(ctx, r.origin)
+			return nil, g.rejectUnauthenticated(ctx, a.origin)
 		}
-		if err := r.VerifyMAC(p, p.MAC, fsm.ObjSSO); err != nil {
+		if err := a.VerifyMAC(p, p.MAC, fsm.ObjSSO); err != nil {
 			return nil, err
 		}
 	}
 	private := map[string]string{"method": token.Method, "token": auth.TokenID(hash)}
 	var claims map[string]string
 	if token.Binding != "" {
-		ok, rest, err := g.federation.StillHolds(federation.State{Store: r.Store, Verify: r.VerifyMAC}, &token)
+		ok, rest, err := g.federation.StillHolds(federation.State{Store: a.Store, Verify: a.VerifyMAC}, &token)
 		if err != nil {
 			return nil, err
 		}
 		if !ok {
-			return nil, g.stranger(ctx, r.origin)
+			return nil, g.rejectUnauthenticated(ctx, a.origin)
 		}
 		reads, claims = append(reads, rest...), federation.Facts(token.Claims)
 		private["issuer"], private["binding"] = token.Issuer, token.Binding

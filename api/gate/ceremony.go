@@ -19,28 +19,28 @@ import (
 
 // Ceremony records what operators decide. They have no login: the service checks their shares in body, which makes the command and
 // its audit records. Without a command there is nothing to record.
-func (g *Gate) Ceremony(ctx context.Context, body func(r *Round) (fsm.Body, []fsm.Audit, error)) error {
+func (g *Gate) Ceremony(ctx context.Context, body func(attempt *Attempt) (fsm.Body, []fsm.Audit, error)) error {
 	from := originOf(ctx)
 	ctx, done := outliving(ctx)
 	defer done()
-	for range rounds {
-		r, err := g.begin(&Call{}, from)
+	for range maxAttempts {
+		attempt, err := g.newAttempt(&Call{}, from)
 		if err != nil {
 			return err
 		}
-		command, audits, err := body(r)
+		command, audits, err := body(attempt)
 		if err != nil || command == nil {
 			return err
 		}
 		for i := range audits {
 			a := &audits[i]
 			bind := envelope.AuditBind(anonymousText, a.Action, a.Resource)
-			if a.Private, err = r.sealPrivate(bind, from.addr, "", [16]byte{}, envelope.EncodeClaims(nil)); err != nil {
+			if a.Private, err = attempt.sealPrivate(bind, from.addr, "", [16]byte{}, envelope.EncodeClaims(nil)); err != nil {
 				return err
 			}
-			a.Decision, a.Generation = fsm.Allowed, r.Cluster.AuditGeneration
+			a.Decision, a.Generation = fsm.Allowed, attempt.Cluster.AuditGeneration
 		}
-		result, err := g.node.Propose(ctx, fsm.Command{Principal: anonymousText, Reads: r.basis(), Audits: audits, Body: command})
+		result, err := g.node.Propose(ctx, fsm.Command{Principal: anonymousText, Reads: attempt.readSet(), Audits: audits, Body: command})
 		if err != nil {
 			return err
 		}

@@ -12,8 +12,8 @@ import (
 
 // Continuation returns the proof that next asks for a further page of a question that is on record. It is a MAC, and only good for
 // this request and this login.
-func (a *Answer) Continuation(next proto.Message) ([]byte, error) {
-	return continuationOf(a.View, a.Caller.TokenHash, next)
+func (res *Result) Continuation(next proto.Message) ([]byte, error) {
+	return continuationOf(res.View, res.Caller.TokenHash, next)
 }
 
 func continuationOf(v View, token [32]byte, request proto.Message) ([]byte, error) {
@@ -25,20 +25,21 @@ func continuationOf(v View, token [32]byte, request proto.Message) ([]byte, erro
 	return v.Keys.Fingerprint(v.Generation(keyring.Fingerprint), domain, slices.Concat(token[:], body))
 }
 
-// Continue is Do for one page of a question, and replaces c.Prepare. If continuation fits the request, only a denial is recorded.
-// Otherwise the call is a new question. Call Recheck before the page leaves. It is not for calls that release values.
-func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, continuation []byte) (*Answer, error) {
-	c.Prepare = func(r *Round) error {
-		want, err := continuationOf(r.View, r.Caller.TokenHash, request)
+// Continue is Do for one page of a query, and replaces c.Prepare. If continuation fits the request,
+// only a denial is recorded. Otherwise the call is a new query. Call Recheck before the page
+// leaves. It is not for calls that release values.
+func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, continuation []byte) (*Result, error) {
+	c.Prepare = func(a *Attempt) error {
+		want, err := continuationOf(a.View, a.Caller.TokenHash, request)
 		c.Unrecorded = err == nil && hmac.Equal(want, continuation)
 		return err
 	}
-	a, err := g.Do(ctx, &c)
+	res, err := g.Do(ctx, &c)
 	if err != nil || !c.Unrecorded {
-		return a, err
+		return res, err
 	}
 	if err := g.node.ConfirmLead(ctx); err != nil { // another leader may have revoked the right
 		return nil, err
 	}
-	return a, nil
+	return res, nil
 }

@@ -40,8 +40,8 @@ type verdictKey struct {
 	granted  bool
 }
 
-// forget has the caller looked up anew in the next round.
-func (g *Gate) forget(r *Round) { g.callers.drop(r.Caller.TokenHash) }
+// forget has the caller looked up anew in the next attempt.
+func (g *Gate) forget(a *Attempt) { g.callers.drop(a.Caller.TokenHash) }
 
 // policies are the compiled policies, as they were when their object had the index.
 type policies struct {
@@ -99,20 +99,20 @@ func (v View) compilePolicies() (*policy.Set, error) {
 	return policy.Compile(sources)
 }
 
-// authorise decides about every subject. It leaves in r.reads what the decisions depend on.
-func (g *Gate) authorise(r *Round) ([]*verdict, error) {
-	verdicts := make([]*verdict, len(r.Subjects))
-	for i := range r.Subjects {
-		v, err := g.decide(r, &r.Subjects[i])
+// authorize decides about every subject. It leaves in a.reads what the decisions depend on.
+func (g *Gate) authorize(a *Attempt) ([]*verdict, error) {
+	verdicts := make([]*verdict, len(a.Subjects))
+	for i := range a.Subjects {
+		v, err := g.decide(a, &a.Subjects[i])
 		if err != nil {
 			return nil, err
 		}
 		verdicts[i] = v
 	}
 	// All verdicts of one caller depend on the same objects.
-	r.reads = verdicts[0].reads
+	a.reads = verdicts[0].reads
 	for _, v := range verdicts[1:] {
-		if v.reads[len(v.reads)-1] != r.reads[len(r.reads)-1] {
+		if v.reads[len(v.reads)-1] != a.reads[len(a.reads)-1] {
 			return nil, ErrSuperseded // policies changed between two subjects
 		}
 	}
@@ -120,33 +120,33 @@ func (g *Gate) authorise(r *Round) ([]*verdict, error) {
 }
 
 // Allows lets Prepare choose between subjects. It grants nothing: the gate still decides those that Prepare sets.
-func (g *Gate) Allows(r *Round, t Subject) bool {
-	v, err := g.decide(r, &t)
+func (g *Gate) Allows(a *Attempt, t Subject) bool {
+	v, err := g.decide(a, &t)
 	return err == nil && v.decision.Allowed
 }
 
 // AllowsSomeSecret reports whether the policies allow an action on some path of a vault. Like Allows, it grants nothing.
-func (g *Gate) AllowsSomeSecret(r *Round, action policy.Action, vault string) bool {
-	set, _, err := g.policies.get(r.View)
-	return err == nil && set.AllowsSomeSecret(r.question(&Subject{Action: action}), vault)
+func (g *Gate) AllowsSomeSecret(a *Attempt, action policy.Action, vault string) bool {
+	set, _, err := g.policies.get(a.View)
+	return err == nil && set.AllowsSomeSecret(a.question(&Subject{Action: action}), vault)
 }
 
-func (g *Gate) decide(r *Round, t *Subject) (*verdict, error) {
-	key := verdictKey{token: r.Caller.TokenHash, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail, granted: t.Granted}
+func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
+	key := verdictKey{token: a.Caller.TokenHash, action: t.Action, resource: t.Resource, name: t.Name, detail: t.Detail, granted: t.Granted}
 	// Decisions also depend on the caller's roles, so the remembered one must be for the roles of now.
 	// authenticate has found those reads current, so only that of the policies is left to check.
 	if v := g.policies.verdicts.get(key); v != nil {
-		if n := len(v.reads) - 1; slices.Equal(v.reads[:n], r.Caller.reads) && current(r.Store, v.reads[n:]) {
+		if n := len(v.reads) - 1; slices.Equal(v.reads[:n], a.Caller.reads) && current(a.Store, v.reads[n:]) {
 			return v, nil
 		}
 	}
-	set, index, err := g.policies.get(r.View)
+	set, index, err := g.policies.get(a.View)
 	if err != nil {
 		return nil, err
 	}
-	decision := set.Decide(r.question(t))
+	decision := set.Decide(a.question(t))
 	if t.Fallback != "" && !decision.Allowed && len(decision.Policies) == 0 {
-		q, before := r.question(t), decision
+		q, before := a.question(t), decision
 		q.Action = t.Fallback
 		second := set.Decide(q)
 		if second.Allowed { // otherwise the first explains better what is missing
@@ -156,15 +156,15 @@ func (g *Gate) decide(r *Round, t *Subject) (*verdict, error) {
 	}
 	v := &verdict{
 		decision: decision,
-		free:     decision.Allowed && policy.NeedsNoRight(r.question(t)),
+		free:     decision.Allowed && policy.NeedsNoRight(a.question(t)),
 		granted:  t.Granted,
 		set:      set,
-		reads:    append(append(make([]fsm.Read, 0, len(r.Caller.reads)+1), r.Caller.reads...), fsm.Read{Object: fsm.ObjPolicies, Index: index}),
-		bind:     envelope.AuditBind(r.Caller.Name, string(t.Action), t.Name),
+		reads:    append(append(make([]fsm.Read, 0, len(a.Caller.reads)+1), a.Caller.reads...), fsm.Read{Object: fsm.ObjPolicies, Index: index}),
+		bind:     envelope.AuditBind(a.Caller.Name, string(t.Action), t.Name),
 	}
 	v.audit = fsm.Audit{
 		Action: string(t.Action), Resource: t.Name, Detail: t.Detail,
-		Decision: fsm.Allowed, Policies: v.decision.Policies, Generation: r.Cluster.AuditGeneration,
+		Decision: fsm.Allowed, Policies: v.decision.Policies, Generation: a.Cluster.AuditGeneration,
 	}
 	for _, e := range v.decision.Errors {
 		g.log.Warn("a policy failed while deciding", "policy", e)
@@ -175,11 +175,11 @@ func (g *Gate) decide(r *Round, t *Subject) (*verdict, error) {
 	return v, nil
 }
 
-func (r *Round) question(t *Subject) policy.Request {
+func (a *Attempt) question(t *Subject) policy.Request {
 	return policy.Request{
-		Principal: r.Caller.Principal, Roles: r.Caller.Roles, Action: t.Action, Resource: t.Resource,
-		Time: time.UnixMilli(r.Now), Addr: r.origin.addr, Method: r.Caller.Method, Granted: t.Granted,
-		Claims: r.Caller.Claims, Confirmed: r.confirmed,
+		Principal: a.Caller.Principal, Roles: a.Caller.Roles, Action: t.Action, Resource: t.Resource,
+		Time: time.UnixMilli(a.Now), Addr: a.origin.addr, Method: a.Caller.Method, Granted: t.Granted,
+		Claims: a.Caller.Claims, Confirmed: a.confirmed,
 	}
 }
 
@@ -193,20 +193,20 @@ func firstDenied(verdicts []*verdict) *verdict {
 }
 
 // denied is the error that the caller gets, after the denial is on record.
-func (v *verdict) denied(r *Round) error {
-	t, missing := r.Subjects[max(0, v.subject-1)], v.missing
-	for i := range r.Subjects {
-		if v.set != nil && r.Subjects[i].Granted == v.granted && r.Subjects[i].Name == v.audit.Resource && string(r.Subjects[i].Action) == v.audit.Action && r.Subjects[i].Detail == v.audit.Detail {
-			t = r.Subjects[i]
+func (v *verdict) denied(a *Attempt) error {
+	t, missing := a.Subjects[max(0, v.subject-1)], v.missing
+	for i := range a.Subjects {
+		if v.set != nil && a.Subjects[i].Granted == v.granted && a.Subjects[i].Name == v.audit.Resource && string(a.Subjects[i].Action) == v.audit.Action && a.Subjects[i].Detail == v.audit.Detail {
+			t = a.Subjects[i]
 		}
 	}
 	if v.set != nil {
-		if list := reasons(v.set.Explain(r.question(&t)), &t); len(list) > 0 {
+		if list := reasons(v.set.Explain(a.question(&t)), &t); len(list) > 0 {
 			missing = list[0]
 		}
 	}
 	on := ""
-	if t.Name != "" && (t.Name != r.Caller.Name || t.Hint == "") {
+	if t.Name != "" && (t.Name != a.Caller.Name || t.Hint == "") {
 		on = " " + t.Name
 	}
 	if t.Ref != nil {
@@ -214,11 +214,11 @@ func (v *verdict) denied(r *Round) error {
 	}
 	e := &apierror.Error{
 		Reason:  hizov1.ReasonPermissionDenied,
-		Message: fmt.Sprintf("%s may not %s%s: %s", r.Caller.Name, t.Action, on, missing),
+		Message: fmt.Sprintf("%s may not %s%s: %s", a.Caller.Name, t.Action, on, missing),
 		Info:    map[string]string{hizov1.InfoMissing: missing},
 	}
 	if missing == "" {
-		e.Message = fmt.Sprintf("%s may not %s%s: `hizo policy explain` says why", r.Caller.Name, t.Action, on)
+		e.Message = fmt.Sprintf("%s may not %s%s: `hizo policy explain` says why", a.Caller.Name, t.Action, on)
 		e.Info = nil
 	}
 	return e

@@ -24,16 +24,16 @@ type Draft struct {
 
 // Draft opens a version, and makes the decision depend on its secret. The error has the reason NOT_FOUND, DELETED or DESTROYED
 // if the version can't be read. Call Wipe in the end.
-func (r *Round) Draft(ref fsm.Ref) (*Draft, error) {
-	r.DependOn(fsm.ObjSecret(ref.Vault, ref.Path))
-	head, ok := r.Store.Secret(ref.Vault, ref.Path)
+func (a *Attempt) Draft(ref fsm.Ref) (*Draft, error) {
+	a.DependOn(fsm.ObjSecret(ref.Vault, ref.Path))
+	head, ok := a.Store.Secret(ref.Vault, ref.Path)
 	if !ok {
 		return nil, apierror.NotFound("there is no secret %s/%s: check the name, or create it with `hizo secret put`", ref.Vault, ref.Path)
 	}
 	ref.Version = cmp.Or(ref.Version, head.Current)
-	versions := r.Store.Versions(ref.Vault, ref.Path)
+	versions := a.Store.Versions(ref.Vault, ref.Path)
 	i := slices.IndexFunc(versions, func(v fsm.Version) bool { return v.Number == ref.Version })
-	data, ok := r.Store.VersionData(ref.Vault, ref.Path, ref.Version)
+	data, ok := a.Store.VersionData(ref.Vault, ref.Path, ref.Version)
 	switch {
 	case i < 0 || versions[i].Stage == fsm.StagePending:
 		return nil, apierror.New(hizov1.ReasonNotFound)
@@ -42,32 +42,33 @@ func (r *Round) Draft(ref fsm.Ref) (*Draft, error) {
 	case versions[i].Deleted != 0:
 		return nil, apierror.New(hizov1.ReasonDeleted)
 	}
-	value, err := envelope.OpenValue(r.Keys, r.place(ref.Vault, ref.Path, ref.Version), envelope.Sealed(data.Data))
+	value, err := envelope.OpenValue(a.Keys, a.binding(ref.Vault, ref.Path, ref.Version), envelope.Sealed(data.Data))
 	if err != nil {
 		return nil, err
 	}
-	return &Draft{From: ref, view: r.View, value: value, asJSON: envelope.TakeJSONMarks(value)}, nil
+	return &Draft{From: ref, view: a.View, value: value, asJSON: envelope.TakeJSONMarks(value)}, nil
 }
 
-// IsFieldName reports whether a text is the name of a field, and so no pasted value. It is true if the version can be opened and
-// has the field, and may be true if another version of the secret has it. The decision does not depend on the answer.
-func (r *Round) IsFieldName(ref fsm.Ref, field string) bool {
+// IsFieldName reports whether a text is the name of a field, and so no pasted value. It is true if
+// the version can be opened and has the field, and may be true if another version of the secret has
+// it. The decision does not depend on the result.
+func (a *Attempt) IsFieldName(ref fsm.Ref, field string) bool {
 	name := fieldName{ref.Vault, ref.Path, field}
-	if r.gate.fieldNames.get(name) == name { // saves a second decryption
+	if a.gate.fieldNames.get(name) == name { // saves a second decryption
 		return true
 	}
-	head, _ := r.Store.Secret(ref.Vault, ref.Path)
+	head, _ := a.Store.Secret(ref.Vault, ref.Path)
 	version := cmp.Or(ref.Version, head.Current)
-	data, ok := r.Store.VersionData(ref.Vault, ref.Path, version)
+	data, ok := a.Store.VersionData(ref.Vault, ref.Path, version)
 	if !ok {
 		return false
 	}
-	value, err := envelope.OpenValue(r.Keys, r.place(ref.Vault, ref.Path, version), envelope.Sealed(data.Data))
+	value, err := envelope.OpenValue(a.Keys, a.binding(ref.Vault, ref.Path, version), envelope.Sealed(data.Data))
 	defer envelope.WipeValue(value)
 	if _, ok = value[field]; !ok || err != nil {
 		return false
 	}
-	r.gate.fieldNames.put(name, name)
+	a.gate.fieldNames.put(name, name)
 	return true
 }
 

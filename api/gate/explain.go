@@ -17,22 +17,22 @@ type Explanation struct {
 
 // Explain says how the gate would decide about a principal now, and which policies would decide. pipeline is the one that the
 // principal would name, or empty.
-func (r *Round) Explain(p name.Principal, pipeline string, t Subject) (Explanation, error) {
-	set, _, err := r.gate.policies.get(r.View)
+func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explanation, error) {
+	set, _, err := a.gate.policies.get(a.View)
 	if err != nil {
 		return Explanation{}, err
 	}
-	roles, err := r.rolesOf(p.String())
+	roles, err := a.rolesOf(p.String())
 	if err != nil {
 		return Explanation{}, err
 	}
-	run, err := r.runOf(p, pipeline)
+	run, err := a.runOf(p, pipeline)
 	if err != nil {
 		return Explanation{}, err
 	}
 	run.Mark(&t)
-	question := r.question(&t)
-	if p != r.Caller.Principal { // how another principal would log in is not known
+	question := a.question(&t)
+	if p != a.Caller.Principal { // how another principal would log in is not known
 		question.Principal, question.Roles, question.Method, question.Claims = p, roles, "", nil
 	}
 	e := Explanation{Explanation: set.Explain(question)}
@@ -46,7 +46,7 @@ func (r *Round) Explain(p name.Principal, pipeline string, t Subject) (Explanati
 	if question.Granted = false; e.Allowed && t.Action == policy.Inject && t.Ref == nil && !set.Decide(question).Allowed {
 		e.Only = slices.Compact(slices.Sorted(slices.Values(run.refs[name.Scheme+t.Name])))
 	}
-	enabled, err := r.Enabled(p)
+	enabled, err := a.Enabled(p)
 	if err == nil && !enabled {
 		e.Allowed, e.Only = false, nil
 		e.Missing = append([]string{fmt.Sprintf("%s does not exist or is disabled", p)}, e.Missing...)

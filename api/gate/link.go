@@ -13,39 +13,39 @@ import (
 
 // FindLink returns a one-time link that is still good for one of these uses. Its User is never empty. A link ends when its maker is
 // no enabled SecurityEngineer any more, because the maker knows the code. Any change of the maker's user ends it for good.
-func (r *Round) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error) {
-	r.DependOn(fsm.ObjLink(hash))
-	l, ok := r.Store.Link(hash)
-	if !ok || l.Left()&use == 0 || l.Expires <= r.Now {
+func (a *Attempt) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error) {
+	a.DependOn(fsm.ObjLink(hash))
+	l, ok := a.Store.Link(hash)
+	if !ok || l.Left()&use == 0 || l.Expires <= a.Now {
 		return fsm.Link{}, false, nil
 	}
 	l.Hash = hash // the MAC of another link must not fit
-	if err := r.VerifyMAC(l, l.MAC, fsm.ObjLink(hash)); err != nil {
+	if err := a.VerifyMAC(l, l.MAC, fsm.ObjLink(hash)); err != nil {
 		return fsm.Link{}, false, err
 	}
 	if maker, err := name.ParsePrincipal(l.By); err == nil {
-		if ok, err := r.IsEngineer(maker); !ok || err != nil || r.Store.Index(ObjPrincipal(maker)) > l.Changed {
+		if ok, err := a.IsEngineer(maker); !ok || err != nil || a.Store.Index(ObjPrincipal(maker)) > l.Changed {
 			return fsm.Link{}, false, err
 		}
 	}
 	if l.User == "" {
-		l.User = firstUser(r.Store)
+		l.User = firstUser(a.Store)
 	}
-	return l, r.Store.LinkStands(l, l.User), nil
+	return l, a.Store.LinkStands(l, l.User), nil
 }
 
 // IsEngineer reports whether a principal is an enabled SecurityEngineer, and makes the decision depend on that.
-func (r *Round) IsEngineer(p name.Principal) (bool, error) {
-	r.DependOn(ObjPrincipal(p))
-	r.DependOn(fsm.ObjRoles(p.String()))
-	if ok, err := r.Enabled(p); !ok || err != nil {
+func (a *Attempt) IsEngineer(p name.Principal) (bool, error) {
+	a.DependOn(ObjPrincipal(p))
+	a.DependOn(fsm.ObjRoles(p.String()))
+	if ok, err := a.Enabled(p); !ok || err != nil {
 		return false, err
 	}
-	roles, err := r.rolesOf(p.String())
+	roles, err := a.rolesOf(p.String())
 	return slices.Contains(roles, policy.SecurityEngineer), err
 }
 
-// firstUser returns the oldest user, if that user still has the role of the enrolment.
+// firstUser returns the oldest user, if that user still has the role of the enrollment.
 func firstUser(store *fsm.Store) string {
 	users := store.Users()
 	for _, u := range users {
@@ -59,15 +59,15 @@ func firstUser(store *fsm.Store) string {
 
 // ShowLink is FindLink for a caller who has nothing but the code. It makes no record. A bad code is counted like a bad token.
 func (g *Gate) ShowLink(ctx context.Context, hash []byte) (fsm.Link, error) {
-	r, err := g.begin(&Call{}, originOf(ctx))
+	a, err := g.newAttempt(&Call{}, originOf(ctx))
 	if err != nil {
 		return fsm.Link{}, err
 	}
-	l, ok, err := r.FindLink(hash, ^fsm.LinkUse(0))
+	l, ok, err := a.FindLink(hash, ^fsm.LinkUse(0))
 	if ok || err != nil {
 		return l, err
 	}
-	if err := g.stranger(ctx, r.origin); apierror.From(err).Reason != hizov1.ReasonUnauthenticated {
+	if err := g.rejectUnauthenticated(ctx, a.origin); apierror.From(err).Reason != hizov1.ReasonUnauthenticated {
 		return fsm.Link{}, err
 	}
 	return fsm.Link{}, apierror.NotFound("this link is used up, has expired, or is not known: ask a SecurityEngineer for a new one")

@@ -19,7 +19,7 @@ import (
 // Only code in this process can make a Live. No header of a request does.
 type Live struct {
 	screen, address string
-	opened          atomic.Pointer[Answer] // of the first call, once its record has committed
+	opened          atomic.Pointer[Result] // of the first call, once its record has committed
 	denied          sync.Map               // the actions whose denial is on record
 }
 
@@ -35,37 +35,37 @@ func WithLive(ctx context.Context, screen, address string) (context.Context, *Li
 }
 
 // tryLive is try for any call, which may be that of a live screen.
-func (g *Gate) tryLive(ctx context.Context, c *Call, r *Round) (*Answer, error) {
+func (g *Gate) tryLive(ctx context.Context, c *Call, a *Attempt) (*Result, error) {
 	l, live := ctx.Value(liveKey{}).(*Live)
 	if !live {
-		return g.try(ctx, c, r)
+		return g.try(ctx, c, a)
 	}
 	first := l.opened.Load()
-	if c.Body != nil || c.Mutation != nil || first != nil && first.Caller.TokenHash != r.Caller.TokenHash {
+	if c.Body != nil || c.Mutation != nil || first != nil && first.Caller.TokenHash != a.Caller.TokenHash {
 		return nil, errNotLive
 	}
 	if first == nil {
 		opening := *c
 		opening.Unrecorded, opening.Detail, opening.Reason = false, "live screen "+l.screen, l.address
-		a, err := g.try(ctx, &opening, r)
+		res, err := g.try(ctx, &opening, a)
 		if err == nil {
-			l.opened.Store(a)
+			l.opened.Store(res)
 		}
-		return a, err
+		return res, err
 	}
-	if r.Now >= r.Caller.Expires { // no Apply will check that
+	if a.Now >= a.Caller.Expires { // no Apply will check that
 		return nil, apierror.New(hizov1.ReasonUnauthenticated)
 	}
-	verdicts, err := g.authorise(r)
+	verdicts, err := g.authorize(a)
 	if err != nil {
 		return nil, err
 	}
 	if v := firstDenied(verdicts); v != nil {
-		action := r.Subjects[0].Action
+		action := a.Subjects[0].Action
 		if _, recorded := l.denied.Load(action); recorded {
-			return nil, v.denied(r)
+			return nil, v.denied(a)
 		}
-		_, err := g.try(ctx, c, r)
+		_, err := g.try(ctx, c, a)
 		if err == nil { // the right has come just now
 			return nil, ErrSuperseded
 		}
@@ -74,16 +74,16 @@ func (g *Gate) tryLive(ctx context.Context, c *Call, r *Round) (*Answer, error) 
 		}
 		return nil, err
 	}
-	if r.confirmed || r.confirm(ctx, c) != nil {
+	if a.confirmed || a.confirm(ctx, c) != nil {
 		return nil, errNotLive
 	}
-	return r.answer(fsm.Result{}), nil
+	return a.newResult(fsm.Result{}), nil
 }
 
 // Changed returns a channel that is closed at the next change of the state. It is nil before the first call.
 func (l *Live) Changed() <-chan struct{} {
-	if a := l.opened.Load(); a != nil {
-		return a.Store.Changed()
+	if res := l.opened.Load(); res != nil {
+		return res.Store.Changed()
 	}
 	return nil
 }
@@ -93,11 +93,11 @@ const confirmWait = 5 * time.Second
 
 // Confirm is an error unless this node still leads. Call it before news leave: another leader may have revoked the right to them.
 func (l *Live) Confirm(ctx context.Context) error {
-	a := l.opened.Load()
-	if a == nil {
+	res := l.opened.Load()
+	if res == nil {
 		return nil // nothing was read without a record
 	}
 	ctx, cancel := context.WithTimeout(ctx, confirmWait)
 	defer cancel()
-	return a.gate.node.ConfirmLead(ctx)
+	return res.gate.node.ConfirmLead(ctx)
 }

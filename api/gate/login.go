@@ -38,7 +38,7 @@ const (
 
 var loginMethods = []string{MethodPassword, MethodSecretID, MethodCertificate, MethodEnrolment, MethodOIDC, MethodSPIFFE, MethodSSO, MethodDevice, MethodLink}
 
-// Login is one attempt to get a token. For callers without a token it takes the place of a call.
+// Login is one attempt to get a token. For callers without a token it replaces a Call.
 type Login struct {
 	Account name.Principal
 	Method  string
@@ -53,63 +53,65 @@ type Login struct {
 	// may be repeated.
 	Mutation proto.Message
 	// Prove reports whether the caller has proven to be the owner of the account. It calls DependOn for everything that it reads.
-	Prove func(ctx context.Context, r *Round) (bool, error)
+	Prove func(ctx context.Context, a *Attempt) (bool, error)
 	// Spent is for credentials that work once. After a proof, it returns the code with which Apply would refuse a new login, or
 	// fsm.CodeOK. It may be nil.
-	Spent func(r *Round) fsm.Code
+	Spent func(a *Attempt) fsm.Code
 	// Body makes the command that stores the token. nil: an fsm.Login.
-	Body func(r *Round, token fsm.Token) (fsm.Body, error)
+	Body func(a *Attempt, token fsm.Token) (fsm.Body, error)
 
 	// Prove sets these for logins by an identity provider.
 	Proof   *federation.Proof
 	Refusal string            // why the identity was not accepted, one of a fixed set
-	Refused error             // the answer after a Refusal; nil: that for workloads
+	Refused error             // the response after a Refusal; nil: that for workloads
 	Claims  map[string]string // further claims in the private part of the record
 }
 
-// errLogin is the one answer to every login that proves nothing. It does not tell whether the account exists.
+// errLogin is the one response to every login that proves nothing. It does not tell whether the
+// account exists.
 func errLogin() error {
 	return apierror.Newf(hizov1.ReasonUnauthenticated, "login failed: check name and password, or ask a SecurityEngineer whether the account is enabled")
 }
 
-// errFederated is the one answer to every workload identity that is not accepted.
+// errFederated is the one response to every workload identity that is not accepted.
 func errFederated() error {
 	return apierror.Newf(hizov1.ReasonUnauthenticated, "login failed: no binding accepts this workload identity; the audit log says why, and `hizo auth binding test` tries a token without logging in")
 }
 
-// Login checks who the caller is, records the login, and only then returns a token. A failed attempt is on record before its
-// answer. The answer takes the same time whether the account exists or not.
+// Login checks who the caller is, records the login, and only then returns a token. A failed
+// attempt is recorded before the response, which takes the same time whether the account
+// exists or not.
 func (g *Gate) Login(ctx context.Context, l *Login) (*hizov1.LoginResponse, error) {
 	from := originOf(ctx)
 	var request [16]byte
-	for n := range rounds {
-		r, err := g.begin(&Call{}, from)
+	for n := range maxAttempts {
+		a, err := g.newAttempt(&Call{}, from)
 		if err != nil {
 			return nil, err
 		}
 		if n == 0 {
 			if l.Mutation != nil {
-				if request, err = requestID(ctx, r.Now); err != nil {
+				if request, err = requestID(ctx, a.Now); err != nil {
 					return nil, err
 				}
 			}
-			if err := g.limitLogin(r, l); err != nil {
+			if err := g.limitLogin(a, l); err != nil {
 				return nil, err
 			}
 		}
-		r.RequestID = request
-		proven, err := l.Prove(ctx, r)
+		a.RequestID = request
+		proven, err := l.Prove(ctx, a)
 		if err != nil {
-			g.countUndecided(r, l, err)
+			g.countUndecided(a, l, err)
 			return nil, err
 		}
 		ctx, done := outliving(ctx) // what was decided goes on record, whoever hangs up
 		defer done()
 		var out *hizov1.LoginResponse
 		if proven {
-			out, err = g.logIn(ctx, l, r)
+			out, err = g.logIn(ctx, l, a)
 		} else {
-			err = g.refuseLogin(ctx, l, r)
+			err = g.refuseLogin(ctx, l, a)
 		}
 		if !errors.Is(err, ErrSuperseded) {
 			return out, err
@@ -118,19 +120,20 @@ func (g *Gate) Login(ctx context.Context, l *Login) (*hizov1.LoginResponse, erro
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// BeforeLogin gives the leader's view to a login that takes several calls. The round has no caller, and leaves no record.
-func (g *Gate) BeforeLogin(ctx context.Context) (*Round, error) {
-	return g.begin(&Call{}, originOf(ctx))
+// BeforeLogin gives the leader's view to a login that takes several calls. The attempt has no
+// caller, and leaves no record.
+func (g *Gate) BeforeLogin(ctx context.Context) (*Attempt, error) {
+	return g.newAttempt(&Call{}, originOf(ctx))
 }
 
 // limitLogin counts an attempt. Only passwords can be guessed, so only for them the account has a limit. All other proofs
 // have 256 random bits, and a limit would lock out a fleet of machines that share a workload.
-func (g *Gate) limitLogin(r *Round, l *Login) error {
+func (g *Gate) limitLogin(a *Attempt, l *Login) error {
 	guessed := l.Account
 	if l.Method != MethodPassword {
 		guessed = name.Principal{}
 	}
-	err := r.LimitGuess(guessed)
+	err := a.LimitGuess(guessed)
 	if err != nil {
 		g.meters.limited.Add(1)
 	}
@@ -138,34 +141,34 @@ func (g *Gate) limitLogin(r *Round, l *Login) error {
 }
 
 // countUndecided counts an attempt that ended before it was accepted or refused. The client has hung up, for example.
-func (g *Gate) countUndecided(r *Round, l *Login, err error) {
+func (g *Gate) countUndecided(a *Attempt, l *Login, err error) {
 	why := apierror.From(err).Reason
 	if why == hizov1.ReasonInvalid || errors.Is(err, keyring.ErrMAC) {
-		g.countForged(r, err)
+		g.countForged(a, err)
 		return // a request without form is no attempt
 	}
-	g.floods.count(floodKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: "not decided: " + why}, r.origin.addr, l.Account.String())
+	g.throttle.count(countKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: "not decided: " + why}, a.origin.addr, l.Account.String())
 }
 
 // refuseLogin records a failed attempt, and then returns its error. After a few attempts from one network it counts them instead.
-func (g *Gate) refuseLogin(ctx context.Context, l *Login, r *Round) error {
+func (g *Gate) refuseLogin(ctx context.Context, l *Login, a *Attempt) error {
 	g.meters.login(l.Method, false)
 	refusal := errLogin()
 	if l.Refusal != "" {
 		refusal = cmp.Or(l.Refused, errFederated())
 	}
-	if !g.floods.failures.Allow(r.origin.addr, "").OK {
-		g.floods.count(floodKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.detail()}, r.origin.addr, l.Account.String())
-		if err := g.confirmLead(ctx); err != nil { // the answer has no record of its own that would show it
+	if !g.throttle.failures.Allow(a.origin.addr, "").OK {
+		g.throttle.count(countKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.detail()}, a.origin.addr, l.Account.String())
+		if err := g.confirmLead(ctx); err != nil { // the response has no record of its own that would show it
 			return err
 		}
 		return refusal
 	}
-	resource, reads := knownAccount(r.Store, l.Account.String()), r.basis()
+	resource, reads := knownAccount(a.Store, l.Account.String()), a.readSet()
 	if resource != l.Account.String() {
 		reads = nil // they contain the name as it was typed, which may be a password
 	}
-	audit, err := r.auditLogin(l, anonymousText, resource, map[string]string{"account": l.Account.String()})
+	audit, err := a.auditLogin(l, anonymousText, resource, map[string]string{"account": l.Account.String()})
 	if err != nil {
 		return err
 	}
@@ -190,38 +193,38 @@ func (l *Login) detail() string {
 
 // limitSpent treats attempts with a used or expired one-time credential like other failed logins. Apply refuses the first few of a
 // network, each on record. limitSpent counts the others, and returns the same error.
-func (g *Gate) limitSpent(l *Login, r *Round) error {
+func (g *Gate) limitSpent(l *Login, a *Attempt) error {
 	if l.Spent == nil {
 		return nil
 	}
-	code := l.Spent(r)
+	code := l.Spent(a)
 	if code == fsm.CodeOK {
 		return nil
 	}
-	if first, retry := r.Store.Remembered(l.Account.String(), r.RequestID); retry && first.Code == fsm.CodeOK {
+	if first, retry := a.Store.Remembered(l.Account.String(), a.RequestID); retry && first.Code == fsm.CodeOK {
 		return nil
 	}
-	if g.floods.failures.Allow(r.origin.addr, "").OK {
+	if g.throttle.failures.Allow(a.origin.addr, "").OK {
 		return nil
 	}
-	g.floods.count(floodKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.Method + ": used or expired"}, r.origin.addr, l.Account.String())
+	g.throttle.count(countKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.Method + ": used or expired"}, a.origin.addr, l.Account.String())
 	return loginResult(fsm.Result{Code: code})
 }
 
 // logIn records the login, and then returns its token.
-func (g *Gate) logIn(ctx context.Context, l *Login, r *Round) (*hizov1.LoginResponse, error) {
-	if err := g.limitSpent(l, r); err != nil {
+func (g *Gate) logIn(ctx context.Context, l *Login, a *Attempt) (*hizov1.LoginResponse, error) {
+	if err := g.limitSpent(l, a); err != nil {
 		return nil, err
 	}
 	text := auth.NewToken(auth.AccessToken)
 	hash := text.Hash()
 	who := l.Account.String()
 	token := fsm.Token{
-		Hash: hash[:], Principal: who, Method: l.Method, Issued: r.Now,
-		Expires: r.Now + l.TTL.Milliseconds(), MaxExpires: r.Now + MaxTokenTTL.Milliseconds(),
+		Hash: hash[:], Principal: who, Method: l.Method, Issued: a.Now,
+		Expires: a.Now + l.TTL.Milliseconds(), MaxExpires: a.Now + MaxTokenTTL.Milliseconds(),
 	}
-	if err := r.asSession(l.Account, &token); err != nil {
-		g.countUndecided(r, l, err)
+	if err := a.asSession(l.Account, &token); err != nil {
+		g.countUndecided(a, l, err)
 		return nil, err
 	}
 	if l.Until != 0 {
@@ -234,31 +237,31 @@ func (g *Gate) logIn(ctx context.Context, l *Login, r *Round) (*hizov1.LoginResp
 	}
 	if l.Certificate != nil {
 		token.Claims = []fsm.Claim{{Name: fsm.ClaimCertificate, Value: hex.EncodeToString(l.Certificate)}}
-		token.BindingMade = r.Store.Origin(fsm.ObjCertificate(l.Certificate)).Made
+		token.BindingMade = a.Store.Origin(fsm.ObjCertificate(l.Certificate)).Made
 	}
 	if l.SecretID != nil {
 		token.Claims = []fsm.Claim{{Name: fsm.ClaimSecretID, Value: hex.EncodeToString(l.SecretID)}}
 	}
 	var err error
-	if token.MAC, err = r.MAC(token); err != nil {
+	if token.MAC, err = a.MAC(token); err != nil {
 		return nil, err
 	}
-	cmd := fsm.Command{Principal: who, Request: r.RequestID, Body: &fsm.Login{Token: token, Certificate: l.Certificate}}
+	cmd := fsm.Command{Principal: who, Request: a.RequestID, Body: &fsm.Login{Token: token, Certificate: l.Certificate}}
 	if l.Body != nil {
-		if cmd.Body, err = l.Body(r, token); err != nil {
-			g.countUndecided(r, l, err)
+		if cmd.Body, err = l.Body(a, token); err != nil {
+			g.countUndecided(a, l, err)
 			return nil, err
 		}
 	}
-	cmd.Reads = r.basis()
-	audit, err := r.auditLogin(l, who, who, map[string]string{"token": text.ID()})
+	cmd.Reads = a.readSet()
+	audit, err := a.auditLogin(l, who, who, map[string]string{"token": text.ID()})
 	if err != nil {
 		return nil, err
 	}
 	audit.Decision, audit.Detail = fsm.Allowed, l.Method
 	cmd.Audits = []fsm.Audit{audit}
 	if l.Mutation != nil {
-		if cmd.Fingerprint, err = fingerprint(ctx, r.View, l.Mutation); err != nil {
+		if cmd.Fingerprint, err = fingerprint(ctx, a.View, l.Mutation); err != nil {
 			return nil, err
 		}
 	}
@@ -272,22 +275,22 @@ func (g *Gate) logIn(ctx context.Context, l *Login, r *Round) (*hizov1.LoginResp
 	g.meters.login(l.Method, true)
 	out := &hizov1.LoginResponse{Token: text.Reveal(), Principal: who, ExpiresUnix: token.Expires / 1000}
 	out.MaxExpiresUnix, out.CredentialExpiresUnix = token.MaxExpires/1000, l.CredentialEnd/1000
-	for _, b := range r.Store.Roles(who) {
+	for _, b := range a.Store.Roles(who) {
 		out.Roles = append(out.Roles, b.Role)
 	}
-	notify(ctx, r.Store, l.Account, out.GetRoles())
+	notify(ctx, a.Store, l.Account, out.GetRoles())
 	return out, nil
 }
 
 // auditLogin makes the record of a login, without decision and detail.
-func (r *Round) auditLogin(l *Login, principal, resource string, private map[string]string) (fsm.Audit, error) {
+func (a *Attempt) auditLogin(l *Login, principal, resource string, private map[string]string) (fsm.Audit, error) {
 	private["method"] = l.Method
 	maps.Copy(private, l.Claims)
-	if r.origin.http {
+	if a.origin.http {
 		private = withProtocol(private)
 	}
-	sealed, err := r.sealPrivate(envelope.AuditBind(principal, actionLogin, resource), r.origin.addr, "", r.RequestID, envelope.EncodeClaims(private))
-	return fsm.Audit{Action: actionLogin, Resource: resource, Generation: r.Cluster.AuditGeneration, Private: sealed}, err
+	sealed, err := a.sealPrivate(envelope.AuditBind(principal, actionLogin, resource), a.origin.addr, "", a.RequestID, envelope.EncodeClaims(private))
+	return fsm.Audit{Action: actionLogin, Resource: resource, Generation: a.Cluster.AuditGeneration, Private: sealed}, err
 }
 
 func loginResult(result fsm.Result) error {

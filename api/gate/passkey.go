@@ -27,7 +27,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A web session sends a signed call twice. The first answer is the challenge, and the second call carries its signature.
+// A web session sends a signed call twice. The first response is the challenge, and the second call
+// carries its signature.
 
 const (
 	signatureTTL  = 3 * time.Minute // from the challenge to the signed call
@@ -40,7 +41,8 @@ var namingFields = []protoreflect.Name{
 	"vault", "path", "version", "field", "name", "node", "user", "principal", "role", "id", "key_fingerprint", "enable", "lift",
 }
 
-// signable is a request as it arrived, before its service wiped the values in it. It lasts over all rounds of one call.
+// signable is a request as it arrived, before its service wiped the values in it. It lasts over all
+// attempts of one call.
 type signable struct {
 	digest [sha256.Size]byte
 	names  map[string]string
@@ -69,7 +71,7 @@ func WithRequest(ctx context.Context, method string, request any) context.Contex
 	return context.WithValue(ctx, signableKey{}, s)
 }
 
-// signature is the verified signature of a round.
+// signature is the verified signature of an attempt.
 type signature struct {
 	request   *signable
 	id        [16]byte // of the request
@@ -80,24 +82,24 @@ type signature struct {
 
 // needsSignature reports whether a call goes on only with a signature. Policies read that as context.confirmed. So a person is not
 // asked for a touch that would not help.
-func (r *Round) needsSignature(ctx context.Context) bool {
-	if r.origin.web == "" {
+func (a *Attempt) needsSignature(ctx context.Context) bool {
+	if a.origin.web == "" {
 		return false
 	}
 	method, _ := grpc.Method(ctx)
 	return webRuleOf(method) == webSigned
 }
 
-// confirm applies the rules for web sessions to a call that the policies allow. It sets r.signed.
-func (r *Round) confirm(ctx context.Context, c *Call) error {
-	if r.origin.web == "" {
+// confirm applies the rules for web sessions to a call that the policies allow. It sets a.signed.
+func (a *Attempt) confirm(ctx context.Context, c *Call) error {
+	if a.origin.web == "" {
 		return nil
 	}
 	method, _ := grpc.Method(ctx)
 	rule, reveal := webRuleOf(method), method == hizov1.SecretService_Reveal_FullMethodName
 	request, _ := ctx.Value(signableKey{}).(*signable)
 	switch {
-	case rule == webNever, rule == webSigned && request == nil, !reveal && slices.ContainsFunc(r.Subjects, releases):
+	case rule == webNever, rule == webSigned && request == nil, !reveal && slices.ContainsFunc(a.Subjects, releases):
 		return Deny("a web session can't do this: use the command line")
 	case rule == webFree:
 		return nil
@@ -108,23 +110,23 @@ func (r *Round) confirm(ctx context.Context, c *Call) error {
 	if strings.TrimSpace(reason) == "" || len(reason) > maxReason || !utf8.ValidString(reason) {
 		return apierror.Invalid("reason", "give a reason of at most %d bytes: your passkey signs it, and the audit log keeps it", maxReason)
 	}
-	id, err := requestID(ctx, r.Now)
+	id, err := requestID(ctx, a.Now)
 	if err != nil {
 		return err
 	}
-	keyed, err := r.Keys.Fingerprint(r.Generation(keyring.Fingerprint), "hizo/signed-request/v1", slices.Concat(r.Caller.TokenHash[:], id[:], request.digest[:]))
+	keyed, err := a.Keys.Fingerprint(a.Generation(keyring.Fingerprint), "hizo/signed-request/v1", slices.Concat(a.Caller.TokenHash[:], id[:], request.digest[:]))
 	if err != nil {
 		return err
 	}
 	s := passkey.Statement{
-		Cluster: hex.EncodeToString(r.Cluster.ID[:]), Origin: r.origin.web, Principal: r.Caller.Name, Session: auth.TokenID(r.Caller.TokenHash),
-		Method: method, RequestID: uuid.UUID(id).String(), Names: request.names, Request: keyed, Reason: reason, Time: r.Now,
+		Cluster: hex.EncodeToString(a.Cluster.ID[:]), Origin: a.origin.web, Principal: a.Caller.Name, Session: auth.TokenID(a.Caller.TokenHash),
+		Method: method, RequestID: uuid.UUID(id).String(), Names: request.names, Request: keyed, Reason: reason, Time: a.Now,
 	}
-	proof, err := r.verify(&s, PasskeyAnswer(ctx))
+	proof, err := a.verify(&s, PasskeyCredential(ctx))
 	if err != nil {
 		return err
 	}
-	r.signed = &signature{
+	a.signed = &signature{
 		request: request, id: id, challenge: s.Challenge(), reason: reason,
 		claims: envelope.EncodeClaims(map[string]string{"method": MethodWeb, "token": s.Session, passkey.Claim: proof}),
 	}
@@ -132,34 +134,34 @@ func (r *Round) confirm(ctx context.Context, c *Call) error {
 }
 
 // verify checks that a passkey of the caller has signed a statement, and sets the statement's time to the signed one.
-func (r *Round) verify(s *passkey.Statement, text string) (proof string, err error) {
-	user := r.Caller.Principal.Name
-	r.DependOn(fsm.ObjPasskeys(user))
-	keys, err := r.Passkeys(user)
+func (a *Attempt) verify(s *passkey.Statement, text string) (proof string, err error) {
+	user := a.Caller.Principal.Name
+	a.DependOn(fsm.ObjPasskeys(user))
+	keys, err := a.Passkeys(user)
 	if err != nil {
 		return "", err
 	}
-	keys = slices.DeleteFunc(keys, func(k fsm.Passkey) bool { return k.Site != passkey.Site(s.Origin) })
+	keys = slices.DeleteFunc(keys, func(k fsm.Passkey) bool { return k.Site != passkey.RPID(s.Origin) })
 	if len(keys) == 0 {
 		return "", Deny("this takes a passkey, and you have none for this site: ask another SecurityEngineer for `hizo user link %s`", user)
 	}
 	if text == "" {
 		return "", PasskeyNeeded(passkey.RequestOptions(s.Origin, s.Challenge(), Credentials(keys)))
 	}
-	answer, err := passkey.ParseAnswer(text)
+	credential, err := passkey.ParseCredential(text)
 	if err != nil {
 		return "", Deny("%v: try again", err)
 	}
-	i := slices.IndexFunc(keys, func(k fsm.Passkey) bool { return bytes.Equal(k.Credential, answer.ID) })
+	i := slices.IndexFunc(keys, func(k fsm.Passkey) bool { return bytes.Equal(k.Credential, credential.ID) })
 	if i < 0 {
 		return "", Deny("this passkey is not yours, or it was revoked: use another one")
 	}
-	s.Time = answer.Time()
-	p := passkey.NewProof(*s, answer, keys[i].Key)
+	s.Time = credential.Time()
+	p := passkey.NewProof(*s, credential, keys[i].Key)
 	if err := p.Verify(); err != nil {
 		return "", Deny("%v: try again", err)
 	}
-	if s.Time < r.Now-signatureTTL.Milliseconds() || s.Time > r.Now+signatureSkew.Milliseconds() {
+	if s.Time < a.Now-signatureTTL.Milliseconds() || s.Time > a.Now+signatureSkew.Milliseconds() {
 		return "", Deny("the passkey's signature has expired: try again")
 	}
 	return p.String(), nil
@@ -167,19 +169,19 @@ func (r *Round) verify(s *passkey.Statement, text string) (proof string, err err
 
 // spend makes a signature count once, on any leader. A change needs nothing for that: the signature covers its request id, which takes
 // effect once. For other calls the log gets an entry first. If the leader dies after that entry, the person has to sign again.
-func (g *Gate) spend(ctx context.Context, c *Call, r *Round, cmd *fsm.Command) error {
-	s := r.signed
-	if s == nil || s.request.spent || c.Mutation != nil && !c.Afresh && !cmd.Kind().Unremembered {
+func (g *Gate) spend(ctx context.Context, c *Call, a *Attempt, cmd *fsm.Command) error {
+	s := a.signed
+	if s == nil || s.request.spent || c.Mutation != nil && !c.NoReplay && !cmd.Kind().Unremembered {
 		return nil
 	}
 	id := [16]byte(s.challenge[2:]) // 48 bits of time, then the hash, as a UUIDv7
 	id[6], id[8] = id[6]&0x0f|0x70, id[8]&0x3f|0x80
-	result, err := g.node.Propose(ctx, fsm.Command{Principal: r.Caller.Name, Request: id, Body: &fsm.PasskeyUse{}})
+	result, err := g.node.Propose(ctx, fsm.Command{Principal: a.Caller.Name, Request: id, Body: &fsm.PasskeyUse{}})
 	if err = cmp.Or(err, apierror.FromResult(result)); err != nil {
 		return fmt.Errorf("spend a signature: %w", err)
 	}
 	if result.Duplicate {
-		r.signed = nil // the person has not signed this second call
+		a.signed = nil // the person has not signed this second call
 		return Deny("this touch of the passkey was used before: try again")
 	}
 	s.request.spent = true
@@ -191,8 +193,8 @@ func PasskeyNeeded(options string) error {
 	return &apierror.Error{Reason: hizov1.ReasonPasskeyNeeded, Info: map[string]string{hizov1.InfoPasskey: options}}
 }
 
-// PasskeyAnswer returns the browser's answer to PasskeyNeeded, or "".
-func PasskeyAnswer(ctx context.Context) string { return incoming(ctx, hizov1.MetaPasskey) }
+// PasskeyCredential returns the credential that the browser sent after PasskeyNeeded, or "".
+func PasskeyCredential(ctx context.Context) string { return incoming(ctx, hizov1.MetaPasskey) }
 
 func incoming(ctx context.Context, key string) string {
 	if values := metadata.ValueFromIncomingContext(ctx, key); len(values) == 1 {

@@ -22,13 +22,13 @@ type Run struct {
 
 // CallerRun finds the pipeline that the caller runs. That of a workload follows from its identity. A person names one, and needs a
 // grant for it. The decision then depends on the pipeline and the grant.
-func (r *Round) CallerRun() (*Run, error) {
-	run, err := r.runOf(r.Caller.Principal, r.named)
-	r.run = run
+func (a *Attempt) CallerRun() (*Run, error) {
+	run, err := a.runOf(a.Caller.Principal, a.named)
+	a.run = run
 	return run, err
 }
 
-func (r *Round) runOf(who name.Principal, named string) (*Run, error) {
+func (a *Attempt) runOf(who name.Principal, named string) (*Run, error) {
 	var n name.PipelineName
 	var err error
 	if named != "" {
@@ -40,9 +40,9 @@ func (r *Round) runOf(who name.Principal, named string) (*Run, error) {
 	var runs bool
 	switch {
 	case who.Kind == name.KindWorkload:
-		p, runs, err = r.pipelineOfWorkload(who.String())
+		p, runs, err = a.pipelineOfWorkload(who.String())
 	case who.Kind == name.KindUser && named != "":
-		p, runs, err = r.pipelineOfUser(who.String(), n)
+		p, runs, err = a.pipelineOfUser(who.String(), n)
 	}
 	run := &Run{who: who, named: named}
 	if err != nil || !runs || named != "" && named != p.Vault+"/"+p.Name {
@@ -58,27 +58,28 @@ func (r *Round) runOf(who name.Principal, named string) (*Run, error) {
 	return run, nil
 }
 
-func (r *Round) pipelineOfUser(who string, n name.PipelineName) (fsm.Pipeline, bool, error) {
+func (a *Attempt) pipelineOfUser(who string, n name.PipelineName) (fsm.Pipeline, bool, error) {
 	object := fsm.ObjPipelineUser(n.Vault, n.Name, who)
-	stored, ok := r.Store.PipelineUser(n.Vault, n.Name, who)
-	r.dependOnIndex(object, stored.Changed)
+	stored, ok := a.Store.PipelineUser(n.Vault, n.Name, who)
+	a.dependOnIndex(object, stored.Changed)
 	if !ok {
 		return fsm.Pipeline{}, false, nil
 	}
-	// The MAC must fit the names that were asked for, because somebody may have copied another grant to this place.
-	if err := r.VerifyMAC(fsm.PipelineUser{Vault: n.Vault, Pipeline: n.Name, Principal: who}, stored.MAC, object); err != nil {
+	// The MAC must fit the names that were asked for, because somebody may have copied another
+	// grant to this storage key.
+	if err := a.VerifyMAC(fsm.PipelineUser{Vault: n.Vault, Pipeline: n.Name, Principal: who}, stored.MAC, object); err != nil {
 		return fsm.Pipeline{}, false, err
 	}
-	return r.FindPipeline(n)
+	return a.FindPipeline(n)
 }
 
-func (r *Round) pipelineOfWorkload(who string) (fsm.Pipeline, bool, error) {
-	r.DependOn(fsm.ObjRunner(who))
-	p, ok := r.Store.PipelineOf(who)
+func (a *Attempt) pipelineOfWorkload(who string) (fsm.Pipeline, bool, error) {
+	a.DependOn(fsm.ObjRunner(who))
+	p, ok := a.Store.PipelineOf(who)
 	if !ok {
 		return fsm.Pipeline{}, false, nil
 	}
-	if err := r.dependOnPipeline(&p); err != nil {
+	if err := a.dependOnPipeline(&p); err != nil {
 		return fsm.Pipeline{}, false, err
 	}
 	if !slices.Contains(p.Identities, who) {
@@ -88,40 +89,40 @@ func (r *Round) pipelineOfWorkload(who string) (fsm.Pipeline, bool, error) {
 }
 
 // FindPipeline returns a pipeline by its name, and false if there is none. The decision then depends on the pipeline.
-func (r *Round) FindPipeline(n name.PipelineName) (fsm.Pipeline, bool, error) {
-	p, ok := r.Store.Pipeline(n.Vault, n.Name)
+func (a *Attempt) FindPipeline(n name.PipelineName) (fsm.Pipeline, bool, error) {
+	p, ok := a.Store.Pipeline(n.Vault, n.Name)
 	if !ok {
-		r.dependOnIndex(fsm.ObjPipeline(n.Vault, n.Name), 0)
+		a.dependOnIndex(fsm.ObjPipeline(n.Vault, n.Name), 0)
 		return p, false, nil
 	}
-	return p, true, r.dependOnPipeline(&p)
+	return p, true, a.dependOnPipeline(&p)
 }
 
-func (r *Round) dependOnPipeline(p *fsm.Pipeline) error {
+func (a *Attempt) dependOnPipeline(p *fsm.Pipeline) error {
 	object := fsm.ObjPipeline(p.Vault, p.Name)
-	r.dependOnIndex(object, p.Changed)
-	return r.VerifyMAC(p, p.MAC, object)
+	a.dependOnIndex(object, p.Changed)
+	return a.VerifyMAC(p, p.MAC, object)
 }
 
-// SetSubjects sets the subjects of the round, and marks those that the caller's pipeline grants.
-func (r *Round) SetSubjects(subjects []Subject) error {
-	run, err := r.CallerRun()
+// SetSubjects sets the subjects of the attempt, and marks those that the caller's pipeline grants.
+func (a *Attempt) SetSubjects(subjects []Subject) error {
+	run, err := a.CallerRun()
 	if err != nil {
 		return err
 	}
-	r.Subjects = slices.Clone(subjects)
-	for i := range r.Subjects {
-		run.Mark(&r.Subjects[i])
+	a.Subjects = slices.Clone(subjects)
+	for i := range a.Subjects {
+		run.Mark(&a.Subjects[i])
 	}
 	return nil
 }
 
 // PipelineName is VAULT/NAME of the pipeline that CallerRun or SetSubjects has found, or empty.
-func (r *Round) PipelineName() string {
-	if r.run == nil {
+func (a *Attempt) PipelineName() string {
+	if a.run == nil {
 		return ""
 	}
-	return r.run.Name
+	return a.run.Name
 }
 
 // Mark notes in a subject whether the pipeline grants it, and otherwise what to do.
@@ -182,14 +183,14 @@ func (run *Run) hint(t *Subject) string {
 const asPipeline = "as pipeline "
 
 // withPipeline adds the pipeline that a person has named to the detail of an audit record.
-func (r *Round) withPipeline(detail string) string {
-	if r.run == nil || r.run.named == "" || r.run.who.Kind != name.KindUser {
+func (a *Attempt) withPipeline(detail string) string {
+	if a.run == nil || a.run.named == "" || a.run.who.Kind != name.KindUser {
 		return detail
 	}
 	if detail == "" {
-		return asPipeline + r.run.named
+		return asPipeline + a.run.named
 	}
-	return asPipeline + r.run.named + ": " + detail
+	return asPipeline + a.run.named + ": " + detail
 }
 
 // ActedAs returns the pipeline that the detail of a person's audit record names, or "".

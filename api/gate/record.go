@@ -44,10 +44,10 @@ func OpenPrivate(keys *keyring.Keyring, rec fsm.AuditRecord) (envelope.PrivatePa
 
 // ReadPrivate decrypts the private part of a record. A long call may outlive its keyring, which closes when the root key is
 // renewed.
-func (a *Answer) ReadPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error) {
-	part, err := OpenPrivate(a.Keys, rec)
+func (res *Result) ReadPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error) {
+	part, err := OpenPrivate(res.Keys, rec)
 	if errors.Is(err, keyring.ErrClosed) {
-		if now, known := a.gate.leaderView(); known == nil {
+		if now, known := res.gate.leaderView(); known == nil {
 			return OpenPrivate(now.Keys, rec)
 		}
 	}
@@ -55,14 +55,14 @@ func (a *Answer) ReadPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error) 
 }
 
 // audits makes the records of an allowed call, one for each subject.
-func (g *Gate) audits(c *Call, r *Round, verdicts []*verdict) ([]fsm.Audit, error) {
-	claims := r.Caller.private
-	if r.origin.http {
-		claims = r.Caller.privateHTTP
+func (g *Gate) audits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audit, error) {
+	claims := a.Caller.private
+	if a.origin.http {
+		claims = a.Caller.privateHTTP
 	}
-	reason, request := c.Reason, r.RequestID
-	if r.signed != nil {
-		reason, request = r.signed.reason, r.signed.id
+	reason, request := c.Reason, a.RequestID
+	if a.signed != nil {
+		reason, request = a.signed.reason, a.signed.id
 	}
 	audits := make([]fsm.Audit, len(verdicts))
 	for i, v := range verdicts {
@@ -70,14 +70,14 @@ func (g *Gate) audits(c *Call, r *Round, verdicts []*verdict) ([]fsm.Audit, erro
 		if c.Detail != "" {
 			audits[i].Detail = strings.TrimLeft(audits[i].Detail+" "+c.Detail, " ")
 		}
-		audits[i].Detail = r.withPipeline(audits[i].Detail)
-		audits[i].Generation = r.Cluster.AuditGeneration
+		audits[i].Detail = a.withPipeline(audits[i].Detail)
+		audits[i].Generation = a.Cluster.AuditGeneration
 		claims := claims
-		if r.signed != nil && i == 0 { // the others have the same request id
-			claims = r.signed.claims
+		if a.signed != nil && i == 0 { // the others have the same request id
+			claims = a.signed.claims
 		}
 		var err error
-		if audits[i].Private, err = r.sealPrivate(v.bind, r.origin.addr, reason, request, claims); err != nil {
+		if audits[i].Private, err = a.sealPrivate(v.bind, a.origin.addr, reason, request, claims); err != nil {
 			return nil, err
 		}
 	}
@@ -86,8 +86,8 @@ func (g *Gate) audits(c *Call, r *Round, verdicts []*verdict) ([]fsm.Audit, erro
 
 // denials makes the records of a denied call, one for each subject, because the caller has attempted each of them. A subject that
 // would have been allowed alone is recorded as failed.
-func (g *Gate) denials(c *Call, r *Round, verdicts []*verdict, why *verdict) ([]fsm.Audit, error) {
-	audits, err := g.audits(c, r, verdicts)
+func (g *Gate) denials(c *Call, a *Attempt, verdicts []*verdict, why *verdict) ([]fsm.Audit, error) {
+	audits, err := g.audits(c, a, verdicts)
 	if err != nil {
 		return nil, err
 	}
@@ -117,8 +117,8 @@ func because(detail, why string) string {
 	return detail + ": " + why
 }
 
-// fingerprint recognises a mutation. The same request id with another fingerprint is an error. The log stores it, so the name
-// of the method ("SecretService/Put") is part of the stored format.
+// fingerprint recognizes a mutation. The same request id with another fingerprint is an error. The
+// log stores it, so the name of the method ("SecretService/Put") is part of the stored format.
 func fingerprint(ctx context.Context, v View, request proto.Message) ([]byte, error) {
 	full, ok := grpc.Method(ctx)
 	method, ours := strings.CutPrefix(full, "/hizo.v1.")

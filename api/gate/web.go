@@ -35,13 +35,13 @@ func WebOrigin(ctx context.Context) string {
 func (o origin) takes(method string) bool { return (method == MethodWeb) == (o.web != "") }
 
 // asSession makes a new token a web session, if the login came to the web port.
-func (r *Round) asSession(account name.Principal, token *fsm.Token) error {
+func (a *Attempt) asSession(account name.Principal, token *fsm.Token) error {
 	switch {
-	case r.origin.web == "":
+	case a.origin.web == "":
 		return nil
 	case account.Kind != name.KindUser:
 		return errLogin()
 	}
-	token.Method, token.Expires, token.MaxExpires = MethodWeb, r.Now+SessionIdle.Milliseconds(), r.Now+SessionMax.Milliseconds()
+	token.Method, token.Expires, token.MaxExpires = MethodWeb, a.Now+SessionIdle.Milliseconds(), a.Now+SessionMax.Milliseconds()
 	return nil
 }

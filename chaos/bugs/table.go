@@ -6,27 +6,27 @@ var table = []bug{
 	{
 		name: "read-before-commit", promise: "2: reads are linearizable, the record names the version that was released",
 		edits: []edit{
-			{"api/secret.go", "	data, err := answer.Released(1)\n	if err != nil {\n		return nil, err\n	}\n	value, asJSON, err := answer.DecryptTyped(data[0])", "	data, err := answer.Released(1)\n	if err != nil {\n		return nil, err\n	}\n	if early.Ref.Version != 0 && ref.Version == 0 {\n		data[0] = early\n	}\n	value, asJSON, err := answer.DecryptTyped(data[0])"},
-			{"api/secret.go", "Reason: req.GetReason()}\n	call.Body = func(r *gate.Round) (fsm.Body, error) {", "Reason: req.GetReason()}\n	call.Body = func(r *gate.Round) (fsm.Body, error) {\n			if head, ok := r.Store.Secret(ref.Vault, ref.Path); ok {\n				early, _ = r.Store.VersionData(ref.Vault, ref.Path, head.Current)\n			}\n"},
-			{"api/secret.go", "	ref := fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: req.GetVersion()}\n", "	ref := fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: req.GetVersion()}\n	var early fsm.VersionData\n"},
+			{"api/service/secret/service.go", "	data, err := res.Released(1)\n	if err != nil {\n		return nil, err\n	}\n	value, asJSON, err := res.DecryptTyped(data[0])", "	data, err := res.Released(1)\n	if err != nil {\n		return nil, err\n	}\n	if early.Ref.Version != 0 && ref.Version == 0 {\n		data[0] = early\n	}\n	value, asJSON, err := res.DecryptTyped(data[0])"},
+			{"api/service/secret/service.go", "Reason: req.GetReason()}\n	call.Body = func(a *gate.Attempt) (fsm.Body, error) {", "Reason: req.GetReason()}\n	call.Body = func(a *gate.Attempt) (fsm.Body, error) {\n			if head, ok := a.Store.Secret(ref.Vault, ref.Path); ok {\n				early, _ = a.Store.VersionData(ref.Vault, ref.Path, head.Current)\n			}\n"},
+			{"api/service/secret/service.go", "	ref := fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: req.GetVersion()}\n", "	ref := fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: req.GetVersion()}\n	var early fsm.VersionData\n"},
 		},
 		faults: "kill-leader", seeds: 3, says: `linearizability|audit: call`,
 	},
 	{
 		name: "audit-after-release", promise: "1: nothing leaves unrecorded",
-		edits: []edit{{"api/gate/gate.go", "	result, err := g.traced(ctx, func(ctx context.Context) (fsm.Result, error) { return g.propose(ctx, c, r, cmd) })\n", `	if c.Mutation == nil {
+		edits: []edit{{"api/gate/gate.go", "	result, err := g.traced(ctx, func(ctx context.Context) (fsm.Result, error) { return g.propose(ctx, c, a, cmd) })\n", `	if c.Mutation == nil {
 		refs, _ := cmd.Body.(*fsm.ReadVersions)
 		if refs != nil && len(refs.Refs) == 1 && refs.Refs[0].Version == 0 {
-			if head, ok := r.Store.Secret(refs.Refs[0].Vault, refs.Refs[0].Path); ok {
-				if data, ok := r.Store.VersionData(head.Vault, head.Path, head.Current); ok {
-					go func() { _, _ = g.propose(context.WithoutCancel(ctx), c, r, cmd) }()
-					early := fsm.Result{Code: fsm.CodeOK, Value: []fsm.VersionData{data}, Audit: r.Store.AuditSize()}
-					return r.answer(early), nil
+			if head, ok := a.Store.Secret(refs.Refs[0].Vault, refs.Refs[0].Path); ok {
+				if data, ok := a.Store.VersionData(head.Vault, head.Path, head.Current); ok {
+					go func() { _, _ = g.propose(context.WithoutCancel(ctx), c, a, cmd) }()
+					early := fsm.Result{Code: fsm.CodeOK, Value: []fsm.VersionData{data}, Audit: a.Store.AuditSize()}
+					return a.newResult(early), nil
 				}
 			}
 		}
 	}
-	result, err := g.traced(ctx, func(ctx context.Context) (fsm.Result, error) { return g.propose(ctx, c, r, cmd) })
+	result, err := g.traced(ctx, func(ctx context.Context) (fsm.Result, error) { return g.propose(ctx, c, a, cmd) })
 `},
 		},
 		faults: "kill-leader,isolate-leader", seeds: 3, says: `audit: call`,
@@ -76,8 +76,8 @@ var table = []bug{
 	{
 		name: "value-in-the-log", promise: "5: no value in logs",
 		edits: []edit{
-			{"api/secret.go", "	\"context\"\n", "	\"context\"\n	\"log/slog\"\n"},
-			{"api/secret.go", "	defer envelope.WipeValue(value)\n", "	defer envelope.WipeValue(value)\n	for f, b := range req.GetFields() {\n		slog.Info(\"put\", \"field\", f, \"value\", string(b))\n	}\n"},
+			{"api/service/secret/service.go", "	\"context\"\n", "	\"context\"\n	\"log/slog\"\n"},
+			{"api/service/secret/service.go", "	defer envelope.WipeValue(value)\n", "	defer envelope.WipeValue(value)\n	for f, b := range req.GetFields() {\n		slog.Info(\"put\", \"field\", f, \"value\", string(b))\n	}\n"},
 		},
 		faults: "gossip-only", seeds: 1, says: `canary`,
 	},
@@ -101,7 +101,7 @@ var table = []bug{
 	},
 	{
 		name: "watch-goes-on-from-now", promise: "a watch that is opened again misses nothing",
-		edits:  []edit{{"api/watch.go", "	k.at = at\n	if at.History", "	k.at = k.a.Store.EventsEnd()\n	if at.History"}},
+		edits:  []edit{{"api/service/watch/service.go", "	k.at = at\n	if at.History", "	k.at = k.result.Store.EventsEnd()\n	if at.History"}},
 		faults: "kill-one,kill-all,stop-one,restart-storm", seeds: 3, says: `watch: `,
 	},
 	{
@@ -111,18 +111,18 @@ var table = []bug{
 	},
 	{
 		name: "read-by-leader-lease", promise: "2: no read rests on having been the leader",
-		edits: []edit{{"api/gate/gate.go", "	result, err := g.traced(ctx, func(ctx context.Context) (fsm.Result, error) { return g.propose(ctx, c, r, cmd) })\n", `	if c.Mutation == nil && g.node.IsLeader() {
+		edits: []edit{{"api/gate/gate.go", "	result, err := g.traced(ctx, func(ctx context.Context) (fsm.Result, error) { return g.propose(ctx, c, a, cmd) })\n", `	if c.Mutation == nil && g.node.IsLeader() {
 		refs, _ := cmd.Body.(*fsm.ReadVersions)
 		if refs != nil && len(refs.Refs) == 1 && refs.Refs[0].Version == 0 {
-			if head, ok := r.Store.Secret(refs.Refs[0].Vault, refs.Refs[0].Path); ok {
-				if data, ok := r.Store.VersionData(head.Vault, head.Path, head.Current); ok {
-					early := fsm.Result{Code: fsm.CodeOK, Value: []fsm.VersionData{data}, Audit: r.Store.AuditSize()}
-					return r.answer(early), nil
+			if head, ok := a.Store.Secret(refs.Refs[0].Vault, refs.Refs[0].Path); ok {
+				if data, ok := a.Store.VersionData(head.Vault, head.Path, head.Current); ok {
+					early := fsm.Result{Code: fsm.CodeOK, Value: []fsm.VersionData{data}, Audit: a.Store.AuditSize()}
+					return a.newResult(early), nil
 				}
 			}
 		}
 	}
-	result, err := g.traced(ctx, func(ctx context.Context) (fsm.Result, error) { return g.propose(ctx, c, r, cmd) })
+	result, err := g.traced(ctx, func(ctx context.Context) (fsm.Result, error) { return g.propose(ctx, c, a, cmd) })
 `},
 		},
 		faults: "isolate-leader,pause-leader", seeds: 3, says: `linearizability|audit: call`,
@@ -166,7 +166,7 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 	},
 	{
 		name: "watch-deaf-to-one-secret", promise: "a watch tells everything that it is about",
-		edits:  []edit{{"api/watch.go", "		if p.vault != e.Vault || !strings.HasPrefix(e.Path, p.path) {\n", "		if p.vault != e.Vault || !strings.HasPrefix(e.Path, p.path) || strings.HasSuffix(e.Path, \"3\") {\n"}},
+		edits:  []edit{{"api/service/watch/service.go", "		if p.vault != e.Vault || !strings.HasPrefix(e.Path, p.path) {\n", "		if p.vault != e.Vault || !strings.HasPrefix(e.Path, p.path) || strings.HasSuffix(e.Path, \"3\") {\n"}},
 		faults: "gossip-only", seeds: 1, says: `watch: .* left out`,
 	},
 	{
@@ -182,7 +182,7 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 	},
 	{
 		name: "overtaken-called-denied", promise: "2: a decision that was overtaken is made again",
-		edits:  []edit{{"api/gate/gate.go", "		if !errors.Is(err, ErrSuperseded) {\n			return a, named", "		if errors.Is(err, ErrSuperseded) && r.Subjects[0].Action == \"reveal\" {\n			return nil, apierror.New(hizov1.ReasonPermissionDenied)\n		}\n		if !errors.Is(err, ErrSuperseded) {\n			return a, named"}},
+		edits:  []edit{{"api/gate/gate.go", "		if !errors.Is(err, ErrSuperseded) {\n			return res, named", "		if errors.Is(err, ErrSuperseded) && a.Subjects[0].Action == \"reveal\" {\n			return nil, apierror.New(hizov1.ReasonPermissionDenied)\n		}\n		if !errors.Is(err, ErrSuperseded) {\n			return res, named"}},
 		faults: "gossip-only", seeds: 3, says: `refused: .* PERMISSION_DENIED`,
 	},
 	{

@@ -122,7 +122,7 @@ var edits = []overlay.Edit{
 	{File: "cmd/hizod/internal/config/config.go", Old: "	c.Clock = time.Now\n", New: "	c.Clock = probe.Now\n"},
 
 	// Silent members are removed within a run.
-	{File: "api/cluster_members.go", Old: "	minCleanUp   = 30 * time.Second ", New: "	minCleanUp   = time.Second "},
+	{File: "api/service/cluster/members.go", Old: "	minCleanUp   = 30 * time.Second ", New: "	minCleanUp   = time.Second "},
 
 	// Most of the log is deleted after a snapshot.
 	{File: "cluster/raft.go", Old: "	trailingBytes = 32 << 20\n", New: "	trailingBytes = 256 << 10\n"},

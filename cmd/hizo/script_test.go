@@ -145,7 +145,7 @@ func startNode(t testing.TB, env *testscript.Env) error {
 	c := clustertest.New(t, clustertest.Options{Nodes: 1, ClientAddr: func(string) string { return addr }})
 	key := c.Nodes[0].Keys().ServingKey()
 	boot := bootstrap.File{Node: c.Nodes[0].ID, Address: addr, KeySHA256: hex.EncodeToString(key[:]), Token: bootstrap.NewToken()}
-	server, err := api.NewServer(api.Config{Node: c.Nodes[0].Node, BootstrapToken: boot.Token, Passwords: apitest.FastPasswords, Version: "test"})
+	server, err := api.New(api.Config{Node: c.Nodes[0].Node, BootstrapToken: boot.Token, Passwords: apitest.FastPasswords, Version: "test"})
 	if err != nil {
 		return err
 	}

@@ -136,7 +136,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 		return err
 	}
 	serving.Tracer = watch.Tracer()
-	srv, err := api.NewServer(serving)
+	srv, err := api.New(serving)
 	if err != nil {
 		return err
 	}

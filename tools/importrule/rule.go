@@ -98,8 +98,6 @@ var oversized = []string{
 	"fsm",
 	"api/gate",
 
-	"api",
-
 	"cluster",
 }
 

@@ -42,7 +42,7 @@ func main() {
 				}
 			}
 		}
-		out := json.NewEncoder(p.NewGeneratedFile("openapi.json", ""))
+		out := json.NewEncoder(p.NewGeneratedFile("server/openapi.json", ""))
 		out.SetIndent("", " ")
 		return out.Encode(doc)
 	})

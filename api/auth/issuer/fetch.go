@@ -21,8 +21,8 @@ import (
 	"github.com/go-jose/go-jose/v4"
 )
 
-// These limits are for each issuer. Tokens with unknown key ids cause no additional fetches, so strangers can't use the cluster
-// to flood an issuer.
+// These limits are for each issuer. Tokens with unknown key ids cause no additional fetches, so an
+// attacker can't use the cluster to flood an issuer.
 const (
 	fetchTimeout = 5 * time.Second  // discovery and keys together
 	minInterval  = 10 * time.Second // between the beginnings of two fetches of one issuer
@@ -117,7 +117,7 @@ func newRemote(c Config, f *Fetcher) (*remote, error) {
 var (
 	errRedirect = errors.New("redirected to another host, or too often")
 	errLocal    = errors.New("its address is of this machine or this link: an issuer there is put with --allow-local")
-	errAnswer   = errors.New("its answer is not what it should be")
+	errResponse = errors.New("its answer is not what it should be")
 )
 
 // statusError is an HTTP status other than 200.
@@ -253,7 +253,7 @@ func (r *remote) fetch(now time.Time) bool {
 
 // reasonOf describes an error without the text of a foreign server, which must not reach the log.
 func reasonOf(err error) string {
-	for _, known := range []error{errRedirect, errLocal, errAnswer} {
+	for _, known := range []error{errRedirect, errLocal, errResponse} {
 		if errors.Is(err, known) {
 			return known.Error()
 		}
@@ -286,7 +286,7 @@ func (r *remote) load(ctx context.Context) (keySet, error) {
 			Keys   string `json:"jwks_uri"`
 		}
 		if json.Unmarshal(data, &doc) != nil || doc.Issuer != r.conf.URL || checkURL("jwks_uri", doc.Keys) != nil {
-			return nil, errAnswer
+			return nil, errResponse
 		}
 		from = doc.Keys
 		var people endpoints
@@ -306,7 +306,7 @@ func (r *remote) load(ctx context.Context) (keySet, error) {
 func (r *remote) get(ctx context.Context, from, accept string) ([]byte, error) {
 	u, err := url.Parse(from)
 	if err != nil {
-		return nil, errAnswer
+		return nil, errResponse
 	}
 	req := (&http.Request{Method: http.MethodGet, URL: u, Host: u.Host, Header: http.Header{"Accept": {accept}}}).WithContext(ctx)
 	resp, err := r.client.Do(req)
@@ -322,7 +322,7 @@ func (r *remote) get(ctx context.Context, from, accept string) ([]byte, error) {
 		return nil, err
 	}
 	if len(data) > MaxKeySet {
-		return nil, errAnswer
+		return nil, errResponse
 	}
 	return data, nil
 }

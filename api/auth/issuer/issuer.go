@@ -1,9 +1,10 @@
 // Package issuer verifies the statements of identity providers about machines: JWTs of OIDC issuers such as Kubernetes, GitHub
 // and GitLab, and X.509-SVIDs and JWT-SVIDs of SPIFFE trust domains. A Provider does the same for people.
 //
-// A token can't choose how it is verified. The configuration says which algorithms are allowed. The keys come from the issuer's
-// own key set, which is configured or fetched over verified TLS. Keys, certificates and addresses in the header of a token are
-// ignored. Everything that a stranger sends has a size limit before it is decoded.
+// A token can't choose how it is verified. The configuration says which algorithms are allowed. The
+// keys come from the issuer's own key set, which is configured or fetched over verified TLS. Keys,
+// certificates and addresses in the header of a token are ignored. All unauthenticated input has a
+// size limit before it is decoded.
 //
 // The package stores nothing. After a restart, it fetches the keys again.
 package issuer

@@ -15,7 +15,7 @@ import (
 const (
 	maxKeys    = 64
 	minRSABits = 2048
-	maxRSABits = 8192 // larger keys make it expensive to verify the tokens of strangers
+	maxRSABits = 8192 // larger keys make it expensive to verify untrusted tokens
 )
 
 // keySet are the usable keys of an issuer.

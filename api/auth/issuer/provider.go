@@ -163,13 +163,13 @@ func (p *Provider) subject(ctx context.Context, grant url.Values, nonce string, 
 	if err != nil {
 		return "", err
 	}
-	var answer struct {
+	var response struct {
 		IDToken string `json:"id_token"`
 	}
-	if err := p.post(ctx, e, e.Token, grant, &answer); err != nil {
+	if err := p.post(ctx, e, e.Token, grant, &response); err != nil {
 		return "", err
 	}
-	return p.verify(ctx, answer.IDToken, nonce, now)
+	return p.verify(ctx, response.IDToken, nonce, now)
 }
 
 // post sends a form with the client's credentials (RFC 6749, section 2.3.1). It follows no redirect, which would send the form again.
@@ -212,9 +212,9 @@ func (p *Provider) post(ctx context.Context, e endpoints, to string, form url.Va
 
 // oauthError reads an error response (RFC 6749, section 5.2, and RFC 8628, section 3.5).
 func oauthError(data []byte) Why {
-	var answer struct{ Error string }
-	_ = json.Unmarshal(data, &answer) // anything else is a denial too
-	switch answer.Error {
+	var response struct{ Error string }
+	_ = json.Unmarshal(data, &response) // anything else is a denial too
+	switch response.Error {
 	case "authorization_pending":
 		return Pending
 	case "slow_down":

@@ -22,8 +22,8 @@ import (
 
 // Bounds in bytes.
 const (
-	maxAnswer = 16 << 10
-	maxID     = 1023 // section 7.1
+	maxCredential = 16 << 10
+	maxID         = 1023 // section 7.1
 )
 
 // The errors of this package quote nothing of their input, so they may go into audit records.
@@ -48,8 +48,8 @@ func (b *Bytes) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// Answer is what is used of PublicKeyCredential.toJSON (section 5.1).
-type Answer struct {
+// Credential is what is used of PublicKeyCredential.toJSON (section 5.1).
+type Credential struct {
 	ID       Bytes    `json:"rawId"`
 	Response Response `json:"response"`
 }
@@ -69,16 +69,16 @@ type clientData struct {
 	CrossOrigin bool   `json:"crossOrigin"`
 }
 
-// ParseAnswer reads at most 16 KiB of JSON. It verifies nothing.
-func ParseAnswer(text string) (a Answer, err error) {
-	if len(text) > maxAnswer || json.Unmarshal([]byte(text), &a) != nil || len(a.ID) == 0 || len(a.ID) > maxID {
-		return Answer{}, errForm
+// ParseCredential reads at most 16 KiB of JSON. It verifies nothing.
+func ParseCredential(text string) (a Credential, err error) {
+	if len(text) > maxCredential || json.Unmarshal([]byte(text), &a) != nil || len(a.ID) == 0 || len(a.ID) > maxID {
+		return Credential{}, errForm
 	}
 	return a, nil
 }
 
-// CheckNew checks the answer to CreationOptions (section 7.1).
-func (a Answer) CheckNew(origin string, challenge []byte) error {
+// CheckNew checks a credential made with CreationOptions (section 7.1).
+func (a Credential) CheckNew(origin string, challenge []byte) error {
 	if err := a.Response.check("webauthn.create", origin, challenge); err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (a Answer) CheckNew(origin string, challenge []byte) error {
 func (r Response) check(kind, origin string, challenge []byte) error {
 	const presentAndVerified = 1 | 4
 	var client clientData
-	site := sha256.Sum256([]byte(Site(origin)))
+	site := sha256.Sum256([]byte(RPID(origin)))
 	switch data := r.AuthenticatorData; { // hash of the site (32), flags (1), counter (4)
 	case json.Unmarshal(r.ClientData, &client) != nil || client.Type != kind || len(data) < 37:
 		return errForm
@@ -126,8 +126,8 @@ func verifier(pkix []byte) (func(message, signature []byte) bool, error) {
 	return nil, errKey
 }
 
-// Site returns the relying party's id for an origin such as https://hizo.example.com:8443. It is the host name.
-func Site(origin string) string {
+// RPID returns the relying party's id for an origin such as https://hizo.example.com:8443. It is the host name.
+func RPID(origin string) string {
 	u, err := url.Parse(origin)
 	if err != nil {
 		return ""
@@ -146,7 +146,7 @@ type object = map[string]any
 // RequestOptions returns the PublicKeyCredentialRequestOptionsJSON that asks one of these credentials for a signature.
 func RequestOptions(origin string, challenge []byte, credentials [][]byte) string {
 	return encode(object{
-		"challenge": Bytes(challenge), "rpId": Site(origin), "userVerification": "required", "allowCredentials": descriptors(credentials),
+		"challenge": Bytes(challenge), "rpId": RPID(origin), "userVerification": "required", "allowCredentials": descriptors(credentials),
 	})
 }
 
@@ -158,7 +158,7 @@ func CreationOptions(origin, user string, challenge []byte, exclude [][]byte) st
 		algorithms = append(algorithms, object{"type": "public-key", "alg": n})
 	}
 	return encode(object{
-		"challenge": Bytes(challenge), "rp": object{"id": Site(origin), "name": "Hizo"},
+		"challenge": Bytes(challenge), "rp": object{"id": RPID(origin), "name": "Hizo"},
 		"user":             object{"id": Bytes(rand.Text()), "name": user, "displayName": user},
 		"pubKeyCredParams": algorithms, "excludeCredentials": descriptors(exclude), "attestation": "none",
 		"authenticatorSelection": object{"userVerification": "required", "residentKey": "discouraged"},

@@ -38,8 +38,9 @@ func challengeOf(time int64, statement string) []byte {
 	return append(binary.BigEndian.AppendUint64(nil, uint64(time)), h[:]...)
 }
 
-// Time returns the time that the answer's challenge names, in Unix milliseconds, or 0. Only Proof.Verify shows that it is signed.
-func (a Answer) Time() int64 {
+// Time returns the time that the credential's challenge names, in Unix milliseconds, or 0. Only
+// Proof.Verify shows that it is signed.
+func (a Credential) Time() int64 {
 	var client clientData
 	if json.Unmarshal(a.Response.ClientData, &client) != nil || len(client.Challenge) < 8 {
 		return 0
@@ -53,8 +54,9 @@ type Proof struct {
 	Response
 }
 
-// NewProof joins a statement, the browser's answer, and the PKIX key that the cluster has for this passkey.
-func NewProof(s Statement, a Answer, key []byte) Proof {
+// NewProof joins a statement, the browser's credential, and the PKIX key that the cluster has for
+// this passkey.
+func NewProof(s Statement, a Credential, key []byte) Proof {
 	a.Response.PublicKey = key
 	return Proof{Statement: encode(s), Response: a.Response}
 }

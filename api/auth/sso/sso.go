@@ -85,10 +85,10 @@ type turn struct {
 	asking         bool
 }
 
-// New makes Logins. Half of the total rate is kept for the regulars.
-func New(regulars *limit.Regulars, clock func() time.Time) *Logins {
+// New makes Logins. Half of the total rate is reserved for known networks.
+func New(known *limit.Regulars, clock func() time.Time) *Logins {
 	return &Logins{
-		requests: limit.NewLimiter(limit.LimiterConfig{Address: perAddress, Total: total, Now: clock}, regulars),
+		requests: limit.NewLimiter(limit.LimiterConfig{Address: perAddress, Total: total, Now: clock}, known),
 		turns:    make(map[string]*turn),
 	}
 }
@@ -130,7 +130,8 @@ func (c *Cluster) BeginBrowser(ctx context.Context, redirectURL string, link []b
 	return address, t.Flow.State, sealed, err
 }
 
-// FinishBrowser redeems the code that the provider has sent back. A ticket has one attempt, even if its answer is lost.
+// FinishBrowser redeems the code that the provider has sent back. A ticket has one attempt, even if
+// its response is lost.
 func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed, state, code string) (*Person, error) {
 	t, err := c.open(browserTicket, sealed)
 	switch {

@@ -28,12 +28,12 @@ type world struct {
 	*testing.T
 	*Cluster
 	*Logins
-	idp      *issuertest.Provider
-	regulars *limit.Regulars
+	idp   *issuertest.Provider
+	known *limit.Regulars
 }
 
 func newWorld(t *testing.T) *world {
-	w := &world{T: t, idp: issuertest.NewProvider(t), regulars: limit.NewRegulars(nil)}
+	w := &world{T: t, idp: issuertest.NewProvider(t), known: limit.NewRegulars(nil)}
 	w.Cluster = &Cluster{Now: time.Now().UnixMilli(), From: netip.MustParseAddr("192.0.2.1"), Key: func(id string) ([]byte, error) {
 		key := sha256.Sum256([]byte(id))
 		return key[:], nil
@@ -46,7 +46,7 @@ func newWorld(t *testing.T) *world {
 		URL: w.idp.URL, ClientID: issuertest.ClientID, ClientSecret: secret.New([]byte("a+b")), CA: w.idp.CA, Local: true,
 	}, fetcher)
 	w.want(err, "")
-	w.Logins = New(w.regulars, w.idp.Now)
+	w.Logins = New(w.known, w.idp.Now)
 	return w
 }
 
@@ -254,7 +254,7 @@ func TestProviderCannotWriteToTheTerminal(t *testing.T) {
 	}
 }
 
-func TestStrangersAreBounded(t *testing.T) {
+func TestUnauthenticatedRequestsAreBounded(t *testing.T) {
 	w := newWorld(t)
 	flood := func(addresses int) {
 		for i := range 1000 {
@@ -272,7 +272,7 @@ func TestStrangersAreBounded(t *testing.T) {
 		t.Errorf("%d tickets remembered, %d fetches", len(w.turns), w.idp.Fetched.Load())
 	}
 	w.From = netip.MustParseAddr("192.0.2.7")
-	w.regulars.Add(w.From)
+	w.known.Add(w.From)
 	w.want(w.finish(w.begin(nil)), "")
 
 	// At the highest rate, memory stays bounded and no ticket is forgotten while it is valid.

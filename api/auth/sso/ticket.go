@@ -36,7 +36,7 @@ func (c *Cluster) newTicket(link []byte) *ticket {
 	return &ticket{ID: rand.Text(), Provider: c.Version, Expires: c.Now + Lifetime.Milliseconds(), Link: link}
 }
 
-// cipher has a key for one ticket alone, so strangers can't wear a key out by beginning logins.
+// cipher has a key for one ticket alone, so an attacker can't exhaust a key by starting logins.
 func (c *Cluster) cipher(id string) (*aesgcm.Cipher, error) {
 	key, err := c.Key(id)
 	if err != nil {

@@ -31,13 +31,13 @@ import (
 //go:embed testdata
 var shapes embed.FS
 
-// Issuer signs tokens. It answers discovery at its URL, over TLS on loopback.
+// Issuer signs tokens. It serves discovery at its URL, over TLS on loopback.
 type Issuer struct {
 	URL string
 	CA  []byte // PEM of its server's certificate
 	// Now is the issuer's clock.
 	Now func() time.Time
-	// Fetched counts the answers with keys.
+	// Fetched counts the responses with keys.
 	Fetched atomic.Int64
 
 	t      testing.TB
@@ -79,7 +79,7 @@ func (i *Issuer) serve(w http.ResponseWriter, r *http.Request) {
 	i.Serve(w, r)
 }
 
-// Serve answers as a normal issuer does, with discovery and keys.
+// Serve responds as a normal issuer does, with discovery and keys.
 func (i *Issuer) Serve(w http.ResponseWriter, r *http.Request) {
 	switch r.URL.Path {
 	case "/.well-known/openid-configuration":
@@ -97,7 +97,7 @@ func (i *Issuer) Serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// Answer replaces the answers of the server. nil brings the usual ones back.
+// Answer replaces the responses of the server. nil brings the usual ones back.
 func (i *Issuer) Answer(h http.HandlerFunc) {
 	i.mu.Lock()
 	defer i.mu.Unlock()

@@ -11,7 +11,8 @@ import (
 // ClientID is the client that a Provider makes ID tokens for.
 const ClientID = "hizo"
 
-// Provider is an OpenID provider whose answers a test dictates, also those that no real one gives on demand. It checks nothing.
+// Provider is an OpenID provider whose responses a test dictates, also those that no real one gives
+// on demand. It checks nothing.
 type Provider struct {
 	*Issuer
 
@@ -44,14 +45,15 @@ func NewProvider(t testing.TB) *Provider {
 	return p
 }
 
-// Reply sets the answer to all later POST requests.
+// Reply sets the response to all later POST requests.
 func (p *Provider) Reply(status int, body string) {
 	p.replying.Lock()
 	defer p.replying.Unlock()
 	p.status, p.body = status, body
 }
 
-// ReplyToken sets the answer to an ID token with these claims beside iss, aud, iat and exp. A nil takes a claim away.
+// ReplyToken sets the response to an ID token with these claims beside iss, aud, iat and exp. A nil
+// takes a claim away.
 func (p *Provider) ReplyToken(changes map[string]any) {
 	now := p.Now().Unix()
 	claims := map[string]any{"iss": p.URL, "aud": ClientID, "iat": now, "exp": now + 3600}
@@ -60,7 +62,7 @@ func (p *Provider) ReplyToken(changes map[string]any) {
 	p.Reply(http.StatusOK, fmt.Sprintf(`{"id_token": %q}`, p.Sign(claims)))
 }
 
-// ReplyDeviceCode sets the answer to a device code that lasts some seconds and names no interval.
+// ReplyDeviceCode sets the response to a device code that lasts some seconds and names no interval.
 func (p *Provider) ReplyDeviceCode(seconds int) {
 	p.Reply(http.StatusOK, fmt.Sprintf(`{"device_code": "the-device-code", "user_code": "BCDF-GHJK", "verification_uri": %q, "expires_in": %d}`, p.URL, seconds))
 }

@@ -38,9 +38,9 @@ type workloadAPI struct {
 	ttl    time.Duration
 }
 
-// genuine demands the header that keeps requests out which a workload was tricked into (SPIFFE Workload Endpoint,
+// checkHeader requires the header that protects against request forgery (SPIFFE Workload Endpoint,
 // section 3).
-func genuine(ctx context.Context) error {
+func checkHeader(ctx context.Context) error {
 	if v := metadata.ValueFromIncomingContext(ctx, "workload.spiffe.io"); len(v) != 1 || v[0] != "true" {
 		return status.Error(codes.InvalidArgument, "security header missing")
 	}
@@ -49,7 +49,7 @@ func genuine(ctx context.Context) error {
 
 // FetchX509SVID implements the Workload API.
 func (w *workloadAPI) FetchX509SVID(_ *workload.X509SVIDRequest, stream grpc.ServerStreamingServer[workload.X509SVIDResponse]) error {
-	if err := genuine(stream.Context()); err != nil {
+	if err := checkHeader(stream.Context()); err != nil {
 		return err
 	}
 	cert := w.domain.SVID(w.path, w.ttl, nil)
@@ -68,7 +68,7 @@ func (w *workloadAPI) FetchX509SVID(_ *workload.X509SVIDRequest, stream grpc.Ser
 
 // FetchJWTSVID implements the Workload API.
 func (w *workloadAPI) FetchJWTSVID(ctx context.Context, req *workload.JWTSVIDRequest) (*workload.JWTSVIDResponse, error) {
-	if err := genuine(ctx); err != nil {
+	if err := checkHeader(ctx); err != nil {
 		return nil, err
 	}
 	if len(req.GetAudience()) != 1 {

@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/api/auth/passkey"
 )
 
-// Key is one passkey and its browser. Tests change the fields to make wrong answers.
+// Key is one passkey and its browser. Tests change the fields to make wrong responses.
 type Key struct {
 	ID     []byte
 	Signer crypto.Signer
@@ -34,7 +34,7 @@ func New(t testing.TB, origin string) *Key {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &Key{ID: []byte(rand.Text()), Signer: signer, Origin: origin, Site: passkey.Site(origin), Flags: 1 | 4, t: t}
+	return &Key{ID: []byte(rand.Text()), Signer: signer, Origin: origin, Site: passkey.RPID(origin), Flags: 1 | 4, t: t}
 }
 
 // Answer returns what a browser sends for the JSON of creation options or request options.
@@ -60,7 +60,7 @@ func (k *Key) Answer(options string) string {
 		hash = 0
 	}
 	r.Signature = k.must(crypto.SignMessage(k.Signer, rand.Reader, slices.Concat(r.AuthenticatorData, client[:]), hash))
-	return string(k.must(json.Marshal(passkey.Answer{ID: k.ID, Response: r})))
+	return string(k.must(json.Marshal(passkey.Credential{ID: k.ID, Response: r})))
 }
 
 func (k *Key) must(b []byte, err error) []byte {

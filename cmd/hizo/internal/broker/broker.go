@@ -1,5 +1,5 @@
 // Package broker lets jobs use upstreams without holding their credentials. It listens on this machine, keeps the current
-// credential of each upstream, and tells the cluster which versions its sessions use. api/protocol does the talking.
+// credential of each upstream, and tells the cluster which versions its sessions use. api/proxy does the talking.
 //
 // Failure model: credentials are in memory only, and all connections end with this process. Without contact to the cluster, new
 // sessions are refused after a minute and open ones are closed after ten. The broker goes on when contact or a grant comes back.

@@ -6,7 +6,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/hizo/hizo/api/protocol"
+	"github.com/hizo/hizo/api/proxy"
 )
 
 const (
@@ -17,22 +17,22 @@ const (
 	complainEvery = 10 * time.Second
 )
 
-// connection is an accepted connection of a job. It implements protocol.Source.
+// connection is an accepted connection of a job. It implements proxy.Source.
 type connection struct {
 	u     *upstream
 	conn  net.Conn
 	route *route // at the time when it was accepted
 
-	sessions map[*protocol.Credential]*credential // guarded by Broker.mu
+	sessions map[*proxy.Credential]*credential // guarded by Broker.mu
 }
 
 // serve returns when the connection has ended.
 func (u *upstream) serve(conn net.Conn, pass string) {
 	u.b.mu.Lock()
-	c := &connection{u: u, conn: conn, route: u.route, sessions: map[*protocol.Credential]*credential{}}
+	c := &connection{u: u, conn: conn, route: u.route, sessions: map[*proxy.Credential]*credential{}}
 	u.connections[c] = true
 	u.b.mu.Unlock()
-	err := c.route.Serve(u.b.life, conn, protocol.Job{Pass: pass, Label: "hizo " + u.b.id, Source: c})
+	err := c.route.Serve(u.b.life, conn, proxy.Job{Pass: pass, Label: "hizo " + u.b.id, Source: c})
 	u.b.mu.Lock()
 	delete(u.connections, c)
 	u.b.mu.Unlock()
@@ -54,8 +54,8 @@ func (u *upstream) complain(err error) {
 	}
 }
 
-// Acquire implements protocol.Source.
-func (c *connection) Acquire(ctx context.Context, refused *protocol.Credential) (*protocol.Credential, error) {
+// Acquire implements proxy.Source.
+func (c *connection) Acquire(ctx context.Context, refused *proxy.Credential) (*proxy.Credential, error) {
 	session, from, err := c.begin(ctx, refused)
 	if err != nil || refused != nil { // a second attempt is the same connection
 		return session, err
@@ -67,11 +67,11 @@ func (c *connection) Acquire(ctx context.Context, refused *protocol.Credential) 
 	return session, nil
 }
 
-// Refused implements protocol.Source.
+// Refused implements proxy.Source.
 func (c *connection) Refused() { c.u.handle.LoginRefused() }
 
 // begin counts a session of the current credential.
-func (c *connection) begin(ctx context.Context, refused *protocol.Credential) (*protocol.Credential, *credential, error) {
+func (c *connection) begin(ctx context.Context, refused *proxy.Credential) (*proxy.Credential, *credential, error) {
 	u := c.u
 	u.b.mu.Lock()
 	defer u.b.mu.Unlock()
@@ -88,7 +88,7 @@ func (c *connection) begin(ctx context.Context, refused *protocol.Credential) (*
 	case from.route != c.route:
 		return nil, nil, fmt.Errorf("the upstream %s has changed: connect again", u.name)
 	}
-	session := &protocol.Credential{Fields: from.Fields, Version: from.Version, Drain: from.drain.done, End: from.end.done}
+	session := &proxy.Credential{Fields: from.Fields, Version: from.Version, Drain: from.drain.done, End: from.end.done}
 	from.sessions++
 	c.sessions[session] = from
 	session.Release = func() {

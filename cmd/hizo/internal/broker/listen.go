@@ -14,7 +14,7 @@ import (
 	"sync"
 
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/protocol"
+	"github.com/hizo/hizo/api/proxy"
 	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
@@ -91,7 +91,7 @@ func ownUser(named bool) func(net.Conn) (uint32, bool) {
 	}
 }
 
-func (u *upstream) protocol() protocol.Protocol {
+func (u *upstream) protocol() proxy.Protocol {
 	u.b.mu.Lock()
 	defer u.b.mu.Unlock()
 	return u.route
@@ -112,14 +112,14 @@ func (u *upstream) listen(cfg Listener) (at Endpoint, err error) {
 			pass = local.PassPrefix + (rand.Text() + rand.Text())[:passLength]
 		}
 		at = Endpoint{
-			name.ConnectURL:  p.URL(protocol.Endpoint{Address: address, Pass: pass}),
+			name.ConnectURL:  p.URL(proxy.Endpoint{Address: address, Pass: pass}),
 			name.ConnectHost: tcp.IP.String(), name.ConnectPort: fmt.Sprint(tcp.Port), name.ConnectPass: pass,
 		}
 		u.tcp = at
 	} else {
 		at = Endpoint{name.ConnectSocket: address}
 		if dir := filepath.Dir(address); local.Socket != "" { // clients add the file name themselves
-			at = Endpoint{name.ConnectSocket: dir, name.ConnectURL: p.URL(protocol.Endpoint{Dir: dir})}
+			at = Endpoint{name.ConnectSocket: dir, name.ConnectURL: p.URL(proxy.Endpoint{Dir: dir})}
 		}
 		u.unix = at
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/api/client/upstreams"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/protocol"
+	"github.com/hizo/hizo/api/proxy"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
@@ -44,7 +44,7 @@ type upstream struct {
 
 // route is where credentials go, and what jobs may ask there. A credential is never used with another route than its own.
 type route struct {
-	protocol.Protocol
+	proxy.Protocol
 	kind    string
 	options map[string]string
 }
@@ -148,7 +148,7 @@ func (u *upstream) load(ctx context.Context) error {
 	c := newCredential(r, known)
 	if known == nil || known.kind != r.Kind || !maps.Equal(known.options, r.Options) {
 		c.route = &route{kind: r.Kind, options: r.Options}
-		c.route.Protocol, err = protocol.New(r.Kind, r.Options)
+		c.route.Protocol, err = proxy.New(r.Kind, r.Options)
 	}
 	if err == nil && r.LeaseRole != "" {
 		err = c.addLease(ctx, u.leases)

@@ -9,7 +9,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/seal"
+	"github.com/hizo/hizo/api/sealedvalue"
 )
 
 // VariableText shows where the value of a variable comes from. A sealed value is described, because its text is long.
@@ -20,7 +20,7 @@ func VariableText(v *hizov1.PipelineVariable) string {
 	case v.GetSeal() == "":
 		return "sealed"
 	}
-	sealed, err := seal.Parse(v.GetSeal())
+	sealed, err := sealedvalue.Parse(v.GetSeal())
 	if err != nil {
 		return "sealed, kept here, not readable"
 	}
@@ -58,7 +58,7 @@ func ParsePipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
 		return nil, err
 	}
 	if path, ok := strings.CutPrefix(value, "@"); ok {
-		text, err := ReadFile(path, int64(seal.MaxText+2))
+		text, err := ReadFile(path, int64(sealedvalue.MaxText+2))
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", n, err)
 		}
@@ -67,8 +67,8 @@ func ParsePipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
 	v := &hizov1.PipelineVariable{Name: n}
 	switch scheme, _, isReference := strings.Cut(value, "://"); {
 	case value == "sealed":
-	case seal.Is(value):
-		if _, err := seal.Parse(value); err != nil {
+	case sealedvalue.Is(value):
+		if _, err := sealedvalue.Parse(value); err != nil {
 			return nil, fmt.Errorf("%s: %w", n, err)
 		}
 		v.Seal = value

@@ -17,7 +17,7 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/seal"
+	"github.com/hizo/hizo/api/sealedvalue"
 )
 
 // MaxFile bounds a file, in bytes.
@@ -36,7 +36,7 @@ const (
 // Value is a sealed value in a file.
 type Value struct {
 	Name   string
-	Sealed *seal.Sealed
+	Sealed *sealedvalue.Sealed
 	Line   int
 
 	start int // offset of its text in the file, in bytes
@@ -120,13 +120,13 @@ type entry struct {
 // add adds an entry to the found values if it is a sealed value.
 func (f *finder) add(e entry) error {
 	value, variable := e.value, e.key
-	if n, rest, ok := strings.Cut(value, "="); ok && seal.Is(rest) {
+	if n, rest, ok := strings.Cut(value, "="); ok && sealedvalue.Is(rest) {
 		variable, value = n, rest
 	}
-	if !seal.Is(value) {
+	if !sealedvalue.Is(value) {
 		return nil
 	}
-	sealed, err := seal.Parse(value)
+	sealed, err := sealedvalue.Parse(value)
 	if err != nil {
 		return &Error{Line: e.line, Reason: err.Error()}
 	}

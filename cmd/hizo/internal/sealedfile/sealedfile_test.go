@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hizo/hizo/api/seal"
+	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/cmd/hizo/internal/sealedfile"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/crypto/secret"
@@ -22,7 +22,7 @@ func sealOf(t testing.TB, names ...string) map[string]string {
 	}
 	out := map[string]string{}
 	for _, n := range names {
-		s, err := seal.New(key.Public(), seal.Place{Vault: "ml", Pipeline: "train", Variable: n}, time.Now().Add(time.Hour).Unix(), secret.New([]byte(n)))
+		s, err := sealedvalue.New(key.Public(), sealedvalue.Place{Vault: "ml", Pipeline: "train", Variable: n}, time.Now().Add(time.Hour).Unix(), secret.New([]byte(n)))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/seal"
+	"github.com/hizo/hizo/api/sealedvalue"
 )
 
 // Want says which value a variable gets.
@@ -25,11 +25,11 @@ type Want struct {
 
 // Wanted reports whether a text has a reference or is a sealed value. Any other text is a plain value.
 func Wanted(text string) bool {
-	return name.HasReference(text) || seal.Is(text)
+	return name.HasReference(text) || sealedvalue.Is(text)
 }
 
 // Sealed reports whether a text is a sealed value.
-func Sealed(text string) bool { return seal.Is(text) }
+func Sealed(text string) bool { return sealedvalue.Is(text) }
 
 // ErrPlain means that a text is a plain value. It does not repeat the text, which may be a secret.
 var ErrPlain = errors.New("neither a reference (hizo://VAULT/PATH#FIELD, hizo-lease://VAULT/ROLE#username) nor a sealed value (hizo:v1:…)")
@@ -57,8 +57,8 @@ func ParseWant(variable, text string) (Want, error) {
 		c, err := name.ParseComposition(text)
 		w.Composed = &c
 		return w, err
-	case seal.Is(text):
-		if _, err := seal.Parse(text); err != nil {
+	case sealedvalue.Is(text):
+		if _, err := sealedvalue.Parse(text); err != nil {
 			return w, err
 		}
 		w.Sealed = text

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/seal"
+	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/crypto/secret"
 )
@@ -45,7 +45,7 @@ func (c *encryptCmd) Run(s *cli.Session) error {
 	}
 	now := time.Now()
 	expires := now.Add(time.Duration(c.Expires)).Unix()
-	if err := seal.CheckExpiry(now, expires); err != nil {
+	if err := sealedvalue.CheckExpiry(now, expires); err != nil {
 		return err
 	}
 	value, err := c.value(s)
@@ -53,7 +53,7 @@ func (c *encryptCmd) Run(s *cli.Session) error {
 	if err != nil {
 		return err
 	}
-	sealed, err := seal.New(key.Public, key.Place(c.Name), expires, secret.New(value))
+	sealed, err := sealedvalue.New(key.Public, key.Place(c.Name), expires, secret.New(value))
 	if err != nil {
 		return err
 	}
@@ -69,12 +69,12 @@ func (c *encryptCmd) Run(s *cli.Session) error {
 }
 
 // pipelineKey reads a key file and checks that the cluster's CA signed it.
-func pipelineKey(s *cli.Session, path string) (*seal.Key, error) {
-	file, err := cli.ReadFile(path, seal.MaxKeyFile)
+func pipelineKey(s *cli.Session, path string) (*sealedvalue.Key, error) {
+	file, err := cli.ReadFile(path, sealedvalue.MaxKeyFile)
 	if err != nil {
 		return nil, fmt.Errorf("key file: %w", err)
 	}
-	key, err := seal.ParseKey(file)
+	key, err := sealedvalue.ParseKey(file)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/api/seal"
+	"github.com/hizo/hizo/api/sealedvalue"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/sealedfile"
 )
@@ -109,8 +109,8 @@ const (
 // finds the pipeline by the key.
 func resealAll(s *cli.Session, cl *client.Client, pipeline cli.PipelineName, files []configFile) (map[resealKey]*hizov1.ResealResponse_Item, error) {
 	results := map[resealKey]*hizov1.ResealResponse_Item{}
-	var keys [][seal.KeyIDSize]byte
-	byKey := map[[seal.KeyIDSize]byte][]resealKey{}
+	var keys [][sealedvalue.KeyIDSize]byte
+	byKey := map[[sealedvalue.KeyIDSize]byte][]resealKey{}
 	for _, f := range files {
 		for _, v := range f.values {
 			k := resealKey{v.Name, v.Sealed.Text()}
@@ -142,7 +142,7 @@ func resealAll(s *cli.Session, cl *client.Client, pipeline cli.PipelineName, fil
 				return nil, fmt.Errorf("the cluster returned %d sealed values for %d: check that the server has the same version as this program", len(response.GetItems()), len(req.GetItems()))
 			}
 			for i, item := range response.GetItems() {
-				if _, err := seal.Parse(item.GetSeal()); err != nil {
+				if _, err := sealedvalue.Parse(item.GetSeal()); err != nil {
 					return nil, errors.New("the cluster returned a value that is not sealed: check that the server has the same version as this program")
 				}
 				results[rest[i]] = item

@@ -9,7 +9,7 @@ import (
 	"github.com/hizo/hizo/api/client/leases"
 	"github.com/hizo/hizo/api/client/upstreams"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/api/protocol"
+	"github.com/hizo/hizo/api/proxy"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 )
@@ -33,7 +33,7 @@ func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 		return err
 	}
 	defer r.Wipe()
-	p, err := protocol.New(r.Kind, r.Options)
+	p, err := proxy.New(r.Kind, r.Options)
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 		return fmt.Errorf("this machine could not log in at the upstream %s: %s", c.Upstream, cli.Printable(err.Error()))
 	}
 	if r.LeaseRole != "" {
-		found = append(found, protocol.Finding{Text: "Each broker gets a user of its own, so a password that a job sets ends with the lease."})
+		found = append(found, proxy.Finding{Text: "Each broker gets a user of its own, so a password that a job sets ends with the lease."})
 	}
 	list, t := []upstreamFinding{}, cli.Table{Head: []string{"RESULT", "CHECK"}}
 	for _, f := range found {

@@ -1,0 +1,167 @@
+// Package api assembles the client API of a node: New builds the services in api/service, and
+// registers them with the server in api/server.
+//
+// DESIGN.md describes the path of a call, and how to add one.
+package api
+
+import (
+	"cmp"
+	"log/slog"
+	"net/http"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/account"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/server"
+	"github.com/hizo/hizo/api/service/audit"
+	authservice "github.com/hizo/hizo/api/service/auth"
+	"github.com/hizo/hizo/api/service/backup"
+	"github.com/hizo/hizo/api/service/cluster"
+	"github.com/hizo/hizo/api/service/health"
+	"github.com/hizo/hizo/api/service/identity"
+	"github.com/hizo/hizo/api/service/idtoken"
+	"github.com/hizo/hizo/api/service/issuer"
+	"github.com/hizo/hizo/api/service/key"
+	leaseservice "github.com/hizo/hizo/api/service/lease"
+	"github.com/hizo/hizo/api/service/overview"
+	"github.com/hizo/hizo/api/service/passkey"
+	"github.com/hizo/hizo/api/service/pipeline"
+	"github.com/hizo/hizo/api/service/policy"
+	"github.com/hizo/hizo/api/service/rotation"
+	"github.com/hizo/hizo/api/service/secret"
+	sinkservice "github.com/hizo/hizo/api/service/sink"
+	"github.com/hizo/hizo/api/service/sso"
+	"github.com/hizo/hizo/api/service/upstream"
+	"github.com/hizo/hizo/api/service/vault"
+	"github.com/hizo/hizo/api/service/watch"
+	"github.com/hizo/hizo/cluster/lease"
+	"github.com/hizo/hizo/cluster/sink"
+)
+
+// Node is what the API needs of its node; *cluster.Node implements it. Each service gets only the
+// methods that it uses, and only the gate writes to the log.
+type Node interface {
+	server.Node
+	cluster.Node
+}
+
+// Limits bound what clients may send and hold. Zero values take the defaults.
+type Limits = request.Limits
+
+// WebConfig enables the web UI.
+type WebConfig = server.WebConfig
+
+// Config configures the API of a node. Only Node is required.
+type Config struct {
+	Node           Node
+	BootstrapToken string // authorizes initialization; empty: this node rejects it
+	Development    bool   // initialization marks the cluster as a development cluster
+	Limits         Limits
+	Leases         *lease.Engine    // nil: leases are unavailable
+	Rotations      rotation.Engine  // nil: no rotation can be configured
+	Backups        backup.Scheduler // nil: no backup destination is configured
+	Sinks          *sink.Engine     // nil: no kind of sink is available
+	Passwords      auth.Params      // zero: auth.DefaultParams
+	Clock          func() time.Time // nil: time.Now
+	Logger         *slog.Logger     // nil: no logging
+	Tracer         gate.Tracer      // nil: no tracing
+	Version        string
+
+	// Vault returns the handler of the Vault-compatible API; nil disables it. See server.Config.
+	Vault func(grpc.ClientConnInterface) http.Handler
+
+	Web *WebConfig // nil: the web UI is off
+}
+
+// Server is a server with all services.
+type Server struct {
+	*server.Server
+	audit *audit.Service
+	watch *watch.Service
+}
+
+// New builds the services and their server. It fails if the parameters for password hashing are out
+// of range. Call Shutdown to release the server, even if it never served.
+func New(c Config) (*Server, error) {
+	hasher, err := auth.NewHasher(cmp.Or(c.Passwords, auth.DefaultParams), c.Limits.WithDefaults().Hashing)
+	if err != nil {
+		return nil, err
+	}
+	s := &Server{}
+	s.Server = server.New(server.Config{
+		Node: c.Node, Limits: c.Limits, Clock: c.Clock, Logger: c.Logger, Tracer: c.Tracer, Vault: c.Vault, Web: c.Web,
+		Register: func(r grpc.ServiceRegistrar, env server.Environment) {
+			s.register(r, env, &c, &account.Passwords{Hasher: hasher})
+		},
+	})
+	return s, nil
+}
+
+func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Config, passwords *account.Passwords) {
+	ctx, g, limits, log, node := env.Context, env.Gate, env.Limits, env.Logger, c.Node
+	sinks := cmp.Or(c.Sinks, sink.New(sink.Config{}))
+	redirectURL := ""
+	if c.Web != nil {
+		redirectURL = c.Web.Origin + "/sso/callback"
+	}
+	s.audit = audit.New(audit.Config{Gate: g, Limits: limits, Logger: log, Context: ctx, Sinks: sinks})
+	s.watch = watch.New(watch.Config{Gate: g, Limits: limits, Logger: log, Context: ctx, Node: node})
+	env.Go(func() { s.watch.Run(ctx) })
+
+	hizov1.RegisterAuditServiceServer(r, s.audit)
+	hizov1.RegisterAuthServiceServer(r, authservice.New(authservice.Config{
+		Gate: g, Passwords: passwords, Federation: env.Federation,
+		KnownNetworks: env.KnownNetworks, PasswordBudget: env.PasswordBudget,
+	}))
+	hizov1.RegisterBackupServiceServer(r, backup.New(backup.Config{Gate: g, Limits: limits, Scheduler: c.Backups}))
+	hizov1.RegisterClusterServiceServer(r, cluster.New(cluster.Config{
+		Gate: g, Limits: limits, Logger: log, Node: node,
+		BootstrapToken: c.BootstrapToken, Development: c.Development, Version: c.Version,
+	}))
+	grpc_health_v1.RegisterHealthServer(r, health.New(health.Config{Node: node, Context: ctx}))
+	hizov1.RegisterIdentityServiceServer(r, identity.New(identity.Config{
+		Gate: g, Limits: limits, Passwords: passwords, CA: node.Keys(),
+	}))
+	hizov1.RegisterIDTokenServiceServer(r, idtoken.New(idtoken.Config{Gate: g, Limits: limits}))
+	hizov1.RegisterIssuerServiceServer(r, issuer.New(issuer.Config{Gate: g, Limits: limits, Federation: env.Federation}))
+	hizov1.RegisterKeyServiceServer(r, key.New(key.Config{Gate: g, Limits: limits, Keys: node.Keys()}))
+	hizov1.RegisterLeaseServiceServer(r, leaseservice.New(leaseservice.Config{
+		Gate: g, Limits: limits, Logger: log, Leader: node, Engine: c.Leases,
+	}))
+	hizov1.RegisterOverviewServiceServer(r, overview.New(overview.Config{Gate: g, Logger: log, Node: node}))
+	hizov1.RegisterPasskeyServiceServer(r, passkey.New(passkey.Config{Gate: g}))
+	hizov1.RegisterPipelineServiceServer(r, pipeline.New(pipeline.Config{Gate: g, Limits: limits, CA: node.Keys()}))
+	hizov1.RegisterPolicyServiceServer(r, policy.New(policy.Config{Gate: g, Limits: limits}))
+	hizov1.RegisterRotationServiceServer(r, rotation.New(rotation.Config{
+		Gate: g, Limits: limits, Context: ctx, Leader: node, Engine: c.Rotations,
+	}))
+	hizov1.RegisterSecretServiceServer(r, secret.New(secret.Config{Gate: g, Limits: limits}))
+	hizov1.RegisterSinkServiceServer(r, sinkservice.New(sinkservice.Config{Gate: g, Engine: sinks}))
+	hizov1.RegisterSSOServiceServer(r, sso.New(sso.Config{
+		Gate: g, Limits: limits, Federation: env.Federation,
+		KnownNetworks: env.KnownNetworks, Clock: env.Clock, RedirectURL: redirectURL,
+	}))
+	hizov1.RegisterUpstreamServiceServer(r, upstream.New(upstream.Config{
+		Gate: g, Limits: limits, Context: ctx, Node: node,
+	}))
+	hizov1.RegisterVaultServiceServer(r, vault.New(vault.Config{Gate: g, Limits: limits}))
+	hizov1.RegisterWatchServiceServer(r, s.watch)
+}
+
+// Numbers are the metrics of the server and its services.
+type Numbers struct {
+	server.Numbers
+	Watchers int // open watches of secrets
+	Tails    int // open tails and exports of the audit log
+}
+
+// Numbers returns the current metrics.
+func (s *Server) Numbers() Numbers {
+	return Numbers{Numbers: s.Server.Numbers(), Watchers: s.watch.OpenWatches(), Tails: s.audit.OpenStreams()}
+}

@@ -1,0 +1,24 @@
+package gate
+
+import (
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+)
+
+// Policies returns the policies in force, for dry runs on behalf of other principals. Their
+// decisions grant nothing.
+func (a *Attempt) Policies() (*policy.Set, error) {
+	set, _, err := a.gate.policies.get(a.View)
+	return set, err
+}
+
+// RequestBy begins a request of a principal, with its roles. It is false if the principal does not exist or is disabled.
+func (v View) RequestBy(principal string) (r policy.Request, enabled bool, err error) {
+	if r.Principal, err = name.ParsePrincipal(principal); err != nil {
+		return r, false, err
+	}
+	if enabled, err = v.Enabled(r.Principal); err == nil && enabled && policy.CanHold(r.Principal.Kind) {
+		r.Roles, err = v.rolesOf(principal)
+	}
+	return r, enabled && err == nil, err
+}

@@ -1,0 +1,401 @@
+package gate
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/crypto/keyring"
+	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// auditThrottle bounds the number of audit records that rejected calls can cause: unauthenticated
+// calls, failed logins, denied calls, and rate-limited calls. Up to a rate, each rejection has its
+// own record. The rest are counted, and the counts are recorded every second. A crash loses at most
+// the counts that are not recorded yet.
+type auditThrottle struct {
+	// Each limiter has totals of its own. Somebody who tries tokens from many addresses can't stop logins, and neither of them
+	// can stop operators from unsealing.
+	unauthenticated *limit.Limiter // calls without a valid token
+	logins          *limit.Limiter
+	ceremonies      *limit.Limiter // Init and Unseal
+	failures        *limit.Limiter // failed logins that get a record of their own
+	denials         limit.Rate
+	pace            *rate.Limiter // records of unauthenticated clients
+
+	mu      sync.Mutex
+	byName  map[string]*rate.Limiter // of the denials that get a record, by principal
+	pending map[countKey]*tally
+}
+
+// countKey is what the record of a count says.
+type countKey struct {
+	principal, action, detail string
+	decision                  fsm.Decision
+}
+
+// tally is how often that happened, with a few examples for the private part of the record.
+type tally struct {
+	count     uint32
+	sources   []string // networks
+	resources []string
+}
+
+// maxExamples bounds each list of a tally.
+const maxExamples = 8
+
+func (t *tally) add(other tally) {
+	t.count += min(other.count, 1<<32-1-t.count)
+	t.sources = examples(t.sources, other.sources)
+	t.resources = examples(t.resources, other.resources)
+}
+
+// examples adds to a list and keeps the newest entries.
+func examples(list, more []string) []string {
+	for _, s := range more {
+		if s == "" || slices.Contains(list, s) {
+			continue
+		}
+		if list = append(list, s); len(list) > maxExamples {
+			list = slices.Delete(list, 0, 1)
+		}
+	}
+	return list
+}
+
+// addr is where all of it came from, or no address if that was not one network.
+func (t tally) addr() netip.Addr {
+	if len(t.sources) != 1 {
+		return netip.Addr{}
+	}
+	p, err := netip.ParsePrefix(t.sources[0])
+	if err != nil {
+		return netip.Addr{}
+	}
+	return p.Addr()
+}
+
+func (t tally) claims() []byte {
+	claims := make(map[string]string)
+	if len(t.sources) > 1 {
+		claims["sources"] = strings.Join(t.sources, " ")
+	}
+	if len(t.resources) > 0 {
+		claims["resources"] = strings.Join(t.resources, " ")
+	}
+	return envelope.EncodeClaims(claims)
+}
+
+const (
+	maxPendingCounts = 1024 // counts; above it, further principals are counted together
+	countsPerCommand = 8    // audits of one command, so that a follower may forward it
+	flushInterval    = time.Second
+	anonymousText    = "anonymous"
+	actionAuth       = "authenticate"
+	actionAuthorize  = "authorize"
+	actionLogin      = "login"
+	actionUnseal     = "cluster.unseal"
+	detailNoToken    = "no valid token"
+	detailStopped    = "stopped by the rate limit"
+	detailForged     = "not decided: a stored record was changed outside the cluster"
+	detailElsewhere  = "of more principals than are told apart"
+)
+
+// Unauthenticated clients cause records in a permanent log. A node writes at most this many of
+// them, which is below 5 MB a day. More of them in a row is enough to see each kind of attempt at
+// once.
+var (
+	anonymousRecordRate = limit.Rate{Every: 15 * time.Second, Burst: 30}
+	failedLogins        = limit.LimiterConfig{
+		Address: limit.Rate{Every: time.Minute, Burst: 20}, Total: limit.Rate{Every: 5 * time.Second, Burst: 200},
+	}
+)
+
+func newAuditThrottle(l Limits, known *limit.Regulars) *auditThrottle {
+	return &auditThrottle{
+		unauthenticated: limit.NewLimiter(l.Anonymous, known), logins: limit.NewLimiter(l.Anonymous, known),
+		ceremonies: limit.NewLimiter(l.Anonymous, known), failures: limit.NewLimiter(failedLogins, known),
+		denials: l.Denials, pace: anonymousRecordRate.Limiter(),
+		byName: make(map[string]*rate.Limiter), pending: make(map[countKey]*tally),
+	}
+}
+
+func (th *auditThrottle) count(k countKey, from netip.Addr, resources ...string) {
+	th.add(k, tally{count: 1, sources: []string{limit.Network(from).String()}, resources: resources})
+}
+
+func (th *auditThrottle) add(k countKey, t tally) {
+	th.mu.Lock()
+	defer th.mu.Unlock()
+	if th.pending[k] == nil && len(th.pending) >= maxPendingCounts {
+		k = countKey{principal: anonymousText, action: actionAuth, detail: detailElsewhere, decision: k.decision}
+	}
+	have := th.pending[k]
+	if have == nil {
+		have = new(tally)
+		th.pending[k] = have
+	}
+	have.add(t)
+}
+
+// allowUnauthenticated counts a call without a valid token, and reports whether its address is
+// within the rate limit.
+func (th *auditThrottle) allowUnauthenticated(addr netip.Addr) (time.Duration, bool) {
+	v := th.unauthenticated.Allow(addr, "")
+	if !v.OK {
+		return v.RetryAfter, false // the limiter counts it
+	}
+	th.count(countKey{principal: anonymousText, action: actionAuth, decision: fsm.Failed, detail: detailNoToken}, addr)
+	return 0, true
+}
+
+// allowLogin applies the rate limit to a login, before the login costs any work.
+func (th *auditThrottle) allowLogin(addr netip.Addr, account name.Principal) (time.Duration, bool) {
+	who := ""
+	if !account.IsZero() {
+		who = account.String()
+	}
+	v := th.logins.Allow(addr, who)
+	if who == "" { // many workloads log in at once
+		return v.Turn, v.OK
+	}
+	return v.RetryAfter, v.OK
+}
+
+// allowCeremony applies the rate limit to an attempt to initialize or unseal.
+func (th *auditThrottle) allowCeremony(addr netip.Addr) (time.Duration, bool) {
+	v := th.ceremonies.Allow(addr, "")
+	return v.RetryAfter, v.OK
+}
+
+// LimitCeremony counts an attempt to initialize or unseal. It is an error if there were too many.
+func (g *Gate) LimitCeremony(ctx context.Context) error {
+	if wait, ok := g.throttle.allowCeremony(ClientAddr(ctx)); !ok {
+		return apierror.RateLimited(wait)
+	}
+	return nil
+}
+
+// CountRefusedShare has the audit log say that an operator's share was refused. Calls with a share have no token.
+func (g *Gate) CountRefusedShare(ctx context.Context) {
+	g.throttle.count(countKey{principal: anonymousText, action: actionUnseal, decision: fsm.Failed, detail: "share refused"}, ClientAddr(ctx))
+}
+
+// What CountRefused says of connections and calls that were not served.
+const (
+	TooManyConnections = "too many connections are open"
+	TooManyCalls       = "too many calls are under way"
+	TooManyBytes       = "too many large messages are being received"
+	TooManyResponses   = "too many answers are not read"
+	TooMuchWork        = "the network has used up its share of the processor"
+	TooLate            = "the call took too long to arrive or to finish"
+)
+
+// CountRefused has the audit log say that a connection or a call was not served. principal is the owner of its token, or "".
+func (g *Gate) CountRefused(addr netip.Addr, principal, why string) {
+	g.throttle.count(countKey{principal: cmp.Or(principal, anonymousText), action: actionAuth, decision: fsm.Failed, detail: why}, addr)
+}
+
+func names(subjects []Subject) []string {
+	list := make([]string, 0, min(len(subjects), maxExamples))
+	for i := range subjects[:min(len(subjects), maxExamples)] {
+		list = append(list, subjects[i].Name)
+	}
+	return list
+}
+
+// countRateLimited counts a call above the rate limit of its principal.
+func (th *auditThrottle) countRateLimited(a *Attempt, decision fsm.Decision) {
+	th.count(countKey{
+		principal: a.Caller.Name, action: string(a.Subjects[0].Action), decision: decision, detail: detailStopped,
+	}, a.origin.addr, names(a.Subjects)...)
+}
+
+// countForged counts a call that can't be decided, because somebody has changed a stored record outside the cluster. It ignores
+// other errors.
+func (g *Gate) countForged(a *Attempt, err error) {
+	if !errors.Is(err, keyring.ErrMAC) {
+		return
+	}
+	g.meters.forged.Add(1)
+	k := countKey{principal: anonymousText, action: actionAuth, decision: fsm.Failed, detail: detailForged}
+	if a.Caller != nil {
+		k.principal, k.action = a.Caller.Name, actionAuthorize
+	}
+	if len(a.Subjects) > 0 {
+		k.action = string(a.Subjects[0].Action)
+	}
+	g.throttle.count(k, a.origin.addr, names(a.Subjects)...)
+}
+
+// worthRecord reports whether a refusal gets a record of its own. Otherwise it counts the refusal.
+func (th *auditThrottle) worthRecord(a *Attempt, decision fsm.Decision) bool {
+	th.mu.Lock()
+	l, ok := th.byName[a.Caller.Name]
+	if !ok {
+		if len(th.byName) >= maxLimiters {
+			clear(th.byName)
+		}
+		l = rate.NewLimiter(rate.Every(th.denials.Every), th.denials.Burst)
+		th.byName[a.Caller.Name] = l
+	}
+	th.mu.Unlock()
+	if now := time.UnixMilli(a.Now); l.AllowN(now, 1) {
+		for range len(a.Subjects) - 1 { // each subject has a record, so the others are a debt
+			l.ReserveN(now, 1)
+		}
+		return true
+	}
+	th.countRateLimited(a, decision)
+	return false
+}
+
+// drain returns the counts, and begins again at zero.
+func (th *auditThrottle) drain() []pendingCount {
+	for _, l := range []struct {
+		action  string
+		limiter *limit.Limiter
+	}{{actionAuth, th.unauthenticated}, {actionLogin, th.logins}, {actionUnseal, th.ceremonies}} {
+		for _, rejected := range l.limiter.Drain() {
+			t := tally{count: uint32(min(rejected.Count, 1<<32-1)), sources: rejected.Sources}
+			if rejected.By == limit.ByPair || rejected.By == limit.ByAccount {
+				t.resources = []string{rejected.Key}
+			}
+			th.add(countKey{principal: anonymousText, action: l.action, decision: fsm.Failed, detail: detailStopped}, t)
+		}
+	}
+	th.mu.Lock()
+	defer th.mu.Unlock()
+	out := make([]pendingCount, 0, len(th.pending))
+	for k, t := range th.pending {
+		out = append(out, pendingCount{countKey: k, tally: *t})
+	}
+	clear(th.pending)
+	return out
+}
+
+type pendingCount struct {
+	countKey
+	tally
+}
+
+// Run records refused calls until ctx ends, and once more after that. It also learns of logins at other nodes.
+func (g *Gate) Run(ctx context.Context) {
+	tick := time.NewTicker(flushInterval)
+	defer tick.Stop()
+	for read := uint64(0); ; {
+		select {
+		case <-tick.C:
+			read = g.learnLogins(read)
+			g.flushCounts(ctx, false)
+		case <-ctx.Done():
+			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), flushInterval)
+			defer cancel()
+			g.flushCounts(last, true)
+			return
+		}
+	}
+}
+
+// flushCounts records the pending counts; a follower forwards them to the leader. It keeps the
+// counts that it cannot record now. It also keeps those of unauthenticated clients above
+// anonymousRecordRate, unless this is the last flush of the process.
+func (g *Gate) flushCounts(ctx context.Context, last bool) {
+	store := g.node.Store()
+	c, ok := store.Cluster()
+	if !ok || c.Sealed {
+		return
+	}
+	keys, err := g.node.Keyring()
+	if err != nil && !errors.Is(err, cluster.ErrSealed) || err != nil && g.node.IsLeader() {
+		return // a sealed leader accepts no records of clients
+	}
+	v := View{Store: store, Keys: keys, Cluster: c, log: g.log}
+	if _, known := g.node.Leader(); !known {
+		return
+	}
+	byPrincipal := make(map[string][]pendingCount)
+	for _, c := range g.throttle.drain() {
+		anonymous := c.principal == anonymousText
+		if keys == nil && (!anonymous || c.decision != fsm.Failed) || anonymous && !last && !g.throttle.pace.Allow() {
+			g.throttle.add(c.countKey, c.tally) // a sealed node records only unauthenticated calls
+			continue
+		}
+		byPrincipal[c.principal] = append(byPrincipal[c.principal], c)
+	}
+	for _, counts := range byPrincipal {
+		for group := range slices.Chunk(counts, countsPerCommand) {
+			if err := g.recordCounts(ctx, v, group); err != nil {
+				for _, c := range group {
+					g.throttle.add(c.countKey, c.tally)
+				}
+				g.log.Warn("counts of refused requests could not be recorded yet", "error", err)
+			}
+		}
+	}
+}
+
+// recordCounts records the counts of one principal. After an unknown outcome they may be recorded twice, but they are never
+// lost.
+func (g *Gate) recordCounts(ctx context.Context, v View, counts []pendingCount) error {
+	audits := make([]fsm.Audit, 0, len(counts))
+	for _, c := range counts {
+		resource := ""
+		if c.action == actionLogin && len(c.resources) == 1 {
+			resource = knownAccount(v.Store, c.resources[0])
+		}
+		audit := fsm.Audit{Action: c.action, Resource: resource, Decision: c.decision, Detail: c.detail, Count: c.count}
+		bind := envelope.AuditBind(c.principal, c.action, resource)
+		var err error
+		if v.Keys != nil {
+			audit.Generation = v.Cluster.AuditGeneration
+			audit.Private, err = v.sealPrivate(bind, c.addr(), "", [16]byte{}, c.claims())
+		} else {
+			body := envelope.AppendPrivatePart(nil, c.addr(), "", [16]byte{}, c.claims())
+			audit.Private, err = envelope.SealAuditTo(v.Cluster.AuditPublicKey, v.Cluster.ID, 1, bind, body)
+		}
+		if err != nil {
+			return err
+		}
+		audits = append(audits, audit)
+	}
+	result, err := g.node.ForwardRecord(ctx, fsm.Command{
+		Principal: counts[0].principal, Audits: audits,
+	})
+	if err != nil {
+		return err
+	}
+	return apierror.FromResult(result)
+}
+
+// knownAccount returns the name of an account for the readable part of a record, and a "?" where there is no such account:
+// people sometimes type their password instead of their name.
+func knownAccount(store *fsm.Store, account string) string {
+	p, err := name.ParsePrincipal(account)
+	if err != nil {
+		return ""
+	}
+	known := false
+	switch p.Kind {
+	case name.KindUser:
+		_, known = store.User(p.Name)
+	case name.KindWorkload:
+		_, known = store.Workload(p.Name)
+	}
+	if !known {
+		return string(p.Kind) + "/?"
+	}
+	return account
+}

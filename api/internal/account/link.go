@@ -1,0 +1,33 @@
+package account
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/fsm"
+)
+
+const linkTTL = 24 * time.Hour
+
+// FinishLink gives a link its end and its MAC.
+func FinishLink(a *gate.Attempt, l fsm.Link) (_ *fsm.Link, err error) {
+	l.Expires = a.Now + linkTTL.Milliseconds()
+	l.MAC, err = a.MAC(l)
+	return &l, err
+}
+
+// LinkToProto converts a stored link for a response.
+func LinkToProto(l fsm.Link) *hizov1.Link {
+	return &hizov1.Link{
+		User: l.User, ExpiresUnix: l.Expires / 1000, Replace: l.Replace,
+		Passkey: l.Left()&fsm.LinkPasskey != 0, Account: l.Left()&fsm.LinkAccount != 0, Login: l.Left()&fsm.LinkSession != 0,
+	}
+}
+
+// LinkDetail is what the record of a new link says.
+func LinkDetail(l fsm.Link) string {
+	o := LinkToProto(l)
+	return fmt.Sprintf("link=%x passkey=%t replace=%t account=%t login=%t", l.Hash[:8], o.GetPasskey(), o.GetReplace(), o.GetAccount(), o.GetLogin())
+}

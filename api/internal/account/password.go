@@ -1,0 +1,69 @@
+package account
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/crypto/aad"
+	"github.com/hizo/hizo/crypto/keyring"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Passwords hashes and checks the passwords of users. The state holds the hashes encrypted.
+type Passwords struct{ Hasher *auth.Hasher }
+
+// StoredHash returns the hash of a user's password. It is empty if the user does not exist, is
+// disabled, or has no password. The hasher then does the same work as for a wrong password.
+func (p *Passwords) StoredHash(v gate.View, user string) (string, error) {
+	u, ok := v.Store.User(user)
+	if !ok || u.Disabled || len(u.Password) == 0 {
+		return "", nil
+	}
+	if err := v.VerifyMAC(u, u.MAC, fsm.ObjUser(user)); err != nil {
+		return "", err
+	}
+	hash, err := v.Keys.Open(keyring.Password, u.Generation, u.Password, passwordAAD(v, user))
+	if err != nil {
+		return "", fmt.Errorf("open the password hash: %w", err)
+	}
+	return string(hash), nil
+}
+
+func passwordAAD(v gate.View, user string) []byte {
+	return aad.Tuple("hizo/password/v1", v.Cluster.ID[:], []byte(user))
+}
+
+// NewPassword is a password that a request sets.
+type NewPassword struct {
+	hash func() (string, error) // computed once, however often the gate decides the call; empty for no password
+}
+
+// Prepare returns a password that is hashed on first use. An empty password removes the stored one.
+func (p *Passwords) Prepare(ctx context.Context, password []byte) *NewPassword {
+	return &NewPassword{hash: sync.OnceValues(func() (string, error) {
+		if len(password) == 0 {
+			return "", nil
+		}
+		return p.Hasher.Hash(ctx, password)
+	})}
+}
+
+// Apply gives the password to a user, and makes the MAC of the user.
+func (n *NewPassword) Apply(v gate.View, u *fsm.User) error {
+	hash, err := n.hash()
+	if err != nil {
+		return err
+	}
+	u.Password, u.Generation = nil, 0
+	if hash != "" {
+		u.Generation = v.Generation(keyring.Password)
+		if u.Password, err = v.Keys.Seal(keyring.Password, u.Generation, []byte(hash), passwordAAD(v, u.Name)); err != nil {
+			return err
+		}
+	}
+	u.MAC, err = v.MAC(*u)
+	return err
+}

@@ -1,0 +1,34 @@
+package account
+
+import (
+	"fmt"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/fsm"
+)
+
+// RenewToken makes the command that moves the end of the caller's token.
+func RenewToken(a *gate.Attempt, expires int64) (fsm.Body, error) {
+	token, ok := a.Store.Token(a.Caller.TokenHash[:])
+	if !ok {
+		return nil, gate.ErrSuperseded
+	}
+	token.Expires = expires
+	mac, err := a.MAC(token)
+	if err != nil {
+		return nil, err
+	}
+	return &fsm.TokenRenew{Hash: a.Caller.TokenHash[:], Expires: expires, MAC: mac}, nil
+}
+
+// CallerToProto describes the caller and its token for a response.
+func CallerToProto(res *gate.Result) *hizov1.WhoAmIResponse {
+	c := res.Caller
+	token, _ := res.Store.Token(c.TokenHash[:])
+	return &hizov1.WhoAmIResponse{
+		Principal: c.Name, Roles: c.Roles, Method: c.Method, ExpiresUnix: c.Expires / 1000, MaxExpiresUnix: c.MaxExpires / 1000,
+		ClusterId: fmt.Sprintf("%x", res.Cluster.ID), Issuer: c.Issuer, Binding: c.Binding, Claims: c.Claims,
+		IssuedUnix: token.Issued / 1000,
+	}
+}

@@ -1,0 +1,35 @@
+package auditquery
+
+import (
+	"context"
+	"iter"
+
+	"github.com/hizo/hizo/fsm"
+)
+
+// SearchBudget is the maximum number of records that one request examines.
+const SearchBudget = 50_000
+
+// FindRecords yields the audit records that match query, newest first. since (inclusive) and until
+// (exclusive) are Unix milliseconds, and before is an exclusive sequence number. 0 means no bound.
+func FindRecords(
+	ctx context.Context, store *fsm.Store, query fsm.AuditQuery, since, until int64, before uint64,
+) iter.Seq2[fsm.AuditRecord, error] {
+	return func(yield func(fsm.AuditRecord, error) bool) {
+		spans, err := store.AuditSpans(since, until)
+		if err != nil {
+			yield(fsm.AuditRecord{}, err)
+			return
+		}
+		for _, span := range spans {
+			if before > 0 {
+				span.To = max(span.From, min(span.To, before))
+			}
+			for rec, err := range store.AuditFind(ctx, span, query) {
+				if (err != nil || rec.Time >= since && (until == 0 || rec.Time < until)) && !yield(rec, err) {
+					return
+				}
+			}
+		}
+	}
+}

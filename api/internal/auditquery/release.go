@@ -1,0 +1,135 @@
+package auditquery
+
+import (
+	"encoding/hex"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster/lease"
+	"github.com/hizo/hizo/fsm"
+)
+
+// The ways in which a value leaves the cluster.
+const (
+	HowReveal   = "reveal"
+	HowCompare  = "compare" // the caller learns whether two values are equal
+	HowInject   = "inject"
+	HowOpen     = "open"
+	HowLease    = "lease"
+	HowConnect  = "connect" // a broker got it
+	HowCheck    = "upstream.check"
+	HowAdmin    = "lease.admin"
+	HowRotation = "rotation"
+	HowBackup   = "backup"
+)
+
+// ReleaseKinds has the actions whose records release a value. TestEveryDecryptionIsAccountedFor
+// fails if code is added that may be a further way.
+var ReleaseKinds = map[string]string{
+	string(policy.Reveal): HowReveal, string(policy.Inject): HowInject, string(policy.Open): HowOpen, string(policy.Lease): HowLease,
+	lease.ActionAdmin: HowAdmin, string(policy.RotationUse): HowRotation, fsm.ActionBackup: HowBackup,
+	string(policy.Connect): HowConnect, string(policy.UpstreamCheck): HowCheck,
+}
+
+// Details of records that have one of those actions, and give out no value. Logs contain these
+// texts, so they can't change.
+const (
+	DetailCompared     = "compared only: no value is shown"
+	DetailNoValues     = "no values"
+	DetailRenew        = "renew"
+	DetailCreatingUser = "making the user"
+	DetailCount        = "connections so far " // a number follows
+	DetailOpens        = "opens connection "   // the same
+)
+
+// DetailThrough and the name of an upstream begin the detail of a release to its broker. Logs
+// contain this text too.
+const DetailThrough = "through the upstream "
+
+// ReleaseActions returns the actions of some ways; without any, those of all.
+func ReleaseActions(ways ...string) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(ReleaseKinds)), func(action string) bool {
+		how := ReleaseKinds[action]
+		return len(ways) > 0 && !slices.Contains(ways, how) && (how != HowReveal || !slices.Contains(ways, HowCompare))
+	})
+}
+
+// Succeeded reports whether the recorded call was allowed and carried out.
+func Succeeded(rec fsm.AuditRecord) bool {
+	return rec.Decision == fsm.Allowed && rec.Outcome == fsm.CodeOK
+}
+
+// IsRelease reports whether a record with an action of ReleaseKinds has released something.
+func IsRelease(rec fsm.AuditRecord) bool {
+	detail := TrimDetail(rec.Detail)
+	return Succeeded(rec) && detail != DetailNoValues && detail != DetailRenew && detail != DetailCreatingUser &&
+		!strings.HasPrefix(detail, DetailCount) && !strings.HasPrefix(detail, DetailOpens)
+}
+
+// UpstreamOf returns the upstream that the detail of a record with the action connect or
+// upstream.check names, or "".
+func UpstreamOf(detail string) string {
+	_, rest, _ := strings.Cut(detail, DetailThrough)
+	return rest[:strings.IndexAny(rest+" ", ":; ")]
+}
+
+// TrimDetail is the first part of a detail, behind the pipeline as which a person acted and behind
+// the upstream.
+func TrimDetail(detail string) string {
+	if gate.ActedAs(detail) != "" {
+		detail = strings.TrimLeft(detail[strings.IndexAny(detail+":", ":;"):], ":; ")
+	}
+	if rest, ok := strings.CutPrefix(detail, DetailThrough+UpstreamOf(detail)); ok {
+		detail = strings.TrimLeft(rest, ":; ")
+	}
+	detail, _, _ = strings.Cut(detail, ";")
+	return detail
+}
+
+// ReleasedPart reads "field F …", "variable V seal:DIGEST", "id-token:AUDIENCE" and "lease ID …".
+// Any other detail means all fields.
+func ReleasedPart(detail string) (field, id string) {
+	kind, rest, _ := strings.Cut(TrimDetail(detail), " ")
+	if strings.HasPrefix(kind, DetailIDToken) {
+		return kind, ""
+	}
+	word, rest, _ := strings.Cut(rest, " ")
+	switch kind {
+	case "field":
+		return word, ""
+	case "variable":
+		return word, strings.TrimPrefix(rest, SealedValueID(nil))
+	case "lease":
+		return "", word
+	}
+	return "", ""
+}
+
+// ParseRelease describes a record that is released, without its private part. It returns nil for
+// the record of a person who has named the admin secret of a rotation: only the leader gets that
+// value.
+func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
+	r := &hizov1.Release{
+		Sequence: rec.Seq, TimeUnixMs: rec.Time, Principal: rec.Principal, How: ReleaseKinds[rec.Action], Resource: rec.Resource,
+		Version: rec.Version, AsPipeline: gate.ActedAs(rec.Detail), Detail: rec.Detail,
+	}
+	if r.How == HowRotation && !strings.HasPrefix(rec.Principal, "node/") {
+		return nil
+	}
+	if TrimDetail(rec.Detail) == DetailCompared {
+		r.How = HowCompare
+	}
+	r.Field, r.Id = ReleasedPart(rec.Detail)
+	return r
+}
+
+// DetailIDToken and the audience are the detail of a token's audit record. Logs contain this text,
+// so it can't change.
+const DetailIDToken = "id-token:"
+
+// SealedValueID identifies a sealed value by its SHA-256 digest, in audit records and responses.
+func SealedValueID(digest []byte) string { return "seal:" + hex.EncodeToString(digest) }

@@ -1,0 +1,90 @@
+package grant
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+)
+
+// This file has the references to all fields of a secret, hizo://VAULT/PATH#*. The names of fields
+// are encrypted with their values, and each version may have others. So the names are checked at
+// every run, after the release.
+
+// StoredName is the name under which a pipeline stores a reference to all fields, one for each
+// secret: "*VAULT#PATH", with '#' for every '/'. No variable can have this name. For any other
+// reference it returns variable.
+func StoredName(variable, reference string) string {
+	if ref, _ := name.ParseGrant(reference); ref.Field == name.AllFields {
+		return name.AllFields + strings.ReplaceAll(ref.Resource.String(), "/", "#")
+	}
+	return variable
+}
+
+// ShownName is the name of a stored variable as clients and audit records have it.
+func ShownName(stored string) string {
+	if strings.HasPrefix(stored, name.AllFields) {
+		return name.AllFields
+	}
+	return stored
+}
+
+// maxWarnings bounds the fields that one response names as left out.
+const maxWarnings = 32
+
+// FieldExpander turns the references to all fields of one run into variables.
+type FieldExpander struct {
+	run      *gate.Run
+	expanded map[string]name.Resource // the secret that each variable came from
+}
+
+// NewFieldExpander returns an expander for one run. It detects fields of the same name across
+// calls.
+func NewFieldExpander(run *gate.Run) *FieldExpander {
+	return &FieldExpander{run: run, expanded: map[string]name.Resource{}}
+}
+
+// Expand returns a reference for each field that becomes a variable. A variable that the pipeline
+// names wins over a field. A field with a reserved or impossible name is left out with a warning,
+// so that storing it neither controls nor stops the runs.
+func (e *FieldExpander) Expand(all Reference, value map[string]secret.Bytes, out *hizov1.InjectResponse) (refs []Reference, err error) {
+	for _, field := range slices.Sorted(maps.Keys(value)) {
+		ref := Reference{Reference: all.Reference, Variable: field}
+		ref.Field = field
+		if _, named := e.run.Pipeline.Variable(field); named {
+			continue
+		}
+		if why := leftOut(e.run.Name, ref.Reference); why != "" {
+			if len(out.Warnings) < maxWarnings && !slices.Contains(References(&e.run.Pipeline), ref.String()) {
+				out.Warnings = append(out.Warnings, why)
+			}
+			continue
+		}
+		if other, taken := e.expanded[field]; taken {
+			return nil, apierror.Conflict("both %s and %s have the field %s: a SecurityEngineer chooses one with `hizo pipeline env set %s '%s=%s'`", other, ref.Resource, field, e.run.Name, field, ref.Reference)
+		}
+		if e.expanded[field] = ref.Resource; len(e.expanded) > fsm.MaxPipelineVariables {
+			return nil, apierror.Newf(hizov1.ReasonLimit, "the references with #* of the pipeline %s give more than %d variables: ask a SecurityEngineer to remove some", e.run.Name, fsm.MaxPipelineVariables)
+		}
+		refs = append(refs, ref)
+	}
+	return refs, nil
+}
+
+// leftOut says why a field does not become a variable, or returns "".
+func leftOut(pipeline string, ref name.Reference) string {
+	if _, err := name.Variable(ref.Field); err != nil {
+		return fmt.Sprintf("the field %s of %s is left out, because no variable can have this name: a SecurityEngineer gives it one with `hizo pipeline env set %s 'NAME=%s'`", ref.Field, ref.Resource, pipeline, ref)
+	}
+	if name.ReservedVariable(strings.ToUpper(ref.Field)) { // Windows ignores the case
+		return fmt.Sprintf("the field %s of %s is left out, because this variable decides what runs: a SecurityEngineer allows it with `hizo pipeline env set %s --allow-reserved '%[1]s=%[4]s'`", ref.Field, ref.Resource, pipeline, ref)
+	}
+	return ""
+}

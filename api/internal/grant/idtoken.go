@@ -1,0 +1,51 @@
+package grant
+
+import (
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth/idtoken"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Lifetimes of ID tokens in seconds.
+const (
+	MinIDTokenTTL     = 5
+	DefaultIDTokenTTL = 600
+	MaxIDTokenTTL     = 3600
+)
+
+// LoadAudiences returns the audiences of a pipeline. The decision then depends on them.
+func LoadAudiences(attempt *gate.Attempt, vault, pipeline string) (fsm.IDAudiences, error) {
+	object := fsm.ObjIDAudiences(vault, pipeline)
+	attempt.DependOn(object)
+	a, ok := attempt.Store.IDAudiences(vault, pipeline)
+	if !ok {
+		return a, nil
+	}
+	return a, attempt.VerifyMAC(a, a.MAC, object)
+}
+
+// LoadIDProvider returns the provider if its MAC fits. So a key that somebody has written to a
+// node's disk is never published.
+func LoadIDProvider(v gate.View) (fsm.IDProvider, error) {
+	p, ok := v.Store.IDProvider()
+	if !ok {
+		return p, apierror.NotFound("ID tokens are off: a SecurityEngineer sets them up with `hizo auth id-token setup`")
+	}
+	return p, v.VerifyMAC(p, p.MAC, fsm.ObjIDProvider)
+}
+
+// SigningKey returns the provider's URL and the key that signs now. The decision then depends on
+// the provider.
+func SigningKey(a *gate.Attempt) (string, fsm.IDKey, error) {
+	a.DependOn(fsm.ObjIDProvider)
+	p, err := LoadIDProvider(a.View)
+	if err != nil {
+		return "", fsm.IDKey{}, err
+	}
+	i := idtoken.Keys(p.Keys).Signing(a.Now)
+	if i < 0 {
+		return "", fsm.IDKey{}, apierror.NotFound("no key for ID tokens is published yet: ask a SecurityEngineer for `hizo auth id-token publish DIR`")
+	}
+	return p.URL, p.Keys[i], nil
+}

@@ -1,0 +1,74 @@
+package grant
+
+import (
+	"slices"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// References returns all references that a pipeline grants.
+func References(p *fsm.Pipeline) (list []string) {
+	for _, v := range p.Variables {
+		list = append(list, name.References(v.Reference)...)
+	}
+	return list
+}
+
+// Runners returns the workloads and the people of a pipeline.
+func Runners(store *fsm.Store, p *fsm.Pipeline) []string {
+	runners := slices.Clone(p.Identities)
+	for _, u := range store.PipelineUsers(p.Vault, p.Name) {
+		runners = append(runners, u.Principal)
+	}
+	return runners
+}
+
+// ReleaseBody returns the cheapest command that does what d asks for. Most secrets have no
+// rotation, and nothing is noted of their recipients.
+func ReleaseBody(store *fsm.Store, d fsm.Delivery) fsm.Body {
+	rotates := func(r fsm.Ref) bool { return store.Index(fsm.ObjRotation(r.Vault, r.Path)) != 0 }
+	switch {
+	case d.Lifetime > 0, slices.ContainsFunc(d.Injection.Refs, rotates):
+		return new(d)
+	case len(d.Injection.SealedValues) > 0:
+		return new(d.Injection)
+	}
+	return &fsm.ReadVersions{Refs: d.Injection.Refs}
+}
+
+// Reference is one value that is injected: for a variable of the pipeline, or for a reference in
+// the request.
+type Reference struct {
+	name.Reference
+	Variable string
+	Part     bool // of a composed variable; its value follows those of the request in the response
+}
+
+// StoredRef returns the secret version that the reference reads.
+func (r Reference) StoredRef() fsm.Ref {
+	return fsm.Ref{Vault: r.Vault, Path: r.Path, Version: uint32(r.Version)}
+}
+
+// OnOwnPipeline is the action "open" on the pipeline that the caller runs.
+func OnOwnPipeline(a *gate.Attempt, run *gate.Run, detail string) gate.Subject {
+	if run.Name == "" {
+		t := gate.OnIdentity(policy.Open, a.Caller.Principal)
+		t.Detail = detail
+		run.Mark(&t)
+		return t
+	}
+	return gate.Subject{Action: policy.Open, Resource: policy.Pipeline(run.Pipeline.Vault, run.Pipeline.Name), Name: run.Name, Detail: detail, Granted: true}
+}
+
+// SecretReferences returns a pipeline's references to secrets, without those to leases.
+func SecretReferences(run *gate.Run) (refs []name.Reference) {
+	for _, text := range References(&run.Pipeline) {
+		if ref, err := name.ParseGrant(text); err == nil {
+			refs = append(refs, ref)
+		}
+	}
+	return refs
+}

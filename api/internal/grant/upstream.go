@@ -1,0 +1,221 @@
+package grant
+
+import (
+	"slices"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/api/proxy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// UpstreamResource is a stored upstream as the policies see it.
+func UpstreamResource(u fsm.Upstream) policy.Resource {
+	return policy.Upstream(u.Vault, u.Name).Releasing(u.Secret, u.LeaseRole)
+}
+
+// FindUpstream returns an upstream, and false if there is none. The decision then depends on the
+// upstream.
+func FindUpstream(a *gate.Attempt, n name.Upstream) (fsm.Upstream, bool, error) {
+	object := fsm.ObjUpstream(n.Vault, n.Name)
+	a.DependOn(object)
+	u, ok := a.Store.Upstream(n.Vault, n.Name)
+	u.Vault, u.Name = n.Vault, n.Name // somebody may have copied another upstream to this storage key
+	if !ok {
+		return u, false, nil
+	}
+	return u, true, a.VerifyMAC(u, u.MAC, object)
+}
+
+// CheckUpstreamCredentials denies a person who chooses or tries an upstream, unless the person may
+// reveal the secrets behind it.
+func CheckUpstreamCredentials(a *gate.Attempt, u fsm.Upstream) error {
+	if u.Secret != "" {
+		if err := CheckAdminSecret(a, "", u.Vault+"/"+u.Secret); err != nil {
+			return err
+		}
+	}
+	if u.LeaseRole == "" {
+		return nil
+	}
+	a.DependOn(fsm.ObjLeaseRole(u.Vault, u.LeaseRole))
+	role, ok := a.Store.LeaseRole(u.Vault, u.LeaseRole)
+	if !ok {
+		return apierror.NotFound("there is no lease role %s/%s: make it with `hizo lease role put`", u.Vault, u.LeaseRole)
+	}
+	if role.Target != u.Kind {
+		return apierror.Invalid("lease_role", "the lease role %s/%s makes users of %s: take an upstream of that kind", u.Vault, u.LeaseRole, role.Target)
+	}
+	return CheckAdminSecret(a, role.Target, role.AdminVault+"/"+role.AdminPath)
+}
+
+// UsedFields names the fields of an upstream's secret that a broker gets. There are none if this
+// build can't read the options.
+func UsedFields(u fsm.Upstream) []string {
+	p, err := proxy.New(u.Kind, u.Options.Map())
+	if err != nil {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(p.Fields()), func(field string) bool {
+		return u.LeaseRole != "" && (field == name.LeaseUsername || field == name.LeasePassword)
+	})
+}
+
+// UpstreamUse is a call of a broker, or of `hizo upstream check`.
+type UpstreamUse struct {
+	Name  name.Upstream
+	check bool
+
+	// Reset in each attempt. They are set only for a caller who is allowed, so others can't learn
+	// what is behind a name.
+	Stored fsm.Upstream
+	Found  bool
+}
+
+// UseUpstream validates the name of an upstream. check is true for `hizo upstream check`.
+func UseUpstream(vault, upstream string, check bool) (*UpstreamUse, error) {
+	n, err := request.ParseUpstream(vault, upstream)
+	return &UpstreamUse{Name: n, check: check}, err
+}
+
+// Prepare is the gate.Call.Prepare of the call. It loads the upstream only if the caller is allowed
+// to use it.
+func (u *UpstreamUse) Prepare(a *gate.Attempt) error {
+	u.Stored, u.Found = fsm.Upstream{}, false
+	t := request.OnUpstream(policy.Connect, u.Name)
+	if u.check {
+		t.Action = policy.UpstreamCheck
+	}
+	a.DependOn(fsm.ObjPolicies) // the gate has to decide by the same policies as Allows
+	if err := a.SetSubjects([]gate.Subject{t}); err != nil {
+		return err
+	}
+	if allowed, err := a.Allows(t); !allowed {
+		return err
+	}
+	stored, found, err := FindUpstream(a, u.Name)
+	if err != nil {
+		return err
+	}
+	a.Subjects[0].Resource = UpstreamResource(stored)
+	allowed, err := a.Allows(a.Subjects[0])
+	if allowed {
+		u.Stored, u.Found = stored, found
+	}
+	return err
+}
+
+// RecordRelease has the record name the secret or the lease role that is released, because people
+// ask the audit log by that name. The policies still decide about the upstream.
+func (u *UpstreamUse) RecordRelease(a *gate.Attempt, what string) {
+	if what != "" {
+		a.Subjects[0].Name, a.Subjects[0].Detail = u.Name.Vault+"/"+what, auditquery.DetailThrough+u.Name.String()
+	} else if u.Found {
+		a.Subjects[0].Detail = auditquery.DetailNoValues
+	}
+}
+
+// CheckUsable returns an error if the upstream does not exist, or if the caller tests it without
+// permission to reveal its credential. Each gate.Call.Body calls it first.
+func (u *UpstreamUse) CheckUsable(a *gate.Attempt) error {
+	if !u.Found {
+		return request.UpstreamNotFound(u.Name)
+	}
+	if u.check {
+		return CheckUpstreamCredentials(a, u.Stored)
+	}
+	return nil
+}
+
+// PrepareLease is Prepare for getting a lease.
+func (u *UpstreamUse) PrepareLease(a *gate.Attempt) error {
+	err := u.Prepare(a)
+	if err == nil {
+		u.RecordRelease(a, u.Stored.LeaseRole)
+	}
+	return err
+}
+
+// PrepareRenewal is Prepare for renewing a lease, which releases nothing.
+func (u *UpstreamUse) PrepareRenewal(a *gate.Attempt) error {
+	err := u.Prepare(a)
+	if err == nil {
+		a.Subjects[0].Detail = auditquery.DetailRenew
+	}
+	return err
+}
+
+// CheckLeaseRole refuses any role but that of the upstream. A nil u stands for a lease without an
+// upstream.
+func (u *UpstreamUse) CheckLeaseRole(a *gate.Attempt, role string) error {
+	if u == nil {
+		return nil
+	}
+	if u.Found && u.Stored.LeaseRole != role {
+		return gate.Deny("the upstream %s does not have the lease role %s/%s", u.Name, u.Name.Vault, role)
+	}
+	return u.CheckUsable(a)
+}
+
+// State returns the revision of the upstream and the version of its credential.
+func (u *UpstreamUse) State(a *gate.Attempt) (*hizov1.UpstreamState, error) {
+	if err := u.CheckUsable(a); err != nil {
+		return nil, err
+	}
+	a.DependOn(fsm.ObjSecret(u.Name.Vault, u.Stored.Secret))
+	a.DependOn(fsm.ObjLeaseRole(u.Name.Vault, u.Stored.LeaseRole))
+	version, ok := a.Store.UpstreamVersion(u.Stored)
+	if !ok {
+		return nil, apierror.NotFound("the secret or the lease role of the upstream %s is deleted: ask a SecurityEngineer", u.Name)
+	}
+	return &hizov1.UpstreamState{Revision: u.Stored.Changed, Version: version}, nil
+}
+
+// SetConsumerSubjects is SetSubjects for the secrets of a consumer. A caller who may connect to an
+// upstream is granted its secret here, and nowhere else.
+func SetConsumerSubjects(a *gate.Attempt, subjects []gate.Subject) error {
+	if err := a.SetSubjects(subjects); err != nil {
+		return err
+	}
+	for i, t := range a.Subjects {
+		if allowed, err := a.Allows(t); err != nil {
+			return err
+		} else if allowed {
+			continue
+		}
+		of, err := name.ParseResource(t.Name)
+		if err != nil {
+			return err
+		}
+		list := UpstreamsWith(a.Store, of, "")
+		at := slices.IndexFunc(list, func(u fsm.Upstream) bool {
+			connect := gate.Subject{Action: policy.Connect, Resource: UpstreamResource(u), Name: u.Vault + "/" + u.Name}
+			allowed, _ := a.Allows(connect) // the gate reports an error of the policies
+			return allowed
+		})
+		if at < 0 {
+			return nil // the call is denied, whatever the other secrets are
+		}
+		u, _, err := FindUpstream(a, name.Upstream{Vault: list[at].Vault, Name: list[at].Name})
+		if err != nil {
+			return err
+		}
+		a.Subjects[i].Granted = u.Secret == of.Path
+	}
+	return nil
+}
+
+// UpstreamsWith returns the upstreams that release a secret, or one field of it.
+func UpstreamsWith(store *fsm.Store, of name.Resource, field string) (list []fsm.Upstream) {
+	for _, u := range store.UpstreamsAfter(of.Vault, "") {
+		if u.Secret == of.Path && (field == "" || slices.Contains(UsedFields(u), field)) {
+			list = append(list, u)
+		}
+	}
+	return list
+}

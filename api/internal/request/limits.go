@@ -1,0 +1,158 @@
+package request
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// Limits bound what clients may send and hold. Zero values take the defaults.
+type Limits struct {
+	Message  int // bytes of one gRPC message, in both directions
+	Small    int // bytes of a message to a method that takes no values
+	Value    int // bytes of one version: all names and values of its fields
+	Fields   int // fields of one version
+	Text     int // bytes of a reason or another free text
+	ListPage int // items of one page
+	Refs     int // references of one Inject
+	Versions int // version numbers of one Delete, Undelete or Destroy
+	Policy   int // bytes of one policy
+
+	Rotations int // bytes of all rotations, which the leader keeps in memory
+
+	Streams   uint32        // concurrent calls per connection
+	Handshake time.Duration // each handshake must be done by then
+	Tails     int           // open audit tails and exports
+	Waits     int           // calls that wait for a leader to be known; the others are refused at once
+	Wait      time.Duration // the longest of these waits
+
+	// Open streams of authenticated clients. One principal may have half of the requests to the web
+	// UI, and a quarter of the other streams.
+	OpenStreams, WebRequests int
+	TokenCheck               time.Duration // between two checks that the token of a stream is still valid
+
+	Watchers, WatchersEach int           // open watches of secrets: of the node, and of one principal
+	SlowWatch              time.Duration // a client that does not read for so long is let go
+	LoneWatch              time.Duration // a node that sees no leader lets its watches go after so long
+	Heartbeat              time.Duration // between the comments in server-sent events, which keep proxies from ending them
+
+	// Half of each of these is kept for clients that have logged in lately.
+	Connections          int // open connections
+	UnauthenticatedCalls int // calls under way without a token of this cluster
+	Ceremonies           int // of these, the ones that initialize and unseal, on their own
+	Health               int // calls of the health service under way, on their own
+
+	RequestReadTimeout               time.Duration // the message of a call must have arrived by then
+	UnauthenticatedCallTimeout       time.Duration // a call without a login ends so long after its message
+	UnauthenticatedConnectionTimeout time.Duration // a connection ends after so long, unless its network has shown a login
+	Credit                           time.Duration // CPU time that an unknown network may use at once; as much again for passwords
+	Incoming                         int           // bytes of messages that are being received, for clients with a login; as much again for unread responses
+
+	Principal limit.Rate          // requests of one principal
+	Self      limit.Rate          // of these, the ones that need no right (policy.NeedsNoRight)
+	Denials   limit.Rate          // denials of one principal that get a record of their own; the rest is counted
+	Anonymous limit.LimiterConfig // attempts without a valid token
+
+	Hashing int // argon2id computations at a time
+}
+
+// defaultLimits are the ones that docs/limits.md tells.
+var defaultLimits = Limits{
+	Message:  1 << 20,
+	Small:    64 << 10,
+	Value:    512 << 10,
+	Fields:   512,
+	Text:     1 << 10,
+	ListPage: 1000,
+	Refs:     64,
+	Versions: 100,
+	Policy:   policy.MaxText,
+
+	Rotations: 64 << 20,
+
+	Streams:   128,
+	Handshake: 5 * time.Second,
+	Tails:     64,
+	Waits:     4096,
+	Wait:      time.Second,
+
+	OpenStreams: 8192, WebRequests: 2048, TokenCheck: 5 * time.Second,
+
+	Watchers: 4096, WatchersEach: 1024,
+	SlowWatch: 30 * time.Second, LoneWatch: 5 * time.Second, Heartbeat: 15 * time.Second,
+
+	Connections:          4096,
+	UnauthenticatedCalls: 1024,
+	Ceremonies:           128,
+	Health:               128,
+
+	RequestReadTimeout:               10 * time.Second,
+	UnauthenticatedCallTimeout:       2 * time.Minute,
+	UnauthenticatedConnectionTimeout: 15 * time.Minute,
+	Credit:                           time.Second,
+	Incoming:                         128 << 20,
+
+	Principal: limit.Rate{Every: 20 * time.Microsecond, Burst: 20_000},
+	Self:      limit.Rate{Every: 100 * time.Millisecond, Burst: 50},
+	Denials:   limit.Rate{Every: 200 * time.Millisecond, Burst: 50},
+	Anonymous: limit.LimiterConfig{Address: limit.Rate{Every: 100 * time.Millisecond, Burst: 60}},
+
+	Hashing: 2,
+}
+
+// largeMethods are the methods whose messages carry values, sealed values, keys or hundreds of
+// paths. Their messages may be as large as Limits.Message.
+var largeMethods = map[string]bool{
+	hizov1.SecretService_Put_FullMethodName:             true,
+	hizov1.SecretService_Update_FullMethodName:          true,
+	hizov1.SecretService_Inject_FullMethodName:          true,
+	hizov1.PipelineService_SetVariables_FullMethodName:  true,
+	hizov1.PipelineService_Reseal_FullMethodName:        true,
+	hizov1.PipelineService_RevokeSeal_FullMethodName:    true,
+	hizov1.WatchService_RegisterConsumer_FullMethodName: true,
+	hizov1.WatchService_AckConsumer_FullMethodName:      true,
+	hizov1.IssuerService_PutIssuer_FullMethodName:       true,
+	hizov1.ClusterService_Attest_FullMethodName:         true,
+}
+
+// MaxRequestSize is the size of the largest message to a method, in bytes.
+func (l *Limits) MaxRequestSize(method string) int {
+	if largeMethods[method] {
+		return l.Message
+	}
+	return l.Small
+}
+
+// WithDefaults returns the limits with each zero value replaced by its default.
+func (l Limits) WithDefaults() Limits {
+	d := defaultLimits
+	return Limits{
+		Message: cmp.Or(l.Message, d.Message), Small: cmp.Or(l.Small, d.Small), Value: cmp.Or(l.Value, d.Value),
+		Fields: cmp.Or(l.Fields, d.Fields), Text: cmp.Or(l.Text, d.Text),
+		ListPage: cmp.Or(l.ListPage, d.ListPage), Refs: cmp.Or(l.Refs, d.Refs),
+		Versions: cmp.Or(l.Versions, d.Versions), Policy: cmp.Or(l.Policy, d.Policy), Rotations: cmp.Or(l.Rotations, d.Rotations),
+		Streams:   cmp.Or(l.Streams, d.Streams),
+		Handshake: cmp.Or(l.Handshake, d.Handshake), Tails: cmp.Or(l.Tails, d.Tails),
+		Waits: cmp.Or(l.Waits, d.Waits), Wait: cmp.Or(l.Wait, d.Wait),
+		OpenStreams: cmp.Or(l.OpenStreams, d.OpenStreams), WebRequests: cmp.Or(l.WebRequests, d.WebRequests),
+		TokenCheck: cmp.Or(l.TokenCheck, d.TokenCheck),
+		Watchers:   cmp.Or(l.Watchers, d.Watchers), WatchersEach: cmp.Or(l.WatchersEach, d.WatchersEach),
+		SlowWatch: cmp.Or(l.SlowWatch, d.SlowWatch), LoneWatch: cmp.Or(l.LoneWatch, d.LoneWatch), Heartbeat: cmp.Or(l.Heartbeat, d.Heartbeat),
+		Connections: cmp.Or(l.Connections, d.Connections), UnauthenticatedCalls: cmp.Or(l.UnauthenticatedCalls, d.UnauthenticatedCalls),
+		Ceremonies: cmp.Or(l.Ceremonies, d.Ceremonies), Health: cmp.Or(l.Health, d.Health), UnauthenticatedConnectionTimeout: cmp.Or(l.UnauthenticatedConnectionTimeout, d.UnauthenticatedConnectionTimeout),
+		RequestReadTimeout: cmp.Or(l.RequestReadTimeout, d.RequestReadTimeout), UnauthenticatedCallTimeout: cmp.Or(l.UnauthenticatedCallTimeout, d.UnauthenticatedCallTimeout), Incoming: cmp.Or(l.Incoming, d.Incoming),
+		Principal: cmp.Or(l.Principal, d.Principal), Self: cmp.Or(l.Self, d.Self), Denials: cmp.Or(l.Denials, d.Denials),
+		Anonymous: anonymous(l.Anonymous, d.Anonymous), Hashing: cmp.Or(l.Hashing, d.Hashing), Credit: cmp.Or(l.Credit, d.Credit),
+	}
+}
+
+func anonymous(l, d limit.LimiterConfig) limit.LimiterConfig {
+	l.Address = cmp.Or(l.Address, d.Address)
+	return l
+}
+
+// IsLarge reports whether the requests of a method may be as large as Limits.Message.
+func IsLarge(method string) bool { return largeMethods[method] }

@@ -1,0 +1,112 @@
+package request
+
+import (
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+)
+
+// A list is a sequence of items with their cursors. The cursor of an item is what a request names
+// as "after" to go on behind it. Cursors are names and not positions, so an item that exists all
+// the time is listed exactly once, whatever else changes.
+
+// Page tracks how many items and bytes still fit in one page of a list.
+type Page struct {
+	items, bytes int
+	used         bool
+}
+
+// NewPage returns an empty page for a number of items.
+func (l *Limits) NewPage(items int) *Page { return &Page{items: items, bytes: l.Message} }
+
+// Add reports whether an item of size bytes still fits, and then counts it. The first item always
+// fits, so that a list moves on.
+func (r *Page) Add(size int) bool {
+	size = 1 + protowire.SizeBytes(size) // with its tag and length
+	if r.used && (r.items == 0 || size > r.bytes) {
+		return false
+	}
+	r.items, r.bytes, r.used = r.items-1, r.bytes-size, true
+	return true
+}
+
+// FillPage shows items of a list until the page is full. next is the cursor for the following page,
+// or "" if the list has ended.
+func FillPage[T any, M proto.Message](r *Page, list iter.Seq2[string, T], show func(T) M) (items []M, next string) {
+	for cursor, item := range list {
+		m := show(item)
+		if !r.Add(proto.Size(m)) {
+			return items, next
+		}
+		items, next = append(items, m), cursor
+	}
+	return items, ""
+}
+
+// MaxResponseSize returns the size limit of a response in bytes. It leaves room for names and
+// proofs beside a value.
+func (l *Limits) MaxResponseSize() int { return 2 * l.Message }
+
+// SortedAfter makes a list of items in memory. No two items may have the same cursor.
+func SortedAfter[T any](items []T, after string, cursor func(T) string) iter.Seq2[string, T] {
+	return func(yield func(string, T) bool) {
+		left := make(map[string]T)
+		for _, item := range items {
+			if c := cursor(item); c > after {
+				left[c] = item
+			}
+		}
+		for _, c := range slices.Sorted(maps.Keys(left)) {
+			if !yield(c, left[c]) {
+				return
+			}
+		}
+	}
+}
+
+// OneByOne makes a list of an index of the state, which tells only the cursor behind the last item
+// that was read.
+func OneByOne[T any](after string, read func(after string, limit int) ([]T, string)) iter.Seq2[string, T] {
+	return func(yield func(string, T) bool) {
+		for cursor := after; ; {
+			var items []T
+			items, cursor = read(cursor, 1)
+			if len(items) > 0 && !yield(cursor, items[0]) || cursor == "" {
+				return
+			}
+		}
+	}
+}
+
+// AsIs shows an item that is a message already.
+func AsIs[M proto.Message](m M) M { return m }
+
+// TruncateLines cuts a list of messages to half the size of a page, so that three such lists fit in
+// a response. A last line says how many were omitted.
+func (l *Limits) TruncateLines(lines []string) []string {
+	r := Page{items: l.ListPage, bytes: l.Message / 2}
+	for i, line := range lines {
+		if !r.Add(len(line)) {
+			return append(lines[:i:i], fmt.Sprintf("and %d more", len(lines)-i))
+		}
+	}
+	return lines
+}
+
+// MostUrgent moves the urgent items to the front, and keeps as many as TruncateLines would. It also
+// returns the number of omitted items.
+func MostUrgent[M proto.Message](l *Limits, items []M, urgent func(M) bool) (kept []M, omitted uint32) {
+	r := Page{items: l.ListPage, bytes: l.Message / 2}
+	for _, first := range []bool{true, false} {
+		for _, item := range items {
+			if urgent(item) == first && r.Add(proto.Size(item)) {
+				kept = append(kept, item)
+			}
+		}
+	}
+	return kept, uint32(len(items) - len(kept))
+}

@@ -1,0 +1,78 @@
+package request
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+)
+
+// These checks of requests are shared by several services.
+
+// PageSize returns how many items a page of a list has. 0 asks for as many as possible.
+func (l *Limits) PageSize(asked uint32) (int, error) {
+	if asked > uint32(l.ListPage) {
+		return 0, apierror.Invalid("limit", "a page has at most %d items", l.ListPage)
+	}
+	if asked == 0 {
+		return l.ListPage, nil
+	}
+	return int(asked), nil
+}
+
+// CheckText checks the length of a free text.
+func (l *Limits) CheckText(field, text string) error {
+	if len(text) > l.Text {
+		return apierror.Invalid(field, "the %s has %d bytes, at most %d are allowed", field, len(text), l.Text)
+	}
+	return nil
+}
+
+// CheckOptionalField checks the name of a secret's field, if there is one.
+func CheckOptionalField(field string) error {
+	if field == "" {
+		return nil
+	}
+	_, err := name.Field(field)
+	return err
+}
+
+// DefaultTTL is the lifetime of a token whose request names none.
+const DefaultTTL = time.Hour
+
+// ParseTTL validates a requested lifetime in seconds. 0 means DefaultTTL, capped at longest.
+func ParseTTL(seconds int64, longest time.Duration) (time.Duration, error) {
+	if seconds == 0 {
+		return min(DefaultTTL, longest), nil
+	}
+	if seconds < 0 || seconds > int64(longest/time.Second) {
+		return 0, apierror.Invalid("ttl_seconds", "a lifetime is between 1 and %d seconds", int64(longest/time.Second))
+	}
+	return time.Duration(seconds) * time.Second, nil
+}
+
+// Truncate cuts a text that the cluster did not write, before it is stored or shown.
+func Truncate(text string, most int) string {
+	if len(text) <= most {
+		return text
+	}
+	return strings.ToValidUTF8(text[:most], "") + "…"
+}
+
+// MaxClaimBytes bounds how much of a claim an audit record shows, in bytes.
+const MaxClaimBytes = 512
+
+// FormatTime formats Unix milliseconds as RFC 3339 in UTC.
+func FormatTime(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
+
+// PolicyNames returns the sorted names of the policies that statements belong to.
+func PolicyNames(statements []string) (names []string) {
+	for _, id := range statements {
+		names = append(names, policy.PolicyOf(id))
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}

@@ -1,0 +1,20 @@
+package request
+
+import (
+	"context"
+)
+
+type watchStartedKey struct{}
+
+// WithWatchStarted returns a context in which NotifyWatchStarted calls started.
+func WithWatchStarted(ctx context.Context, started func()) context.Context {
+	return context.WithValue(ctx, watchStartedKey{}, started)
+}
+
+// NotifyWatchStarted tells the HTTP handler of a watch that the caller's permissions and cursor
+// were accepted. A watch with a cursor sends no message at that point. Over gRPC it does nothing.
+func NotifyWatchStarted(ctx context.Context) {
+	if started, ok := ctx.Value(watchStartedKey{}).(func()); ok {
+		started()
+	}
+}

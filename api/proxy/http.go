@@ -1,0 +1,500 @@
+package proxy
+
+import (
+	"bytes"
+	"cmp"
+	"compress/gzip"
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"maps"
+	"net"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"golang.org/x/net/http/httpguts"
+	"golang.org/x/text/unicode/norm"
+
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+const (
+	maxKey    = 8 << 10   // bytes; every encoding of a key must fit into a bulkBuffer
+	maxReplay = 256 << 10 // bytes of a request body that are kept for a second attempt
+)
+
+var (
+	// TRACE would return the key, and CONNECT would name another host.
+	httpMethods = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"}
+	// RFC 9110, section 7.6.1.
+	hopHeaders = []string{"Connection", "Proxy-Connection", "Keep-Alive", "Te", "Trailer", "Transfer-Encoding", "Upgrade", "Expect", "Alt-Svc"}
+	// credentialHeaders pass in neither direction.
+	credentialHeaders = []string{
+		"Authorization", "Proxy-Authorization", "Cookie", "Set-Cookie", "X-Api-Key", "Api-Key", "Apikey", "X-Goog-Api-Key",
+		"Private-Token", "Job-Token", "X-Auth-Token", "X-Vault-Token", "X-Amz-Security-Token",
+	}
+	// steeringHeaders are the beginnings of headers that make some servers use another host, path, method or character set.
+	steeringHeaders = []string{
+		"Forwarded", "X-Forwarded-", "X-Original-", "X-Rewrite-", "X-Http-", "X-Method-", "X-Host", "X-Real-Ip", "Accept-Charset", "Request-Range",
+		"Proxy", "Script-Name", "X-Script-Name", "Path-Info", "X-Envoy-",
+	}
+
+	passPrefix     = regexp.MustCompile(`^[A-Za-z0-9_-]{0,32}$`)
+	methodName     = regexp.MustCompile(`(?i)^([\W_]+(http)?method|x.(http.)?method(.override)?)\b`)
+	credentialPath = regexp.MustCompile(`(?i)(\b|_)(tokens?|(api)?keys?|oauth2?|credentials?|secrets?|password|sessions?|login|sts|iam|admin)(\b|_)`)
+)
+
+type httpAPI struct {
+	base         *url.URL // without a final slash
+	rules        []httpRule
+	auth, header string
+	user, prefix string
+	keyFields    []string
+	checkPath    string
+	ranges       bool
+	transport    *http.Transport
+}
+
+// httpRule allows a method for a path. * is any method or one segment, and a final ** is the rest of the path.
+type httpRule struct{ method, path string }
+
+func newHTTP(o *options) Protocol {
+	base, err := url.Parse(strings.TrimRight(o.text("url", ""), "/"))
+	if err != nil {
+		base = &url.URL{}
+	}
+	o.require(base.Hostname() != "" && base.User == nil && !strings.ContainsAny(base.String(), "?#"), "url", "must be like https://HOST/PATH, without a user or a query")
+	config := o.tls(base.Hostname())
+	o.require(base.Scheme == "https" && config != nil || base.Scheme == "http" && config == nil, "url", "must begin with https://, or with http:// if tls=disable")
+	h := &httpAPI{
+		base: base, auth: o.text("auth", "bearer"), header: "Authorization", user: o.text("user", ""), prefix: o.text("pass_prefix", ""),
+		keyFields: []string{"token", "api_key", "key", "password", "value"},
+		checkPath: o.text("check", ""), ranges: o.choice("ranges", "no", "yes") == "yes",
+		transport: &http.Transport{ // no Proxy: the host's environment does not decide where the key goes
+			DialContext: (&net.Dialer{Timeout: loginTimeout}).DialContext, TLSClientConfig: config, TLSHandshakeTimeout: loginTimeout,
+			ForceAttemptHTTP2: true, DisableCompression: true, MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute, MaxResponseHeaderBytes: 256 << 10,
+		},
+	}
+	if name, ok := strings.CutPrefix(h.auth, "header:"); ok && httpguts.ValidHeaderFieldName(name) {
+		h.header = http.CanonicalHeaderKey(name)
+	} else {
+		o.require(h.auth == "bearer" || h.auth == "basic", "auth", "must be bearer, basic or header:NAME")
+	}
+	if field := o.text("field", ""); field != "" {
+		h.keyFields = []string{field}
+	}
+	o.require(passPrefix.MatchString(h.prefix), "pass_prefix", "must be at most 32 letters, digits, - and _")
+	o.require(h.checkPath == "" || h.checkPath[0] == '/', "check", "must begin with /")
+	const example = `"POST /chat/completions, GET /models/**"`
+	for _, text := range o.list("allow", example) {
+		method, path, _ := strings.Cut(text, " ")
+		partial := slices.ContainsFunc(strings.Split(strings.TrimSuffix(path, "/**"), "/"), func(s string) bool { return s != "*" && strings.ContainsAny(s, "* ") })
+		o.require((method == "*" || slices.Contains(httpMethods, method)) && plainPath(path) && !partial, "allow", "must list methods with paths, such as "+example)
+		h.rules = append(h.rules, httpRule{method, path})
+	}
+	return h
+}
+
+func (h *httpAPI) Fields() []string {
+	if h.auth == "basic" {
+		return append([]string{"username"}, h.keyFields...)
+	}
+	return slices.Clone(h.keyFields)
+}
+
+func (h *httpAPI) Local() Local { return Local{PassPrefix: h.prefix} }
+
+func (*httpAPI) URL(e Endpoint) string {
+	return strings.TrimSuffix("http://"+e.Address+"/"+e.Pass, "/")
+}
+
+// plainPath reports whether servers agree on what a decoded path means.
+func plainPath(path string) bool {
+	if !strings.HasPrefix(path, "/") || !utf8.ValidString(path) {
+		return false
+	}
+	slashes := strings.Count(path, "/")
+	path = norm.NFKC.String(path) // a server may fold wide dots and slashes into ASCII
+	return strings.Count(path, "/") == slashes && !strings.Contains(path, "//") && !strings.ContainsAny(path, `\;%?#`) && !strings.ContainsFunc(path, unicode.IsControl) &&
+		!slices.ContainsFunc(strings.Split(path, "/"), func(s string) bool { return s != "" && strings.Trim(s, ". ") == "" })
+}
+
+// namesMethod reports whether a query may make a server use another method. url.ParseQuery would skip pairs that servers read.
+func namesMethod(query string) bool {
+	for pair := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' || r == ';' }) {
+		escaped, _, _ := strings.Cut(pair, "=")
+		if name, err := url.QueryUnescape(escaped); err != nil || methodName.MatchString(name) {
+			return true
+		}
+	}
+	return false
+}
+
+func (r httpRule) allows(method, escapedPath string) bool {
+	if r.method != "*" && r.method != method && (r.method != "GET" || method != "HEAD") {
+		return false
+	}
+	have, want := strings.Split(escapedPath, "/"), strings.Split(r.path, "/")
+	for i, w := range want {
+		if w == "**" {
+			return true
+		}
+		if i == len(have) {
+			return false
+		}
+		// Some servers take %2F for a slash and some do not, so only ** matches it.
+		segment, err := url.PathUnescape(have[i])
+		if err != nil || strings.Contains(segment, "/") || segment != w && (w != "*" || segment == "") {
+			return false
+		}
+	}
+	return len(have) == len(want)
+}
+
+func (h *httpAPI) allows(method, escapedPath string) bool {
+	path, err := url.PathUnescape(escapedPath)
+	return err == nil && plainPath(path) && slices.Contains(httpMethods, method) &&
+		slices.ContainsFunc(h.rules, func(r httpRule) bool { return r.allows(method, escapedPath) })
+}
+
+// oneConn is a listener that has one connection.
+type oneConn struct {
+	net.Conn
+	taken bool
+}
+
+func (l *oneConn) Addr() net.Addr { return l.LocalAddr() }
+func (l *oneConn) Close() error   { return nil }
+func (l *oneConn) Accept() (net.Conn, error) {
+	if l.taken {
+		return nil, net.ErrClosed
+	}
+	l.taken = true
+	return l.Conn, nil
+}
+
+func (h *httpAPI) Serve(ctx context.Context, conn net.Conn, job Job) (failure error) {
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	closed := make(chan struct{})
+	server := &http.Server{
+		ReadHeaderTimeout: loginTimeout, IdleTimeout: 5 * time.Minute, MaxHeaderBytes: 64 << 10,
+		DisableGeneralOptionsHandler: true, ErrorLog: log.New(io.Discard, "", 0),
+		BaseContext: func(net.Listener) context.Context { return ctx },
+		ConnState: func(_ net.Conn, state http.ConnState) {
+			if state == http.StateClosed {
+				close(closed)
+			}
+		},
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			var status int
+			if status, failure = h.serve(w, r, conn, job); failure == nil {
+				return
+			}
+			if failure == errPass { // git shows its password only when asked
+				w.Header().Set("WWW-Authenticate", `Basic realm="hizo"`)
+			}
+			w.Header().Set("Connection", "close")
+			_ = conn.SetDeadline(time.Now().Add(5 * time.Second)) // net/http waits for the rest of the body
+			http.Error(w, "hizo: "+failure.Error(), status)
+		}),
+	}
+	_ = server.Serve(&oneConn{Conn: conn}) // returns at the second Accept
+	<-closed
+	return failure
+}
+
+// admit looks for the pass. root is the beginning of the path that holds it, if any, and path is the rest. Both are escaped.
+func (h *httpAPI) admit(r *http.Request, job Job) (root, path string, ok bool) {
+	path = r.URL.EscapedPath()
+	if job.Pass == "" {
+		return "", path, true
+	}
+	if first, _, _ := strings.Cut(strings.TrimPrefix(path, "/"), "/"); job.admits(first) {
+		return "/" + first, strings.TrimPrefix(path, "/"+first), true
+	}
+	inHeader := func(name string) bool {
+		value := r.Header.Get(name)
+		return job.admits(value[strings.LastIndexByte(value, ' ')+1:])
+	}
+	user, password, _ := r.BasicAuth()
+	return "", path, job.admits(user) || job.admits(password) || inHeader(h.header) || slices.ContainsFunc(credentialHeaders, inHeader)
+}
+
+// serve answers one request, or returns the status and the reason of a refusal.
+func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, job Job) (int, error) {
+	root, path, ok := h.admit(r, job)
+	switch {
+	case !ok:
+		return http.StatusUnauthorized, errPass
+	case !strings.HasPrefix(r.RequestURI, "/"):
+		return http.StatusBadRequest, errors.New("the broker is no proxy: use its URL as the base URL")
+	case strings.EqualFold(r.Header.Get("Upgrade"), "websocket"):
+		return http.StatusNotImplemented, errors.New("the broker does not carry WebSockets")
+	case namesMethod(r.URL.RawQuery):
+		return http.StatusForbidden, errors.New("the query is malformed, or has a parameter such as _method that overrides the method")
+	case !h.allows(r.Method, cmp.Or(path, "/")):
+		return http.StatusForbidden, fmt.Errorf("the upstream does not allow %.10s %.200q: see its option allow with `hizo upstream show`", r.Method, path)
+	}
+	target, err := url.Parse(h.base.String() + path)
+	if err != nil {
+		return http.StatusBadRequest, errors.New("the path is malformed")
+	}
+	target.RawQuery = r.URL.RawQuery
+	out := &http.Request{Method: r.Method, URL: target, Header: h.requestHeader(r.Header, job), ContentLength: r.ContentLength}
+	streamed := r.ContentLength < 0 || r.ContentLength > maxReplay
+	if streamed {
+		// The answer may begin, or end, while the transport still reads the body. So net/http must neither discard the rest
+		// nor read another request.
+		_ = http.NewResponseController(w).EnableFullDuplex() // never fails for HTTP/1
+		w.Header().Set("Connection", "close")
+		out.Body = io.NopCloser(r.Body)
+	} else if r.ContentLength > 0 {
+		body, err := io.ReadAll(r.Body)
+		if err != nil {
+			return http.StatusBadRequest, errors.New("the request's body is incomplete")
+		}
+		out.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
+	}
+
+	var tried secret.Bytes
+	defer func() { tried.Wipe() }()
+	status := http.StatusServiceUnavailable
+	err = withCredential(r.Context(), job.Source, func(ctx context.Context, c *Credential) error {
+		key, err := h.key(c.Fields)
+		switch {
+		case err != nil:
+			return err
+		case tried.Len() == 0:
+			tried = key.Clone()
+		case tried.Equal(key):
+			return errRefused
+		case streamed:
+			status = http.StatusServiceUnavailable
+			w.Header().Set("Retry-After", "0")
+			return errors.New("the credential has just changed: send the request again")
+		}
+		defer context.AfterFunc(ctx, func() { _ = conn.Close() })() // also ends a job that has stopped reading
+		scrub := h.scrubber(c.Fields["username"], key)
+		defer scrub.wipe()
+		status = http.StatusBadGateway
+		answer, err := h.send(ctx, out, c.Fields["username"], key, scrub)
+		if err != nil {
+			return err
+		}
+		defer answer.Body.Close()
+		if answer.StatusCode == http.StatusUnauthorized {
+			status = http.StatusUnauthorized
+			return errRefused
+		}
+		return h.answer(w, answer, scrub, r.Host, root)
+	})
+	return status, err
+}
+
+// strip removes the headers that pass in neither direction.
+func (h *httpAPI) strip(header http.Header) {
+	for name := range strings.SplitSeq(strings.Join(header["Connection"], ","), ",") {
+		header.Del(strings.TrimSpace(name))
+	}
+	maps.DeleteFunc(header, func(name string, _ []string) bool {
+		plain := http.CanonicalHeaderKey(strings.Map(func(r rune) rune {
+			if unicode.IsLetter(r) || unicode.IsDigit(r) {
+				return r
+			}
+			return '-' // CGI and WSGI do not tell other characters apart
+		}, name))
+		return name == h.header || plain == h.header || slices.Contains(hopHeaders, plain) || slices.Contains(credentialHeaders, plain) ||
+			!h.ranges && (plain == "Range" || plain == "Accept-Ranges") ||
+			slices.ContainsFunc(steeringHeaders, func(prefix string) bool { return strings.HasPrefix(plain, prefix) })
+	})
+}
+
+func (h *httpAPI) requestHeader(from http.Header, job Job) http.Header {
+	header := from.Clone()
+	h.strip(header)
+	maps.DeleteFunc(header, func(_ string, values []string) bool {
+		return job.Pass != "" && strings.Contains(strings.Join(values, ""), job.Pass)
+	})
+	header.Set("Accept-Encoding", "identity")
+	return header
+}
+
+func (h *httpAPI) key(fields map[string]secret.Bytes) (secret.Bytes, error) {
+	for _, name := range h.keyFields {
+		key := bytes.TrimSpace(fields[name].Reveal())
+		if len(key) > maxKey || bytes.ContainsFunc(key, unicode.IsControl) {
+			return secret.Bytes{}, fmt.Errorf("the field %s must be one line of at most %d bytes", name, maxKey)
+		}
+		if len(key) > 0 {
+			return secret.New(key), nil
+		}
+	}
+	return secret.Bytes{}, fmt.Errorf("the secret has no field %s: name the field with the option field", strings.Join(h.keyFields, " or "))
+}
+
+// basic returns the credentials of RFC 7617.
+func (h *httpAPI) basic(user, key secret.Bytes) []byte {
+	return base64.StdEncoding.AppendEncode(nil, fmt.Appendf(nil, "%.1024s:%s", cmp.Or(h.user, string(user.Reveal()), "hizo"), key.Reveal()))
+}
+
+// scrubber hides the key, and also the form in which it was sent, because a server may encode that form again.
+func (h *httpAPI) scrubber(user, key secret.Bytes) scrubber {
+	if h.auth == "basic" {
+		return newScrubber(key.Reveal(), h.basic(user, key))
+	}
+	return newScrubber(key.Reveal())
+}
+
+// send sends a copy of the request with the key. It follows no redirect.
+func (h *httpAPI) send(ctx context.Context, r *http.Request, user, key secret.Bytes, scrub scrubber) (*http.Response, error) {
+	r = r.Clone(ctx)
+	if r.GetBody != nil {
+		r.Body, _ = r.GetBody() // from memory
+	}
+	switch r.Method {
+	case http.MethodHead: // net/http would log a body that a careless server sends after the answer
+		r.Close = true
+	case http.MethodGet, http.MethodDelete, http.MethodOptions: // a body that stays unread would get the key of the next request
+		r.Close = r.ContentLength != 0
+	}
+	switch value := string(key.Reveal()); h.auth {
+	case "basic":
+		r.Header.Set(h.header, "Basic "+string(h.basic(user, key)))
+	case "bearer":
+		r.Header.Set(h.header, "Bearer "+value)
+	default:
+		r.Header.Set(h.header, value)
+	}
+	answer, err := h.transport.RoundTrip(r)
+	if err != nil {
+		return nil, fmt.Errorf("no answer from %s: %s", h.base.Host, scrub.text(err.Error()))
+	}
+	return answer, nil
+}
+
+// answer passes the server's answer on, without the key. It returns an error only if it has written nothing.
+func (h *httpAPI) answer(w http.ResponseWriter, answer *http.Response, scrub scrubber, host, root string) (err error) {
+	body, header := io.Reader(answer.Body), answer.Header
+	encoding := strings.Join(header["Content-Encoding"], ",")
+	if encoding == "gzip" {
+		if body, err = gzip.NewReader(body); err == io.EOF {
+			body, err = http.NoBody, nil
+		}
+		header.Del("Content-Encoding")
+		header.Del("Content-Length")
+	}
+	if err != nil || answer.StatusCode < 200 || !slices.Contains([]string{"", "identity", "gzip"}, encoding) {
+		return errors.New("the server answers in an encoding that the broker can't search for the credential")
+	}
+	h.strip(header)
+	w.Header()["Content-Type"] = nil // no guessing
+	for name, values := range header {
+		if scrub.inName(name) {
+			continue
+		}
+		for _, value := range values {
+			switch value = scrub.text(value); name {
+			case "Location":
+				if to, err := answer.Request.URL.Parse(value); err == nil {
+					value = to.String()
+					if rest, ok := strings.CutPrefix(value, h.base.String()+"/"); ok {
+						value = root + "/" + strings.TrimLeft(rest, "/")
+					}
+				}
+			case "Link":
+				value = strings.ReplaceAll(value, "<"+h.base.String()+"/", "<http://"+host+root+"/")
+			}
+			w.Header().Add(name, value)
+		}
+	}
+	w.WriteHeader(answer.StatusCode)
+	flush := http.NewResponseController(w).Flush
+	if answer.ContentLength < 0 {
+		_ = flush() // a stream's first event may come late; the next write reports a failure
+	}
+	err = scrub.copy(func(b []byte) error {
+		if _, err := w.Write(b); err != nil {
+			return err
+		}
+		return flush()
+	}, body)
+	if err != nil {
+		panic(http.ErrAbortHandler) // cuts the connection, so that the job does not take a part for the whole
+	}
+	return nil
+}
+
+func (h *httpAPI) Check(ctx context.Context, fields map[string]secret.Bytes) ([]Finding, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*loginTimeout)
+	defer cancel()
+	defer h.transport.CloseIdleConnections()
+	key, err := h.key(fields)
+	if err != nil {
+		return nil, err
+	}
+	path := h.checkPath
+	for _, r := range h.rules {
+		if fixed := strings.TrimSuffix(r.path, "/**"); r.allows("GET", fixed) && !strings.Contains(fixed, "*") {
+			path = cmp.Or(path, fixed)
+		}
+	}
+	path = cmp.Or(path, "/")
+	status, echoed, err := h.probe(ctx, path, fields["username"], key)
+	if err != nil {
+		return nil, err
+	}
+	if status == http.StatusUnauthorized {
+		return nil, fmt.Errorf("%w: GET %s answers 401", errRefused, path)
+	}
+	wrongStatus, wrongEchoed, err := h.probe(ctx, path, fields["username"], secret.New([]byte(h.prefix+rand.Text())))
+	if err != nil {
+		return nil, err
+	}
+	found := []Finding{fact("The login works: GET %s answers %d, and %d with a wrong key.", path, status, wrongStatus)}
+	if status >= 300 || wrongStatus < 300 {
+		found[0] = warning("The login is not proven: GET %s answers %d, and %d with a wrong key. Set the option check to a path that needs the key.", path, status, wrongStatus)
+	}
+	warn := func(holds bool, format string, a ...any) {
+		if holds {
+			found = append(found, warning(format, a...))
+		}
+	}
+	warn(echoed || wrongEchoed, "The server repeats the key in its answer to GET %s. The broker hides only whole keys in common encodings: allow no such path.", path)
+	warn(h.base.Scheme == "http", "With tls=disable, whoever is on the way to the server can read the key.")
+	warn(h.ranges, "With ranges=yes, a job can fetch an answer that holds the key in pieces, which the broker does not recognise.")
+	warn(key.Len() < minScrubbed, "The key is shorter than %d bytes, so the broker does not hide it in answers.", minScrubbed)
+	for _, r := range h.rules {
+		warn(strings.Trim(r.path, "/*") == "" && r.path != "/" || strings.HasSuffix(r.path, "**") && r.method != "GET" && r.method != "HEAD",
+			"%s %s also allows paths that create or show credentials, if the server has any there. List the paths that jobs need.", r.method, r.path)
+		warn(credentialPath.MatchString(r.path), "By its name, %s %s may give a job a credential of its own, or replace this one.", r.method, r.path)
+	}
+	return append(found, fact("A job can read, change and spend all that the allowed requests can. The broker does not inspect their queries or bodies.")), nil
+}
+
+// probe sends a GET, and reports whether the headers or the first MiB of the answer hold the key.
+func (h *httpAPI) probe(ctx context.Context, path string, user, key secret.Bytes) (status int, echoed bool, err error) {
+	r, err := http.NewRequest(http.MethodGet, h.base.String()+path, nil)
+	if err != nil {
+		return 0, false, errors.New("the option check is no valid path")
+	}
+	scrub := h.scrubber(user, key)
+	defer scrub.wipe()
+	answer, err := h.send(ctx, r, user, key, scrub)
+	if err != nil {
+		return 0, false, err
+	}
+	defer answer.Body.Close()
+	body, _ := io.ReadAll(io.LimitReader(answer.Body, 1<<20)) // a part is searched as well
+	text := fmt.Sprint(answer.Header, string(body))
+	return answer.StatusCode, scrub.text(text) != text, nil
+}

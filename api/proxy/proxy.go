@@ -1,0 +1,149 @@
+// Package proxy logs in at a server for a job and then joins the two, so that the job uses a credential which it never has.
+//
+// The job is hostile. Nothing that it sends decides where the credential goes: only the options of New do. The package knows no
+// cluster and no listener. docs/connect-protocols.md lists the options, and DESIGN.md says how to add a protocol.
+package proxy
+
+import (
+	"context"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// Protocol is the way to one upstream. It is safe for concurrent use. Use the same Protocol for all connections to the upstream,
+// because it keeps what they share: cancel keys and idle connections.
+type Protocol interface {
+	// Fields names the fields of a secret that the protocol may use. Not all have to exist.
+	Fields() []string
+	// Local says what standard clients expect of the broker.
+	Local() Local
+	// URL returns the URL by which standard clients reach a listener.
+	URL(Endpoint) string
+	// Serve serves one connection of a job until either side or ctx ends it. When it returns, conn is closed and all credentials
+	// are released. The error says why the job was not served, and holds no credential.
+	Serve(ctx context.Context, conn net.Conn, job Job) error
+	// Check logs in and reports what a job could do to learn or replace the credential. It changes nothing at the server.
+	Check(ctx context.Context, fields map[string]secret.Bytes) ([]Finding, error)
+}
+
+// Local is what the clients of a protocol expect of the broker.
+type Local struct {
+	Socket     string // the name of the Unix socket in its directory; "" if clients need TCP
+	PassPrefix string // how a pass must begin, such as "sk-"
+}
+
+// Endpoint is a listener of the broker.
+type Endpoint struct {
+	Dir     string // the directory of Local.Socket; "" for TCP
+	Address string // HOST:PORT
+	Pass    string // "" if the listener asks for none
+}
+
+// Job is the client of a connection.
+type Job struct {
+	Pass   string // what the client must show; "" if the listener has identified the client
+	Label  string // names the run in the server's log
+	Source Source
+}
+
+func (j Job) admits(pass string) bool {
+	return j.Pass == "" || subtle.ConstantTimeCompare([]byte(pass), []byte(j.Pass)) == 1
+}
+
+// Source has the credentials of an upstream.
+type Source interface {
+	// Acquire returns the credential for one session or request that has passed all checks. If refused is not nil, the server has
+	// refused that credential, and Acquire looks for a newer one. The job sees the text of the error.
+	Acquire(ctx context.Context, refused *Credential) (*Credential, error)
+	// Refused reports that the server has refused the fresh credential too.
+	Refused()
+}
+
+// Credential is one use of one version of a secret.
+type Credential struct {
+	Fields  map[string]secret.Bytes // must stay intact until Release
+	Version uint32
+	Drain   <-chan struct{} // once closed, the session ends when it is idle; may be nil
+	End     <-chan struct{} // once closed, the session ends immediately; may be nil
+	Release func()          // called exactly once, when the use is over
+}
+
+// Finding is one result of Check.
+type Finding struct {
+	Warning bool // a job may be able to learn, replace or do without the credential
+	Text    string
+}
+
+func warning(format string, a ...any) Finding { return Finding{true, fmt.Sprintf(format, a...)} }
+func fact(format string, a ...any) Finding    { return Finding{false, fmt.Sprintf(format, a...)} }
+
+// loginTimeout bounds each half of a login: the job's at the broker, and the broker's at the server.
+const loginTimeout = 30 * time.Second
+
+var (
+	errRefused = errors.New("the server refuses the credential")
+	errPass    = errors.New("the pass is wrong or missing: use the URL or the #pass of this run")
+)
+
+var kinds = map[string]func(*options) Protocol{"postgresql": newPostgres, "http": newHTTP}
+
+// Kinds returns the names of all protocols, sorted.
+func Kinds() []string { return slices.Sorted(maps.Keys(kinds)) }
+
+// New checks the options of an upstream and returns its Protocol. It does no I/O. The error names an option that is missing, wrong
+// or unknown, without its value.
+func New(kind string, given map[string]string) (Protocol, error) {
+	build, ok := kinds[kind]
+	if !ok {
+		return nil, fmt.Errorf("the kind of an upstream is one of: %s", strings.Join(Kinds(), ", "))
+	}
+	o := &options{given: given}
+	p := build(o)
+	if err := o.finish(); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// withCredential calls use with the current credential. If use returns errRefused, it is called once more with a fresh one. The
+// context of use ends with the credential's End.
+func withCredential(ctx context.Context, source Source, use func(context.Context, *Credential) error) error {
+	try := func(c *Credential) error {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		go func() {
+			select {
+			case <-c.End:
+				cancel()
+			case <-ctx.Done():
+			}
+		}()
+		return use(ctx, c)
+	}
+	held, err := source.Acquire(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer func() { held.Release() }()
+	if err := try(held); !errors.Is(err, errRefused) {
+		return err
+	}
+	fresh, err := source.Acquire(ctx, held)
+	if err != nil {
+		return fmt.Errorf("%w, and there is no fresh one: %w", errRefused, err)
+	}
+	held.Release()
+	held = fresh
+	if err = try(held); errors.Is(err, errRefused) {
+		source.Refused()
+	}
+	return err
+}

@@ -1,0 +1,143 @@
+package proxy
+
+import (
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// smallBuffer is the size in bytes of the buffer that each direction of a session owns. A bulkBuffer is borrowed during large transfers.
+const smallBuffer = 4 << 10
+
+type bulkBuffer [128 << 10]byte
+
+var bulkBuffers = sync.Pool{New: func() any { return new(bulkBuffer) }}
+
+// limited is an io.LimitedReader that says why it ends.
+type limited io.LimitedReader
+
+func (l *limited) Read(b []byte) (int, error) {
+	if l.N <= 0 {
+		return 0, errors.New("the server sends too much")
+	}
+	return (*io.LimitedReader)(l).Read(b)
+}
+
+// joinedWrites lies below TLS, which writes each record of 16 KiB by itself. It sends the records of a large write together.
+// TLS calls Write from one goroutine at a time.
+type joinedWrites struct {
+	net.Conn
+	coming atomic.Int64 // bytes that are certain to be written without a pause
+	buffer *bulkBuffer
+	filled int
+}
+
+// writeThrough writes b to the connection above w. The records are longer than b, so the last one does not stay behind.
+func (w *joinedWrites) writeThrough(above io.Writer, b []byte) (int, error) {
+	w.coming.Store(int64(min(len(b), len(bulkBuffer{}))))
+	return above.Write(b)
+}
+
+func (w *joinedWrites) Write(b []byte) (int, error) {
+	if w.coming.Add(-int64(len(b))) > 0 {
+		if w.buffer == nil {
+			w.buffer = bulkBuffers.Get().(*bulkBuffer)
+		}
+		w.filled += copy(w.buffer[w.filled:], b)
+		return len(b), nil
+	}
+	if w.buffer == nil {
+		return w.Conn.Write(b)
+	}
+	_, err := (&net.Buffers{w.buffer[:w.filled], b}).WriteTo(w.Conn)
+	bulkBuffers.Put(w.buffer)
+	w.buffer, w.filled = nil, 0
+	return len(b), err
+}
+
+// readAhead lies below TLS. crypto/tls returns one record for each Read, and databases write records of 8 KiB. With readAhead, one
+// system call reads many records and one writes them. Only the reading goroutine touches the fields that it adds.
+type readAhead struct {
+	joinedWrites
+	bulk   bool // read more than is asked for
+	noWait bool // report a timeout, which TLS survives, instead of reading from Conn
+	buffer *bulkBuffer
+	rest   []byte // of buffer
+}
+
+func (r *readAhead) Read(b []byte) (int, error) {
+	if len(r.rest) == 0 {
+		if r.noWait {
+			return 0, os.ErrDeadlineExceeded
+		}
+		if !r.bulk {
+			return r.Conn.Read(b)
+		}
+		r.buffer = bulkBuffers.Get().(*bulkBuffer)
+		n, err := r.Conn.Read(r.buffer[:])
+		if n == 0 {
+			return 0, err
+		}
+		r.rest = r.buffer[:n]
+	}
+	n := copy(b, r.rest)
+	if r.rest = r.rest[n:]; len(r.rest) == 0 {
+		bulkBuffers.Put(r.buffer)
+		r.buffer, r.rest = nil, nil
+	}
+	return n, nil
+}
+
+// gather fills b with all that has arrived at the connection above r. It waits for the first byte only.
+func (r *readAhead) gather(above io.Reader, b []byte) (int, error) {
+	r.bulk = len(b) > smallBuffer
+	n, err := above.Read(b)
+	r.noWait = true
+	for more := n; r.bulk && err == nil && more > 0 && n < len(b); n += more {
+		more, _ = above.Read(b[n:]) // TLS repeats a real error at the next Read
+	}
+	r.noWait = false
+	return n, err
+}
+
+// gathering returns a write for relay that pauses after small pieces of a long download, so that the next piece is large. Otherwise
+// each 8 KiB wake the broker and then the job, which slows a server on the same machine. The end comes at most one pause later.
+func gathering(write func([]byte) (bool, error)) func([]byte) (bool, error) {
+	const long, pause = 2 << 20, time.Millisecond
+	var passed int64
+	return func(b []byte) (bool, error) {
+		more, err := write(b)
+		if passed += int64(len(b)); !more {
+			passed = 0
+		} else if passed > long && len(b) > smallBuffer && len(b) < len(bulkBuffer{})/2 {
+			time.Sleep(pause)
+		}
+		return more, err
+	}
+}
+
+// relay passes what it reads to write until one of them fails. write reports whether more bytes are likely to follow soon.
+func relay(read func([]byte) (int, error), write func([]byte) (more bool, err error)) {
+	step := func(b []byte) (bulk, ok bool) {
+		n, readErr := read(b)
+		if n == 0 {
+			return false, readErr == nil
+		}
+		more, err := write(b[:n])
+		return more && n >= smallBuffer, err == nil && readErr == nil
+	}
+	small := make([]byte, smallBuffer)
+	for bulk, ok := false, true; ok; {
+		if !bulk {
+			bulk, ok = step(small)
+			continue
+		}
+		large := bulkBuffers.Get().(*bulkBuffer)
+		bulk, ok = step(large[:])
+		bulkBuffers.Put(large)
+	}
+}

@@ -1,0 +1,200 @@
+// Package sealedvalue makes and opens sealed values. A sealed value is an encrypted environment variable that stands in the
+// configuration of a job. Anybody can make one offline, and only the cluster can open it. docs/seal-format.md describes the
+// format.
+//
+//	text  = "hizo:v1:" base64url(raw), without padding
+//	raw   = key id(16) seal id(16) expires(8, Unix seconds) hybrid message
+//	info  = tuple(domain, cluster, vault, pipeline, variable, key id, seal id, expires)
+//	plain = info uint32(len(value)) value zeros, up to the next size of a fixed row
+//
+// HPKE binds the ciphertext to info, and the plaintext repeats info. So a sealed value opens only for the variable that it was
+// made for, even if somebody copies it. The text does not show the names: the cluster knows the pipeline from the caller, and
+// the variable from the request.
+//
+// A sealed value does not prove who has made it, because HPKE's base mode does not authenticate the sender.
+package sealedvalue
+
+import (
+	"bytes"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/crypto/aad"
+	"github.com/hizo/hizo/crypto/hybrid"
+	"github.com/hizo/hizo/crypto/secret"
+)
+
+// Prefix begins every sealed value of this format.
+const Prefix = "hizo:v1:"
+
+// Sizes and bounds.
+const (
+	KeyIDSize = 16
+	IDSize    = 16
+	MaxValue  = 64 << 10 // bytes of a value: half of what Linux allows for one variable
+
+	headSize = KeyIDSize + IDSize + 8
+	infoSize = 8*4 + len(domain) + 16 + name.MaxVault + name.MaxPipeline + name.MaxVariable + headSize
+	maxRaw   = headSize + hybrid.Overhead + infoSize + maxPadded
+	minRaw   = headSize + hybrid.Overhead + minPadded
+
+	// MaxText limits the text of a sealed value, in bytes.
+	MaxText = len(Prefix) + (maxRaw*8+5)/6
+)
+
+// MaxLifetime is how far in the future the expiry of a sealed value may be.
+const MaxLifetime = 366 * 24 * time.Hour
+
+const domain = "hizo/seal/v1"
+
+var (
+	// ErrFormat means that a text is no sealed value, or is cut.
+	ErrFormat = errors.New("not a sealed value (hizo:v1:…): it was cut off, changed, or is of another version; copy it again or seal anew")
+	// ErrOpen means that a sealed value was made for another variable, or was changed.
+	ErrOpen = errors.New("the sealed value does not open here: it was sealed for another variable, pipeline or cluster, or was changed")
+	// ErrTooLarge means that a value is too large to be sealed.
+	ErrTooLarge = fmt.Errorf("the value has more than %d bytes: store it with `hizo secret put` and give the pipeline a reference", MaxValue)
+	// ErrExpiry means that an expiry is in the past or too far in the future.
+	ErrExpiry = fmt.Errorf("a sealed value expires in the future and within %d days", int(MaxLifetime/(24*time.Hour)))
+)
+
+// Place is the variable that a sealed value is made for.
+type Place struct {
+	Cluster  [16]byte
+	Vault    string
+	Pipeline string
+	Variable string
+}
+
+// Sealed is a sealed value. Everybody can read its key id, its id and its expiry. They are proven only after the value has been
+// opened.
+type Sealed struct {
+	KeyID   [KeyIDSize]byte
+	ID      [IDSize]byte // random
+	Expires int64        // Unix seconds
+
+	text    string
+	message []byte
+}
+
+// Is reports whether a text begins like a sealed value. Files of variables mix sealed and plain values. The text may still be
+// invalid.
+func Is(text string) bool { return strings.HasPrefix(text, Prefix) }
+
+// KeyID names a public key.
+func KeyID(public []byte) [KeyIDSize]byte {
+	sum := sha256.Sum256(public)
+	return [KeyIDSize]byte(sum[:KeyIDSize])
+}
+
+// Parse reads the text of a sealed value. Each sealed value has only one text, so the digest of the text names it.
+func Parse(text string) (*Sealed, error) {
+	digits, ok := strings.CutPrefix(text, Prefix)
+	if !ok || len(text) > MaxText {
+		return nil, ErrFormat
+	}
+	raw, err := base64.RawURLEncoding.DecodeString(digits)
+	if err != nil || len(raw) < minRaw || len(raw) > maxRaw || base64.RawURLEncoding.EncodeToString(raw) != digits {
+		return nil, ErrFormat
+	}
+	s := &Sealed{text: text, message: raw[headSize:]}
+	copy(s.KeyID[:], raw)
+	copy(s.ID[:], raw[KeyIDSize:])
+	expires := binary.BigEndian.Uint64(raw[KeyIDSize+IDSize:])
+	if expires == 0 || expires > math.MaxInt64/1000 { // room for milliseconds
+		return nil, ErrFormat
+	}
+	s.Expires = int64(expires)
+	return s, nil
+}
+
+// Text returns the sealed value as it stands in a configuration.
+func (s *Sealed) Text() string { return s.text }
+
+// Digest is the SHA-256 of the text.
+func (s *Sealed) Digest() [sha256.Size]byte { return sha256.Sum256([]byte(s.text)) }
+
+func (s *Sealed) head() []byte {
+	b := append(make([]byte, 0, maxRaw/16), s.KeyID[:]...)
+	b = append(b, s.ID[:]...)
+	return binary.BigEndian.AppendUint64(b, uint64(s.Expires))
+}
+
+func (s *Sealed) info(p Place) []byte {
+	b := aad.AppendString(make([]byte, 0, infoSize), domain)
+	b = aad.AppendBytes(b, p.Cluster[:])
+	b = aad.AppendString(b, p.Vault)
+	b = aad.AppendString(b, p.Pipeline)
+	b = aad.AppendString(b, p.Variable)
+	b = aad.AppendBytes(b, s.KeyID[:])
+	b = aad.AppendBytes(b, s.ID[:])
+	return aad.AppendUint64(b, uint64(s.Expires))
+}
+
+// New seals a value for a variable, to the public key of its pipeline. expires is in Unix seconds. Check it with CheckExpiry
+// first.
+func New(public []byte, p Place, expires int64, value secret.Bytes) (*Sealed, error) {
+	if err := p.check(); err != nil {
+		return nil, err
+	}
+	if value.Len() > MaxValue {
+		return nil, ErrTooLarge
+	}
+	s := &Sealed{KeyID: KeyID(public), Expires: expires}
+	rand.Read(s.ID[:])
+	info := s.info(p)
+	plain := pad(info, value)
+	defer plain.Wipe()
+	var err error
+	if s.message, err = hybrid.Seal(public, info, plain.Reveal()); err != nil {
+		return nil, err
+	}
+	s.text = Prefix + base64.RawURLEncoding.EncodeToString(append(s.head(), s.message...))
+	return s, nil
+}
+
+func (p Place) check() error {
+	if _, err := name.Vault(p.Vault); err != nil {
+		return err
+	}
+	if _, err := name.Pipeline(p.Pipeline); err != nil {
+		return err
+	}
+	_, err := name.Variable(p.Variable)
+	return err
+}
+
+// CheckExpiry returns ErrExpiry unless a sealed value may have this expiry.
+func CheckExpiry(now time.Time, expires int64) error {
+	if at := time.Unix(expires, 0); !at.After(now) || at.After(now.Add(MaxLifetime)) {
+		return ErrExpiry
+	}
+	return nil
+}
+
+// Open opens a sealed value for a variable, with the key that it names. The caller checks whether that key may still be used,
+// and whether the value has expired or was revoked.
+func (s *Sealed) Open(key *hybrid.Key, p Place) (secret.Bytes, error) {
+	if KeyID(key.Public()) != s.KeyID {
+		return secret.Bytes{}, ErrOpen
+	}
+	info := s.info(p)
+	plain, err := key.Open(s.message, info)
+	if err != nil {
+		return secret.Bytes{}, ErrOpen
+	}
+	defer plain.Wipe()
+	rest, ok := bytes.CutPrefix(plain.Reveal(), info)
+	if !ok {
+		return secret.Bytes{}, ErrOpen
+	}
+	return unpad(rest)
+}

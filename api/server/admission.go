@@ -1,0 +1,250 @@
+package server
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/tap"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// This file is admission control. It bounds the connections, calls, streams, memory and CPU time that
+// clients can take from a node before the gate looks at their calls, and after it.
+
+// unauthenticatedLimits holds the slots and CPU budgets of clients without a valid token. Each kind
+// of call has its own slots, so that a flood of logins cannot block unsealing. Half of the slots are
+// reserved for networks from which a client has recently authenticated.
+type unauthenticatedLimits struct {
+	connections *limit.Places
+	calls       *limit.Places // all calls but the following
+	ceremonies  *limit.Places // the calls that initialize and unseal
+	health      *limit.Places // health checks, with or without a token
+
+	cpu       *limit.Budget // for connections, bytes and calls
+	passwords *limit.Budget // separate, so that a user who mistypes keeps the connection
+}
+
+func newUnauthenticatedLimits(l *request.Limits, known *limit.Regulars) unauthenticatedLimits {
+	return unauthenticatedLimits{
+		connections: limit.NewPlaces(l.Connections, known),
+		calls:       limit.NewPlaces(l.UnauthenticatedCalls, known),
+		ceremonies:  limit.NewPlaces(l.Ceremonies, known),
+		health:      limit.NewPlaces(l.Health, known),
+		cpu:         limit.NewBudget(l.Credit, known),
+		passwords:   limit.NewBudget(l.Credit, known),
+	}
+}
+
+func (u *unauthenticatedLimits) slotsFor(method string) *limit.Places {
+	switch method {
+	case hizov1.ClusterService_Init_FullMethodName, hizov1.ClusterService_Status_FullMethodName,
+		hizov1.ClusterService_Unseal_FullMethodName, hizov1.ClusterService_ApproveAccess_FullMethodName:
+		return u.ceremonies
+	}
+	if strings.HasPrefix(method, "/grpc.health.v1.Health/") {
+		return u.health
+	}
+	return u.calls
+}
+
+// admission is what one call holds. An unauthenticated call holds its slot until it ends, which it
+// must do in time. An authenticated call holds its slot until its request has arrived; if it is a
+// stream, it then holds a stream slot until it ends.
+type admission struct {
+	client  limit.Client
+	bytes   *limit.Pool // for a large request, and for its decoded form
+	unread  *limit.Pool // for a response that the client does not read
+	streams *limit.Pool // nil: the call is not a stream
+	slot    *limit.Place
+	cancel  context.CancelCauseFunc
+	stop    func(why string) func() // returns a function that ends the call and counts the rejection
+	timer   *time.Timer             // ends the call
+	unwatch func() bool             // stops the release of slot at the end of a gRPC call
+
+	authenticated bool // the cluster had the call's token when the call began
+	health        bool // the call may last as long as its connection
+	ceremony      bool // the call ends at once unless an operator makes it
+	timing        bool // Limits.UnauthenticatedCallTimeout is running
+
+	mu        sync.Mutex
+	held      []*limit.Place // memory and the stream slot, until the handler has returned
+	streaming bool           // the stream slot is taken
+	finished  bool           // the handler has returned
+}
+
+type admissionKey struct{}
+
+func admissionOf(ctx context.Context) (*admission, bool) {
+	a, ok := ctx.Value(admissionKey{}).(*admission)
+	return a, ok
+}
+
+// callSize is the memory, in bytes, that every call is charged for its headers, its goroutine and a
+// small request.
+const callSize = 16 << 10
+
+// admitGRPC admits a call that may end without ever reaching its handler.
+func (s *Server) admitGRPC(stream context.Context, call *tap.Info) (context.Context, error) {
+	ctx, a, err := s.admit(stream, call.FullMethodName, call.Header, func() {})
+	if err == nil {
+		a.unwatch = context.AfterFunc(stream, a.releaseSlot)
+	}
+	return ctx, err
+}
+
+// admit runs when the headers of a call have arrived, before its request is read: a client may
+// announce a request and never send it. To end the call, the admission cancels the context and then
+// calls interrupt, which must not block. The caller must call releaseSlot, and finish if a handler
+// has run.
+func (s *Server) admit(
+	ctx context.Context, method string, md metadata.MD, interrupt func(),
+) (context.Context, *admission, error) {
+	ctx, principal := s.gate.ReadToken(ctx, md[hizov1.MetaAuthorization])
+	addr, slots := gate.ClientAddr(ctx), s.unauthenticated.slotsFor(method)
+	if principal != "" {
+		s.knownNetworks.Add(addr)
+	} else {
+		s.unauthenticated.cpu.Charge(addr, limit.CostCall) // over budget, the next read closes the connection
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	reject := func(why string) *apierror.Error {
+		s.gate.CountRefused(addr, principal, why)
+		e := apierror.Newf(hizov1.ReasonOverloaded, "%s: try again later", why)
+		cancel(e)
+		interrupt()
+		return e
+	}
+	stop := func(why string) func() { return func() { reject(why) } }
+	a := &admission{
+		client: limit.Network(addr), bytes: s.unauthenticatedIncoming, unread: s.unauthenticatedUnread,
+		cancel: cancel, stop: stop, health: slots == s.unauthenticated.health, ceremony: slots == s.unauthenticated.ceremonies,
+	}
+	if m := s.rpcs[method]; m != nil && m.stream != nil || method == hizov1.UpstreamService_AwaitUpstream_FullMethodName {
+		a.streams = s.streams
+	}
+	var ok bool
+	// Reflection streams never look at the token, so only the timeout of unauthenticated calls ends them.
+	if principal != "" && !a.health && !strings.HasPrefix(method, "/grpc.reflection.") {
+		a.authenticated, a.client, a.bytes, a.unread = true, limit.Principal(principal), s.incoming, s.unread
+		a.slot, ok = s.incoming.Take(a.client, callSize, stop(gate.TooManyCalls))
+	} else {
+		a.slot, ok = slots.Take(addr, stop(gate.TooManyCalls))
+	}
+	if !ok {
+		return nil, nil, reject(gate.TooManyCalls).GRPCStatus().Err()
+	}
+	a.timer = time.AfterFunc(s.limits.RequestReadTimeout, stop(gate.TooLate))
+	return context.WithValue(ctx, admissionKey{}, a), a, nil
+}
+
+func (a *admission) releaseSlot() {
+	a.timer.Stop()
+	a.slot.Leave()
+}
+
+// reserve holds size bytes until the handler has returned. If they are not available, it ends the
+// call and returns the error for the client.
+func (a *admission) reserve(ctx context.Context, size int) error {
+	return a.hold(ctx, a.bytes, a.client, size, gate.TooManyBytes)
+}
+
+func (a *admission) hold(ctx context.Context, pool *limit.Pool, client limit.Client, size int, why string) error {
+	stop := a.stop(why)
+	slot, ok := pool.Take(client, size, stop)
+	if !ok {
+		stop()
+		return context.Cause(ctx)
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.finished {
+		slot.Leave()
+	} else {
+		a.held = append(a.held, slot)
+	}
+	return nil
+}
+
+// finish releases what the call holds, when its handler has returned. The end of the context would be
+// too early: a canceled handler may still be working.
+func (a *admission) finish() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, slot := range a.held {
+		slot.Leave()
+	}
+	a.held, a.finished = nil, true
+}
+
+// requestArrived runs when a request has been read completely. It returns an error if it has ended
+// the call.
+func (s *Server) requestArrived(ctx context.Context, a *admission) error {
+	switch {
+	case a.authenticated:
+		if a.unwatch != nil {
+			a.unwatch()
+		}
+		a.releaseSlot()
+		return s.admitStream(ctx, a)
+	case a.health:
+		a.timer.Stop()
+	case !a.timing: // further messages do not extend the timeout
+		a.timing = true
+		a.timer.Reset(s.limits.UnauthenticatedCallTimeout)
+		if a.ceremony {
+			a.slot.Leave() // so that a new client cannot evict an operator's call
+		}
+	}
+	return nil
+}
+
+// tokenAccepted runs when the gate has accepted a token that was unknown when the call began: the
+// node may have learned of the login just now.
+func (s *Server) tokenAccepted(ctx context.Context) {
+	if a, ok := admissionOf(ctx); ok && !a.health {
+		s.knownNetworks.Add(gate.ClientAddr(ctx))
+		a.releaseSlot()
+		_ = s.admitStream(ctx, a) // the handler sees the canceled context
+	}
+}
+
+// admitStream gives a stream a slot of its principal, and ends the stream when its token is no longer
+// valid. Most handlers notice that sooner, and say why; this covers those that do not look.
+func (s *Server) admitStream(ctx context.Context, a *admission) error {
+	if a.streams == nil {
+		return nil
+	}
+	a.mu.Lock()
+	again := a.streaming
+	a.streaming = true
+	a.mu.Unlock()
+	if again {
+		return nil
+	}
+	if err := a.hold(ctx, a.streams, limit.Principal(s.gate.TokenOwner(ctx)), 1, gate.TooManyCalls); err != nil {
+		return err
+	}
+	go func() {
+		ticker := time.NewTicker(s.limits.TokenCheck)
+		defer ticker.Stop()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-ticker.C:
+				if s.gate.TokenOwner(ctx) == "" {
+					a.cancel(apierror.New(hizov1.ReasonUnauthenticated))
+				}
+			}
+		}
+	}()
+	return nil
+}

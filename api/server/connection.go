@@ -1,0 +1,176 @@
+package server
+
+import (
+	"context"
+	"net"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// This file bounds what a connection holds outside of its calls: its own slot, and responses that
+// the client does not read. A call ends when its response is queued, and after that only closing
+// the connection frees the response.
+
+// clientListener accepts connections that their calls can close.
+type clientListener struct {
+	net.Listener
+	s *Server
+}
+
+// Accept ends a connection after Limits.UnauthenticatedConnectionTimeout, unless its network has shown a login by then.
+func (l clientListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	c := &clientConn{Conn: conn}
+	c.open, c.end = context.WithCancel(context.Background())
+	timer := time.AfterFunc(l.s.limits.UnauthenticatedConnectionTimeout, func() {
+		if !l.s.knownNetworks.Has(limit.AddrOf(c.RemoteAddr())) {
+			_ = c.Close()
+		}
+	})
+	context.AfterFunc(c.open, func() { timer.Stop() })
+	return c, nil
+}
+
+type clientConn struct {
+	net.Conn
+	open context.Context // ends with Close
+	end  context.CancelFunc
+	http bool // net/http serves it; set during the handshake
+
+	mu      sync.Mutex
+	leaving []pendingResponse // of HTTP/2; while there are any, a timer will call holdUnread
+}
+
+func (c *clientConn) Close() error {
+	c.end()
+	return c.Conn.Close()
+}
+
+// LocalAddr leads back to the connection, because gRPC shows a call only the addresses.
+func (c *clientConn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
+
+type connAddr struct {
+	net.Addr
+	conn *clientConn
+}
+
+// unreadAfter is how long a response may wait for its client before it needs a slot. So clients
+// that read never compete for slots.
+const unreadAfter = time.Second
+
+// outgoing is a response on its way. It is also the pool of its own buffer, and so learns when gRPC
+// has sent or dropped it.
+type outgoing struct {
+	message proto.Message
+	call    *admission
+	conn    *clientConn
+	timer   *time.Timer
+	sent    chan bool
+}
+
+// outgoingOf wraps the response of a call for responseCodec.
+func outgoingOf(ctx context.Context, response any) any {
+	message, isProto := response.(proto.Message)
+	call, admitted := admissionOf(ctx)
+	if p, ok := peer.FromContext(ctx); ok && isProto && admitted {
+		if at, ok := p.LocalAddr.(connAddr); ok {
+			return &outgoing{message: message, call: call, conn: at.conn, sent: make(chan bool)}
+		}
+	}
+	return response
+}
+
+// smallResponse is the size of the buffers for most responses. gRPC does not give back buffers of
+// up to 1 KiB.
+const smallResponse = 2 << 10
+
+// smallResponses holds wiped buffers. The pool of gRPC would wipe 4 KiB once more for each
+// response.
+var smallResponses = sync.Pool{New: func() any { return new(make([]byte, 0, smallResponse)) }}
+
+// Get implements mem.BufferPool.
+func (*outgoing) Get(size int) *[]byte {
+	if size > smallResponse {
+		return mem.DefaultBufferPool().Get(size)
+	}
+	b := smallResponses.Get().(*[]byte)
+	*b = (*b)[:size]
+	return b
+}
+
+// Put implements mem.BufferPool.
+func (o *outgoing) Put(b *[]byte) {
+	o.end()
+	clear(*b) // may hold a value
+	if cap(*b) > smallResponse {
+		mem.DefaultBufferPool().Put(b)
+	} else {
+		smallResponses.Put(b)
+	}
+}
+
+// begin starts the time for a response of size bytes.
+func (o *outgoing) begin(size int) {
+	o.timer = time.AfterFunc(unreadAfter, func() { o.holdSlot(callSize+size, o.sent) })
+}
+
+// end says that the response was sent or dropped.
+func (o *outgoing) end() {
+	o.timer.Stop()
+	close(o.sent)
+}
+
+// holdSlot keeps a slot of size bytes until the response is gone. Without a slot, the connection
+// ends.
+func (o *outgoing) holdSlot(size int, gone <-chan bool) {
+	refuse := func() {
+		if o.conn.open.Err() == nil {
+			o.conn.end()
+			o.call.stop(gate.TooManyResponses)()
+			go func() { _ = o.conn.Close() }()
+		}
+	}
+	if o.conn.open.Err() != nil {
+		return
+	}
+	slot, ok := o.call.unread.Take(o.call.client, size, refuse)
+	if !ok {
+		refuse()
+		return
+	}
+	defer slot.Leave()
+	select {
+	case <-gone:
+	case <-o.conn.open.Done():
+	}
+}
+
+// responseCodec is the codec of protocol buffers, and also takes an outgoing.
+type responseCodec struct{ encoding.CodecV2 }
+
+// Marshal implements encoding.CodecV2.
+func (c responseCodec) Marshal(v any) (mem.BufferSlice, error) {
+	o, ok := v.(*outgoing)
+	if !ok {
+		return c.CodecV2.Marshal(v)
+	}
+	b := o.Get(proto.Size(o.message))
+	var err error
+	if *b, err = (proto.MarshalOptions{UseCachedSize: true}).MarshalAppend((*b)[:0], o.message); err != nil {
+		return nil, err
+	}
+	o.message = nil
+	o.begin(cap(*b))
+	return mem.BufferSlice{mem.NewBuffer(b, o)}, nil
+}

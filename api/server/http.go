@@ -1,0 +1,376 @@
+package server
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	_ "embed"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/metadata"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// This file is the way that every HTTP request takes, whatever its path: admission, the body, a
+// handler, the response. Each step takes its slots from the same pools as a gRPC call.
+
+// route says how the requests to a path are served.
+type route struct {
+	method string // the RPC whose slots and size limit apply; empty: those of any small call
+	vault  bool   // tokens and errors have the form of Vault's API
+	web    bool   // the token is a cookie, and errors are plain text
+	serve  func(x *exchange, r *http.Request)
+}
+
+// routeOf compares the path as the client has sent it. No path is cleaned or redirected.
+func (s *Server) routeOf(r *http.Request) route {
+	path := r.URL.EscapedPath()
+	if to, ok := s.routes[path]; ok {
+		return to
+	}
+	if strings.HasPrefix(path, "/v1/") || strings.HasPrefix(path, "//v1/") { // the latter is refused, in the form that its client reads
+		return s.vaultRoute(path)
+	}
+	return route{serve: func(x *exchange, _ *http.Request) {
+		x.reject(http.StatusNotFound, errNoMethod)
+	}}
+}
+
+func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) { s.serveRoute(w, r, s.routeOf(r)) }
+
+func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
+	x := &exchange{w: w, s: s, conn: r.Context().Value(connKey{}).(*clientConn)}
+	defer x.leave()
+	w.Header()["Cache-Control"] = []string{"no-store"}
+	if r.ProtoMajor == 1 && (len(r.TransferEncoding) > 0 || r.ProtoMinor == 0) {
+		// net/http hides whether the request also had another length. A proxy may have believed that one, so nothing may follow
+		// on this connection (RFC 9112, section 6.1).
+		w.Header().Set("Connection", "close")
+	}
+	if err := x.run(r, to); err != nil {
+		x.status, x.pending = 0, nil
+		switch {
+		case to.vault:
+			writeVaultError(x, err)
+		case to.web:
+			writeWebError(x, err)
+		default:
+			_ = s.connectErrors.Write(x, r, connectError(r.Context(), err))
+		}
+	}
+	unread := !x.arrived && r.ProtoMajor == 1 && r.ContentLength != 0
+	if unread {
+		w.Header().Set("Connection", "close") // or net/http would wait for the body before it responds
+	}
+	if !x.begun && len(x.pending) > 0 && (r.ProtoMajor == 1 || len(x.pending) > smallResponse) { // HTTP/2 measures small responses itself
+		w.Header()["Content-Length"] = []string{strconv.Itoa(len(x.pending))}
+	}
+	if r.ProtoMajor == 2 {
+		x.endStream()
+		return
+	}
+	x.Flush()
+	if unread { // many clients read no response before they have sent everything
+		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(s.limits.RequestReadTimeout / 2))
+		_, _ = io.CopyN(io.Discard, r.Body, maxDiscarded)
+	}
+}
+
+// maxDiscarded is how many bytes of a refused request are read and dropped. Unauthenticated clients
+// are charged for them like for any others.
+const maxDiscarded = 32 << 20
+
+// exchange is one HTTP request with its response. As an http.ResponseWriter it collects the
+// response until Flush or endStream. So only these wait for the client, and count what the client
+// does not read.
+type exchange struct {
+	w       http.ResponseWriter
+	s       *Server
+	conn    *clientConn
+	call    *admission // nil: not admitted
+	arrived bool       // the whole body was read
+
+	mu      sync.Mutex
+	reading bool // readBody runs, so interrupt may use w
+
+	status  int
+	pending []byte
+	begun   bool  // status and headers are sent
+	err     error // of the last Flush
+}
+
+// run admits the request, reads its body and calls the handler. It returns the status errors that
+// the handler could not write.
+func (x *exchange) run(r *http.Request, to route) (err error) {
+	s, begin := x.s, time.Now()
+	defer func() {
+		if p := recover(); p == http.ErrAbortHandler {
+			panic(p)
+		} else if p != nil {
+			err = s.reportPanic(to.method, p)
+		}
+		if err != nil && !to.vault && !to.web {
+			err = s.finishCall(r.Context(), to.method, begin, err)
+		}
+	}()
+	md := metadataOf(r.Header, to.vault)
+	if to.web {
+		md = sessionOf(r)
+	}
+	ctx, call, err := s.admit(metadata.NewIncomingContext(r.Context(), md), to.method, md, func() { go x.interrupt() })
+	if err != nil {
+		return err
+	}
+	x.call = call
+	if to.web {
+		call.streams = s.webRequests
+	}
+	r = r.WithContext(ctx)
+	var body []byte
+	if r.ContentLength != 0 {
+		body, err = x.readBody(r, s.limits.MaxRequestSize(to.method)*3/2) // base64 is a third longer
+		defer clear(body)
+		if err != nil {
+			return err
+		}
+		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
+	} else {
+		r.Body = http.NoBody // in HTTP/2, reading would wait for the client to end its stream, without a time limit
+	}
+	x.arrived = true
+	if err := s.requestArrived(ctx, call); err != nil {
+		return err
+	}
+	if len(body) > callSize {
+		err = s.authenticateLarge(ctx, call, to.method)
+	}
+	// These two handlers decode the body themselves: JSON, and a form.
+	if err == nil && to.vault {
+		err = reserveElements(ctx, countJSONElements(body))
+	} else if err == nil && to.web {
+		err = reserveElements(ctx, bytes.Count(body, []byte("&")))
+	}
+	if err != nil {
+		if !to.vault || ctx.Err() != nil {
+			return err
+		}
+		r.Body = io.NopCloser(refusedBody{err})
+	}
+	to.serve(x, r)
+	return nil
+}
+
+// refusedBody hands a status error to Config.Vault, which writes the response.
+type refusedBody struct{ err error }
+
+func (b refusedBody) Read([]byte) (int, error) { return 0, b.err }
+
+// metadataHeaders are the headers that services read. No other header has an effect: X-Forwarded-For, for example, has none.
+var metadataHeaders = [...]struct{ header, key string }{
+	{"Authorization", hizov1.MetaAuthorization}, {"Hizo-Request-Id", hizov1.MetaRequestID}, {"Hizo-Pipeline", hizov1.MetaPipeline},
+	{"Hizo-Leader-Gone", hizov1.MetaLeaderGone}, {"Traceparent", "traceparent"},
+}
+
+func metadataOf(h http.Header, vault bool) metadata.MD {
+	md := metadata.MD{}
+	for _, m := range metadataHeaders {
+		if values, ok := h[m.header]; ok {
+			md[m.key] = values
+		}
+	}
+	if token := strings.Join(h["X-Vault-Token"], ","); vault && token != "" { // two tokens are no valid token
+		md[hizov1.MetaAuthorization] = []string{"Bearer " + token}
+	}
+	return md
+}
+
+func tooLarge(most int) error {
+	return apierror.Newf(hizov1.ReasonTooLarge, "the request has more than the %d bytes that this call accepts: send less", most)
+}
+
+// readBody reads at most most bytes, until the admission ends the call. It returns what it has read also with an error.
+func (x *exchange) readBody(r *http.Request, most int) (body []byte, err error) {
+	if r.ContentLength > int64(most) {
+		return nil, tooLarge(most)
+	}
+	ctx := r.Context()
+	x.setReading(true)
+	defer func() {
+		if x.setReading(false); ctx.Err() != nil {
+			err = context.Cause(ctx)
+		}
+	}()
+	if ctx.Err() != nil { // interrupt has come too early
+		return nil, nil
+	}
+	size := most
+	if r.ContentLength > 0 {
+		size = int(r.ContentLength)
+	}
+	body, err = appendAtMost(make([]byte, 0, min(size, 4<<10)+1), r.Body, callSize+1)
+	if err == nil && len(body) > callSize {
+		if err := x.call.reserve(ctx, size); err != nil {
+			return body, err
+		}
+		body, err = appendAtMost(body, r.Body, most+1)
+	}
+	if err != nil {
+		err = apierror.Newf(hizov1.ReasonInvalid, "the body is incomplete, or its chunks are malformed: send the request again")
+	} else if len(body) > most {
+		err = tooLarge(most)
+	}
+	return body, err
+}
+
+func (x *exchange) setReading(reading bool) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.reading = reading
+}
+
+// interrupt runs when the admission has ended the call. It ends readBody.
+func (x *exchange) interrupt() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.reading {
+		_ = http.NewResponseController(x.w).SetReadDeadline(time.Unix(1, 0))
+	}
+}
+
+func (x *exchange) leave() {
+	if x.call != nil {
+		x.call.releaseSlot()
+		x.call.finish()
+	}
+}
+
+// appendAtMost reads until r ends or b has most bytes. b grows with what arrives, and leaves no copy behind.
+func appendAtMost(b []byte, r io.Reader, most int) ([]byte, error) {
+	for len(b) < most {
+		if full := b; len(b) == cap(b) {
+			b = append(make([]byte, 0, min(2*len(b)+1, most)), full...)
+			clear(full)
+		}
+		n, err := r.Read(b[len(b):min(cap(b), most)])
+		if b = b[:len(b)+n]; err == io.EOF {
+			break
+		} else if err != nil {
+			return b, err
+		}
+	}
+	return b, nil
+}
+
+// Header implements http.ResponseWriter.
+func (x *exchange) Header() http.Header { return x.w.Header() }
+
+// WriteHeader implements http.ResponseWriter. The first status counts.
+func (x *exchange) WriteHeader(status int) { x.status = cmp.Or(x.status, status) }
+
+// Write implements http.ResponseWriter.
+func (x *exchange) Write(b []byte) (int, error) {
+	if x.err != nil {
+		return 0, x.err
+	}
+	x.pending = append(x.pending, b...)
+	return len(b), nil
+}
+
+// Flush implements http.Flusher. It returns when the connection has taken everything, or has ended.
+func (x *exchange) Flush() {
+	o := &outgoing{call: x.admitted(), conn: x.conn, sent: make(chan bool)}
+	o.begin(cap(x.pending))
+	defer o.end()
+	if x.handOver(); x.err == nil {
+		x.err = http.NewResponseController(x.w).Flush()
+	}
+}
+
+// endStream leaves the rest of an HTTP/2 response to net/http, which sends it after the handler has
+// returned. After a Flush, the end of the stream would need a frame of its own.
+func (x *exchange) endStream() {
+	//nolint:staticcheck // The request's context ends with the handler. Only this channel tells when the stream has ended.
+	ended := x.w.(http.CloseNotifier).CloseNotify()
+	x.conn.trackResponse(pendingResponse{ended: ended, call: x.admitted(), size: cap(x.pending)})
+	x.handOver()
+}
+
+// handOver gives net/http what was collected. It waits for the client if that is more than net/http's buffer holds.
+func (x *exchange) handOver() {
+	if !x.begun {
+		x.begun = true
+		x.w.WriteHeader(cmp.Or(x.status, http.StatusOK))
+	}
+	if len(x.pending) > 0 {
+		_, x.err = x.w.Write(x.pending)
+	}
+	if x.err == nil { // after an error, HTTP/2 may still read the buffer
+		clear(x.pending) // may hold a value
+	}
+	x.pending = nil
+}
+
+// admitted returns the admission that pays for this response if the client does not read it. A
+// refused request counts as unauthenticated.
+func (x *exchange) admitted() *admission {
+	if x.call != nil {
+		return x.call
+	}
+	addr := limit.AddrOf(x.conn.RemoteAddr()) // the refusal is counted already, but it takes memory too
+	return &admission{client: limit.Network(addr), unread: x.s.unauthenticatedUnread, stop: func(string) func() { return func() {} }}
+}
+
+// FlushError is Flush for http.ResponseController.
+func (x *exchange) FlushError() error {
+	x.Flush()
+	return x.err
+}
+
+// reject responds with an error in JSON, whatever the request's content type is. Status 0 takes the
+// status of the error's code.
+func (x *exchange) reject(status int, err error) {
+	x.WriteHeader(status)
+	_ = x.s.connectErrors.Write(x, &http.Request{}, connectError(context.Background(), err))
+}
+
+// allows reports whether the request has this HTTP method, and rejects it otherwise.
+func (x *exchange) allows(r *http.Request, verb string) bool {
+	if r.Method != verb {
+		x.Header().Set("Allow", verb)
+		x.reject(http.StatusMethodNotAllowed, apierror.Newf(hizov1.ReasonInvalid, "this path does not take this HTTP method: use %s", verb))
+	}
+	return r.Method == verb
+}
+
+// openAPI is written by tools/protoc-gen-openapi.
+//
+//go:embed openapi.json
+var openAPI []byte
+
+// serveOpenAPI needs no login. Unauthenticated clients are charged for each kilobyte, as for gRPC's
+// reflection.
+func (s *Server) serveOpenAPI(x *exchange, r *http.Request) {
+	if !x.allows(r, http.MethodGet) {
+		return
+	}
+	if !s.unauthenticated.cpu.Charge(gate.ClientAddr(r.Context()), time.Duration(len(openAPI)>>10)*limit.CostCall) {
+		x.call.stop(gate.TooMuchWork)()
+		x.reject(0, context.Cause(r.Context()))
+		return
+	}
+	if err := x.call.reserve(r.Context(), len(openAPI)); err != nil {
+		x.reject(0, err)
+		return
+	}
+	x.Header().Set("Content-Type", "application/json")
+	_, _ = x.Write(openAPI)
+}

@@ -1,0 +1,53 @@
+package server
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+)
+
+// Each field of bytes in a request is either made by programs, or refuses text and has a second field that takes it.
+func TestNoRequestTakesTextForBytes(t *testing.T) {
+	madeByPrograms := []string{"continuation", "clientKey", "codeHash", "code", "rootsPem", "executionKey", "csr", "digest"}
+	checked := 0
+	protoregistry.GlobalTypes.RangeMessages(func(kind protoreflect.MessageType) bool {
+		request := kind.Descriptor()
+		if request.ParentFile().Package() != "hizo.v1" || !strings.HasSuffix(string(request.Name()), "Request") {
+			return true
+		}
+		for i := range request.Fields().Len() {
+			field := request.Fields().Get(i)
+			value, textName, form := field, field.JSONName()+"Text", `{%q:%q}`
+			if field.IsMap() {
+				value, textName, form = field.MapValue(), "text", `{%q:{"a":%q}}`
+			}
+			if value.Kind() != protoreflect.BytesKind || slices.Contains(madeByPrograms, field.JSONName()) {
+				continue
+			}
+			checked++
+			decode := func(name string) (string, error) {
+				m := kind.New().Interface()
+				err := (&encoded{data: fmt.Appendf(nil, form, name, "hunter2"), json: true}).decode(t.Context(), m)
+				if err == nil {
+					err = textToBytes(m)
+				}
+				return protojson.Format(m), err
+			}
+			if got, err := decode(field.JSONName()); err == nil {
+				t.Errorf("%s takes text for bytes: %s", field.FullName(), got)
+			}
+			if got, err := decode(textName); err != nil || !strings.Contains(got, "aHVudGVyMg==") || strings.Contains(got, "hunter2") {
+				t.Errorf("%s does not get the text of %s: %s, %v", field.FullName(), textName, got, err)
+			}
+		}
+		return true
+	})
+	if checked < 9 {
+		t.Errorf("only %d fields were checked", checked)
+	}
+}

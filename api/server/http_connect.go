@@ -1,0 +1,138 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"mime"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+	"github.com/google/uuid"
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// This file serves every method by the Connect protocol (https://connectrpc.com/docs/protocol).
+
+var errNoMethod = status.Error(codes.Unimplemented, "there is no such method: GET /openapi.json lists all paths")
+
+// connectRoute serves one method. It also takes gRPC from clients and proxies that offer HTTP/1.1 beside HTTP/2.
+func (s *Server) connectRoute(m *rpc) route {
+	types := []string{"application/json", "application/proto", "application/grpc", "application/grpc+proto"}
+	if m.stream != nil {
+		types[0], types[1] = "application/connect+json", "application/connect+proto"
+	}
+	handler := sync.OnceValue(func() http.Handler { return s.connectHandler(m) })
+	return route{method: m.name, serve: func(x *exchange, r *http.Request) {
+		if !x.allows(r, http.MethodPost) {
+			return
+		}
+		if !hasContentType(r, types) {
+			x.Header().Set("Accept-Post", strings.Join(types, ", "))
+			err := apierror.Newf(hizov1.ReasonInvalid, "this method does not take this content type: send the header `Content-Type: %s`", types[0])
+			x.reject(http.StatusUnsupportedMediaType, s.finishCall(r.Context(), m.name, time.Now(), err))
+			return
+		}
+		if m.changes && r.Header.Values(hizov1.MetaRequestID) == nil { // a shell has no easy way to make a UUIDv7
+			id := uuid.Must(uuid.NewV7()).String()
+			x.Header().Set(hizov1.MetaRequestID, id)
+			r.Header.Set(hizov1.MetaRequestID, id)
+			r = r.WithContext(metadata.NewIncomingContext(r.Context(), metadataOf(r.Header, false)))
+		}
+		handler().ServeHTTP(x, r)
+		if x.status == 0 {
+			delete(x.Header(), "Accept-Encoding") // empty; only the refusal of a compressed request needs it
+		}
+	}}
+}
+
+// hasContentType reports whether the request has one of the types. It removes the type's parameters, because connect-go has a
+// codec of its own for "json; charset=utf-8", which drops unknown fields.
+func hasContentType(r *http.Request, types []string) bool {
+	given := r.Header.Get("Content-Type")
+	if slices.Contains(types, given) {
+		return true
+	}
+	bare, params, err := mime.ParseMediaType(given)
+	r.Header.Set("Content-Type", bare)
+	return err == nil && slices.Contains(types, bare) && (params["charset"] == "" || strings.EqualFold(params["charset"], "utf-8"))
+}
+
+func (s *Server) connectHandler(m *rpc) http.Handler {
+	options := connect.WithHandlerOptions(
+		connect.WithCodec(codec{json: true}), connect.WithCodec(codec{}),
+		connect.WithCompression("gzip", nil, nil), // compression would get around size limits, and lengths would tell about values
+	)
+	if m.stream != nil {
+		return connect.NewServerStreamHandler(m.name, func(ctx context.Context, req *connect.Request[encoded], out *connect.ServerStream[proto.Message]) error {
+			unbuffered(out.ResponseHeader())
+			call := &httpCall{rpc: m, s: s, decode: req.Msg.decode, header: out.ResponseHeader().Add}
+			return connectError(ctx, call.runStream(ctx, func(m proto.Message) error { return out.Send(&m) }))
+		}, options)
+	}
+	return connect.NewUnaryHandler(m.name, func(ctx context.Context, req *connect.Request[encoded]) (*connect.Response[proto.Message], error) {
+		call := &httpCall{rpc: m, s: s, decode: req.Msg.decode, header: func(key, value string) {
+			if info, ok := connect.CallInfoForHandlerContext(ctx); ok {
+				info.ResponseHeader().Add(key, value)
+			}
+		}}
+		out, err := call.runUnary(ctx)
+		if err != nil {
+			if m.changes && req.Peer().Protocol == connect.ProtocolConnect {
+				err = no5xxInDoubt(err)
+			}
+			return nil, connectError(ctx, err)
+		}
+		return connect.NewResponse(&out), nil
+	}, options)
+}
+
+// no5xxInDoubt gives the error of a change that may have taken effect the code "aborted", whose HTTP status is 409. After a 500,
+// curl and many libraries would repeat the change by themselves, without its request id.
+func no5xxInDoubt(err error) error {
+	st := status.Convert(err).Proto()
+	if code := codes.Code(st.Code); code == codes.Unknown || code == codes.Internal {
+		st.Code = int32(codes.Aborted)
+	}
+	return status.ErrorProto(st)
+}
+
+// unbuffered asks nginx to pass each message on at once. By default it waits for the end of the stream.
+func unbuffered(h http.Header) { h.Set("X-Accel-Buffering", "no") }
+
+// connectError gives a status error the same code, message and details in the Connect protocol. nil stays nil.
+func connectError(ctx context.Context, err error) error {
+	if err == nil {
+		return nil
+	}
+	st := status.Convert(err)
+	code := connect.Code(st.Code())
+	if code == connect.CodeCanceled && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		code = connect.CodeDeadlineExceeded
+	}
+	out := connect.NewError(code, errors.New(st.Message()))
+	for _, d := range st.Details() {
+		info, ok := d.(*errdetails.ErrorInfo)
+		if !ok {
+			continue
+		}
+		if detail, err := connect.NewErrorDetail(info); err == nil {
+			out.AddDetail(detail)
+		}
+		if ms, err := strconv.Atoi(info.GetMetadata()[hizov1.InfoRetryAfter]); err == nil {
+			out.Meta().Set("Retry-After", strconv.Itoa((ms+999)/1000))
+		}
+	}
+	return out
+}

@@ -1,0 +1,52 @@
+package server
+
+import (
+	"encoding/json"
+	"net/http"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// This file mounts Config.Vault.
+
+func (s *Server) vaultRoute(path string) route {
+	if s.vault == nil {
+		return route{vault: true, serve: func(x *exchange, _ *http.Request) {
+			writeVaultError(x, apierror.NotFound("Vault's API is off on this node: set vault_api in its configuration"))
+		}}
+	}
+	to := route{vault: true, serve: func(x *exchange, r *http.Request) { s.vault.ServeHTTP(x, r) }}
+	switch {
+	case path == "/v1/sys/health":
+		to.method = grpc_health_v1.Health_Check_FullMethodName
+	case !strings.HasPrefix(path, "/v1/sys/") && !strings.HasPrefix(path, "/v1/auth/"):
+		to.method = hizov1.SecretService_Put_FullMethodName // may carry a value
+	}
+	return to
+}
+
+// writeVaultError writes the error for a request that the handler of Vault's API has not responded
+// to.
+func writeVaultError(w http.ResponseWriter, err error) {
+	st, code := status.Convert(err), http.StatusBadRequest
+	switch {
+	case apierror.From(err).Reason == hizov1.ReasonTooLarge:
+		code = http.StatusRequestEntityTooLarge
+	case st.Code() == codes.NotFound:
+		code = http.StatusNotFound
+	case st.Code() == codes.ResourceExhausted:
+		code = http.StatusTooManyRequests
+		w.Header().Set("Retry-After", "1")
+	case st.Code() == codes.Internal:
+		code = http.StatusConflict // the handler has panicked, perhaps after a write, which clients would repeat after a 5xx
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(code)
+	_ = json.NewEncoder(w).Encode(map[string][]string{"errors": {st.Message()}})
+}

@@ -1,0 +1,153 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// This file serves WatchService/Watch in two forms that curl can read: server-sent events and a long poll.
+
+// How many seconds a long poll waits for an event.
+const (
+	defaultPollWait = 25
+	maxPollWait     = 300
+)
+
+// watchQuery is the query of a URL that watches.
+type watchQuery struct {
+	r      *http.Request
+	cursor string
+	wait   int // seconds; 0: the path does not take this parameter
+}
+
+func (q *watchQuery) decode(_ context.Context, into proto.Message) error {
+	req := into.(*hizov1.WatchRequest)
+	wrong := apierror.Newf(hizov1.ReasonInvalid, "the query is not valid: use secret=VAULT/PATH, prefix=VAULT/BEGINNING or pipeline=true, one cursor, and for a long poll wait=SECONDS from 1 to %d", maxPollWait)
+	query, err := url.ParseQuery(q.r.URL.RawQuery)
+	if err != nil {
+		return wrong
+	}
+	for key, values := range query {
+		for _, value := range values {
+			switch {
+			case !utf8.ValidString(value):
+				return wrong
+			case key == "secret" || key == "prefix":
+				vault, path, _ := strings.Cut(value, "/")
+				req.Filters = append(req.Filters, &hizov1.WatchRequest_Filter{Vault: vault, Path: path, Prefix: key == "prefix"})
+			case len(values) > 1:
+				return wrong
+			case key == "pipeline" && value == "true":
+				req.Pipeline = true
+			case key == "wait" && q.wait > 0:
+				if q.wait, err = strconv.Atoi(value); err != nil || q.wait < 1 || q.wait > maxPollWait {
+					return wrong
+				}
+			case key != "cursor":
+				return wrong
+			}
+		}
+	}
+	q.cursor = cmp.Or(q.r.Header.Get("Last-Event-ID"), query.Get("cursor")) // a client that reconnects keeps its first URL
+	req.Cursor = q.cursor
+	return nil
+}
+
+func (s *Server) watchCall(x *exchange, q *watchQuery, begun func()) *httpCall {
+	return &httpCall{rpc: s.rpcs[hizov1.WatchService_Watch_FullMethodName], s: s, decode: q.decode, header: x.Header().Add, begun: begun}
+}
+
+// serveEvents sends each message of a watch as a server-sent event (HTML Standard, section 9.2). Its id is the cursor.
+func (s *Server) serveEvents(x *exchange, r *http.Request) {
+	if !x.allows(r, http.MethodGet) {
+		return
+	}
+	var writing sync.Mutex
+	write := func(format string, args ...any) error {
+		writing.Lock()
+		defer writing.Unlock()
+		if !x.begun {
+			x.Header().Set("Content-Type", "text/event-stream")
+			unbuffered(x.Header())
+		}
+		fmt.Fprintf(x, format, args...)
+		x.Flush()
+		return x.err
+	}
+	ctx, cancel := context.WithCancel(r.Context())
+	var heartbeats sync.WaitGroup
+	err := s.watchCall(x, &watchQuery{r: r}, func() {
+		heartbeats.Go(func() {
+			for write(": heartbeat\n\n") == nil {
+				select {
+				case <-time.After(s.limits.Heartbeat):
+				case <-ctx.Done():
+					return
+				}
+			}
+		})
+	}).runStream(ctx, func(m proto.Message) error {
+		data, err := codec{json: true}.Marshal(m)
+		if err != nil {
+			return err
+		}
+		return write("id: %s\ndata: %s\n\n", m.(*hizov1.WatchResponse).GetCursor(), data)
+	})
+	cancel()
+	heartbeats.Wait()
+	if x.begun { // a watch ends only with an error
+		fmt.Fprint(x, "event: error\ndata: ")
+		defer fmt.Fprint(x, "\n\n")
+	}
+	x.reject(0, err)
+}
+
+var errPolled = errors.New("the long poll is complete")
+
+// servePoll responds with the first message of a watch that has news. If there is none in time, the
+// response has only a cursor.
+func (s *Server) servePoll(x *exchange, r *http.Request) {
+	if !x.allows(r, http.MethodGet) {
+		return
+	}
+	ctx, end := context.WithCancelCause(r.Context())
+	defer end(nil)
+	q, response := &watchQuery{r: r, wait: defaultPollWait}, &hizov1.WatchResponse{}
+	err := s.watchCall(x, q, func() {
+		timer := time.AfterFunc(time.Duration(q.wait)*time.Second, func() { end(errPolled) })
+		context.AfterFunc(ctx, func() { timer.Stop() })
+	}).runStream(ctx, func(m proto.Message) error {
+		if response = m.(*hizov1.WatchResponse); len(response.GetEvents()) > 0 || response.GetPosition() != nil {
+			end(errPolled)
+		}
+		return nil
+	})
+	if status.Code(err) != codes.Canceled || !errors.Is(context.Cause(ctx), errPolled) {
+		x.reject(0, err)
+		return
+	}
+	response.Cursor = cmp.Or(response.Cursor, q.cursor)
+	data, err := codec{json: true}.Marshal(response)
+	if err != nil {
+		x.reject(0, apierror.From(err))
+		return
+	}
+	x.Header().Set("Content-Type", "application/json")
+	_, _ = x.Write(data)
+}

@@ -1,0 +1,175 @@
+package server
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// This file is the port for browsers. Its connections and requests take their slots from the same
+// pools as all others.
+
+// WebConfig turns the web page on.
+type WebConfig struct {
+	// Origin is the address that people use for all nodes, such as https://hizo.example.com:8443. Passkeys sign it.
+	Origin string
+	// Certificate is called for each handshake. nil: plain HTTP, for clients on loopback only.
+	Certificate func() (*tls.Certificate, error)
+	// Handler makes the handler of all paths. It gets requests that were admitted, with their bodies in memory. The connection has
+	// this node's unary methods and server streams, and needs the context of such a request. A call has only its outgoing metadata.
+	Handler func(grpc.ClientConnInterface) http.Handler
+}
+
+// sessionCookie holds the token of a browser. The port reads it only for admission control.
+const sessionCookie = "__Host-hizo"
+
+// webPort is the part of a Server that browsers talk to.
+type webPort struct {
+	*httpServer
+	port    *sharedPort // without a TLS configuration for plain HTTP
+	handler http.Handler
+}
+
+func (s *Server) newWebPort(c *WebConfig) *webPort {
+	w := &webPort{
+		httpServer: newHTTPServer(&s.limits, s.serveBrowser), handler: c.Handler(webConn{s}),
+		port: &sharedPort{conns: make(chan net.Conn), closed: make(chan struct{})},
+	}
+	if c.Certificate != nil {
+		w.port.config = &tls.Config{ // asks for no client certificate, because browsers would show a picker
+			MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, NextProtos: []string{"h2", "http/1.1"},
+			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.Certificate() },
+		}
+	}
+	w.ConnContext = func(_ context.Context, accepted net.Conn) context.Context {
+		conn, _ := layersOf(accepted)
+		return peer.NewContext(context.WithValue(gate.OverWeb(conn.open, c.Origin), connKey{}, conn), &peer.Peer{Addr: conn.RemoteAddr()})
+	}
+	return w
+}
+
+// ServeWeb serves browsers on listener until Shutdown. It needs Config.Web, and may be called for several listeners.
+func (s *Server) ServeWeb(listener net.Listener) error {
+	defer context.AfterFunc(s.ctx, func() { _ = listener.Close() })()
+	bounded := s.limitListener(listener)
+	for {
+		conn, err := bounded.Accept()
+		switch {
+		case err == nil:
+			go func() {
+				if !s.web.take(conn.(*clientConn), s.limits.Handshake) {
+					_ = conn.Close()
+				}
+			}()
+		case s.ctx.Err() != nil:
+			return nil
+		case errors.Is(err, net.ErrClosed):
+			return err
+		default: // for example, no file descriptor is left
+			time.Sleep(100 * time.Millisecond)
+		}
+	}
+}
+
+// take reports whether it has handed a connection to net/http.
+func (w *webPort) take(conn *clientConn, handshake time.Duration) bool {
+	conn.http = true
+	if w.port.config != nil {
+		_ = conn.Conn.SetDeadline(time.Now().Add(handshake)) // fails only if the connection has ended
+		_, _, err := w.port.ServerHandshake(conn)
+		return errors.Is(err, credentials.ErrConnDispatched)
+	}
+	if !limit.AddrOf(conn.RemoteAddr()).IsLoopback() { // a follower with another configuration may have passed it on
+		return false
+	}
+	select {
+	case w.port.conns <- conn:
+		return true
+	case <-w.port.closed:
+		return false
+	}
+}
+
+func (s *Server) serveBrowser(w http.ResponseWriter, r *http.Request) {
+	to := route{web: true, serve: func(x *exchange, r *http.Request) {
+		ctx, cancel := context.WithCancel(r.Context())
+		defer cancel()
+		if r.Method == http.MethodGet { // Shutdown would wait for event streams
+			defer context.AfterFunc(s.ctx, cancel)()
+		}
+		s.web.handler.ServeHTTP(x, r.WithContext(ctx))
+		if !x.call.authenticated {
+			s.unauthenticated.cpu.Charge(gate.ClientAddr(ctx), time.Duration(len(x.pending)>>10)*limit.CostCall)
+		}
+	}}
+	if r.Method == http.MethodPost {
+		to.method = hizov1.SecretService_Put_FullMethodName // may carry a value
+	}
+	s.serveRoute(w, r, to)
+}
+
+// sessionOf returns the metadata by which a browser's request is admitted.
+func sessionOf(r *http.Request) metadata.MD {
+	md := metadata.MD{}
+	for _, c := range r.CookiesNamed(sessionCookie) {
+		md.Append(hizov1.MetaAuthorization, "Bearer "+c.Value)
+	}
+	return md
+}
+
+// writeWebError writes the error for a request that the page's handler has not responded to.
+func writeWebError(x *exchange, err error) {
+	if x.begun {
+		panic(http.ErrAbortHandler) // half a response must not look like a whole one
+	}
+	h := x.Header()
+	h.Del("Content-Encoding")
+	h.Set("Content-Type", "text/plain; charset=utf-8")
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'")
+	st, code := status.Convert(err), http.StatusBadRequest
+	switch {
+	case apierror.From(err).Reason == hizov1.ReasonTooLarge:
+		code = http.StatusRequestEntityTooLarge
+	case st.Code() == codes.Unauthenticated:
+		code = http.StatusForbidden
+	case st.Code() == codes.ResourceExhausted, st.Code() == codes.Unavailable:
+		code = http.StatusServiceUnavailable
+		h.Set("Retry-After", "1")
+	case st.Code() == codes.Internal:
+		code = http.StatusInternalServerError
+	}
+	x.WriteHeader(code)
+	fmt.Fprintln(x, st.Message())
+}
+
+// webConn is a localConn whose calls do not inherit the token of their request. So the page alone decides when a cookie counts.
+type webConn localConn
+
+// Invoke implements grpc.ClientConnInterface.
+func (c webConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	ctx, _ = c.s.gate.ReadToken(ctx, nil)
+	return localConn(c).Invoke(ctx, method, args, reply, opts...)
+}
+
+// NewStream implements grpc.ClientConnInterface.
+func (c webConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	ctx, _ = c.s.gate.ReadToken(ctx, nil)
+	return localConn(c).NewStream(ctx, desc, method, opts...)
+}

@@ -1,0 +1,145 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"runtime/debug"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/encoding/proto"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// Bounds of a connection, for gRPC and for HTTP.
+const (
+	streamWindow = 64 << 10
+	connWindow   = 1 << 20
+	maxHeaders   = 16 << 10
+	idleTimeout  = 15 * time.Minute
+	pingAfter    = 30 * time.Second
+	pingTimeout  = 10 * time.Second
+)
+
+// grpcOptions of the gRPC server: the interceptors, and bounds on everything that a client can make the server hold.
+func (s *Server) grpcOptions(handshake credentials.TransportCredentials) []grpc.ServerOption {
+	return []grpc.ServerOption{
+		grpc.Creds(handshake),
+		grpc.InTapHandle(s.admitGRPC),
+		grpc.ForceServerCodecV2(responseCodec{encoding.GetCodecV2(proto.Name)}),
+		// Workers keep their stacks. Without them, a fifth of the CPU time of a reveal goes into
+		// growing new stacks. When all workers are busy, a call gets a goroutine of its own.
+		grpc.NumStreamWorkers(256),
+		grpc.ConnectionTimeout(s.limits.Handshake),
+		grpc.MaxSendMsgSize(s.limits.MaxResponseSize()),
+		grpc.MaxConcurrentStreams(s.limits.Streams),
+		// What may arrive before it is read. The window of a connection is no memory of its own: it is free again at once.
+		grpc.StaticStreamWindowSize(streamWindow),
+		grpc.StaticConnWindowSize(connWindow),
+		grpc.MaxHeaderListSize(maxHeaders),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{
+			MaxConnectionIdle: idleTimeout, Time: pingAfter, Timeout: pingTimeout,
+		}),
+		grpc.ChainUnaryInterceptor(s.interceptUnary),
+		grpc.ChainStreamInterceptor(s.interceptStream),
+	}
+}
+
+// interceptUnary wraps the handler of every call: it follows the call, counts it, and gives errors and panics a form that clients know.
+func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (out any, err error) {
+	begin := time.Now()
+	ctx, end := s.gate.Trace(ctx, info.FullMethod)
+	defer func() {
+		if p := recover(); p != nil {
+			out, err = nil, s.reportPanic(info.FullMethod, p)
+		}
+		err = s.finishCall(ctx, info.FullMethod, begin, err)
+		end(status.Code(err))
+	}()
+	if err := textToBytes(req); err != nil {
+		return nil, err
+	}
+	s.waitForLeaderIfNeeded(ctx, info.FullMethod)
+	if out, err = handler(gate.WithRequest(ctx, info.FullMethod, req), req); err != nil {
+		return nil, err
+	}
+	return outgoingOf(ctx, out), nil
+}
+
+func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
+	begin := time.Now()
+	defer func() {
+		if p := recover(); p != nil {
+			err = s.reportPanic(info.FullMethod, p)
+		}
+		err = s.finishCall(stream.Context(), info.FullMethod, begin, err)
+	}()
+	s.waitForLeaderIfNeeded(stream.Context(), info.FullMethod)
+	if _, overHTTP := stream.(*httpStream); !overHTTP {
+		if a, ok := admissionOf(stream.Context()); ok {
+			defer a.finish()
+		}
+		stream = &readingStream{ServerStream: stream, s: s, single: !info.IsClientStream}
+	}
+	if !strings.HasPrefix(info.FullMethod, "/hizo.") {
+		stream = publicStream{stream, s.unauthenticated.cpu}
+	}
+	return handler(srv, stream)
+}
+
+// reportPanic logs where a handler panicked. It does not log the value of the panic, which may quote a request.
+func (s *Server) reportPanic(method string, p any) error {
+	kind := "panic"
+	if e, ok := p.(error); ok {
+		if r, ok := errors.AsType[interface {
+			error
+			RuntimeError()
+		}](e); ok {
+			kind = r.Error() // the texts of the runtime quote only numbers and types
+		}
+	}
+	s.log.Error("a request panicked", "method", method, "panic", kind, "stack", string(debug.Stack()))
+	return apierror.New(hizov1.ReasonInternal)
+}
+
+// finishCall gives an error its form, and logs and counts the call. The log does not show who asked
+// for what: that is in the audit log. Requests and responses are in neither of them.
+func (s *Server) finishCall(ctx context.Context, method string, begin time.Time, err error) error {
+	err = s.toStatusError(ctx, method, err)
+	s.meters.called(method, status.Code(err), begin)
+	if s.log.Enabled(ctx, slog.LevelDebug) {
+		s.log.Debug("request", "method", method, "code", status.Code(err), "client", gate.ClientAddr(ctx), "took", time.Since(begin))
+	}
+	return err
+}
+
+// toStatusError gives an error the form that clients know. It logs internal errors only, because refusals are in the audit log.
+func (s *Server) toStatusError(ctx context.Context, method string, err error) error {
+	if err == nil {
+		return nil
+	}
+	if _, ours := errors.AsType[*apierror.Error](err); !ours {
+		if st, ok := status.FromError(err); ok && st.Code() != codes.Unknown {
+			return err // an error of gRPC itself, such as an unknown method
+		}
+	}
+	e := apierror.From(err)
+	if why, ok := errors.AsType[*apierror.Error](context.Cause(ctx)); ok && e.Reason == hizov1.ReasonCancelled {
+		e = why // this node has ended the call
+	}
+	if e.Reason == hizov1.ReasonInternal && ctx.Err() == nil {
+		s.log.Error("a request failed", "method", method, "error", e.Cause)
+	}
+	return e.GRPCStatus().Err()
+}

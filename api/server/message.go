@@ -1,0 +1,188 @@
+package server
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// This file reads the messages of clients. gRPC would do it too, but it has one limit for all methods, and it begins to read before
+// anybody can say whether there is memory for the message.
+
+// incoming is the stream of a call below gRPC's own reading of messages.
+type incoming interface {
+	ReadMessageHeader(header []byte) error
+	Read(n int) (mem.BufferSlice, error)
+}
+
+// chunk is how many bytes are read at a time. A client may send each byte in a frame of its own, which takes 50 times the memory until
+// the chunk is complete.
+const chunk = 256
+
+// receive reads the message of a call. single means that no other message may follow.
+func (s *Server) receive(ctx context.Context, m any, single bool) error {
+	err := s.read(ctx, m)
+	if err == nil && single {
+		if err = s.read(ctx, m); err == nil {
+			err = status.Error(codes.Internal, "one message was expected, and another one came")
+		} else if errors.Is(err, io.EOF) {
+			err = nil
+		}
+	}
+	if single && errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) { // no fault of this node, so not for its log
+		err = status.Error(codes.Internal, "the call ended before its message was complete")
+	}
+	if err != nil {
+		if why, ok := errors.AsType[*apierror.Error](context.Cause(ctx)); ok {
+			return why
+		}
+		return err
+	}
+	if a, ok := admissionOf(ctx); ok {
+		return s.requestArrived(ctx, a)
+	}
+	return nil
+}
+
+func (s *Server) read(ctx context.Context, m any) error {
+	in, ok := grpc.ServerTransportStreamFromContext(ctx).(incoming)
+	message, isProto := m.(proto.Message)
+	a, admitted := admissionOf(ctx)
+	if !ok || !isProto || !admitted {
+		return errors.New("this version of gRPC reads messages in another way")
+	}
+	var header [5]byte // compressed, and the length
+	if err := in.ReadMessageHeader(header[:]); err != nil {
+		return err
+	}
+	if header[0] != 0 {
+		return status.Error(codes.Unimplemented, "the message is compressed: send it as it is")
+	}
+	method, _ := grpc.Method(ctx)
+	size, most := int(binary.BigEndian.Uint32(header[1:])), s.limits.MaxRequestSize(method)
+	if size > most {
+		return status.Errorf(codes.ResourceExhausted, "the message has %d bytes, and this method accepts %d", size, most)
+	}
+	if size > callSize {
+		if err := s.authenticateLarge(ctx, a, method); err != nil {
+			return err
+		}
+		if err := a.reserve(ctx, size); err != nil {
+			return err
+		}
+	}
+	b := make([]byte, 0, min(size, 4<<10)) // grows with what arrives
+	for len(b) < size {
+		data, err := in.Read(min(chunk, size-len(b)))
+		if err != nil {
+			return err
+		}
+		for _, part := range data {
+			b = append(b, part.ReadOnlyData()...)
+		}
+		data.Free()
+	}
+	if err := admitElements(ctx, countProtoElements(0, b, message.ProtoReflect().Descriptor())); err != nil {
+		return err
+	}
+	if err := proto.Unmarshal(b, message); err != nil {
+		return status.Error(codes.Internal, "the message is not what this method takes")
+	}
+	return nil
+}
+
+// authenticateLarge runs before a request above callSize is decoded. All methods that accept large
+// requests need a login, so it returns the gate's error unless the call has one. An unknown token is
+// not enough to reject: this node may be a follower, or may have learned of the login just now.
+func (s *Server) authenticateLarge(ctx context.Context, a *admission, method string) error {
+	if a.authenticated || !request.IsLarge(method) {
+		return nil
+	}
+	if p, ok := peer.FromContext(ctx); ok {
+		ctx = peer.NewContext(ctx, &peer.Peer{Addr: p.Addr}) // this response does not go to the connection
+	}
+	_, err := hizov1.NewAuthServiceClient(localConn{s}).WhoAmI(ctx, &hizov1.WhoAmIRequest{})
+	return err
+}
+
+// registrar registers services whose calls read their message by receive.
+type registrar struct {
+	*grpc.Server
+	s *Server
+}
+
+// RegisterService implements grpc.ServiceRegistrar.
+func (r registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
+	r.s.registerHTTP(desc, impl)
+	d := *desc
+	d.Methods = slices.Clone(desc.Methods)
+	for i := range d.Methods {
+		handle := d.Methods[i].Handler
+		d.Methods[i].Handler = func(srv any, ctx context.Context, _ func(any) error, with grpc.UnaryServerInterceptor) (any, error) {
+			if a, ok := admissionOf(ctx); ok {
+				defer a.finish()
+			}
+			return handle(srv, ctx, func(m any) error { return r.s.receive(ctx, m, true) }, with)
+		}
+	}
+	r.Server.RegisterService(&d, impl)
+}
+
+// readingStream is the same for streams.
+type readingStream struct {
+	grpc.ServerStream
+	s      *Server
+	single bool
+	last   *outgoing // owned by the goroutine that sends
+}
+
+// RecvMsg implements grpc.ServerStream.
+func (r *readingStream) RecvMsg(m any) error { return r.s.receive(r.Context(), m, r.single) }
+
+// SendMsg waits until the message before is on its way. So a stream has one unread message at most.
+// That counts like any unread response, also after the stream has ended.
+func (r *readingStream) SendMsg(m any) error {
+	if r.last != nil {
+		select {
+		case <-r.last.sent:
+		case <-r.Context().Done():
+			return r.Context().Err()
+		}
+	}
+	m = outgoingOf(r.Context(), m)
+	r.last, _ = m.(*outgoing)
+	return r.ServerStream.SendMsg(m)
+}
+
+// publicStream is a stream that needs no login: of reflection or health.
+type publicStream struct {
+	grpc.ServerStream
+	work *limit.Budget
+}
+
+// SendMsg counts each kilobyte as a call, because a question of a few bytes can ask for the description of the whole API.
+func (p publicStream) SendMsg(m any) error {
+	message, _ := m.(proto.Message)
+	cost := time.Duration(proto.Size(message)>>10) * limit.CostCall
+	if a, ok := admissionOf(p.Context()); ok && cost > 0 && !p.work.Charge(gate.ClientAddr(p.Context()), cost) {
+		a.stop(gate.TooMuchWork)()
+		return apierror.New(hizov1.ReasonOverloaded)
+	}
+	return p.ServerStream.SendMsg(m)
+}

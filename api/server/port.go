@@ -1,0 +1,164 @@
+package server
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"log"
+	"net"
+	"net/http"
+	"regexp"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/internal/request"
+)
+
+// sharedPort divides the connections of the clients' port between gRPC and net/http. For gRPC it is the TLS handshake, and for
+// net/http the listener. A client that offers h2 and not http/1.1 stays with gRPC's own transport, which is much cheaper.
+type sharedPort struct {
+	credentials.TransportCredentials
+	config *tls.Config
+	conns  chan net.Conn // for net/http
+	closed chan struct{}
+	close  sync.Once
+}
+
+func newSharedPort(config *tls.Config) *sharedPort {
+	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if c, ok := hello.Conn.(*clientConn); ok {
+			c.http = !slices.Contains(hello.SupportedProtos, "h2") || slices.Contains(hello.SupportedProtos, "http/1.1")
+		}
+		return nil, nil
+	}
+	return &sharedPort{TransportCredentials: credentials.NewTLS(config), config: config, conns: make(chan net.Conn), closed: make(chan struct{})}
+}
+
+// plainHTTP matches the first five bytes of a request without TLS.
+var plainHTTP = regexp.MustCompile(`^(GET /|PUT /|POST |HEAD |LIST |PATCH|DELET)`)
+
+const useTLS = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\r\nThis port speaks TLS: use https:// instead of http://.\n"
+
+// ServerHandshake implements credentials.TransportCredentials. gRPC closes the connection after an error.
+func (p *sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	conn := tls.Server(raw, p.config)
+	if err := conn.Handshake(); err != nil {
+		if plain, ok := errors.AsType[tls.RecordHeaderError](err); ok && plain.Conn != nil && plainHTTP.Match(plain.RecordHeader[:]) {
+			_, _ = io.WriteString(raw, useTLS) // within the deadline of the handshake
+		}
+		return nil, nil, err
+	}
+	c, ok := raw.(*clientConn)
+	if !ok || !c.http {
+		return conn, tlsInfo(conn), nil
+	}
+	if err := c.Conn.SetDeadline(time.Time{}); err != nil {
+		return nil, nil, err
+	}
+	select {
+	case p.conns <- conn:
+		return nil, nil, credentials.ErrConnDispatched
+	case <-p.closed:
+		return nil, nil, net.ErrClosed
+	}
+}
+
+func tlsInfo(conn *tls.Conn) credentials.TLSInfo {
+	return credentials.TLSInfo{State: conn.ConnectionState(), CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}
+}
+
+// SetDeadline does nothing on a connection of net/http. gRPC clears the deadline after it has handed the connection over, which
+// would remove the time limit for headers. net/http sets its deadlines for reading and writing separately.
+func (c *clientConn) SetDeadline(t time.Time) error {
+	if c.http {
+		return nil
+	}
+	return c.Conn.SetDeadline(t)
+}
+
+// Accept implements net.Listener.
+func (p *sharedPort) Accept() (net.Conn, error) {
+	select {
+	case conn := <-p.conns:
+		return conn, nil
+	case <-p.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+// Close implements net.Listener.
+func (p *sharedPort) Close() error {
+	p.close.Do(func() { close(p.closed) })
+	return nil
+}
+
+// Addr implements net.Listener. The connections come from several listeners.
+func (p *sharedPort) Addr() net.Addr { return &net.TCPAddr{} }
+
+// connKey finds the *clientConn in the context of an HTTP request.
+type connKey struct{}
+
+// layersOf returns what lies below a connection of net/http. secure is nil for plain HTTP.
+func layersOf(conn net.Conn) (_ *clientConn, secure *tls.Conn) {
+	if secure, _ = conn.(*tls.Conn); secure != nil {
+		conn = secure.NetConn()
+	}
+	return conn.(*clientConn), secure
+}
+
+// httpServer is an http.Server that can wait for its handlers, because the node closes its state after the API.
+type httpServer struct {
+	http.Server
+	running sync.RWMutex // each handler holds it for reading
+	ended   bool
+}
+
+// newHTTPServer has the bounds that Server.options gives to gRPC.
+func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
+	h := &httpServer{Server: http.Server{
+		ReadHeaderTimeout: l.Handshake, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaders,
+		DisableGeneralOptionsHandler: true,                       // it would respond without admission
+		ErrorLog:                     log.New(io.Discard, "", 0), // an attacker could fill the log, and the lines quote requests
+		// Only for the responses that net/http gives to malformed requests, which no exchange
+		// counts. HTTP/2 needs it too: there, each such response holds a goroutine for as long as
+		// the client gives it no window. The handler lifts it, because it would end watches.
+		WriteTimeout: 2 * unreadAfter,
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams: int(l.Streams), MaxReadFrameSize: 16 << 10,
+			MaxReceiveBufferPerStream: streamWindow, MaxReceiveBufferPerConnection: connWindow,
+			SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: pingAfter + pingTimeout,
+		},
+		ConnContext: func(_ context.Context, accepted net.Conn) context.Context {
+			c, conn := layersOf(accepted)
+			// Without a LocalAddr, outgoingOf leaves responses as they are. An exchange counts them
+			// instead.
+			return peer.NewContext(context.WithValue(gate.OverHTTP(c.open), connKey{}, c), &peer.Peer{Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn)})
+		},
+	}}
+	h.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
+		h.running.RLock()
+		defer h.running.RUnlock()
+		if h.ended {
+			panic(http.ErrAbortHandler)
+		}
+		handle(w, r)
+	})
+	return h
+}
+
+// stop lets requests finish until ctx ends, and returns when no handler runs.
+func (h *httpServer) stop(ctx context.Context) {
+	if h.Shutdown(ctx) != nil {
+		_ = h.Close()
+	}
+	h.running.Lock()
+	defer h.running.Unlock()
+	h.ended = true
+}

@@ -1,0 +1,202 @@
+// Package server serves the API over gRPC and HTTP. It has the listeners, TLS, admission control
+// (limits on connections, concurrent calls, memory and CPU time), the interceptors, and the mapping
+// of HTTP requests to RPCs. Rate limits per principal are in api/gate.
+//
+// The package knows no service: Config.Register adds them.
+package server
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/grpc"
+
+	"google.golang.org/grpc/reflection"
+
+	"github.com/hizo/hizo/api/auth/federation"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// Node is the part of *cluster.Node that the server and its gate use.
+type Node interface {
+	gate.Node
+	LeaderChanged() <-chan struct{}
+	Keys() *cluster.Custody
+}
+
+// Config of a Server.
+type Config struct {
+	Node   Node
+	Limits request.Limits
+	Clock  func() time.Time // nil: time.Now
+	Logger *slog.Logger
+	Tracer gate.Tracer // nil: nobody follows calls
+
+	// Register adds the services. New calls it once. Their methods are served over gRPC and HTTP.
+	Register func(grpc.ServiceRegistrar, Environment)
+
+	// Vault returns the handler of the paths below /v1/; nil disables the Vault-compatible API. The
+	// handler receives admitted requests with their bodies in memory. The connection calls this
+	// node's methods and needs the context of such a request. A call carries the outgoing metadata,
+	// and the request's token unless the metadata has another one. Reading a large body of an
+	// unauthenticated client fails with the status error to respond with.
+	Vault func(grpc.ClientConnInterface) http.Handler
+
+	Web *WebConfig // nil: the web page is off
+}
+
+// Environment is what the services share with the server.
+type Environment struct {
+	Context        context.Context // canceled when Shutdown begins
+	Go             func(func())    // starts background work that Shutdown waits for
+	Gate           *gate.Gate
+	Limits         *request.Limits // with the defaults applied
+	Logger         *slog.Logger
+	Clock          func() time.Time
+	Federation     *federation.Federation
+	KnownNetworks  *limit.Regulars // networks with a recent login
+	PasswordBudget *limit.Budget   // CPU time for failed logins from other networks
+}
+
+// Server serves the API of one node.
+type Server struct {
+	node            Node
+	limits          request.Limits
+	log             *slog.Logger
+	gate            *gate.Gate
+	federation      *federation.Federation
+	waits           request.Semaphore // one for each call that waits for a leader
+	meters          *meters
+	knownNetworks   *limit.Regulars
+	unauthenticated unauthenticatedLimits
+	grpc            *grpc.Server
+
+	// for HTTP; they do not change after New
+	http          *httpServer
+	rpcs          map[string]*rpc  // by full method
+	routes        map[string]route // by path
+	vault         http.Handler     // nil: off
+	web           *webPort         // nil: off
+	connectErrors *connect.ErrorWriter
+
+	// bytes of messages that are being received, from authenticated and unauthenticated clients
+	incoming, unauthenticatedIncoming *limit.Pool
+	// the same for responses that their clients do not read
+	unread, unauthenticatedUnread *limit.Pool
+
+	// slots of open streams, and of requests to the web UI, any of which may be a stream
+	streams, webRequests *limit.Pool
+
+	ctx  context.Context // ends open streams and background work
+	stop context.CancelFunc
+	wg   sync.WaitGroup
+
+	localStreams sync.WaitGroup // services that stream to an HTTP handler; they end with its request
+}
+
+// New returns a server. Call Shutdown to release it, even if it never served.
+func New(c Config) *Server {
+	c.Limits = c.Limits.WithDefaults()
+	if c.Clock == nil {
+		c.Clock = time.Now
+	}
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	log := c.Logger.With("component", "api")
+	s := &Server{
+		node: c.Node, limits: c.Limits, log: log, federation: federation.New(log),
+		waits: make(request.Semaphore, c.Limits.Waits), meters: newMeters(),
+		knownNetworks: limit.NewRegulars(nil),
+		incoming:      limit.NewPool(c.Limits.Incoming, c.Limits.Incoming/4), unauthenticatedIncoming: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/32),
+		unread: limit.NewPool(c.Limits.Incoming, c.Limits.Incoming), unauthenticatedUnread: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/8),
+		streams:     limit.NewPool(c.Limits.OpenStreams, c.Limits.OpenStreams/4),
+		webRequests: limit.NewPool(c.Limits.WebRequests, c.Limits.WebRequests/2),
+	}
+	s.unauthenticated = newUnauthenticatedLimits(&s.limits, s.knownNetworks)
+	s.gate = gate.New(gate.Config{
+		Node: c.Node, Federation: s.federation, Clock: c.Clock, Logger: log, Tracer: c.Tracer, KnownNetworks: s.knownNetworks, OnAuthenticated: s.tokenAccepted,
+		Limits: gate.Limits{Principal: c.Limits.Principal, Self: c.Limits.Self, Denials: c.Limits.Denials, Anonymous: c.Limits.Anonymous},
+	})
+	s.ctx, s.stop = context.WithCancel(context.Background())
+	port := newSharedPort(s.tlsConfig())
+	s.grpc, s.http = grpc.NewServer(s.grpcOptions(port)...), newHTTPServer(&s.limits, s.serveHTTP)
+	s.rpcs, s.connectErrors = make(map[string]*rpc), connect.NewErrorWriter()
+	s.routes = map[string]route{
+		"/openapi.json": {serve: s.serveOpenAPI},
+		"/watch/events": {serve: s.serveEvents, method: hizov1.WatchService_Watch_FullMethodName},
+		"/watch/poll":   {serve: s.servePoll, method: hizov1.WatchService_Watch_FullMethodName},
+	}
+	r := registrar{Server: s.grpc, s: s}
+	c.Register(r, Environment{
+		Context: s.ctx, Go: s.wg.Go, Gate: s.gate, Limits: &s.limits, Logger: log, Clock: c.Clock,
+		Federation: s.federation, KnownNetworks: s.knownNetworks, PasswordBudget: s.unauthenticated.passwords,
+	})
+	reflection.Register(r)
+	s.meters.register(s.grpc.GetServiceInfo())
+	if c.Vault != nil {
+		s.vault = c.Vault(localConn{s})
+	}
+	if c.Web != nil {
+		s.web = s.newWebPort(c.Web)
+		go func() { _ = s.web.Serve(s.web.port) }() // until Shutdown
+	}
+	go func() { _ = s.http.Serve(port) }() // until Shutdown
+	s.wg.Go(func() { s.gate.Run(s.ctx) })
+	return s
+}
+
+// Serve serves clients on listener until Shutdown. It may be called for several listeners. Their clients share the limits.
+func (s *Server) Serve(listener net.Listener) error {
+	if err := s.grpc.Serve(s.limitListener(listener)); !errors.Is(err, grpc.ErrServerStopped) {
+		return err
+	}
+	return nil
+}
+
+// limitListener applies the limits for connections.
+func (s *Server) limitListener(listener net.Listener) clientListener {
+	listener = s.unauthenticated.cpu.Listener(listener, func(addr netip.Addr) { s.gate.CountRefused(addr, "", gate.TooMuchWork) })
+	bounded := s.unauthenticated.connections.Listener(listener, func(addr netip.Addr) {
+		s.gate.CountRefused(addr, "", gate.TooManyConnections)
+	})
+	return clientListener{bounded, s}
+}
+
+// Shutdown ends open streams, records what was counted, and lets calls finish until ctx ends.
+func (s *Server) Shutdown(ctx context.Context) error {
+	s.stop() // ends the streams that GracefulStop would wait for
+	s.wg.Wait()
+	s.federation.Close()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		var both sync.WaitGroup
+		both.Go(func() { s.http.stop(ctx) })
+		if s.web != nil {
+			both.Go(func() { s.web.stop(ctx) })
+		}
+		s.grpc.GracefulStop()
+		both.Wait()
+		s.localStreams.Wait()
+	}()
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		s.grpc.Stop()
+		<-done
+		return ctx.Err()
+	}
+}

@@ -1,0 +1,58 @@
+package server
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/tap"
+
+	"github.com/hizo/hizo/api/gate"
+)
+
+// TestHooks exposes admission control to the tests of package api, which run the server with all
+// services. Only tests may use it. It does not bypass the gate.
+type TestHooks struct{ s *Server }
+
+// HooksForTest returns the hooks of s.
+func HooksForTest(s *Server) TestHooks { return TestHooks{s} }
+
+// Incoming returns the bytes reserved for the requests of authenticated clients.
+func (h TestHooks) Incoming() int { return h.s.incoming.Used() }
+
+// Begin admits an unauthenticated call from an address. If whole is set, its request has arrived
+// too.
+func (h TestHooks) Begin(ctx context.Context, from net.IP, method string, whole bool) (context.Context, error) {
+	ctx, err := h.s.admitGRPC(peer.NewContext(ctx, &peer.Peer{Addr: &net.TCPAddr{IP: from}}), &tap.Info{FullMethodName: method})
+	if err == nil && whole {
+		err = h.s.requestArrived(ctx, ctx.Value(admissionKey{}).(*admission))
+	}
+	return ctx, err
+}
+
+// IsKnownNetwork reports whether an address is in a network with a recent login.
+func (h TestHooks) IsKnownNetwork(addr string) bool {
+	return h.s.knownNetworks.Has(netip.MustParseAddr(addr))
+}
+
+// Unread returns the bytes reserved for the unread responses of authenticated clients.
+func (h TestHooks) Unread() int { return h.s.unread.Used() }
+
+// Methods are the full names of Hizo's own methods that gRPC serves.
+func (h TestHooks) Methods() (names []string) {
+	for name := range h.s.meters.calls {
+		if strings.HasPrefix(name, "/hizo.") {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// InvokeAsPage calls any unary method as the web page would, also those for which the page has no form.
+func (h TestHooks) InvokeAsPage(ctx context.Context, origin, method string, args, reply any, opts ...grpc.CallOption) error {
+	ctx = context.WithValue(gate.OverWeb(ctx, origin), admissionKey{}, &admission{authenticated: true})
+	return localConn{h.s}.Invoke(ctx, method, args, reply, opts...)
+}

@@ -1,0 +1,95 @@
+package audit
+
+import (
+	"bytes"
+
+	"google.golang.org/grpc"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/audit"
+	"github.com/hizo/hizo/fsm"
+)
+
+// exportChunk is the size of one message of an export, in bytes. Some messages are a little larger.
+const exportChunk = 128 << 10
+
+// chunks makes messages of an export's bytes.
+type chunks struct {
+	buf  bytes.Buffer
+	send func([]byte) error
+}
+
+func (c *chunks) Write(p []byte) (int, error) {
+	c.buf.Write(p)
+	if c.buf.Len() < exportChunk {
+		return len(p), nil
+	}
+	return len(p), c.flush()
+}
+
+func (c *chunks) flush() error {
+	if c.buf.Len() == 0 {
+		return nil
+	}
+	defer c.buf.Reset()
+	return c.send(bytes.Clone(c.buf.Bytes()))
+}
+
+// Export streams an export (docs/audit-format.md). The private parts of the records stay encrypted.
+func (s *Service) Export(req *hizov1.ExportRequest, stream grpc.ServerStreamingServer[hizov1.ExportChunk]) error {
+	if err := s.open.TryAcquire(); err != nil {
+		return err
+	}
+	defer s.open.Release()
+	export := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.AuditExport)}}
+	res, err := s.gate.Do(stream.Context(), export)
+	if err != nil {
+		return err
+	}
+	from, to := req.GetFrom(), req.GetTo()
+	if to == 0 {
+		newest, ok := res.Store.LatestCheckpoint()
+		if !ok {
+			return apierror.NotFound("there is no signed checkpoint yet: try again in a few seconds, or name an end with --to")
+		}
+		to = newest.Size
+	}
+	if from > to && req.GetTo() == 0 {
+		return apierror.Invalid("from", "the newest checkpoint covers %d records, and record %d is asked for: if a checkpoint over more was seen, this log was rolled back, as by a restore from a backup", to, from)
+	}
+	if size := res.Store.AuditSize(); to > size || from > to {
+		return apierror.Invalid("to", "the log has %d records: --from and --to can't be higher", size)
+	}
+	part := cluster.Export{From: from, To: to}
+	if first := res.Store.AuditFirst(); from < first {
+		if from > 0 || to < first {
+			return prunedError(res.Store, from, "`hizo audit verify DIRECTORY` verifies the archive, and brings a --state up to date")
+		}
+		part.From, part.WithStart = first, true
+	}
+	out := &chunks{send: func(b []byte) error {
+		if _, err := s.gate.Recheck(stream.Context(), res, export); err != nil {
+			return err
+		}
+		return stream.Send(&hizov1.ExportChunk{Data: b})
+	}}
+	if err := part.Write(out, res.Store); err != nil {
+		return err
+	}
+	return out.flush()
+}
+
+// prunedError is the error for a record that the retention has dropped. next tells the client what to do.
+func prunedError(store *fsm.Store, seq uint64, next string) error {
+	first, since := store.AuditFirst(), ""
+	for rec, err := range store.AuditRecords(first, first+1) {
+		if err == nil {
+			since = " (" + audit.TimeText(rec.Time) + ")"
+		}
+	}
+	return apierror.NotFound("record %d is only in the archive, the nodes have the records from %d%s on: %s", seq, first, since, next)
+}

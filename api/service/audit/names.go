@@ -1,0 +1,294 @@
+package audit
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// This file rejects queries with a mistyped name, because an empty result would read as "nobody". A
+// name is valid if the state or a record of any time has it.
+
+// maxCandidates bounds the names of one kind among which the nearest is sought.
+const maxCandidates = 10_000
+
+// auditSynonyms has the audit log's words for those that other tools use.
+var auditSynonyms = map[string][]string{
+	"read": {"reveal", "inject"}, "get": {"reveal", "inject"}, "export": {"reveal", "audit.export"}, "run": {"inject"},
+	"write": {"put"}, "set": {"put"}, "update": {"put"}, "logout": {"token.revoke"}, "seal": {"open"},
+	"refused": {"denied"}, "rejected": {"denied"}, "forbidden": {"denied"}, "deny": {"denied"},
+	"ok": {"allowed"}, "granted": {"allowed"}, "permitted": {"allowed"}, "success": {"allowed"}, "error": {"failed"},
+}
+
+// maxTypos is by how many bytes a mistyped name differs from a known one at most.
+const maxTypos = 2
+
+// unknownName is the refusal of a word, with the nearest known ones. It quotes only a synonym or a mistyped name, because any other
+// word may be a pasted value.
+func unknownName(filter, word string, known []string) *apierror.Error {
+	meant, typos := auditSynonyms[strings.ToLower(word)], 0
+	if len(meant) == 0 || !slices.Contains(known, meant[0]) {
+		meant, typos = name.Nearest(word, slices.Compact(slices.Sorted(slices.Values(known))))
+	}
+	next := "check its spelling"
+	if len(meant) > 0 {
+		next = name.DidYouMean(meant)
+	}
+	if typos > maxTypos {
+		return apierror.Invalid(filter, "no record has the %s that you named: %s", filter, next)
+	}
+	return apierror.Invalid(filter, "no record has the %s %q: %s", filter, word, next)
+}
+
+// checkWord is for filters with a fixed list of words.
+func checkWord(filter, word string, known ...string) error {
+	if word == "" || slices.Contains(known, word) {
+		return nil
+	}
+	return unknownName(filter, word, known)
+}
+
+// checkInLog refuses a word unless the query finds a record.
+func (q *auditRequest) checkInLog(filter, word string, query fsm.AuditQuery, known func() []string) error {
+	for _, err := range auditquery.FindRecords(q.ctx, q.Store, query, 0, 0, 0) {
+		return err
+	}
+	refusal := unknownName(filter, word, known())
+	gap, err := q.prunedGap()
+	if gap != nil {
+		refusal.Message += fmt.Sprintf(" (Records before %s are only in the archive.)", request.FormatTime(gap.FirstUnixMs))
+	}
+	return cmp.Or(err, error(refusal))
+}
+
+func (q *auditRequest) checkSearch(req *hizov1.SearchRequest, actions []string) error {
+	for _, action := range actions {
+		if !slices.Contains(recordedActions(), action) {
+			if err := q.checkInLog("action", action, fsm.AuditQuery{Actions: []string{action}}, recordedActions); err != nil {
+				return err
+			}
+		}
+	}
+	return cmp.Or(
+		checkWord("decision", req.Decision, "allowed", "denied", "failed"),
+		q.checkPrincipal(req.Principal),
+		q.checkResource(req.Resource),
+		q.checkPipeline(req.AsPipeline),
+	)
+}
+
+func (q *auditRequest) isPrincipal(principal string) (ok bool) {
+	switch kind, who, _ := strings.Cut(principal, "/"); kind {
+	case "user":
+		_, ok = q.Store.User(who)
+	case "workload":
+		_, ok = q.Store.Workload(who)
+	case "node":
+		_, ok = q.Store.Member(who)
+	}
+	return ok || principal == "anonymous"
+}
+
+func (q *auditRequest) checkPrincipal(principal string) error {
+	if principal == "" || q.isPrincipal(principal) {
+		return nil
+	}
+	return q.checkInLog("principal", principal, fsm.AuditQuery{Principals: []string{principal}}, func() (near []string) {
+		all := q.principals()
+		if strings.Contains(principal, "/") {
+			return all
+		}
+		byName := map[string][]string{} // the kind is missing, and its length must not count
+		for _, p := range all {
+			who := p[strings.IndexByte(p, '/')+1:]
+			byName[who] = append(byName[who], p)
+		}
+		names, _ := name.Nearest(principal, slices.Collect(maps.Keys(byName)))
+		for _, who := range names {
+			near = append(near, byName[who]...)
+		}
+		return near
+	})
+}
+
+func (q *auditRequest) principals() []string {
+	all := []string{"anonymous"}
+	for _, m := range q.Store.Members() {
+		all = append(all, "node/"+m.ID)
+	}
+	for _, u := range q.Store.UsersAfter("") {
+		if all = append(all, "user/"+u.Name); len(all) > maxCandidates {
+			break
+		}
+	}
+	for _, w := range q.Store.WorkloadsAfter("") {
+		if all = append(all, "workload/"+w.Name); len(all) > 2*maxCandidates {
+			break
+		}
+	}
+	return all
+}
+
+// hasValues reports whether the state has a secret, a lease role or a pipeline of this name.
+func (q *auditRequest) hasValues(resource string) bool {
+	vault, path, _ := strings.Cut(resource, "/")
+	_, isSecret := q.Store.Secret(vault, path)
+	_, isRole := q.Store.LeaseRole(vault, path)
+	_, isPipeline := q.Store.Pipeline(vault, path)
+	return isSecret || isRole || isPipeline
+}
+
+// resourcesNear names what has values, in the vault that is nearest to that of a resource.
+func (q *auditRequest) resourcesNear(resource string) (all []string) {
+	if _, rest, ok := strings.Cut(resource, "://"); ok || strings.ContainsAny(resource, "#@*") { // a reference or a pattern
+		rest = cmp.Or(rest, resource)
+		rest = rest[:strings.IndexAny(rest+"#", "#@*")]
+		_, isVault := q.Store.Vault(strings.TrimSuffix(rest, "/"))
+		if _, err := name.ParseResource(strings.TrimSuffix(rest, "/")); err == nil || isVault { // and not a part of a pasted value
+			return []string{rest}
+		}
+	}
+	var vaults []string
+	for _, v := range q.Store.Vaults() {
+		vaults = append(vaults, v.Name)
+	}
+	vault, _, _ := strings.Cut(resource, "/")
+	if vaults, _ = name.Nearest(vault, vaults); len(vaults) == 0 {
+		return nil
+	}
+	vault = vaults[0]
+	for _, s := range q.Store.Secrets(vault, "", "", maxCandidates) {
+		all = append(all, vault+"/"+s.Path)
+	}
+	for _, p := range q.Store.Pipelines(vault, "", maxCandidates) {
+		all = append(all, vault+"/"+p.Name)
+	}
+	for _, r := range q.Store.LeaseRolesAfter(vault, "") {
+		all = append(all, vault+"/"+r.Name)
+	}
+	return all
+}
+
+func (q *auditRequest) checkResource(resource string) error {
+	vault, path, _ := strings.Cut(resource, "/")
+	_, isVault := q.Store.Vault(vault)
+	isFolder := isVault && (path == "" || strings.HasSuffix(path, "/") && len(q.Store.Secrets(vault, path, "", 1)) > 0)
+	if resource == "" || resource == "cluster" || isFolder || q.Store.Index(fsm.ObjUpstream(vault, path)) != 0 || q.hasValues(resource) || q.isPrincipal(resource) {
+		return nil
+	}
+	return q.checkInLog("resource", resource, fsm.AuditQuery{Resources: []string{resource}}, func() []string {
+		if vault == "user" || vault == "workload" || vault == "node" {
+			return q.principals()
+		}
+		return q.resourcesNear(resource)
+	})
+}
+
+func (q *auditRequest) checkPipeline(pipeline string) error {
+	vault, path, _ := strings.Cut(pipeline, "/")
+	if _, ok := q.Store.Pipeline(vault, path); ok || pipeline == "" {
+		return nil
+	}
+	for _, err := range auditquery.FindRecords(q.ctx, q.Store, fsm.AuditQuery{Resources: []string{pipeline}, Actions: []string{string(policy.PipelineDelete)}, Where: auditquery.Succeeded}, 0, 0, 0) {
+		return err
+	}
+	tried := fsm.AuditQuery{Where: func(rec fsm.AuditRecord) bool { return gate.ActedAs(rec.Detail) == pipeline }}
+	return q.checkInLog("pipeline", pipeline, tried, func() (all []string) {
+		for _, p := range q.Store.Pipelines("", "", maxCandidates) {
+			all = append(all, p.Vault+"/"+p.Name)
+		}
+		return all
+	})
+}
+
+func (q *auditRequest) checkWho(req *hizov1.WhoRequest) error {
+	if !q.hasValues(req.Resource) {
+		vault, upstream, _ := strings.Cut(req.Resource, "/")
+		if u, ok := q.Store.Upstream(vault, upstream); ok {
+			return apierror.Invalid("resource", "%s is an upstream: ask about its credential, %s/%s", req.Resource, vault, cmp.Or(u.LeaseRole, u.Secret))
+		}
+		// A request that failed with the same typing mistake does not make the name valid.
+		existed := fsm.AuditQuery{Resources: []string{req.Resource}, Where: auditquery.Succeeded, Actions: append(auditquery.ReleaseActions(),
+			string(policy.Put), string(policy.Destroy), string(policy.PipelineDelete), string(policy.LeaseRoleDelete))}
+		if err := q.checkInLog("resource", req.Resource, existed, func() []string { return q.resourcesNear(req.Resource) }); err != nil {
+			return err
+		}
+	}
+	vault, path, _ := strings.Cut(req.Resource, "/")
+	switch head, ok := q.Store.Secret(vault, path); {
+	case req.Version != 0 && !ok:
+		return apierror.Invalid("version", "%s is no secret, and only secrets have versions: ask without a version", req.Resource)
+	case req.Version != 0 && req.Version >= head.Next:
+		return apierror.Invalid("version", "%s has no version %d: its newest is %d", req.Resource, req.Version, head.Next-1)
+	}
+	for _, how := range req.How {
+		if ways := append(slices.Collect(maps.Values(auditquery.ReleaseKinds)), auditquery.HowCompare); !slices.Contains(ways, how) {
+			return unknownName("way", how, ways)
+		}
+	}
+	return cmp.Or(q.checkPrincipal(req.Principal), q.checkField(vault, path, req.Field))
+}
+
+// checkField looks at the versions that can be read, the variables of a pipeline, and the fields that records name.
+func (q *auditRequest) checkField(vault, path, field string) error {
+	if field == "" {
+		return nil
+	}
+	a, err := q.recheck()
+	if err != nil {
+		return err
+	}
+	known := map[string]bool{}
+	for _, v := range slices.Backward(q.Store.Versions(vault, path)) {
+		if draft, err := a.Draft(fsm.Ref{Vault: vault, Path: path, Version: v.Number}); err == nil {
+			for _, f := range draft.Fields() {
+				known[f] = true
+			}
+			draft.Wipe()
+		}
+		if known[field] {
+			return nil
+		}
+	}
+	if _, ok := q.Store.LeaseRole(vault, path); ok {
+		known[name.LeaseUsername], known[name.LeasePassword] = true, true
+	}
+	p, _ := q.Store.Pipeline(vault, path)
+	for _, v := range p.Variables {
+		if v.Reference == "" {
+			known[v.Name] = true
+		}
+	}
+	if known[field] {
+		return nil
+	}
+	named := fsm.AuditQuery{Resources: []string{vault + "/" + path}, Actions: auditquery.ReleaseActions(), Where: func(rec fsm.AuditRecord) bool {
+		have, _ := auditquery.ReleasedPart(rec.Detail)
+		return have == field && auditquery.IsRelease(rec)
+	}}
+	return q.checkInLog("field", field, named, func() []string { return slices.Collect(maps.Keys(known)) })
+}
+
+// recordedActions are the actions of policies, and those that no policy decides. The list only serves to point out mistyped
+// words: a search finds the records of an action that is missing here too.
+func recordedActions() []string {
+	all := strings.Fields(`access.approve access.enrol approve authenticate authorise backup backup.drop clock.jump cluster.clean-up
+		cluster.unseal genesis join keys.retire lease.admin lease.drop level.raise login operators.commit recover remove restore
+		root.rotate rotation.apply rotation.fail rotation.give-up rotation.grace rotation.promote rotation.retire rotation.stage
+		rotation.verify share.release unseal audit.prune sink.enact sink.open sink.skip`)
+	for _, a := range policy.Actions() {
+		all = append(all, string(a))
+	}
+	return all
+}

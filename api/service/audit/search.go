@@ -1,0 +1,196 @@
+package audit
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster/audit"
+	"github.com/hizo/hizo/fsm"
+)
+
+// pagedRequest is a request of Search, Who or What, without its limit and continuation.
+type pagedRequest interface {
+	proto.Message
+	GetSinceUnixMs() int64
+	GetUntilUnixMs() int64
+	GetBefore() uint64
+}
+
+// auditRequest is one call of Search, Who or What. All pages of a query share the audit record of
+// the first.
+type auditRequest struct {
+	*gate.Result
+	ctx  context.Context
+	gate *gate.Gate
+	call gate.Call
+	req  pagedRequest
+}
+
+// clientClockAhead is how far in the cluster's future a query may begin.
+const clientClockAhead = 5 * time.Minute
+
+// beginRequest authorizes and records a query. filters are the texts of its request.
+func (s *Service) beginRequest(ctx context.Context, action policy.Action, detail string, req pagedRequest, continuation []byte, filters ...string) (*auditRequest, error) {
+	if slices.ContainsFunc(filters, func(text string) bool { return len(text) > name.MaxVault+1+name.MaxPath }) {
+		return nil, apierror.Invalid("filter", "no record has so long a text")
+	}
+	if until := req.GetUntilUnixMs(); until != 0 && req.GetSinceUnixMs() >= until {
+		return nil, apierror.Invalid("until_unix_ms", "no time lies between since and until: until must be later, and a day stands for its beginning")
+	}
+	call := gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}, Detail: detail}
+	res, err := s.gate.Continue(ctx, call, req, continuation)
+	if since := req.GetSinceUnixMs(); err == nil && since > res.Now+clientClockAhead.Milliseconds() {
+		if spans, failed := res.Store.AuditSpans(since, 0); failed == nil && len(spans) == 0 { // a wrong clock may have dated records so
+			err = apierror.Invalid("since_unix_ms", "%s is in the future: the cluster's time is %s", request.FormatTime(since), request.FormatTime(res.Now))
+		}
+	}
+	return &auditRequest{Result: res, ctx: ctx, gate: s.gate, call: call, req: req}, err
+}
+
+func (q *auditRequest) recheck() (*gate.Attempt, error) {
+	return q.gate.Recheck(q.ctx, q.Result, &q.call)
+}
+
+// records yields what a query finds in the time range of the query, from the beginning of the page
+// on, newest first.
+func (q *auditRequest) records(query fsm.AuditQuery) iter.Seq2[fsm.AuditRecord, error] {
+	return auditquery.FindRecords(q.ctx, q.Store, query, q.req.GetSinceUnixMs(), q.req.GetUntilUnixMs(), q.req.GetBefore())
+}
+
+// fillResultPage converts records to rows until the page is full or SearchBudget is used up. row
+// returns nil to leave a record out. The next page begins below next; 0: there is none.
+func fillResultPage[R proto.Message](l *request.Limits, asked uint32, records iter.Seq2[fsm.AuditRecord, error], row func(fsm.AuditRecord) (R, error)) (rows []R, next uint64, err error) {
+	limit, err := l.PageSize(asked)
+	if err != nil {
+		return nil, 0, err
+	}
+	budget, page := auditquery.SearchBudget, l.NewPage(limit)
+	for rec, err := range records {
+		if err != nil {
+			return nil, 0, err
+		}
+		r, err := row(rec)
+		if err != nil {
+			return nil, 0, err
+		}
+		if r.ProtoReflect().IsValid() {
+			if !page.Add(proto.Size(r)) {
+				return rows, rec.Seq + 1, nil
+			}
+			rows = append(rows, r)
+		}
+		if budget--; budget == 0 || len(rows) == limit {
+			return rows, rec.Seq, nil
+		}
+	}
+	return rows, 0, nil
+}
+
+// finish checks the caller's rights again, and returns what every page ends with. By now the request must name the next page.
+func (q *auditRequest) finish() (continuation []byte, gap *hizov1.AuditGap, err error) {
+	if _, err := q.recheck(); err != nil {
+		return nil, nil, err
+	}
+	if gap, err = q.prunedGap(); err != nil {
+		return nil, nil, err
+	}
+	if q.req.GetSinceUnixMs() > gap.GetFirstUnixMs() {
+		gap = nil
+	}
+	if q.req.GetBefore() != 0 {
+		continuation, err = q.Continuation(q.req)
+	}
+	return continuation, gap, err
+}
+
+// prunedGap says where the records of the nodes begin. It is nil if none were pruned.
+func (q *auditRequest) prunedGap() (*hizov1.AuditGap, error) {
+	first := q.Store.AuditFirst()
+	if first == 0 {
+		return nil, nil
+	}
+	for rec, err := range q.Store.AuditRecordsBackward(first, min(first+1, q.Store.AuditSize())) {
+		return &hizov1.AuditGap{FirstSequence: first, FirstUnixMs: rec.Time}, err
+	}
+	return nil, apierror.New(hizov1.ReasonSuperseded) // pruned just now
+}
+
+// Search returns the records that match all filters, newest first.
+func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hizov1.SearchResponse, error) {
+	req := proto.CloneOf(asked)
+	req.Limit, req.Continuation = 0, nil
+	q, err := s.beginRequest(ctx, policy.AuditRead, "search", req, asked.GetContinuation(), req.Principal, req.Resource, req.Action, req.Decision, req.Claim, req.AsPipeline)
+	if err != nil {
+		return nil, err
+	}
+	query := fsm.AuditQuery{
+		Principals: ifGiven(req.Principal), Resources: ifGiven(req.Resource),
+		Actions: strings.FieldsFunc(req.Action, func(r rune) bool { return r == ',' }),
+		Where: func(rec fsm.AuditRecord) bool {
+			return (req.Decision == "" || req.Decision == audit.DecisionText(uint8(rec.Decision))) &&
+				(req.AsPipeline == "" || req.AsPipeline == gate.ActedAs(rec.Detail))
+		},
+	}
+	if req.Before == 0 {
+		if err := q.checkSearch(req, query.Actions); err != nil {
+			return nil, err
+		}
+	}
+	out, size := &hizov1.SearchResponse{}, q.Store.AuditSize()
+	out.Records, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), q.records(query), func(rec fsm.AuditRecord) (*hizov1.AuditRecord, error) {
+		if req.ReleasesAndRefusals && !releaseOrRefusal(rec) || !hasClaim(q.Result, rec, req.Claim) {
+			return nil, nil
+		}
+		return s.recordToProto(q.Result, rec), nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	from, to := max(out.NextBefore, q.Store.AuditFirst()), min(cmp.Or(req.Before, size), size)
+	out.LeftOut = new(to - min(to, from+uint64(len(out.Records))))
+	for rec, err := range q.Store.AuditRecordsBackward(min(from, size), min(from+1, size)) {
+		if err == nil { // or it was pruned just now
+			out.ReachedUnixMs = &rec.Time
+		}
+	}
+	req.Before = out.NextBefore
+	if out.Continuation, out.Gap, err = q.finish(); err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func releaseOrRefusal(rec fsm.AuditRecord) bool {
+	return !auditquery.Succeeded(rec) || auditquery.ReleaseKinds[rec.Action] != "" && auditquery.IsRelease(rec)
+}
+
+func ifGiven(filter string) []string {
+	if filter == "" {
+		return nil
+	}
+	return []string{filter}
+}
+
+// hasClaim reports whether a record shows a claim, given as NAME=VALUE. Every record has the claim "".
+func hasClaim(res *gate.Result, rec fsm.AuditRecord, claim string) bool {
+	if claim == "" {
+		return true
+	}
+	key, want, _ := strings.Cut(claim, "=")
+	part, err := res.ReadPrivate(rec)
+	have, ok := part.Claims["claim."+key]
+	return err == nil && ok && have == want
+}

@@ -1,0 +1,218 @@
+package audit
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// longestLogin is how long before a request its login can have been.
+const longestLogin = 24 * time.Hour
+
+// What lists the values that a principal got, each once in a page.
+func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.WhatResponse, error) {
+	req := proto.CloneOf(asked)
+	req.Limit, req.Continuation = 0, nil
+	if req.Principal == "" || strings.HasSuffix(req.Principal, "/") {
+		return nil, apierror.Invalid("principal", "name a principal: user/NAME or workload/NAME")
+	}
+	action := policy.AuditReleases
+	if req.Claim != "" { // claims are in the private part of records
+		action = policy.AuditRead
+	}
+	detail := "what somebody got" // without a text that may be a pasted value
+	if kind, _, _ := strings.Cut(req.Principal, "/"); kind == "user" || kind == "workload" || kind == "node" {
+		detail = fmt.Sprintf("what %+.100q got", req.Principal)
+	}
+	q, err := s.beginRequest(ctx, action, detail, req, asked.GetContinuation(), req.Principal, req.Claim)
+	if err == nil && req.Before == 0 {
+		err = q.checkPrincipal(req.Principal)
+	}
+	if err != nil {
+		return nil, err
+	}
+	tokens, err := q.tokensWithClaim(req)
+	if err != nil {
+		return nil, err
+	}
+	query := fsm.AuditQuery{
+		Principals: []string{req.Principal}, Where: auditquery.IsRelease, Distinct: tokens == nil,
+		Actions: auditquery.ReleaseActions(auditquery.HowReveal, auditquery.HowInject, auditquery.HowOpen, auditquery.HowLease, auditquery.HowConnect, auditquery.HowCheck, auditquery.HowAdmin, auditquery.HowRotation),
+	}
+	since, until := q.timeOfLogins(tokens)
+	seen, out := map[string]bool{}, &hizov1.WhatResponse{}
+	out.Values, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), auditquery.FindRecords(q.ctx, q.Store, query, since, until, req.Before), func(rec fsm.AuditRecord) (*hizov1.ReceivedValue, error) {
+		r := auditquery.ParseRelease(rec)
+		if r == nil || r.How == auditquery.HowCompare {
+			return nil, nil
+		}
+		key := fmt.Sprintf("%s@%d#%s:%s", r.Resource, r.Version, r.Field, r.Id)
+		if seen[key] {
+			return nil, nil
+		}
+		if tokens != nil {
+			if part, err := q.ReadPrivate(rec); err == nil && tokens[part.Claims["token"]] == 0 { // in doubt, the job got it
+				return nil, nil
+			}
+		}
+		seen[key] = true
+		v := &hizov1.ReceivedValue{Key: key, Last: r}
+		switch {
+		case isLease(r):
+			v.State, v.Remedy, v.Why = leaseValidity(q.Store, r)
+		case r.How == auditquery.HowOpen:
+			v.State, v.Remedy, v.Why = "unknown", "replace", "a sealed value works until it is changed where it is checked"
+			if strings.HasPrefix(r.Field, auditquery.DetailIDToken) {
+				v.State, v.Remedy, v.Why = idTokenValidity(r, q.Now)
+			}
+		default:
+			v.State, v.Remedy, v.Why = versionValidity(q.Store, r, nil)
+		}
+		return v, nil
+	})
+	if err == nil {
+		err = q.markRetired(out.Values)
+	}
+	if err != nil {
+		return nil, err
+	}
+	req.Before = out.NextBefore
+	if out.Continuation, out.Gap, err = q.finish(); err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// timeOfLogins narrows the time range of the query to that in which some tokens can have been used.
+// It saves decrypting the other records.
+func (q *auditRequest) timeOfLogins(tokens map[string]int64) (since, until int64) {
+	since, until = q.req.GetSinceUnixMs(), q.req.GetUntilUnixMs()
+	if tokens == nil || q.Store.Index(fsm.ObjClock) != 0 { // after a correction, times do not tell the order
+		return since, until
+	}
+	times := slices.Collect(maps.Values(tokens))
+	end := slices.Max(times) + (longestLogin + time.Hour).Milliseconds() // the hour is for requests that outlast their token
+	return max(since, slices.Min(times)), min(cmp.Or(until, end), end)
+}
+
+// tokensWithClaim finds the logins that a request selects, with their times; nil: all. Only the record of a login has its claims.
+func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int64, error) {
+	if req.Claim == "" {
+		return nil, nil
+	}
+	tokens, others := map[string]int64{}, map[string]bool{}
+	logins := fsm.AuditQuery{Principals: []string{req.Principal}, Actions: []string{"login"}, Where: auditquery.Succeeded}
+	for rec, err := range auditquery.FindRecords(q.ctx, q.Store, logins, max(0, req.SinceUnixMs-longestLogin.Milliseconds()), req.UntilUnixMs, 0) {
+		if err != nil {
+			return nil, err
+		}
+		part, _ := q.ReadPrivate(rec) // an unreadable part has no claims
+		for key, value := range part.Claims {
+			if claim, ok := strings.CutPrefix(key+"="+value, "claim."); ok && claim == req.Claim {
+				tokens[part.Claims["token"]] = rec.Time
+			} else if ok && len(others) < maxCandidates {
+				others[claim] = true
+			}
+		}
+	}
+	if len(tokens) == 0 {
+		refusal := unknownName("claim", req.Claim, slices.Collect(maps.Keys(others)))
+		refusal.Message = "for this principal and time, " + refusal.Message
+		return nil, refusal
+	}
+	return tokens, nil
+}
+
+// markRetired judges the versions of unknown state again, by the rotations in the time range of the
+// query or later. One search serves the whole page, because each search reads the index of all that
+// time.
+func (q *auditRequest) markRetired(values []*hizov1.ReceivedValue) error {
+	open, retired := []*hizov1.ReceivedValue{}, map[string][]uint32{}
+	for _, v := range values {
+		if v.State == "unknown" && !isLease(v.Last) && v.Last.How != auditquery.HowOpen {
+			open, retired[v.Last.Resource] = append(open, v), nil
+		}
+	}
+	if len(open) == 0 {
+		return nil
+	}
+	query := fsm.AuditQuery{Resources: slices.Collect(maps.Keys(retired)), Actions: []string{"rotation.retire"}, Where: auditquery.Succeeded}
+	for rec, err := range auditquery.FindRecords(q.ctx, q.Store, query, q.req.GetSinceUnixMs(), 0, 0) {
+		if err != nil {
+			return err
+		}
+		retired[rec.Resource] = append(retired[rec.Resource], rec.Version)
+	}
+	for _, v := range open {
+		v.State, v.Remedy, v.Why = versionValidity(q.Store, v.Last, retired[v.Last.Resource])
+	}
+	return nil
+}
+
+// versionValidity judges by what has happened to a version. It never compares values: a caller could store a guess and ask.
+func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (state, remedy, why string) {
+	vault, path, _ := strings.Cut(r.Resource, "/")
+	head, _ := store.Secret(vault, path)
+	rotation, rotates := store.Rotation(vault, path)
+	only := rotation.Options.Map()["field"]
+	untouched := only != "" && r.Field != "" && r.Field != only
+	if remedy = "replace"; rotates && !untouched {
+		remedy = "rotate"
+	}
+	switch {
+	case head.Rotating && rotation.Attempt.Old == r.Version && !untouched:
+		return "valid", "wait", "a rotation is under way and has not ended this version yet"
+	case head.Current == r.Version:
+		return "valid", remedy, "the current version"
+	case untouched:
+		return "unknown", remedy, "the rotation changes only the field " + only
+	case slices.Contains(retired, r.Version):
+		return "rotated", "", "fields that the rotation does not change are as before"
+	case slices.ContainsFunc(retired, func(v uint32) bool { return v > r.Version }):
+		return "unknown", "replace", "replaced by hand, and rotated later: that has ended it only if the account stayed the same"
+	}
+	return "unknown", remedy, "replaced or deleted by hand: its server or a newer version may still have the value"
+}
+
+// isLease reports whether a release is that of a lease, directly or through an upstream.
+func isLease(r *hizov1.Release) bool {
+	return r.How == auditquery.HowLease || (r.How == auditquery.HowConnect || r.How == auditquery.HowCheck) && r.Id != ""
+}
+
+func leaseValidity(store *fsm.Store, r *hizov1.Release) (state, remedy, why string) {
+	id, err := fsm.ParseLease(r.Id)
+	switch l, ok := store.Lease(id); {
+	case err != nil:
+		return "unknown", "replace", "the record names no lease"
+	case !ok:
+		return "ended", "", "the lease is over"
+	case l.State == fsm.LeaseDead:
+		return "unknown", "replace", "the user " + l.Username + " could not be dropped: see `hizo lease failed list`"
+	case l.State == fsm.LeaseRevoking:
+		return "valid", "wait", "the user " + l.Username + " is being dropped"
+	default:
+		return "valid", "revoke", "the user " + l.Username + ", until " + request.FormatTime(l.Expires)
+	}
+}
+
+// idTokenValidity judges a token by the longest lifetime, because the audience may have had another one at that time.
+func idTokenValidity(r *hizov1.Release, now int64) (state, remedy, why string) {
+	if now < r.GetTimeUnixMs()+grant.MaxIDTokenTTL*1000 {
+		return "unknown", "wait", "an ID token expires within an hour; sessions that it has opened end at its audience"
+	}
+	return "ended", "", "the ID token has expired; sessions that it has opened end at its audience"
+}

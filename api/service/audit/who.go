@@ -1,0 +1,96 @@
+package audit
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Who lists the releases of a secret, of a lease role's credentials, or of a pipeline's sealed values.
+func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.WhoResponse, error) {
+	req := proto.CloneOf(asked)
+	req.Limit, req.Continuation = 0, nil
+	of, err := name.ParseResource(req.Resource)
+	if err != nil {
+		return nil, err
+	}
+	detail := fmt.Sprint("who got ", of)
+	if req.Field != "" { // the response can show the names of fields
+		detail += ", one field" // not its name, which may be a pasted value
+	}
+	q, err := s.beginRequest(ctx, policy.AuditReleases, detail, req, asked.GetContinuation(), req.Field, req.Principal, strings.Join(req.How, ","))
+	if err == nil && req.Before == 0 {
+		err = q.checkWho(req)
+	}
+	if err != nil {
+		return nil, err
+	}
+	query := fsm.AuditQuery{
+		Resources:  []string{req.Resource, "cluster"}, // the second for backups
+		Principals: ifGiven(req.Principal), Actions: auditquery.ReleaseActions(req.How...),
+		Where: func(rec fsm.AuditRecord) bool {
+			if req.Version != 0 && rec.Version != 0 && rec.Version != req.Version {
+				return false
+			}
+			field, _ := auditquery.ReleasedPart(rec.Detail)
+			return (req.Field == "" || field == "" || field == req.Field) && auditquery.IsRelease(rec)
+		},
+	}
+	stored, out := storedSince(q.Store, of, req.Version), &hizov1.WhoResponse{}
+	out.Releases, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), q.records(query), func(rec fsm.AuditRecord) (*hizov1.Release, error) {
+		r := auditquery.ParseRelease(rec)
+		switch {
+		case r == nil, len(req.How) > 0 && !slices.Contains(req.How, r.How),
+			r.How == auditquery.HowBackup && rec.Time < stored, r.How != auditquery.HowBackup && req.Version != 0 && r.Version == 0:
+			return nil, nil
+		}
+		whole := s.recordToProto(q.Result, rec)
+		r.Resource, r.ClientAddress, r.Reason = req.Resource, whole.ClientAddress, whole.Reason
+		return r, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	if _, err := s.gate.Recheck(ctx, q.Result, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.AuditRead)}}); err != nil {
+		for _, r := range out.Releases {
+			r.ClientAddress, r.Reason = "", ""
+		}
+	}
+	req.Before = out.NextBefore
+	if out.Continuation, out.Gap, err = q.finish(); err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// storedSince returns the time from which on backups may hold a value; 0 if that is not known. The state never holds the
+// credential of a lease.
+func storedSince(store *fsm.Store, of name.Resource, version uint32) int64 {
+	versions := store.Versions(of.Vault, of.Path)
+	if _, ok := store.Pipeline(of.Vault, of.Path); ok && version == 0 {
+		return 0 // an earlier pipeline may have had the name
+	}
+	if _, ok := store.LeaseRole(of.Vault, of.Path); ok && len(versions) == 0 {
+		return math.MaxInt64
+	}
+	if store.Index(fsm.ObjClock) != 0 {
+		return 0 // after a correction, times do not tell the order
+	}
+	for _, v := range versions {
+		if v.Number == max(version, 1) {
+			return v.Created
+		}
+	}
+	return 0
+}

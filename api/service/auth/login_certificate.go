@@ -1,0 +1,63 @@
+package auth
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/x509"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/account"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/fsm"
+)
+
+// LoginCertificate logs in the owner of the key in the connection's client certificate. The state says whose key it is and until
+// when. The names and dates in the certificate do not matter.
+func (s *Service) LoginCertificate(ctx context.Context, req *hizov1.LoginCertificateRequest) (*hizov1.LoginResponse, error) {
+	ttl, err := request.ParseTTL(req.GetTtlSeconds(), gate.MaxTokenTTL)
+	if err != nil {
+		return nil, err
+	}
+	errNone := apierror.Newf(hizov1.ReasonUnauthenticated, "the connection has no client certificate: connect with one, or log in another way")
+	chain, ok := clientChain(ctx)
+	if !ok {
+		return nil, errNone
+	}
+	pkix, err := x509.MarshalPKIXPublicKey(chain[0].PublicKey)
+	if err != nil {
+		return nil, errNone
+	}
+	key := sha256.Sum256(pkix)
+	l := &gate.Login{
+		Account: name.Principal{Kind: name.KindUser}, Method: gate.MethodCertificate, TTL: ttl, Certificate: key[:],
+	}
+	l.Prove = func(_ context.Context, a *gate.Attempt) (bool, error) {
+		// The handshake also accepts SVIDs of other authorities, for LoginSPIFFE.
+		if account.VerifyClientCertificate(chain[0], a.Store, a.Now) != nil {
+			return false, errNone
+		}
+		object := fsm.ObjCertificate(key[:])
+		a.DependOn(object)
+		c, ok := a.Store.Certificate(key[:])
+		if !ok {
+			return false, nil
+		}
+		var err error
+		if l.Account, err = name.ParsePrincipal(c.Principal); err != nil {
+			return false, err
+		}
+		if c.Expires <= a.Now {
+			return false, nil
+		}
+		if err := a.VerifyMAC(c, c.MAC, object); err != nil {
+			return false, err
+		}
+		l.Until, l.CredentialEnd = c.Expires, c.Expires
+		a.DependOn(gate.ObjPrincipal(l.Account))
+		return a.Enabled(l.Account)
+	}
+	return s.gate.Login(ctx, l)
+}

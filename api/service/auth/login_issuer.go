@@ -1,0 +1,166 @@
+package auth
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"fmt"
+
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth/federation"
+	"github.com/hizo/hizo/api/auth/issuer"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/fsm"
+)
+
+// LoginToken logs a workload in by a token of an identity provider. An issuer that was put with "once" accepts each token one
+// time. Tokens of other issuers work until they expire, as the projected tokens of a pod must.
+func (s *Service) LoginToken(ctx context.Context, req *hizov1.LoginTokenRequest) (*hizov1.LoginResponse, error) {
+	client, err := clientKey(req.GetClientKey())
+	if err != nil {
+		return nil, err
+	}
+	e := &federation.Evidence{}
+	if len(req.GetToken()) > issuer.MaxToken {
+		return nil, apierror.Invalid("token", "a token has at most %d bytes", issuer.MaxToken)
+	}
+	if e.Token, err = issuer.Parse(req.GetToken()); err != nil {
+		return nil, apierror.Invalid("token", "not a signed JWT: it is cut, of another kind, or has claims that are ambiguous")
+	}
+	l, err := s.federatedLogin(gate.MethodOIDC, e, req.GetWorkload(), req.GetTtlSeconds())
+	if err != nil {
+		return nil, err
+	}
+	l.Mutation = req
+	l.Spent = func(attempt *gate.Attempt) fsm.Code {
+		if l.Proof.Issuer.Once && attempt.Store.AssertionUsed(l.Proof.Assertion.ID[:]) {
+			return fsm.CodeUsed
+		}
+		return fsm.CodeOK
+	}
+	l.Body = func(_ *gate.Attempt, token fsm.Token) (fsm.Body, error) {
+		a := l.Proof.Assertion
+		return &fsm.Login{
+			Token: token, ClientKey: client, Assertion: a.ID[:], AssertionExpires: a.Expires.UnixMilli(),
+			AssertionIssued: a.Issued.UnixMilli(),
+		}, nil
+	}
+	return s.gate.Login(ctx, l)
+}
+
+// LoginSPIFFE logs a workload in by the X.509-SVID of its connection. TLS has proven the key for this connection, so nobody can
+// replay it.
+func (s *Service) LoginSPIFFE(ctx context.Context, req *hizov1.LoginSPIFFERequest) (*hizov1.LoginResponse, error) {
+	chain, ok := clientChain(ctx)
+	if !ok {
+		return nil, apierror.Newf(hizov1.ReasonUnauthenticated, "the connection has no client certificate: connect with an X.509-SVID, or log in another way")
+	}
+	l, err := s.federatedLogin(gate.MethodSPIFFE, &federation.Evidence{Chain: chain}, req.GetWorkload(), req.GetTtlSeconds())
+	if err != nil {
+		return nil, err
+	}
+	return s.gate.Login(ctx, l)
+}
+
+// federatedLogin is a login whose account follows from what an identity provider says.
+func (s *Service) federatedLogin(method string, e *federation.Evidence, asked string, seconds int64) (*gate.Login, error) {
+	if asked != "" {
+		if _, err := name.Workload(asked); err != nil {
+			return nil, err
+		}
+	}
+	ttl, err := request.ParseTTL(seconds, gate.MaxTokenTTL)
+	if err != nil {
+		return nil, err
+	}
+	l := &gate.Login{Account: name.Principal{Kind: name.KindWorkload, Name: asked}, Method: method, TTL: ttl}
+	l.Prove = func(ctx context.Context, a *gate.Attempt) (bool, error) {
+		l.Proof, l.Refusal, l.Account.Name = nil, "", asked // an earlier attempt may have found another one
+		a.DependOn(fsm.ObjIssuers)
+		a.DependOn(fsm.ObjClaimBindings)
+		trust, err := s.federation.Load(federation.State{Store: a.Store, Verify: a.VerifyMAC})
+		if err != nil {
+			return false, err
+		}
+		found, err := trust.Prove(ctx, e, asked, a.Now)
+		l.Claims = shownClaims(e, found)
+		if why, ok := issuer.Reason(err); ok {
+			l.Refusal = string(why)
+			return false, nil
+		}
+		if err != nil {
+			return false, err
+		}
+		if found.Issuer.Kind == issuer.SPIFFE {
+			l.Method = gate.MethodSPIFFE
+		}
+		l.Proof, l.Account.Name = found, found.Binding.Workload
+		l.Until = a.Now + found.Binding.MaxTTL
+		if e.Token == nil {
+			l.Until = min(l.Until, found.Assertion.Expires.UnixMilli())
+		}
+		a.DependOn(gate.ObjPrincipal(l.Account))
+		enabled, err := a.Enabled(l.Account)
+		if !enabled {
+			l.Refusal = "the workload is disabled"
+		}
+		return enabled, err
+	}
+	return l, nil
+}
+
+// maxUnverified bounds text that anybody can write into the audit log, in bytes.
+const maxUnverified = 64
+
+// unverified returns text that nobody has vouched for as an audit record shows it. Longer text is a
+// hash, by which it can be recognized.
+func unverified(text string) string {
+	if len(text) <= maxUnverified {
+		return text
+	}
+	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(text)))
+}
+
+// shownClaims are the claims in the private part of a login's record: those that decided, or after a failure, those that say who
+// the machine claimed to be.
+func shownClaims(e *federation.Evidence, p *federation.Proof) map[string]string {
+	out := make(map[string]string)
+	switch {
+	case p != nil && p.Binding != nil:
+		out["issuer"], out["binding"] = p.Issuer.Name, p.Binding.Name
+		for _, c := range p.Claims {
+			out["claim."+c.Name] = request.Truncate(c.Value, request.MaxClaimBytes)
+		}
+	case p != nil && p.Assertion != nil:
+		out["issuer"] = p.Issuer.Name
+		out["claim.iss"], out["claim.sub"] = request.Truncate(p.Assertion.Claims["iss"], request.MaxClaimBytes), request.Truncate(p.Assertion.Claims["sub"], request.MaxClaimBytes)
+	case e.Token != nil:
+		_, iss := e.Token.From()
+		out["unverified.iss"], out["unverified.sub"] = unverified(iss), unverified(e.Token.Subject())
+	default:
+		if id, ok := issuer.TrustDomain(e.Chain[0]); ok {
+			out["unverified.trust_domain"] = unverified(id)
+		}
+	}
+	return out
+}
+
+// clientChain returns the client certificates of the connection. The handshake has proven the key of the first one, and nothing
+// else.
+func clientChain(ctx context.Context) ([]*x509.Certificate, bool) {
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return nil, false
+	}
+	info, ok := p.AuthInfo.(credentials.TLSInfo)
+	if !ok || len(info.State.PeerCertificates) == 0 {
+		return nil, false
+	}
+	return info.State.PeerCertificates, true
+}

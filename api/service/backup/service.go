@@ -1,0 +1,103 @@
+// Package backup implements BackupService, which creates and lists backups on request.
+// cluster/backup has the format and the schedule.
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster/backup/scheduler"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Scheduler makes backups and lists them. Backups are encrypted to the operators' shares, so nobody can read one without them.
+type Scheduler interface {
+	Create(ctx context.Context) (fsm.Backup, error)
+	List(ctx context.Context) ([]scheduler.Stored, error)
+	Destination() string
+}
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	Gate      *gate.Gate
+	Limits    *request.Limits
+	Scheduler Scheduler // nil: no backup destination is configured
+}
+
+// Service implements hizov1.BackupServiceServer.
+type Service struct {
+	hizov1.UnimplementedBackupServiceServer
+	gate    *gate.Gate
+	limits  *request.Limits
+	backups Scheduler // nil: no destination is configured
+}
+
+// New returns the service.
+func New(c Config) *Service {
+	return &Service{gate: c.Gate, limits: c.Limits, backups: c.Scheduler}
+}
+
+var errNoDestination = apierror.Newf(hizov1.ReasonInvalid, "this node has no backup destination: set backup.directory or backup.s3 in the configuration of every node")
+
+// CreateBackup makes a backup. One audit record says who asked for it, and a second one that it was made.
+func (s *Service) CreateBackup(ctx context.Context, _ *hizov1.CreateBackupRequest) (*hizov1.Backup, error) {
+	if err := s.authorize(ctx, policy.BackupCreate); err != nil {
+		return nil, err
+	}
+	made, err := s.backups.Create(ctx)
+	if err != nil {
+		return nil, destinationError(err)
+	}
+	return &hizov1.Backup{
+		Name: made.Name, CreatedUnixMs: made.Time, AuditRecords: made.Records, Index: made.Index, Sha256: made.Digest, Place: s.backups.Destination(),
+	}, nil
+}
+
+// ListBackups lists the backups. What it says of each comes from the backup's file. It verifies nothing of that.
+func (s *Service) ListBackups(ctx context.Context, req *hizov1.ListBackupsRequest) (*hizov1.ListBackupsResponse, error) {
+	if err := s.authorize(ctx, policy.BackupList); err != nil {
+		return nil, err
+	}
+	list, err := s.backups.List(ctx)
+	if err != nil {
+		return nil, destinationError(err)
+	}
+	newestFirst := request.SortedAfter(list, req.GetAfter(), func(k scheduler.Stored) string {
+		return fmt.Sprintf("%019d %s", math.MaxInt64-max(k.Header.Created, 0), k.Name)
+	})
+	items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), newestFirst, func(k scheduler.Stored) *hizov1.Backup {
+		b := &hizov1.Backup{
+			Name: k.Name, Size: k.Size, CreatedUnixMs: k.Header.Created, AuditRecords: k.Header.Records, Index: k.Header.Index,
+			Cluster: k.Header.Cluster, OperatorsNeeded: uint32(k.Header.Threshold), Operators: uint32(k.Header.Operators),
+		}
+		if k.Err != nil {
+			b.Problem = k.Err.Error()
+		}
+		return b
+	})
+	return &hizov1.ListBackupsResponse{Backups: items, Place: s.backups.Destination(), Next: next}, nil
+}
+
+// destinationError tells the client why the backup destination failed.
+func destinationError(err error) error {
+	if failure, ok := errors.AsType[*scheduler.DestinationError](err); ok {
+		return apierror.Newf(hizov1.ReasonTarget, "%s", failure.Error())
+	}
+	return err
+}
+
+// authorize authorizes and records a call.
+func (s *Service) authorize(ctx context.Context, action policy.Action) error {
+	_, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}})
+	if err == nil && s.backups == nil {
+		return errNoDestination
+	}
+	return err
+}

@@ -1,0 +1,69 @@
+package cluster
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/account"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/fsm"
+)
+
+// createFirstLink stores the link of the first SecurityEngineer, and returns its code. Init has to return the shares whatever happens here,
+// so a failure only gives "".
+func (s *Service) createFirstLink(ctx context.Context) string {
+	code := auth.NewToken(auth.LinkCode)
+	hash := code.Hash()
+	err := s.gate.Ceremony(ctx, func(a *gate.Attempt) (fsm.Body, []fsm.Audit, error) {
+		link, err := account.FinishLink(a, fsm.Link{Hash: hash[:], Uses: fsm.LinkPasskey | fsm.LinkAccount, By: "cluster init"})
+		return link, []fsm.Audit{{Action: string(policy.LinkCreate), Resource: "cluster", Detail: account.LinkDetail(*link) + " for the first user, by cluster init"}}, err
+	})
+	if err != nil {
+		s.log.Warn("the first one-time link could not be made", "error", err)
+		return ""
+	}
+	return code.Reveal()
+}
+
+// approveLink takes an operator's approval of a link for the only SecurityEngineer. The approval covers the user's name.
+func approveLink(a *gate.Attempt, who cluster.ShareHolder, req *hizov1.ApproveAccessRequest, out *hizov1.ApproveAccessResponse) (fsm.Body, []fsm.Audit, error) {
+	p, err := request.ParseUser(req.GetLinkFor())
+	if err != nil {
+		return nil, nil, err
+	}
+	hash := req.GetCodeHash()
+	if l, ok := a.Store.Link(hash); ok && l.User == p.Name { // a retry, or more operators than it takes
+		out.Have, out.ExpiresUnix = out.GetNeed(), l.Expires/1000
+		return nil, nil, nil
+	}
+	for _, u := range a.Store.Users() {
+		engineer := slices.ContainsFunc(a.Store.Roles(fsm.ObjUser(u.Name)), func(b fsm.RoleBinding) bool { return b.Role == policy.SecurityEngineer })
+		if engineer && !u.Disabled && u.Name != p.Name {
+			return nil, nil, apierror.Conflict("the SecurityEngineer %s can make this link: `hizo user link %s`. If nobody can log in, see `hizo cluster recover-access`", u.Name, p.Name)
+		}
+	}
+	approved := sha256.Sum256(slices.Concat([]byte("hizo/link-approval/v1"), hash, []byte(p.Name)))
+	body, err := addApproval(a, who, approved[:], out)
+	if err != nil {
+		return nil, nil, err
+	}
+	audits := []fsm.Audit{{
+		Action: actionApproveAccess, Resource: p.String(),
+		Detail: fmt.Sprintf("operator=%d link=%x approvals=%d needed=%d", who.Operator, hash[:8], out.GetHave(), out.GetNeed()),
+	}}
+	if len(body.Operators) == 0 {
+		return body, audits, nil
+	}
+	link, err := account.FinishLink(a, fsm.Link{Hash: hash, User: p.Name, Uses: fsm.LinkPasskey | fsm.LinkAccount, By: gate.OperatorsText(body.Operators)})
+	out.ExpiresUnix = link.Expires / 1000
+	audits = append(audits, fsm.Audit{Action: string(policy.LinkCreate), Resource: p.String(), Detail: account.LinkDetail(*link) + " by " + link.By})
+	return &fsm.LinkApprove{Approvals: body.Approvals, MAC: body.MAC, Link: *link}, audits, err
+}

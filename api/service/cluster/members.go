@@ -1,0 +1,339 @@
+package cluster
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Bounds of the membership settings.
+const (
+	maxStabilize = time.Hour
+	minCleanUp   = 30 * time.Second // restarts are shorter, upgrades may be longer: docs/membership.md
+	maxCleanUp   = 366 * 24 * time.Hour
+
+	voteWait = 5 * time.Second // how long Promote and Demote wait for Raft's configuration to change
+)
+
+// Members lists the members.
+func (s *Service) Members(ctx context.Context, _ *hizov1.MembersRequest) (*hizov1.MembersResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.ClusterMembers)}}, func(*gate.Result) (*hizov1.MembersResponse, error) {
+		out := &hizov1.MembersResponse{}
+		if b, _ := s.node.Store().LastBackup(); b.Kept != 0 {
+			out.VerifiedBackupUnix = new(b.Kept / 1000)
+		}
+		st := s.node.Status()
+		for _, m := range st.Members {
+			out.Members = append(out.Members, memberOut(st, m))
+		}
+		return out, nil
+	})
+}
+
+func memberOut(st cluster.Status, m cluster.MemberStatus) *hizov1.Member {
+	return &hizov1.Member{
+		Id: m.ID, PeerAddr: m.PeerAddr, ClientAddr: m.ClientAddr, KeyFingerprint: keyFingerprint(m.Key),
+		SealKind: m.SealKind, Approved: m.Approved, Quarantined: m.Quarantined, Voter: m.Voter,
+		Leader: m.ID == st.Leader.ID, HoldsShare: m.HasShare, NonVoter: m.NonVoter, Level: m.Level,
+		SilentMs: m.Silent.Milliseconds(), AppliedIndex: m.AppliedIndex, BehindMs: m.Behind.Milliseconds(),
+	}
+}
+
+func keyFingerprint(pkix []byte) string {
+	sum := sha256.Sum256(pkix)
+	return hex.EncodeToString(sum[:])
+}
+
+// findMember describes one member after a change.
+func (s *Service) findMember(id string) (*hizov1.Member, error) {
+	st := s.node.Status()
+	for _, m := range st.Members {
+		if m.ID == id {
+			return memberOut(st, m), nil
+		}
+	}
+	return nil, apierror.New(hizov1.ReasonNotFound)
+}
+
+func onNode(action policy.Action, id string) gate.Subject {
+	return gate.OnIdentity(action, name.Principal{Kind: name.KindNode, Name: id})
+}
+
+// CreateJoinToken makes a token by which the node with one key may ask to join.
+func (s *Service) CreateJoinToken(ctx context.Context, req *hizov1.JoinTokenRequest) (*hizov1.JoinTokenResponse, error) {
+	if _, err := name.Node(req.GetNode()); err != nil {
+		return nil, err
+	}
+	var fingerprint [32]byte
+	raw, err := hex.DecodeString(req.GetKeyFingerprint())
+	if err != nil || len(raw) != len(fingerprint) {
+		return nil, apierror.Invalid("key_fingerprint", "send the 64 hex digits of the joining node's key: its data directory holds them in the file identity")
+	}
+	copy(fingerprint[:], raw)
+	ttl, err := request.ParseTTL(req.GetTtlSeconds(), 7*24*time.Hour)
+	if err != nil {
+		return nil, err
+	}
+	t := onNode(policy.ClusterJoinToken, req.GetNode())
+	t.Detail = "key " + hex.EncodeToString(raw)
+	if req.GetNonVoter() {
+		t.Detail += ", no vote"
+	}
+	var text string
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{t},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			var body fsm.JoinTokenPut
+			if _, there := a.Store.Member(req.GetNode()); there {
+				return nil, apierror.Conflict("%s is a member: if it is to be replaced, because its disk or its HSM is gone, `hizo cluster remove %s` first", req.GetNode(), req.GetNode())
+			}
+			var err error
+			text, body, err = s.node.Roster().NewJoinToken(req.GetNode(), fingerprint, ttl, req.GetNonVoter())
+			return &body, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	if res.Duplicate { // the token of the first try is not stored
+		return nil, apierror.New(hizov1.ReasonAnswerLost)
+	}
+	return &hizov1.JoinTokenResponse{Token: text, ExpiresUnix: (res.Now + ttl.Milliseconds()) / 1000}, nil
+}
+
+// Approve lets a member hold a share of the cluster's keys. The request names the member's key. With the name alone, it would
+// approve any other node that has joined under this name meanwhile.
+func (s *Service) Approve(ctx context.Context, req *hizov1.ApproveRequest) (*hizov1.Member, error) {
+	if _, err := name.Node(req.GetNode()); err != nil {
+		return nil, err
+	}
+	want := strings.ToLower(req.GetKeyFingerprint())
+	if raw, err := hex.DecodeString(want); err != nil || len(raw) != sha256.Size {
+		return nil, apierror.Invalid("key_fingerprint", "name the key that is approved by its 64 hex digits: `hizo cluster members` shows it, the node's data directory holds it in the file identity")
+	}
+	_, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{onNode(policy.ClusterApprove, req.GetNode())},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			a.DependOn(fsm.ObjMember(req.GetNode()))
+			m, ok := a.Store.Member(req.GetNode())
+			if !ok {
+				return nil, apierror.NotFound("%s has not asked to join: start it with its join token first", req.GetNode())
+			}
+			if want != keyFingerprint(m.Key) {
+				return nil, apierror.Invalid("key_fingerprint", "the key of %s is %s, not the one given: find out which node this is before approving it", m.ID, keyFingerprint(m.Key))
+			}
+			body, err := s.node.Roster().ApproveBody(m.ID, m.Key)
+			return &body, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return s.findMember(req.GetNode())
+}
+
+// Quarantine cuts a member off from the cluster's keys, or lifts that. It refuses the last member that may serve clients, because
+// no node could lift the quarantine after that.
+func (s *Service) Quarantine(ctx context.Context, req *hizov1.QuarantineRequest) (*hizov1.Member, error) {
+	if _, err := name.Node(req.GetNode()); err != nil {
+		return nil, err
+	}
+	t := onNode(policy.ClusterQuarantine, req.GetNode())
+	if req.GetLift() { // gives access to the cluster's keys, as Approve does
+		t = onNode(policy.ClusterLift, req.GetNode())
+	}
+	_, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{t},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			a.DependOn(fsm.ObjMember(req.GetNode()))
+			for _, voter := range s.node.Roster().VoteReads() {
+				a.DependOn(voter)
+			}
+			if _, there := a.Store.Member(req.GetNode()); there && !req.GetLift() && s.node.Roster().OnlyTrusted(req.GetNode()) {
+				return nil, apierror.Conflict("%s is the only voter that is not quarantined: without it, no client could be served, and nobody could lift the quarantine. "+
+					"`hizo cluster seal` closes the whole cluster at once, until operators unseal it", req.GetNode())
+			}
+			body, err := s.node.Roster().QuarantineBody(req.GetNode(), !req.GetLift())
+			return &body, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return s.findMember(req.GetNode())
+}
+
+// Remove removes a member. The member loses its connections at once, and the others get new shares. Remove refuses if too few
+// voters would be left to decide anything.
+func (s *Service) Remove(ctx context.Context, req *hizov1.RemoveRequest) (*hizov1.RemoveResponse, error) {
+	if _, err := name.Node(req.GetNode()); err != nil {
+		return nil, err
+	}
+	_, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{onNode(policy.ClusterRemove, req.GetNode())},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			if err := s.checkQuorumWithout(ctx, a, req.GetNode(), true); err != nil {
+				return nil, err
+			}
+			return &fsm.MemberRemove{ID: req.GetNode()}, nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.RemoveResponse{}, nil
+}
+
+// Promote gives a vote to an approved member.
+func (s *Service) Promote(ctx context.Context, req *hizov1.PromoteRequest) (*hizov1.Member, error) {
+	return s.setVoter(ctx, req.GetNode(), true, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{onNode(policy.ClusterPromote, req.GetNode())},
+	})
+}
+
+// Demote takes a member's vote, unless too few of the other voters are reachable.
+func (s *Service) Demote(ctx context.Context, req *hizov1.DemoteRequest) (*hizov1.Member, error) {
+	return s.setVoter(ctx, req.GetNode(), false, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{onNode(policy.ClusterDemote, req.GetNode())},
+	})
+}
+
+func (s *Service) setVoter(ctx context.Context, id string, voter bool, c *gate.Call) (*hizov1.Member, error) {
+	if _, err := name.Node(id); err != nil {
+		return nil, err
+	}
+	c.Body = func(a *gate.Attempt) (fsm.Body, error) {
+		a.DependOn(fsm.ObjMember(id))
+		m, ok := a.Store.Member(id)
+		switch {
+		case !ok:
+			return nil, apierror.New(hizov1.ReasonNotFound)
+		case voter && !m.Approved:
+			return nil, apierror.Conflict("%s is not approved: `hizo cluster approve %s` first", id, id)
+		case voter && m.Quarantined:
+			return nil, apierror.Conflict("%s is quarantined: `hizo cluster quarantine --lift %s` first", id, id)
+		case !voter:
+			if err := s.checkQuorumWithout(ctx, a, id, false); err != nil {
+				return nil, err
+			}
+		}
+		body, err := s.node.Roster().VoteBody(id, voter)
+		return &body, err
+	}
+	if _, err := s.gate.Do(ctx, c); err != nil {
+		return nil, err
+	}
+	s.awaitVote(ctx, id, voter)
+	return s.findMember(id)
+}
+
+// checkQuorumWithout refuses a change that would leave too few voters. The decision depends on all voters, because another one of them may
+// be removed at the same time.
+func (s *Service) checkQuorumWithout(ctx context.Context, a *gate.Attempt, id string, removed bool) error {
+	for _, voter := range s.node.Roster().VoteReads() {
+		a.DependOn(voter)
+	}
+	err := s.node.Roster().LoseVote(ctx, id, removed)
+	if few, ok := errors.AsType[*cluster.QuorumError](err); ok {
+		return apierror.Conflict("the cluster needs the vote of %s: %s", id, few)
+	}
+	if _, there := a.Store.Member(id); err == nil && there && s.node.Roster().OnlyTrusted(id) {
+		return apierror.Conflict("all other voters are quarantined, and none of them could lead without %s: lift that first (hizo cluster quarantine --lift), or remove them", id)
+	}
+	return err
+}
+
+// awaitVote waits a moment until Raft's configuration has changed. After that it changes without anybody waiting.
+func (s *Service) awaitVote(ctx context.Context, id string, voter bool) {
+	ctx, cancel := context.WithTimeout(ctx, voteWait)
+	defer cancel()
+	tick := time.NewTicker(20 * time.Millisecond) // Raft does not announce changes of its configuration
+	defer tick.Stop()
+	for {
+		m, err := s.findMember(id)
+		if err != nil || m.GetVoter() == voter {
+			return
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// GetMembership shows the membership settings.
+func (s *Service) GetMembership(ctx context.Context, _ *hizov1.GetMembershipRequest) (*hizov1.MembershipSettings, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.ClusterMembers)}}, func(res *gate.Result) (*hizov1.MembershipSettings, error) {
+		settings, set := res.Store.Membership()
+		if set {
+			if err := res.VerifyMAC(settings, settings.MAC, fsm.ObjMembership); err != nil {
+				return nil, err
+			}
+		}
+		return s.membershipOut(settings, set), nil
+	})
+}
+
+func (s *Service) membershipOut(m fsm.Membership, set bool) *hizov1.MembershipSettings {
+	if !set {
+		m.Stabilise = s.node.Roster().Stabilise().Milliseconds()
+	}
+	return &hizov1.MembershipSettings{StabiliseMs: m.Stabilise, CleanUpAfterMs: m.CleanUpAfter, Set: set}
+}
+
+// SetMembership changes the settings that the request names.
+func (s *Service) SetMembership(ctx context.Context, req *hizov1.SetMembershipRequest) (*hizov1.MembershipSettings, error) {
+	stabilise, cleanUp := time.Duration(req.GetStabiliseMs())*time.Millisecond, time.Duration(req.GetCleanUpAfterMs())*time.Millisecond
+	if req.GetStabiliseMs() < 0 || req.GetStabiliseMs() > maxStabilize.Milliseconds() {
+		return nil, apierror.Invalid("stabilise_ms", "the stabilisation time is between 0 and %v", maxStabilize)
+	}
+	if req.GetCleanUpAfterMs() != 0 && (req.GetCleanUpAfterMs() < minCleanUp.Milliseconds() || req.GetCleanUpAfterMs() > maxCleanUp.Milliseconds()) {
+		return nil, apierror.Invalid("clean_up_after_ms", "members are removed after %v at the earliest and a year at the latest, or never (0)", minCleanUp)
+	}
+	t := gate.OnSystem(policy.ClusterConfigure)
+	if req.StabiliseMs != nil {
+		t.Detail = "stabilise " + stabilise.String()
+	}
+	if req.CleanUpAfterMs != nil {
+		t.Detail += " clean-up " + cleanUp.String()
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{t},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			a.DependOn(fsm.ObjMembership)
+			next, set := a.Store.Membership()
+			if !set {
+				next.Stabilise = s.node.Roster().Stabilise().Milliseconds()
+			} else if err := a.VerifyMAC(next, next.MAC, fsm.ObjMembership); err != nil {
+				return nil, err
+			}
+			if req.StabiliseMs != nil {
+				next.Stabilise = req.GetStabiliseMs()
+			}
+			if req.CleanUpAfterMs != nil {
+				next.CleanUpAfter = req.GetCleanUpAfterMs()
+			}
+			body, err := s.node.Roster().MembershipBody(next)
+			return &body, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	settings, set := res.Store.Membership()
+	return s.membershipOut(settings, set), nil
+}

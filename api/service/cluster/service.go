@@ -1,0 +1,339 @@
+// Package cluster implements ClusterService, which initializes, seals and unseals the cluster,
+// reports its status and transfers leadership. It also manages members (members.go), verifies their
+// TPM attestation (attest.go), and lets key holders recover administrative access (access.go).
+package cluster
+
+import (
+	"context"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/crypto/shares"
+	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	Gate           *gate.Gate
+	Limits         *request.Limits
+	Logger         *slog.Logger
+	Node           Node
+	BootstrapToken string // authorizes Init; empty: this node rejects Init
+	Development    bool   // Init marks the cluster as a development cluster
+	Version        string // of this build, for Status
+}
+
+// Service implements hizov1.ClusterServiceServer.
+type Service struct {
+	hizov1.UnimplementedClusterServiceServer
+	gate       *gate.Gate
+	node       Node
+	limits     *request.Limits
+	log        *slog.Logger
+	logLimiter *rate.Limiter // about refused shares
+
+	bootstrapToken string // see Config
+	development    bool
+	version        string
+}
+
+// New returns the service.
+func New(c Config) *Service {
+	return &Service{
+		gate:           c.Gate,
+		limits:         c.Limits,
+		log:            c.Logger,
+		node:           c.Node,
+		bootstrapToken: c.BootstrapToken,
+		development:    c.Development,
+		version:        c.Version,
+		logLimiter:     limit.LogLines(),
+	}
+}
+
+// Node is what the service needs of its node.
+type Node interface {
+	ID() string
+	Initialised() bool
+	Leader() (cluster.LeaderInfo, bool)
+	Status() cluster.Status
+	Store() *fsm.Store
+	Keys() *cluster.Custody
+	Roster() *cluster.Roster
+	Init(ctx context.Context, req cluster.InitRequest) (cluster.InitResult, error)
+	TransferLeadership(ctx context.Context, to string) error
+	KeepLeadership()
+}
+
+// Bounds of an initialization.
+const (
+	enrollmentTTL = 24 * time.Hour
+	maxShareText  = 4 << 10
+)
+
+// Init starts a cluster on this node. It needs the token of the node's bootstrap file. The operators' shares leave the node
+// encrypted to the keys of their operators.
+func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.InitResponse, error) {
+	if err := s.gate.LimitCeremony(ctx); err != nil {
+		return nil, err
+	}
+	if s.node.Initialised() {
+		return nil, cluster.ErrAlreadyInitialised
+	}
+	if s.bootstrapToken == "" || subtle.ConstantTimeCompare([]byte(req.GetBootstrapToken()), []byte(s.bootstrapToken)) != 1 {
+		return nil, apierror.Newf(hizov1.ReasonUnauthenticated, "this is not the token of the node's bootstrap file: read the file on the node that is to be initialised")
+	}
+	recipients, err := request.ParseOperators(req.GetOperators())
+	if err != nil {
+		return nil, err
+	}
+	if t := req.GetThreshold(); t == 0 || int(t) > len(recipients) {
+		return nil, apierror.Invalid("threshold", "the threshold is between 1 and the number of operators, %d", len(recipients))
+	}
+	if err := s.limits.CheckText("name", req.GetName()); err != nil {
+		return nil, err
+	}
+	if req.GetName() != "" {
+		if _, err := name.Vault(req.GetName()); err != nil { // the same rule for short names
+			return nil, apierror.Invalid("name", "%s", strings.Replace(err.Error(), "vault name", "cluster name", 1))
+		}
+	}
+	code := auth.NewToken(auth.EnrolmentCode)
+	hash := code.Hash()
+	status := s.node.Status()
+	if req.GetRequireHardware() && status.SealKind == fsm.SealSoftware {
+		return nil, apierror.Invalid("require_hardware", "this node's keys are in a file: configure its TPM or PKCS#11 token, or initialise without demanding hardware")
+	}
+	result, err := s.node.Init(ctx, cluster.InitRequest{
+		Name: req.GetName(), Operators: len(recipients), Threshold: int(req.GetThreshold()), Recipients: req.GetOperators(),
+		EnrolmentHash: hash[:], EnrolmentRoles: []string{policy.SecurityEngineer}, EnrolmentTTL: enrollmentTTL,
+		Development: s.development, RequireHardware: req.GetRequireHardware(),
+	})
+	if errors.Is(err, cluster.ErrInitSeal) { // the caller has the bootstrap file, so may read what the HSM says
+		return nil, apierror.Newf(hizov1.ReasonTarget, "%v", err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		for _, share := range result.Shares {
+			share.Wipe()
+		}
+	}()
+	out := &hizov1.InitResponse{
+		ClusterId: inject.ClusterText(result.ClusterID), CaPem: result.CA, EnrolmentCode: code.Reveal(),
+	}
+	if stored, ok := s.node.Store().Enrolment(hash[:]); ok {
+		out.EnrolmentExpiresUnix = stored.Expires / 1000
+	}
+	for i, share := range result.Shares {
+		file, err := share.Encrypt(recipients[i])
+		if err != nil {
+			return nil, fmt.Errorf("encrypt the share of operator %d: %w", i+1, err)
+		}
+		out.OperatorShares = append(out.OperatorShares, file)
+	}
+	trust, err := cluster.TrustOf(s.node.Store())
+	if err != nil {
+		return nil, err
+	}
+	out.Trust = trust.String()
+	if req.GetLink() {
+		out.LinkCode = s.createFirstLink(ctx)
+	}
+	s.log.Info("the cluster was initialised", "cluster", out.ClusterId, "node", status.ID, "operators", len(recipients), "threshold", req.GetThreshold())
+	return out, nil
+}
+
+// Status describes this node. Callers without a token learn what it takes to unseal the node and to find the leader. Callers with
+// a token learn the rest.
+func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.StatusResponse, error) {
+	st, progress := s.node.Status(), s.node.Keys().Progress()
+	out := &hizov1.StatusResponse{
+		NodeId: st.ID, ClusterName: st.ClusterName, Initialised: st.Initialised, Sealed: st.Sealed, SealFlag: st.SealedFlag,
+		SealKind: string(st.SealKind), Role: "follower", LeaderId: st.Leader.ID, LeaderAddr: st.Leader.ClientAddr,
+		UnsealHave: uint32(progress.Have), UnsealNeed: uint32(progress.Need),
+		Development: st.Development, Version: s.version,
+	}
+	if st.Initialised {
+		out.ClusterId = inject.ClusterText(st.ClusterID)
+	}
+	switch {
+	case st.IsLeader:
+		out.Role = "leader"
+	case st.Leader.ID == "":
+		out.Role = "candidate"
+	}
+	for _, m := range st.Members {
+		if m.ID == st.ID && st.Sealed {
+			out.UnsealAddr = &m.ClientAddr
+		}
+	}
+	if !gate.HasToken(ctx) {
+		return out, nil
+	}
+	// The leader checks the token and records the call. Any other node describes only itself, so its own state is enough to check
+	// the token.
+	if st.IsLeader && !st.Sealed {
+		if _, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.ClusterStatus)}}); err != nil {
+			return nil, err
+		}
+	} else if !s.gate.KnowsToken(ctx) {
+		return out, nil
+	}
+	out.Term, out.LastIndex, out.AppliedIndex = st.Term, st.LastIndex, st.Applied
+	out.ClusterTimeUnixMs, out.Level = s.node.Store().Time(), s.node.Store().Level()
+	out.Warnings = warnings(st)
+	if len(s.node.Store().SinkChanges()) > 0 {
+		out.Warnings = append(out.Warnings, "somebody has proposed to change an audit sink or the retention: see `hizo audit sink list`")
+	}
+	if !st.Development && s.node.Store().SecurityEngineers() == 1 {
+		out.Warnings = append(out.Warnings, "only one SecurityEngineer is enabled: if that person leaves or forgets the password, operators have to let another one in; give somebody else that role too")
+	}
+	return out, nil
+}
+
+func warnings(st cluster.Status) []string {
+	var out []string
+	if st.Development {
+		out = append(out, "development cluster: the operators' shares are on this machine")
+	}
+	voters, software, waiting := 0, 0, 0
+	for _, m := range st.Members {
+		if m.Voter {
+			voters++
+		}
+		if m.SealKind == fsm.SealSoftware {
+			software++
+		}
+		if !m.Approved {
+			waiting++
+		}
+		if st.Leader.ID == "" && m.Voter && m.Unseen {
+			out = append(out, fmt.Sprintf("there is no leader, and the voter %s is missing", m.ID))
+		}
+	}
+	if software > 0 {
+		out = append(out, fmt.Sprintf("%d of %d members keep their keys in files, not in hardware", software, len(st.Members)))
+	}
+	if waiting > 0 {
+		out = append(out, fmt.Sprintf("%d members wait for `hizo cluster approve`", waiting))
+	}
+	if st.Initialised && st.Deal == 0 {
+		out = append(out, "the nodes hold no shares yet: after a restart, operators have to unseal; shares are dealt once there are three voters")
+	}
+	if voters == 2 {
+		out = append(out, "two voters: if one is lost, so is the quorum; add a third")
+	}
+	return out
+}
+
+// Unseal takes the share of one operator. It needs no token: the share itself proves the right. The audit log shows refused
+// shares, and the unsealing.
+func (s *Service) Unseal(ctx context.Context, req *hizov1.UnsealRequest) (*hizov1.UnsealResponse, error) {
+	if err := s.gate.LimitCeremony(ctx); err != nil {
+		return nil, err
+	}
+	p, err := s.submitShare(ctx, req.GetShare())
+	if err != nil {
+		if s.logLimiter.Allow() {
+			s.log.Warn("a share was refused", "client", gate.ClientAddr(ctx), "reason", apierror.From(err).Reason)
+		}
+		s.gate.CountRefusedShare(ctx)
+		return nil, err
+	}
+	return &hizov1.UnsealResponse{Sealed: !p.Done, Have: uint32(p.Have), Need: uint32(p.Need)}, nil
+}
+
+func (s *Service) submitShare(ctx context.Context, text string) (cluster.UnsealProgress, error) {
+	if len(text) > maxShareText {
+		return cluster.UnsealProgress{}, shares.ErrText
+	}
+	return s.node.Keys().SubmitShare(ctx, text)
+}
+
+// Seal seals the cluster. All nodes drop their keys, and release no shares to each other until operators unseal.
+func (s *Service) Seal(ctx context.Context, req *hizov1.SealRequest) (*hizov1.SealResponse, error) {
+	_, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{gate.OnSystem(policy.ClusterSeal)},
+		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.SealFlag{Sealed: true}, nil },
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.SealResponse{}, nil
+}
+
+// TransferLeader hands leadership to another voter. Its audit record is that of the attempt. A request can only end the term in which
+// it first arrived, so its retries take effect once.
+func (s *Service) TransferLeader(ctx context.Context, req *hizov1.TransferLeaderRequest) (*hizov1.TransferLeaderResponse, error) {
+	to := req.GetNode()
+	t := gate.Subject{Action: policy.ClusterTransfer, Resource: policy.System()}
+	if to != "" {
+		if _, err := name.Node(to); err != nil {
+			return nil, err
+		}
+		t = onNode(policy.ClusterTransfer, to)
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{t}})
+	if err != nil {
+		return nil, err
+	}
+	self := s.node.ID() + " in term "
+	now := fmt.Sprint(self, s.node.Status().Term)
+	first := res.FirstAttempt(ctx, now)
+	if to == s.node.ID() { // also a retry, after the response of the first try was lost
+		s.node.KeepLeadership()
+		return s.currentLeader(), nil
+	}
+	if first != now {
+		if to == "" && !strings.HasPrefix(first, self) {
+			return s.currentLeader(), nil
+		}
+		return nil, apierror.Newf(hizov1.ReasonRequestReused, "there was an election since this request was first sent, and %s leads now: ask again if another node shall lead", s.node.ID())
+	}
+	if err := s.node.TransferLeadership(ctx, to); err != nil {
+		return nil, apierror.About(err, t.Name)
+	}
+	return s.currentLeader(), nil
+}
+
+// CorrectTime sets cluster time back to what the voters' clocks show. The logins that have ended meanwhile stay ended.
+func (s *Service) CorrectTime(ctx context.Context, req *hizov1.CorrectTimeRequest) (*hizov1.CorrectTimeResponse, error) {
+	if err := s.limits.CheckText("reason", req.GetReason()); err != nil {
+		return nil, err
+	}
+	before := s.node.Store().Time()
+	_, err := s.gate.Do(ctx, &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(policy.ClusterTime)}, Mutation: req, Reason: req.GetReason(),
+		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.ClockCorrect{}, nil }, // the node reads the clocks
+	})
+	if e, ok := errors.AsType[*apierror.Error](err); ok && e.Reason == hizov1.ReasonConflict {
+		return nil, apierror.Conflict("cluster time is not ahead of the voters' clocks, so there is nothing to correct")
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.CorrectTimeResponse{BeforeUnixMs: before, NowUnixMs: s.node.Store().Time()}, nil
+}
+
+func (s *Service) currentLeader() *hizov1.TransferLeaderResponse {
+	leader, _ := s.node.Leader()
+	return &hizov1.TransferLeaderResponse{LeaderId: leader.ID, LeaderAddr: leader.ClientAddr}
+}

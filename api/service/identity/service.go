@@ -1,0 +1,478 @@
+// Package identity implements IdentityService, which manages users, workloads, their roles and
+// their credentials. It also lists and revokes the access that a user has granted to others
+// (grants.go).
+package identity
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/account"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/crypto/aad"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+)
+
+// CA issues client certificates; *cluster.Custody implements it.
+type CA interface {
+	IssueClientCertificate(principal string, request []byte, ttl time.Duration) ([]byte, fsm.Certificate, error)
+}
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	Gate      *gate.Gate
+	Limits    *request.Limits
+	Passwords *account.Passwords
+	CA        CA
+}
+
+// Service implements hizov1.IdentityServiceServer.
+type Service struct {
+	hizov1.UnimplementedIdentityServiceServer
+	gate         *gate.Gate
+	limits       *request.Limits
+	passwords    *account.Passwords
+	certificates CA
+}
+
+// New returns the service.
+func New(c Config) *Service {
+	return &Service{
+		gate:         c.Gate,
+		limits:       c.Limits,
+		passwords:    c.Passwords,
+		certificates: c.CA,
+	}
+}
+
+// CreateUser makes a user, with a password or without.
+func (s *Service) CreateUser(ctx context.Context, req *hizov1.CreateUserRequest) (*hizov1.Identity, error) {
+	p, err := request.ParseUser(req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	if len(req.GetPassword()) > 0 {
+		if err := auth.CheckPassword(p.Name, req.GetPassword()); err != nil {
+			return nil, err
+		}
+	}
+	password := s.passwords.Prepare(ctx, req.GetPassword())
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{gate.OnIdentity(policy.UserCreate, p)},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			u := fsm.User{Name: p.Name, Created: a.Now}
+			err := password.Apply(a.View, &u)
+			return &fsm.UserPut{User: u}, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return identityOut(res.Store, p), nil
+}
+
+// identityOut describes a principal as it is now.
+func identityOut(store *fsm.Store, p name.Principal) *hizov1.Identity {
+	out := &hizov1.Identity{Principal: p.String()}
+	switch p.Kind {
+	case name.KindUser:
+		u, _ := store.User(p.Name)
+		out.Disabled, out.CreatedUnix = u.Disabled, u.Created/1000
+	case name.KindWorkload:
+		w, _ := store.Workload(p.Name)
+		out.Disabled, out.CreatedUnix = w.Disabled, w.Created/1000
+	}
+	for _, b := range store.Roles(p.String()) {
+		out.Roles = append(out.Roles, b.Role)
+	}
+	return out
+}
+
+// ListUsers lists the users.
+func (s *Service) ListUsers(ctx context.Context, req *hizov1.ListIdentitiesRequest) (*hizov1.ListIdentitiesResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.UserList)}}, func(res *gate.Result) (*hizov1.ListIdentitiesResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.UsersAfter(req.GetAfter()), func(u fsm.User) *hizov1.Identity {
+			return identityOut(res.Store, name.Principal{Kind: name.KindUser, Name: u.Name})
+		})
+		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, nil
+	})
+}
+
+// ListWorkloads lists the workloads.
+func (s *Service) ListWorkloads(ctx context.Context, req *hizov1.ListIdentitiesRequest) (*hizov1.ListIdentitiesResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.WorkloadList)}}, func(res *gate.Result) (*hizov1.ListIdentitiesResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.WorkloadsAfter(req.GetAfter()), func(w fsm.Workload) *hizov1.Identity {
+			return identityOut(res.Store, name.Principal{Kind: name.KindWorkload, Name: w.Name})
+		})
+		return &hizov1.ListIdentitiesResponse{Identities: items, Next: next}, nil
+	})
+}
+
+// DisableUser disables or enables a user. Disabling ends all its logins, certificates and secret ids.
+func (s *Service) DisableUser(ctx context.Context, req *hizov1.DisableRequest) (*hizov1.Identity, error) {
+	p, err := request.ParseUser(req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	return s.disable(ctx, req, p)
+}
+
+// DisableWorkload disables or enables a workload. Disabling ends all its logins, certificates and secret ids.
+func (s *Service) DisableWorkload(ctx context.Context, req *hizov1.DisableRequest) (*hizov1.Identity, error) {
+	p, err := request.ParseWorkload(req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	return s.disable(ctx, req, p)
+}
+
+func (s *Service) disable(ctx context.Context, req *hizov1.DisableRequest, p name.Principal) (*hizov1.Identity, error) {
+	t := gate.OnIdentity(policy.UserDisable, p)
+	t.Detail = "disable"
+	if req.GetEnable() {
+		t.Detail = "enable"
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{t},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			return disableBody(a, p, !req.GetEnable())
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return identityOut(res.Store, p), nil
+}
+
+func disableBody(a *gate.Attempt, p name.Principal, disabled bool) (*fsm.PrincipalDisable, error) {
+	a.DependOn(gate.ObjPrincipal(p))
+	body := &fsm.PrincipalDisable{Principal: p.String(), Disabled: disabled}
+	var err error
+	switch p.Kind {
+	case name.KindUser:
+		u, ok := a.Store.User(p.Name)
+		if !ok {
+			return body, nil // Apply refuses it
+		}
+		if err := a.VerifyMAC(u, u.MAC, p.String()); err != nil {
+			return nil, err
+		}
+		u.Disabled = body.Disabled
+		body.MAC, err = a.MAC(u)
+	default:
+		w, ok := a.Store.Workload(p.Name)
+		if !ok {
+			return body, nil
+		}
+		if err := a.VerifyMAC(w, w.MAC, p.String()); err != nil {
+			return nil, err
+		}
+		w.Disabled = body.Disabled
+		body.MAC, err = a.MAC(w)
+	}
+	return body, err
+}
+
+// SetPassword changes a password. An empty password ends password logins. The user's other logins end, because somebody who had
+// the old password may have made them. To change their own password, users give the current one, because a token alone may have
+// been left open somewhere.
+func (s *Service) SetPassword(ctx context.Context, req *hizov1.SetPasswordRequest) (*hizov1.Identity, error) {
+	p, err := request.ParseUser(req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	if len(req.GetPassword()) > 0 {
+		if err := auth.CheckPassword(p.Name, req.GetPassword()); err != nil {
+			return nil, err
+		}
+	}
+	password := s.passwords.Prepare(ctx, req.GetPassword())
+	current := &currentPassword{Passwords: s.passwords, user: p, given: req.GetCurrent()}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{gate.OnIdentity(policy.PasswordSet, p)},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			return s.passwordBody(ctx, a, p, password, current)
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return identityOut(res.Store, p), nil
+}
+
+// passwordBody makes the command that changes a password. Users who change their own prove it by the current one.
+func (s *Service) passwordBody(ctx context.Context, a *gate.Attempt, p name.Principal, password *account.NewPassword, current *currentPassword) (fsm.Body, error) {
+	a.DependOn(fsm.ObjUser(p.Name))
+	body := &fsm.UserPut{Update: true, EndLogins: true}
+	u, ok := a.Store.User(p.Name)
+	if !ok {
+		body.User = fsm.User{Name: p.Name}
+		return body, nil // Apply refuses it
+	}
+	if err := a.VerifyMAC(u, u.MAC, p.String()); err != nil {
+		return nil, err
+	}
+	if a.Caller.Principal == p {
+		body.Keep = a.Caller.TokenHash[:]
+		if err := current.prove(ctx, a, u); err != nil {
+			return nil, err
+		}
+	}
+	err := password.Apply(a.View, &u)
+	body.User = u
+	return body, err
+}
+
+// currentPassword proves that users change their password themselves.
+type currentPassword struct {
+	*account.Passwords
+	user   name.Principal
+	given  []byte
+	proven string // the hash that given was checked against
+}
+
+func (c *currentPassword) prove(ctx context.Context, a *gate.Attempt, u fsm.User) error {
+	if a.IsRetry() {
+		return nil // the first try has changed the password; Apply replays its result
+	}
+	if len(u.Password) == 0 {
+		// There is nothing to prove it by. A SecurityEngineer could do the same by way of another account.
+		if slices.Contains(a.Caller.Roles, policy.SecurityEngineer) {
+			return nil
+		}
+		return gate.Deny("only the role %s can set the first password", policy.SecurityEngineer)
+	}
+	if len(c.given) == 0 {
+		return apierror.Invalid("current", "give the current password to change your own")
+	}
+	hash, err := c.StoredHash(a.View, u.Name)
+	if err != nil || hash == c.proven {
+		return err
+	}
+	if err := a.LimitGuess(c.user); err != nil { // a stolen token must not help to guess the password
+		return err
+	}
+	ok, err := c.Hasher.VerifyForChange(ctx, hash, c.given)
+	if err != nil {
+		return err
+	}
+	if !ok {
+		return gate.Deny("the current password is wrong")
+	}
+	c.proven = hash
+	return nil
+}
+
+// parsePrincipal reads "alice" or "user/alice".
+func parsePrincipal(n string) (name.Principal, error) {
+	if !strings.Contains(n, "/") {
+		return request.ParseUser(n)
+	}
+	return name.ParsePrincipal(n)
+}
+
+// GrantRole gives a role to a user.
+func (s *Service) GrantRole(ctx context.Context, req *hizov1.RoleRequest) (*hizov1.RoleResponse, error) {
+	return s.changeRole(ctx, policy.RoleGrant, req, func(a *gate.Attempt, who string) (fsm.Body, error) {
+		b := fsm.RoleBinding{Role: req.GetRole(), Principal: who, By: a.Caller.Name, Created: a.Now}
+		var err error
+		b.MAC, err = a.MAC(b)
+		return &b, err
+	})
+}
+
+// RevokeRole takes a role away.
+func (s *Service) RevokeRole(ctx context.Context, req *hizov1.RoleRequest) (*hizov1.RoleResponse, error) {
+	return s.changeRole(ctx, policy.RoleRevoke, req, func(_ *gate.Attempt, who string) (fsm.Body, error) {
+		return &fsm.RoleRevoke{Role: req.GetRole(), Principal: who}, nil
+	})
+}
+
+func (s *Service) changeRole(ctx context.Context, action policy.Action, req *hizov1.RoleRequest, body func(*gate.Attempt, string) (fsm.Body, error)) (*hizov1.RoleResponse, error) {
+	p, err := parsePrincipal(req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	if !policy.IsRole(req.GetRole()) {
+		return nil, apierror.Invalid("role", "there is no such role; the roles are %s", strings.Join(policy.Roles(), ", "))
+	}
+	if !policy.CanHold(p.Kind) {
+		return nil, apierror.Invalid("name", "only users hold roles: grant a workload its references by a policy")
+	}
+	t := gate.Subject{Action: action, Resource: policy.Role(req.GetRole()), Name: p.String(), Detail: "role " + req.GetRole()}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{t},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			// The rule who grants roles is not a policy, so that no mistake in a policy can change it.
+			if !policy.CanGrant(a.Caller.Roles, req.GetRole()) {
+				return nil, gate.Deny("only the role %s can grant and revoke roles", policy.SecurityEngineer)
+			}
+			return body(a, p.String())
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	out := &hizov1.RoleResponse{}
+	for _, b := range res.Store.Roles(p.String()) {
+		out.Roles = append(out.Roles, b.Role)
+	}
+	return out, nil
+}
+
+// ListRoles lists who holds which role.
+func (s *Service) ListRoles(ctx context.Context, req *hizov1.ListRolesRequest) (*hizov1.ListRolesResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.RoleList)}}, func(res *gate.Result) (*hizov1.ListRolesResponse, error) {
+		bindings := request.SortedAfter(res.Store.Bindings(), req.GetAfter(), func(b fsm.RoleBinding) string { return b.Role + " " + b.Principal })
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), bindings, func(b fsm.RoleBinding) *hizov1.ListRolesResponse_Binding {
+			return &hizov1.ListRolesResponse_Binding{Role: b.Role, Principal: b.Principal, By: b.By, CreatedUnix: b.Created / 1000}
+		})
+		return &hizov1.ListRolesResponse{Bindings: items, Next: next}, nil
+	})
+}
+
+// CreateWorkload makes an identity for machines. Policies and pipelines say which values it may have injected.
+func (s *Service) CreateWorkload(ctx context.Context, req *hizov1.CreateWorkloadRequest) (*hizov1.Identity, error) {
+	p, err := request.ParseWorkload(req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{gate.OnIdentity(policy.WorkloadCreate, p)},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			w := fsm.Workload{Name: p.Name, Created: a.Now}
+			var err error
+			w.MAC, err = a.MAC(w)
+			return &fsm.WorkloadPut{Workload: w}, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return identityOut(res.Store, p), nil
+}
+
+// CreateSecretID makes a secret id, which works once. The state holds only its hash. The secret id is computed from the request id
+// and the MAC key of the keyring, so a retry returns the same one, also from another leader.
+func (s *Service) CreateSecretID(ctx context.Context, req *hizov1.CreateSecretIDRequest) (*hizov1.CreateSecretIDResponse, error) {
+	p, err := request.ParseWorkload(req.GetWorkload())
+	if err != nil {
+		return nil, err
+	}
+	ttl, err := request.ParseTTL(req.GetTtlSeconds(), 30*24*time.Hour)
+	if err != nil {
+		return nil, err
+	}
+	var detail string
+	if req.GetUses() > 1 {
+		detail = fmt.Sprintf("for %d logins", req.GetUses())
+	}
+	var text auth.Token
+	var expires int64
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Detail: detail,
+		Subjects: []gate.Subject{gate.OnIdentity(policy.WorkloadSecretID, p)},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			seed, err := a.Keys.MAC(a.Cluster.MACGeneration, "hizo/secret-id/v1",
+				aad.Tuple("hizo/secret-id/v1", []byte(a.Caller.Name), a.RequestID[:], []byte(p.Name)))
+			if err != nil {
+				return nil, err
+			}
+			defer secret.New(seed).Wipe()
+			text = auth.DeriveToken(auth.SecretID, seed)
+			hash := text.Hash()
+			expires = a.Now + ttl.Milliseconds()
+			id := fsm.SecretID{Hash: hash[:], Workload: p.Name, Expires: expires}
+			if req.GetUses() > 1 {
+				id.Uses = req.GetUses()
+			}
+			id.MAC, err = a.MAC(id)
+			return &fsm.SecretIDPut{SecretID: id}, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	if res.Duplicate {
+		hash := text.Hash()
+		stored, ok := res.Store.SecretID(hash[:])
+		if !ok {
+			return nil, apierror.New(hizov1.ReasonAnswerLost)
+		}
+		expires = stored.Expires
+	}
+	return &hizov1.CreateSecretIDResponse{SecretId: text.Reveal(), ExpiresUnix: expires / 1000}, nil
+}
+
+// maxCertificateTTL bounds client certificates.
+const maxCertificateTTL = 365 * 24 * time.Hour
+
+// IssueCertificate signs a client certificate. After its record has committed, the owner of the key may log in.
+func (s *Service) IssueCertificate(ctx context.Context, req *hizov1.IssueCertificateRequest) (*hizov1.IssueCertificateResponse, error) {
+	p, err := name.ParsePrincipal(req.GetPrincipal())
+	if err != nil {
+		return nil, err
+	}
+	if p.Kind == name.KindNode {
+		return nil, apierror.Invalid("principal", "nodes get their certificates by themselves: name a user or a workload")
+	}
+	seconds := req.GetTtlSeconds()
+	if seconds == 0 {
+		seconds = int64(gate.MaxTokenTTL / time.Second)
+	}
+	ttl, err := request.ParseTTL(seconds, maxCertificateTTL)
+	if err != nil {
+		return nil, err
+	}
+	if len(req.GetCsr()) > 8<<10 {
+		return nil, apierror.Invalid("csr", "the certificate request has more than 8 KiB: send a PKCS#10 request in DER")
+	}
+	var chain []byte
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{gate.OnIdentity(policy.CertificateIssue, p)},
+		Body: func(*gate.Attempt) (fsm.Body, error) {
+			pem, body, err := s.certificates.IssueClientCertificate(p.String(), req.GetCsr(), ttl)
+			chain = pem
+			return &body, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	// A retry gets another certificate for the same key. The state knows only the key.
+	return &hizov1.IssueCertificateResponse{ChainPem: chain, ExpiresUnix: (res.Now + ttl.Milliseconds()) / 1000}, nil
+}
+
+// RevokeTokens ends every login of a principal at once. Its client certificates and secret ids end too. A user can log in again
+// by password, and a workload by its identity provider.
+func (s *Service) RevokeTokens(ctx context.Context, req *hizov1.RevokeTokensRequest) (*hizov1.RevokeTokensResponse, error) {
+	p, err := parsePrincipal(req.GetPrincipal())
+	if err != nil {
+		return nil, err
+	}
+	_, err = s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{gate.OnIdentity(policy.TokenRevoke, p)},
+		Body: func(*gate.Attempt) (fsm.Body, error) {
+			return &fsm.TokenRevoke{Principal: p.String(), Credentials: true}, nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.RevokeTokensResponse{}, nil
+}

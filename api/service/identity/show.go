@@ -1,0 +1,100 @@
+package identity
+
+import (
+	"context"
+	"strconv"
+	"strings"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// maxHeld is the length of each list in the response of Show.
+const maxHeld = 100
+
+// Show describes a principal and what it holds.
+func (s *Service) Show(ctx context.Context, req *hizov1.ShowIdentityRequest) (*hizov1.ShowIdentityResponse, error) {
+	p, err := parsePrincipal(req.GetPrincipal())
+	if err != nil {
+		return nil, err
+	}
+	t, entity := gate.OnSystem(policy.WorkloadList), "Workload::"
+	if p.Kind == name.KindUser {
+		t, entity = gate.OnSystem(policy.UserList), "User::"
+	}
+	call := &gate.Call{Subjects: []gate.Subject{t}, Detail: "what " + p.String() + " holds"}
+	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.ShowIdentityResponse, error) {
+		if res.Store.Index(gate.ObjPrincipal(p)) == 0 {
+			return nil, apierror.NotFound("there is no %s: `hizo user list` and `hizo workload list` show the names", p)
+		}
+		a, err := s.gate.Recheck(ctx, res, call)
+		if err != nil {
+			return nil, err
+		}
+		out := &hizov1.ShowIdentityResponse{Identity: identityOut(res.Store, p), Credentials: credentialsOf(res, p)}
+		if pipeline, ok := res.Store.PipelineOf(p.String()); ok {
+			out.Pipelines = []string{pipeline.Vault + "/" + pipeline.Name}
+		}
+		for _, u := range res.Store.PipelineUsersOf(p.String()) {
+			out.Pipelines = append(out.Pipelines, u.Vault+"/"+u.Pipeline)
+		}
+		if may, _ := a.Allows(gate.OnSystem(policy.PolicyGet)); may {
+			for _, stored := range res.Store.Policies() {
+				if strings.Contains(stored.Text, entity+strconv.Quote(p.Name)) {
+					out.Policies = append(out.Policies, stored.Name)
+				}
+			}
+		}
+		consumers := res.Store.ConsumersOf(p.String(), maxHeld+1)
+		out.More = max(len(consumers), len(out.Credentials), len(out.Policies), len(out.Pipelines)) > maxHeld
+		out.Credentials, out.Policies, out.Pipelines = firstHeld(out.Credentials), firstHeld(out.Policies), firstHeld(out.Pipelines)
+		for _, c := range firstHeld(consumers) {
+			if may, _ := a.Allows(gate.Subject{Action: policy.ConsumerList, Resource: policy.Vault(c.Vault), Name: c.Vault}); may {
+				out.Consumers = append(out.Consumers, &hizov1.ShowIdentityResponse_Consumer{
+					Id: c.ID, Secret: c.Vault + "/" + c.Path, Version: c.Version, SeenUnix: c.Seen / 1000,
+				})
+			}
+		}
+		logins := fsm.AuditQuery{Principals: []string{p.String()}, Actions: []string{"login"}, Where: auditquery.Succeeded}
+		for rec, err := range auditquery.FindRecords(ctx, res.Store, logins, 0, 0, 0) {
+			out.LastLoginUnix = rec.Time / 1000
+			return out, err
+		}
+		return out, nil
+	})
+}
+
+func firstHeld[T any](list []T) []T { return list[:min(len(list), maxHeld)] }
+
+// credentialsOf lists what lets a principal in now.
+func credentialsOf(res *gate.Result, p name.Principal) (out []*hizov1.ShowIdentityResponse_Credential) {
+	add := func(kind, detail string, expires int64) {
+		out = append(out, &hizov1.ShowIdentityResponse_Credential{Kind: kind, Detail: detail, ExpiresUnix: expires / 1000})
+	}
+	for _, c := range res.Store.Certificates() {
+		if c.Principal == p.String() && c.Expires > res.Now {
+			add(grantCertificate, "serial "+c.Serial, c.Expires)
+		}
+	}
+	for _, id := range res.Store.SecretIDs() {
+		if left := max(id.Uses, 1) - id.Logins; fsm.ObjWorkload(id.Workload) == p.String() && id.Expires > res.Now && !id.Used && left > 0 {
+			add(grantSecretID, "logins left: "+strconv.Itoa(int(left)), id.Expires)
+		}
+	}
+	for _, t := range res.Store.TokensOf(p.String(), res.Now, maxHeld+1) {
+		detail := []string{"by " + t.Method}
+		if t.Issuer != "" { // the claims of other logins are hashes of credentials
+			detail = append(detail, "issuer "+t.Issuer)
+			for _, c := range t.Claims {
+				detail = append(detail, c.Name+"="+c.Value)
+			}
+		}
+		add("login", strings.Join(detail, ", "), t.Expires)
+	}
+	return out
+}

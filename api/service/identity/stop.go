@@ -1,0 +1,61 @@
+package identity
+
+import (
+	"context"
+	"strings"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Stop disables a principal and starts rotations without grace. It is one command, so the cluster finishes the work even if the
+// caller or the leader is gone a moment later.
+func (s *Service) Stop(ctx context.Context, req *hizov1.StopIdentityRequest) (*hizov1.Identity, error) {
+	p, err := parsePrincipal(req.GetPrincipal())
+	if err != nil {
+		return nil, err
+	}
+	if err := s.limits.CheckText("reason", req.GetReason()); err != nil {
+		return nil, err
+	}
+	if len(req.GetRotate()) > hizov1.MaxStopRotations {
+		return nil, apierror.Invalid("rotate", "name at most %d secrets, and the others in a further request", hizov1.MaxStopRotations)
+	}
+	subjects := []gate.Subject{gate.OnIdentity(policy.UserDisable, p)}
+	subjects[0].Detail = "disable"
+	var rotate []fsm.RotationRun
+	for _, secret := range req.GetRotate() {
+		vault, path, _ := strings.Cut(secret, "/")
+		// To take the grace away is more than to run a rotation: it needs the right to set the grace.
+		for _, action := range []policy.Action{policy.RotationRun, policy.RotationSet} {
+			t, err := request.OnSecret(action, vault, path)
+			if err != nil {
+				return nil, err
+			}
+			t.Detail = "once without grace: " + p.String() + " was stopped"
+			subjects = append(subjects, t)
+		}
+		rotate = append(rotate, fsm.RotationRun{Vault: vault, Path: path})
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: subjects, Reason: req.GetReason(),
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			disable, err := disableBody(a, p, true)
+			if err != nil {
+				return nil, err
+			}
+			if len(rotate) == 0 {
+				return disable, nil
+			}
+			return &fsm.PrincipalStop{Disable: *disable, Rotate: rotate}, nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return identityOut(res.Store, p), nil
+}

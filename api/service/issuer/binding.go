@@ -1,0 +1,264 @@
+package issuer
+
+import (
+	"context"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Bounds of a binding.
+const (
+	maxMatches    = 16
+	maxCarry      = 16
+	maxClaimName  = 256  // bytes
+	maxClaimValue = 1024 // bytes
+)
+
+// defaultBindingTTL is how long a login by a binding lasts at most, unless the binding says otherwise.
+const defaultBindingTTL = time.Hour
+
+// PutBinding makes or changes a binding.
+func (s *Service) PutBinding(ctx context.Context, req *hizov1.PutBindingRequest) (*hizov1.Binding, error) {
+	in := req.GetBinding()
+	if _, err := name.Binding(in.GetName()); err != nil {
+		return nil, err
+	}
+	if _, err := name.Issuer(in.GetIssuer()); err != nil {
+		return nil, err
+	}
+	if _, err := name.Workload(in.GetWorkload()); err != nil {
+		return nil, err
+	}
+	if in.GetMaxTtlSeconds() == 0 {
+		in.MaxTtlSeconds = int64(defaultBindingTTL / time.Second)
+	}
+	ttl, err := request.ParseTTL(in.GetMaxTtlSeconds(), gate.MaxTokenTTL)
+	if err != nil {
+		return nil, err
+	}
+	match, err := matchesIn(in.GetMatch())
+	if err != nil {
+		return nil, err
+	}
+	if err := claimNames(in.GetCarry()); err != nil {
+		return nil, err
+	}
+	record := fsm.ClaimBinding{
+		Name: in.GetName(), Issuer: in.GetIssuer(), Workload: in.GetWorkload(), Match: match,
+		Condition: in.GetCondition(), Carry: in.GetCarry(), MaxTTL: ttl.Milliseconds(),
+	}
+	if len(match) == 0 && record.Condition == "" {
+		return nil, apierror.Invalid("match", "this binding would accept every token of the issuer: give --match or --condition")
+	}
+	condition := sync.OnceValues(func() (*policy.Condition, error) {
+		if record.Condition == "" {
+			return nil, nil
+		}
+		return policy.ParseCondition(record.Condition)
+	})
+	t := request.OnBinding(policy.BindingPut, record.Name)
+	t.Detail = "workload/" + record.Workload + " by issuer " + record.Issuer
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{t},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			c, err := condition()
+			if err != nil {
+				return nil, err
+			}
+			a.DependOn(fsm.ObjIssuer(record.Issuer))
+			if i, ok := a.Store.Issuer(record.Issuer); ok {
+				if err := checkTenant(i.URL, match, c); err != nil {
+					return nil, err
+				}
+			}
+			record.By, record.Created = a.Caller.Name, a.Now
+			record.MAC, err = a.MAC(record)
+			return &fsm.ClaimBindingPut{Binding: record}, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	if now, ok := res.Store.ClaimBinding(record.Name); ok {
+		record = now
+	}
+	return bindingOut(record), nil
+}
+
+func matchesIn(in []*hizov1.Claim) ([]fsm.Claim, error) {
+	if len(in) > maxMatches {
+		return nil, apierror.Invalid("match", "a binding compares at most %d claims", maxMatches)
+	}
+	var out []fsm.Claim
+	for _, c := range in {
+		if err := claimNames([]string{c.GetName()}); err != nil {
+			return nil, err
+		}
+		if len(c.GetValue()) > maxClaimValue || !claimText(c.GetValue()) {
+			return nil, apierror.Invalid("match", "the value of a claim is text of at most %d bytes", maxClaimValue)
+		}
+		out = append(out, fsm.Claim{Name: c.GetName(), Value: c.GetValue()})
+	}
+	slices.SortFunc(out, func(a, b fsm.Claim) int { return strings.Compare(a.Name, b.Name) })
+	for i := range len(out) - 1 {
+		if out[i].Name == out[i+1].Name {
+			return nil, apierror.Invalid("match", "a claim is compared twice: no token has both values, so make two bindings")
+		}
+	}
+	return out, nil
+}
+
+func claimNames(names []string) error {
+	if len(names) > maxCarry {
+		return apierror.Invalid("carry", "a login carries at most %d further claims", maxCarry)
+	}
+	for _, n := range names {
+		if n == "" || len(n) > maxClaimName || !claimText(n) {
+			return apierror.Invalid("claim", "the name of a claim is text of 1 to %d bytes", maxClaimName)
+		}
+	}
+	return nil
+}
+
+func claimText(s string) bool {
+	return utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
+}
+
+// shared are issuers that sign for everybody who has an account there, with the claims that tell
+// whose job it is. A binding has to compare one of them, and the comparison has to match the
+// expression: it must name the whole owner. A pattern such as "org*" would also match an owner that
+// an attacker can create.
+//
+// GitHub's job_workflow_ref is not one of them, because everybody can call a public reusable
+// workflow. sub can have the same content: the owner of a repository chooses what it is made of. At
+// Google only a whole address counts, because many domains are public.
+var shared = map[string]map[string]*regexp.Regexp{
+	"https://token.actions.githubusercontent.com": {
+		"repository": wholeOwner, "repository_id": wholeOwner, "repository_owner": wholeOwner, "repository_owner_id": wholeOwner, "workflow_ref": wholeOwner,
+		"sub": regexp.MustCompile(`^([^*]*:)?(repo|repository|repository_id|repository_owner|repository_owner_id):[^:/*]+[:/\n]`),
+	},
+	"https://gitlab.com": {
+		"project_path": wholeOwner, "project_id": wholeOwner, "namespace_path": wholeOwner, "namespace_id": wholeOwner,
+		"sub": regexp.MustCompile(`^project_path:[^/*]+/`),
+	},
+	"https://accounts.google.com": {"sub": wholeOwner, "hd": wholeOwner, "email": regexp.MustCompile(`\n$`)},
+	"https://agent.buildkite.com": {
+		"organization_slug": wholeOwner, "organization_id": wholeOwner, "sub": regexp.MustCompile(`^organization:[^:*]+[:\n]`),
+	},
+}
+
+// wholeOwner matches "org/model" and "org/*", but not "org*".
+var wholeOwner = regexp.MustCompile(`^[^/*]+[/\n]`)
+
+// checkTenant refuses a binding to a shared issuer that does not say whose jobs are meant. The
+// condition ref == "refs/heads/main", for example, is true for anyone's repository.
+func checkTenant(url string, match []fsm.Claim, c *policy.Condition) error {
+	own, ok := shared[strings.TrimSuffix(url, "/")]
+	if !ok {
+		return nil
+	}
+	says := func(claim, text string) bool { return own[claim] != nil && own[claim].MatchString(text) }
+	if slices.ContainsFunc(match, func(m fsm.Claim) bool { return says(m.Name, m.Value+"\n") }) || c != nil && c.Demands(says) {
+		return nil
+	}
+	return apierror.Invalid("match", "this issuer signs for everybody who has an account there, and outsiders can satisfy this binding: compare one of %s with your own", strings.Join(slices.Sorted(maps.Keys(own)), ", "))
+}
+
+// storedTenant is tenant for a stored binding.
+func storedTenant(url string, b fsm.ClaimBinding) error {
+	if shared[strings.TrimSuffix(url, "/")] == nil {
+		return nil
+	}
+	var c *policy.Condition
+	if b.Condition != "" {
+		c, _ = policy.ParseCondition(b.Condition) // a condition that is no longer valid holds for nobody, and demands nothing here
+	}
+	return checkTenant(url, b.Match, c)
+}
+
+// checkBindings refuses a new URL of an issuer if outsiders could then satisfy one of its bindings.
+// Bindings outlast their issuer.
+func checkBindings(a *gate.Attempt, next *fsm.Issuer) error {
+	a.DependOn(fsm.ObjIssuer(next.Name))
+	if old, _ := a.Store.Issuer(next.Name); old.URL == next.URL {
+		return nil
+	}
+	a.DependOn(fsm.ObjClaimBindings)
+	for _, b := range a.Store.ClaimBindings() {
+		if b.Issuer == next.Name && storedTenant(next.URL, b) != nil {
+			return apierror.Invalid("url", "this issuer signs for everybody who has an account there, and outsiders could satisfy the binding %s: change or delete the binding first", b.Name)
+		}
+	}
+	return nil
+}
+
+func bindingOut(b fsm.ClaimBinding) *hizov1.Binding {
+	return &hizov1.Binding{
+		Name: b.Name, Issuer: b.Issuer, Workload: b.Workload, Match: claimsOut(b.Match), Condition: b.Condition, Carry: b.Carry,
+		MaxTtlSeconds: b.MaxTTL / 1000, By: b.By, CreatedUnix: b.Created / 1000,
+	}
+}
+
+func claimsOut(in []fsm.Claim) []*hizov1.Claim {
+	var out []*hizov1.Claim
+	for _, c := range in {
+		out = append(out, &hizov1.Claim{Name: c.Name, Value: c.Value})
+	}
+	return out
+}
+
+// ListBindings lists the bindings by name.
+func (s *Service) ListBindings(ctx context.Context, req *hizov1.ListBindingsRequest) (*hizov1.ListBindingsResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.BindingList)}}, func(res *gate.Result) (*hizov1.ListBindingsResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.ClaimBindingsAfter(req.GetAfter()), func(b fsm.ClaimBinding) *hizov1.Binding {
+			one := bindingOut(b)
+			one.Condition = request.Truncate(one.Condition, 80) // GetBinding has all of it
+			return one
+		})
+		return &hizov1.ListBindingsResponse{Bindings: items, Next: next}, nil
+	})
+}
+
+// GetBinding returns one binding.
+func (s *Service) GetBinding(ctx context.Context, req *hizov1.GetBindingRequest) (*hizov1.Binding, error) {
+	if _, err := name.Binding(req.GetName()); err != nil {
+		return nil, err
+	}
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{request.OnBinding(policy.BindingGet, req.GetName())}}, func(res *gate.Result) (*hizov1.Binding, error) {
+		b, ok := res.Store.ClaimBinding(req.GetName())
+		if !ok {
+			return nil, apierror.New(hizov1.ReasonNotFound)
+		}
+		return bindingOut(b), nil
+	})
+}
+
+// DeleteBinding removes a binding. Logins by this binding end.
+func (s *Service) DeleteBinding(ctx context.Context, req *hizov1.DeleteBindingRequest) (*hizov1.DeleteBindingResponse, error) {
+	if _, err := name.Binding(req.GetName()); err != nil {
+		return nil, err
+	}
+	_, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{request.OnBinding(policy.BindingDelete, req.GetName())},
+		Body:     func(*gate.Attempt) (fsm.Body, error) { return &fsm.ClaimBindingDelete{Name: req.GetName()}, nil },
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.DeleteBindingResponse{}, nil
+}

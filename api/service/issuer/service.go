@@ -1,0 +1,168 @@
+// Package issuer implements IssuerService, which manages the trusted OIDC and SPIFFE identity
+// providers (issuers), and the bindings that map their claims to workloads.
+package issuer
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth/federation"
+	"github.com/hizo/hizo/api/auth/issuer"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	Gate       *gate.Gate
+	Limits     *request.Limits
+	Federation *federation.Federation
+}
+
+// Service implements hizov1.IssuerServiceServer.
+type Service struct {
+	hizov1.UnimplementedIssuerServiceServer
+	gate       *gate.Gate
+	limits     *request.Limits
+	federation *federation.Federation
+}
+
+// New returns the service.
+func New(c Config) *Service {
+	return &Service{gate: c.Gate, limits: c.Limits, federation: c.Federation}
+}
+
+// defaultAudience is the audience that tokens for this cluster have, unless an issuer is put with other audiences. Clients compute
+// it from the serial number in the subject of the cluster's CA.
+func defaultAudience(id [16]byte) string { return hizov1.AudiencePrefix + hex.EncodeToString(id[:]) }
+
+// PutIssuer makes or changes an issuer.
+func (s *Service) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequest) (*hizov1.Issuer, error) {
+	in := req.GetIssuer()
+	if _, err := name.Issuer(in.GetName()); err != nil {
+		return nil, err
+	}
+	if in.GetOnce() && in.GetKind() == issuer.SPIFFE {
+		return nil, apierror.Invalid("once", "a trust domain can't have once, because a workload shows the same SVID at every connection")
+	}
+	if most := int64(issuer.MaxAge / time.Second); in.GetMaxAgeSeconds() < 0 || in.GetMaxAgeSeconds() > most {
+		return nil, apierror.Invalid("max_age_seconds", "an age is between 1 and %d seconds", most)
+	}
+	record := fsm.Issuer{
+		Name: in.GetName(), Kind: in.GetKind(), URL: in.GetUrl(), Audiences: in.GetAudiences(), Algorithms: in.GetAlgorithms(),
+		Keys: in.GetKeys(), KeysURL: in.GetKeysUrl(), CA: in.GetCa(), Local: in.GetAllowLocal(), Once: in.GetOnce(),
+		MaxAge: in.GetMaxAgeSeconds() * 1000,
+	}
+	if record.Kind == "" {
+		record.Kind = issuer.OIDC
+	}
+	if len(record.Algorithms) == 0 {
+		record.Algorithms = issuer.DefaultAlgorithms()
+	}
+	if record.MaxAge == 0 {
+		record.MaxAge = issuer.DefaultMaxAge.Milliseconds()
+	}
+	t := request.OnIssuer(policy.IssuerPut, record.Name)
+	t.Detail = issuerDetail(&record)
+	valid := sync.OnceValue(func() error { return s.federation.Check(record) }) // only callers who may put issuers can have keys parsed
+	var stored fsm.Issuer
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{t},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			if len(record.Audiences) == 0 {
+				record.Audiences = []string{defaultAudience(a.Cluster.ID)}
+			}
+			if err := valid(); err != nil {
+				return nil, err
+			}
+			if err := checkBindings(a, &record); err != nil {
+				return nil, err
+			}
+			record.By, record.Created = a.Caller.Name, a.Now
+			var err error
+			record.MAC, err = a.MAC(record)
+			stored = record
+			return &fsm.IssuerPut{Issuer: record, EndLogins: req.GetEndLogins()}, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	if now, ok := res.Store.Issuer(record.Name); ok {
+		stored = now
+	}
+	return issuerOut(stored), nil
+}
+
+// issuerDetail is the readable detail of the audit record: which provider, and which keys.
+func issuerDetail(i *fsm.Issuer) string {
+	keys := "by discovery"
+	switch {
+	case len(i.Keys) > 0:
+		keys = fmt.Sprintf("sha256:%x", sha256.Sum256(i.Keys))
+	case i.KeysURL != "":
+		keys = "from " + request.Truncate(i.KeysURL, issuer.MaxURL)
+	}
+	return fmt.Sprintf("%s %s, keys %s", request.Truncate(i.Kind, 16), request.Truncate(i.URL, issuer.MaxURL), keys)
+}
+
+func issuerOut(i fsm.Issuer) *hizov1.Issuer {
+	return &hizov1.Issuer{
+		Name: i.Name, Kind: i.Kind, Url: i.URL, Audiences: i.Audiences, Algorithms: i.Algorithms, Keys: i.Keys,
+		KeysUrl: i.KeysURL, Ca: i.CA, AllowLocal: i.Local, Once: i.Once, MaxAgeSeconds: i.MaxAge / 1000,
+		By: i.By, CreatedUnix: i.Created / 1000,
+	}
+}
+
+// ListIssuers lists the issuers by name.
+func (s *Service) ListIssuers(ctx context.Context, req *hizov1.ListIssuersRequest) (*hizov1.ListIssuersResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.IssuerList)}}, func(res *gate.Result) (*hizov1.ListIssuersResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.IssuersAfter(req.GetAfter()), func(i fsm.Issuer) *hizov1.Issuer {
+			one := issuerOut(i)
+			one.Keys, one.Ca = nil, nil // GetIssuer has them
+			return one
+		})
+		return &hizov1.ListIssuersResponse{Issuers: items, Next: next}, nil
+	})
+}
+
+// GetIssuer returns one issuer with its keys.
+func (s *Service) GetIssuer(ctx context.Context, req *hizov1.GetIssuerRequest) (*hizov1.Issuer, error) {
+	if _, err := name.Issuer(req.GetName()); err != nil {
+		return nil, err
+	}
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{request.OnIssuer(policy.IssuerGet, req.GetName())}}, func(res *gate.Result) (*hizov1.Issuer, error) {
+		i, ok := res.Store.Issuer(req.GetName())
+		if !ok {
+			return nil, apierror.New(hizov1.ReasonNotFound)
+		}
+		out := issuerOut(i)
+		out.FetchFailure, out.UnknownKeyUnix = s.federation.KeyTrouble(i)
+		return out, nil
+	})
+}
+
+// DeleteIssuer removes an issuer. Logins by this issuer end.
+func (s *Service) DeleteIssuer(ctx context.Context, req *hizov1.DeleteIssuerRequest) (*hizov1.DeleteIssuerResponse, error) {
+	if _, err := name.Issuer(req.GetName()); err != nil {
+		return nil, err
+	}
+	_, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{request.OnIssuer(policy.IssuerDelete, req.GetName())},
+		Body:     func(*gate.Attempt) (fsm.Body, error) { return &fsm.IssuerDelete{Name: req.GetName()}, nil },
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.DeleteIssuerResponse{}, nil
+}

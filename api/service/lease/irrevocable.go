@@ -1,0 +1,86 @@
+package lease
+
+import (
+	"context"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// ListDead lists users that could not be dropped.
+func (s *Service) ListDead(ctx context.Context, req *hizov1.ListDeadLeasesRequest) (*hizov1.ListLeasesResponse, error) {
+	return s.list(ctx, gate.OnSystem(policy.LeaseDeadList), req.GetAfter(), req.GetLimit(), (*fsm.Store).DeadLeases)
+}
+
+// RetryDead tries again to drop users that could not be dropped.
+func (s *Service) RetryDead(ctx context.Context, req *hizov1.DeadLeasesRequest) (*hizov1.DeadLeasesResponse, error) {
+	return s.changeIrrevocable(ctx, policy.LeaseDeadRetry, req, func(ids [][16]byte) fsm.Body { return &fsm.LeaseRetry{IDs: ids} })
+}
+
+// ClearDead forgets users that could not be dropped.
+func (s *Service) ClearDead(ctx context.Context, req *hizov1.DeadLeasesRequest) (*hizov1.DeadLeasesResponse, error) {
+	return s.changeIrrevocable(ctx, policy.LeaseDeadClear, req, func(ids [][16]byte) fsm.Body { return &fsm.LeaseForget{IDs: ids} })
+}
+
+// changeIrrevocable does something with users that could not be dropped.
+func (s *Service) changeIrrevocable(ctx context.Context, action policy.Action, req *hizov1.DeadLeasesRequest, body func(ids [][16]byte) fsm.Body) (*hizov1.DeadLeasesResponse, error) {
+	if req.GetAll() == (len(req.GetIds()) > 0) {
+		return nil, apierror.Invalid("ids", "name dead letters by their ids, or all")
+	}
+	if len(req.GetIds()) > fsm.MaxLeaseBatch {
+		return nil, apierror.Invalid("ids", "at most %d at a time", fsm.MaxLeaseBatch)
+	}
+	var named [][16]byte
+	for _, text := range req.GetIds() {
+		id, err := leaseID(text)
+		if err != nil {
+			return nil, err
+		}
+		named = append(named, id)
+	}
+	out := &hizov1.DeadLeasesResponse{}
+	var ids [][16]byte
+	_, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Prepare: func(a *gate.Attempt) error {
+			var leases []fsm.Lease
+			if req.GetAll() {
+				var next string
+				leases, next = a.Store.DeadLeases("", fsm.MaxLeaseBatch)
+				out.More = next != ""
+			}
+			for _, id := range named {
+				l, ok := a.Store.Lease(id)
+				if !ok {
+					l = fsm.Lease{ID: id} // Apply refuses it
+				}
+				leases = append(leases, l)
+			}
+			ids, a.Subjects = nil, nil
+			for _, l := range leases {
+				ids = append(ids, l.ID)
+				t := gate.OnSystem(action)
+				t.Name, t.Detail = "lease "+fsm.LeaseText(l.ID), "user "+l.Username+" at "+l.Server
+				a.Subjects = append(a.Subjects, t)
+			}
+			if len(ids) == 0 {
+				a.Subjects = []gate.Subject{gate.OnSystem(action)}
+			}
+			return nil
+		},
+		Body: func(*gate.Attempt) (fsm.Body, error) {
+			if len(ids) == 0 {
+				return nil, nil // there are none
+			}
+			return body(ids), nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	out.Leases = uint32(len(ids))
+	return out, nil
+}

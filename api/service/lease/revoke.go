@@ -1,0 +1,56 @@
+package lease
+
+import (
+	"context"
+	"errors"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Revoke ends one lease or many. After it has returned, no credential of these leases is released,
+// and none is renewed. The leader then drops their users, as fast as the servers respond.
+func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (*hizov1.RevokeLeasesResponse, error) {
+	body := &fsm.LeaseRevoke{}
+	c := &gate.Call{
+		ForLeaseHolders: true,
+		Mutation:        req, Body: func(*gate.Attempt) (fsm.Body, error) { return body, nil },
+	}
+	sel, err := selectLeases(policy.LeaseRevoke, req.GetRole(), req.GetPipeline(), req.GetIdentity(), req.GetClaim())
+	if err != nil {
+		return nil, err
+	}
+	switch one, many, own := req.GetId() != "", sel.of != "", req.GetOwnLogin(); {
+	case one && !many && !own:
+		if body.ID, err = leaseID(req.GetId()); err != nil {
+			return nil, err
+		}
+		c.Prepare = func(a *gate.Attempt) error { return onLease(a, policy.LeaseRevoke, body.ID) }
+	case many && !one && !own:
+		body.Of, body.Name, c.Subjects = sel.of, sel.name, []gate.Subject{sel.subject}
+		c.Reason = request.Truncate(req.GetClaim(), request.MaxClaimBytes) // claims belong into the private part of a record
+	case own && !one && !many:
+		c.Self, c.Detail, c.Body = policy.LeaseRevoke, "leases of the login", revokeOwnLeases
+	default:
+		return nil, apierror.Invalid("id", "say which leases: one by its id, or those of a role, a pipeline, an identity, a claim or your login")
+	}
+	if _, err := s.gate.Do(ctx, c); err != nil {
+		if e, ok := errors.AsType[*apierror.Error](err); ok && e.Reason == hizov1.ReasonNotFound && req.GetId() != "" {
+			return nil, noSuchLease(req.GetId())
+		}
+		return nil, err
+	}
+	return &hizov1.RevokeLeasesResponse{}, nil
+}
+
+func revokeOwnLeases(a *gate.Attempt) (fsm.Body, error) {
+	token, ok := a.Store.Token(a.Caller.TokenHash[:])
+	if !ok {
+		return nil, gate.ErrSuperseded
+	}
+	return &fsm.LeaseRevoke{Of: fsm.LeasesOfLogin, Name: fsm.LoginScope(token)}, nil
+}

@@ -1,0 +1,169 @@
+package lease
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster/lease"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Bounds of lease roles.
+const (
+	maxLeaseTTL       = 90 * 24 * time.Hour
+	defaultLeaseTTL   = time.Hour
+	defaultLeaseMax   = 24 * time.Hour
+	defaultLeaseLimit = 1000
+	maxLeaseConfig    = 16 << 10 // bytes of all options of a role
+)
+
+// PutRole creates or changes a role.
+func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) (*hizov1.LeaseRole, error) {
+	if err := s.checkAvailable(); err != nil {
+		return nil, err
+	}
+	t, err := onLeaseRole(policy.LeaseRolePut, req.GetVault(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	admin, err := name.ParseResource(req.GetAdmin())
+	if err != nil {
+		return nil, err
+	}
+	role, err := leaseRoleOf(req, admin)
+	if err != nil {
+		return nil, err
+	}
+	// Check the options after authorization: the error messages describe this node's configuration.
+	checked := sync.OnceValue(func() error { return s.engine.Check(req.GetKind(), req.GetConfig()) })
+	t.Detail = fmt.Sprintf("%s, admin %s", request.Truncate(role.Server, fsm.MaxName), admin)
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Subjects: []gate.Subject{t}, Mutation: req,
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			if err := grant.CheckAdminSecret(a, role.Target, admin.String()); err != nil {
+				return nil, err
+			}
+			if err := checked(); err != nil {
+				return nil, apierror.Invalid("config", "%v", err)
+			}
+			for _, vault := range []string{role.Vault, role.AdminVault} {
+				if _, err := a.FindVault(vault); err != nil {
+					return nil, err
+				}
+			}
+			next := role
+			next.By = a.Caller.Name
+			rand.Read(next.Revision[:])
+			var err error
+			next.MAC, err = a.MAC(next)
+			return &fsm.LeaseRolePut{Role: next}, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return shownRole(res.Store, role.Vault, role.Name)
+}
+
+// leaseRoleOf reads the role that a request describes, and checks it.
+func leaseRoleOf(req *hizov1.PutLeaseRoleRequest, admin name.Resource) (fsm.LeaseRole, error) {
+	ttl, longest, limit := req.GetTtlSeconds(), req.GetMaxTtlSeconds(), req.GetLimit()
+	if ttl == 0 {
+		ttl = int64(defaultLeaseTTL / time.Second)
+	}
+	if longest == 0 {
+		longest = max(ttl, int64(defaultLeaseMax/time.Second))
+	}
+	if limit == 0 {
+		limit = defaultLeaseLimit
+	}
+	role := fsm.LeaseRole{
+		Vault: req.GetVault(), Name: req.GetName(), Target: req.GetKind(), Config: fsm.NewTargetOptions(req.GetConfig()),
+		AdminVault: admin.Vault, AdminPath: admin.Path, DefaultTTL: ttl * 1000, MaxTTL: longest * 1000, Limit: limit,
+	}
+	size := 0
+	for _, o := range role.Config {
+		size += len(o.Name) + len(o.Value)
+	}
+	switch {
+	case ttl < 1 || ttl > int64(maxLeaseTTL/time.Second):
+		return role, apierror.Invalid("ttl_seconds", "a lease lasts from 1 second to %s", maxLeaseTTL)
+	case longest < ttl || longest > int64(maxLeaseTTL/time.Second):
+		return role, apierror.Invalid("max_ttl_seconds", "the maximum is at least the time of one lease, and at most %s", maxLeaseTTL)
+	case limit > fsm.MaxRoleLeases:
+		return role, apierror.Invalid("limit", "a role has at most %d leases at a time", fsm.MaxRoleLeases)
+	case len(role.Config) > fsm.MaxLeaseOptions || size > maxLeaseConfig:
+		return role, apierror.Invalid("config", "a role has at most %d options of %d bytes together", fsm.MaxLeaseOptions, maxLeaseConfig)
+	}
+	role.Server = lease.Server(role.Target, req.GetConfig())
+	return role, nil
+}
+
+func shownRole(store *fsm.Store, vault, role string) (*hizov1.LeaseRole, error) {
+	r, ok := store.LeaseRole(vault, role)
+	if !ok {
+		return nil, apierror.New(hizov1.ReasonNotFound)
+	}
+	return leaseRoleOut(store, r), nil
+}
+
+func leaseRoleOut(store *fsm.Store, r fsm.LeaseRole) *hizov1.LeaseRole {
+	_, leases, _ := store.LeaseTerms(r.Revision)
+	return &hizov1.LeaseRole{
+		Vault: r.Vault, Name: r.Name, Kind: r.Target, Config: r.Config.Map(),
+		Admin: r.AdminVault + "/" + r.AdminPath, TtlSeconds: r.DefaultTTL / 1000, MaxTtlSeconds: r.MaxTTL / 1000,
+		Limit: r.Limit, By: r.By, ChangedUnix: r.Created / 1000, Leases: leases,
+	}
+}
+
+// ListRoles lists the roles of a vault.
+func (s *Service) ListRoles(ctx context.Context, req *hizov1.ListLeaseRolesRequest) (*hizov1.ListLeaseRolesResponse, error) {
+	if _, err := name.Vault(req.GetVault()); err != nil {
+		return nil, err
+	}
+	t := gate.OnSystem(policy.LeaseRoleList)
+	t.Name = req.GetVault()
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.ListLeaseRolesResponse, error) {
+		roles := res.Store.LeaseRolesAfter(req.GetVault(), req.GetAfter())
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), roles, func(r fsm.LeaseRole) *hizov1.LeaseRole { return leaseRoleOut(res.Store, r) })
+		return &hizov1.ListLeaseRolesResponse{Roles: items, Next: next}, nil
+	})
+}
+
+// ShowRole shows one role.
+func (s *Service) ShowRole(ctx context.Context, req *hizov1.LeaseRoleRequest) (*hizov1.LeaseRole, error) {
+	t, err := onLeaseRole(policy.LeaseRoleList, req.GetVault(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.LeaseRole, error) {
+		return shownRole(res.Store, req.GetVault(), req.GetName())
+	})
+}
+
+// DeleteRole removes a role and revokes its leases.
+func (s *Service) DeleteRole(ctx context.Context, req *hizov1.LeaseRoleRequest) (*hizov1.DeleteLeaseRoleResponse, error) {
+	t, err := onLeaseRole(policy.LeaseRoleDelete, req.GetVault(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	if _, err := s.gate.Do(ctx, &gate.Call{
+		Subjects: []gate.Subject{t}, Mutation: req,
+		Body: func(*gate.Attempt) (fsm.Body, error) {
+			return &fsm.LeaseRoleDelete{Vault: req.GetVault(), Name: req.GetName()}, nil
+		},
+	}); err != nil {
+		return nil, err
+	}
+	return &hizov1.DeleteLeaseRoleResponse{}, nil
+}

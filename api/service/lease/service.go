@@ -1,0 +1,432 @@
+// Package lease implements LeaseService, which issues, renews and revokes dynamic credentials, and
+// manages lease roles. It authorizes and audits each step; cluster/lease creates and drops the
+// users at their servers.
+package lease
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth/federation"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/lease"
+	"github.com/hizo/hizo/crypto/hybrid"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	Gate   *gate.Gate
+	Limits *request.Limits
+	Logger *slog.Logger
+	Leader cluster.Leader
+	Engine *lease.Engine // nil: leases are unavailable
+}
+
+// Service implements hizov1.LeaseServiceServer.
+type Service struct {
+	hizov1.UnimplementedLeaseServiceServer
+	gate   *gate.Gate
+	limits *request.Limits
+	log    *slog.Logger
+	engine *lease.Engine // nil: this node knows no targets
+	// admin releases the credential that makes the users of a role, on a record of its own. why is the detail of the record.
+	admin func(ctx context.Context, role fsm.LeaseRole, why string) (lease.Admin, error)
+}
+
+// New returns the service.
+func New(c Config) *Service {
+	return &Service{
+		gate:   c.Gate,
+		limits: c.Limits,
+		log:    c.Logger,
+		engine: c.Engine,
+		admin: func(ctx context.Context, role fsm.LeaseRole, why string) (lease.Admin, error) {
+			return c.Engine.Admin(ctx, c.Leader, role, why)
+		},
+	}
+}
+
+// checkAvailable is an error if this node knows no targets.
+func (s *Service) checkAvailable() error {
+	if s.engine == nil {
+		return apierror.Newf(hizov1.ReasonTarget, "this node makes no leases, because it was started without targets")
+	}
+	return nil
+}
+
+func onLeaseRole(action policy.Action, vault, role string) (gate.Subject, error) {
+	r := name.LeaseRole{Vault: vault, Role: role}
+	if _, err := name.ParseLeaseRole(r.String()); err != nil {
+		return gate.Subject{}, err
+	}
+	return gate.Subject{Action: action, Resource: policy.LeaseRole(vault, role), Name: r.String()}, nil
+}
+
+// pendingLease is a lease between its first record and the release of its credential.
+type pendingLease struct {
+	role     fsm.LeaseRole
+	lease    fsm.Lease
+	password secret.Bytes
+	admin    lease.Admin
+}
+
+func (m *pendingLease) wipe() {
+	m.password.Wipe()
+	m.admin.Wipe()
+}
+
+// Issue makes a user and releases its credential, encrypted to the key of one execution. It records the lease as creating, calls
+// the server, and records the lease as active. If it is interrupted in between, the lease ends by itself.
+func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hizov1.IssueLeaseResponse, error) {
+	if err := s.checkAvailable(); err != nil {
+		return nil, err
+	}
+	t, err := onLeaseRole(policy.Lease, req.GetVault(), req.GetRole())
+	if err != nil {
+		return nil, err
+	}
+	if err := s.limits.CheckText("execution", req.GetExecution()); err != nil {
+		return nil, err
+	}
+	if err := leaseTTL(req.GetTtlSeconds()); err != nil {
+		return nil, err
+	}
+	wish := &leaseRequest{Service: s, subject: t}
+	if req.GetUpstream() != "" {
+		if wish.upstream, err = grant.UseUpstream(req.GetVault(), req.GetUpstream(), req.GetCheck()); err != nil {
+			return nil, err
+		}
+	}
+	m := &pendingLease{}
+	defer func() { m.wipe() }()
+	if _, err := s.gate.Do(ctx, &gate.Call{
+		NoReplay: true, Prepare: wish.prepare, Mutation: req, Reason: req.GetExecution(), Detail: auditquery.DetailCreatingUser,
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			if err := cmp.Or(wish.upstream.CheckLeaseRole(a, req.GetRole()), hybrid.CheckPublic(req.GetExecutionKey())); err != nil {
+				return nil, err
+			}
+			m.wipe()
+			var err error
+			if m, err = wish.open(ctx, a, req); err != nil {
+				return nil, err
+			}
+			return &fsm.LeaseCreate{Lease: m.lease}, nil
+		},
+	}); err != nil {
+		return nil, err
+	}
+	if err := s.engine.Create(ctx, m.role, m.lease, m.password, m.admin); err != nil {
+		return nil, s.abandon(ctx, m, s.targetError(m.lease, "user could not be made", err))
+	}
+	// This decides again: a caller who has lost the right while the user was made gets nothing.
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Prepare: wish.prepare, Reason: req.GetExecution(),
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			return &fsm.LeaseActivate{ID: m.lease.ID}, wish.upstream.CheckLeaseRole(a, req.GetRole())
+		},
+	})
+	if err != nil {
+		return nil, s.abandon(ctx, m, overtaken(err))
+	}
+	return s.release(res, req, m)
+}
+
+// overtaken is the error for a lease that ended while its user was made, because somebody revoked it or cluster time made a step.
+// The client may try again, and that decides whether the caller still has the right.
+func overtaken(err error) error {
+	if e, ok := errors.AsType[*apierror.Error](err); ok && (e.Reason == hizov1.ReasonConflict || e.Reason == hizov1.ReasonNotFound) {
+		return apierror.New(hizov1.ReasonSuperseded)
+	}
+	return err
+}
+
+// leaseRequest is a request for a lease, or for its renewal. A pipeline with a reference to the role grants both to those who
+// run it.
+type leaseRequest struct {
+	*Service
+	subject  gate.Subject
+	upstream *grant.UpstreamUse // if set, it decides instead of subject
+	pipeline string             // of the caller: VAULT/NAME, or none
+}
+
+func (w *leaseRequest) prepare(a *gate.Attempt) (err error) {
+	if w.upstream != nil {
+		err = w.upstream.PrepareLease(a)
+	} else {
+		err = a.SetSubjects([]gate.Subject{w.subject})
+	}
+	if err != nil {
+		return err
+	}
+	w.pipeline = a.PipelineName()
+	// The leases of a workload end with its pipeline, whichever one the call names. SetSubjects has made the decision depend on it.
+	if p, runs := a.Store.PipelineOf(a.Caller.Name); runs {
+		w.pipeline = p.Vault + "/" + p.Name
+	}
+	return nil
+}
+
+// open makes a lease and its password, and reads the credential for making the user.
+func (w *leaseRequest) open(ctx context.Context, a *gate.Attempt, req *hizov1.IssueLeaseRequest) (*pendingLease, error) {
+	m := &pendingLease{}
+	a.DependOn(fsm.ObjLeaseRole(req.GetVault(), req.GetRole()))
+	var ok bool
+	if m.role, ok = a.Store.LeaseRole(req.GetVault(), req.GetRole()); !ok {
+		return m, apierror.NotFound("there is no lease role %s/%s: make it with `hizo lease role put`", req.GetVault(), req.GetRole())
+	}
+	if err := a.VerifyMAC(m.role, m.role.MAC, fsm.ObjLeaseRole(m.role.Vault, m.role.Name)); err != nil {
+		return m, err
+	}
+	ttl := m.role.DefaultTTL
+	if req.GetTtlSeconds() > 0 {
+		ttl = req.GetTtlSeconds() * 1000
+	}
+	if ttl > m.role.MaxTTL {
+		return m, apierror.Invalid("ttl_seconds", "leases of %s/%s last at most %s", m.role.Vault, m.role.Name, millis(m.role.MaxTTL))
+	}
+	var err error
+	if m.admin, err = w.admin(ctx, m.role, "to make a user of "+m.role.Vault+"/"+m.role.Name+" for "+a.Caller.Name); err != nil {
+		if errors.Is(err, lease.ErrAdmin) {
+			return m, apierror.Newf(hizov1.ReasonTarget, "%s", err.Error())
+		}
+		return m, err
+	}
+	l := fsm.Lease{
+		Vault: m.role.Vault, Role: m.role.Name, Revision: m.role.Revision, Server: m.role.Server, Principal: a.Caller.Name, Pipeline: w.pipeline,
+		Issued: a.Now, Expires: a.Now + ttl, MaxExpires: a.Now + m.role.MaxTTL, AdminVersion: m.admin.Version,
+	}
+	token, ok := a.Store.Token(a.Caller.TokenHash[:])
+	if !ok {
+		return m, gate.ErrSuperseded
+	}
+	l.Login, l.Claims = fsm.LoginScope(token), token.Claims
+	rand.Read(l.ID[:])
+	l.Username, m.password = lease.NewUser(l.ID)
+	l.MAC, err = a.MAC(l)
+	m.lease = l
+	return m, err
+}
+
+// release encrypts the credential for the client. The state does not hold the credential, so after
+// a lost response the client asks for another lease.
+func (s *Service) release(res *gate.Result, req *hizov1.IssueLeaseRequest, m *pendingLease) (*hizov1.IssueLeaseResponse, error) {
+	l, ok := res.Store.Lease(m.lease.ID)
+	if !ok {
+		l = m.lease
+	}
+	out := &hizov1.IssueLeaseResponse{
+		Lease: leaseOf(l), ClusterId: inject.ClusterText(res.Cluster.ID), AuditSequence: res.Audit,
+		RenewableUnix: renewable(res, l) / 1000,
+	}
+	for field, half := range map[string]struct {
+		value secret.Bytes
+		to    *[]byte
+	}{
+		name.LeaseUsername: {secret.Copy([]byte(l.Username)), &out.SealedUsername},
+		name.LeasePassword: {m.password, &out.SealedPassword},
+	} {
+		var err error
+		*half.to, err = inject.SealLease(req.GetExecutionKey(), inject.LeaseTarget{
+			Cluster: out.ClusterId, Principal: l.Principal, Vault: l.Vault, Role: l.Role, Lease: out.Lease.Id, Field: field,
+		}, half.value)
+		if err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+// renewable returns the cluster time up to which the caller's token can renew a lease.
+func renewable(res *gate.Result, l fsm.Lease) int64 {
+	hash := res.Caller.TokenHash[:]
+	until := min(l.MaxExpires, max(res.Caller.MaxExpires, res.Store.LeasesUntil(hash)))
+	if token, _ := res.Store.Token(hash); token.Method == gate.MethodCertificate && len(token.Claims) > 0 {
+		key, _ := hex.DecodeString(token.Claims[0].Value)
+		if c, ok := res.Store.Certificate(key); ok { // the token ends with its certificate
+			until = min(until, c.Expires)
+		}
+	}
+	return until
+}
+
+// abandon ends a lease whose credential will not be released, without waiting for its deadline. A node that has lost its lead can't
+// record that. It drops the user itself, because it may have been suspended for so long that the others have forgotten the lease.
+// Nobody has the password.
+func (s *Service) abandon(ctx context.Context, m *pendingLease, why error) error {
+	ctx = context.WithoutCancel(ctx)
+	recording, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	err := s.gate.RecordOwn(recording, fsm.Audit{
+		Action: string(policy.LeaseRevoke), Resource: m.lease.Principal, Decision: fsm.Allowed, Detail: "not released",
+	}, &fsm.LeaseRevoke{ID: m.lease.ID})
+	if err != nil {
+		dropped := s.engine.Drop(ctx, m.role, m.lease, m.admin)
+		s.log.Info("a lease that was not released ends at its deadline", "lease", fsm.LeaseText(m.lease.ID), "error", err, "dropped", dropped == nil)
+	}
+	return why
+}
+
+// targetError tells the client that a server did not do what was asked.
+func (s *Service) targetError(l fsm.Lease, what string, err error) error {
+	if errors.Is(err, context.Canceled) {
+		return err
+	}
+	s.log.Warn("a lease target failed", "server", l.Server, "lease", fsm.LeaseText(l.ID), "what", what, "error", s.engine.Told(err))
+	return &apierror.Error{
+		Reason: hizov1.ReasonTarget, Cause: err,
+		Message: fmt.Sprintf("%s/%s: the %s at its server: %s", l.Vault, l.Role, what, s.engine.Told(err)),
+	}
+}
+
+// Renew extends a lease of the caller. It needs the right to lease, like the lease itself.
+func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hizov1.Lease, error) {
+	if err := s.checkAvailable(); err != nil {
+		return nil, err
+	}
+	id, err := leaseID(req.GetId())
+	if err != nil {
+		return nil, err
+	}
+	if err := leaseTTL(req.GetTtlSeconds()); err != nil {
+		return nil, err
+	}
+	var upstream *grant.UpstreamUse
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, ForLeaseHolders: true,
+		Prepare: func(a *gate.Attempt) error {
+			l, ok := a.Store.Lease(id)
+			if !ok {
+				return onLease(a, policy.LeaseList, id)
+			}
+			if req.GetUpstream() != "" {
+				if upstream, err = grant.UseUpstream(l.Vault, req.GetUpstream(), false); err != nil {
+					return err
+				}
+				return upstream.PrepareRenewal(a)
+			}
+			t, err := onLeaseRole(policy.Lease, l.Vault, l.Role)
+			if err != nil {
+				return err
+			}
+			t.Detail = auditquery.DetailRenew
+			return a.SetSubjects([]gate.Subject{t})
+		},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			have, ok := a.Store.Lease(id)
+			if !ok {
+				return nil, noSuchLease(req.GetId())
+			}
+			if have.Principal != a.Caller.Name {
+				return nil, gate.Deny("only its owner can renew the lease %s", req.GetId())
+			}
+			if err := upstream.CheckLeaseRole(a, have.Role); err != nil {
+				return nil, err
+			}
+			if err := a.VerifyMAC(have, have.MAC, fsm.ObjLease(id)); err != nil {
+				return nil, err
+			}
+			role, _, ok := a.Store.LeaseTerms(have.Revision)
+			if !ok {
+				return nil, noSuchLease(req.GetId())
+			}
+			if err := a.VerifyMAC(role, role.MAC, fsm.ObjLeaseRole(role.Vault, role.Name)); err != nil {
+				return nil, err
+			}
+			ttl := role.DefaultTTL
+			if req.GetTtlSeconds() > 0 {
+				ttl = req.GetTtlSeconds() * 1000
+			}
+			if a.Store.Time() >= have.Expires {
+				return nil, apierror.Newf(hizov1.ReasonExpired, "the lease has expired: get another one")
+			}
+			if a.Now >= have.MaxExpires {
+				return nil, apierror.Newf(hizov1.ReasonExpired, "the lease has reached the longest that its role allows: get another one")
+			}
+			a.DependOn(fsm.ObjLease(id))
+			have.Expires = min(a.Now+ttl, have.MaxExpires)
+			mac, err := a.MAC(have)
+			return &fsm.LeaseRenew{ID: id, Expires: have.Expires, MAC: mac}, err
+		},
+	})
+	if err != nil {
+		return nil, leaseOver(err)
+	}
+	l, ok := res.Store.Lease(id)
+	role, _, known := res.Store.LeaseTerms(l.Revision)
+	if !ok || !known {
+		return nil, noSuchLease(req.GetId())
+	}
+	// The server learns of the new expiry after the record. If that fails, the user ends earlier than the lease, and never later.
+	if err := res.VerifyMAC(role, role.MAC, fsm.ObjLeaseRole(role.Vault, role.Name)); err != nil {
+		return nil, err // a forged role could have the credential sent to another server
+	}
+	admin, err := s.admin(ctx, role, "to renew a user of "+role.Vault+"/"+role.Name)
+	if err == nil {
+		defer admin.Wipe()
+		err = s.engine.Renew(ctx, role, l, admin)
+	}
+	if err != nil {
+		return nil, s.targetError(l, "user could not be renewed", err)
+	}
+	return leaseOf(l), nil
+}
+
+func noSuchLease(id string) error {
+	return apierror.NotFound("there is no lease %s: it has ended, or never existed", id)
+}
+
+// leaseOver gives a conflict the text that fits here.
+func leaseOver(err error) error {
+	if e, ok := errors.AsType[*apierror.Error](err); ok && e.Reason == hizov1.ReasonConflict {
+		return apierror.Newf(hizov1.ReasonExpired, "the lease is being revoked: get another one")
+	}
+	return err
+}
+
+func leaseID(text string) ([16]byte, error) {
+	id, err := fsm.ParseLease(text)
+	if err != nil {
+		return id, apierror.Invalid("id", "%s", err)
+	}
+	return id, nil
+}
+
+// leaseTTL checks the duration that a request asks for. open compares it with the limit of the role.
+func leaseTTL(seconds int64) error {
+	if seconds < 0 || seconds > int64(maxLeaseTTL/time.Second) {
+		return apierror.Invalid("ttl_seconds", "a lease lasts from 1 second to %s", maxLeaseTTL)
+	}
+	return nil
+}
+
+func millis(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
+
+var leaseStates = map[fsm.LeaseState]string{
+	fsm.LeaseCreating: "creating", fsm.LeaseActive: "active", fsm.LeaseRevoking: "revoking", fsm.LeaseDead: "dead",
+}
+
+func leaseOf(l fsm.Lease) *hizov1.Lease {
+	return &hizov1.Lease{
+		Id: fsm.LeaseText(l.ID), Vault: l.Vault, Role: l.Role, Principal: l.Principal, Pipeline: l.Pipeline,
+		Username: l.Username, State: leaseStates[l.State], IssuedUnix: l.Issued / 1000, ExpiresUnix: l.Expires / 1000,
+		MaxExpiresUnix: l.MaxExpires / 1000, Server: l.Server, AdminVersion: l.AdminVersion, Tries: l.Tries,
+		NextTryUnix: l.NextTry / 1000, LastError: l.LastError, Login: l.Login, Claims: federation.Facts(l.Claims),
+	}
+}

@@ -1,0 +1,123 @@
+package overview
+
+import (
+	"context"
+	"iter"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+const (
+	findPage    = 100
+	maxFindText = 200
+	scanBatch   = 200 // objects that are read from the state at a time
+)
+
+// Find searches the names that the caller may list. It does not read other names, so neither the
+// response nor its time tells of them.
+func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.FindResponse, error) {
+	if !slices.Contains([]string{"", "identity", "pipeline", "secret"}, req.GetKind()) {
+		return nil, apierror.Invalid("kind", "the kind is identity, pipeline or secret")
+	}
+	if len(req.GetText()) > maxFindText {
+		return nil, apierror.Invalid("text", "search for at most %d bytes", maxFindText)
+	}
+	words := strings.Fields(strings.ToLower(req.GetText()))
+	// People paste values into search fields, so the text goes into the private part of the record.
+	call := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.Find)}, Detail: req.GetKind(), Reason: req.GetText()}
+	return overview(ctx, s.gate, call, func(v *callerView) *hizov1.FindResponse {
+		out := &hizov1.FindResponse{}
+		var lists []nameList
+		lists, out.ClosedVaults = v.nameLists(req.GetKind())
+		for _, list := range lists {
+			after, within := strings.CutPrefix(req.GetAfter(), list.cursor())
+			if !within {
+				if after = ""; list.cursor() < req.GetAfter() {
+					continue
+				}
+			}
+			for name := range list.names(after) {
+				lower := strings.ToLower(list.prefix + name)
+				if slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(lower, w) }) {
+					continue
+				}
+				if len(out.Items) == findPage {
+					return out
+				}
+				out.Items = append(out.Items, &hizov1.FindResponse_Item{Kind: list.kind, Name: list.prefix + name})
+				out.Next = list.cursor() + name
+			}
+		}
+		out.Next = ""
+		return out
+	})
+}
+
+// nameList is the sorted names of one kind that have one prefix.
+type nameList struct {
+	kind, prefix string
+	names        func(after string) iter.Seq[string] // without the prefix
+}
+
+func (l nameList) cursor() string { return l.kind + ":" + l.prefix }
+
+// nameLists returns the lists that the caller may read, in the order of their cursors.
+func (s *callerView) nameLists(kind string) (lists []nameList, closed []string) {
+	wants := func(k string) bool { return kind == "" || kind == k }
+	if wants("identity") && s.may(policy.UserList) {
+		lists = append(lists, nameList{"identity", "user/", cursorsOf(s.Store.UsersAfter)})
+	}
+	if wants("identity") && s.may(policy.WorkloadList) {
+		lists = append(lists, nameList{"identity", "workload/", cursorsOf(s.Store.WorkloadsAfter)})
+	}
+	if wants("pipeline") && s.may(policy.PipelineList) {
+		lists = append(lists, nameList{"pipeline", "", cursorsOf(s.pipelinesAfter)})
+	}
+	if !wants("secret") {
+		return lists, nil
+	}
+	for _, v := range s.Store.Vaults() {
+		switch {
+		case s.mayDo(gate.Subject{Action: policy.List, Resource: policy.Vault(v.Name), Name: v.Name}):
+			lists = append(lists, nameList{"secret", v.Name + "/", cursorsOf(func(after string) iter.Seq2[string, fsm.Secret] {
+				read := func(after string) []fsm.Secret { return s.Store.Secrets(v.Name, "", after, scanBatch) }
+				return inBatches(after, read, func(sec fsm.Secret) string { return sec.Path })
+			})})
+		case len(closed) < findPage && s.may(policy.VaultList):
+			closed = append(closed, v.Name)
+		}
+	}
+	slices.SortFunc(lists, func(a, b nameList) int { return strings.Compare(a.cursor(), b.cursor()) })
+	return lists, closed
+}
+
+func (s *callerView) pipelinesAfter(after string) iter.Seq2[string, fsm.Pipeline] {
+	read := func(after string) []fsm.Pipeline { return s.Store.Pipelines("", after, scanBatch) }
+	return inBatches(after, read, func(p fsm.Pipeline) string { return p.Vault + "/" + p.Name })
+}
+
+// inBatches makes a list of a function that reads some items at a time.
+func inBatches[T any](after string, read func(after string) []T, cursor func(T) string) iter.Seq2[string, T] {
+	return func(yield func(string, T) bool) {
+		for batch := read(after); len(batch) > 0; batch = read(cursor(batch[len(batch)-1])) {
+			for _, item := range batch {
+				if !yield(cursor(item), item) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// cursorsOf leaves out the items of a list.
+func cursorsOf[T any](list func(after string) iter.Seq2[string, T]) func(string) iter.Seq[string] {
+	return func(after string) iter.Seq[string] {
+		return func(yield func(string) bool) { list(after)(func(cursor string, _ T) bool { return yield(cursor) }) }
+	}
+}

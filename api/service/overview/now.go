@@ -1,0 +1,212 @@
+package overview
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/api/sealedvalue"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/fsm"
+)
+
+// When something begins to wait for a person. docs/web.md has the same figures.
+const (
+	nowPerKind  = 20
+	sealWarning = 14 * 24 * time.Hour
+	oldBackup   = 48 * time.Hour // as the shipped alert has it
+
+	burstSize    = 10 // refusals of one identity
+	burstWindow  = 10 * time.Minute
+	burstRecords = 5000 // only the newest records are searched, so that a busy cluster responds as fast as a quiet one
+)
+
+type nowItem = hizov1.NowResponse_Item
+
+// Now lists what waits for a person. It reads no secrets, so their number costs nothing.
+func (s *Service) Now(ctx context.Context, _ *hizov1.NowRequest) (*hizov1.NowResponse, error) {
+	return overview(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.Now)}}, func(v *callerView) *hizov1.NowResponse {
+		out, status := &hizov1.NowResponse{TimeUnix: v.Now / 1000}, s.node.Status()
+		part := func(kind string, right policy.Action, collect func() []*nowItem) {
+			if !v.may(right) {
+				return
+			}
+			items := collect()
+			slices.SortStableFunc(items, failingFirst)
+			shown := items[:min(len(items), nowPerKind)]
+			for _, item := range shown {
+				item.Kind = kind
+			}
+			out.Items, out.Checked = append(out.Items, shown...), append(out.Checked, kind)
+			out.Omitted += uint32(len(items) - len(shown))
+		}
+		part("node", policy.ClusterMembers, func() []*nowItem { return v.waitingNodes(status) })
+		part("rotation", policy.RotationList, v.waitingRotations)
+		part("lease", policy.LeaseDeadList, v.waitingLeases)
+		part("pipeline", policy.PipelineList, v.waitingPipelines)
+		part("shares", policy.KeysConfirm, v.waitingShares)
+		part("backup", policy.BackupList, func() []*nowItem { return v.waitingBackup(status) })
+		part("sink", policy.SinkList, v.waitingSinks)
+		part("refusals", policy.AuditRead, func() []*nowItem {
+			items, err := v.bursts(ctx)
+			if err != nil && ctx.Err() == nil {
+				s.log.Warn("the newest audit records could not be read", "error", err)
+				out.Unread = append(out.Unread, "refusals")
+			}
+			return items
+		})
+		slices.SortStableFunc(out.Items, failingFirst)
+		return out
+	})
+}
+
+func failingFirst(a, b *nowItem) int {
+	switch {
+	case a.Failing == b.Failing:
+		return 0
+	case a.Failing:
+		return -1
+	}
+	return 1
+}
+
+func (s *callerView) waitingNodes(status cluster.Status) (items []*nowItem) {
+	for _, m := range status.Members {
+		item := &nowItem{Name: m.ID, Command: "hizo cluster members"}
+		switch {
+		case m.Quarantined:
+			item.Text = "The node is in quarantine. Lift that, or remove the node."
+		case !m.Approved:
+			item.Text = "The node has joined, and waits for a SecurityEngineer to approve it."
+		case m.Silent > 0:
+			item.Text, item.Failing, item.SinceUnix = "The node does not answer the leader.", true, (s.Now-m.Silent.Milliseconds())/1000
+		default:
+			continue
+		}
+		items = append(items, item)
+	}
+	return items
+}
+
+func (s *callerView) waitingRotations() (items []*nowItem) {
+	for _, r := range s.Store.RotationsAfter("", "") {
+		name, graceEnds := r.Vault+"/"+r.Path, r.Attempt.Promoted+r.Grace
+		item := &nowItem{Name: name, Command: "hizo rotation status " + name}
+		if r.Failure != "" {
+			item.Text, item.Failing, item.SinceUnix = "The rotation fails: "+r.Failure, true, r.FailedAt/1000
+		} else if r.Attempt.State == fsm.RotationPromoted && r.Wait && graceEnds <= s.Now {
+			if n := len(s.Store.Lagging(r.Vault, r.Path, r.Attempt.Version)); n > 0 {
+				item.Text, item.SinceUnix = fmt.Sprintf("The rotation is held up. Consumers that still use the old value: %d.", n), graceEnds/1000
+			}
+		}
+		if item.Text != "" {
+			items = append(items, item)
+		}
+	}
+	return items
+}
+
+func (s *callerView) waitingLeases() (items []*nowItem) {
+	dead, _ := s.Store.DeadLeases("", scanBatch)
+	for _, l := range dead {
+		items = append(items, &nowItem{
+			Name: l.Principal, Failing: true, Command: "hizo lease failed list",
+			Text: fmt.Sprintf("The user %s of %s/%s could not be dropped: %s", l.Username, l.Vault, l.Role, l.LastError),
+		})
+	}
+	return items
+}
+
+func (s *callerView) waitingPipelines() (items []*nowItem) {
+	for name, p := range s.pipelinesAfter("") {
+		for _, v := range p.Variables {
+			item := s.waitingVariable(v)
+			if item != nil && s.mayDo(gate.Subject{Action: policy.PipelineShow, Resource: policy.Pipeline(p.Vault, p.Name), Name: name}) {
+				item.Name, item.Command = name, "hizo pipeline show "+name
+				items = append(items, item)
+			}
+		}
+	}
+	return items
+}
+
+func (s *callerView) waitingVariable(v fsm.PipelineVariable) *nowItem {
+	sealed, err := sealedvalue.Parse(string(v.SealedValue))
+	if err != nil {
+		return nil // the pipeline keeps no sealed value for it
+	}
+	switch warned := sealed.Expires - int64(sealWarning.Seconds()); {
+	case s.Now/1000 >= sealed.Expires:
+		return &nowItem{Text: "The sealed value of " + v.Name + " has expired. Seal it anew.", Failing: true, SinceUnix: sealed.Expires}
+	case s.Now/1000 >= warned:
+		return &nowItem{Text: "The sealed value of " + v.Name + " expires at " + request.FormatTime(sealed.Expires*1000) + ". Seal it anew."}
+	}
+	return nil
+}
+
+func (s *callerView) waitingShares() []*nowItem {
+	next, current := s.Store.OperatorSets()
+	set := cmp.Or(next, current)
+	if set == nil || !slices.Contains(set.Confirmed, 0) {
+		return nil
+	}
+	confirmed := slices.DeleteFunc(slices.Clone(set.Confirmed), func(at int64) bool { return at == 0 })
+	return []*nowItem{{
+		Text:      fmt.Sprintf("%d of %d operators have confirmed their new share.", len(confirmed), len(set.Recipients)),
+		SinceUnix: set.Proposed / 1000, Command: "hizo operator shares",
+	}}
+}
+
+func (s *callerView) waitingBackup(status cluster.Status) []*nowItem {
+	switch last, _ := s.Store.LastBackup(); {
+	case status.Development:
+	case last.Kept == 0:
+		return []*nowItem{{Text: "The cluster has no verified backup.", Command: "hizo backup create"}}
+	case s.Now-last.Kept > oldBackup.Milliseconds():
+		return []*nowItem{{Text: "The newest verified backup is more than two days old.", SinceUnix: last.Kept / 1000, Command: "hizo backup create"}}
+	}
+	return nil
+}
+
+func (s *callerView) waitingSinks() (items []*nowItem) {
+	for _, c := range s.Store.SinkChanges() {
+		text := c.By + " has proposed to change an audit sink or the retention. A second person has to confirm or cancel that."
+		if c.Confirmation.By != "" {
+			text = "A change of an audit sink or the retention takes effect at " + request.FormatTime(c.Confirmation.Due) + ", unless somebody cancels it."
+		}
+		items = append(items, &nowItem{Name: c.ID, Text: text, Command: "hizo audit sink list"})
+	}
+	return items
+}
+
+// bursts finds the identities that were refused often of late.
+func (s *callerView) bursts(ctx context.Context) (items []*nowItem, err error) {
+	end := s.Store.AuditSize()
+	newest := fsm.AuditSpan{From: max(s.Store.AuditFirst(), end-min(end, burstRecords)), To: end}
+	counts, first := map[string]uint32{}, map[string]int64{}
+	for rec, err := range s.Store.AuditFind(ctx, newest, fsm.AuditQuery{Where: func(r fsm.AuditRecord) bool { return r.Decision == fsm.Denied }}) {
+		if err != nil {
+			return nil, err
+		}
+		if rec.Time >= s.Now-burstWindow.Milliseconds() {
+			counts[rec.Principal] += max(1, rec.Count)
+			first[rec.Principal] = min(rec.Time, cmp.Or(first[rec.Principal], rec.Time))
+		}
+	}
+	for _, who := range slices.Sorted(maps.Keys(counts)) {
+		if counts[who] >= burstSize {
+			items = append(items, &nowItem{
+				Name: who, Text: fmt.Sprintf("Refused %d times within ten minutes.", counts[who]), SinceUnix: first[who] / 1000,
+				Command: "hizo audit search --decision denied",
+			})
+		}
+	}
+	return items, nil
+}

@@ -1,0 +1,102 @@
+package passkey
+
+import (
+	"context"
+	"crypto/sha256"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/account"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+func linkHash(text string) ([]byte, error) {
+	code, err := auth.ParseToken(auth.LinkCode, text)
+	if err != nil {
+		return nil, apierror.Invalid("code", "the link is cut or mistyped: copy all of it, with the part behind #")
+	}
+	hash := code.Hash()
+	return hash[:], nil
+}
+
+// CreateLink refuses a link for the caller itself: a stolen login would be enough to get a passkey.
+func (s *Service) CreateLink(ctx context.Context, req *hizov1.CreateLinkRequest) (*hizov1.Link, error) {
+	p, err := request.ParseUser(req.GetUser())
+	if err != nil {
+		return nil, err
+	}
+	link := fsm.Link{Hash: req.GetCodeHash(), User: p.Name, Replace: req.GetReplace()}
+	for use, wanted := range map[fsm.LinkUse]bool{fsm.LinkPasskey: req.GetPasskey(), fsm.LinkAccount: req.GetAccount(), fsm.LinkSession: req.GetLogin()} {
+		if wanted {
+			link.Uses |= use
+		}
+	}
+	switch {
+	case len(link.Hash) != sha256.Size:
+		return nil, apierror.Invalid("code_hash", "the hash of a link's code has 32 bytes")
+	case link.Uses == 0 || link.Replace && !req.GetPasskey():
+		return nil, apierror.Invalid("passkey", "a link is for a passkey, an account, or both, and only a passkey replaces others")
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{gate.OnIdentity(policy.LinkCreate, p)}, Detail: account.LinkDetail(link),
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			switch {
+			case a.Cluster.Development:
+				if err := a.VerifyMAC(a.Cluster, a.Cluster.MAC, fsm.ObjCluster); err != nil {
+					return nil, err
+				}
+			case req.GetLogin():
+				return nil, gate.Deny("only the links of a development cluster log in")
+			case p == a.Caller.Principal:
+				return nil, gate.Deny("another SecurityEngineer makes your link. If there is none, run `hizo user link %s --by-operators`", p.Name)
+			}
+			link.By = a.Caller.Name
+			return account.FinishLink(a, link)
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	stored, _ := res.Store.Link(link.Hash)
+	return account.LinkToProto(stored), nil
+}
+
+// ShowLink tells the holder of a code what it is still good for.
+func (s *Service) ShowLink(ctx context.Context, req *hizov1.LinkRequest) (*hizov1.Link, error) {
+	hash, err := linkHash(req.GetCode())
+	if err != nil {
+		return nil, err
+	}
+	link, err := s.gate.ShowLink(ctx, hash)
+	return account.LinkToProto(link), err
+}
+
+// LoginLink logs in once. If its response is lost, the link is spent all the same.
+func (s *Service) LoginLink(ctx context.Context, req *hizov1.LinkRequest) (*hizov1.LoginResponse, error) {
+	hash, err := linkHash(req.GetCode())
+	if err != nil {
+		return nil, err
+	}
+	if gate.WebOrigin(ctx) == "" {
+		return nil, errWebOnly()
+	}
+	link, err := s.gate.ShowLink(ctx, hash)
+	if err != nil {
+		return nil, err
+	}
+	return s.gate.Login(ctx, &gate.Login{
+		Account: name.Principal{Kind: name.KindUser, Name: link.User}, Method: gate.MethodLink,
+		Prove: func(_ context.Context, a *gate.Attempt) (bool, error) {
+			_, ok, err := a.FindLink(hash, fsm.LinkSession)
+			return ok, err
+		},
+		Body: func(_ *gate.Attempt, token fsm.Token) (fsm.Body, error) {
+			return &fsm.LinkLogin{Hash: hash, User: link.User, Token: token}, nil
+		},
+	})
+}

@@ -1,0 +1,155 @@
+// Package passkey implements PasskeyService, which manages passkeys, web sessions and one-time
+// links. The gate verifies passkey signatures.
+package passkey
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth/passkey"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/account"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	Gate *gate.Gate
+}
+
+// Service implements hizov1.PasskeyServiceServer.
+type Service struct {
+	hizov1.UnimplementedPasskeyServiceServer
+	gate *gate.Gate
+}
+
+// New returns the service.
+func New(c Config) *Service {
+	return &Service{gate: c.Gate}
+}
+
+const maxPasskeyLabel = 64 // bytes
+
+func errWebOnly() error {
+	return apierror.Newf(hizov1.ReasonInvalid, "only the web page makes this call: open the page in a browser")
+}
+
+// EnrolPasskey takes the user's session and a link. So a stolen cookie alone gets no passkey.
+func (s *Service) EnrolPasskey(ctx context.Context, req *hizov1.EnrolPasskeyRequest) (*hizov1.Passkeys, error) {
+	hash, err := linkHash(req.GetCode())
+	if err != nil {
+		return nil, err
+	}
+	if len(req.GetLabel()) > maxPasskeyLabel {
+		return nil, apierror.Invalid("label", "the name of a passkey has at most %d bytes", maxPasskeyLabel)
+	}
+	call := &gate.Call{Mutation: req, Self: policy.PasskeyEnrol}
+	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
+		me := a.Caller.Principal.Name
+		link, ok, err := a.FindLink(hash, fsm.LinkPasskey)
+		switch {
+		case err != nil:
+			return nil, err
+		case a.Caller.Method != gate.MethodWeb:
+			return nil, errWebOnly()
+		case !ok || link.User != me:
+			return nil, gate.Deny("this link is used up, has expired, or is for somebody else: ask a SecurityEngineer for a new one")
+		}
+		a.DependOn(fsm.ObjPasskeys(me))
+		var keys []fsm.Passkey
+		if !link.Replace {
+			if keys, err = a.Passkeys(me); err != nil {
+				return nil, err
+			}
+		}
+		key, err := newPasskey(ctx, a, link, keys)
+		if err != nil {
+			return nil, err
+		}
+		key.Label = req.GetLabel()
+		call.Detail = fmt.Sprintf("passkey=%s link=%x replace=%t", passkey.ID(key.Key), hash[:8], link.Replace)
+		return account.SetPasskeys(a, me, append(keys, key), hash)
+	}
+	res, err := s.gate.Do(ctx, call)
+	if err != nil {
+		return nil, err
+	}
+	return passkeysOut(res, "")
+}
+
+// newPasskey asks the browser for a passkey beside those that stay, or verifies the new credential.
+func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.Passkey) (none fsm.Passkey, err error) {
+	if len(stay) >= fsm.MaxPasskeys {
+		return none, apierror.Newf(hizov1.ReasonLimit, "a user has at most %d passkeys: revoke one first", fsm.MaxPasskeys)
+	}
+	origin, text := gate.WebOrigin(ctx), gate.PasskeyCredential(ctx)
+	challenge := sha256.Sum256(slices.Concat([]byte("hizo/passkey-enrol/v1"), link.Hash, a.Caller.TokenHash[:]))
+	if text == "" {
+		return none, gate.PasskeyNeeded(passkey.CreationOptions(origin, link.User, challenge[:], gate.Credentials(stay)))
+	}
+	credential, err := passkey.ParseCredential(text)
+	if err == nil {
+		err = credential.CheckNew(origin, challenge[:])
+	}
+	if err != nil {
+		return none, gate.Deny("%v: try again, or use another passkey", err)
+	}
+	if slices.ContainsFunc(stay, func(k fsm.Passkey) bool { return bytes.Equal(k.Credential, credential.ID) }) {
+		return none, apierror.Newf(hizov1.ReasonExists, "you have this passkey already: use another one")
+	}
+	return fsm.Passkey{Credential: credential.ID, Key: credential.Response.PublicKey, Site: passkey.RPID(origin), LinkBy: link.By, Created: a.Now}, nil
+}
+
+// onOwner makes a call about a user, or about the caller if the name is empty.
+func onOwner(action policy.Action, owner string) *gate.Call {
+	return &gate.Call{Prepare: func(a *gate.Attempt) error {
+		p, err := request.ParseUser(cmp.Or(owner, a.Caller.Principal.Name))
+		a.Subjects = []gate.Subject{gate.OnIdentity(action, p)}
+		return err
+	}}
+}
+
+// ShowPasskeys shows one's own passkeys, and those of others to a SecurityEngineer.
+func (s *Service) ShowPasskeys(ctx context.Context, req *hizov1.ShowPasskeysRequest) (*hizov1.Passkeys, error) {
+	return gate.Read(ctx, s.gate, onOwner(policy.PasskeyList, req.GetUser()), func(res *gate.Result) (*hizov1.Passkeys, error) {
+		return passkeysOut(res, req.GetUser())
+	})
+}
+
+// RevokePasskey removes a passkey. Signatures that it has made and that are not used yet end with it.
+func (s *Service) RevokePasskey(ctx context.Context, req *hizov1.RevokePasskeyRequest) (*hizov1.Passkeys, error) {
+	call := onOwner(policy.PasskeyRevoke, req.GetUser())
+	call.Mutation = req
+	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
+		owner := cmp.Or(req.GetUser(), a.Caller.Principal.Name)
+		none := apierror.NotFound("user/%s has no passkey with this id: `hizo user passkey list` shows the ids", owner)
+		return account.RemovePasskey(a, call, owner, none, func(k fsm.Passkey) bool { return passkey.ID(k.Key) == req.GetId() })
+	}
+	res, err := s.gate.Do(ctx, call)
+	if err != nil {
+		return nil, err
+	}
+	return passkeysOut(res, req.GetUser())
+}
+
+func passkeysOut(res *gate.Result, owner string) (*hizov1.Passkeys, error) {
+	out := &hizov1.Passkeys{User: cmp.Or(owner, res.Caller.Principal.Name)}
+	if _, ok := res.Store.User(out.User); !ok {
+		return nil, apierror.About(apierror.New(hizov1.ReasonNotFound), fsm.ObjUser(out.User))
+	}
+	keys, err := res.Passkeys(out.User)
+	for _, k := range keys {
+		out.Passkeys = append(out.Passkeys, &hizov1.Passkey{
+			Id: passkey.ID(k.Key), Label: k.Label, Site: k.Site, CreatedUnix: k.Created / 1000, LinkBy: k.LinkBy,
+		})
+	}
+	return out, err
+}

@@ -1,0 +1,311 @@
+package pipeline
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+)
+
+// The verdicts about a variable.
+const (
+	verdictGets     = "gets"
+	verdictRotating = "rotating"
+	verdictExpires  = "expires"
+	verdictDepends  = "depends"
+	verdictRefused  = "refused"
+)
+
+const expiresSoon = 14 * 24 * time.Hour
+
+type checkedVariable = hizov1.CheckPipelineResponse_Variable
+
+// Check says what the next run of a pipeline would get. Its response has no value, and nothing
+// about other pipelines.
+func (s *Service) Check(ctx context.Context, req *hizov1.CheckPipelineRequest) (*hizov1.CheckPipelineResponse, error) {
+	n, err := request.ParsePipeline(req.GetVault(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	call := &gate.Call{Subjects: []gate.Subject{request.OnPipeline(policy.PipelineShow, n, "check")}}
+	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.CheckPipelineResponse, error) {
+		a, err := s.gate.Recheck(ctx, res, call)
+		if err != nil {
+			return nil, err
+		}
+		c, err := newPipelineCheck(a, n)
+		if err != nil {
+			return nil, err
+		}
+		for _, v := range c.run.Pipeline.Variables {
+			if err := cmp.Or(ctx.Err(), c.checkVariable(v)); err != nil {
+				return nil, err
+			}
+		}
+		if err := c.checkIDTokens(); err != nil {
+			return nil, err
+		}
+		out, refused := c.out, func(v *checkedVariable) bool { return v.Verdict == verdictRefused }
+		out.Ready = len(out.Runners) > 0 && !slices.ContainsFunc(out.Variables, refused)
+		var variables, consumers uint32
+		out.Variables, variables = request.MostUrgent(s.limits, out.Variables, refused)
+		out.Consumers, consumers = request.MostUrgent(s.limits, c.consumers(), func(u *hizov1.CheckPipelineResponse_Consumer) bool { return u.Version < u.Current })
+		out.Omitted, out.Warnings = variables+consumers, s.limits.TruncateLines(out.Warnings)
+		if req.GetWithRuns() {
+			err = c.addRuns(ctx)
+		}
+		return out, err
+	})
+}
+
+// pipelineCheck is one call of Check.
+type pipelineCheck struct {
+	*gate.Attempt
+	policies *policy.Set
+	run      *gate.Run
+	expander *grant.FieldExpander
+	runners  []string         // also the disabled ones
+	requests []policy.Request // one for each runner that is enabled
+	brokered []name.Reference // the secrets of its upstreams
+	decided  map[policy.Resource]*checkedVariable
+	out      *hizov1.CheckPipelineResponse
+}
+
+func newPipelineCheck(a *gate.Attempt, n name.PipelineName) (*pipelineCheck, error) {
+	p, exists, err := a.FindPipeline(n)
+	if err != nil || !exists {
+		return nil, cmp.Or(err, request.PipelineNotFound(n))
+	}
+	run := &gate.Run{Pipeline: p, Name: n.String()}
+	c := &pipelineCheck{
+		Attempt: a, runners: grant.Runners(a.Store, &p), decided: map[policy.Resource]*checkedVariable{}, out: &hizov1.CheckPipelineResponse{},
+		run: run, expander: grant.NewFieldExpander(run),
+	}
+	for _, runner := range c.runners {
+		switch q, enabled, err := a.RequestBy(runner); {
+		case err != nil:
+			return nil, err
+		case enabled:
+			c.requests, c.out.Runners = append(c.requests, q), append(c.out.Runners, runner)
+		default:
+			c.out.Warnings = append(c.out.Warnings, runner+" is disabled and can't log in: ask a SecurityEngineer why")
+		}
+	}
+	if len(c.runners) == 0 {
+		c.out.Warnings = append(c.out.Warnings, fmt.Sprintf("nobody runs this pipeline: ask a SecurityEngineer for `hizo pipeline identity add %s WORKLOAD`", n))
+	}
+	c.policies, err = a.Policies()
+	return c, err
+}
+
+// add adds a variable to the response. The verdict of the policies replaces a milder one.
+func (c *pipelineCheck) add(v *checkedVariable, action policy.Action, on policy.Resource) {
+	by, known := c.decided[on]
+	if !known {
+		by = c.decide(action, on)
+		c.decided[on] = by
+	}
+	if by != nil && v.Verdict != verdictRefused {
+		v.Verdict, v.Why = by.Verdict, by.Why
+	}
+	c.out.Variables = append(c.out.Variables, v)
+}
+
+// decide returns nil if the policies allow it to every runner, however it logs in.
+func (c *pipelineCheck) decide(action policy.Action, on policy.Resource) *checkedVariable {
+	var refused, forbids, maybe []string
+	for _, q := range c.requests {
+		q.Action, q.Resource, q.Granted = action, on, true
+		reach := c.policies.Reach(q)
+		if maybe = append(maybe, reach.MaybeForbids...); !reach.Possible() {
+			refused, forbids = append(refused, q.Principal.String()), append(forbids, reach.Forbids...)
+		}
+	}
+	list := func(names []string) string { return request.Truncate(strings.Join(names, ", "), 200) }
+	switch {
+	case len(refused) > 0:
+		return &checkedVariable{Verdict: verdictRefused, Why: fmt.Sprintf("the policy %s forbids it to %s: a SecurityEngineer can change that", list(request.PolicyNames(forbids)), list(refused))}
+	case len(maybe) > 0:
+		return &checkedVariable{Verdict: verdictDepends, Why: fmt.Sprintf("the policy %s decides by the time, the address or the login of the run", list(request.PolicyNames(maybe)))}
+	}
+	return nil
+}
+
+func (c *pipelineCheck) checkVariable(v fsm.PipelineVariable) error {
+	if v.Reference == "" {
+		return c.checkSealed(v)
+	}
+	for _, text := range name.References(v.Reference) {
+		check := c.checkSecret
+		if name.IsLeaseReference(text) {
+			check = c.checkLease
+		} else if name.IsConnectReference(text) {
+			check = c.checkConnect
+		}
+		if err := check(grant.ShownName(v.Name), text); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *pipelineCheck) checkSealed(v fsm.PipelineVariable) error {
+	p := &c.run.Pipeline
+	out := &checkedVariable{Name: v.Name, Kind: "sealed", Verdict: verdictGets}
+	if len(v.SealedValue) == 0 {
+		out.Verdict, out.Why = verdictDepends, "the job has to bring the sealed value"
+	} else if o, err := grant.OpenSealed(c.Attempt, p, v.Name, string(v.SealedValue)); gate.IsDenial(err) {
+		out.Verdict, out.Why = verdictRefused, strings.TrimPrefix(err.Error(), "variable "+v.Name+": ")
+	} else if err != nil {
+		return err
+	} else {
+		o.Value.Wipe()
+		key, _ := p.Key(o.Sealed.KeyID[:])
+		out.UntilUnix = min(o.Sealed.Expires, cmp.Or(key.Until/1000, o.Sealed.Expires))
+		if out.UntilUnix*1000-c.Now < expiresSoon.Milliseconds() {
+			out.Verdict, out.Why = verdictExpires, "seal the value anew before it expires"
+		}
+	}
+	c.add(out, policy.Open, policy.Pipeline(p.Vault, p.Name))
+	return nil
+}
+
+func (c *pipelineCheck) checkLease(variable, text string) error {
+	ref, err := name.ParseLeaseReference(text)
+	if err != nil {
+		return err
+	}
+	out := &checkedVariable{Name: variable, Kind: "lease", Source: text, Verdict: verdictGets, Why: "a new user for each run, if its server answers"}
+	if _, ok := c.Store.LeaseRole(ref.Vault, ref.Role); !ok {
+		out.Verdict, out.Why = verdictRefused, fmt.Sprintf("there is no lease role %s: ask a SecurityEngineer for `hizo lease role put`", ref.LeaseRole)
+	}
+	c.add(out, policy.Lease, policy.LeaseRole(ref.Vault, ref.Role))
+	return nil
+}
+
+func (c *pipelineCheck) checkConnect(variable, text string) error {
+	ref, err := name.ParseConnectReference(text)
+	if err != nil {
+		return err
+	}
+	u := grant.UpstreamUse{Name: ref.Upstream}
+	if u.Stored, u.Found, err = grant.FindUpstream(c.Attempt, u.Name); err != nil {
+		return err
+	}
+	out := &checkedVariable{Name: variable, Kind: "connect", Source: text, Verdict: verdictGets, Why: "the broker gets the credential, and the job a way to the broker"}
+	state, err := u.State(c.Attempt)
+	if out.Version = state.GetVersion(); err != nil {
+		out.Verdict, out.Why = verdictRefused, apierror.From(err).Message
+	} else if rotation, ok := c.Store.Rotation(ref.Vault, u.Stored.Secret); ok && rotation.Attempt.State != fsm.RotationIdle {
+		out.Verdict, out.UntilUnix = verdictRotating, grant.RetiresUnix(c.Store, &rotation)
+	}
+	if u.Stored.Secret != "" {
+		c.brokered = append(c.brokered, name.Reference{Resource: name.Resource{Vault: ref.Vault, Path: u.Stored.Secret}})
+	}
+	c.add(out, policy.Connect, grant.UpstreamResource(u.Stored))
+	return nil
+}
+
+// unreadable says why a version can't be read, by the reason of the error.
+var unreadable = map[string]string{
+	hizov1.ReasonNotFound:  "the secret or its version does not exist: check the spelling, or ask a SecurityEngineer to store it",
+	hizov1.ReasonDeleted:   "the version is deleted: ask a SecurityEngineer for `hizo secret undelete`",
+	hizov1.ReasonDestroyed: "the version is destroyed: ask a SecurityEngineer to store a new one",
+}
+
+func (c *pipelineCheck) checkSecret(variable, text string) error {
+	parsed, err := name.ParseGrant(text)
+	if err != nil {
+		return err
+	}
+	ref, on := grant.Reference{Reference: parsed, Variable: variable}, policy.Secret(parsed.Vault, parsed.Path)
+	refuse := func(why string) error {
+		c.add(&checkedVariable{Name: variable, Kind: "secret", Source: text, Verdict: verdictRefused, Why: why}, policy.Inject, on)
+		return nil
+	}
+	stored, err := c.Draft(ref.StoredRef())
+	if err != nil {
+		if why, ok := unreadable[apierror.From(err).Reason]; ok {
+			return refuse(why)
+		}
+		return err
+	}
+	fields := map[string]secret.Bytes{} // without their values
+	for _, field := range stored.Fields() {
+		fields[field] = secret.New(nil)
+	}
+	stored.Wipe()
+	refs := []grant.Reference{ref}
+	if ref.Field == name.AllFields {
+		var notes hizov1.InjectResponse
+		if refs, err = c.expander.Expand(ref, fields, &notes); err != nil {
+			return refuse(apierror.From(err).Message)
+		}
+		if c.out.Warnings = append(c.out.Warnings, notes.Warnings...); len(refs) == 0 {
+			refs = []grant.Reference{ref} // a policy can still refuse the run for it
+		}
+	} else if _, ok := fields[ref.Field]; !ok {
+		return refuse(fmt.Sprintf("version %d has no field %s: check the spelling, or ask a SecurityEngineer to store it", stored.From.Version, ref.Field))
+	}
+	rotation, rotates := c.Store.Rotation(ref.Vault, ref.Path)
+	for _, ref := range refs {
+		out := &checkedVariable{Name: ref.Variable, Kind: "secret", Source: ref.String(), Version: stored.From.Version, Verdict: verdictGets}
+		if rotates && ref.Version != 0 {
+			out.Why = "the reference names a version, and the secret is rotated: its server may refuse this value"
+		} else if rotates && rotation.Attempt.State != fsm.RotationIdle {
+			out.Verdict, out.UntilUnix = verdictRotating, grant.RetiresUnix(c.Store, &rotation)
+		}
+		c.add(out, policy.Inject, on)
+	}
+	return nil
+}
+
+// consumers returns the processes of the runners that use a secret of the pipeline.
+func (c *pipelineCheck) consumers() (list []*hizov1.CheckPipelineResponse_Consumer) {
+	seen := map[name.Resource]bool{}
+	for _, ref := range append(grant.SecretReferences(c.run), c.brokered...) {
+		if seen[ref.Resource] {
+			continue
+		}
+		seen[ref.Resource] = true
+		head, _ := c.Store.Secret(ref.Vault, ref.Path)
+		for _, u := range c.Store.Consumers(ref.Vault, ref.Path) {
+			if slices.Contains(c.runners, u.Principal) {
+				list = append(list, &hizov1.CheckPipelineResponse_Consumer{
+					Principal: u.Principal, Id: u.ID, Secret: ref.Resource.String(), Version: u.Version, Current: head.Current,
+					SeenUnix: u.Seen / 1000, Stale: u.Expires <= c.Now,
+				})
+			}
+		}
+	}
+	return list
+}
+
+// checkIDTokens adds a verdict for each audience of the pipeline.
+func (c *pipelineCheck) checkIDTokens() error {
+	p := &c.run.Pipeline
+	allowed, err := grant.LoadAudiences(c.Attempt, p.Vault, p.Name)
+	if err != nil {
+		return err
+	}
+	for _, a := range allowed.Audiences {
+		out := &checkedVariable{Name: "--id-token", Kind: "id-token", Source: a.Name, Verdict: verdictGets}
+		if _, _, err := grant.SigningKey(c.Attempt); err != nil {
+			out.Verdict, out.Why = verdictRefused, apierror.From(err).Message
+		}
+		c.add(out, policy.Open, policy.Pipeline(p.Vault, p.Name))
+	}
+	return nil
+}

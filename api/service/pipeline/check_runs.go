@@ -1,0 +1,109 @@
+package pipeline
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster/audit"
+	"github.com/hizo/hizo/fsm"
+)
+
+const (
+	checkedRuns = 10 // and as many refusals
+	checkedSpan = 7 * 24 * time.Hour
+)
+
+type checkedRun = hizov1.CheckPipelineResponse_Run
+
+// addRuns reads the last runs and refusals from the public parts of audit records: those of the pipeline's workloads, and those that
+// its people or the caller have made as this pipeline.
+func (c *pipelineCheck) addRuns(ctx context.Context) (err error) {
+	c.out.Runs, err = c.newestRuns(ctx, fsm.AuditQuery{Where: auditquery.IsRelease}, func(rec fsm.AuditRecord, _ *checkedRun) string { return fmt.Sprint(rec.Index) })
+	if err != nil {
+		return err
+	}
+	refused := fsm.AuditQuery{Distinct: true, Where: func(rec fsm.AuditRecord) bool {
+		return !auditquery.Succeeded(rec) && rec.Outcome != fsm.CodeSuperseded && !strings.HasSuffix(rec.Detail, gate.RefusedTogether)
+	}}
+	c.out.Refusals, err = c.newestRuns(ctx, refused, func(rec fsm.AuditRecord, run *checkedRun) string {
+		c.explain(rec, run)
+		return run.Asked + run.Why
+	})
+	return err
+}
+
+// newestRuns makes runs of records. describe may add to a run, and returns a key. A principal has one run for each key.
+func (c *pipelineCheck) newestRuns(ctx context.Context, query fsm.AuditQuery, describe func(fsm.AuditRecord, *checkedRun) string) (runs []*checkedRun, _ error) {
+	query.Principals, query.Actions = append(slices.Clone(c.runners), c.Caller.Name), auditquery.ReleaseActions(auditquery.HowInject, auditquery.HowOpen, auditquery.HowLease, auditquery.HowConnect)
+	seen, budget := map[[2]string]bool{}, auditquery.SearchBudget
+	for rec, err := range auditquery.FindRecords(ctx, c.Store, query, max(c.run.Pipeline.Created, c.Now-checkedSpan.Milliseconds()), 0, 0) {
+		if err != nil {
+			return nil, err
+		}
+		if !strings.HasPrefix(rec.Principal, "user/") || gate.ActedAs(rec.Detail) == c.run.Name {
+			run := &checkedRun{TimeUnix: rec.Time / 1000, Principal: rec.Principal, Sequence: rec.Seq}
+			if key := [2]string{rec.Principal, describe(rec, run)}; !seen[key] {
+				seen[key], runs = true, append(runs, run)
+			}
+		}
+		if budget--; budget == 0 || len(runs) == checkedRuns {
+			break
+		}
+	}
+	return runs, nil
+}
+
+// explain says what a refused record asked for, and why it was refused.
+func (c *pipelineCheck) explain(rec fsm.AuditRecord, run *checkedRun) {
+	what, because, _ := strings.Cut(auditquery.TrimDetail(rec.Detail), ": ")
+	part, _ := auditquery.ReleasedPart(what)
+	if what == "all fields" {
+		part = name.AllFields
+	}
+	refs, has := grant.References(&c.run.Pipeline), true
+	switch run.Asked = rec.Resource; {
+	case rec.Action == string(policy.Inject) && part != "":
+		run.Asked = name.Scheme + rec.Resource + "#" + part
+		has = slices.Contains(refs, run.Asked) || slices.Contains(refs, name.Scheme+rec.Resource+"#"+name.AllFields)
+	case strings.HasPrefix(part, auditquery.DetailIDToken):
+		run.Asked = part
+	case rec.Action == string(policy.Open) && part != "":
+		run.Asked = part
+		_, has = c.run.Pipeline.Variable(part)
+	case rec.Action == string(policy.Lease):
+		run.Asked = name.LeaseScheme + rec.Resource
+	case rec.Action == string(policy.Connect):
+		run.Asked = name.ConnectScheme + cmp.Or(auditquery.UpstreamOf(rec.Detail), rec.Resource)
+		has = slices.ContainsFunc(refs, func(ref string) bool { return strings.HasPrefix(ref+"#", run.Asked+"#") })
+	case what == auditquery.DetailNoValues:
+		run.Asked = c.run.Name
+	}
+	forbids := slices.DeleteFunc(request.PolicyNames(rec.Policies), func(n string) bool { return strings.HasPrefix(n, policy.ShippedPrefix) })
+	switch {
+	case because != "":
+		run.Why = strings.TrimPrefix(because, "variable "+part+": ")
+	case rec.Outcome != fsm.CodeOK && rec.Decision != fsm.Denied:
+		run.Why = "the policies allowed it, but a value of this run could not be read: " + audit.OutcomeText(uint8(rec.Outcome))
+	case rec.Decision != fsm.Denied:
+		run.Why = what
+	case len(forbids) > 0:
+		run.Why = "the policy " + request.Truncate(strings.Join(forbids, ", "), 200) + " forbade it: a SecurityEngineer can change that"
+	case !slices.Contains(c.runners, rec.Principal):
+		run.Why, run.Missing = "this person is not allowed to run the pipeline: ask a SecurityEngineer", rec.Principal
+	case !has:
+		run.Why, run.Missing = "the pipeline does not have this: check the spelling, or ask a SecurityEngineer to add it", run.Asked
+	default:
+		run.Why = "at that time the pipeline did not grant it in this form: compare the job's configuration with the variables"
+	}
+}

@@ -1,0 +1,189 @@
+package pipeline
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"math"
+	"slices"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/api/sealedvalue"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Reseal opens sealed values within the cluster, and seals them to the newest key of their pipeline. Nobody learns a value by that:
+// its variable and its expiry stay the same, and Reseal refuses a value that would not open for a run. So a PipelineOwner may do
+// it. Each value has an audit record.
+func (s *Service) Reseal(ctx context.Context, req *hizov1.ResealRequest) (*hizov1.ResealResponse, error) {
+	re, err := s.newResealing(req)
+	if err != nil {
+		return nil, err
+	}
+	_, err = s.gate.Do(ctx, &gate.Call{
+		Prepare: re.prepare, Body: re.body,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.ResealResponse{Items: re.out}, nil
+}
+
+// resealing is one call of Reseal.
+type resealing struct {
+	*Service
+	named  name.PipelineName // empty: by key id
+	items  []*hizov1.ResealRequest_Item
+	sealed []*sealedvalue.Sealed
+
+	// Reset in each attempt.
+	pipeline fsm.Pipeline
+	exists   bool
+	out      []*hizov1.ResealResponse_Item
+}
+
+func (s *Service) newResealing(req *hizov1.ResealRequest) (*resealing, error) {
+	re := &resealing{Service: s, items: req.GetItems()}
+	if req.GetVault() != "" || req.GetName() != "" {
+		var err error
+		if re.named, err = request.ParsePipeline(req.GetVault(), req.GetName()); err != nil {
+			return nil, err
+		}
+	}
+	if n := len(re.items); n == 0 || n > s.limits.Refs {
+		return nil, apierror.Invalid("items", "from 1 to %d sealed values at a time", s.limits.Refs)
+	}
+	for _, item := range re.items {
+		if _, err := name.Variable(item.GetVariable()); err != nil {
+			return nil, err
+		}
+		sealed, err := sealedvalue.Parse(item.GetSeal())
+		if err != nil {
+			return nil, apierror.Invalid(item.GetVariable(), "variable %s: %v", item.GetVariable(), err)
+		}
+		re.sealed = append(re.sealed, sealed)
+	}
+	return re, nil
+}
+
+// prepare finds the pipeline. If the request names none, it looks for the pipeline that has the key, but only for callers who may
+// see all pipelines.
+func (re *resealing) prepare(a *gate.Attempt) error {
+	where := re.named
+	if where == (name.PipelineName{}) && (slices.Contains(a.Caller.Roles, policy.PipelineOwner) || slices.Contains(a.Caller.Roles, policy.SecurityEngineer)) {
+		for _, p := range a.Store.Pipelines("", "", math.MaxInt) {
+			if _, ok := p.Key(re.sealed[0].KeyID[:]); ok {
+				where = name.PipelineName{Vault: p.Vault, Name: p.Name}
+				break
+			}
+		}
+	}
+	re.exists = false
+	if where != (name.PipelineName{}) {
+		var err error
+		if re.pipeline, re.exists, err = a.FindPipeline(where); err != nil {
+			return err
+		}
+	}
+	a.Subjects = nil
+	for _, item := range re.items {
+		digest := sha256.Sum256([]byte(item.GetSeal()))
+		t := request.OnPipeline(policy.PipelineReseal, where, "variable "+item.GetVariable()+" "+auditquery.SealedValueID(digest[:]))
+		if !re.exists {
+			t.Resource, t.Name = policy.System(), ""
+			if re.named != (name.PipelineName{}) {
+				t.Name = re.named.String()
+			}
+		}
+		a.Subjects = append(a.Subjects, t)
+	}
+	return nil
+}
+
+func (re *resealing) body(a *gate.Attempt) (fsm.Body, error) {
+	p := &re.pipeline
+	switch {
+	case !re.exists && re.named != (name.PipelineName{}):
+		return nil, request.PipelineNotFound(re.named)
+	case !re.exists:
+		return nil, apierror.NotFound("no pipeline of this cluster has the key %x: seal the value anew", re.sealed[0].KeyID)
+	}
+	current := &p.Keys[len(p.Keys)-1]
+	pair, err := grant.PipelineKey(a.View, p, current)
+	if err != nil {
+		return nil, err
+	}
+	re.out = nil
+	body := &fsm.Injection{Vault: p.Vault, Pipeline: p.Name}
+	for i, item := range re.items {
+		o, err := grant.OpenSealed(a, p, item.GetVariable(), item.GetSeal())
+		if err != nil {
+			return nil, gate.ForSubject(err, i)
+		}
+		out := &hizov1.ResealResponse_Item{
+			Seal: item.GetSeal(), Unchanged: !o.Old, Pipeline: p.Vault + "/" + p.Name,
+			KeyId: hex.EncodeToString(current.ID), ExpiresUnix: re.sealed[i].Expires,
+		}
+		if o.Old {
+			again, err := sealedvalue.New(pair.Public(), grant.SealContext(a.View, p, item.GetVariable()), re.sealed[i].Expires, o.Value)
+			if err != nil {
+				o.Value.Wipe()
+				return nil, err
+			}
+			out.Seal = again.Text()
+		}
+		o.Value.Wipe()
+		re.out = append(re.out, out)
+		body.SealedValues = append(body.SealedValues, o.Digest)
+	}
+	return body, nil
+}
+
+// RevokeSeal revokes one sealed value. It does not open any more.
+func (s *Service) RevokeSeal(ctx context.Context, req *hizov1.RevokeSealRequest) (*hizov1.RevokeSealResponse, error) {
+	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	digest, expires := req.GetDigest(), int64(0)
+	switch {
+	case (req.GetSeal() == "") == (len(digest) == 0):
+		return nil, apierror.Invalid("seal", "give the sealed value or its digest")
+	case req.GetSeal() != "":
+		sealed, err := sealedvalue.Parse(req.GetSeal())
+		if err != nil {
+			return nil, apierror.Invalid("seal", "%v", err)
+		}
+		sum := sealed.Digest()
+		digest, expires = sum[:], sealed.Expires
+	case len(digest) != sha256.Size:
+		return nil, apierror.Invalid("digest", "a digest is the SHA-256 of the sealed value's text: 64 hex digits")
+	}
+	_, err = s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{request.OnPipeline(policy.PipelineRevokeSeal, p, auditquery.SealedValueID(digest))},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			if expires != 0 && expires*1000 <= a.Now {
+				return nil, apierror.Newf(hizov1.ReasonExpired, "the sealed value has expired at %s and opens no more: there is nothing to revoke", request.FormatTime(expires*1000))
+			}
+			if _, ok := a.Store.Pipeline(p.Vault, p.Name); !ok {
+				return nil, request.PipelineNotFound(p)
+			}
+			body := fsm.SealedValueRevocation{Vault: p.Vault, Pipeline: p.Name, Digest: digest, By: a.Caller.Name, Expires: expires * 1000}
+			var err error
+			body.MAC, err = a.MAC(body)
+			return &body, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.RevokeSealResponse{Digest: digest, ExpiresUnix: expires}, nil
+}

@@ -1,0 +1,325 @@
+// Package pipeline implements PipelineService, which manages pipelines, with their workloads,
+// users, variables and encryption keys. It also re-encrypts and revokes sealed values (seal.go),
+// and predicts what the next run would receive (check.go). Package secret delivers the values to a
+// run.
+package pipeline
+
+import (
+	"context"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// CA signs the public keys of pipelines; *cluster.Custody implements it.
+type CA interface {
+	SignByCA(statement []byte) ([]byte, error)
+}
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	Gate   *gate.Gate
+	Limits *request.Limits
+	CA     CA
+}
+
+// Service implements hizov1.PipelineServiceServer.
+type Service struct {
+	hizov1.UnimplementedPipelineServiceServer
+	gate   *gate.Gate
+	limits *request.Limits
+	ca     CA
+}
+
+// New returns the service.
+func New(c Config) *Service {
+	return &Service{gate: c.Gate, limits: c.Limits, ca: c.CA}
+}
+
+// CreatePipeline makes a pipeline with a key of its own. To name the identities that run it, the caller needs the right to grant.
+func (s *Service) CreatePipeline(ctx context.Context, req *hizov1.CreatePipelineRequest) (*hizov1.Pipeline, error) {
+	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	add, err := parseIdentities(req.GetIdentities())
+	if err != nil {
+		return nil, err
+	}
+	subjects := append([]gate.Subject{request.OnPipeline(policy.PipelineCreate, p, "")}, identitySubjects(p, add, nil)...)
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: subjects,
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			if _, err := a.FindVault(p.Vault); err != nil {
+				return nil, err
+			}
+			if err := checkRunnable(a, p, add); err != nil {
+				return nil, err
+			}
+			key, err := newPipelineKey(a, p)
+			if err != nil {
+				return nil, err
+			}
+			made := fsm.Pipeline{Vault: p.Vault, Name: p.Name, Identities: add, Keys: []fsm.PipelineKey{key}}
+			made.MAC, err = a.MAC(made)
+			return &fsm.PipelinePut{Pipeline: made, Create: true}, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return pipelineNow(res, p)
+}
+
+// checkRunnable refuses identities that can't run a pipeline, and says why. Apply would refuse them without a reason.
+func checkRunnable(a *gate.Attempt, p name.PipelineName, add []string) error {
+	for _, id := range add {
+		a.DependOn(fsm.ObjRunner(id))
+		if other, ok := a.Store.PipelineOf(id); ok && (other.Vault != p.Vault || other.Name != p.Name) {
+			return apierror.Newf(hizov1.ReasonExists, "%s runs the pipeline %s/%s already, and a workload runs only one pipeline: make another workload", id, other.Vault, other.Name)
+		}
+		w := strings.TrimPrefix(id, "workload/")
+		if _, ok := a.Store.Workload(w); !ok {
+			return apierror.NotFound("there is no workload %s: create it with `hizo workload create %s`", w, w)
+		}
+	}
+	return nil
+}
+
+// parseIdentities reads "train" and "workload/train", and returns them in order.
+func parseIdentities(given []string) ([]string, error) {
+	if len(given) > fsm.MaxPipelineIdentities {
+		return nil, apierror.Invalid("identities", "at most %d identities run one pipeline", fsm.MaxPipelineIdentities)
+	}
+	var out []string
+	for _, n := range given {
+		if strings.HasPrefix(n, "user/") {
+			return nil, apierror.Invalid("identities", "this takes workloads: for people, use `hizo pipeline allow` and `hizo pipeline disallow`")
+		}
+		n = strings.TrimPrefix(n, "workload/")
+		p, err := request.ParseWorkload(n)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, p.String())
+	}
+	slices.Sort(out)
+	return slices.Compact(out), nil
+}
+
+func identitySubjects(p name.PipelineName, add, remove []string) []gate.Subject {
+	var out []gate.Subject
+	for _, id := range add {
+		out = append(out, request.OnPipeline(policy.PipelineGrant, p, "is run by "+id))
+	}
+	for _, id := range remove {
+		out = append(out, request.OnPipeline(policy.PipelineGrant, p, "is no longer run by "+id))
+	}
+	return out
+}
+
+// pipelineChange is a change of one pipeline.
+type pipelineChange struct {
+	request  proto.Message
+	name     name.PipelineName
+	subjects func(p *fsm.Pipeline) ([]gate.Subject, error) // p is empty if there is no such pipeline
+	edit     func(a *gate.Attempt, p *fsm.Pipeline) error  // changes p, which is a copy
+}
+
+// updatePipeline replaces a pipeline by an edited copy. The decision depends on the pipeline that was copied.
+func (s *Service) updatePipeline(ctx context.Context, c pipelineChange) (*gate.Result, error) {
+	var have fsm.Pipeline
+	var exists bool
+	return s.gate.Do(ctx, &gate.Call{
+		Mutation: c.request,
+		Prepare: func(a *gate.Attempt) (err error) {
+			if have, exists, err = a.FindPipeline(c.name); err != nil {
+				return err
+			}
+			a.Subjects, err = c.subjects(&have)
+			return err
+		},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			if !exists {
+				return nil, request.PipelineNotFound(c.name)
+			}
+			next := have
+			next.Identities, next.Variables, next.Keys = slices.Clone(have.Identities), slices.Clone(have.Variables), slices.Clone(have.Keys)
+			if err := c.edit(a, &next); err != nil {
+				return nil, err
+			}
+			var err error
+			next.MAC, err = a.MAC(next)
+			return &fsm.PipelinePut{Pipeline: next}, err
+		},
+	})
+}
+
+// SetIdentities says which workloads run a pipeline.
+func (s *Service) SetIdentities(ctx context.Context, req *hizov1.SetIdentitiesRequest) (*hizov1.Pipeline, error) {
+	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	add, err := parseIdentities(req.GetAdd())
+	if err != nil {
+		return nil, err
+	}
+	remove, err := parseIdentities(req.GetRemove())
+	if err != nil {
+		return nil, err
+	}
+	if len(add)+len(remove) == 0 {
+		return nil, apierror.Invalid("add", "name at least one workload to add or to remove")
+	}
+	res, err := s.updatePipeline(ctx, pipelineChange{
+		request: req, name: p,
+		subjects: func(*fsm.Pipeline) ([]gate.Subject, error) { return identitySubjects(p, add, remove), nil },
+		edit: func(a *gate.Attempt, next *fsm.Pipeline) error {
+			if err := checkRunnable(a, p, add); err != nil {
+				return err
+			}
+			next.Identities = append(next.Identities, add...)
+			slices.Sort(next.Identities)
+			next.Identities = slices.DeleteFunc(slices.Compact(next.Identities), func(id string) bool { return slices.Contains(remove, id) })
+			if len(next.Identities) > fsm.MaxPipelineIdentities {
+				return apierror.Invalid("add", "at most %d identities run one pipeline", fsm.MaxPipelineIdentities)
+			}
+			return nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return pipelineNow(res, p)
+}
+
+// SetOffline says how long the machine of a run may keep values. Nobody can revoke them in that time, so the caller needs the right
+// to grant.
+func (s *Service) SetOffline(ctx context.Context, req *hizov1.SetOfflineRequest) (*hizov1.Pipeline, error) {
+	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	if req.GetSeconds() > fsm.MaxPipelineOffline {
+		return nil, apierror.Invalid("seconds", "values are kept for %d hours at most", fsm.MaxPipelineOffline/3600)
+	}
+	res, err := s.updatePipeline(ctx, pipelineChange{
+		request: req, name: p,
+		subjects: func(*fsm.Pipeline) ([]gate.Subject, error) {
+			return []gate.Subject{request.OnPipeline(policy.PipelineGrant, p, fmt.Sprintf("values may be kept for %d s", req.GetSeconds()))}, nil
+		},
+		edit: func(_ *gate.Attempt, next *fsm.Pipeline) error {
+			next.Offline = req.GetSeconds()
+			return nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return pipelineNow(res, p)
+}
+
+// DeletePipeline removes a pipeline, its grants and its keys. Values that were sealed to these keys can never be opened again.
+func (s *Service) DeletePipeline(ctx context.Context, req *hizov1.DeletePipelineRequest) (*hizov1.DeletePipelineResponse, error) {
+	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	_, err = s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{request.OnPipeline(policy.PipelineDelete, p, "")},
+		Body: func(*gate.Attempt) (fsm.Body, error) {
+			return &fsm.PipelineDelete{Vault: p.Vault, Name: p.Name}, nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.DeletePipelineResponse{}, nil
+}
+
+// GetPipeline describes a pipeline.
+func (s *Service) GetPipeline(ctx context.Context, req *hizov1.GetPipelineRequest) (*hizov1.Pipeline, error) {
+	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{request.OnPipeline(policy.PipelineShow, p, "")}}, func(res *gate.Result) (*hizov1.Pipeline, error) {
+		out, err := pipelineNow(res, p)
+		if err == nil {
+			out.RevokedSeals = uint32(len(res.Store.SealedValueRevocations(p.Vault, p.Name)))
+		}
+		return out, err
+	})
+}
+
+// ListPipelines lists pipelines.
+func (s *Service) ListPipelines(ctx context.Context, req *hizov1.ListPipelinesRequest) (*hizov1.ListPipelinesResponse, error) {
+	vault := req.GetVault()
+	if vault != "" {
+		if _, err := name.Vault(vault); err != nil {
+			return nil, err
+		}
+	}
+	limit, err := s.limits.PageSize(req.GetLimit())
+	if err != nil {
+		return nil, err
+	}
+	if len(req.GetAfter()) > name.MaxVault+1+name.MaxPipeline {
+		return nil, apierror.Invalid("after", "no pipeline has so long a name")
+	}
+	t := gate.Subject{Action: policy.PipelineList, Resource: policy.System(), Name: vault}
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.ListPipelinesResponse, error) {
+		found := res.Store.Pipelines(vault, req.GetAfter(), limit+1)
+		list := request.SortedAfter(found, req.GetAfter(), func(p fsm.Pipeline) string { return p.Vault + "/" + p.Name })
+		items, next := request.FillPage(s.limits.NewPage(limit), list, func(p fsm.Pipeline) *hizov1.ListPipelinesResponse_Item {
+			return &hizov1.ListPipelinesResponse_Item{
+				Vault: p.Vault, Name: p.Name, Identities: uint32(len(p.Identities)), Variables: uint32(len(p.Variables)), CreatedUnix: p.Created / 1000,
+			}
+		})
+		return &hizov1.ListPipelinesResponse{Items: items, More: next != ""}, nil
+	})
+}
+
+// pipelineNow describes a pipeline as it is.
+func pipelineNow(res *gate.Result, n name.PipelineName) (*hizov1.Pipeline, error) {
+	p, ok := res.Store.Pipeline(n.Vault, n.Name)
+	if !ok {
+		return nil, request.PipelineNotFound(n)
+	}
+	out := &hizov1.Pipeline{Vault: p.Vault, Name: p.Name, Identities: p.Identities, CreatedUnix: p.Created / 1000, OfflineSeconds: p.Offline}
+	for _, u := range res.Store.PipelineUsers(n.Vault, n.Name) {
+		out.Users = append(out.Users, u.Principal)
+	}
+	for _, v := range p.Variables {
+		out.Variables = append(out.Variables, &hizov1.PipelineVariable{
+			Name: grant.ShownName(v.Name), Reference: v.Reference, Seal: string(v.SealedValue),
+		})
+	}
+	allowed, _ := res.Store.IDAudiences(n.Vault, n.Name)
+	out.Audiences = map[string]uint32{}
+	for _, audience := range allowed.Audiences {
+		out.Audiences[audience.Name] = audience.Seconds
+	}
+	for _, k := range p.Keys {
+		out.Keys = append(out.Keys, keyOut(k))
+	}
+	return out, nil
+}
+
+func keyOut(k fsm.PipelineKey) *hizov1.PipelineKey {
+	return &hizov1.PipelineKey{Id: hex.EncodeToString(k.ID), CreatedUnix: k.Created / 1000, UntilUnix: k.Until / 1000}
+}

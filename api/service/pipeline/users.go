@@ -1,0 +1,69 @@
+package pipeline
+
+import (
+	"context"
+	"strings"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// SetUsers lets people run a pipeline under their own login, or takes that back.
+func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*hizov1.Pipeline, error) {
+	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	if n := len(req.GetUsers()); n == 0 || n > fsm.MaxPipelineUsers {
+		return nil, apierror.Invalid("users", "name one user at least and %d at most", fsm.MaxPipelineUsers)
+	}
+	var users []name.Principal
+	var subjects []gate.Subject
+	for _, text := range req.GetUsers() {
+		if strings.HasPrefix(text, "workload/") {
+			return nil, apierror.Invalid("users", "this takes people: for workloads, use `hizo pipeline identity`")
+		}
+		u, err := name.ParsePrincipal("user/" + strings.TrimPrefix(text, "user/"))
+		if err != nil {
+			return nil, err
+		}
+		detail := "may be run by "
+		if req.GetRemove() {
+			detail = "may no longer be run by "
+		}
+		users, subjects = append(users, u), append(subjects, request.OnPipeline(policy.PipelineGrant, p, detail+u.String()))
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{Mutation: req, Subjects: subjects, Body: func(a *gate.Attempt) (fsm.Body, error) {
+		_, exists, err := a.FindPipeline(p)
+		if err != nil {
+			return nil, err
+		}
+		if !exists {
+			return nil, request.PipelineNotFound(p)
+		}
+		body := &fsm.PipelineUsersSet{Remove: req.GetRemove()}
+		for _, u := range users {
+			// A mistyped name is refused for a removal too: it would look as if somebody had lost the grant.
+			if have, ok := a.Store.User(u.Name); !ok || have.Disabled && !body.Remove {
+				return nil, apierror.NotFound("%s does not exist, has not enrolled or is disabled: see `hizo user list`", u)
+			}
+			grant := fsm.PipelineUser{Vault: p.Vault, Pipeline: p.Name, Principal: u.String()}
+			if !body.Remove {
+				if grant.MAC, err = a.MAC(grant); err != nil {
+					return nil, err
+				}
+			}
+			body.Users = append(body.Users, grant)
+		}
+		return body, nil
+	}})
+	if err != nil {
+		return nil, err
+	}
+	return pipelineNow(res, p)
+}

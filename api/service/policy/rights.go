@@ -1,0 +1,81 @@
+package policy
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/fsm"
+)
+
+// maxRights bounds the resources of one call of Rights. A secret costs up to seven decisions, and a vault up to 130.
+const maxRights = 16
+
+// Rights says what the caller may do with vaults and secrets. It does not tell whether they exist.
+func (s *Service) Rights(ctx context.Context, req *hizov1.RightsRequest) (*hizov1.RightsResponse, error) {
+	if len(req.GetResources()) > maxRights {
+		return nil, apierror.Invalid("resources", "ask about at most %d at a time", maxRights)
+	}
+	out := &hizov1.RightsResponse{}
+	_, err := s.gate.Do(ctx, &gate.Call{Self: policy.PolicyExplain, Detail: "own rights", Body: func(a *gate.Attempt) (fsm.Body, error) {
+		run, err := a.CallerRun()
+		if err != nil {
+			return nil, err
+		}
+		out.Items = nil
+		for _, resource := range req.GetResources() {
+			subjects, err := subjectsOn(run, resource)
+			if err != nil {
+				return nil, err
+			}
+			item := &hizov1.RightsResponse_Item{}
+			for _, t := range subjects {
+				if run.Mark(&t); s.gate.Allows(a, t) {
+					item.Actions = append(item.Actions, string(t.Action))
+				}
+			}
+			if len(item.Actions) == 0 && !strings.Contains(resource, "/") { // a put policy can permit no other action on a secret
+				item.SomeSecret = s.gate.AllowsSomeSecret(a, policy.Versions, resource) || s.gate.AllowsSomeSecret(a, policy.Inject, resource)
+			}
+			out.Items = append(out.Items, item)
+		}
+		return nil, nil
+	}})
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// subjectsOn returns what can be done with VAULT or VAULT/PATH. For an injection from a vault, the run's first grant in it counts.
+func subjectsOn(run *gate.Run, resource string) (subjects []gate.Subject, _ error) {
+	actions := []policy.Action{policy.Inject, policy.Reveal, policy.Versions, policy.Put, policy.Delete, policy.Undelete, policy.Destroy}
+	vault, path, isSecret := strings.Cut(resource, "/")
+	if !isSecret {
+		if _, err := name.Vault(vault); err != nil {
+			return nil, err
+		}
+		subjects = append(subjects, gate.Subject{Action: policy.List, Resource: policy.Vault(vault), Name: vault})
+		grants := grant.SecretReferences(run)
+		first := slices.IndexFunc(grants, func(ref name.Reference) bool { return ref.Vault == vault })
+		if first < 0 {
+			return subjects, nil
+		}
+		path, actions = grants[first].Path, []policy.Action{policy.Inject}
+	}
+	for _, action := range actions {
+		t, err := request.OnSecret(action, vault, path)
+		if err != nil {
+			return nil, err
+		}
+		subjects = append(subjects, t)
+	}
+	return subjects, nil
+}

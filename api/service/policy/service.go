@@ -1,0 +1,297 @@
+// Package policy implements PolicyService, which stores and validates Cedar policies, explains
+// decisions, and reports who has access to a resource. api/policy evaluates the policies.
+package policy
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	Gate   *gate.Gate
+	Limits *request.Limits
+}
+
+// Service implements hizov1.PolicyServiceServer.
+type Service struct {
+	hizov1.UnimplementedPolicyServiceServer
+	gate   *gate.Gate
+	limits *request.Limits
+}
+
+// New returns the service.
+func New(c Config) *Service {
+	return &Service{gate: c.Gate, limits: c.Limits}
+}
+
+// policyName checks the name of a policy that is to be put or deleted.
+func policyName(n string) error {
+	if strings.HasPrefix(n, policy.ShippedPrefix) {
+		return &apierror.Error{Reason: hizov1.ReasonInvalid, Message: "shipped policies are part of the server and can't be changed: put a policy of another name",
+			Info: map[string]string{hizov1.InfoField: "name"}}
+	}
+	_, err := name.Policy(n)
+	return err
+}
+
+// PutPolicy stores a policy, if it is valid and fits beside the others.
+func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (*hizov1.Policy, error) {
+	if err := policyName(req.GetName()); err != nil {
+		return nil, err
+	}
+	if len(req.GetText()) > s.limits.Policy {
+		return nil, apierror.Invalid("text", "a policy has at most %d bytes: split it", s.limits.Policy)
+	}
+	// Only callers who may put policies can have one parsed, and each request has its policy parsed once.
+	valid := sync.OnceValue(func() error { return policy.Validate(req.GetName(), req.GetText()) })
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{request.OnPolicy(policy.PolicyPut, req.GetName())},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			if err := valid(); err != nil {
+				return nil, err
+			}
+			// Every decision depends on the policies. If another policy changes now, Apply refuses this one.
+			sources := append(policiesBeside(a.Store, req.GetName()), policy.Source{Name: req.GetName(), Text: req.GetText()})
+			if _, err := policy.Compile(sources); err != nil {
+				return nil, err
+			}
+			p := fsm.Policy{Name: req.GetName(), Text: req.GetText(), By: a.Caller.Name, Created: a.Now}
+			var err error
+			p.MAC, err = a.MAC(p)
+			return &fsm.PolicyPut{Policy: p}, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.Policy{Name: req.GetName(), Text: req.GetText(), By: res.Caller.Name, CreatedUnix: res.Time / 1000}, nil
+}
+
+// policiesAfter is the list of all policies. The cursors of shipped ones begin with a space, which sorts before every name.
+func policiesAfter(store *fsm.Store, after string) iter.Seq2[string, *hizov1.Policy] {
+	return func(yield func(string, *hizov1.Policy) bool) {
+		for cursor, p := range request.SortedAfter(policy.Shipped(), after, func(p policy.Source) string { return " " + p.Name }) {
+			if !yield(cursor, &hizov1.Policy{Name: p.Name, Text: p.Text, Shipped: true}) {
+				return
+			}
+		}
+		for cursor, p := range store.PoliciesAfter(after) {
+			if !yield(cursor, policyOut(p)) {
+				return
+			}
+		}
+	}
+}
+
+// ListPolicies lists the shipped policies, then the others by name.
+func (s *Service) ListPolicies(ctx context.Context, req *hizov1.ListPoliciesRequest) (*hizov1.ListPoliciesResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.PolicyList)}}, func(res *gate.Result) (*hizov1.ListPoliciesResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), policiesAfter(res.Store, req.GetAfter()), request.AsIs)
+		return &hizov1.ListPoliciesResponse{Policies: items, Next: next}, nil
+	})
+}
+
+func policyOut(p fsm.Policy) *hizov1.Policy {
+	return &hizov1.Policy{Name: p.Name, Text: p.Text, By: p.By, CreatedUnix: p.Created / 1000}
+}
+
+// GetPolicy returns one policy.
+func (s *Service) GetPolicy(ctx context.Context, req *hizov1.GetPolicyRequest) (*hizov1.Policy, error) {
+	n := req.GetName()
+	shipped := slices.IndexFunc(policy.Shipped(), func(p policy.Source) bool { return p.Name == n })
+	if shipped < 0 {
+		if err := policyName(n); err != nil {
+			return nil, err
+		}
+	}
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{request.OnPolicy(policy.PolicyGet, n)}}, func(res *gate.Result) (*hizov1.Policy, error) {
+		if shipped >= 0 {
+			return &hizov1.Policy{Name: n, Text: policy.Shipped()[shipped].Text, Shipped: true}, nil
+		}
+		p, ok := res.Store.Policy(n)
+		if !ok {
+			return nil, apierror.New(hizov1.ReasonNotFound)
+		}
+		return policyOut(p), nil
+	})
+}
+
+// DeletePolicy removes a policy.
+func (s *Service) DeletePolicy(ctx context.Context, req *hizov1.DeletePolicyRequest) (*hizov1.DeletePolicyResponse, error) {
+	if err := policyName(req.GetName()); err != nil {
+		return nil, err
+	}
+	_, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{request.OnPolicy(policy.PolicyDelete, req.GetName())},
+		Body:     func(*gate.Attempt) (fsm.Body, error) { return &fsm.PolicyDelete{Name: req.GetName()}, nil },
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.DeletePolicyResponse{}, nil
+}
+
+// Explain says which policies would decide a request now, and what is missing if they deny it.
+func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hizov1.ExplainResponse, error) {
+	p, err := name.ParsePrincipal(req.GetPrincipal())
+	if err != nil {
+		return nil, err
+	}
+	asked, err := subjectOf(policy.Action(req.GetAction()), req.GetResource())
+	if err != nil {
+		return nil, err
+	}
+	t := gate.OnIdentity(policy.PolicyExplain, p)
+	t.Detail = req.GetAction() + " " + req.GetResource()
+	var e gate.Explanation
+	var looks bool // a run also fails if the field does not exist. Only the value tells that, so it is read on this record
+	res, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{t}, Body: func(a *gate.Attempt) (_ fsm.Body, err error) {
+		if n, err := name.ParseUpstream(asked.Name); err == nil && asked.Action == policy.Connect {
+			u, _, err := grant.FindUpstream(a, n)
+			if err != nil {
+				return nil, err
+			}
+			asked.Resource = grant.UpstreamResource(u)
+		}
+		e, err = a.Explain(p, req.GetPipeline(), asked)
+		if looks = err == nil && e.Allowed && asked.Ref != nil; !looks {
+			return nil, err
+		}
+		return &fsm.ReadVersions{Refs: []fsm.Ref{grant.Reference{Reference: *asked.Ref}.StoredRef()}}, nil
+	}})
+	if looks && err == nil {
+		err = fieldExists(res, *asked.Ref)
+	}
+	if err != nil {
+		absent := []string{hizov1.ReasonNotFound, hizov1.ReasonDeleted, hizov1.ReasonDestroyed}
+		if !looks || !slices.Contains(absent, apierror.From(err).Reason) {
+			return nil, err
+		}
+		e.Allowed = false
+		e.Missing = []string{fmt.Sprintf("the policies allow it, but %s does not exist or is deleted: check its spelling, or ask a SecurityEngineer to store it", asked.Ref)}
+	}
+	return &hizov1.ExplainResponse{
+		Allowed: e.Allowed, Policies: s.limits.TruncateLines(e.Policies), Errors: s.limits.TruncateLines(e.Errors), Missing: s.limits.TruncateLines(e.Missing),
+		Only: s.limits.TruncateLines(e.Only),
+	}, nil
+}
+
+// fieldExists is an error unless the version that was released has the field of a reference.
+func fieldExists(res *gate.Result, ref name.Reference) error {
+	data, err := res.Released(1)
+	if err != nil {
+		return err
+	}
+	value, err := res.Decrypt(data[0])
+	if err != nil {
+		return err
+	}
+	defer envelope.WipeValue(value)
+	if _, ok := value[ref.Field]; !ok && ref.Field != name.AllFields {
+		return request.FieldNotFound(ref.Resource.String(), ref.Field)
+	}
+	return nil
+}
+
+// subjectOf reads what an explanation is about: a resource, a field (VAULT/PATH#FIELD), or a reference as a run has it.
+func subjectOf(action policy.Action, text string) (t gate.Subject, err error) {
+	t = gate.Subject{Action: action, Name: text}
+	switch field := strings.Contains(text, "#"); {
+	case name.IsConnectReference(text) || field && action == policy.Connect:
+		ref, err := name.ParseConnectReference(name.ConnectScheme + strings.TrimPrefix(text, name.ConnectScheme))
+		if err != nil {
+			return t, err
+		}
+		if t.Name = ref.Upstream.String(); action == policy.Inject {
+			t.Action = policy.Connect // as in a run
+		}
+	case name.IsLeaseReference(text) || field && action == policy.Lease:
+		ref, err := name.ParseLeaseReference(name.LeaseScheme + strings.TrimPrefix(text, name.LeaseScheme))
+		if err != nil {
+			return t, err
+		}
+		if t.Name = ref.LeaseRole.String(); action == policy.Inject {
+			t.Action = policy.Lease // as in a run
+		}
+	case name.IsReference(text) || field:
+		ref, err := name.ParseGrant(name.Scheme + strings.TrimPrefix(text, name.Scheme))
+		if err != nil {
+			return t, err
+		}
+		if ref.Version > math.MaxUint32 {
+			return t, apierror.Invalid("resource", "%s: there is no such version", ref)
+		}
+		if t.Name = ref.Resource.String(); action == policy.Inject {
+			t.Ref = &ref
+		}
+	}
+	if action == policy.Watch || action == policy.Consume {
+		_, notPrincipal := name.ParsePrincipal(text)
+		if r, err := name.ParseResource(t.Name); err == nil && notPrincipal != nil {
+			t.Resource, t.Fallback = policy.Secret(r.Vault, r.Path), policy.Inject
+			return t, nil
+		}
+	}
+	t.Resource, err = resourceOf(t.Action, t.Name)
+	return t, err
+}
+
+// resourceOf reads the resource that an explanation is about: "VAULT/PATH", "VAULT", "user/NAME", …, or nothing for the cluster.
+// The action decides which of them it is.
+func resourceOf(action policy.Action, text string) (policy.Resource, error) {
+	if !policy.IsAction(action) {
+		return policy.Resource{}, apierror.Invalid("action", "there is no such action: see docs/policies.md")
+	}
+	if len(text) > name.MaxVault+1+name.MaxPath {
+		return policy.Resource{}, apierror.Invalid("resource", "no resource has so long a name")
+	}
+	if text == "" {
+		return policy.System(), nil
+	}
+	switch action {
+	case policy.List, policy.VaultCreate, policy.VaultRotateKey:
+		_, err := name.Vault(text)
+		return policy.Vault(text), err
+	case policy.Reveal, policy.Inject, policy.Put, policy.Versions, policy.Delete, policy.Undelete, policy.Destroy:
+		r, err := name.ParseResource(text)
+		return policy.Secret(r.Vault, r.Path), err
+	case policy.Open, policy.PipelineCreate, policy.PipelineShow, policy.PipelineGrant, policy.PipelineSet, policy.PipelineDelete,
+		policy.PipelineKey, policy.PipelineRotateKey, policy.PipelineRevokeSeal, policy.PipelineReseal:
+		p, err := name.ParsePipeline(text)
+		return policy.Pipeline(p.Vault, p.Name), err
+	case policy.Lease, policy.LeaseRolePut, policy.LeaseRoleList, policy.LeaseRoleDelete:
+		r, err := name.ParseLeaseRole(text)
+		return policy.LeaseRole(r.Vault, r.Role), err
+	case policy.Connect, policy.UpstreamPut, policy.UpstreamCheck, policy.UpstreamList, policy.UpstreamDelete:
+		u, err := name.ParseUpstream(text)
+		return policy.Upstream(u.Vault, u.Name), err
+	case policy.RoleGrant, policy.RoleRevoke:
+		if !policy.IsRole(text) {
+			return policy.Resource{}, apierror.Invalid("resource", "there is no such role; the roles are %s", strings.Join(policy.Roles(), ", "))
+		}
+		return policy.Role(text), nil
+	}
+	p, err := name.ParsePrincipal(text)
+	if err != nil {
+		return policy.Resource{}, apierror.Invalid("resource", "%s is about a user, a workload or a node (user/NAME), or about the cluster: then leave the resource out", action)
+	}
+	return policy.Identity(p), nil
+}

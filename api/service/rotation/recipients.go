@@ -1,0 +1,25 @@
+package rotation
+
+import (
+	"slices"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/fsm"
+)
+
+// addRecipients adds who was given a value and does not follow. It leaves out end dates that have passed.
+func addRecipients(out *hizov1.Rotation, store *fsm.Store, r *fsm.Rotation) {
+	given, now := store.Recipients(r.Vault, r.Path), store.Time()
+	if r.Attempt.State != fsm.RotationIdle && r.Attempt.Promoted == 0 {
+		given = fsm.Recipients{Old: given.Current} // the attempt is about to replace the current value
+	}
+	out.RecipientsSinceUnix = max(given.Old.Since, given.Current.Since) / 1000
+	for i, e := range slices.Concat(given.Old.Entries, given.Current.Entries) {
+		if e.Until == 0 || e.Until+fsm.LifetimeMargin.Milliseconds() > now {
+			out.Recipients = append(out.Recipients, &hizov1.Recipient{
+				Principal: e.Principal, Old: i < len(given.Old.Entries), Version: e.Version, Count: e.Count,
+				FirstUnix: e.First / 1000, LastUnix: e.Last / 1000, UntilUnix: e.Until / 1000,
+			})
+		}
+	}
+}

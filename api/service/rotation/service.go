@@ -1,0 +1,495 @@
+// Package rotation implements RotationService, which configures, starts, pauses, dry-runs and
+// follows the rotation of secrets. The leader carries rotations out in cluster/rotate.
+package rotation
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/schedule"
+	rotation "github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Engine is what the API needs of the engine that rotates; *rotate.Engine is one.
+type Engine interface {
+	// Check reports what is wrong with the options of a target.
+	Check(kind string, options map[string]string) error
+	// Complete adds the target's defaults to the options of a rotation that is being set.
+	Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation) (map[string]string, error)
+	// DryRun checks a rotation without changing anything.
+	DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (rotation.Report, error)
+}
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	Gate    *gate.Gate
+	Limits  *request.Limits
+	Context context.Context // canceled when the server shuts down
+	Leader  cluster.Leader
+	Engine  Engine // nil: no rotation can be configured
+}
+
+// Service implements hizov1.RotationServiceServer.
+type Service struct {
+	hizov1.UnimplementedRotationServiceServer
+	gate    *gate.Gate
+	node    cluster.Leader // for the engine, which releases values on record
+	limits  *request.Limits
+	engine  Engine          // nil: this node has no targets
+	ctx     context.Context // ends with the server
+	follows request.Semaphore
+}
+
+// New returns the service.
+func New(c Config) *Service {
+	return &Service{
+		gate:    c.Gate,
+		limits:  c.Limits,
+		ctx:     c.Context,
+		node:    c.Leader,
+		engine:  c.Engine,
+		follows: make(request.Semaphore, maxFollows),
+	}
+}
+
+// Defaults and bounds of rotations.
+const (
+	defaultDeadline = 24 * time.Hour
+	maxGrace        = 90 * 24 * time.Hour
+	maxShowWait     = 3 * time.Second // shorter than a client waits for one attempt
+	maxTargetKind   = 64              // bytes of it in a record
+)
+
+// Set stores a schedule.
+func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hizov1.Rotation, error) {
+	t, err := request.OnSecret(policy.RotationSet, req.GetVault(), req.GetPath())
+	if err != nil {
+		return nil, err
+	}
+	t.Detail = "target " + request.Truncate(req.GetTarget(), maxTargetKind)
+	// Check the options after authorization: the error messages describe this node's configuration.
+	checked := sync.OnceValues(func() (*planned, error) { return s.parseRotation(ctx, req) })
+	subjects := []gate.Subject{t}
+	if admin := req.GetOptions()[rotation.OptionAdmin]; admin != "" {
+		// The rotation will use the admin credential. The caller needs a right for that, and it has a record of its own.
+		where, err := name.ParseResource(admin)
+		if err != nil {
+			return nil, err
+		}
+		use, err := request.OnSecret(policy.RotationUse, where.Vault, where.Path)
+		if err != nil {
+			return nil, err
+		}
+		use.Detail = "for the rotation of " + t.Name
+		subjects = append(subjects, use)
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Subjects: subjects, Mutation: req,
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			if _, ok := a.Store.Vault(req.GetVault()); !ok {
+				return nil, apierror.NotFound("there is no vault %s: create it with `hizo vault create`", req.GetVault())
+			}
+			if err := grant.CheckRevealable(a, req.GetTarget(), subjects...); err != nil {
+				return nil, err
+			}
+			r, err := checked()
+			if err != nil {
+				return nil, err
+			}
+			next, ok := r.schedule.Next(time.UnixMilli(a.Now))
+			if !ok {
+				return nil, apierror.Invalid("cron", "the schedule has no next run")
+			}
+			if err := s.checkRoom(a.Store, &r.Rotation); err != nil {
+				return nil, err
+			}
+			if err := fitsAttempt(a, &r.Rotation); err != nil {
+				return nil, err
+			}
+			body := r.Rotation
+			body.NextRun, body.By = next.UnixMilli(), a.Caller.Name
+			body.MAC, err = a.MAC(body)
+			return &fsm.RotationSet{Rotation: body}, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
+}
+
+// fitsAttempt refuses settings that would give the values of an attempt under way another meaning. Another target could finish without the
+// server, and another mode or field would take back the wrong password.
+func fitsAttempt(a *gate.Attempt, next *fsm.Rotation) error {
+	meaning := func(r *fsm.Rotation) [5]any {
+		o := r.Options.Map()
+		return [...]any{r.Target, o["mode"] == "alternating", o["field"], o["username_field"], o["password_field"]}
+	}
+	if have, ok := a.Store.Rotation(next.Vault, next.Path); !ok || meaning(&have) == meaning(next) {
+		return nil
+	}
+	a.DependOn(fsm.ObjRotation(next.Vault, next.Path)) // only here, because each step of a rotation would make the gate retry
+	if have, _ := a.Store.Rotation(next.Vault, next.Path); have.Attempt.State != fsm.RotationIdle {
+		return apierror.Invalid("options", "rotation %d is under way, so the target, the mode and the fields can't change until it has ended: "+
+			"see `hizo rotation status %s/%s`", have.Number, have.Vault, have.Path)
+	}
+	return nil
+}
+
+// planned is a rotation that a request asks for, with its schedule.
+type planned struct {
+	fsm.Rotation
+	schedule *schedule.Schedule
+}
+
+// checkRoom refuses a new or larger rotation if all rotations together would pass their limit. Concurrent calls don't see each other,
+// so they may pass it by their own size.
+func (s *Service) checkRoom(store *fsm.Store, r *fsm.Rotation) error {
+	size := rotationSize(r)
+	if old, ok := store.Rotation(r.Vault, r.Path); ok {
+		if size -= rotationSize(&old); size <= 0 {
+			return nil
+		}
+	}
+	for _, have := range store.Rotations() {
+		size += rotationSize(&have)
+	}
+	if size > s.limits.Rotations {
+		return apierror.Newf(hizov1.ReasonLimit, "all rotations together may have %d bytes: delete one that is not needed any more", s.limits.Rotations)
+	}
+	return nil
+}
+
+// rotationSize is about how many bytes a rotation takes in the leader's memory.
+func rotationSize(r *fsm.Rotation) int {
+	size := 1024 + 2*(len(r.Vault)+len(r.Path)) + len(r.Cron) + len(r.Zone) + len(r.Window)
+	for _, o := range r.Options {
+		size += 32 + len(o.Name) + len(o.Value)
+	}
+	return size
+}
+
+// parseRotation checks a request, and completes its options.
+func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequest) (*planned, error) {
+	fail := func(err error) (*planned, error) { return nil, err }
+	if s.engine == nil {
+		return fail(errNoTargets())
+	}
+	if req.GetEverySeconds() < 0 || req.GetEverySeconds() > int64(schedule.MaxEvery/time.Second) {
+		return fail(apierror.Invalid("every", "an interval is from %v to %v", schedule.MinEvery, schedule.MaxEvery))
+	}
+	grace, deadline := req.GetGraceSeconds(), req.GetDeadlineSeconds()
+	switch most := int64(maxGrace / time.Second); {
+	case grace < 0 || grace > most:
+		return fail(apierror.Invalid("grace", "a grace is from 0 to %v", maxGrace))
+	case deadline < 0 || deadline > most:
+		return fail(apierror.Invalid("deadline", "a deadline is at most %v", maxGrace))
+	case deadline != 0 && !req.GetWaitForConsumers():
+		return fail(apierror.Invalid("deadline", "a deadline needs --wait-for-consumers: without it, the old value ends with the grace"))
+	}
+	if req.GetWaitForConsumers() {
+		deadline = max(cmp.Or(deadline, int64(defaultDeadline/time.Second)), grace)
+	}
+	plan, err := schedule.Parse(schedule.Spec{
+		Every: time.Duration(req.GetEverySeconds()) * time.Second, Cron: req.GetCron(), Zone: req.GetZone(), Window: req.GetWindow(),
+	})
+	if err != nil {
+		return fail(apierror.Invalid("schedule", "%v", err))
+	}
+	if len(req.GetOptions()) > fsm.MaxRotationOptions {
+		return fail(apierror.Invalid("options", "at most %d options", fsm.MaxRotationOptions))
+	}
+	r := fsm.Rotation{
+		Vault: req.GetVault(), Path: req.GetPath(), Target: req.GetTarget(), Every: req.GetEverySeconds() * 1000, Cron: req.GetCron(),
+		Zone: req.GetZone(), Window: req.GetWindow(), Grace: grace * 1000, Wait: req.GetWaitForConsumers(), Deadline: deadline * 1000,
+		RevokeIssued: req.GetRevokeIssued(),
+	}
+	for _, option := range slices.Sorted(maps.Keys(req.GetOptions())) {
+		value := req.GetOptions()[option]
+		switch option {
+		case "password", "secret", "token", "private_key":
+			return fail(apierror.Invalid("options", "options are stored in the clear, so they must not contain secrets: put %s into a secret and give admin=VAULT/PATH", option))
+		}
+		if _, err := name.Field(option); err != nil || len(value) > fsm.MaxRotationOption {
+			return fail(apierror.Invalid("options", "%q is no option, or its value has more than %d bytes", option, fsm.MaxRotationOption))
+		}
+		r.Options = append(r.Options, fsm.TargetOption{Name: option, Value: value})
+	}
+	options, err := s.engine.Complete(ctx, s.node, r)
+	if _, ok := errors.AsType[*rotation.Error](err); err != nil && !ok {
+		return fail(err)
+	}
+	if err == nil {
+		err = s.engine.Check(req.GetTarget(), options)
+	}
+	if e, ok := errors.AsType[*rotation.Error](err); ok {
+		return fail(apierror.Invalid("options", "%s: %s", e.Kind, e.Message))
+	} else if err != nil {
+		return fail(apierror.Invalid("options", "%s: %v", req.GetTarget(), err))
+	}
+	r.Options = fsm.NewTargetOptions(options)
+	return &planned{r, plan}, nil
+}
+
+func errNoTargets() error {
+	return apierror.Newf(hizov1.ReasonTarget, "this node rotates nothing, because it was started without targets")
+}
+
+// loadRotation describes the rotation as it is now.
+func (s *Service) loadRotation(ctx context.Context, res *gate.Result, vault, path string) (*hizov1.Rotation, error) {
+	r, ok := res.Store.Rotation(vault, path)
+	if !ok {
+		return nil, apierror.New(hizov1.ReasonNotFound) // deleted in between
+	}
+	out := s.describe(res.Store, &r)
+	if head, _ := res.Store.Secret(vault, path); r.Attempt.State == fsm.RotationIdle { // those that the last rotation has left behind
+		s.addLagging(out, res.Store.Lagging(vault, path, head.Current))
+	}
+	addRecipients(out, res.Store, &r)
+	noteOmitted(ctx, out)
+	return out, nil
+}
+
+var stateText = map[fsm.RotationState]string{
+	fsm.RotationIdle: "idle", fsm.RotationStaged: "staged", fsm.RotationApplied: "applied", fsm.RotationVerified: "verified",
+	fsm.RotationPromoted: "promoted", fsm.RotationRetiring: "retiring", fsm.RotationGivingUp: "giving up",
+	fsm.RotationRetired: "finished", fsm.RotationGivenUp: "given up", fsm.RotationDropped: "dropped",
+}
+
+// noteOmitted sends a notice if a response does not name all lagging consumers.
+func noteOmitted(ctx context.Context, shown ...*hizov1.Rotation) {
+	var omitted uint32
+	for _, r := range shown {
+		omitted += r.GetLaggingOmitted()
+	}
+	if omitted > 0 {
+		text := fmt.Sprintf("%d more consumers lag behind than are shown: `hizo secret consumers --old` lists all", omitted)
+		_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, text)) // fails only if there is no client
+	}
+}
+
+func (s *Service) describe(store *fsm.Store, r *fsm.Rotation) *hizov1.Rotation {
+	a := &r.Attempt
+	out := &hizov1.Rotation{
+		Vault: r.Vault, Path: r.Path, Target: r.Target, Options: r.Options.Map(), EverySeconds: r.Every / 1000, Cron: r.Cron,
+		Zone: r.Zone, Window: r.Window, GraceSeconds: r.Grace / 1000, WaitForConsumers: r.Wait, DeadlineSeconds: r.Deadline / 1000,
+		RevokeIssued: r.RevokeIssued, By: r.By, CreatedUnix: r.Created / 1000, Paused: r.Paused, NextRunUnix: r.NextRun / 1000,
+		Revision: r.Changed, Attempts: r.Number, Stage: stateText[a.State], Version: a.Version, OldVersion: a.Old,
+		StartedUnix: a.Started / 1000, PromotedUnix: a.Promoted / 1000, Tries: r.Tries, RetryUnix: r.RetryAt / 1000,
+		Failure: r.Failure, FailedUnix: r.FailedAt / 1000, ServerMayHave: serverMayHave(store, r),
+	}
+	if a.State == fsm.RotationIdle {
+		if r.Requested {
+			out.Stage = "requested"
+		}
+		return out
+	}
+	out.RetiresUnix = grant.RetiresUnix(store, r)
+	s.addLagging(out, store.Lagging(r.Vault, r.Path, a.Version))
+	return out
+}
+
+func (s *Service) addLagging(out *hizov1.Rotation, lagging []fsm.Consumer) {
+	named := min(len(lagging), s.limits.ListPage)
+	out.LaggingOmitted = uint32(len(lagging) - named)
+	for _, c := range lagging[:named] {
+		out.Lagging = append(out.Lagging, &hizov1.LaggingConsumer{
+			Principal: c.Principal, Id: c.ID, Version: c.Version, SeenUnix: c.Seen / 1000,
+		})
+	}
+}
+
+// serverMayHave lists the versions that the server may accept, if the cluster can't tell.
+func serverMayHave(store *fsm.Store, r *fsm.Rotation) (versions []uint32) {
+	switch {
+	case r.Stuck():
+		versions = []uint32{r.Attempt.Old, r.Attempt.Version}
+	case r.Failure != "":
+		for _, h := range slices.Backward(store.RotationHistory(r.Vault, r.Path)) {
+			if h.State == fsm.RotationDropped {
+				head, _ := store.Secret(r.Vault, r.Path)
+				versions = []uint32{h.Old, h.Version, head.Current}
+			}
+			if h.Version != 0 { // the last attempt that may have changed something
+				break
+			}
+		}
+	}
+	slices.Sort(versions)
+	return slices.DeleteFunc(slices.Compact(versions), func(v uint32) bool { return v == 0 })
+}
+
+// List lists rotations.
+func (s *Service) List(ctx context.Context, req *hizov1.ListRotationsRequest) (*hizov1.ListRotationsResponse, error) {
+	t := gate.OnSystem(policy.RotationList)
+	if vault := req.GetVault(); vault != "" {
+		if _, err := name.Vault(vault); err != nil {
+			return nil, err
+		}
+		t = gate.Subject{Action: policy.RotationList, Resource: policy.Vault(vault), Name: vault}
+	}
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.ListRotationsResponse, error) {
+		rotations := res.Store.RotationsAfter(req.GetVault(), req.GetAfter())
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), rotations, func(r fsm.Rotation) *hizov1.Rotation { return s.describe(res.Store, &r) })
+		noteOmitted(ctx, items...)
+		return &hizov1.ListRotationsResponse{Rotations: items, Next: next}, nil
+	})
+}
+
+// Show describes one rotation. On demand it first waits for a change.
+func (s *Service) Show(ctx context.Context, req *hizov1.ShowRotationRequest) (*hizov1.Rotation, error) {
+	t, err := request.OnSecret(policy.RotationShow, req.GetVault(), req.GetPath())
+	if err != nil {
+		return nil, err
+	}
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.Rotation, error) {
+		s.awaitRotation(ctx, res.Store, req)
+		return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
+	})
+}
+
+// awaitRotation waits until the rotation has another revision than the client knows, but only for a moment.
+func (s *Service) awaitRotation(ctx context.Context, store *fsm.Store, req *hizov1.ShowRotationRequest) {
+	if req.GetAfter() == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxShowWait)
+	defer cancel()
+	defer context.AfterFunc(s.ctx, cancel)()
+	store.WaitOutdated(ctx, fsm.Read{Object: fsm.ObjRotation(req.GetVault(), req.GetPath()), Index: req.GetAfter()})
+}
+
+// Run asks for an attempt.
+func (s *Service) Run(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
+	return s.run(ctx, req, "", func(*gate.Attempt) (fsm.Body, error) {
+		return &fsm.RotationRun{Vault: req.GetVault(), Path: req.GetPath()}, nil
+	})
+}
+
+// Reset asks for an attempt that does not prove the current value. The administrator then sets the password of whichever account the
+// secret names.
+func (s *Service) Reset(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
+	return s.run(ctx, req, "reset: without proof of the current value", func(a *gate.Attempt) (fsm.Body, error) {
+		r, _ := a.Store.Rotation(req.GetVault(), req.GetPath())
+		if admin := r.Options.Map()[rotation.OptionAdmin]; admin != "" {
+			if err := grant.CheckAdminSecret(a, r.Target, admin); err != nil {
+				return nil, err
+			}
+		}
+		return &fsm.RotationReset{Vault: req.GetVault(), Path: req.GetPath()}, nil
+	})
+}
+
+func (s *Service) run(ctx context.Context, req *hizov1.RotationRequest, detail string, body func(*gate.Attempt) (fsm.Body, error)) (*hizov1.RunRotationResponse, error) {
+	t, err := request.OnSecret(policy.RotationRun, req.GetVault(), req.GetPath())
+	if err != nil {
+		return nil, err
+	}
+	t.Detail = detail
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Subjects: []gate.Subject{t}, Mutation: req, Body: body,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.RunRotationResponse{Attempt: res.Version}, nil
+}
+
+// Pause stops new attempts.
+func (s *Service) Pause(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.Rotation, error) {
+	return s.pause(ctx, req, true)
+}
+
+// Resume lets the schedule begin again.
+func (s *Service) Resume(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.Rotation, error) {
+	return s.pause(ctx, req, false)
+}
+
+func (s *Service) pause(ctx context.Context, req *hizov1.RotationRequest, paused bool) (*hizov1.Rotation, error) {
+	t, err := request.OnSecret(policy.RotationPause, req.GetVault(), req.GetPath())
+	if err != nil {
+		return nil, err
+	}
+	t.Detail = map[bool]string{true: "pause", false: "resume"}[paused]
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Subjects: []gate.Subject{t}, Mutation: req,
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			body := &fsm.RotationPause{Vault: req.GetVault(), Path: req.GetPath(), Paused: paused}
+			if r, ok := a.Store.Rotation(req.GetVault(), req.GetPath()); ok && !paused {
+				plan, err := schedule.Parse(schedule.Spec{
+					Every: time.Duration(r.Every) * time.Millisecond, Cron: r.Cron, Zone: r.Zone, Window: r.Window,
+				})
+				if err != nil {
+					return nil, err
+				}
+				next, _ := plan.Next(time.UnixMilli(a.Now))
+				body.NextRun = next.UnixMilli()
+			}
+			return body, nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
+}
+
+// History lists ended attempts.
+func (s *Service) History(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RotationHistoryResponse, error) {
+	t, err := request.OnSecret(policy.RotationShow, req.GetVault(), req.GetPath())
+	if err != nil {
+		return nil, err
+	}
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.RotationHistoryResponse, error) {
+		if _, ok := res.Store.Rotation(req.GetVault(), req.GetPath()); !ok {
+			return nil, apierror.New(hizov1.ReasonNotFound)
+		}
+		return rotationHistory(res.Store, req), nil
+	})
+}
+
+func rotationHistory(store *fsm.Store, req *hizov1.RotationRequest) *hizov1.RotationHistoryResponse {
+	out := &hizov1.RotationHistoryResponse{}
+	for _, h := range slices.Backward(store.RotationHistory(req.GetVault(), req.GetPath())) {
+		out.Attempts = append(out.Attempts, &hizov1.Attempt{
+			Number: h.Number, Version: h.Version, OldVersion: h.Old, StartedUnix: h.Started / 1000, PromotedUnix: h.Promoted / 1000,
+			EndedUnix: h.Ended / 1000, Outcome: stateText[h.State], Detail: h.Detail, Failures: h.Failures, Requested: h.Requested,
+		})
+	}
+	return out
+}
+
+// Delete removes a rotation; the secret stays.
+func (s *Service) Delete(ctx context.Context, req *hizov1.DeleteRotationRequest) (*hizov1.DeleteRotationResponse, error) {
+	t, err := request.OnSecret(policy.RotationDelete, req.GetVault(), req.GetPath())
+	if err != nil {
+		return nil, err
+	}
+	if _, err := s.gate.Do(ctx, &gate.Call{
+		Subjects: []gate.Subject{t}, Mutation: req,
+		Body: func(*gate.Attempt) (fsm.Body, error) {
+			return &fsm.RotationDelete{Vault: req.GetVault(), Path: req.GetPath(), Force: req.GetForce()}, nil
+		},
+	}); err != nil {
+		return nil, err
+	}
+	return &hizov1.DeleteRotationResponse{}, nil
+}

@@ -1,0 +1,93 @@
+package secret
+
+import (
+	"context"
+	"crypto/subtle"
+	"maps"
+	"slices"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+)
+
+// maxCompared bounds the versions of one call of Fields, so that the names of all their fields fit into one message.
+const maxCompared = 8
+
+// Fields names the fields of versions. Comparing their values is a reveal: a caller could store a guess and compare it.
+func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov1.FieldsResponse, error) {
+	if n := len(req.GetRefs()); n == 0 || n > maxCompared {
+		return nil, apierror.Invalid("refs", "name one secret at least and %d at most", maxCompared)
+	}
+	action, detail := policy.Versions, "names of the fields"
+	if req.GetCompare() {
+		action, detail = policy.Reveal, auditquery.DetailCompared
+	}
+	var refs []fsm.Ref
+	call := &gate.Call{Detail: detail, Body: func(a *gate.Attempt) (fsm.Body, error) {
+		for _, ref := range refs { // Apply would not say which one is missing
+			if _, ok := a.Store.Secret(ref.Vault, ref.Path); !ok {
+				return nil, apierror.About(apierror.New(hizov1.ReasonNotFound), ref.Vault+"/"+ref.Path)
+			}
+		}
+		return &fsm.ReadVersions{Refs: refs}, nil
+	}}
+	for _, ref := range req.GetRefs() {
+		t, err := request.OnSecret(action, ref.GetVault(), ref.GetPath())
+		if err != nil {
+			return nil, err
+		}
+		call.Subjects = append(call.Subjects, t)
+		refs = append(refs, fsm.Ref{Vault: ref.GetVault(), Path: ref.GetPath(), Version: ref.GetVersion()})
+	}
+	res, err := s.gate.Do(ctx, call)
+	if err != nil {
+		return nil, err
+	}
+	data, err := res.Released(len(refs))
+	if err != nil {
+		return nil, err
+	}
+	out := &hizov1.FieldsResponse{}
+	values := make([]map[string]secret.Bytes, len(data))
+	var names []string
+	for i, d := range data {
+		if values[i], err = res.Decrypt(d); err != nil {
+			return nil, err
+		}
+		defer envelope.WipeValue(values[i])
+		out.Versions = append(out.Versions, d.Ref.Version)
+		names = slices.AppendSeq(names, maps.Keys(values[i]))
+	}
+	slices.Sort(names)
+	for _, field := range slices.Compact(names) {
+		out.Fields = append(out.Fields, &hizov1.FieldsResponse_Field{Name: field, Groups: groupsOf(field, values, req.GetCompare())})
+	}
+	return out, nil
+}
+
+// groupsOf numbers the values of one field, as FieldsResponse describes it.
+func groupsOf(field string, values []map[string]secret.Bytes, compare bool) []uint32 {
+	groups := make([]uint32, len(values))
+	var seen []secret.Bytes
+	for i, value := range values {
+		b, ok := value[field]
+		if !ok {
+			continue
+		}
+		n := slices.IndexFunc(seen, func(other secret.Bytes) bool {
+			return !compare || subtle.ConstantTimeCompare(b.Reveal(), other.Reveal()) == 1
+		})
+		if n < 0 {
+			n, seen = len(seen), append(seen, b)
+		}
+		groups[i] = uint32(n + 1)
+	}
+	return groups
+}

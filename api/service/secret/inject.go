@@ -1,0 +1,404 @@
+package secret
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/api/sealedvalue"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/crypto/hybrid"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Inject releases values, encrypted to the key of one execution, after their records have committed. It releases all values of a
+// request or none.
+func (s *Service) Inject(ctx context.Context, req *hizov1.InjectRequest) (*hizov1.InjectResponse, error) {
+	if req.GetWhole() != nil {
+		return s.injectWhole(ctx, req)
+	}
+	in, err := s.newInjection(req)
+	if err != nil {
+		return nil, err
+	}
+	defer in.wipe()
+	res, err := s.gate.Do(ctx, &gate.Call{Reason: req.GetExecution(), Prepare: in.prepare, Body: in.body})
+	if err != nil {
+		return nil, err
+	}
+	return in.buildResponse(res)
+}
+
+// injection is one call of Inject.
+type injection struct {
+	*Service
+	req     *hizov1.InjectRequest
+	given   []grant.Reference   // of the request
+	checked func() error        // checks the execution key once, and only for callers who may have values
+	sealed  map[string]struct{} // variables whose sealed values are in the request
+
+	// Reset in each attempt.
+	*gate.Run
+	refs    []grant.Reference // those of the request, then those of the pipeline
+	seals   []sealedVariable
+	leases  []fsm.PipelineVariable // and upstreams and composed variables: the client makes their values
+	missing []string
+	values  []*grant.OpenedValue // of seals
+
+	size int // bytes of the values in the response so far
+}
+
+// sealedVariable is a sealed value that is opened.
+type sealedVariable struct{ variable, text string }
+
+// newInjection checks everything of a request that does not depend on the state.
+func (s *Service) newInjection(req *hizov1.InjectRequest) (*injection, error) {
+	in := &injection{Service: s, req: req, sealed: make(map[string]struct{}, len(req.GetSealed()))}
+	switch {
+	case len(req.GetRefs()) == 0 && len(req.GetSealed()) == 0 && !req.GetPipeline():
+		return nil, apierror.Invalid("refs", "name at least one reference, or ask for the pipeline's variables")
+	case in.lifetime() > fsm.MaxLifetime:
+		return nil, apierror.Invalid("lifetime_seconds", "a lifetime is at most %v", fsm.MaxLifetime)
+	case len(req.GetRefs()) > s.limits.Refs:
+		return nil, apierror.Invalid("refs", "at most %d references at a time: split the request", s.limits.Refs)
+	case len(req.GetSealed()) > fsm.MaxPipelineVariables:
+		return nil, apierror.Invalid("sealed", "at most %d sealed values at a time: split the request", fsm.MaxPipelineVariables)
+	}
+	if err := s.limits.CheckText("execution", req.GetExecution()); err != nil {
+		return nil, err
+	}
+	for _, ref := range req.GetRefs() {
+		r := grant.Reference{Reference: name.Reference{
+			Resource: name.Resource{Vault: ref.GetVault(), Path: ref.GetPath()}, Field: ref.GetField(), Version: uint64(ref.GetVersion()),
+		}}
+		if _, err := name.Vault(r.Vault); err != nil {
+			return nil, err
+		}
+		if _, err := name.Path(r.Path); err != nil {
+			return nil, err
+		}
+		if _, err := name.Field(r.Field); err != nil {
+			return nil, err
+		}
+		in.given = append(in.given, r)
+	}
+	for _, v := range req.GetSealed() {
+		if _, err := name.Variable(v.GetName()); err != nil {
+			return nil, err
+		}
+		if _, twice := in.sealed[v.GetName()]; twice {
+			return nil, apierror.Invalid("sealed", "the variable %s is given twice", v.GetName())
+		}
+		if len(v.GetText()) > sealedvalue.MaxText {
+			return nil, apierror.Invalid(v.GetName(), "variable %s: %v", v.GetName(), sealedvalue.ErrFormat)
+		}
+		in.sealed[v.GetName()] = struct{}{}
+	}
+	in.checked = sync.OnceValue(func() error { return hybrid.CheckPublic(req.GetExecutionKey()) })
+	return in, nil
+}
+
+// prepare finds out what is to be released, and whether the caller's pipeline grants it.
+func (in *injection) prepare(a *gate.Attempt) error {
+	var err error
+	if in.Run, err = a.CallerRun(); err != nil {
+		return err
+	}
+	in.refs, in.seals, in.leases, in.missing = slices.Clone(in.given), nil, nil, nil
+	for _, v := range in.req.GetSealed() {
+		in.seals = append(in.seals, sealedVariable{v.GetName(), v.GetText()})
+	}
+	if in.req.GetPipeline() && in.Name != "" {
+		if err := in.addDeclared(); err != nil {
+			return err
+		}
+	}
+	a.Subjects = nil
+	for _, ref := range in.refs {
+		t := gate.Subject{Action: policy.Inject, Resource: policy.Secret(ref.Vault, ref.Path), Name: ref.Resource.String(), Detail: "field " + ref.Field}
+		if ref.Field == name.AllFields {
+			t.Detail = "all fields"
+		} else if ref.Variable != "" {
+			t.Detail += " for the variable " + ref.Variable
+		}
+		t.Ref = &ref.Reference
+		in.Mark(&t)
+		a.Subjects = append(a.Subjects, t)
+	}
+	for _, v := range in.seals {
+		a.Subjects = append(a.Subjects, in.sealedSubject(a, v))
+	}
+	if len(a.Subjects) == 0 || in.req.GetPipeline() && in.Name == "" {
+		a.Subjects = append(a.Subjects, grant.OnOwnPipeline(a, in.Run, auditquery.DetailNoValues))
+	}
+	return nil
+}
+
+// addDeclared adds the variables that the pipeline declares.
+func (in *injection) addDeclared() error {
+	for _, v := range in.Pipeline.Variables {
+		switch {
+		case name.IsReference(v.Reference):
+			ref, err := name.ParseGrant(v.Reference)
+			if err != nil {
+				return err
+			}
+			if ref.Version > math.MaxUint32 {
+				return apierror.New(hizov1.ReasonNotFound)
+			}
+			in.refs = append(in.refs, grant.Reference{Reference: ref, Variable: v.Name})
+		case name.IsComposition(v.Reference):
+			c, err := name.ParseComposition(v.Reference)
+			if err != nil {
+				return err
+			}
+			for _, p := range c.Parts {
+				if p.Ref != nil {
+					in.refs = append(in.refs, grant.Reference{Reference: *p.Ref, Variable: v.Name, Part: true})
+				}
+			}
+			in.leases = append(in.leases, v)
+		case v.Reference != "":
+			in.leases = append(in.leases, v)
+		case len(v.SealedValue) > 0:
+			if _, given := in.sealed[v.Name]; !given { // opening refuses the value of the request
+				in.seals = append(in.seals, sealedVariable{v.Name, string(v.SealedValue)})
+			}
+		default:
+			if _, given := in.sealed[v.Name]; !given {
+				in.missing = append(in.missing, v.Name)
+			}
+		}
+	}
+	return nil
+}
+
+// sealedSubject is the subject for one sealed value. The digest in the audit record tells which value it was.
+func (in *injection) sealedSubject(a *gate.Attempt, v sealedVariable) gate.Subject {
+	digest := sha256.Sum256([]byte(v.text))
+	t := grant.OnOwnPipeline(a, in.Run, "variable "+v.variable+" "+auditquery.SealedValueID(digest[:]))
+	if in.Name == "" {
+		return t
+	}
+	_, given := in.sealed[v.variable]
+	d, ok := in.Pipeline.Variable(v.variable)
+	switch {
+	case !ok:
+		t.Hint = fmt.Sprintf("the pipeline declares no variable %s: ask a SecurityEngineer for `hizo pipeline env set %s %s=sealed`", v.variable, t.Name, v.variable)
+	case d.Reference != "":
+		t.Hint = fmt.Sprintf("the pipeline declares the variable %s as a reference, not as sealed", v.variable)
+	case given && len(d.SealedValue) > 0:
+		t.Hint = fmt.Sprintf("the pipeline itself keeps the value of the variable %s: take the variable out of the job's configuration", v.variable)
+	}
+	t.Granted = t.Hint == ""
+	return t
+}
+
+// body opens the sealed values. It has to be done before the record, which otherwise would show the release of a value that does
+// not open.
+func (in *injection) body(a *gate.Attempt) (fsm.Body, error) {
+	in.wipe() // the values of an earlier attempt
+	if err := in.checked(); err != nil {
+		return nil, err
+	}
+	reads := make([]fsm.Ref, len(in.refs))
+	for i, ref := range in.refs {
+		if in.lifetime() > 0 && ref.Version != 0 {
+			return nil, apierror.Invalid("lifetime_seconds", "only the current version can have an end date, and %s names a version", ref.Reference)
+		}
+		reads[i] = ref.StoredRef()
+	}
+	if len(in.seals)+len(reads) == 0 {
+		return nil, nil
+	}
+	if err := in.checkSize(a.Store, reads); err != nil {
+		return nil, err
+	}
+	body := fsm.Injection{Vault: in.Pipeline.Vault, Pipeline: in.Pipeline.Name, Refs: reads}
+	for i, v := range in.seals {
+		o, err := grant.OpenSealed(a, &in.Pipeline, v.variable, v.text)
+		if err != nil {
+			return nil, gate.ForSubject(err, len(in.refs)+i)
+		}
+		in.values = append(in.values, o)
+		body.SealedValues = append(body.SealedValues, o.Digest)
+	}
+	return grant.ReleaseBody(a.Store, fsm.Delivery{Injection: body, Lifetime: in.lifetime().Milliseconds(), Consumer: in.req.GetConsumer()}), nil
+}
+
+// lifetime is the time from the release to its end date; 0: there is none.
+func (in *injection) lifetime() time.Duration {
+	return time.Duration(in.req.GetLifetimeSeconds()) * time.Second
+}
+
+func (in *injection) wipe() {
+	for _, o := range in.values {
+		o.Value.Wipe()
+	}
+	in.values = nil
+}
+
+// buildResponse encrypts what Apply has released to the key of the execution.
+func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, error) {
+	out := &hizov1.InjectResponse{ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, Missing: in.missing}
+	if in.lifetime() > 0 {
+		out.UntilUnix = time.UnixMilli(res.Time).Add(in.lifetime()).Unix()
+	}
+	if in.Name != "" {
+		out.OfflineSeconds = in.Pipeline.Offline
+	}
+	if in.Name != "" && (in.req.GetPipeline() || len(in.sealed) > 0) {
+		out.Pipeline = in.Name
+	}
+	given, declared, err := in.releasedRefs(res, out)
+	if err != nil {
+		return nil, err
+	}
+	out.Values = given
+	for i, o := range in.values {
+		v := &hizov1.InjectResponse_Variable{
+			Name: in.seals[i].variable, Source: auditquery.SealedValueID(o.Digest), AuditSequence: res.Audit + uint64(len(in.refs)+i),
+		}
+		if err := in.sealVariable(out, v, o.Value); err != nil {
+			return nil, err
+		}
+		if _, ok := in.sealed[v.Name]; ok {
+			out.Variables = append(out.Variables, v)
+		} else {
+			declared = append(declared, v)
+		}
+	}
+	for _, v := range in.leases {
+		declared = append(declared, &hizov1.InjectResponse_Variable{Name: v.Name, Source: v.Reference})
+	}
+	slices.SortFunc(declared, func(a, b *hizov1.InjectResponse_Variable) int {
+		if a.Name < b.Name {
+			return -1
+		}
+		return 1 // names differ
+	})
+	out.Variables = append(out.Variables, declared...)
+	return out, nil
+}
+
+// releasedRefs encrypts the values of references: those of the request, and those of the pipeline.
+func (in *injection) releasedRefs(res *gate.Result, out *hizov1.InjectResponse) (given []*hizov1.InjectResponse_Value, declared []*hizov1.InjectResponse_Variable, err error) {
+	if len(in.refs) == 0 {
+		return nil, nil, nil
+	}
+	data, err := res.Released(len(in.refs))
+	if err != nil {
+		return nil, nil, err
+	}
+	expander := grant.NewFieldExpander(in.Run)
+	decrypted := make(map[fsm.Ref]map[string]secret.Bytes, len(data))
+	defer func() {
+		for _, value := range decrypted {
+			envelope.WipeValue(value)
+		}
+	}()
+	for i, d := range data {
+		value, ok := decrypted[d.Ref]
+		if !ok {
+			if value, err = res.Decrypt(d); err != nil {
+				return nil, nil, err
+			}
+			decrypted[d.Ref] = value
+		}
+		ref, sequence := in.refs[i], res.Audit+uint64(i)
+		if ref.Field == name.AllFields {
+			fields, err := expander.Expand(ref, value, out)
+			if err != nil {
+				return nil, nil, err
+			}
+			for _, f := range fields {
+				v := &hizov1.InjectResponse_Variable{Name: f.Variable, Source: f.String(), Version: d.Ref.Version, AuditSequence: sequence}
+				if err := in.sealVariable(out, v, value[f.Field]); err != nil {
+					return nil, nil, err
+				}
+				declared = append(declared, v)
+			}
+			continue
+		}
+		b, ok := value[ref.Field]
+		if !ok {
+			return nil, nil, request.FieldNotFound(ref.Resource.String(), ref.Field)
+		}
+		if ref.Variable != "" && !ref.Part {
+			v := &hizov1.InjectResponse_Variable{Name: ref.Variable, Source: ref.String(), Version: d.Ref.Version, AuditSequence: sequence}
+			if err := in.sealVariable(out, v, b); err != nil {
+				return nil, nil, err
+			}
+			declared = append(declared, v)
+			continue
+		}
+		if err := in.countBytes(b); err != nil {
+			return nil, nil, err
+		}
+		sealed, err := inject.SealValue(in.req.GetExecutionKey(), inject.Target{
+			Cluster: out.ClusterId, Principal: out.Principal,
+			Vault: d.Ref.Vault, Path: d.Ref.Path, Field: ref.Field, Version: d.Ref.Version,
+		}, b)
+		if err != nil {
+			return nil, nil, err
+		}
+		given = append(given, &hizov1.InjectResponse_Value{Version: d.Ref.Version, Sealed: sealed, AuditSequence: sequence})
+	}
+	return given, declared, nil
+}
+
+func (in *injection) sealVariable(out *hizov1.InjectResponse, v *hizov1.InjectResponse_Variable, value secret.Bytes) (err error) {
+	if err := in.countBytes(value); err != nil {
+		return err
+	}
+	v.Sealed, err = inject.SealVariable(in.req.GetExecutionKey(), inject.VariableTarget{
+		Cluster: out.GetClusterId(), Principal: out.GetPrincipal(), Pipeline: out.GetPipeline(),
+		Variable: v.GetName(), Source: v.GetSource(), Version: v.GetVersion(),
+	}, value)
+	return err
+}
+
+// countBytes stops a response that can't be sent, before it takes much memory.
+func (in *injection) countBytes(value secret.Bytes) error {
+	if in.size += len(value.Reveal()); in.size > in.limits.MaxResponseSize() {
+		return apierror.Newf(hizov1.ReasonTooLarge, "the values of one run have at most %d bytes: store large data elsewhere and its key here", in.limits.MaxResponseSize())
+	}
+	return nil
+}
+
+// checkSize bounds what every node has to read for a large pipeline: as much as the largest request without one.
+func (in *injection) checkSize(store *fsm.Store, reads []fsm.Ref) error {
+	if len(reads) <= in.limits.Refs {
+		return nil
+	}
+	size, most, seen := 0, in.limits.Refs*in.limits.Value, map[fsm.Ref]bool{}
+	for _, ref := range reads {
+		if seen[ref] {
+			continue
+		}
+		seen[ref] = true
+		for _, v := range store.Versions(ref.Vault, ref.Path) {
+			if v.Number == ref.Version || ref.Version == 0 && v.Stage == fsm.StageCurrent {
+				size += int(v.Size)
+			}
+		}
+	}
+	if size > most {
+		return apierror.Newf(hizov1.ReasonTooLarge, "the secrets of one run have at most %d bytes with all their fields: move large fields to other secrets", most)
+	}
+	return nil
+}

@@ -1,0 +1,175 @@
+package secret
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/crypto/hybrid"
+	"github.com/hizo/hizo/fsm"
+)
+
+// injectWhole serves a caller that names a secret and no fields, as the clients of Vault do at the
+// agent.
+func (s *Service) injectWhole(ctx context.Context, req *hizov1.InjectRequest) (*hizov1.InjectResponse, error) {
+	if len(req.GetRefs())+len(req.GetSealed()) > 0 || req.GetPipeline() || req.GetLifetimeSeconds() > 0 {
+		return nil, apierror.Invalid("whole", "a request for a whole secret asks for nothing else: split the request")
+	}
+	if err := s.limits.CheckText("execution", req.GetExecution()); err != nil {
+		return nil, err
+	}
+	w := req.GetWhole()
+	if w.GetDescribe() && w.GetPath() == "" {
+		return s.grantedPaths(ctx, w.GetVault())
+	}
+	t, err := request.OnSecret(policy.Inject, w.GetVault(), w.GetPath())
+	if err != nil {
+		return nil, err
+	}
+	if w.GetDescribe() {
+		return s.grantedVersions(ctx, t, w)
+	}
+	var refs []name.Reference
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Reason: req.GetExecution(),
+		Prepare: func(a *gate.Attempt) (err error) {
+			refs, err = s.grantedFields(a, t, w)
+			return err
+		},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			if err := hybrid.CheckPublic(req.GetExecutionKey()); err != nil {
+				return nil, err
+			}
+			reads := make([]fsm.Ref, len(refs))
+			for i, ref := range refs {
+				reads[i] = grant.Reference{Reference: ref}.StoredRef()
+			}
+			return grant.ReleaseBody(a.Store, fsm.Delivery{Injection: fsm.Injection{Refs: reads}, Consumer: req.GetConsumer()}), nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return sealWhole(res, req, refs)
+}
+
+// grantedFields sets the subjects of an attempt: all fields if the caller may have them, and
+// otherwise those that its pipeline names.
+func (s *Service) grantedFields(a *gate.Attempt, t gate.Subject, w *hizov1.InjectRequest_Whole) ([]name.Reference, error) {
+	run, err := a.CallerRun()
+	if err != nil {
+		return nil, err
+	}
+	subject := func(ref name.Reference) gate.Subject {
+		t := t
+		if t.Ref, t.Detail = &ref, "field "+ref.Field; ref.Field == name.AllFields {
+			t.Detail = "all fields"
+		}
+		run.Mark(&t)
+		return t
+	}
+	all := name.Reference{Resource: name.Resource{Vault: w.GetVault(), Path: w.GetPath()}, Field: name.AllFields, Version: uint64(w.GetVersion())}
+	var refs []name.Reference
+	if !s.gate.Allows(a, subject(all)) {
+		head, _ := a.Store.Secret(all.Vault, all.Path)
+		for _, ref := range grant.SecretReferences(run) {
+			// A grant of the current version also holds for a caller who names that version by its number.
+			fits := ref.Version == all.Version || ref.Version == 0 && w.GetVersion() == head.Current
+			if ref.Resource == all.Resource && fits && !slices.Contains(refs, ref) {
+				refs = append(refs, ref)
+			}
+		}
+	}
+	if refs == nil {
+		refs = append(refs, all)
+	}
+	a.Subjects = nil
+	for _, ref := range refs {
+		a.Subjects = append(a.Subjects, subject(ref))
+	}
+	return refs, nil
+}
+
+// sealWhole encrypts the fields that refs name to the key of the execution.
+func sealWhole(res *gate.Result, req *hizov1.InjectRequest, refs []name.Reference) (*hizov1.InjectResponse, error) {
+	data, err := res.Released(len(refs))
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range data {
+		if asked := req.GetWhole().GetVersion(); asked != 0 && d.Ref.Version != asked {
+			return nil, apierror.Conflict("version %d is no longer the current one: ask for the current version", asked)
+		}
+	}
+	d := data[0]
+	value, asJSON, err := res.DecryptTyped(d)
+	if err != nil {
+		return nil, err
+	}
+	defer envelope.WipeValue(value)
+	whole := &hizov1.InjectResponse_Whole{Version: d.Ref.Version, CreatedUnix: d.Created / 1000, Sealed: map[string][]byte{}}
+	whole.Metadata = customOf(res.Store, d.Ref.Vault, d.Ref.Path)
+	out := &hizov1.InjectResponse{ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, Whole: whole}
+	for _, field := range slices.Sorted(maps.Keys(value)) {
+		if !slices.ContainsFunc(refs, func(r name.Reference) bool { return r.Field == field || r.Field == name.AllFields }) {
+			continue
+		}
+		whole.Sealed[field], err = inject.SealValue(req.GetExecutionKey(), inject.Target{
+			Cluster: out.ClusterId, Principal: out.Principal, Vault: d.Ref.Vault, Path: d.Ref.Path, Field: field, Version: d.Ref.Version,
+		}, value[field])
+		if err != nil {
+			return nil, err
+		}
+		if slices.Contains(asJSON, field) {
+			whole.JsonFields = append(whole.JsonFields, field)
+		}
+	}
+	return out, nil
+}
+
+// grantedVersions tells what a watch of the secret would have told, and its metadata. It needs the same right.
+func (s *Service) grantedVersions(ctx context.Context, t gate.Subject, w *hizov1.InjectRequest_Whole) (*hizov1.InjectResponse, error) {
+	t.Action, t.Fallback, t.Detail = policy.Watch, policy.Inject, "list of versions"
+	call := &gate.Call{Prepare: func(a *gate.Attempt) error { return a.SetSubjects([]gate.Subject{t}) }}
+	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.InjectResponse, error) {
+		versions, err := versionsOf(res.Store, w.GetVault(), w.GetPath(), true)
+		if err != nil {
+			return nil, err
+		}
+		for _, v := range versions.GetItems() {
+			v.By = ""
+		}
+		return &hizov1.InjectResponse{Whole: &hizov1.InjectResponse_Whole{Versions: versions}}, nil
+	})
+}
+
+// grantedPaths names the secrets of a vault to which the caller's pipeline refers.
+func (s *Service) grantedPaths(ctx context.Context, vault string) (*hizov1.InjectResponse, error) {
+	in := &injection{}
+	call := &gate.Call{Prepare: func(a *gate.Attempt) (err error) {
+		if in.Run, err = a.CallerRun(); err == nil {
+			a.Subjects = []gate.Subject{grant.OnOwnPipeline(a, in.Run, auditquery.DetailNoValues)}
+		}
+		return err
+	}}
+	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.InjectResponse, error) {
+		var paths []string
+		for _, ref := range grant.SecretReferences(in.Run) {
+			if _, exists := res.Store.Secret(ref.Vault, ref.Path); exists && ref.Vault == vault {
+				paths = append(paths, ref.Path)
+			}
+		}
+		slices.Sort(paths)
+		return &hizov1.InjectResponse{Whole: &hizov1.InjectResponse_Whole{Paths: slices.Compact(paths)}}, nil
+	})
+}

@@ -1,0 +1,264 @@
+package sso
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/hex"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/auth/issuer"
+	"github.com/hizo/hizo/api/auth/sso"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+)
+
+// maxSSOLogin bounds how long somebody stays logged in after the provider has disabled the account.
+const maxSSOLogin = 8 * time.Hour
+
+// Why the cluster refuses a person whom the provider knows.
+const (
+	whyUnbound  issuer.Why = "the account is bound to no enabled user"
+	whyTaken    issuer.Why = "the account is bound to another user"
+	whyLink     issuer.Why = "the link is used, expired, or not for an account"
+	whyEngineer issuer.Why = "device codes are off for SecurityEngineers"
+)
+
+// errSSO is made of fixed sentences, because browsers and terminals show it.
+func errSSO(why issuer.Why) error {
+	next := "begin again, and tell a SecurityEngineer if it fails again"
+	switch why {
+	case sso.Busy:
+		return apierror.RateLimited(5 * time.Second)
+	case whyUnbound, whyLink:
+		next = "ask a SecurityEngineer for a one-time link that binds your account"
+	case whyEngineer:
+		next = "use the web page, a password or a certificate, or see `hizo auth sso put --help`"
+	case whyTaken:
+		next = "use another account, or ask a SecurityEngineer for `hizo auth sso unbind`"
+	}
+	return apierror.Newf(hizov1.ReasonUnauthenticated, "single sign-on failed (%s): %s", why, next)
+}
+
+// ssoCall is one call of a login.
+type ssoCall struct {
+	sso.Cluster
+	gate      *gate.Gate
+	round     *gate.Attempt
+	method    string
+	issuer    string
+	engineers bool // SecurityEngineers may log in by this method
+}
+
+// Offered says whether the login page shows a link to the provider.
+func (s *Service) Offered(ctx context.Context, _ *hizov1.OfferedRequest) (*hizov1.OfferedResponse, error) {
+	a, err := s.gate.BeforeLogin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	_, ok := a.Store.SSOProvider()
+	return &hizov1.OfferedResponse{Offered: ok}, nil
+}
+
+func (s *Service) beginCall(ctx context.Context, method string) (*ssoCall, error) {
+	a, err := s.gate.BeforeLogin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p, ok := a.Store.SSOProvider()
+	switch {
+	case !ok:
+		return nil, errNoProvider()
+	case (gate.WebOrigin(ctx) != "") != (method == gate.MethodSSO):
+		return nil, apierror.Newf(hizov1.ReasonPermissionDenied, "this kind of login does not work on this port: use the web page, or `hizo login --sso`")
+	case method == gate.MethodDevice && !p.DeviceCode:
+		return nil, apierror.NotFound("single sign-on is off for the command line: a SecurityEngineer allows it with `hizo auth sso put --device-code`")
+	}
+	provider, err := s.loadProvider(a.View, p)
+	return &ssoCall{gate: s.gate, round: a, method: method, issuer: p.URL, engineers: method == gate.MethodSSO || p.DeviceEngineers, Cluster: sso.Cluster{
+		Provider: provider, Version: p.Changed, Now: a.Now, From: gate.ClientAddr(ctx),
+		Key: func(id string) ([]byte, error) {
+			return a.Keys.MAC(a.Cluster.MACGeneration, "hizo/sso/ticket/v1", []byte(id))
+		},
+	}}, err
+}
+
+func (s *Service) loadProvider(v gate.View, p fsm.SSOProvider) (*issuer.Provider, error) {
+	if err := v.VerifyMAC(p, p.MAC, fsm.ObjSSO); err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.provider != nil && s.version == p.Changed {
+		return s.provider, nil
+	}
+	plain, err := envelope.OpenAudit(v.Keys, clientSecretBind(p), p.ClientSecret)
+	if err != nil {
+		return nil, err
+	}
+	s.provider, err = s.federation.NewProvider(p, secret.New(plain))
+	s.version = p.Changed
+	return s.provider, err
+}
+
+// link returns the hash of a link's code, or nil without a code. Nobody is sent to the provider with a link that is of no use.
+func (c *ssoCall) link(code string) ([]byte, error) {
+	if code == "" {
+		return nil, nil
+	}
+	if t, err := auth.ParseToken(auth.LinkCode, code); err == nil {
+		hash := t.Hash()
+		if _, ok, err := c.round.FindLink(hash[:], fsm.LinkAccount); ok || err != nil {
+			return hash[:], err
+		}
+	}
+	return nil, &issuer.Refusal{Why: whyLink}
+}
+
+// BeginBrowser returns where to send the browser.
+func (s *Service) BeginBrowser(ctx context.Context, req *hizov1.BeginSSORequest) (*hizov1.BeginBrowserResponse, error) {
+	c, err := s.beginCall(ctx, gate.MethodSSO)
+	if err != nil {
+		return nil, err
+	}
+	link, err := c.link(req.GetLinkCode())
+	if err != nil {
+		return nil, c.fail(ctx, err)
+	}
+	address, state, ticket, err := c.BeginBrowser(ctx, s.redirectURL, link)
+	if err != nil {
+		return nil, c.fail(ctx, err)
+	}
+	return &hizov1.BeginBrowserResponse{Url: address, State: state, Ticket: ticket}, nil
+}
+
+// LoginBrowser makes a web session from the provider's code.
+func (s *Service) LoginBrowser(ctx context.Context, req *hizov1.LoginBrowserRequest) (*hizov1.LoginResponse, error) {
+	c, err := s.beginCall(ctx, gate.MethodSSO)
+	if err != nil {
+		return nil, err
+	}
+	person, err := s.logins.FinishBrowser(ctx, &c.Cluster, req.GetTicket(), req.GetState(), req.GetCode())
+	if err != nil {
+		return nil, c.fail(ctx, err)
+	}
+	return c.logIn(ctx, person, request.DefaultTTL)
+}
+
+// BeginDevice returns what the person types at the provider.
+func (s *Service) BeginDevice(ctx context.Context, req *hizov1.BeginSSORequest) (*hizov1.BeginDeviceResponse, error) {
+	c, err := s.beginCall(ctx, gate.MethodDevice)
+	if err != nil {
+		return nil, err
+	}
+	link, err := c.link(req.GetLinkCode())
+	if err != nil {
+		return nil, c.fail(ctx, err)
+	}
+	d, err := s.logins.BeginDevice(ctx, &c.Cluster, link)
+	if err != nil {
+		return nil, c.fail(ctx, err)
+	}
+	return &hizov1.BeginDeviceResponse{Url: d.URL, UserCode: d.UserCode, Ticket: d.Ticket, ExpiresUnix: d.Expires / 1000}, nil
+}
+
+// LoginDevice returns a token once the person has approved. Until then it leaves no record.
+func (s *Service) LoginDevice(ctx context.Context, req *hizov1.LoginDeviceRequest) (*hizov1.LoginDeviceResponse, error) {
+	ttl, err := request.ParseTTL(req.GetTtlSeconds(), maxSSOLogin)
+	if err != nil {
+		return nil, err
+	}
+	c, err := s.beginCall(ctx, gate.MethodDevice)
+	if err != nil {
+		return nil, err
+	}
+	person, again, err := s.logins.PollDevice(ctx, &c.Cluster, req.GetTicket())
+	if err != nil {
+		return nil, c.fail(ctx, err)
+	}
+	if person == nil {
+		return &hizov1.LoginDeviceResponse{WaitMs: max(1, again-s.gate.ClusterTime())}, nil
+	}
+	login, err := c.logIn(ctx, person, ttl)
+	return &hizov1.LoginDeviceResponse{Login: login}, err
+}
+
+// fail records a refusal as a failed login. It returns other errors as they are.
+func (c *ssoCall) fail(ctx context.Context, err error) error {
+	if why, ok := issuer.Reason(err); ok {
+		_, err = c.gate.Login(ctx, &gate.Login{
+			Account: name.Principal{Kind: name.KindUser}, Method: c.method, Refusal: string(why), Refused: errSSO(why),
+			Prove: func(context.Context, *gate.Attempt) (bool, error) { return false, nil },
+		})
+	}
+	return err
+}
+
+// logIn gives a person the token of an existing user. It makes no user and grants no role.
+func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (*hizov1.LoginResponse, error) {
+	l := &gate.Login{
+		Method: c.method, TTL: ttl, Until: c.Now + maxSSOLogin.Milliseconds(),
+		Claims: map[string]string{"claim.iss": c.issuer, "claim.sub": p.Subject},
+	}
+	if p.Link != nil {
+		l.Claims["bound_by_link"] = hex.EncodeToString(p.Link[:8]) // as in the record of the link
+	}
+	var account fsm.SSOAccount
+	l.Prove = func(_ context.Context, a *gate.Attempt) (_ bool, err error) {
+		var why issuer.Why
+		account, why, err = c.account(a, p)
+		l.Account, l.Refusal, l.Refused = name.Principal{Kind: name.KindUser, Name: account.User}, string(why), errSSO(why)
+		return why == "" && err == nil, err
+	}
+	l.Body = func(a *gate.Attempt, token fsm.Token) (_ fsm.Body, err error) {
+		token.IssuerMade, token.BindingMade = c.Version, account.ID
+		token.MAC, err = a.MAC(token)
+		// An approval in the ticket's last second needs time to commit.
+		body := &fsm.SSOLogin{Token: token, Ticket: p.Ticket, TicketExpires: p.Expires + time.Minute.Milliseconds(), Link: p.Link}
+		if p.Link != nil {
+			body.Account = account
+		}
+		return body, err
+	}
+	return c.gate.Login(ctx, l)
+}
+
+// account finds the binding of a person's account, or makes one from a link. Apply checks again that it stands.
+func (c *ssoCall) account(attempt *gate.Attempt, p *sso.Person) (a fsm.SSOAccount, _ issuer.Why, err error) {
+	if attempt.DependOn(fsm.ObjSSO); attempt.Store.Index(fsm.ObjSSO) != c.Version {
+		return a, sso.Changed, nil
+	}
+	a, bound := attempt.Store.SSOAccountOf(c.issuer, p.Subject)
+	switch {
+	case p.Link != nil:
+		link, ok, err := attempt.FindLink(p.Link, fsm.LinkAccount)
+		if !ok || err != nil {
+			return a, whyLink, err
+		}
+		if bound && a.User != link.User {
+			return a, whyTaken, nil
+		}
+		a = fsm.SSOAccount{User: link.User, Issuer: c.issuer, Subject: p.Subject, ID: binary.BigEndian.Uint64(p.Ticket), By: link.By}
+		if a.MAC, err = attempt.MAC(a); err != nil {
+			return a, "", err
+		}
+	case !bound:
+		return a, whyUnbound, nil
+	}
+	attempt.DependOn(fsm.ObjUser(a.User))
+	who := name.Principal{Kind: name.KindUser, Name: a.User}
+	if enabled, err := attempt.Enabled(who); !enabled || err != nil {
+		return a, whyUnbound, err
+	}
+	// No policy could hold a phished SecurityEngineer back, who may delete each of them.
+	if engineer, err := attempt.IsEngineer(who); engineer && !c.engineers || err != nil {
+		return a, whyEngineer, err
+	}
+	return a, "", attempt.VerifyMAC(a, a.MAC, fsm.ObjSSOAccount(a.User))
+}

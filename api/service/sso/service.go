@@ -1,0 +1,164 @@
+// Package sso implements SSOService, which configures the OIDC provider for single sign-on, binds
+// users to their accounts there, and logs them in (login.go).
+package sso
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth/federation"
+	"github.com/hizo/hizo/api/auth/issuer"
+	"github.com/hizo/hizo/api/auth/sso"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	Gate          *gate.Gate
+	Limits        *request.Limits
+	Federation    *federation.Federation
+	KnownNetworks *limit.Regulars // networks with a recent login
+	Clock         func() time.Time
+	RedirectURL   string // the OIDC callback of the web UI; empty: the web UI is off
+}
+
+// Service implements hizov1.SSOServiceServer.
+type Service struct {
+	hizov1.UnimplementedSSOServiceServer
+	gate        *gate.Gate
+	limits      *request.Limits
+	federation  *federation.Federation
+	logins      *sso.Logins
+	redirectURL string // empty: the web page is off
+
+	mu       sync.Mutex
+	provider *issuer.Provider // keeps what it has fetched
+	version  uint64           // fsm.SSOProvider.Changed of provider
+}
+
+// New returns the service.
+func New(c Config) *Service {
+	return &Service{
+		gate:        c.Gate,
+		limits:      c.Limits,
+		federation:  c.Federation,
+		redirectURL: c.RedirectURL,
+		logins:      sso.New(c.KnownNetworks, c.Clock),
+	}
+}
+
+const maxClientSecret = 1 << 10 // bytes
+
+// onSSO takes the actions for issuers and bindings, so that the same policies decide about both kinds of identity providers.
+func onSSO(action policy.Action) []gate.Subject {
+	return []gate.Subject{{Action: action, Resource: policy.System(), Name: fsm.ObjSSO}}
+}
+
+func clientSecretBind(p fsm.SSOProvider) []byte { return []byte("hizo/sso/secret/v1/" + p.URL) }
+
+func errNoProvider() error {
+	return apierror.NotFound("single sign-on is off: a SecurityEngineer sets it up with `hizo auth sso put`")
+}
+
+// PutProvider sets the provider. It never takes over the old client secret, so nobody can have that sent to another server.
+func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderRequest) (*hizov1.SSOProvider, error) {
+	if len(req.GetClientSecret()) > maxClientSecret {
+		return nil, apierror.Invalid("client_secret", "a client secret has at most %d bytes", maxClientSecret)
+	}
+	in := req.GetProvider()
+	p := fsm.SSOProvider{
+		URL: in.GetUrl(), ClientID: in.GetClientId(), CA: in.GetCa(), Local: in.GetAllowLocal(),
+		DeviceCode: in.GetDeviceCode() || in.GetDeviceCodeForEngineers(), DeviceEngineers: in.GetDeviceCodeForEngineers(),
+	}
+	try := sync.OnceValue(func() error { // only for callers who may put it
+		provider, err := s.federation.NewProvider(p, secret.Bytes{})
+		if err != nil {
+			return err
+		}
+		return provider.Try(ctx, p.DeviceCode)
+	})
+	detail := fmt.Sprintf("%s, client %s, device code %t, for SecurityEngineers %t",
+		request.Truncate(p.URL, issuer.MaxURL), request.Truncate(p.ClientID, issuer.MaxAudience), p.DeviceCode, p.DeviceEngineers)
+	if len(p.CA) > 0 {
+		detail += fmt.Sprintf(", CA sha256:%x", sha256.Sum256(p.CA))
+	}
+	_, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: onSSO(policy.IssuerPut), Detail: detail,
+		Body: func(a *gate.Attempt) (_ fsm.Body, err error) {
+			p.By = a.Caller.Name
+			if err := try(); err != nil {
+				return nil, err
+			}
+			if p.ClientSecret, err = envelope.SealAudit(a.Keys, a.Cluster.AuditGeneration, clientSecretBind(p), []byte(req.GetClientSecret())); err != nil {
+				return nil, err
+			}
+			p.MAC, err = a.MAC(p)
+			return new(p), err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return s.providerOut(p), nil
+}
+
+func (s *Service) providerOut(p fsm.SSOProvider) *hizov1.SSOProvider {
+	return &hizov1.SSOProvider{
+		Url: p.URL, ClientId: p.ClientID, Ca: p.CA, AllowLocal: p.Local, DeviceCode: p.DeviceCode, DeviceCodeForEngineers: p.DeviceEngineers,
+		By: p.By, RedirectUrl: s.redirectURL,
+	}
+}
+
+// GetProvider returns the provider without its client secret.
+func (s *Service) GetProvider(ctx context.Context, _ *hizov1.GetProviderRequest) (*hizov1.SSOProvider, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: onSSO(policy.IssuerGet)}, func(res *gate.Result) (*hizov1.SSOProvider, error) {
+		p, ok := res.Store.SSOProvider()
+		if !ok {
+			return nil, errNoProvider()
+		}
+		return s.providerOut(p), nil
+	})
+}
+
+// DeleteProvider switches single sign-on off.
+func (s *Service) DeleteProvider(ctx context.Context, req *hizov1.DeleteProviderRequest) (*hizov1.DeleteProviderResponse, error) {
+	_, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: onSSO(policy.IssuerDelete),
+		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.SSODelete{}, nil },
+	})
+	return &hizov1.DeleteProviderResponse{}, err
+}
+
+// ListAccounts lists the accounts by the names of their users.
+func (s *Service) ListAccounts(ctx context.Context, req *hizov1.ListAccountsRequest) (*hizov1.ListAccountsResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: onSSO(policy.BindingList)}, func(res *gate.Result) (*hizov1.ListAccountsResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.SSOAccountsAfter(req.GetAfter()), func(a fsm.SSOAccount) *hizov1.SSOAccount {
+			return &hizov1.SSOAccount{User: a.User, Issuer: a.Issuer, Subject: a.Subject, CreatedUnix: a.Created / 1000}
+		})
+		return &hizov1.ListAccountsResponse{Accounts: items, Next: next}, nil
+	})
+}
+
+// Unbind takes a user's account away.
+func (s *Service) Unbind(ctx context.Context, req *hizov1.UnbindRequest) (*hizov1.UnbindResponse, error) {
+	p, err := request.ParseUser(req.GetUser())
+	if err != nil {
+		return nil, err
+	}
+	_, err = s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: request.OnSSOAccount(p),
+		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.SSOUnbind{User: p.Name}, nil },
+	})
+	return &hizov1.UnbindResponse{}, err
+}

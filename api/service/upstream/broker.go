@@ -1,0 +1,139 @@
+package upstream
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/internal/auditquery"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/crypto/hybrid"
+	"github.com/hizo/hizo/fsm"
+)
+
+// ReleaseUpstream gives a broker the address and the credential, after the record has committed.
+func (s *Service) ReleaseUpstream(ctx context.Context, req *hizov1.ReleaseUpstreamRequest) (*hizov1.ReleaseUpstreamResponse, error) {
+	u, err := grant.UseUpstream(req.GetVault(), req.GetName(), req.GetCheck())
+	if err := cmp.Or(err, s.limits.CheckText("execution", req.GetExecution())); err != nil {
+		return nil, err
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Reason: req.GetExecution(),
+		Prepare: func(a *gate.Attempt) error {
+			err := u.Prepare(a)
+			if err == nil {
+				u.RecordRelease(a, u.Stored.Secret)
+			}
+			return err
+		},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			if err := cmp.Or(u.CheckUsable(a), hybrid.CheckPublic(req.GetExecutionKey())); err != nil || u.Stored.Secret == "" {
+				return nil, err
+			}
+			return &fsm.ReadVersions{Refs: []fsm.Ref{{Vault: u.Name.Vault, Path: u.Stored.Secret}}}, nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	release := &hizov1.UpstreamRelease{Upstream: upstreamOut(u.Stored), Fields: map[string][]byte{}}
+	if u.Stored.Secret != "" {
+		data, err := res.Released(1)
+		if err != nil {
+			return nil, err
+		}
+		value, err := res.Decrypt(data[0])
+		if err != nil {
+			return nil, err
+		}
+		defer envelope.WipeValue(value)
+		for _, field := range grant.UsedFields(u.Stored) {
+			if b, ok := value[field]; ok {
+				release.Fields[field] = b.Reveal()
+			}
+		}
+		rotation, _ := res.Store.Rotation(u.Name.Vault, u.Stored.Secret)
+		release.Version, release.Disconnects = data[0].Ref.Version, rotation.Options.Map()["disconnect"] == "yes"
+	}
+	out := &hizov1.ReleaseUpstreamResponse{ClusterId: inject.ClusterText(res.Cluster.ID), Principal: res.Caller.Name, AuditSequence: res.Audit}
+	to := inject.UpstreamTarget{Cluster: out.ClusterId, Principal: out.Principal, Upstream: u.Name}
+	if out.Sealed, err = inject.SealUpstream(req.GetExecutionKey(), to, release); err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+const (
+	awaitLongest = 2 * time.Second        // well below the time that a client gives one attempt
+	awaitLook    = 500 * time.Millisecond // between two looks at what changes without a record: the time, and who leads
+)
+
+// AwaitUpstream tells a broker of a change, or that it may go on. It is no watch: a follower that is cut off serves watches for some
+// seconds, and a broker can't tell a silent stream from a dead one.
+func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRequest) (*hizov1.UpstreamState, error) {
+	u, err := grant.UseUpstream(req.GetVault(), req.GetName(), false)
+	if err != nil {
+		return nil, err
+	}
+	call := &gate.Call{Unrecorded: true, Prepare: u.Prepare}
+	for end := time.Now().Add(awaitLongest); ; {
+		res, err := s.gate.Do(ctx, call) // records a denial
+		if err != nil {
+			return nil, err
+		}
+		a, err := s.gate.Recheck(ctx, res, call) // knows when the token expires
+		if err != nil {
+			return nil, err
+		}
+		state, err := u.State(a)
+		if err != nil || !proto.Equal(state, req.GetHave()) || !time.Now().Before(end) {
+			if err := cmp.Or(s.node.ConfirmLead(ctx), err); err != nil {
+				return nil, err
+			}
+			return state, nil
+		}
+		readSet, _ := a.Validity()
+		outdated, stop := a.Store.Outdated(readSet...)
+		select {
+		case <-outdated:
+		case <-time.After(min(awaitLook, time.Until(end))):
+		case <-ctx.Done():
+			err = ctx.Err()
+		case <-s.ctx.Done():
+			err = apierror.New(hizov1.ReasonShutdown)
+		}
+		if stop(); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// RecordConnections records the counts of a broker. After a grant was withdrawn, the last counts stand in the record of the denial.
+func (s *Service) RecordConnections(ctx context.Context, req *hizov1.RecordConnectionsRequest) (*hizov1.RecordConnectionsResponse, error) {
+	u, err := grant.UseUpstream(req.GetVault(), req.GetName(), false)
+	if err := cmp.Or(err, s.limits.CheckText("execution", req.GetExecution())); err != nil {
+		return nil, err
+	}
+	detail := fmt.Sprint(auditquery.DetailCount, req.GetConnections())
+	if req.GetOpening() {
+		detail = fmt.Sprint(auditquery.DetailOpens, req.GetConnections())
+	}
+	if req.GetRefusedLogins() > 0 {
+		detail += fmt.Sprint(", logins that the server refused ", req.GetRefusedLogins())
+	}
+	if _, err := s.gate.Do(ctx, &gate.Call{
+		Prepare: u.Prepare, Reason: req.GetExecution(), Detail: detail,
+		Body: func(a *gate.Attempt) (fsm.Body, error) { return nil, u.CheckUsable(a) },
+	}); err != nil {
+		return nil, err
+	}
+	return &hizov1.RecordConnectionsResponse{}, nil
+}

@@ -1,0 +1,76 @@
+// Package vault implements VaultService, which creates and lists vaults, the namespaces of secrets.
+// The API that is compatible with HashiCorp Vault is in api/vaultapi.
+package vault
+
+import (
+	"context"
+
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/crypto/keyring"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	Gate   *gate.Gate
+	Limits *request.Limits
+}
+
+// Service implements hizov1.VaultServiceServer.
+type Service struct {
+	hizov1.UnimplementedVaultServiceServer
+	gate   *gate.Gate
+	limits *request.Limits
+}
+
+// New returns the service.
+func New(c Config) *Service {
+	return &Service{gate: c.Gate, limits: c.Limits}
+}
+
+// CreateVault makes a vault with a key of its own.
+func (s *Service) CreateVault(ctx context.Context, req *hizov1.CreateVaultRequest) (*hizov1.Vault, error) {
+	vault := req.GetName()
+	if _, err := name.Vault(vault); err != nil {
+		return nil, err
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req,
+		Subjects: []gate.Subject{{Action: policy.VaultCreate, Resource: policy.Vault(vault), Name: vault}},
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			key, err := a.Keys.Generate(keyring.Vault(vault), 1)
+			if err != nil {
+				return nil, err
+			}
+			v := fsm.Vault{Name: vault, Generation: 1, Created: a.Now}
+			if v.MAC, err = a.MAC(v); err != nil {
+				return nil, err
+			}
+			return &fsm.VaultCreate{Vault: v, Key: wrappedKeyToProto(key, a.Now)}, nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.Vault{Name: vault, KeyGeneration: 1, CreatedUnix: res.Time / 1000}, nil
+}
+
+func wrappedKeyToProto(k keyring.WrappedKey, now int64) fsm.WrappedKey {
+	return fsm.WrappedKey{
+		Purpose: k.Purpose, Generation: k.Generation, RootGeneration: k.RootGeneration, Ciphertext: k.Ciphertext, Created: now,
+	}
+}
+
+// ListVaults lists the vaults.
+func (s *Service) ListVaults(ctx context.Context, req *hizov1.ListVaultsRequest) (*hizov1.ListVaultsResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.VaultList)}}, func(res *gate.Result) (*hizov1.ListVaultsResponse, error) {
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), res.Store.VaultsAfter(req.GetAfter()), func(v fsm.Vault) *hizov1.Vault {
+			return &hizov1.Vault{Name: v.Name, KeyGeneration: v.Generation, CreatedUnix: v.Created / 1000}
+		})
+		return &hizov1.ListVaultsResponse{Vaults: items, Next: next}, nil
+	})
+}

@@ -1,0 +1,295 @@
+package watch
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/fsm"
+)
+
+// A consumer belongs to the principal of its token. Nobody can register, acknowledge or remove the consumer of another principal.
+
+const (
+	consumerTTL = 5 * time.Minute // unless the consumer names another
+	beatEvery   = 10 * time.Second
+)
+
+// consumerID checks the name that a process gives itself.
+func consumerID(id string) error {
+	if id == "" || len(id) > fsm.MaxConsumerID {
+		return apierror.Invalid("id", "a consumer has an id of 1 to %d characters", fsm.MaxConsumerID)
+	}
+	for _, c := range []byte(id) {
+		if (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.' {
+			return apierror.Invalid("id", "a consumer's id holds letters, digits, '-', '_' and '.' only")
+		}
+	}
+	return nil
+}
+
+// parseUses checks what a consumer says it uses, and makes a subject of each.
+func (s *Service) parseUses(list []*hizov1.ConsumerUse) ([]fsm.Use, []gate.Subject, error) {
+	if len(list) > fsm.MaxUses {
+		return nil, nil, apierror.Invalid("uses", "a consumer has at most %d secrets: register another one", fsm.MaxUses)
+	}
+	uses, subjects := make([]fsm.Use, len(list)), make([]gate.Subject, len(list))
+	seen := make(map[string]bool, len(list))
+	for i, u := range list {
+		t, err := request.OnSecret(policy.Consume, u.GetVault(), u.GetPath())
+		if err != nil {
+			return nil, nil, err
+		}
+		if err := checkNote(u.GetNote()); err != nil {
+			return nil, nil, err
+		}
+		if seen[t.Name] {
+			return nil, nil, apierror.Invalid("uses", "%s is named twice", t.Name)
+		}
+		seen[t.Name], t.Fallback = true, policy.Inject
+		uses[i] = fsm.Use{Vault: u.GetVault(), Path: u.GetPath(), Version: u.GetVersion()}
+		subjects[i] = t
+	}
+	return uses, subjects, nil
+}
+
+// RegisterConsumer registers a consumer of the caller, or replaces what it uses.
+func (s *Service) RegisterConsumer(ctx context.Context, req *hizov1.RegisterConsumerRequest) (*hizov1.RegisterConsumerResponse, error) {
+	if err := consumerID(req.GetId()); err != nil {
+		return nil, err
+	}
+	ttl := time.Duration(req.GetTtlSeconds()) * time.Second
+	if req.GetTtlSeconds() == 0 {
+		ttl = consumerTTL
+	}
+	if req.GetTtlSeconds() < 0 || req.GetTtlSeconds() > int64(fsm.MaxConsumerTTL/time.Second) || ttl < fsm.MinConsumerTTL {
+		return nil, apierror.Invalid("ttl_seconds", "the time to live of a consumer is from %v to %v", fsm.MinConsumerTTL, fsm.MaxConsumerTTL)
+	}
+	uses, subjects, err := s.parseUses(req.GetUses())
+	if err != nil {
+		return nil, err
+	}
+	if len(uses) == 0 {
+		return nil, apierror.Invalid("uses", "a consumer uses at least one secret")
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Prepare: func(a *gate.Attempt) error { return grant.SetConsumerSubjects(a, subjects) }, Detail: "register " + req.GetId(),
+		Body: func(*gate.Attempt) (fsm.Body, error) {
+			return &fsm.ConsumerPut{ID: req.GetId(), TTL: ttl.Milliseconds(), Uses: uses}, nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.notes.set(res.Caller.Name, req.GetId(), req.GetUses())
+	outdated := slices.ContainsFunc(uses, func(u fsm.Use) bool {
+		head, _ := res.Store.Secret(u.Vault, u.Path)
+		return u.Version != 0 && u.Version < head.Current
+	})
+	return &hizov1.RegisterConsumerResponse{ExpiresUnixMs: res.Time + ttl.Milliseconds(), Outdated: outdated}, nil
+}
+
+// AckConsumer records the versions that a consumer uses now. Without any versions it is a heartbeat.
+func (s *Service) AckConsumer(ctx context.Context, req *hizov1.AckConsumerRequest) (*hizov1.AckConsumerResponse, error) {
+	if err := consumerID(req.GetId()); err != nil {
+		return nil, err
+	}
+	uses, subjects, err := s.parseUses(req.GetUses())
+	if err != nil {
+		return nil, err
+	}
+	if len(uses) == 0 || req.GetHeartbeat() {
+		return s.handleHeartbeat(ctx, req.GetId(), req.GetUses())
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Prepare: func(a *gate.Attempt) error { return grant.SetConsumerSubjects(a, subjects) }, Detail: "use " + req.GetId(),
+		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.ConsumerAck{ID: req.GetId(), Uses: uses}, nil },
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.notes.set(res.Caller.Name, req.GetId(), req.GetUses())
+	out := &hizov1.AckConsumerResponse{ExpiresUnixMs: res.Time}
+	if have, ok := res.Store.Consumer(res.Caller.Name, req.GetId()); ok {
+		out.ExpiresUnixMs = have[0].Expires
+	}
+	return out, nil
+}
+
+// handleHeartbeat takes a heartbeat. The caller needs the same rights as for any other call, but there is one audit record for all heartbeats
+// of the last seconds. If the leader changes in between, they are lost. That does no harm, because a consumer sends several
+// heartbeats before it would go stale.
+func (s *Service) handleHeartbeat(ctx context.Context, id string, noted []*hizov1.ConsumerUse) (*hizov1.AckConsumerResponse, error) {
+	var have []fsm.Consumer
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Unrecorded: true, Detail: "beat " + id,
+		Prepare: func(a *gate.Attempt) error {
+			var ok bool
+			if have, ok = a.Store.Consumer(a.Caller.Name, id); !ok {
+				return apierror.NotFound("%s has no consumer %s: register it", a.Caller.Name, id)
+			}
+			var subjects []gate.Subject
+			for _, u := range have {
+				t, err := request.OnSecret(policy.Consume, u.Vault, u.Path)
+				if err != nil {
+					return err
+				}
+				t.Fallback = policy.Inject
+				subjects = append(subjects, t)
+			}
+			return grant.SetConsumerSubjects(a, subjects)
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.notes.set(res.Caller.Name, id, noted)
+	if ttl := have[0].Expires - have[0].Seen; res.Now-have[0].Seen >= ttl/5 { // a more frequent record would be of no use
+		s.heartbeats.add(fsm.ConsumerName{Principal: res.Caller.Name, ID: id})
+	}
+	return &hizov1.AckConsumerResponse{ExpiresUnixMs: have[0].Expires}, nil
+}
+
+// heartbeats are the heartbeats that the leader has heard since its last record of them.
+type heartbeats struct {
+	mu      sync.Mutex
+	pending map[fsm.ConsumerName]bool
+}
+
+func (b *heartbeats) add(c fsm.ConsumerName) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.pending == nil {
+		b.pending = make(map[fsm.ConsumerName]bool)
+	}
+	if len(b.pending) < 2*fsm.MaxConsumers { // room for all consumers, and for as many that have left since their heartbeat
+		b.pending[c] = true
+	}
+}
+
+// take returns as many heartbeats as fit one record.
+func (b *heartbeats) take() []fsm.ConsumerName {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	var out []fsm.ConsumerName
+	for c := range b.pending {
+		if len(out) == fsm.MaxSeen {
+			break
+		}
+		out = append(out, c)
+		delete(b.pending, c)
+	}
+	return out
+}
+
+// recordHeartbeats records heartbeats until ctx ends.
+func (s *Service) recordHeartbeats(ctx context.Context) {
+	tick := time.NewTicker(beatEvery)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			s.FlushHeartbeats(ctx)
+			s.notes.prune(s.hub.store)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (s *Service) FlushHeartbeats(ctx context.Context) {
+	for {
+		seen := s.heartbeats.take()
+		if len(seen) == 0 {
+			return
+		}
+		err := s.gate.RecordOwn(ctx, fsm.Audit{
+			Action: string(policy.Consume), Resource: "consumers", Decision: fsm.Allowed,
+			Detail: fmt.Sprintf("heartbeats of %d consumers", len(seen)), Count: uint32(len(seen)),
+		}, &fsm.ConsumerSeen{Consumers: seen})
+		if _, lost := errors.AsType[*cluster.NotLeaderError](err); lost {
+			continue // the consumers send their next heartbeats to the new leader
+		}
+		if err != nil {
+			s.log.Warn("heartbeats of consumers were not recorded", "consumers", len(seen), "error", err)
+			return
+		}
+	}
+}
+
+// LeaveConsumer takes a consumer of the caller off the list.
+func (s *Service) LeaveConsumer(ctx context.Context, req *hizov1.LeaveConsumerRequest) (*hizov1.LeaveConsumerResponse, error) {
+	if err := consumerID(req.GetId()); err != nil {
+		return nil, err
+	}
+	_, err := s.gate.Do(ctx, &gate.Call{
+		Self: policy.Consume, Detail: "leave " + req.GetId(),
+		Prepare: func(a *gate.Attempt) error {
+			_, a.Entitled = a.Store.Consumer(a.Caller.Name, req.GetId())
+			if a.Caller.Principal.Kind != name.KindUser {
+				return nil
+			}
+			a.Subjects[0].Granted = a.Entitled // also after the pipeline was taken away, or rotations would wait for this consumer
+			_, err := a.CallerRun()
+			return err
+		},
+		Body: func(*gate.Attempt) (fsm.Body, error) { return &fsm.ConsumerLeave{ID: req.GetId()}, nil },
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &hizov1.LeaveConsumerResponse{}, nil
+}
+
+// ListConsumers shows who uses which version.
+func (s *Service) ListConsumers(ctx context.Context, req *hizov1.ListConsumersRequest) (*hizov1.ListConsumersResponse, error) {
+	vault, path := req.GetVault(), req.GetPath()
+	if _, err := name.Vault(vault); err != nil {
+		return nil, err
+	}
+	limit, err := s.limits.PageSize(req.GetLimit())
+	if err != nil {
+		return nil, err
+	}
+	if len(path) > name.MaxPath {
+		return nil, apierror.Invalid("path", "a path has at most %d bytes", name.MaxPath)
+	}
+	after, err := base64.RawURLEncoding.DecodeString(req.GetAfter())
+	if err != nil || len(after) > fsm.MaxName {
+		return nil, apierror.Invalid("after", "this is not the field \"next\" of an earlier page")
+	}
+	if !req.GetPrefix() && path != "" {
+		path += "\x00" // matches no longer path
+	}
+	return gate.Read(ctx, s.gate, &gate.Call{
+		Subjects: []gate.Subject{{Action: policy.ConsumerList, Resource: policy.Vault(vault), Name: vault}},
+	}, func(res *gate.Result) (*hizov1.ListConsumersResponse, error) {
+		if _, ok := res.Store.Vault(vault); !ok {
+			return nil, apierror.New(hizov1.ReasonNotFound)
+		}
+		now := res.Store.Time()
+		list := request.OneByOne(string(after), func(after string, limit int) ([]fsm.Consumer, string) {
+			return res.Store.VaultConsumers(vault, path, after, limit)
+		})
+		items, next := request.FillPage(s.limits.NewPage(limit), list, func(c fsm.Consumer) *hizov1.ListConsumersResponse_Consumer {
+			head, _ := res.Store.Secret(vault, c.Path)
+			return &hizov1.ListConsumersResponse_Consumer{
+				Principal: c.Principal, Id: c.ID, Vault: vault, Path: c.Path, Version: c.Version, Current: head.Current,
+				Stale: c.Expires <= now, SinceUnixMs: c.Since, SeenUnixMs: c.Seen, ExpiresUnixMs: c.Expires, Note: s.notes.get(c),
+			}
+		})
+		return &hizov1.ListConsumersResponse{Consumers: items, Next: base64.RawURLEncoding.EncodeToString([]byte(next))}, nil
+	})
+}

@@ -1,0 +1,542 @@
+// Package watch implements WatchService, which streams changes of secrets to clients, and registers
+// consumers: which process uses which version of a secret (consumer.go). Followers serve watches
+// too.
+package watch
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/grant"
+	"github.com/hizo/hizo/api/internal/request"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Node is the part of *cluster.Node that the service uses.
+type Node interface {
+	Leader() (cluster.LeaderInfo, bool)
+	Store() *fsm.Store
+}
+
+// Config holds the dependencies of a Service.
+type Config struct {
+	Gate    *gate.Gate
+	Limits  *request.Limits
+	Logger  *slog.Logger
+	Context context.Context // canceled when the server shuts down
+	Node    Node
+}
+
+// Service implements hizov1.WatchServiceServer.
+type Service struct {
+	hizov1.UnimplementedWatchServiceServer
+	gate       *gate.Gate
+	node       Node
+	limits     *request.Limits
+	log        *slog.Logger
+	ctx        context.Context // ends with the server
+	streams    *streams
+	hub        *hub
+	heartbeats heartbeats
+	notes      notes
+	led        atomic.Pointer[time.Time] // when this node last knew a leader; nil: never
+}
+
+// New returns the service. The caller must start Run.
+func New(c Config) *Service {
+	return &Service{
+		gate:    c.Gate,
+		limits:  c.Limits,
+		log:     c.Logger,
+		ctx:     c.Context,
+		node:    c.Node,
+		streams: newStreams(c.Limits.Watchers, c.Limits.WatchersEach),
+		hub:     newHub(c.Node.Store()),
+		notes:   notes{of: map[fsm.ConsumerName][]note{}},
+	}
+}
+
+// Run reads events for all watches, and records the heartbeats of consumers, until ctx ends.
+func (s *Service) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	wg.Go(func() { s.hub.follow(ctx) })
+	wg.Go(func() { s.checkPeriodically(ctx) })
+	wg.Go(func() { s.recordHeartbeats(ctx) })
+	wg.Wait()
+}
+
+const (
+	watchLook = time.Second // how often the service looks at the time, the leader and the keys
+
+	// A stream without events sends its cursor when this much time and this many events of others
+	// have passed. So a client that comes back finds its cursor in the hub's buffer, and streams on
+	// a quiet cluster send nothing.
+	watchBeat       = 10 * time.Second
+	watchBeatEvents = hubRing / 2
+)
+
+// checkPeriodically checks once for all watches what can end them without a change of the state, until ctx ends.
+func (s *Service) checkPeriodically(ctx context.Context) {
+	tick := time.NewTicker(watchLook)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		if s.isLeaderless() || !s.gate.Unsealed() {
+			s.hub.wakeAll()
+		} else {
+			s.hub.wakeDue(time.Now(), s.gate.ClusterTime())
+		}
+	}
+}
+
+// isLeaderless reports whether this node has known no leader for longer than an election.
+func (s *Service) isLeaderless() bool {
+	if _, known := s.node.Leader(); known {
+		s.led.Store(new(time.Now()))
+		return false
+	}
+	led := s.led.Load()
+	return led == nil || time.Since(*led) > s.limits.LoneWatch
+}
+
+// watched says what one stream is about.
+type watched struct {
+	exact      map[string]bool // VAULT/PATH
+	prefixes   []watchedPrefix
+	pipeline   bool // of the caller
+	injectable bool // all secrets that the caller may have injected
+	subjects   []gate.Subject
+}
+
+type watchedPrefix struct{ vault, path string }
+
+func (w *watched) topics() (topics []topic) {
+	for secret := range w.exact {
+		vault, path, _ := strings.Cut(secret, "/")
+		topics = append(topics, topic{topicPath, vault, path})
+	}
+	for _, p := range w.prefixes {
+		topics = append(topics, topic{topicPrefix, p.vault, p.path})
+	}
+	if w.pipeline {
+		topics = append(topics, topic{kind: topicPipelines})
+	}
+	if w.injectable {
+		topics = append(topics, topic{kind: topicAll})
+	}
+	return topics
+}
+
+// watchSecret is the subject of watching one secret.
+func watchSecret(vault, path string) gate.Subject {
+	return gate.Subject{
+		Action: policy.Watch, Resource: policy.Secret(vault, path), Name: vault + "/" + path, Fallback: policy.Inject,
+	}
+}
+
+// parseFilters checks what a client wants to watch.
+func (s *Service) parseFilters(req *hizov1.WatchRequest) (*watched, error) {
+	w := &watched{exact: make(map[string]bool), pipeline: req.GetPipeline(), injectable: req.GetInjectable()}
+	if w.injectable && (w.pipeline || len(req.GetFilters()) > 0) {
+		return nil, apierror.Invalid("injectable", "watch the injectable secrets on a stream of their own")
+	}
+	if len(req.GetFilters()) > s.limits.Refs {
+		return nil, apierror.Invalid("filters", "a watch has at most %d filters: use a prefix", s.limits.Refs)
+	}
+	for _, f := range req.GetFilters() {
+		if _, err := name.Vault(f.GetVault()); err != nil {
+			return nil, err
+		}
+		if !f.GetPrefix() {
+			if _, err := name.Path(f.GetPath()); err != nil {
+				return nil, err
+			}
+			t := watchSecret(f.GetVault(), f.GetPath())
+			if !w.exact[t.Name] {
+				w.exact[t.Name] = true
+				w.subjects = append(w.subjects, t)
+			}
+			continue
+		}
+		if len(f.GetPath()) > name.MaxPath {
+			return nil, apierror.Invalid("filters", "a prefix has at most %d bytes", name.MaxPath)
+		}
+		t := gate.Subject{Action: policy.Watch, Resource: policy.Vault(f.GetVault()), Name: f.GetVault()}
+		w.prefixes = append(w.prefixes, watchedPrefix{vault: f.GetVault(), path: f.GetPath()})
+		w.subjects = append(w.subjects, t)
+	}
+	if len(w.subjects) == 0 && !w.pipeline && !w.injectable {
+		return nil, apierror.Invalid("filters", "say what to watch: secrets, vaults, or the caller's pipeline")
+	}
+	return w, nil
+}
+
+// watch is one open stream.
+type watch struct {
+	*watched
+	s       *Service
+	call    *gate.Call // that opened the stream
+	result  *gate.Result
+	at      fsm.Cursor
+	out     *sender
+	alarm   alarm
+	readSet []fsm.Read // what the last check of the rights depends on
+	sentSet []fsm.Read // the read set of the last position
+	wokenAt time.Time  // when a change to the read set last woke the stream
+	own     string     // VAULT/NAME of the caller's pipeline, as it was at the last look
+}
+
+// Watch streams events until the caller loses the right to see them.
+//
+// It reads events from the state of this node, and checks the rights afterwards. So the state that it checks them in contains at
+// least everything that happened before those events, including a revocation.
+func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingServer[hizov1.WatchResponse]) error {
+	w, err := s.parseFilters(req)
+	if err != nil {
+		return err
+	}
+	ctx := stream.Context()
+	open := &gate.Call{AllowFollower: true, Prepare: func(a *gate.Attempt) error { return a.SetSubjects(w.subjects) }}
+	leave := func() {}
+	open.Body = func(a *gate.Attempt) (fsm.Body, error) { // the call is allowed, and not on record yet
+		leave()
+		var err error
+		leave, err = s.streams.enter(a.Caller.Name, watchSize(req))
+		return nil, err
+	}
+	defer func() { leave() }()
+	var own string
+	if w.pipeline {
+		if len(w.subjects) > 0 {
+			return apierror.Invalid("pipeline", "watch the pipeline on a stream of its own, without filters")
+		}
+		open.Self, open.Detail = policy.Watch, "pipeline"
+		open.Prepare = func(a *gate.Attempt) error {
+			_, err := a.CallerRun()
+			own = a.PipelineName()
+			a.Entitled = own != ""
+			a.Subjects[0].Granted = a.Entitled && a.Caller.Principal.Kind == name.KindUser // a workload needs no grant for this
+			return err
+		}
+	}
+	if w.injectable {
+		open.Self, open.Detail, open.Prepare = policy.Watch, "injectable secrets", new(grant.Injectable).Prepare
+	}
+	res, err := s.gate.Do(ctx, open)
+	if err != nil {
+		return err
+	}
+	k := &watch{watched: w, s: s, call: open, result: res, own: own, out: newSender(ctx, stream, s.limits.SlowWatch)}
+	k.alarm.beatTime = time.Now().Add(watchBeat) // the first heartbeat needs no events: it tells the client that its cursor was accepted
+	if err := k.begin(ctx, req.GetCursor()); err != nil {
+		return err
+	}
+	request.NotifyWatchStarted(ctx)
+	return k.run(ctx)
+}
+
+// begin finds the cursor that the stream starts from.
+func (k *watch) begin(ctx context.Context, cursor string) error {
+	if cursor == "" || k.injectable { // a cursor does not tell whether the rights have changed
+		k.at = k.result.Store.EventsEnd()
+		return k.sendPosition(ctx, cursor != "")
+	}
+	at, err := parseCursor(k.result.Cluster.ID, cursor)
+	if err != nil {
+		return err
+	}
+	k.at = at
+	if at.History != k.result.Store.EventsEnd().History {
+		return nil // the first read finds out
+	}
+	wait, cancel := context.WithTimeout(ctx, watchLook)
+	defer cancel()
+	for {
+		changed := k.result.Store.Changed()
+		if k.result.Store.Position().Index >= at.Index {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-wait.Done():
+			return apierror.New(hizov1.ReasonBehind)
+		}
+	}
+}
+
+// run sends what there is until the stream has to end.
+func (k *watch) run(ctx context.Context) error {
+	sub := k.s.hub.subscribe(k.topics())
+	defer k.s.hub.unsubscribe(sub)
+	for {
+		count := k.s.hub.count.Load()
+		events, next, ok := k.s.hub.read(k.at)
+		if !ok {
+			k.at = next
+			if err := k.sendPosition(ctx, true); err != nil {
+				return err
+			}
+			continue
+		}
+		told, err := k.filterEvents(ctx, events)
+		if err != nil {
+			return err
+		}
+		k.at = next
+		if k.injectable && !slices.Equal(k.readSet, k.sentSet) {
+			if err := k.sendPosition(ctx, true); err != nil {
+				return err
+			}
+			continue
+		}
+		if len(told) > 0 || k.alarm.beatDue(time.Now(), count) {
+			if err := k.send(&hizov1.WatchResponse{Events: told}); err != nil {
+				return err
+			}
+		}
+		if len(events) > 0 {
+			continue
+		}
+		if err := k.sleep(ctx, sub, count); err != nil {
+			return err
+		}
+	}
+}
+
+// sleep waits until there is something to send, or a reason to check the rights again. count is as for hub.sleep.
+func (k *watch) sleep(ctx context.Context, sub *subscriber, count uint64) error {
+	var outdated <-chan struct{}
+	if time.Since(k.wokenAt) < watchLook {
+		k.alarm.recheck = 0 // at the next look. Otherwise each of 500 policies in a row would wake every watch
+	} else {
+		var stop func()
+		outdated, stop = k.result.Store.Outdated(k.readSet...)
+		defer stop()
+	}
+	k.s.hub.sleep(sub, k.at, count, k.alarm)
+	select {
+	case <-sub.woken:
+	case <-outdated:
+		k.wokenAt = time.Now()
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-k.s.ctx.Done():
+		return apierror.New(hizov1.ReasonShutdown)
+	}
+	k.at = k.s.hub.resume(sub)
+	return nil
+}
+
+func (k *watch) send(m *hizov1.WatchResponse) error {
+	m.Cursor = EncodeCursor(k.result.Cluster.ID, k.at)
+	k.alarm.beatTime, k.alarm.beatCount = time.Now().Add(watchBeat), k.s.hub.count.Load()+watchBeatEvents
+	return k.out.send(m)
+}
+
+// sendPosition sends the current versions of the secrets that the client named. The cursor is older than that, so a change in between
+// is sent again as an event.
+func (k *watch) sendPosition(ctx context.Context, startOver bool) error {
+	p := &hizov1.WatchResponse_Position{StartOver: startOver}
+	for _, t := range k.subjects {
+		vault, path, _ := strings.Cut(t.Name, "/")
+		if k.exact[t.Name] {
+			head, _ := k.result.Store.Secret(vault, path)
+			p.Secrets = append(p.Secrets, &hizov1.WatchResponse_Position_Secret{Vault: vault, Path: path, Version: head.Current})
+		}
+	}
+	if _, err := k.filterEvents(ctx, nil); err != nil { // after reading, as for events
+		return err
+	}
+	k.sentSet = k.readSet
+	return k.send(&hizov1.WatchResponse{Position: p})
+}
+
+// filterEvents picks the events that the stream is about and that its caller may see. It is an error if the caller may not have the
+// stream any more.
+func (k *watch) filterEvents(ctx context.Context, events []fsm.Event) ([]*hizov1.WatchResponse_Event, error) {
+	if k.s.isLeaderless() {
+		return nil, apierror.New(hizov1.ReasonBehind)
+	}
+	a, err := k.s.gate.Recheck(ctx, k.result, k.call)
+	if err != nil {
+		return nil, err
+	}
+	k.readSet, k.alarm.recheck = a.Validity()
+	var told []*hizov1.WatchResponse_Event
+	for i := range events {
+		e := &events[i]
+		ok, err := k.matchesEvent(a, e)
+		if err != nil {
+			return nil, err
+		}
+		if ok {
+			told = append(told, &hizov1.WatchResponse_Event{
+				Kind: eventText[e.Kind], Vault: e.Vault, Path: e.Path, Version: e.Version, TimeUnixMs: e.Time,
+			})
+		}
+	}
+	return told, nil
+}
+
+// matchesEvent reports whether an event belongs to the stream.
+func (k *watch) matchesEvent(a *gate.Attempt, e *fsm.Event) (bool, error) {
+	if k.pipeline {
+		if e.Kind != fsm.EventPipelineChanged {
+			return false, nil
+		}
+		// The stream also reports that the caller no longer runs the pipeline.
+		before, changed := k.own, e.Vault+"/"+e.Path
+		k.own = a.PipelineName()
+		return changed == before || changed == k.own, nil
+	}
+	secret := e.Kind != fsm.EventPipelineChanged && e.Kind != fsm.EventLeaseRevoked
+	if secret && k.injectable {
+		return grant.MayInject(a, e.Vault, e.Path)
+	}
+	if secret && len(k.exact) > 0 && k.exact[e.Vault+"/"+e.Path] {
+		return true, nil // permitted has decided about it
+	}
+	for _, p := range k.prefixes {
+		if p.vault != e.Vault || !strings.HasPrefix(e.Path, p.path) {
+			continue
+		}
+		if !secret {
+			return true, nil
+		}
+		// The right to watch a vault does not include secrets that a policy hides.
+		return a.Allows(watchSecret(e.Vault, e.Path))
+	}
+	return false, nil
+}
+
+var eventText = map[fsm.EventKind]string{
+	fsm.EventPut: "put", fsm.EventPromoted: "promoted", fsm.EventRetired: "retired", fsm.EventDeleted: "deleted",
+	fsm.EventUndeleted: "undeleted", fsm.EventDestroyed: "destroyed", fsm.EventRotation: "rotation",
+	fsm.EventLeaseRevoked: "lease-revoked", fsm.EventPipelineChanged: "pipeline-changed",
+}
+
+// sender sends on a stream from a goroutine of its own, so that the handler can close the stream of a client that does not read. It
+// holds one message.
+type sender struct {
+	ctx   context.Context
+	next  chan *hizov1.WatchResponse
+	sent  chan error
+	limit time.Duration
+}
+
+func newSender(ctx context.Context, stream grpc.ServerStreamingServer[hizov1.WatchResponse], limit time.Duration) *sender {
+	s := &sender{ctx: ctx, next: make(chan *hizov1.WatchResponse), sent: make(chan error, 1), limit: limit}
+	go func() { // ends with the context of the stream, which ends when the handler returns
+		for {
+			select {
+			case m := <-s.next:
+				s.sent <- stream.Send(m)
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	return s
+}
+
+// send returns when gRPC has accepted the message. It does not while the client does not read.
+func (s *sender) send(m *hizov1.WatchResponse) error {
+	select {
+	case s.next <- m:
+	case <-s.ctx.Done():
+		return s.ctx.Err()
+	}
+	slow := time.NewTimer(s.limit)
+	defer slow.Stop()
+	select {
+	case err := <-s.sent:
+		return err
+	case <-slow.C:
+		return apierror.Newf(hizov1.ReasonOverloaded, "the watch was read too slowly and is closed: go on from the last cursor")
+	case <-s.ctx.Done():
+		return s.ctx.Err()
+	}
+}
+
+// streams bounds open watches: of the node, and of each principal.
+type streams struct {
+	all, each int
+
+	mu     sync.Mutex
+	open   int
+	size   int // bytes of all open watches
+	sizeBy map[string]int
+	by     map[string]int
+}
+
+// maxWatchBytes bounds the memory of all watches of a node. One principal gets a quarter.
+const maxWatchBytes = 192 << 20
+
+// watchSize estimates the memory of a watch: its stream, and several copies of each path.
+func watchSize(req *hizov1.WatchRequest) int {
+	size := 32 << 10
+	for _, f := range req.GetFilters() {
+		size += 512 + 5*(len(f.GetVault())+len(f.GetPath()))
+	}
+	return size
+}
+
+func newStreams(all, each int) *streams {
+	return &streams{all: all, each: each, by: make(map[string]int), sizeBy: make(map[string]int)}
+}
+
+func (s *streams) count() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.open
+}
+
+func (s *streams) enter(principal string, size int) (leave func(), err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.open >= s.all || s.by[principal] >= s.each || s.size+size > maxWatchBytes || s.sizeBy[principal]+size > maxWatchBytes/4 {
+		return func() {}, apierror.Newf(hizov1.ReasonOverloaded, "too many watches are open on this node: close one, watch more secrets on one stream, or use another node")
+	}
+	s.open++
+	s.size += size
+	s.sizeBy[principal] += size
+	s.by[principal]++
+	return sync.OnceFunc(func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.open--
+		s.size -= size
+		s.sizeBy[principal] -= size
+		if s.by[principal]--; s.by[principal] == 0 {
+			delete(s.by, principal)
+			delete(s.sizeBy, principal)
+		}
+	}), nil
+}
+
+// OpenWatches returns the number of open watches on this node.
+func (s *Service) OpenWatches() int { return s.streams.count() }
+
+// OpenWatchesOf returns the number of open watches of one principal on this node.
+func (s *Service) OpenWatchesOf(principal string) int {
+	s.streams.mu.Lock()
+	defer s.streams.mu.Unlock()
+	return s.streams.by[principal]
+}

@@ -1,0 +1,142 @@
+package watch
+
+import (
+	"time"
+
+	"github.com/hizo/hizo/fsm"
+)
+
+// topic is something that a watch waits for. It may cover more events than the watch sends, but never fewer.
+type topic struct {
+	kind        topicKind
+	vault, path string
+}
+
+type topicKind uint8
+
+const (
+	topicPath topicKind = iota
+	topicPrefix
+	topicPipelines // changes of all pipelines: any of them may become that of the caller
+	topicAll
+)
+
+// subscriber is a watch as the hub knows it. hub.mu guards asleep, at and alarm.
+type subscriber struct {
+	topics []topic
+	woken  chan struct{}
+
+	asleep bool // no event of its topics lies between at and the end of the hub
+	at     fsm.Cursor
+	alarm  alarm
+}
+
+// alarm says when a watch wakes without an event.
+type alarm struct {
+	recheck int64 // cluster time in Unix milliseconds, from which on its rights may differ
+
+	// A heartbeat is due when both are reached.
+	beatTime  time.Time
+	beatCount uint64 // of hub.count
+}
+
+func (a *alarm) beatDue(now time.Time, count uint64) bool {
+	return count >= a.beatCount && !now.Before(a.beatTime)
+}
+
+// subscribe adds a watch, which is awake. Call unsubscribe at its end.
+func (h *hub) subscribe(topics []topic) *subscriber {
+	s := &subscriber{topics: topics, woken: make(chan struct{}, 1)}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.all[s] = struct{}{}
+	for _, t := range topics {
+		if h.byTopic[t] == nil {
+			h.byTopic[t] = make(map[*subscriber]struct{})
+		}
+		h.byTopic[t][s] = struct{}{}
+	}
+	return s
+}
+
+func (h *hub) unsubscribe(s *subscriber) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.all, s)
+	for _, t := range s.topics {
+		if delete(h.byTopic[t], s); len(h.byTopic[t]) == 0 {
+			delete(h.byTopic, t)
+		}
+	}
+}
+
+// sleep is for a watch that has found no events after its cursor. count is hub.count from before it
+// read: if events have come since, s.woken receives a value at once. Call resume after the wait.
+func (h *hub) sleep(s *subscriber, at fsm.Cursor, count uint64, a alarm) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s.at, s.alarm = at, a
+	if s.asleep = count == h.count.Load(); !s.asleep {
+		s.woken <- struct{}{}
+	}
+}
+
+// resume returns the cursor that a watch resumes from. It lies behind the events that the watch has
+// slept through.
+func (h *hub) resume(s *subscriber) fsm.Cursor {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.wake(s)
+	select {
+	case <-s.woken:
+	default:
+	}
+	return s.at
+}
+
+// wake moves a sleeping watch to the end of the hub, and wakes it. h.mu is held.
+func (h *hub) wake(s *subscriber) {
+	if !s.asleep {
+		return
+	}
+	if s.at.History == h.to.History && s.at.Before(h.to) {
+		s.at = h.to
+	}
+	s.asleep = false
+	s.woken <- struct{}{} // has room: one value for each sleep, and resume takes it
+}
+
+func (h *hub) wakeEach(subscribers map[*subscriber]struct{}) {
+	for s := range subscribers {
+		h.wake(s)
+	}
+}
+
+// wakeFor wakes the watches that an event is about. h.mu is held, and h.to is still before the event.
+func (h *hub) wakeFor(e *fsm.Event) {
+	h.wakeEach(h.byTopic[topic{topicPath, e.Vault, e.Path}])
+	for n := range len(e.Path) + 1 {
+		h.wakeEach(h.byTopic[topic{topicPrefix, e.Vault, e.Path[:n]}])
+	}
+	h.wakeEach(h.byTopic[topic{kind: topicAll}])
+	if e.Kind == fsm.EventPipelineChanged {
+		h.wakeEach(h.byTopic[topic{kind: topicPipelines}])
+	}
+}
+
+// wakeDue wakes the watches whose alarm is due. clusterTime is in Unix milliseconds.
+func (h *hub) wakeDue(now time.Time, clusterTime int64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for s := range h.all {
+		if clusterTime >= s.alarm.recheck || s.alarm.beatDue(now, h.count.Load()) {
+			h.wake(s)
+		}
+	}
+}
+
+func (h *hub) wakeAll() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.wakeEach(h.all)
+}
