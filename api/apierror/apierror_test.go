@@ -95,7 +95,7 @@ func TestEveryReasonIsInTheTable(t *testing.T) {
 // the client learns that, and the log the rest.
 var internal = map[string][]string{
 	"../../cluster": {
-		"ErrCommand", "ErrCheckpoint", "ErrTooOld",
+		"ErrCommand", "ErrCheckpoint", "ErrTooOld", "ErrOldFormat",
 		"ErrInitSeal",                                                         // Init words it itself
 		"ErrInterrupted", "ErrNotThisBackup", "ErrRolledBack", "ErrRootMoved", // of backups and hizod restore
 		"ErrRecoveryBegun", "ErrQuorumThere", "ErrNotNewest", "ErrReport", "ErrRecoveryPlan", "ErrRecoveredHere", // of hizod recover
