@@ -1,13 +1,15 @@
 """Secrets from a Hizo cluster, for jobs that keep running while their passwords change.
 
-The functions use the default client, whose settings come from the environment or from configure(). Client describes them.
+The functions use the default client, whose settings come from the environment or from configure().
+The methods of Client with the same names describe arguments, results and errors in full.
 """
 
 from typing import Any
 
 from ._client import Client, FilePath, configure, default_client
 from ._errors import Denied, Error, Invalid, MissingField, NotFound, Unavailable
-from ._follow import Follower, Hold
+from ._follow import Follower
+from ._hold import Hold
 from ._secret import Fields, Secret
 
 __all__ = [
@@ -35,42 +37,63 @@ __all__ = [
 
 
 def get(reference: str) -> Secret:
-    """Returns one value, such as "ml/db#password" or "ml/db#password@7"."""
+    """Returns one value, such as "ml/db#password" or "ml/db#password@7".
+
+    Raises Denied, NotFound, Unavailable or Invalid. See Client.get.
+    """
     return default_client().get(reference)
 
 
 def fields(secret: str) -> Fields:
-    """Returns all granted fields of one version of a secret, such as "ml/db"."""
+    """Returns all granted fields of one version of a secret, such as "ml/db" or "ml/db@7".
+
+    Raises Denied, NotFound, Unavailable or Invalid. See Client.fields.
+    """
     return default_client().fields(secret)
 
 
 def available() -> dict[str, int]:
-    """Returns the names and versions of the secrets that the caller may have."""
+    """Returns the current version of each secret that the caller is granted, by "VAULT/PATH".
+
+    Raises Denied, Unavailable or Invalid. See Client.available.
+    """
     return default_client().available()
 
 
 def variables() -> dict[str, Secret]:
-    """Returns the pipeline's variables, and leaves os.environ as it is."""
+    """Returns the pipeline's variables by name, and leaves os.environ as it is.
+
+    Raises Denied, NotFound, Unavailable or Invalid. See Client.variables.
+    """
     return default_client().variables()
 
 
 def env() -> dict[str, Secret]:
-    """Sets the pipeline's variables in os.environ, and returns them."""
+    """Sets the pipeline's variables in os.environ, all or none, and returns them by name.
+
+    Raises Denied, NotFound, Unavailable or Invalid. See Client.env.
+    """
     return default_client().env()
 
 
 def load_env(path: FilePath = ".env") -> dict[str, Secret]:
-    """Sets the variables of a file in os.environ, with values in the place of references, and returns them."""
+    """Resolves the variables of a dotenv file, sets them in os.environ, and returns them.
+
+    Raises OSError, Denied, NotFound, Unavailable or Invalid. See Client.load_env.
+    """
     return default_client().load_env(path)
 
 
 def follow(reference: str) -> Follower:
-    """Keeps a secret ("ml/db") or one field ("ml/llm#key") current, and reports which version is in use."""
+    """Keeps a secret ("ml/db") or a field ("ml/llm#key") current, and reports the version in use.
+
+    Raises Denied, NotFound, Unavailable or Invalid. See Client.follow.
+    """
     return default_client().follow(reference)
 
 
 def load_ipython_extension(shell: Any) -> None:
-    """IPython calls this for `%load_ext hizo`."""
+    """Registers the line magic %hizo. IPython calls this for `%load_ext hizo`."""
     from ._notebook import magic
 
     shell.register_magic_function(magic, "line", "hizo")

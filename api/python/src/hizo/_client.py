@@ -21,17 +21,24 @@ FilePath = str | os.PathLike[str]
 
 
 class Client:
-    """Gets values from the agent, or else from the cluster. It is safe for threads, and it can be forked and pickled.
+    """Fetches values from the agent or the cluster. It is thread-safe, fork-safe and picklable.
 
-    It connects at its first use. Settings that are left out come from the environment at that time.
+    It connects on first use. Omitted settings are read from the environment at that time.
+
+    Every method that sends a request raises Denied if authentication or authorization fails,
+    Unavailable if no attempt succeeds within timeout, and Invalid if the settings are missing or
+    wrong. Any other failure of a request raises the base class Error.
 
     Args:
-        agent: The socket of `hizo agent` (HIZO_AGENT, unless addrs is given). The next four settings are then not used.
-        addrs: HOST:PORT of the nodes, as a list or with commas (HIZO_ADDRS).
-        cacert: The file with the cluster's CA (HIZO_CACERT).
-        token_file: The file of `hizo login` (HIZO_TOKEN_FILE, or the default of that command).
-        pipeline: VAULT/NAME of the pipeline that a person runs (HIZO_PIPELINE). A workload needs none.
-        timeout: Seconds for one request with all its retries. Then the request raises Unavailable.
+        agent: Path of the socket of `hizo agent` (HIZO_AGENT, unless addrs is given). With an
+            agent, the next four settings are ignored.
+        addrs: HOST:PORT of the nodes, as a list or separated by commas (HIZO_ADDRS).
+        cacert: Path of the cluster's CA certificate, in PEM (HIZO_CACERT).
+        token_file: Path of the file that `hizo login` writes (HIZO_TOKEN_FILE, or that command's
+            default). It is read for every request.
+        pipeline: VAULT/NAME of the pipeline that a user runs (HIZO_PIPELINE). A workload needs
+            none.
+        timeout: Time limit of one request, including retries, in seconds.
     """
 
     def __init__(
@@ -53,36 +60,77 @@ class Client:
         self._follows = False
 
     def get(self, reference: str) -> Secret:
-        """Returns one value: "VAULT/PATH#FIELD", or with "@VERSION" at the end. Rotations do not wait for it; see follow().
+        """Returns one value. Rotations do not wait for the caller; for that, use follow().
 
-        Raises Denied, NotFound, Unavailable or Invalid, as all methods do.
+        Args:
+            reference: "[hizo://]VAULT/PATH#FIELD[@VERSION]". Versions count from 1, and the default
+                is the current one.
+
+        Raises:
+            Invalid: The reference is malformed or names no field.
+            NotFound: The secret, version or field does not exist.
+            Denied, Unavailable: See Client.
         """
         return self._transport().get([parse_field(reference)])[0]
 
     def fields(self, secret: str) -> Fields:
-        """Returns all granted fields of one version of "VAULT/PATH[@VERSION]", so that a user name fits its password."""
+        """Returns all granted fields of one version, so that a user name matches its password.
+
+        Args:
+            secret: "[hizo://]VAULT/PATH[@VERSION]". The default is the current version.
+
+        Raises:
+            Invalid: The reference is malformed or names a field.
+            NotFound: The secret or version does not exist.
+            Denied, Unavailable: See Client.
+        """
         name, field, version = parse(secret)
         if field:
             raise Invalid("INVALID", "the reference names a field", "leave #FIELD out, or use hizo.get()")
         return self._transport().fields(name, version)
 
     def available(self) -> dict[str, int]:
-        """Returns the current version of each secret that the caller may have, by "VAULT/PATH". It fetches no value."""
+        """Returns the current version of each secret that the caller is granted, by "VAULT/PATH".
+
+        It fetches no value. Raises Denied, Unavailable or Invalid; see Client.
+        """
         return self._transport().available()
 
     def variables(self) -> dict[str, Secret]:
-        """Returns the variables of the pipeline or of the agent."""
+        """Returns the variables of the pipeline or of the agent by name. os.environ is unchanged.
+
+        Without an agent, encrypted variables ("hizo:v1:...") in os.environ are decrypted too.
+
+        Raises:
+            NotFound: A referenced secret does not exist, or the agent has no variables for this
+                user.
+            Invalid: A variable refers to a lease or an upstream, or a required encrypted variable
+                is not set. This applies only without an agent.
+            Denied, Unavailable: See Client.
+        """
         return self._transport().variables()
 
     def env(self) -> dict[str, Secret]:
-        """Sets variables() in os.environ, all or none, and returns them. They replace variables of the same name."""
+        """Sets variables() in os.environ, all or none, and returns them.
+
+        Existing variables of the same name are replaced. Raises the errors of variables(), and
+        Invalid if a value contains a NUL byte.
+        """
         return _export(self.variables())
 
     def load_env(self, path: FilePath = ".env") -> dict[str, Secret]:
-        """Sets the variables of a file in os.environ, all or none, and returns them.
+        """Sets the variables of a UTF-8 dotenv file in os.environ, all or none, and returns them.
 
-        References and sealed values are replaced by their values, as in `hizo run --env-file`. Leases are refused, and so are
-        sealed values at the agent. Raises OSError if the file can't be read.
+        References and encrypted variables are replaced by their values, as in
+        `hizo run --env-file`. Existing variables of the same name are replaced.
+
+        Raises:
+            OSError: The file cannot be read.
+            Invalid: The file is malformed, sets a name twice, sets a reserved name such as PATH, or
+                refers to a lease or an upstream; a value contains a NUL byte; or the file has
+                encrypted variables and the client uses an agent.
+            NotFound: A referenced secret, version or field does not exist.
+            Denied, Unavailable: See Client.
         """
         with _fork.importing:
             from . import _dotenv
@@ -99,7 +147,18 @@ class Client:
         return _export(variables)
 
     def follow(self, reference: str) -> Follower:
-        """Fetches "VAULT/PATH" or "VAULT/PATH#FIELD", and keeps it current. Rotations can wait for this process from now on."""
+        """Fetches a secret and keeps it current, in two background threads per secret.
+
+        From now on, rotations can wait for this process to stop using the old version.
+
+        Args:
+            reference: "[hizo://]VAULT/PATH[#FIELD]", without a version.
+
+        Raises:
+            Invalid: The reference is malformed or names a version.
+            NotFound: The secret or field does not exist.
+            Denied, Unavailable: See Client.
+        """
         follower = Follower(self, reference)
         fields = follower.current()
         if field := parse(reference).field:
@@ -107,7 +166,10 @@ class Client:
         return follower
 
     def close(self) -> None:
-        """Ends this client's followers, holds and connections in this process."""
+        """Closes this client's followers, holds and connections in this process.
+
+        It waits up to 5 seconds per followed secret for the background work to stop.
+        """
         if self._follows:
             self._trackers().stop()
         if self._chosen:
@@ -169,19 +231,22 @@ _default = Client()
 
 
 def default_client() -> Client:
-    """Returns the client behind the functions of this package."""
+    """Returns the client that the module-level functions use."""
     return _default
 
 
 def replace_default(client: Client) -> Client:
-    """Returns the earlier default client."""
+    """Makes client the default client, and returns the previous one without closing it."""
     global _default
     earlier, _default = _default, client
     return earlier
 
 
 def configure(**settings: Any) -> None:
-    """Closes the default client, and replaces it with Client(**settings)."""
+    """Closes the default client, and replaces it with Client(**settings).
+
+    Raises TypeError for an unknown setting. Values are checked on first use.
+    """
     replace_default(Client(**settings)).close()
 
 

@@ -95,7 +95,9 @@ class Direct:
         # A variable that is set and not sealed was decrypted by an earlier call.
         if missing := [name for name in injection.answer["missing"] if name not in os.environ]:
             message = f"the pipeline expects sealed values in {', '.join(missing)}"
-            raise Invalid("INVALID", message, "set these variables to the output of `hizo pipeline encrypt`, or call hizo.load_env() first")
+            raise Invalid(
+                "INVALID", message, "set these variables to the output of `hizo pipeline encrypt`, or call hizo.load_env() first"
+            )
         for warning in injection.answer["warnings"]:
             logging.getLogger("hizo").warning("%s", warning)
         return injection.variables()

@@ -2,12 +2,12 @@
 
 
 class Error(Exception):
-    """A request has failed.
+    """The base class of this package's errors.
 
     Attributes:
-        reason: A stable word for programs, such as "PERMISSION_DENIED".
-        message: What has happened.
-        next_step: What a person can do about it.
+        reason: A stable code for programs, such as "PERMISSION_DENIED".
+        message: What happened.
+        next_step: What the user can do about it.
     """
 
     def __init__(self, reason: str, message: str, next_step: str) -> None:
@@ -21,23 +21,29 @@ class Error(Exception):
 
 
 class Denied(Error):
-    """The login is not valid, or its identity may not have the value."""
+    """The token is missing or invalid, or the identity lacks permission.
+
+    reason is "UNAUTHENTICATED", "PERMISSION_DENIED", or "SOCKET_DENIED" for the agent's socket.
+    """
 
 
 class NotFound(Error):
-    """The secret, version or field does not exist."""
+    """The secret, version or field does not exist.
+
+    reason is "NOT_FOUND", "DELETED" or "DESTROYED".
+    """
 
 
 class MissingField(NotFound, KeyError):
-    """Fields has no field of this name."""
+    """A Fields has no field of this name, or the field is not granted. It is also a KeyError."""
 
 
 class Unavailable(Error):
-    """The agent or the cluster did not answer in time. A later attempt may work."""
+    """The agent or the cluster is unreachable, sealed or overloaded. A retry may succeed."""
 
 
 class Invalid(Error):
-    """A reference, a setting or a file is wrong."""
+    """A reference, setting or file is invalid, or the operation is unsupported. Do not retry."""
 
 
 _AGAIN = Unavailable, "try again, and check the nodes with `hizo cluster members`"

@@ -5,73 +5,42 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from ._errors import Invalid
 from ._fork import PerProcess
+from ._hold import Callback, Hold
 from ._reference import parse
 from ._secret import Fields
 
-if TYPE_CHECKING:
-    from ._client import Client
-    from ._tracker import Tracker
+if TYPE_CHECKING:  # _tracker is loaded on first use, to keep `import hizo` cheap
+    from ._tracker import Tracker, Trackers
 
 
-class Hold:
-    """Keeps one version in use, until release(), the end of a with block, or garbage collection.
+class _Client(Protocol):
+    """What a follower needs from its client. It must be picklable."""
 
-    Attributes:
-        fields: The values to log in with.
-        version: Their version.
-        label: What `hizo secret consumers` shows if this hold lags behind. It may be changed.
-    """
-
-    def __init__(self, follower: Follower, tracker: Tracker, fields: Fields, label: str) -> None:
-        self.fields = fields
-        self.version = fields.version
-        self.label = label
-        self._follower = follower  # keeps it from garbage collection
-        self._tracker = tracker
-
-    @property
-    def outdated(self) -> bool:
-        """Whether another version is the current one by now."""
-        return self._tracker.outdated(self.version)
-
-    def release(self) -> None:
-        """Never blocks, so a finalizer may call it. A second call, or one in a forked child, does nothing."""
-        self._tracker.release(weakref.ref(self))
-
-    def __enter__(self) -> Hold:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.release()
+    def _trackers(self) -> Trackers: ...
 
 
-class Callback:
-    """A function of on_change(), and the last version that it has accepted."""
-
-    def __init__(self, function: Callable[[Fields], object], version: int) -> None:
-        self.function = function
-        self.version = version
-        self.label = f"callback {getattr(function, '__qualname__', type(function).__name__)}"
-
-
-# Followers with callbacks go on although nobody refers to them.
+# Followers with callbacks stay alive even if nothing else refers to them.
 _listening: set[Follower] = set()
 
 
 class Follower:
-    """The result of follow(). It is safe for threads, and it can be forked and pickled.
+    """A secret that stays current. follow() returns it. It is thread-safe, fork-safe and picklable.
 
-    In another process it starts again at its first use, without holds. A pickle has the reference, and no value or callback.
+    In another process it restarts on first use, without holds. That use sends a request, and can
+    raise the errors of Client.follow. A pickle contains the reference and the client's settings,
+    but no value or callback.
+
+    After close(), all other methods raise Invalid with the reason "CLOSED".
 
     Attributes:
         name: "VAULT/PATH".
     """
 
-    def __init__(self, client: Client, reference: str) -> None:
+    def __init__(self, client: _Client, reference: str) -> None:
         self.name, self._field, version = parse(reference)
         if version:
             raise Invalid("INVALID", f"version {version} of {self.name} never changes", "leave the version out, or use get()")
@@ -89,34 +58,46 @@ class Follower:
         return attached[0]
 
     def current(self) -> Fields:
-        """Returns the current version from memory, also during an outage.
+        """Returns the current version from memory, even during an outage.
 
-        Raises Denied or NotFound once the process has learnt that the grant or the secret is gone.
+        Raises Denied or NotFound once the process has learned that the grant or the secret is gone,
+        and Invalid if the follower or its client is closed.
         """
         return self._tracker().current()
 
     def __call__(self) -> str:
-        """Returns the current text of the reference's field, for libraries that take a function instead of a key."""
+        """Returns the current text of the field, for libraries that take a function as API key.
+
+        Raises the errors of current(), MissingField if the version lacks the field, and Invalid if
+        the reference names no field or the value is not UTF-8.
+        """
         if not self._field:
             raise Invalid("INVALID", f"this follower of {self.name} names no field", f'write follow("{self.name}#FIELD")')
         return self.current()[self._field].reveal()
 
     def hold(self, label: str = "connection") -> Hold:
-        """Keeps the current version in use. Call it before you connect, and release it when the connection is closed.
+        """Keeps the current version in use. Hold it before connecting; release it after closing.
 
-        `hizo secret consumers` shows the label of a hold that lags behind. Put no value into a label.
+        `hizo secret consumers` shows the labels of the holds that lag behind, up to 200 printable
+        ASCII characters in total. Never put a secret value into a label.
+
+        Raises the errors of current().
         """
         return self._tracker().hold(self, label)
 
     def refresh(self) -> Fields:
-        """Asks the cluster now, for example after a failed login."""
+        """Fetches the current version, bypassing caches, for example after a failed login.
+
+        Concurrent calls can share a request. Raises Denied, NotFound or Unavailable.
+        """
         return self._tracker().refresh()
 
     def on_change(self, function: Callable[[Fields], object]) -> Callable[[], None]:
-        """Calls function with each new version, and returns a function that cancels this.
+        """Calls function with each new version, and returns a function that unregisters it.
 
-        It runs in a background thread and must return soon. Versions that follow each other quickly may be skipped. The old
-        version stays in use until function returns. If it raises, it is called again every second.
+        function runs in a background thread and must return quickly. Versions in quick succession
+        may be skipped. The old version stays in use until function returns. If it raises, it is
+        called again every second.
         """
         callback = self._tracker().listen(self._callbacks, function)
         _listening.add(self)
@@ -130,7 +111,7 @@ class Follower:
         return cancel
 
     def close(self) -> None:
-        """Stops following, and never blocks. Holds count until they are released."""
+        """Stops following, and never blocks. Holds stay in effect until they are released."""
         self._closed = True
         _listening.discard(self)
         for tracker in self._attached():

@@ -21,7 +21,7 @@ _SHORTEST_ATTEMPT = 1  # seconds; otherwise the last attempt would report a time
 
 
 def pauses(longest: float) -> Iterator[float]:
-    """Yields growing pauses in seconds. They are random, so that a crowd does not come back at once."""
+    """Yields growing pauses in seconds. They are random, so that many clients do not retry at once."""
     pause, chance = 0.01, random.SystemRandom()  # the module's own generator belongs to the job, which may have seeded it
     while True:
         yield chance.uniform(pause / 2, pause)

@@ -9,14 +9,15 @@ from ._errors import Invalid, MissingField
 
 
 class Secret:
-    """One value. Only reveal() and reveal_bytes() show it.
+    """One value. Only reveal() and reveal_bytes() expose it.
 
-    str() and repr() give the name and the version. Formatting raises TypeError, because a masked password in an address would
-    only cause a puzzling failed login. Pickling raises TypeError too.
+    str() and repr() return the name and the version. Formatting raises TypeError, because a masked
+    password in a URL would only cause a confusing login failure. Pickling raises TypeError too.
 
     Attributes:
         name: "VAULT/PATH#FIELD", or the name of a variable.
-        version: The secret's version; 0 for values that have none, such as sealed ones.
+        version: The secret's version, from 1; 0 for values without one, such as encrypted
+            variables.
     """
 
     __slots__ = ("_value", "name", "version")
@@ -55,11 +56,13 @@ class Secret:
 
 
 class Fields(Mapping[str, Secret]):
-    """The fields of one version of a secret, as far as the caller may have them.
+    """The granted fields of one version of a secret: a read-only mapping, sorted by field name.
+
+    Looking up any other field raises MissingField.
 
     Attributes:
         name: "VAULT/PATH".
-        version: From 1.
+        version: The secret's version, from 1.
     """
 
     def __init__(self, name: str, version: int, values: Mapping[str, bytes]) -> None:

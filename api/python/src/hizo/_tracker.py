@@ -19,7 +19,7 @@ import weakref
 from collections.abc import Callable
 
 from ._errors import Error, Invalid, NotFound
-from ._follow import Callback, Follower, Hold
+from ._hold import Callback, Hold
 from ._http import pauses
 from ._secret import Fields
 from ._transport import Subscription
@@ -88,7 +88,7 @@ class Tracker:
             raise type(refusal)(*refusal.args)
         return self._fields
 
-    def hold(self, follower: Follower, label: str) -> Hold:
+    def hold(self, follower: object, label: str) -> Hold:
         with self._lock:
             hold = Hold(follower, self, self.current(), label)
             self._holds[weakref.ref(hold, self.release)] = hold.version

@@ -1,6 +1,9 @@
-"""The functions of hizo for asyncio. Requests run in the loop's default executor, so they never block the loop.
+"""The functions of hizo for asyncio.
 
-A cancelled request goes on in its thread until the client's timeout at most.
+Requests run in the loop's default executor, so they never block the loop. A canceled request
+continues in its thread, at most until the client's timeout.
+
+Arguments, results and errors are those of hizo.Client and hizo.Follower.
 """
 
 from __future__ import annotations
@@ -19,30 +22,42 @@ _CHECK_EVERY = 0.5  # seconds; no callback tells of a refusal or of close()
 
 
 class Follower:
-    """A hizo.Follower, which is in `sync`. `async for` yields the current version, and then each new one."""
+    """A hizo.Follower for asyncio. `async for` yields the current version, and then each new one.
+
+    Attributes:
+        sync: The underlying hizo.Follower.
+        name: "VAULT/PATH".
+    """
 
     def __init__(self, sync: hizo.Follower) -> None:
         self.sync = sync
         self.name = sync.name
 
     def current(self) -> hizo.Fields:
-        """Returns the current version from memory. Only the first use in another process waits for a request."""
+        """Returns the current version from memory. Raises like hizo.Follower.current.
+
+        Only the first use in another process blocks for a request.
+        """
         return self.sync.current()
 
     def hold(self, label: str = "connection") -> hizo.Hold:
-        """Keeps the current version in use until the result is released."""
+        """Keeps the current version in use until it is released. Raises like current()."""
         return self.sync.hold(label)
 
     async def __call__(self) -> str:
-        """Returns the current text of the reference's field."""
+        """Returns the current text of the field. Raises like hizo.Follower.__call__."""
         return await asyncio.to_thread(self.sync)
 
     async def refresh(self) -> hizo.Fields:
-        """Asks the cluster now."""
+        """Fetches the current version, bypassing caches. Raises like hizo.Follower.refresh."""
         return await asyncio.to_thread(self.sync.refresh)
 
     async def __aiter__(self) -> AsyncGenerator[hizo.Fields, None]:
-        """A version stays in use until the loop's body has dealt with the next one. close() ends the loop; a refusal raises."""
+        """Yields the current version, and then each new one, until close().
+
+        A version stays in use until the loop's body has processed the next one. Raises Denied or
+        NotFound if the grant or the secret is gone.
+        """
         loop, changed, label = asyncio.get_running_loop(), asyncio.Event(), "async for"
 
         def wake(_: hizo.Fields) -> None:
@@ -86,38 +101,39 @@ class Client:
 
     @property
     def sync(self) -> hizo.Client:
+        """The underlying hizo.Client: the one that was given, or else the default client."""
         return self._own or hizo.default_client()
 
     async def get(self, reference: str) -> hizo.Secret:
-        """Returns one value, such as "ml/db#password"."""
+        """Returns one value, such as "ml/db#password". Raises like hizo.Client.get."""
         return await asyncio.to_thread(self.sync.get, reference)
 
     async def fields(self, secret: str) -> hizo.Fields:
-        """Returns all granted fields of one version of a secret."""
+        """Returns all granted fields of one version. Raises like hizo.Client.fields."""
         return await asyncio.to_thread(self.sync.fields, secret)
 
     async def available(self) -> dict[str, int]:
-        """Returns the names and versions of the secrets that the caller may have."""
+        """Returns the granted secrets and their versions. Raises like hizo.Client.available."""
         return await asyncio.to_thread(self.sync.available)
 
     async def variables(self) -> dict[str, hizo.Secret]:
-        """Returns the pipeline's variables."""
+        """Returns the pipeline's variables by name. Raises like hizo.Client.variables."""
         return await asyncio.to_thread(self.sync.variables)
 
     async def env(self) -> dict[str, hizo.Secret]:
-        """Sets the pipeline's variables in os.environ, and returns them."""
+        """Sets and returns the pipeline's variables. Raises like hizo.Client.env."""
         return await asyncio.to_thread(self.sync.env)
 
     async def load_env(self, path: FilePath = ".env") -> dict[str, hizo.Secret]:
-        """Sets the variables of a file in os.environ, and returns them."""
+        """Sets and returns the variables of a dotenv file. Raises like hizo.Client.load_env."""
         return await asyncio.to_thread(self.sync.load_env, path)
 
     async def follow(self, reference: str) -> Follower:
-        """Keeps a secret or one field current."""
+        """Keeps a secret or one field current. Raises like hizo.Client.follow."""
         return Follower(await asyncio.to_thread(self.sync.follow, reference))
 
     async def close(self) -> None:
-        """Closes the client that was given. The default client stays open, because others use it."""
+        """Closes the client that was given. The default client is shared, and stays open."""
         if self._own:
             await asyncio.to_thread(self._own.close)
 

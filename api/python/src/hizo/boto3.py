@@ -20,11 +20,17 @@ _REFUSALS = {"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidClientTokenI
 def session(secret: Source, *, fields: tuple[str, str] = ("access_key_id", "secret_access_key"), **options: Any) -> boto3.Session:
     """Returns a session whose clients sign each request with the current version of a secret.
 
-    A call holds its version until the answer has come. If the server refuses the key and the cluster has another one, the request
-    is sent once more. Presigned URLs hold nothing: they end with their key.
+    A call holds its version until the response arrives. If the server rejects the key and the
+    cluster has another one, the request is retried once. Presigned URLs hold no version, and stop
+    working when their key is revoked.
 
-    secret is a name such as "ml/s3", or a follower. fields names its fields for the key's id and its secret. options go to
-    boto3.Session. Raises hizo.Error if the secret can't be fetched.
+    Args:
+        secret: A name such as "ml/s3", or a follower.
+        fields: The names of the fields with the access key ID and the secret access key.
+        options: Passed to boto3.Session.
+
+    Raises:
+        hizo.Error: The secret cannot be fetched, or lacks one of the fields.
     """
     key = _Key(follower_of(secret), fields)
     key.get_frozen_credentials()  # A missing field raises now.

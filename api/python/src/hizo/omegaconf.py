@@ -37,7 +37,7 @@ RESOLVERS = {"hizo": _resolver(lambda secret: secret), "hizo.reveal": _resolver(
 
 
 def register() -> None:
-    """Registers the resolvers in this process. A second call does no harm."""
+    """Registers RESOLVERS in this process, replacing any of the same names. It is idempotent."""
     # OmegaConf 2.4 deprecates register_new_resolver. Before 2.4, register_resolver is a different, older function.
     renamed = "replace" in signature(OmegaConf.register_resolver).parameters
     add: Callable[..., None] = OmegaConf.register_resolver if renamed else OmegaConf.register_new_resolver

@@ -1,7 +1,8 @@
 """Connections and pools of psycopg 3 that follow a rotation.
 
-Everywhere, secret is a name such as "ml/db", or a follower, and fields names its fields for user and password. All other
-arguments are those of psycopg. hizo.Error is raised if the secret can't be fetched.
+Throughout, secret is a name such as "ml/db", or a follower, and fields names its fields for the
+user and the password. All other arguments are those of psycopg. hizo.Error is raised if the secret
+cannot be fetched or lacks one of the fields.
 """
 
 from __future__ import annotations
@@ -26,6 +27,11 @@ class Connection(psycopg.Connection[Any]):
     def connect(  # type: ignore[override]
         cls, conninfo: str = "", *, secret: Source | Logins, fields: tuple[str, str] = FIELDS, **kwargs: Any
     ) -> Connection:
+        """Connects with the current version of secret, which overrides any other user and password.
+
+        If the login is rejected and the cluster has another version, it retries once. Raises
+        hizo.Error, and the errors of psycopg.
+        """
         logins = secret if isinstance(secret, Logins) else Logins(secret, fields, "psycopg")
         plain = super().connect
         connection, login = logins.connect(lambda *both: plain(conninfo, **_with_login(kwargs, *both)))
@@ -34,10 +40,14 @@ class Connection(psycopg.Connection[Any]):
 
     @property
     def outdated(self) -> bool:
-        """Whether the connection is open with an old version. Replace it between two transactions then."""
+        """Whether the connection is open with an old version.
+
+        If so, replace it between transactions. It is always False in a forked child.
+        """
         return self._login.outdated
 
     def close(self) -> None:
+        """Closes the connection, and releases its version of the secret."""
         super().close()
         self._end_if_closed()
 
@@ -62,6 +72,7 @@ class AsyncConnection(psycopg.AsyncConnection[Any]):
     async def connect(  # type: ignore[override]
         cls, conninfo: str = "", *, secret: Source | Logins, fields: tuple[str, str] = FIELDS, **kwargs: Any
     ) -> AsyncConnection:
+        """Connection.connect for asyncio, with the same retry and the same errors."""
         logins = secret if isinstance(secret, Logins) else await asyncio.to_thread(Logins, secret, fields, "psycopg")
         plain = super().connect
         connection, login = await logins.connect_async(lambda *both: plain(conninfo, **_with_login(kwargs, *both)))
@@ -70,10 +81,11 @@ class AsyncConnection(psycopg.AsyncConnection[Any]):
 
     @property
     def outdated(self) -> bool:
-        """Whether the connection is open with an old version. Replace it between two transactions then."""
+        """Whether the connection is open with an old version. See Connection.outdated."""
         return self._login.outdated
 
     async def close(self) -> None:
+        """Closes the connection, and releases its version of the secret."""
         await super().close()
         self._end_if_closed()
 
@@ -87,9 +99,10 @@ class AsyncConnection(psycopg.AsyncConnection[Any]):
 
 
 class ConnectionPool(psycopg_pool.ConnectionPool[Connection]):
-    """After a change, the pool replaces idle connections at once and the others when they are given back.
+    """After a rotation, the pool replaces idle connections at once, and the others on their return.
 
-    A connection_class has to be a subclass of this module's Connection. As any pool of psycopg, it does not survive a fork.
+    A connection_class must be a subclass of this module's Connection. Like any psycopg pool, it
+    does not survive a fork.
     """
 
     def __init__(self, conninfo: str = "", *, secret: Source, fields: tuple[str, str] = FIELDS, **options: Any) -> None:
@@ -98,11 +111,16 @@ class ConnectionPool(psycopg_pool.ConnectionPool[Connection]):
         super().__init__(conninfo, **_pool_options(options, Connection, logins))
 
     def getconn(self, timeout: float | None = None) -> Connection:
+        """Takes a connection, and records the calling line for `hizo secret consumers`.
+
+        Raises psycopg_pool.PoolTimeout after timeout seconds; None means the pool's timeout.
+        """
         connection = super().getconn(timeout)
         connection._login.taken(label("psycopg"))
         return connection
 
     def putconn(self, conn: Connection) -> None:
+        """Returns a connection to the pool, which replaces it if its version is outdated."""
         _given_back(conn)
         super().putconn(conn)
 
@@ -120,11 +138,13 @@ class AsyncConnectionPool(psycopg_pool.AsyncConnectionPool[AsyncConnection]):
         super().__init__(conninfo, **_pool_options(options, AsyncConnection, logins))
 
     async def getconn(self, timeout: float | None = None) -> AsyncConnection:
+        """ConnectionPool.getconn for asyncio, with the same timeout and the same errors."""
         connection = await super().getconn(timeout)
         connection._login.taken(label("psycopg"))
         return connection
 
     async def putconn(self, conn: AsyncConnection) -> None:
+        """Returns a connection to the pool, which replaces it if its version is outdated."""
         _given_back(conn)
         await super().putconn(conn)
 

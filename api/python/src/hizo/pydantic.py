@@ -8,12 +8,20 @@ import hizo
 
 
 class HizoSettingsSource(EnvSettingsSource):
-    """Fills settings from one version of `secret` ("ml/db"), or without it from the pipeline's variables.
+    """Fills settings from one version of a secret, or from the pipeline's variables.
 
-    Names are matched like those of environment variables: case, aliases, nested models and JSON work the same. `env_prefix`
-    applies to variables only. A refusal or an outage raises hizo.Error, so no default takes the place of a secret.
+    Names are matched like those of environment variables: case, aliases, nested models and JSON
+    work the same. `env_prefix` applies to variables only.
 
-    Raises TypeError unless the class sets `hide_input_in_errors`: pydantic's errors would quote the values, even for a SecretStr.
+    Args:
+        settings_cls: The settings class.
+        secret: "VAULT/PATH[@VERSION]", or None for the pipeline's variables.
+        client: The client to use instead of the default one.
+
+    Raises:
+        hizo.Error: The values cannot be fetched. So a default never replaces a secret.
+        TypeError: The class does not set `hide_input_in_errors`. Without it, pydantic's errors
+            would quote the values, even for a SecretStr.
     """
 
     def __init__(self, settings_cls: type[BaseSettings], secret: str | None = None, *, client: hizo.Client | None = None) -> None:

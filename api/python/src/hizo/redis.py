@@ -16,11 +16,16 @@ __all__ = ["AsyncConnectionPool", "ConnectionPool"]
 
 
 class ConnectionPool(redis.ConnectionPool):
-    """After a change, the pool closes idle connections at once and the others when they are given back.
+    """After a rotation, the pool closes idle connections at once, and the others on their return.
 
-    secret is a name such as "ml/cache", or a follower. fields names its fields for user and password. All other arguments are
-    those of redis-py, and from_url takes the same. Raises hizo.Error if the secret can't be fetched, and ValueError for a
-    credential provider or a client-side cache.
+    Args:
+        secret: A name such as "ml/cache", or a follower.
+        fields: The names of the fields with the user and the password.
+        options: Passed to redis.ConnectionPool. from_url takes the same arguments.
+
+    Raises:
+        hizo.Error: The secret cannot be fetched, or lacks one of the fields.
+        ValueError: options has a credential provider or a client-side cache.
     """
 
     def __init__(self, *, secret: Source, fields: tuple[str, str] = FIELDS, **options: Any) -> None:
@@ -30,11 +35,17 @@ class ConnectionPool(redis.ConnectionPool):
         logins.drain_with(self._sweep)
 
     def get_connection(self, *args: Any, **kwargs: Any) -> Any:
+        """Takes a connection, and records the calling line for `hizo secret consumers`.
+
+        A new connection logs in with the current version. If that is rejected and the cluster has
+        another version, it retries once. Raises hizo.Error, and the errors of redis-py.
+        """
         connection: Any = super().get_connection(*args, **kwargs)
         connection.hizo_login.taken(label("redis-py"))
         return connection
 
     def release(self, connection: Any) -> None:
+        """Returns a connection to the pool, and disconnects it if its version is outdated."""
         if _outdated(connection):
             connection.disconnect()
         super().release(connection)
@@ -56,12 +67,14 @@ class AsyncConnectionPool(redis.asyncio.ConnectionPool):
         logins.drain_with(self._sweep)
 
     async def get_connection(self, *args: Any, **kwargs: Any) -> Any:
+        """ConnectionPool.get_connection for asyncio, with the same retry and the same errors."""
         caller = label("redis-py")  # After the await, frames can be missing from the stack.
         connection = await super().get_connection(*args, **kwargs)  # type: ignore[no-untyped-call]
         connection.hizo_login.taken(caller)
         return connection
 
     async def release(self, connection: Any) -> None:
+        """Returns a connection to the pool, and disconnects it if its version is outdated."""
         try:
             if _outdated(connection):
                 await connection.disconnect()

@@ -24,14 +24,20 @@ _engines: weakref.WeakSet[Engine] = weakref.WeakSet()
 
 
 def follow(engine: _E, secret: Source, *, fields: tuple[str, str] = FIELDS) -> _E:
-    """Has an engine, sync or async, log in with the current version of a secret. Returns the engine.
+    """Makes a sync or async engine log in with the current version of a secret, and returns it.
 
-    Call it before the engine's first connection. After a change, idle connections are closed at once and the others when they are
-    given back. A forked child starts with an empty pool.
+    Call it before the engine's first connection. After a rotation, idle connections are closed at
+    once, and the others on their return. A forked child starts with an empty pool.
 
-    secret is a name such as "ml/db", or a follower. fields names its fields for user and password. The driver has to take the
-    arguments `user` and `password`. Raises hizo.Error if the secret can't be fetched, and ValueError if the engine follows a
-    secret already or its pool is neither a QueuePool nor a NullPool.
+    Args:
+        engine: Its driver must take the arguments `user` and `password`.
+        secret: A name such as "ml/db", or a follower.
+        fields: The names of the fields with the user and the password.
+
+    Raises:
+        hizo.Error: The secret cannot be fetched, or lacks one of the fields.
+        ValueError: The engine already follows a secret, or its pool is neither a QueuePool nor a
+            NullPool.
     """
     inner = engine if isinstance(engine, Engine) else engine.sync_engine
     if not isinstance(inner.pool, QueuePool | NullPool):

@@ -15,14 +15,16 @@ __all__ = ["Fake"]
 
 
 class Fake:
-    """Keeps secrets in the memory of this process. In a with block, it is behind hizo.get() and the other functions.
+    """Keeps secrets in memory. Inside a with block, it replaces the default client.
 
     Args:
         secrets: The fields of version 1, by "VAULT/PATH".
-        variables: The pipeline's variables: references by name.
+        variables: The pipeline's variables: "VAULT/PATH#FIELD" by name. A malformed reference
+            raises Invalid.
 
     Attributes:
-        client: A client of this fake, for code that takes one.
+        client: A client of this fake, for code that takes one. It cannot decrypt encrypted
+            variables.
     """
 
     def __init__(
@@ -35,7 +37,11 @@ class Fake:
             self.put(name, fields)
 
     def put(self, name: str, fields: Mapping[str, str | bytes]) -> int:
-        """Stores a new version and returns its number. Followers have it, and their callbacks have run, when put() returns."""
+        """Stores a new version of "VAULT/PATH" and returns its number, from 1.
+
+        Text is stored as UTF-8. When put() returns, followers have the version and their callbacks
+        have run.
+        """
         versions = self._memory.versions.setdefault(name, [])
         values = {field: value.encode() if isinstance(value, str) else value for field, value in fields.items()}
         versions.append(Fields(name, len(versions) + 1, values))
@@ -43,12 +49,12 @@ class Fake:
         return len(versions)
 
     def deny(self, name: str) -> None:
-        """Refuses a secret from now on."""
+        """Makes every later read of "VAULT/PATH" raise Denied, including reads by followers."""
         self._memory.denied.add(name)
         self._announce(name)
 
     def in_use(self, name: str) -> int | None:
-        """Returns the oldest version for which a rotation would wait, or None if nobody follows the secret."""
+        """Returns the oldest version of "VAULT/PATH" in use, or None if nothing follows it."""
         tracker = self.client._trackers().get(name)
         return tracker.oldest()[0] if tracker else None
 

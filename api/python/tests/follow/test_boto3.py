@@ -13,7 +13,9 @@ import hizo.boto3
 import servers
 from harness import Cluster, until
 
-pytestmark = pytest.mark.skipif(not servers.S3.program.exists() and "CI" not in os.environ, reason="make test-integration builds the server")
+pytestmark = pytest.mark.skipif(
+    not servers.S3.program.exists() and "CI" not in os.environ, reason="make test-integration builds the server"
+)
 
 
 @pytest.fixture(scope="module")

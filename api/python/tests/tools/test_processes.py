@@ -31,7 +31,7 @@ def test_workers_follow_and_acknowledge(cluster, secret, transport, tmp_path, mo
         assert job.process.wait(PATIENCE) == 0, job.err.read_text()
 
 
-CROWD = """
+MANY_WORKERS = """
 import multiprocessing, sys
 import http.client, json  # once instead of 64 times
 from hizo import get
@@ -52,5 +52,5 @@ for worker in workers:
 
 
 def test_64_forked_workers_cause_one_call(cluster, secret, job, agent):
-    run(sys.executable, "-c", CROWD, f"{secret}#password")
+    run(sys.executable, "-c", MANY_WORKERS, f"{secret}#password")
     assert len(cluster.json(f"audit search --principal workload/{job.name} --releases-and-refusals")["records"]) == 1

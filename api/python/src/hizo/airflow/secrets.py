@@ -19,13 +19,17 @@ _CONNECTION_FIELDS = ("conn_type", "description", "host", "port", "schema", "log
 
 
 class HizoBackend(BaseSecretsBackend):  # type: ignore[misc]
-    """Reads PREFIX/connections/ID, PREFIX/variables/KEY and PREFIX/config/KEY with the default client.
+    """Reads PREFIX/connections/ID, PREFIX/variables/KEY and PREFIX/config/KEY.
 
-    `prefix` is a vault, or a path in a vault. `optional` has shell patterns such as "variables/*" for the names that Airflow may
-    look for elsewhere. Any other name has to be granted, because a withdrawn grant looks like a secret that never existed.
+    It uses the default client. Lookups raise AirflowSecretsBackendAccessDenied if access is denied,
+    Hizo is unreachable, or the secret is malformed. They ignore `team_name`, which Airflow 3.2
+    passes to every backend.
 
-    Lookups raise AirflowSecretsBackendAccessDenied for a refusal, an outage and a malformed secret.
-    They ignore `team_name`, which Airflow 3.2 passes to every backend.
+    Args:
+        prefix: A vault, or a path in a vault.
+        optional: Shell patterns, such as "variables/*", for the names that Airflow may look up
+            elsewhere. Any other name must be granted, because a revoked grant looks like a secret
+            that never existed.
     """
 
     def __init__(self, prefix: str = "airflow", optional: Sequence[str] = ()) -> None:
@@ -34,7 +38,12 @@ class HizoBackend(BaseSecretsBackend):  # type: ignore[misc]
         self._optional = [optional] if isinstance(optional, str) else optional
 
     def get_connection(self, conn_id: str, team_name: str | None = None) -> Any:
-        """Returns an Airflow Connection made from the fields of one version, or None for a missing optional name."""
+        """Returns an Airflow Connection from one version, or None for a missing optional name.
+
+        The secret has either the field conn_uri and no password, or any of conn_type, description,
+        host, port, schema, login (or username), password and extra. Raises
+        AirflowSecretsBackendAccessDenied for every failure.
+        """
 
         def connection(fields: hizo.Fields) -> Any:
             result = self.deserialize_connection(conn_id, _serialize(fields))
@@ -44,11 +53,17 @@ class HizoBackend(BaseSecretsBackend):  # type: ignore[misc]
         return self._look_up(f"connections/{conn_id}", connection)
 
     def get_variable(self, key: str, team_name: str | None = None) -> str | None:
-        """Returns the field `value`, or None for a missing optional name."""
+        """Returns the field `value`, or None for a missing optional name.
+
+        Raises AirflowSecretsBackendAccessDenied for every failure.
+        """
         return self._look_up(f"variables/{key}", _value)
 
     def get_config(self, key: str) -> str | None:
-        """Returns the field `value` for an option that ends in `_secret`, or None for a missing optional name."""
+        """Returns the field `value` for a `*_secret` option, or None for a missing optional name.
+
+        Raises AirflowSecretsBackendAccessDenied for every failure.
+        """
         return self._look_up(f"config/{key}", _value)
 
     def _look_up(self, path: str, convert: Callable[[hizo.Fields], _T]) -> _T | None:
