@@ -13,11 +13,12 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// A follower passes the connections of its clients on to the leader (Splicer). All of them share one stream to the peer port of
-// the leader, because each stream costs two signatures by HSMs, and strangers could otherwise use up the HSMs by connecting.
+// A follower forwards its clients' connections to the leader (Splicer). All of them share one
+// stream to the peer port of the leader, because each stream costs two signatures by HSMs, and
+// unauthenticated clients could otherwise overload the HSMs by connecting.
 //
-// gRPC separates the connections on this stream. Each connection is one call. The first message is the client's address, and
-// the others are the bytes that client and server send.
+// gRPC separates the connections on this stream. Each connection is one call. The first message is
+// the client's address, and the others are the bytes that client and server send.
 
 const (
 	passMethod    = "/hizo.Clients/Pass"
@@ -26,35 +27,38 @@ const (
 
 var passDesc = grpc.StreamDesc{StreamName: "Pass", ClientStreams: true, ServerStreams: true}
 
-// maxPassed is how many connections one follower may pass on at the same time. It is more than the API accepts, so that the
-// leader's limits decide which clients are served.
-const maxPassed = 8192
+// maxForwarded is how many connections one follower may forward at the same time. It is more than
+// the API accepts, so that the leader's limits decide which clients are served.
+const maxForwarded = 8192
 
-// How many bytes may be sent before they are read: for one connection, and for all connections of a stream.
+// How many bytes may be sent before they are read: for one connection, and for all connections of a
+// stream.
 const (
-	passedWindow = 256 << 10
-	sharedWindow = 8 << 20
+	forwardedWindow = 256 << 10
+	sharedWindow    = 8 << 20
 )
 
-// Clients accepts the connections of clients that other members pass on. RemoteAddr of such a connection is the address of the
-// client. Closing the listener does not end connections that are already accepted.
+// Clients accepts the connections of clients that other members forward. RemoteAddr of such a
+// connection is the address of the client. Closing the listener does not end connections that are
+// already accepted.
 func (m *Mux) Clients() net.Listener { return m.clients }
 
-// Browsers is like Clients, for the connections to the web ports of other members. A node without a web port closes it.
+// Browsers is like Clients, for the connections to the web ports of other members. A node without a
+// web port closes it.
 func (m *Mux) Browsers() net.Listener { return m.browsers }
 
 func (m *Mux) newPassServer() *grpc.Server {
-	s := grpc.NewServer(grpc.Creds(m.Credentials()), grpc.MaxConcurrentStreams(maxPassed),
-		grpc.StaticStreamWindowSize(passedWindow), grpc.StaticConnWindowSize(sharedWindow))
+	s := grpc.NewServer(grpc.Creds(m.Credentials()), grpc.MaxConcurrentStreams(maxForwarded),
+		grpc.StaticStreamWindowSize(forwardedWindow), grpc.StaticConnWindowSize(sharedWindow))
 	clients, browsers := passDesc, passDesc
-	clients.Handler = m.clients.takeClient
-	browsers.StreamName, browsers.Handler = "PassBrowser", m.browsers.takeClient
+	clients.Handler = m.clients.acceptForwarded
+	browsers.StreamName, browsers.Handler = "PassBrowser", m.browsers.acceptForwarded
 	s.RegisterService(&grpc.ServiceDesc{ServiceName: "hizo.Clients", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{clients, browsers}}, m)
 	return s
 }
 
-// takeClient serves one connection that a member passes on.
-func (l *lane) takeClient(_ any, call grpc.ServerStream) error {
+// acceptForwarded serves one connection that a member forwards.
+func (l *acceptQueue) acceptForwarded(_ any, call grpc.ServerStream) error {
 	var first wrapperspb.BytesValue
 	if err := call.RecvMsg(&first); err != nil {
 		return err
@@ -65,32 +69,32 @@ func (l *lane) takeClient(_ any, call grpc.ServerStream) error {
 	}
 	here, there := net.Pipe()
 	defer here.Close()
-	if err := l.offer(&passedConn{Conn: there, client: net.TCPAddrFromAddrPort(addr)}); err != nil {
+	if err := l.offer(&forwardedConn{Conn: there, client: net.TCPAddrFromAddrPort(addr)}); err != nil {
 		return status.Error(codes.Unavailable, err.Error())
 	}
-	relay(&pieces{call: call}, here, here.Close)
+	relay(&messageStream{call: call}, here, here.Close)
 	return nil
 }
 
-// passedConn is a client's connection that another member has accepted.
-type passedConn struct {
+// forwardedConn is a client's connection that another member has accepted.
+type forwardedConn struct {
 	net.Conn
 	client net.Addr
 }
 
-func (c *passedConn) RemoteAddr() net.Addr { return c.client }
-func (c *passedConn) LocalAddr() net.Addr  { return passedAddr{} }
+func (c *forwardedConn) RemoteAddr() net.Addr { return c.client }
+func (c *forwardedConn) LocalAddr() net.Addr  { return forwardedAddr{} }
 
 // PassedOn is the network of the local address of a connection from Mux.Clients.
 const PassedOn = "passed on"
 
-type passedAddr struct{}
+type forwardedAddr struct{}
 
-func (passedAddr) Network() string { return PassedOn }
-func (passedAddr) String() string  { return PassedOn }
+func (forwardedAddr) Network() string { return PassedOn }
+func (forwardedAddr) String() string  { return PassedOn }
 
-// clientAddrSize is the size of an address on the wire: 16 bytes of an IPv6 address, in which an IPv4 address is mapped (RFC
-// 4291, section 2.5.5.2), and 2 bytes of the port.
+// clientAddrSize is the size of an address on the wire: 16 bytes of an IPv6 address, in which an
+// IPv4 address is mapped (RFC 4291, section 2.5.5.2), and 2 bytes of the port.
 const clientAddrSize = 18
 
 func appendClientAddr(b []byte, a netip.AddrPort) []byte {
@@ -111,21 +115,22 @@ func parseClientAddr(b []byte) (netip.AddrPort, error) {
 	return a, nil
 }
 
-// clientPatience is how long a client may take to read what its server has sent.
-const clientPatience = 30 * time.Second
+// clientWriteTimeout is how long a client may take to read what its server has sent.
+const clientWriteTimeout = 30 * time.Second
 
-// reader is a client's connection. A client that does not read loses it, and its place at this node.
+// reader is a client's connection with a write timeout. A client that does not read loses its
+// connection and its slot.
 type reader struct{ net.Conn }
 
 func (r reader) Write(b []byte) (int, error) {
-	if err := r.SetWriteDeadline(time.Now().Add(clientPatience)); err != nil {
+	if err := r.SetWriteDeadline(time.Now().Add(clientWriteTimeout)); err != nil {
 		return 0, err
 	}
 	return r.Conn.Write(b)
 }
 
-// relay copies bytes between a client and its server until the server ends the connection. When the client ends it, relay calls
-// ended, which tells the server. The caller then closes both.
+// relay copies bytes between a client and its server until the server ends the connection. When the
+// client ends it, relay calls ended, which tells the server. The caller then closes both.
 func relay(client, server io.ReadWriter, ended func() error) {
 	go func() {
 		_, _ = io.Copy(server, client)
@@ -134,8 +139,8 @@ func relay(client, server io.ReadWriter, ended func() error) {
 	_, _ = io.Copy(client, server)
 }
 
-// pieces is a stream of bytes in the messages of a gRPC call.
-type pieces struct {
+// messageStream is a stream of bytes in the messages of a gRPC call.
+type messageStream struct {
 	call interface {
 		SendMsg(any) error
 		RecvMsg(any) error
@@ -143,7 +148,7 @@ type pieces struct {
 	left []byte // of the last message
 }
 
-func (p *pieces) Read(b []byte) (int, error) {
+func (p *messageStream) Read(b []byte) (int, error) {
 	for len(p.left) == 0 {
 		var m wrapperspb.BytesValue
 		if err := p.call.RecvMsg(&m); err != nil {
@@ -156,7 +161,7 @@ func (p *pieces) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-func (p *pieces) Write(b []byte) (int, error) {
+func (p *messageStream) Write(b []byte) (int, error) {
 	if err := p.call.SendMsg(wrapperspb.Bytes(b)); err != nil {
 		return 0, err
 	}

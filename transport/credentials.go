@@ -18,8 +18,8 @@ type AuthInfo struct {
 // AuthType names the way in which the node was authenticated.
 func (AuthInfo) AuthType() string { return "hizo-pinned-key" }
 
-// PeerOf returns the node that makes the gRPC call with this context. ok means that the call came over a stream of this
-// package. For a stream of Joiners only the peer's key is set.
+// PeerOf returns the node that makes the gRPC call with this context. ok means that the call came
+// over a stream of this package. For a stream of Joiners only the peer's key is set.
 func (*Mux) PeerOf(ctx context.Context) (p Peer, ok bool) {
 	from, ok := peer.FromContext(ctx)
 	if !ok {
@@ -29,8 +29,9 @@ func (*Mux) PeerOf(ctx context.Context) (p Peer, ok bool) {
 	return info.Peer, ok
 }
 
-// Credentials lets gRPC use streams of this package, which have done their TLS handshake already. gRPC refuses any other
-// connection with them, so a wrong dialler or listener cannot lead to plaintext.
+// Credentials lets gRPC use streams of this package, which have done their TLS handshake already.
+// gRPC rejects any other connection with them, so a wrong dialer or listener cannot lead to
+// plaintext.
 func (*Mux) Credentials() credentials.TransportCredentials { return streamCredentials{} }
 
 type streamCredentials struct{}

@@ -65,7 +65,8 @@ func TestRPCOverStreams(t *testing.T) {
 	if p := <-members.callers; p.ID != "a" || p.Key != a.Key() || p.Addr != a.Addr().String() {
 		t.Errorf("the caller is %+v", p)
 	}
-	// A member on the joiners' side is a stranger there, so that a handler which asks for an ID cannot be reached that way.
+	// A member on the joiners' side is anonymous there, so that a handler which asks for an ID
+	// cannot be reached that way.
 	asJoiner := client(t, func(ctx context.Context, _ string) (net.Conn, error) {
 		return a.DialJoin(ctx, b.Addr().String(), b.Key())
 	})

@@ -17,16 +17,17 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// In TLS 1.3 the called node signs before it knows the caller. So it signs with a delegated key in memory, and strangers cause no
-// work for its HSM. The caller signs with its identity key.
+// In TLS 1.3 the called node signs before it knows the caller. So it signs with a delegated key in
+// memory, and unauthenticated callers cause no work for its HSM. The caller signs with its identity
+// key.
 //
-//	called node  certificate of the delegated key, signed by the identity key; certificate of the identity key
+//	called node  certificates of the delegated key (signed by the identity key) and the identity key
 //	caller       certificate of its identity key
-//	called node  to a stranger: admitted(1)
-//	             to a member:   confirmed(1) length(2) confirmation
+//	called node  to others:   admitted(1)
+//	             to a member: confirmed(1) length(2) confirmation
 //
-// A confirmation is another X.509 certificate of the delegated key, for this stream alone. So members rely neither on a key in
-// memory nor on clocks. Only a node that joins does.
+// A confirmation is another X.509 certificate of the delegated key, for this stream alone. So
+// members rely neither on a key in memory nor on clocks. Only a node that joins does.
 
 const (
 	delegatedName = "hizo delegated key" // subject of the certificate
@@ -59,7 +60,8 @@ func certified(cert, identity *x509.Certificate, name string) bool {
 	return cert.Subject.CommonName == name && identity.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
 }
 
-// delegate makes a new delegated key, unless the present one was made within delegateEvery of what the clock shows.
+// delegate makes a new delegated key, unless the current one was created within delegateEvery of
+// what the clock shows.
 func (m *Mux) delegate() error {
 	if have := m.delegated.Load(); have != nil && m.cfg.Clock().Sub(have.Leaf.NotBefore.Add(delegationLasts)).Abs() < delegateEvery {
 		return nil
@@ -76,7 +78,7 @@ func (m *Mux) delegate() error {
 	return nil
 }
 
-// delegateLoop renews the delegated key. It looks every second, because the clock may be set.
+// delegateLoop rotates the delegated key. It checks every second, because the clock may be set.
 func (m *Mux) delegateLoop() {
 	for pause := time.Second; ; {
 		select {
@@ -92,7 +94,8 @@ func (m *Mux) delegateLoop() {
 	}
 }
 
-// calledKey returns the fingerprint of the called node's identity key, which has signed the handshake or the delegated key.
+// calledKey returns the fingerprint of the called node's identity key, which has signed the
+// handshake or the delegated key.
 func calledKey(state tls.ConnectionState) ([32]byte, error) {
 	if chain := state.PeerCertificates; len(chain) > 1 {
 		if !certified(chain[0], chain[1], delegatedName) {
@@ -103,13 +106,14 @@ func calledKey(state tls.ConnectionState) ([32]byte, error) {
 	return peerKey(state)
 }
 
-// streamName is a name that both ends of a stream compute, and that no other stream has (RFC 8446, section 7.5).
+// streamName is a name that both ends of a stream compute, and that no other stream has (RFC 8446,
+// section 7.5).
 func streamName(state tls.ConnectionState) (string, error) {
 	b, err := state.ExportKeyingMaterial("EXPORTER-hizo-confirmation-v1", nil, 32)
 	return fmt.Sprintf("%x", b), err
 }
 
-// admission returns what this node sends first on a stream that it has answered with the certificate shown.
+// admission returns what this node sends first on a stream after its handshake.
 func (m *Mux) admission(s *Stream, shown *tls.Certificate) ([]byte, error) {
 	peer, member := s.peer, true
 	if s.proto == protoJoin {

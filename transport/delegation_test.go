@@ -21,7 +21,8 @@ func (k *countedKey) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts)
 	return k.Signer.Sign(rand, digest, opts)
 }
 
-// callWith opens a stream with a certificate, and returns the key of the handshake and the first byte.
+// callWith opens a stream with a certificate, and returns the key of the handshake and the first
+// byte.
 func callWith(to *Mux, cert tls.Certificate) (key [32]byte, first byte, err error) {
 	conn, err := tls.Dial("tcp", to.Addr().String(), &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{cert}, NextProtos: []string{protoPeer}})
 	if err != nil {

@@ -8,12 +8,18 @@ import (
 	"time"
 )
 
-// DialPeer opens a stream for calls to a member. The Directory says where the member is now, and which key it has to prove.
+// DialPeer opens a stream for calls to a member. The Directory says where the member is now, and
+// which key it has to prove. It returns ErrNotMember if the Directory lacks id, and the errors of
+// DialJoin.
 func (m *Mux) DialPeer(ctx context.Context, id string) (net.Conn, error) {
 	return asConn(m.dialMember(ctx, id, protoPeer))
 }
 
-// DialJoin opens a join stream to the node at addr. The node has to prove the key with the fingerprint want.
+// DialJoin opens a join stream to the node at addr. The node has to prove the key with the
+// fingerprint want.
+//
+// The dial is limited to Config.HandshakeTimeout. It returns ErrWrongKey, ErrRefused, ErrProtocol,
+// the context's error, or a network or TLS error.
 func (m *Mux) DialJoin(ctx context.Context, addr string, want [32]byte) (net.Conn, error) {
 	return asConn(m.dial(ctx, Peer{Addr: addr, Key: want}, protoJoin))
 }
@@ -36,7 +42,8 @@ func (m *Mux) dialMember(ctx context.Context, id, proto string) (*Stream, error)
 	if err != nil {
 		return nil, err
 	}
-	// As in deliver: if the member was removed since the look-up, the second look-up shows it. A later removal calls Drop.
+	// As in deliver: if the member was removed since the lookup, the second lookup shows it. A
+	// later removal calls Drop.
 	if again, ok := m.cfg.Directory.Peer(id); !ok || again.Key != peer.Key {
 		s.cut()
 		return nil, fmt.Errorf("dial %q: %w", id, ErrNotMember)
@@ -71,7 +78,8 @@ func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error
 		MinVersion:   tls.VersionTLS13,
 		Certificates: []tls.Certificate{m.cert},
 		NextProtos:   []string{proto},
-		// Nodes have no CA. VerifyConnection compares the pinned key, instead of chain, name and dates.
+		// Nodes have no CA. VerifyConnection compares the pinned key, instead of chain, name and
+		// dates.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(state tls.ConnectionState) error {
 			key, err := calledKey(state)

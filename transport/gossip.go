@@ -17,8 +17,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// GossipConfig configures gossip. ID, Keys, Label, CIDRs and Admit are required: without a key, gossip is plaintext that
-// anybody can forge.
+// GossipConfig configures gossip. ID, Keys, Label, CIDRs and Admit are required: without a key,
+// gossip is plaintext that anybody can forge.
 type GossipConfig struct {
 	ID       string
 	BindAddr string         // host:port, UDP and TCP; port 0 picks one
@@ -34,8 +34,9 @@ type GossipConfig struct {
 	tune func(*memberlist.Config) // tests shorten intervals
 }
 
-// Gossip spreads the members' peer addresses, with memberlist. Every holder of a gossip key can say anything about any node, so
-// nothing is decided by what gossip says: an address is only tried. One goroutine at a time may call the methods.
+// Gossip spreads the members' peer addresses, with memberlist. Every holder of a gossip key can say
+// anything about any node, so nothing is decided by what gossip says: an address is only tried. One
+// goroutine at a time may call the methods.
 type Gossip struct {
 	cfg  GossipConfig
 	log  *slog.Logger
@@ -43,15 +44,18 @@ type Gossip struct {
 	ring *memberlist.Keyring
 	meta []byte
 
-	// mu guards alive. memberlist's callbacks take it inside of memberlist's own locks: never call memberlist while holding it.
+	// mu guards alive. memberlist's callbacks take it inside of memberlist's own locks: never call
+	// memberlist while holding it.
 	mu    sync.Mutex
-	alive map[string]string // peer addresses of the other nodes that answer, by id; "" if a node's build speaks another format
+	alive map[string]string // peer addresses of the other live nodes, by id; "" if a node's build speaks another format
 }
 
-// ErrGossipKey says that a key has another length than AES-256 needs.
+// ErrGossipKey means that a gossip key does not have the 32 bytes of an AES-256 key.
 var ErrGossipKey = errors.New("gossip keys are 32 bytes")
 
-// NewGossip starts to listen. Join makes contact.
+// NewGossip opens the gossip port; Join contacts the other members. It returns ErrGossipKey,
+// ErrMeta if cfg.PeerAddr is not up to 200 bytes of printable ASCII without spaces, and an error if
+// a required field is missing or the port can't be opened.
 func NewGossip(cfg GossipConfig) (*Gossip, error) {
 	if cfg.ID == "" || cfg.Label == "" || cfg.Admit == nil || len(cfg.CIDRs) == 0 || len(cfg.Keys) == 0 {
 		return nil, errors.New("gossip needs ID, Label, Keys, Admit and CIDRs (gossip.allow in the configuration)")
@@ -128,7 +132,8 @@ func splitAddr(addr string) (string, int, error) {
 	return host, int(n), nil
 }
 
-// PeerAddrs returns the peer addresses of the other members that answer, by id, as the members themselves say.
+// PeerAddrs returns the peer addresses of the other live members, by id, as the members themselves
+// say.
 func (g *Gossip) PeerAddrs() map[string]string {
 	g.mu.Lock()
 	all := maps.Clone(g.alive)
@@ -137,8 +142,9 @@ func (g *Gossip) PeerAddrs() map[string]string {
 	return all
 }
 
-// Join contacts the members at these peer addresses that gossip does not know yet. A member's gossip port is one above its peer
-// port. There is an error only if nobody answered.
+// Join contacts the members at these peer addresses that gossip does not know yet. A member's
+// gossip port is one above its peer port. It returns an error if an address is malformed or no
+// contacted node responds.
 func (g *Gossip) Join(peerAddrs []string) error {
 	known := slices.Collect(maps.Values(g.PeerAddrs()))
 	var missing []string
@@ -161,7 +167,9 @@ func (g *Gossip) Join(peerAddrs []string) error {
 	return nil
 }
 
-// SetKeys replaces the keys. The first one encrypts from now on, and all of them decrypt.
+// SetKeys replaces the keys. The first one encrypts from now on, and all of them decrypt. keys must
+// not be empty. It returns ErrGossipKey unless each has 32 bytes; the keys before that one are then
+// already accepted for decryption.
 func (g *Gossip) SetKeys(keys [][]byte) error {
 	for _, key := range keys {
 		if len(key) != 32 {
@@ -184,5 +192,6 @@ func (g *Gossip) SetKeys(keys [][]byte) error {
 	return nil
 }
 
-// Close stops gossip. The other nodes notice it after a while.
+// Close stops gossip without notifying the other nodes, whose failure detectors notice it. It
+// returns the error of memberlist's shutdown.
 func (g *Gossip) Close() error { return g.list.Shutdown() }

@@ -6,13 +6,14 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// delegate has the callbacks for memberlist. memberlist holds its node lock during most of them, so none may call memberlist.
+// delegate has the callbacks for memberlist. memberlist holds its node lock during most of them, so
+// none may call memberlist.
 type delegate struct{ g *Gossip }
 
 var errNotAdmitted = errors.New("no member by that name")
 
-// NotifyAlive keeps nodes that are no members out of the list. This node itself is always let in, because memberlist needs it,
-// and the node may not have applied its own membership yet.
+// NotifyAlive keeps non-members out of the list. This node itself is always admitted, because
+// memberlist needs it, and the node may not have applied its own membership yet.
 func (d delegate) NotifyAlive(n *memberlist.Node) error {
 	if n.Name == d.g.cfg.ID || d.g.cfg.Admit(n.Name) {
 		return nil
@@ -20,8 +21,8 @@ func (d delegate) NotifyAlive(n *memberlist.Node) error {
 	return errNotAdmitted
 }
 
-// NotifyMerge refuses to join a list without any known member. One unknown name is no reason to refuse: this node may not have
-// heard of a new member yet.
+// NotifyMerge rejects a list without any known member. A single unknown name is acceptable: this
+// node may not have heard of a new member yet.
 func (d delegate) NotifyMerge(nodes []*memberlist.Node) error {
 	for _, n := range nodes {
 		if d.NotifyAlive(n) == nil {

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// gossipLog passes memberlist's lines, such as "[WARN] memberlist: text", on to slog. Anybody who reaches the gossip port can
-// cause such lines, so their rate is limited. The node can work without gossip, so an error of memberlist is logged as a
-// warning.
+// gossipLog passes memberlist's lines, such as "[WARN] memberlist: text", on to slog. Anybody who
+// reaches the gossip port can cause such lines, so their rate is limited. The node can work without
+// gossip, so an error of memberlist is logged as a warning.
 type gossipLog struct {
 	log        *slog.Logger
 	limit      *rate.Limiter

@@ -15,7 +15,7 @@ const (
 	maxMetaAddr = 200 // bytes
 )
 
-// ErrMeta says that metadata is not of this format.
+// ErrMeta means that metadata is not of this format.
 var ErrMeta = errors.New("gossip metadata is malformed or too long")
 
 func encodeMeta(peerAddr string) ([]byte, error) {
@@ -41,7 +41,7 @@ func decodeMeta(b []byte) (peerAddr string, err error) {
 	return peerAddr, nil
 }
 
-// validAddr refuses control characters, because logs show addresses.
+// validAddr rejects control characters, because logs show addresses.
 func validAddr(s string) bool {
 	if len(s) > maxMetaAddr || !utf8.ValidString(s) {
 		return false

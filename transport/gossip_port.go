@@ -10,7 +10,8 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// Bounds of the TCP connections to the gossip port. Only a whole message shows whether its sender has the key.
+// Bounds of the TCP connections to the gossip port. Only a whole message shows whether its sender
+// has the key.
 const (
 	gossipConnections = 32
 	gossipBytes       = 256 << 10 // of one connection; the state of one member has a few hundred bytes
@@ -43,8 +44,8 @@ func listenForGossip(mc *memberlist.Config) (*gossipPort, error) {
 }
 
 func (p *gossipPort) serve() {
-	places := limit.NewPublicPlaces(gossipConnections)
-	budget := limit.NewBudget(strangersCredit, limit.NewRegulars(nil)) // members connect about twice a minute
+	slots := limit.NewPublicPlaces(gossipConnections)
+	budget := limit.NewBudget(unauthenticatedCPUBurst, limit.NewRegulars(nil)) // members connect about twice a minute
 	for {
 		select {
 		case conn := <-p.NetTransport.StreamCh():
@@ -52,7 +53,7 @@ func (p *gossipPort) serve() {
 			if !ok {
 				continue
 			}
-			if held, ok := places.Hold(conn, func(netip.Addr) {}); ok {
+			if held, ok := slots.Hold(conn, func(netip.Addr) {}); ok {
 				select {
 				case p.streams <- shortConn{Conn: held, rest: io.LimitReader(held, gossipBytes)}:
 				case <-p.done:

@@ -148,7 +148,7 @@ func TestGossipKeepsOthersOut(t *testing.T) {
 			}
 		})
 	}
-	// b lets x in and brings it along: b is welcome, x is not.
+	// b admits x and gossips about it. Only b is accepted here.
 	b := gossip(t, GossipConfig{ID: "b"})
 	x := gossip(t, GossipConfig{ID: "x"})
 	join(t, x, b)
@@ -163,10 +163,10 @@ func TestGossipKeepsOthersOut(t *testing.T) {
 	}
 	d := delegate{a}
 	if err := d.NotifyMerge([]*memberlist.Node{{Name: "x"}, {Name: "y"}}); err == nil {
-		t.Error("merged with a list of strangers")
+		t.Error("merged with a list of non-members")
 	}
 	if err := d.NotifyMerge([]*memberlist.Node{{Name: "x"}, {Name: "b"}}); err != nil {
-		t.Errorf("a list with one member and one stranger: %v", err)
+		t.Errorf("a list with one member and one non-member: %v", err)
 	}
 }
 
@@ -233,7 +233,7 @@ func TestGossipKeyRotation(t *testing.T) {
 	}
 }
 
-// A node that has not answered for long enough can come back with another address.
+// A node that has been unreachable for long enough can come back with another address.
 func TestGossipReclaimsADeadNode(t *testing.T) {
 	a := gossip(t, GossipConfig{ID: "a", tune: func(mc *memberlist.Config) { mc.DeadNodeReclaimTime = 10 * time.Millisecond }})
 	b := gossip(t, GossipConfig{ID: "b"})

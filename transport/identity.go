@@ -16,45 +16,52 @@ import (
 	"github.com/hizo/hizo/crypto/identity"
 )
 
-// Peer is a node as the membership knows it. On a join stream only Key is set. Peer is an alias of an unnamed type, so that
-// other packages can implement Directory and use a Mux without importing this one.
+// Peer is a node as the membership knows it. On a join stream only Key is set. Peer is an alias of
+// an unnamed type, so that other packages can implement Directory and use a Mux without importing
+// this one.
 type Peer = struct {
 	ID   string
 	Addr string   // host:port of the peer port
 	Key  [32]byte // fingerprint of the node's identity key
 	Raft bool     // may open Raft streams to this node
-	// Clients says that the node may pass connections of clients on to this node, with the clients' addresses.
+	// Clients says that the node may forward client connections to this node, with the clients'
+	// addresses.
 	Clients bool
 }
 
-// Directory is the current membership. It alone decides which nodes may open Raft and peer streams. Every handshake and every
-// dial calls it, so both methods have to be fast and safe for concurrent use.
+// Directory is the current membership. It alone decides which nodes may open Raft and peer streams.
+// Every handshake and every dial calls it, so both methods have to be fast and safe for concurrent
+// use.
 type Directory interface {
+	// Peer returns the member with this ID, or false if there is none.
 	Peer(id string) (Peer, bool)
+	// ByKey returns the member whose identity key has this Fingerprint, or false if there is none.
 	ByKey(key [32]byte) (Peer, bool)
 }
 
 var (
-	// ErrNotMember says that no member has the other node's key or id.
+	// ErrNotMember means that no member has the other node's key or id.
 	ErrNotMember = errors.New("not a member of this cluster; join it first, or ask whether it was removed (hizo cluster members)")
-	// ErrNoRaft says that the other node is a member, but may not open Raft streams.
+	// ErrNoRaft means that the other node is a member, but is not allowed to open Raft streams.
 	ErrNoRaft = errors.New("this member has no vote, is not approved, or is quarantined: it opens no Raft streams (hizo cluster members)")
-	// ErrNoClients says that the other node is a member, but may not pass on connections of clients.
+	// ErrNoClients means that the other node is a member, but is not allowed to forward client
+	// connections.
 	ErrNoClients = errors.New("this member is not approved, or is quarantined: it may not speak for clients (hizo cluster members)")
-	// ErrWrongKey says that the other node has proven another key than the pinned one.
+	// ErrWrongKey means that the other node's identity key is not the pinned one.
 	ErrWrongKey = errors.New("the node at this address has another identity key than the one pinned for it; check the address, or remove and join the node again if its HSM was replaced")
-	// ErrRefused says that the other node closed the stream instead of admitting it.
+	// ErrRefused means that the other node closed the stream instead of admitting it.
 	ErrRefused = errors.New("the node did not admit this node: it does not know this node's key as a member, or it is overloaded, stopping or without its HSM. " +
 		"A node that was removed (hizo cluster members) has to be emptied and to join anew")
-	// ErrUnsupportedKey says that an identity key has none of the algorithms of package identity.
+	// ErrUnsupportedKey means that an identity key has none of the algorithms of package identity.
 	ErrUnsupportedKey = identity.ErrAlgorithm
-	// ErrProtocol says that the handshake agreed on no protocol of Hizo (ALPN).
+	// ErrProtocol means that the handshake agreed on no protocol of Hizo (ALPN).
 	ErrProtocol = errors.New("no Hizo protocol was negotiated on this stream")
 )
 
-// Fingerprint names a public key: it is the SHA-256 of the key's PKIX SubjectPublicKeyInfo (RFC 5280, section 4.1.2.7). It is
-// made from the key and not from the bytes of a certificate, so each key has one fingerprint, however it was encoded. An
-// unusable key has the zero fingerprint. No directory may hold that, and every check refuses it.
+// Fingerprint names a public key: it is the SHA-256 of the key's PKIX SubjectPublicKeyInfo
+// (RFC 5280, section 4.1.2.7). It is made from the key and not from the bytes of a certificate, so
+// each key has one fingerprint, however it was encoded. An unusable key has the zero fingerprint.
+// No directory may hold that, and every check rejects it.
 func Fingerprint(pub crypto.PublicKey) [32]byte {
 	der, err := x509.MarshalPKIXPublicKey(pub)
 	if err != nil {
@@ -63,9 +70,10 @@ func Fingerprint(pub crypto.PublicKey) [32]byte {
 	return sha256.Sum256(der)
 }
 
-// peerKey returns the fingerprint of the key that the other node has proven in the TLS 1.3 handshake (CertificateVerify, RFC
-// 8446, section 4.4.3). It ignores the rest of the certificate. A node signs its own certificate, so the names in it prove
-// nothing. And dates would keep a cluster from starting that was off for a year.
+// peerKey returns the fingerprint of the key that the other node has proven in the TLS 1.3
+// handshake (CertificateVerify, RFC 8446, section 4.4.3). It ignores the rest of the certificate. A
+// node signs its own certificate, so the names in it prove nothing. And dates would keep a cluster
+// from starting that was off for a year.
 func peerKey(state tls.ConnectionState) ([32]byte, error) {
 	if state.Version != tls.VersionTLS13 || state.DidResume || len(state.PeerCertificates) == 0 {
 		return [32]byte{}, fmt.Errorf("stream without a fresh TLS 1.3 certificate: %w", ErrUnsupportedKey)
@@ -81,8 +89,8 @@ func peerKey(state tls.ConnectionState) ([32]byte, error) {
 	return key, nil
 }
 
-// selfSigned makes the certificate that TLS needs for the identity key. Its end, 99991231235959Z, means that it has none (RFC
-// 5280, section 4.1.2.5).
+// selfSigned makes the certificate that TLS needs for the identity key. Its NotAfter,
+// 99991231235959Z, means that it never expires (RFC 5280, section 4.1.2.5).
 func selfSigned(id string, signer crypto.Signer) (tls.Certificate, error) {
 	algorithm, err := identity.Of(signer.Public())
 	if err != nil {

@@ -1,9 +1,11 @@
-// Package transport connects nodes. Raft and the calls between nodes share one TLS port (Mux). Gossip spreads the members'
-// addresses (Gossip). A follower passes the connections of clients on to the leader without decrypting them (Splicer).
+// Package transport connects nodes. Raft and the calls between nodes share one TLS port (Mux).
+// Gossip spreads the members' addresses (Gossip). A follower forwards client connections to the
+// leader without decrypting them (Splicer).
 //
-// A node trusts another node by its public key, which the membership pins. Between members, no date counts. A
-// stream is checked against the membership twice: in the handshake, and again after it was registered. To cut a member off,
-// change the Directory first and call Drop second. Then no stream of that member survives, even if one was just being opened.
+// A node trusts another node by its public key, which the membership pins. Certificate dates are
+// ignored between members. A stream is checked against the membership twice: in the handshake, and
+// again after it was registered. To disconnect a member, change the Directory first and call Drop
+// second. Then no stream of that member survives, even if one was just being opened.
 //
 // This package writes nothing to a disk, so a crash loses connections only.
 package transport
@@ -30,11 +32,11 @@ import (
 const (
 	protoRaft    = "hizo-raft/1"
 	protoPeer    = "hizo-peer/1"
-	protoClients = "hizo-clients/1" // a follower passes its clients on to the leader
+	protoClients = "hizo-clients/1" // a follower forwards its clients to the leader
 	protoJoin    = "hizo-join/1"
 )
 
-// Config says who this node is, and which nodes it lets in. The limits have defaults.
+// Config identifies this node and its peers. ID, Signer and Directory are required.
 type Config struct {
 	Addr      string // listen address, host:port
 	ID        string // this node's Raft ServerID
@@ -44,9 +46,9 @@ type Config struct {
 	Clock     func() time.Time // for the dates of delegated keys; default time.Now
 
 	HandshakeTimeout time.Duration // from accept to admission; default 5 s
-	MaxHandshakes    int           // under way at once, of strangers and of members each; default 64
-	MaxJoiners       int           // streams of strangers at once; default 64
-	JoinerLifetime   time.Duration // how long the stream of a stranger may last; default 5 min
+	MaxHandshakes    int           // concurrent, for members and for others each; default 64
+	MaxJoiners       int           // concurrent streams of non-members; default 64
+	JoinerLifetime   time.Duration // maximum duration of a join stream; default 5 min
 }
 
 // Mux is the peer port. Create it with Listen.
@@ -57,13 +59,14 @@ type Mux struct {
 	server *tls.Config
 	cert   tls.Certificate // of the identity key
 
-	delegated atomic.Pointer[tls.Certificate] // of the key in memory that answers callers
-	untrusted sync.Map                        // id to *rate.Limiter: confirmations for members without rights
+	delegated atomic.Pointer[tls.Certificate] // of the key in memory that signs incoming handshakes
+	// id to *rate.Limiter: confirmations for unapproved or quarantined members
+	untrusted sync.Map
 
-	raft, peers, joiners *lane
-	passing              *lane        // streams on which members pass on clients
+	raft, peers, joiners *acceptQueue
+	passing              *acceptQueue // streams on which members forward clients
 	passServer           *grpc.Server // serves them
-	clients, browsers    *lane        // the clients on these streams
+	clients, browsers    *acceptQueue // the clients on these streams
 
 	members        *limit.Regulars // addresses at which a member has proven its key
 	pendingMembers pending         // handshakes from these addresses
@@ -72,15 +75,16 @@ type Mux struct {
 	limited        limit.Refusals
 
 	streams  registry
-	warm     warmth
-	refusals *rate.Limiter // bounds the log lines that strangers can cause
+	warm     spareStreams
+	refusals *rate.Limiter // bounds the log lines that unauthenticated peers can cause
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelCauseFunc
 	wg     sync.WaitGroup
 }
 
-// Listen opens the peer port, and lets members in from then on.
+// Listen opens the peer port and starts accepting streams. It returns an error if a required field
+// is missing, ErrUnsupportedKey, the error of the Signer, or that of net.Listen.
 func Listen(cfg Config) (*Mux, error) {
 	if cfg.ID == "" || cfg.Signer == nil || cfg.Directory == nil {
 		return nil, errors.New("transport needs an ID, a Signer and a Directory")
@@ -107,7 +111,8 @@ func Listen(cfg Config) (*Mux, error) {
 	if err != nil {
 		return nil, err
 	}
-	// With keep-alives, a node that vanished without closing its streams is noticed after about half a minute.
+	// With keep-alives, a node that vanished without closing its streams is noticed after about
+	// half a minute.
 	lc := net.ListenConfig{KeepAliveConfig: keepAlive}
 	tcp, err := lc.Listen(context.Background(), "tcp", cfg.Addr)
 	if err != nil {
@@ -123,7 +128,7 @@ func Listen(cfg Config) (*Mux, error) {
 	if err := m.delegate(); err != nil {
 		return nil, errors.Join(err, tcp.Close())
 	}
-	m.tcp = limit.NewBudget(strangersCredit, m.members).Listener(tcp, m.limited.Add)
+	m.tcp = limit.NewBudget(unauthenticatedCPUBurst, m.members).Listener(tcp, m.limited.Add)
 	m.pending = pending{limit: cfg.MaxHandshakes, refused: m.limited.Add}
 	m.pendingMembers = pending{limit: cfg.MaxHandshakes, refused: m.limited.Add}
 	m.joining = limit.NewPlaces(2*cfg.MaxJoiners, m.members) // members use join streams to find each other
@@ -141,12 +146,12 @@ func Listen(cfg Config) (*Mux, error) {
 	closer := func(proto string) func() {
 		return func() { m.streams.cut(func(s *Stream) bool { return s.proto == proto }) }
 	}
-	m.raft = newLane(nodeAddr(cfg.ID), laneBacklog, closer(protoRaft))
-	m.peers = newLane(tcp.Addr(), laneBacklog, closer(protoPeer))
-	m.joiners = newLane(tcp.Addr(), laneBacklog, closer(protoJoin))
-	m.passing = newLane(tcp.Addr(), laneBacklog, closer(protoClients))
-	m.clients = newLane(tcp.Addr(), maxPassed, func() {}) // after a fail-over all clients come at once
-	m.browsers = newLane(tcp.Addr(), maxPassed, func() {})
+	m.raft = newAcceptQueue(nodeAddr(cfg.ID), acceptBacklog, closer(protoRaft))
+	m.peers = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoPeer))
+	m.joiners = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoJoin))
+	m.passing = newAcceptQueue(tcp.Addr(), acceptBacklog, closer(protoClients))
+	m.clients = newAcceptQueue(tcp.Addr(), maxForwarded, func() {}) // after a failover, all clients reconnect at once
+	m.browsers = newAcceptQueue(tcp.Addr(), maxForwarded, func() {})
 	m.passServer = m.newPassServer()
 	m.warm.init()
 	m.wg.Go(func() { _ = m.passServer.Serve(m.passing) }) // ends with Close
@@ -155,8 +160,9 @@ func Listen(cfg Config) (*Mux, error) {
 	return m, nil
 }
 
-// strangersCredit is the processor time that a network without a member may use at once.
-const strangersCredit = time.Second
+// unauthenticatedCPUBurst is the CPU time that a network without a known member may use in one
+// burst.
+const unauthenticatedCPUBurst = time.Second
 
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
 
@@ -166,13 +172,16 @@ func (m *Mux) Addr() net.Addr { return m.tcp.Addr() }
 // Peers accepts the streams on which members call this node.
 func (m *Mux) Peers() net.Listener { return m.peers }
 
-// Joiners accepts streams of any node. The node has proven its key, which PeerOf returns, but need not be a member.
+// Joiners accepts streams of any node. The node has proven its key, which PeerOf returns, but need
+// not be a member.
 func (m *Mux) Joiners() net.Listener { return m.joiners }
 
-// Limited returns how many connections the limits of this port and of a Splicer have closed since the last call.
+// Limited returns how many connections the limits of this port and of a Splicer have closed since
+// the last call.
 func (m *Mux) Limited() limit.Flood { return m.limited.Drain() }
 
-// Drop cuts all streams from and to a member. Change the Directory before: it keeps the member from opening new ones.
+// Drop aborts all streams from and to a member. Change the Directory first, so that the member
+// can't open new ones.
 func (m *Mux) Drop(id string) {
 	m.warm.drop(id)
 	if n := m.streams.cut(func(s *Stream) bool { return s.peer.ID == id }); n > 0 {
@@ -180,7 +189,8 @@ func (m *Mux) Drop(id string) {
 	}
 }
 
-// Close closes the port and all streams, and waits for their goroutines.
+// Close closes the port and all streams, and waits for their goroutines. It returns the error of
+// closing the TCP listener.
 func (m *Mux) Close() error {
 	m.cancel(net.ErrClosed)
 	err := m.tcp.Close()
@@ -190,7 +200,7 @@ func (m *Mux) Close() error {
 	m.pending.closeAll()
 	m.pendingMembers.closeAll()
 	m.warm.close()
-	for _, l := range []*lane{m.raft, m.peers, m.joiners, m.clients, m.browsers} {
+	for _, l := range []*acceptQueue{m.raft, m.peers, m.joiners, m.clients, m.browsers} {
 		_ = l.Close()
 	}
 	m.passServer.Stop()
@@ -199,8 +209,8 @@ func (m *Mux) Close() error {
 	return err
 }
 
-// serve accepts connections, and never waits for a client: each handshake has a goroutine of its own. pending bounds their
-// number.
+// serve accepts connections, and never waits for a client: each handshake has a goroutine of its
+// own. pending bounds their number.
 func (m *Mux) serve() {
 	var pause time.Duration
 	for {
@@ -235,7 +245,7 @@ func (m *Mux) serve() {
 	}
 }
 
-// handshake hands one accepted connection to a lane, or closes it.
+// handshake hands one accepted connection to an acceptQueue, or closes it.
 func (m *Mux) handshake(conn net.Conn) {
 	deadline := time.Now().Add(m.cfg.HandshakeTimeout)
 	ctx, cancel := context.WithDeadline(m.ctx, deadline)
@@ -266,23 +276,24 @@ func (m *Mux) handshake(conn net.Conn) {
 	}
 }
 
-// deliver registers the stream, checks the membership once more, tells the dialler that the stream is admitted, and hands it to
-// its lane.
+// deliver registers the stream, checks the membership once more, tells the dialer that the stream
+// is admitted, and hands it to its acceptQueue.
 func (m *Mux) deliver(s *Stream, shown *tls.Certificate, deadline time.Time) error {
-	lane := m.raft
+	queue := m.raft
 	switch s.proto {
 	case protoPeer:
-		lane = m.peers
+		queue = m.peers
 	case protoClients:
-		lane = m.passing
+		queue = m.passing
 	case protoJoin:
-		lane = m.joiners
+		queue = m.joiners
 	}
 	from := addrOf(s)
 	if s.proto == protoJoin {
-		// The streams of strangers end after a while, so that they do not keep others out. A node that still joins dials again.
+		// Join streams expire, so that non-members can't hold all slots. A node that is still
+		// joining dials again.
 		var ok bool
-		s.place, ok = m.joining.Take(from, func() {
+		s.slot, ok = m.joining.Take(from, func() {
 			m.limited.Add(from)
 			_ = s.NetConn().Close()
 		})
@@ -309,10 +320,11 @@ func (m *Mux) deliver(s *Stream, shown *tls.Certificate, deadline time.Time) err
 		return err
 	}
 	_ = s.SetWriteDeadline(time.Time{})
-	return lane.offer(s)
+	return queue.offer(s)
 }
 
-// admit decides who may open a stream. Any node with a key may open a join stream. Only members may open the others.
+// admit decides who may open a stream. Any node with a key may open a join stream. Only members may
+// open the others.
 func (m *Mux) admit(state tls.ConnectionState) (Peer, error) {
 	key, err := peerKey(state)
 	if err != nil {
@@ -324,7 +336,8 @@ func (m *Mux) admit(state tls.ConnectionState) (Peer, error) {
 		if !ok || peer.ID == "" {
 			return Peer{}, fmt.Errorf("key %s: %w", short(key), ErrNotMember)
 		}
-		// A node that opens Raft streams can depose leaders and write logs. So members without a vote may not open any.
+		// A node that opens Raft streams can depose leaders and write logs. So members without a
+		// vote may not open any.
 		if state.NegotiatedProtocol == protoRaft && !peer.Raft {
 			return Peer{}, fmt.Errorf("%s, key %s: %w", peer.ID, short(key), ErrNoRaft)
 		}
@@ -344,6 +357,6 @@ func (m *Mux) refused(conn net.Conn, err error) {
 	if m.ctx.Err() != nil || !m.refusals.Allow() {
 		return
 	}
-	// An error of TLS can quote what the stranger has sent.
+	// A TLS error can quote unauthenticated input.
 	m.log.Warn("refused a stream", "remote", conn.RemoteAddr().String(), "error", fmt.Sprintf("%.300s", err))
 }

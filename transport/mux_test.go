@@ -181,7 +181,8 @@ func TestStreamsBetweenMembers(t *testing.T) {
 	})
 }
 
-// A member without a vote accepts Raft streams and may open none. If a member loses its vote, its Raft streams are cut.
+// A member without a vote accepts Raft streams and may open none. If a member loses its vote, its
+// Raft streams are cut.
 func TestRaftStreamsOfVoters(t *testing.T) {
 	dir := &members{}
 	a, b := listen(t, "a", dir), listen(t, "b", dir)
@@ -215,30 +216,30 @@ func TestRaftStreamsOfVoters(t *testing.T) {
 	echoes(t, out, <-in)
 }
 
-func TestStrangers(t *testing.T) {
-	full, strange := &members{}, &members{}
-	b := listen(t, "b", full, strange)
-	stranger := listen(t, "a", strange) // knows b, b does not know it; has a member's name
+func TestNonMembers(t *testing.T) {
+	full, outsiders := &members{}, &members{}
+	b := listen(t, "b", full, outsiders)
+	outsider := listen(t, "a", outsiders) // knows b, b does not know it; has a member's name
 	full.put(Peer{ID: "a", Addr: "127.0.0.1:1", Key: Fingerprint(&newKey(t).PublicKey)})
 
-	if _, err := stranger.Raft().Dial("b", 10*time.Second); !errors.Is(err, ErrRefused) {
+	if _, err := outsider.Raft().Dial("b", 10*time.Second); !errors.Is(err, ErrRefused) {
 		t.Errorf("raft: %v, want ErrRefused", err)
 	}
-	if _, err := stranger.DialPeer(t.Context(), "b"); !errors.Is(err, ErrRefused) {
+	if _, err := outsider.DialPeer(t.Context(), "b"); !errors.Is(err, ErrRefused) {
 		t.Errorf("peer: %v, want ErrRefused", err)
 	}
 	in := accepted(b.Joiners())
-	out, err := stranger.DialJoin(t.Context(), b.Addr().String(), b.Key())
+	out, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key())
 	if err != nil {
 		t.Fatalf("join: %v", err)
 	}
 	s := <-in
-	if s.Peer() != (Peer{Key: stranger.Key()}) {
+	if s.Peer() != (Peer{Key: outsider.Key()}) {
 		t.Errorf("the joiner is %+v", s.Peer())
 	}
 	echoes(t, out, s)
 	if n := count(b, protoRaft) + count(b, protoPeer); n != 0 {
-		t.Errorf("%d streams of a stranger are open", n)
+		t.Errorf("%d streams of a non-member are open", n)
 	}
 }
 
@@ -353,8 +354,8 @@ func TestDropClosesEveryStreamOfAMember(t *testing.T) {
 	}
 }
 
-// A member is removed after the check in the handshake and before its stream is registered. Drop does not find the stream, so
-// the second check must refuse it.
+// A member is removed after the check in the handshake and before its stream is registered. Drop
+// does not find the stream, so the second check must reject it.
 func TestRemovalDuringTheHandshake(t *testing.T) {
 	dirA, dirB := &members{}, &members{}
 	a, b := listen(t, "a", dirA, dirB), listen(t, "b", dirB, dirA)
@@ -579,7 +580,8 @@ func TestHandshakeDeadline(t *testing.T) {
 	}
 }
 
-// Clients that send nothing, or random data, do not keep members out, and get only their part of the handshakes.
+// Clients that send nothing, or random data, do not keep members out, and get only their part of
+// the handshakes.
 func TestHostileClients(t *testing.T) {
 	dir := &members{}
 	a := listen(t, "a", dir)
@@ -659,18 +661,18 @@ func (c *fakeConn) Close() error         { c.closed = true; return nil }
 func TestJoinersAreBounded(t *testing.T) {
 	dir := &members{}
 	b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: dir, MaxJoiners: 2, JoinerLifetime: 2 * time.Second}, dir)
-	stranger := listen(t, "x", &members{})
+	outsider := listen(t, "x", &members{})
 	var open []net.Conn
 	for range 2 {
 		in := accepted(b.Joiners())
-		c, err := stranger.DialJoin(t.Context(), b.Addr().String(), b.Key())
+		c, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key())
 		if err != nil {
 			t.Fatal(err)
 		}
 		<-in
 		open = append(open, c)
 	}
-	if _, err := stranger.DialJoin(t.Context(), b.Addr().String(), b.Key()); !errors.Is(err, ErrRefused) {
+	if _, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key()); !errors.Is(err, ErrRefused) {
 		t.Errorf("a third joiner: %v, want ErrRefused", err)
 	}
 	// Members are not held up by joiners.
@@ -684,7 +686,7 @@ func TestJoinersAreBounded(t *testing.T) {
 		ended(t, "a joiner's stream past its lifetime", c)
 	}
 	in = accepted(b.Joiners())
-	if _, err := stranger.DialJoin(t.Context(), b.Addr().String(), b.Key()); err != nil {
+	if _, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key()); err != nil {
 		t.Errorf("a joiner after the others' time: %v", err)
 	}
 	<-in
@@ -696,12 +698,12 @@ func TestUnservedLaneDoesNotBlock(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	// Nobody accepts peer streams: the backlog fills, then they are closed.
-	for range laneBacklog + 5 {
+	for range acceptBacklog + 5 {
 		if _, err := a.DialPeer(ctx, "b"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "the streams beyond the backlog are closed", func() bool { return count(b, protoPeer) == laneBacklog })
+	eventually(t, "the streams beyond the backlog are closed", func() bool { return count(b, protoPeer) == acceptBacklog })
 	in := accepted(b.Raft())
 	out, err := a.Raft().Dial("b", 10*time.Second)
 	if err != nil {
@@ -763,7 +765,7 @@ func TestDialHonoursItsContext(t *testing.T) {
 	}
 }
 
-// If a node makes the handshake and then never admits the stream, the caller must not wait for ever.
+// If a node makes the handshake and then never admits the stream, the caller must not wait forever.
 func TestDialWaitsForAdmissionNotForEver(t *testing.T) {
 	key := newKey(t)
 	ln, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{
@@ -804,7 +806,7 @@ func TestWarm(t *testing.T) {
 	if n := count(a, protoRaft); n != 1 {
 		t.Fatalf("%d streams in reserve, want 1", n)
 	}
-	// It is handed out even while nobody can be dialled.
+	// It is handed out even while nobody can be dialed.
 	dir.put(Peer{ID: "b", Addr: "127.0.0.1:1", Key: b.Key()})
 	out, err := a.Raft().Dial("b", 10*time.Second)
 	if err != nil {
@@ -877,7 +879,7 @@ func TestListenRefuses(t *testing.T) {
 	}
 }
 
-// The number of log lines that strangers can cause is limited.
+// The number of log lines that non-members can cause is limited.
 func TestRefusalsAreLimitedInTheLog(t *testing.T) {
 	var buf lockedBuffer
 	dir := &members{}

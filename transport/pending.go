@@ -9,13 +9,14 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// pending holds the connections whose handshake is under way, oldest first. If there are too many, the newest one is accepted
-// nevertheless, and the network with the most handshakes loses its oldest. So an attacker who opens connections and sends
-// nothing pushes out only his own, and a member, whose handshake takes milliseconds, gets through.
+// pending holds the connections whose handshake is under way, oldest first. If there are too many,
+// the newest one is accepted nevertheless, and the network with the most handshakes loses its
+// oldest. So an attacker who opens connections and sends nothing evicts only their own, and a
+// member, whose handshake takes milliseconds, gets through.
 type pending struct {
 	mu      sync.Mutex
 	limit   int
-	refused func(netip.Addr) // is told of each connection that gave way; may be nil
+	refused func(netip.Addr) // is called for each evicted connection; may be nil
 	conns   []net.Conn
 	closed  bool
 	peak    int // most at once, for tests
@@ -35,19 +36,20 @@ func (p *pending) add(c net.Conn) bool {
 	return true
 }
 
-// evict closes the oldest connection of the network that has most. The same rule chooses among the smaller networks inside it.
+// evict closes the oldest connection of the network that has most. The same rule chooses among the
+// smaller networks inside it.
 func (p *pending) evict() {
 	among := slices.Clone(p.conns)
 	for level := 0; level < len(networkOf(among[0])); level++ {
 		count := make(map[limit.Key]int)
-		var greedy limit.Key
+		var busiest limit.Key
 		for _, c := range among {
 			k := networkOf(c)[level]
-			if count[k]++; count[k] > count[greedy] {
-				greedy = k
+			if count[k]++; count[k] > count[busiest] {
+				busiest = k
 			}
 		}
-		among = slices.DeleteFunc(among, func(c net.Conn) bool { return networkOf(c)[level] != greedy })
+		among = slices.DeleteFunc(among, func(c net.Conn) bool { return networkOf(c)[level] != busiest })
 	}
 	oldest := among[0]
 	_ = oldest.Close()

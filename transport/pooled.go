@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// pooled is a Raft stream that dials again if the other end closed it while it lay unused in raft's pool. Raft sends a request
-// and waits for the answer, so an unused stream carries nothing and can be replaced. Without pooled, a node whose neighbours
-// were restarted would lose votes when it stands for election: it would send its requests on dead streams, and raft does not
-// repeat them.
+// pooled is a Raft stream that dials again if the other end closed it while it was idle in raft's
+// pool. Raft sends a request and waits for the response, so an unused stream carries nothing and
+// can be replaced. Without pooled, a node whose neighbors were restarted would lose votes when it
+// stands for election: it would send its requests on dead streams, and raft does not repeat them.
 //
 // Raft uses a pooled connection from one goroutine at a time.
 type pooled struct {
@@ -32,11 +32,12 @@ func (p *pooled) Read(b []byte) (int, error) {
 // slowestLink is the rate, in bytes a second, at which a follower still keeps up: 1 Mbit/s.
 const slowestLink = 1e6 / 8
 
-// Write gives the request the time that these bytes need on the slowest link, on top of what raft allows for an answer.
+// Write gives the request the time that these bytes need on the slowest link, on top of what raft
+// allows for a response.
 func (p *pooled) Write(b []byte) (int, error) {
 	if p.idle {
 		p.idle = false
-		if !quiet(p.Conn) {
+		if !isOpenAndIdle(p.Conn) {
 			if err := p.renew(); err != nil {
 				return 0, err
 			}
@@ -60,14 +61,16 @@ func (p *pooled) renew() error {
 	return fresh.SetDeadline(p.deadline)
 }
 
-// SetDeadline also keeps the deadline for a stream that replaces this one. Raft sets no other deadlines.
+// SetDeadline also keeps the deadline for a stream that replaces this one. Raft sets no other
+// deadlines.
 func (p *pooled) SetDeadline(t time.Time) error {
 	p.deadline = t
 	return p.Conn.SetDeadline(t)
 }
 
-// quiet says whether a stream is open and nothing has arrived on it. Between requests, only the end of the stream can arrive.
-func quiet(conn net.Conn) bool {
+// isOpenAndIdle says whether a stream is open and nothing has arrived on it. Between requests, only
+// the end of the stream can arrive.
+func isOpenAndIdle(conn net.Conn) bool {
 	s, ok := conn.(*Stream)
 	if !ok {
 		return true

@@ -34,8 +34,8 @@ func ask(t *testing.T, c net.Conn, what string) {
 	}
 }
 
-// A stream in Raft's pool still works after the other node was restarted, because it dials again. It does not reach a member
-// that was removed.
+// A stream in Raft's pool still works after the other node was restarted, because it dials again.
+// It does not reach a member that was removed.
 func TestPooledStreamsOutliveRestarts(t *testing.T) {
 	dir := &members{}
 	a, b := listen(t, "a", dir), listen(t, "b", dir)
@@ -80,7 +80,8 @@ func TestPooledStreamsOutliveRestarts(t *testing.T) {
 	}
 }
 
-// A large request gets the time that it needs on a slow link, which is more than Raft's own time limit.
+// A large request gets the time that it needs on a slow link, which is more than Raft's own time
+// limit.
 func TestLargeRequestsGetMoreTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 1 << 20

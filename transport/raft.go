@@ -8,24 +8,24 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// nodeAddr is a node's id as an address. In Hizo, a node's address in Raft's configuration is its id. So Dial knows which key
-// the node has to prove, and the node may move to another address.
+// nodeAddr is a node's id as an address. In Hizo, a node's address in Raft's configuration is its
+// id. So Dial knows which key the node has to prove, and the node may move to another address.
 type nodeAddr string
 
 func (nodeAddr) Network() string  { return "hizo" }
 func (a nodeAddr) String() string { return string(a) }
 
 type raftLayer struct {
-	*lane
+	*acceptQueue
 	m *Mux
 }
 
 var _ raft.StreamLayer = raftLayer{}
 
 // Raft returns the stream layer for a raft.NetworkTransport. Closing it ends Raft's streams only.
-func (m *Mux) Raft() raft.StreamLayer { return raftLayer{lane: m.raft, m: m} }
+func (m *Mux) Raft() raft.StreamLayer { return raftLayer{acceptQueue: m.raft, m: m} }
 
-// Dial opens a Raft stream to the node with this id, or takes the one in reserve.
+// Dial opens a Raft stream to the node with this id, or takes the spare one.
 func (r raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	select {
 	case <-r.done:

@@ -21,65 +21,70 @@ import (
 type SpliceConfig struct {
 	Mux *Mux // of this node
 
-	// Leader returns the id of the node to which new connections go. "" keeps them here, for example because this node leads or
-	// knows no leader.
+	// Leader returns the id of the node to which new connections go. "" keeps them here, for
+	// example because this node leads or knows no leader.
 	//
-	// If port is not "", the leader accepts no clients at its peer port. Connections then go to port, which is the address of
-	// its client port, and the leader sees this node's address instead of the client's. Leader must not block.
+	// If port is not "", the leader accepts no clients at its peer port. Connections then go to
+	// port, which is the address of its client port, and the leader sees this node's address
+	// instead of the client's. Leader must not block.
 	Leader func() (id, port string)
 	// Changed returns a channel that is closed when another node leads.
 	Changed func() <-chan struct{}
 
-	// Browsers sends connections to the leader's Mux.Browsers; Leader must return no port then. A browser can't look for the
-	// leader itself. So connections that have stayed here are closed within a second of Leader naming a node.
+	// Browsers sends connections to the leader's Mux.Browsers; Leader must return no port then. A
+	// browser can't look for the leader itself. So connections that have stayed here are closed
+	// within a second of Leader naming a node.
 	Browsers bool
-	// Leaderless reports whether this node knows no leader; Browsers needs it. One late heartbeat causes that, and usually the leader
-	// stays the same. So browsers that were passed on keep their connections for leaderlessGrace. Leaderless must not block.
+	// Leaderless reports whether this node knows no leader; Browsers needs it. One late heartbeat
+	// causes that, and usually the leader stays the same. So browsers that were forwarded keep
+	// their connections for leaderlessGrace. Leaderless must not block.
 	Leaderless func() bool
 
-	MaxConns int // connections that are passed on at the same time; default 8192
+	MaxConns int // connections that are forwarded at the same time; default 8192
 	Logger   *slog.Logger
 }
 
 const leaderlessGrace = 2 * time.Second
 
-// Splicer is the listener for clients. While this node is a follower, it passes each connection on to the leader, without
-// looking into it. TLS ends at the leader, so this node sees no value. Accept returns only the connections that stay here.
+// Splicer is the listener for clients. While this node is a follower, it forwards each connection
+// to the leader without decrypting it. TLS ends at the leader, so this node sees no value. Accept
+// returns only the connections that stay here.
 type Splicer struct {
 	net.Listener
 	cfg      SpliceConfig
 	log      *slog.Logger
 	warnings *rate.Limiter
-	places   *limit.Pool // one for each connection that is passed on
+	slots    *limit.Pool // one for each connection that is forwarded
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
 
 	mu   sync.Mutex
-	path *path     // to the present leader; nil: connections stay here
+	path *path     // to the current leader; nil: connections stay here
 	lost time.Time // since when path is kept without a leader; zero: it is not
 
-	stayed sync.Map // the open *stayingConn, as keys
+	localConns sync.Map // the open *localConn, as keys
 }
 
 // NewSplicer wraps a TCP listener.
 func NewSplicer(ln net.Listener, cfg SpliceConfig) *Splicer {
 	if cfg.MaxConns <= 0 {
-		cfg.MaxConns = maxPassed
+		cfg.MaxConns = maxForwarded
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	s := &Splicer{
 		Listener: ln, cfg: cfg, log: cfg.Logger.With("component", "splice"),
-		warnings: rate.NewLimiter(1, 5), places: limit.NewPool(cfg.MaxConns, cfg.MaxConns),
+		warnings: rate.NewLimiter(1, 5), slots: limit.NewPool(cfg.MaxConns, cfg.MaxConns),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	go s.follow()
 	return s
 }
 
-// Close closes the listener, and the connections that were passed on. It does not close those that Accept has returned.
+// Close closes the listener, and the forwarded connections, but not those that Accept has returned.
+// It returns the listener's error.
 func (s *Splicer) Close() error {
 	s.cancel()
 	return s.Listener.Close()
@@ -93,8 +98,8 @@ func (s *Splicer) follow() {
 	}
 	for {
 		changed := s.cfg.Changed()
-		if s.present() != nil {
-			for conn := range s.stayed.Range {
+		if s.currentPath() != nil {
+			for conn := range s.localConns.Range {
 				_ = conn.(net.Conn).Close()
 			}
 		}
@@ -102,48 +107,49 @@ func (s *Splicer) follow() {
 		case <-tick:
 		case <-changed:
 		case <-s.ctx.Done():
-			s.present()
+			s.currentPath()
 			return
 		}
 	}
 }
 
-// Accept returns the next connection that stays at this node.
+// Accept returns the next connection that this node serves itself, or the listener's error.
 func (s *Splicer) Accept() (net.Conn, error) {
 	for {
 		conn, err := s.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
-		p := s.present()
+		p := s.currentPath()
 		if p == nil {
 			if s.cfg.Browsers {
-				conn = &stayingConn{conn, s}
-				s.stayed.Store(conn, nil)
+				conn = &localConn{conn, s}
+				s.localConns.Store(conn, nil)
 			}
 			return conn, nil
 		}
-		if p.made(conn) {
+		if p.isOwnConn(conn) {
 			s.warn("the leader's client address leads back to this node; correct the advertised client addresses", "leader", p.port)
 			return conn, nil
 		}
-		s.passOn(p, conn)
+		s.forward(p, conn)
 	}
 }
 
-// stayingConn is a browser's connection that this node serves itself.
-type stayingConn struct {
+// localConn is a browser's connection that this node serves itself.
+type localConn struct {
 	net.Conn
 	s *Splicer
 }
 
-func (c *stayingConn) Close() error {
-	c.s.stayed.Delete(c)
+func (c *localConn) Close() error {
+	c.s.localConns.Delete(c)
 	return c.Conn.Close()
 }
 
-// passOn passes a connection on in the background. If there is no room, the client that has most connections loses one.
-func (s *Splicer) passOn(p *path, conn net.Conn) {
+// forward forwards a connection in the background. If no slot is free, the client with the most
+// connections loses one.
+func (s *Splicer) forward(p *path, conn net.Conn) {
 	ctx, cancel := context.WithCancel(p.ctx)
 	refuse := func() {
 		cancel()
@@ -151,14 +157,14 @@ func (s *Splicer) passOn(p *path, conn net.Conn) {
 		s.cfg.Mux.limited.Add(addrOf(conn))
 		s.warn("too many client connections", "limit", s.cfg.MaxConns)
 	}
-	place, ok := s.places.Take(networkOf(conn), 1, refuse)
+	slot, ok := s.slots.Take(networkOf(conn), 1, refuse)
 	if !ok {
 		refuse()
 		return
 	}
 	go func() {
 		defer cancel()
-		defer place.Leave()
+		defer slot.Leave()
 		if err := p.pass(ctx, conn); err != nil && ctx.Err() == nil {
 			s.warn("cannot pass a client on to the leader", "leader", p.id, "error", err)
 		}
@@ -171,8 +177,9 @@ func (s *Splicer) warn(text string, args ...any) {
 	}
 }
 
-// present returns the path to the present leader, and nil if connections stay here. It closes the path to a former leader.
-func (s *Splicer) present() *path {
+// currentPath returns the path to the current leader, and nil if connections stay here. It closes
+// the path to a former leader.
+func (s *Splicer) currentPath() *path {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	id, port := s.cfg.Leader()
@@ -205,7 +212,7 @@ func (s *Splicer) present() *path {
 	return s.path
 }
 
-// path leads to one leader. Closing it ends all connections that were passed on by it.
+// path leads to one leader. Closing it ends all connections that were forwarded over it.
 type path struct {
 	id, port string
 	method   string
@@ -214,8 +221,8 @@ type path struct {
 	shared   *grpc.ClientConn // the stream to the leader's peer port; unused if there is a port
 
 	// Only with a port:
-	dialling sync.RWMutex // held for reading by each dial
-	dialled  sync.Map     // local addresses of the connections to port
+	dialing sync.RWMutex // held for reading by each dial
+	dialed  sync.Map     // local addresses of the connections to port
 }
 
 func newPath(m *Mux, id, port string) *path {
@@ -230,14 +237,14 @@ func newPath(m *Mux, id, port string) *path {
 			return asConn(m.dialMember(ctx, id, protoClients))
 		}),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: passTimeout}),
-		grpc.WithStaticStreamWindowSize(passedWindow), grpc.WithStaticConnWindowSize(sharedWindow),
+		grpc.WithStaticStreamWindowSize(forwardedWindow), grpc.WithStaticConnWindowSize(sharedWindow),
 		grpc.WithDisableServiceConfig(), grpc.WithIdleTimeout(0),
 	)
 	if err != nil {
 		panic(err) // the options are constant
 	}
 	if port == "" {
-		p.shared.Connect() // now and for good, so that no client waits for the HSMs
+		p.shared.Connect() // eagerly, so that no client waits for the HSMs
 	}
 	return p
 }
@@ -262,7 +269,7 @@ func (p *path) pass(ctx context.Context, client net.Conn) error {
 			return err
 		}
 		slow.Stop()
-		defer p.dialled.Delete(leader.LocalAddr().String())
+		defer p.dialed.Delete(leader.LocalAddr().String())
 		context.AfterFunc(ctx, func() { _ = leader.Close() })
 		relay(reader{client}, leader, leader.(*net.TCPConn).CloseWrite)
 		return nil
@@ -279,34 +286,34 @@ func (p *path) pass(ctx context.Context, client net.Conn) error {
 	if err != nil {
 		return err
 	}
-	relay(reader{client}, &pieces{call: call}, call.CloseSend)
+	relay(reader{client}, &messageStream{call: call}, call.CloseSend)
 	return nil
 }
 
-// The leader's client port may lead back to this node, for example if its address is that of a load balancer. Then this node
-// would accept its own connections as those of clients, pass them on again, and so on without end. So it serves its own
-// connections itself.
+// The leader's client port may lead back to this node, for example if its address is that of a load
+// balancer. Then this node would accept its own connections as those of clients, forward them
+// again, and loop forever. So it serves its own connections itself.
 
 // dial connects to the leader's client port.
 func (p *path) dial(ctx context.Context) (net.Conn, error) {
-	p.dialling.RLock()
-	defer p.dialling.RUnlock()
+	p.dialing.RLock()
+	defer p.dialing.RUnlock()
 	d := net.Dialer{KeepAliveConfig: keepAlive}
 	conn, err := d.DialContext(ctx, "tcp", p.port)
 	if err == nil {
-		p.dialled.Store(conn.LocalAddr().String(), nil)
+		p.dialed.Store(conn.LocalAddr().String(), nil)
 	}
 	return conn, err
 }
 
-// made reports whether this node has made an accepted connection itself. It waits for dials that are under way, because a
-// connection can be accepted before its dial returns.
-func (p *path) made(conn net.Conn) bool {
+// isOwnConn reports whether this node has made an accepted connection itself. It waits for dials
+// that are under way, because a connection can be accepted before its dial returns.
+func (p *path) isOwnConn(conn net.Conn) bool {
 	if p.port == "" {
 		return false
 	}
-	p.dialling.Lock()
-	defer p.dialling.Unlock()
-	_, own := p.dialled.Load(conn.RemoteAddr().String())
+	p.dialing.Lock()
+	defer p.dialing.Unlock()
+	_, own := p.dialed.Load(conn.RemoteAddr().String())
 	return own
 }

@@ -191,7 +191,8 @@ func TestClientAddresses(t *testing.T) {
 	}
 }
 
-// Only members that the directory lets speak for clients may do so, and only with a correct address.
+// Only members that the directory lets speak for clients may do so, and only with a correct
+// address.
 func TestWhoMayPassClientsOn(t *testing.T) {
 	var here, there members
 	n1 := listen(t, "n1", &here, &there)
@@ -199,7 +200,7 @@ func TestWhoMayPassClientsOn(t *testing.T) {
 	serve(n1.Clients(), func(c net.Conn) { taken <- c })
 	n0 := listen(t, "n0", &there) // n1 does not know it
 	if _, err := n0.dialMember(t.Context(), "n1", protoClients); !errors.Is(err, ErrRefused) {
-		t.Errorf("a stranger: %v", err)
+		t.Errorf("a non-member: %v", err)
 	}
 	here.put(Peer{ID: "n0", Key: n0.Key(), Raft: true})
 	if _, err := n0.dialMember(t.Context(), "n1", protoClients); !errors.Is(err, ErrRefused) {
@@ -227,7 +228,7 @@ func TestWhoMayPassClientsOn(t *testing.T) {
 		t.Errorf("%s was accepted as a client", c.RemoteAddr())
 	default:
 	}
-	// Who loses the right loses the connections.
+	// A member that loses the permission also loses its forwarded connections.
 	call, err := p.shared.NewStream(t.Context(), &passDesc, passMethod, grpc.WaitForReady(true))
 	if err != nil {
 		t.Fatal(err)
@@ -262,7 +263,7 @@ func TestSpliceMovesEveryByte(t *testing.T) {
 	if err != nil || !bytes.Equal(got, append(bytes.Clone(data), sum[:]...)) {
 		t.Errorf("bytes have changed on the way (%d came), %v", len(got), err)
 	}
-	eventually(t, "the connection is given back", func() bool { return s.places.Used() == 0 })
+	eventually(t, "the connection is given back", func() bool { return s.slots.Used() == 0 })
 }
 
 // A client that hangs up is gone for the leader too.
@@ -281,7 +282,7 @@ func TestSpliceEndsWithTheClient(t *testing.T) {
 	if err := <-over; !errors.Is(err, io.EOF) {
 		t.Errorf("the leader reads %v", err)
 	}
-	eventually(t, "the connection is given back", func() bool { return s.places.Used() == 0 })
+	eventually(t, "the connection is given back", func() bool { return s.slots.Used() == 0 })
 }
 
 func TestSpliceOfADeadLeader(t *testing.T) {
@@ -297,7 +298,7 @@ func TestSpliceOfADeadLeader(t *testing.T) {
 		s := splicer(t, n0, &leadership{id: "n1", port: port}, 0)
 		serve(s, name("0"))
 		ended(t, "a client of a dead leader", tcp(t, s.Addr()))
-		eventually(t, "the connection is given back", func() bool { return s.places.Used() == 0 })
+		eventually(t, "the connection is given back", func() bool { return s.slots.Used() == 0 })
 	}
 }
 
@@ -315,13 +316,14 @@ func TestSpliceIsBounded(t *testing.T) {
 		ended(t, "a connection over the limit", tcp(t, s.Addr()))
 	}
 	_ = first.Close()
-	eventually(t, "room again", func() bool { return s.places.Used() == 1 })
+	eventually(t, "room again", func() bool { return s.slots.Used() == 1 })
 	if got := says(t, tcp(t, s.Addr())); got != "1" {
 		t.Errorf("%q answers", got)
 	}
 }
 
-// The client port of a leader may lead back here, as that of a load balancer does. This node then serves the client.
+// The client port of a leader may lead back here, as that of a load balancer does. This node then
+// serves the client.
 func TestSpliceServesItsOwnConnections(t *testing.T) {
 	var dir members
 	var leader leadership
@@ -355,7 +357,7 @@ func (c *counter) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-// While a leader does not answer, the Splicer still accepts connections.
+// While the leader is unresponsive, the Splicer still accepts connections.
 func TestSpliceDialsInTheBackground(t *testing.T) {
 	var dir members
 	n0 := listen(t, "n0", &dir)
@@ -369,7 +371,7 @@ func TestSpliceDialsInTheBackground(t *testing.T) {
 	s := splicer(t, n0, &leader, 0)
 	serve(s, name("0"))
 	stuck := tcp(t, s.Addr())
-	eventually(t, "the first is being passed on", func() bool { return s.places.Used() == 1 })
+	eventually(t, "the first is being passed on", func() bool { return s.slots.Used() == 1 })
 	leader.set("", "")
 	if got := says(t, tcp(t, s.Addr())); got != "0" {
 		t.Errorf("%q answers", got)
@@ -377,7 +379,7 @@ func TestSpliceDialsInTheBackground(t *testing.T) {
 	ended(t, "a client of a leader that has gone", stuck)
 	leader.set("n1", "")
 	stuck = tcp(t, s.Addr())
-	eventually(t, "one is being passed on", func() bool { return s.places.Used() == 1 })
+	eventually(t, "one is being passed on", func() bool { return s.slots.Used() == 1 })
 	_ = s.Close()
 	ended(t, "a client that was waiting at Close", stuck)
 	if _, err := s.Accept(); err == nil {
@@ -399,12 +401,12 @@ func TestBrowsersReachOnlyTheLeadersWebPort(t *testing.T) {
 	defer s.Close()
 	serve(s, name("0"))
 
-	stayed := tcp(t, s.Addr())
-	if got := says(t, stayed); got != "0" {
+	localConns := tcp(t, s.Addr())
+	if got := says(t, localConns); got != "0" {
 		t.Fatalf("without a leader, %s answers", got)
 	}
 	leader.set("n1", "")
-	if _, err := io.ReadAll(stayed); err != nil {
+	if _, err := io.ReadAll(localConns); err != nil {
 		t.Errorf("the browser stays at a follower: %v", err)
 	}
 	passed := tcp(t, s.Addr())

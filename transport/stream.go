@@ -10,28 +10,31 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// admitted is the byte that a Mux sends first on a stream that it has admitted. In TLS 1.3, the handshake ends for the dialler
-// before the other node has checked its certificate (RFC 8446, section 4.4.4). Without this byte, the dialler would learn of a
-// refusal only in its first call, by a stream that ends.
+// admitted is the byte that a Mux sends first on a stream that it has admitted. In TLS 1.3, the
+// handshake ends for the dialer before the other node has checked its certificate (RFC 8446,
+// section 4.4.4). Without this byte, the dialer would learn of a rejection only when its first call
+// fails.
 const admitted = 0x01
 
-// confirmed takes the place of admitted when a confirmation follows (delegation.go).
+// confirmed replaces admitted when a confirmation follows (delegation.go).
 const confirmed = 0x02
 
-// Stream is an admitted TLS connection. Either end may have dialled it.
+// Stream is an admitted TLS connection. Either end may have dialed it.
 type Stream struct {
 	*tls.Conn
 	peer     Peer
 	proto    string
 	registry *registry
 	expire   *time.Timer  // join streams only
-	place    *limit.Place // the same
+	slot     *limit.Place // join streams only
 }
 
 // Peer returns the node at the other end.
 func (s *Stream) Peer() Peer { return s.peer }
 
 // Close ends the stream with TLS's close_notify.
+//
+// It returns the error of tls.Conn.Close.
 func (s *Stream) Close() error {
 	s.leave()
 	return s.Conn.Close()
@@ -45,7 +48,7 @@ func (s *Stream) cut() {
 
 func (s *Stream) leave() {
 	s.registry.remove(s)
-	s.place.Leave()
+	s.slot.Leave()
 	if s.expire != nil {
 		s.expire.Stop()
 	}
@@ -103,8 +106,9 @@ func (r *registry) close() {
 	r.cut(func(*Stream) bool { return true })
 }
 
-// lane is the listener for the streams of one protocol, or for the clients that members pass on.
-type lane struct {
+// acceptQueue is the listener for the streams of one protocol, or for the clients that members
+// forward.
+type acceptQueue struct {
 	addr    net.Addr
 	queue   chan net.Conn
 	done    chan struct{}
@@ -112,17 +116,18 @@ type lane struct {
 	onClose func()
 }
 
-// laneBacklog is how many streams may wait for Accept.
-const laneBacklog = 64
+// acceptBacklog is how many streams may wait for Accept.
+const acceptBacklog = 64
 
-func newLane(addr net.Addr, backlog int, onClose func()) *lane {
-	return &lane{addr: addr, queue: make(chan net.Conn, backlog), done: make(chan struct{}), onClose: onClose}
+func newAcceptQueue(addr net.Addr, backlog int, onClose func()) *acceptQueue {
+	return &acceptQueue{addr: addr, queue: make(chan net.Conn, backlog), done: make(chan struct{}), onClose: onClose}
 }
 
 var errBacklog = errors.New("nobody accepts the streams of this protocol fast enough")
 
-// offer hands a connection to the lane. It never waits: a lane from which nobody accepts must not hold up handshakes.
-func (l *lane) offer(c net.Conn) error {
+// offer hands a connection to the queue. It never blocks, so a stalled queue can't delay
+// handshakes.
+func (l *acceptQueue) offer(c net.Conn) error {
 	select {
 	case <-l.done:
 		return net.ErrClosed
@@ -136,7 +141,7 @@ func (l *lane) offer(c net.Conn) error {
 	}
 }
 
-func (l *lane) Accept() (net.Conn, error) {
+func (l *acceptQueue) Accept() (net.Conn, error) {
 	select {
 	case <-l.done:
 		return nil, net.ErrClosed
@@ -151,7 +156,7 @@ func (l *lane) Accept() (net.Conn, error) {
 }
 
 // Close ends the streams of this protocol. The other protocols go on.
-func (l *lane) Close() error {
+func (l *acceptQueue) Close() error {
 	l.once.Do(func() {
 		close(l.done)
 		l.onClose()
@@ -159,4 +164,4 @@ func (l *lane) Close() error {
 	return nil
 }
 
-func (l *lane) Addr() net.Addr { return l.addr }
+func (l *acceptQueue) Addr() net.Addr { return l.addr }

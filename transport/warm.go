@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// warmth keeps one Raft stream in reserve for each other member. Followers have no streams to each other while there is a
-// leader. So without a reserve, each election would begin with handshakes, for which two HSMs have to sign. A stream that
-// breaks while it waits is replaced by the next Warm.
-type warmth struct {
+// spareStreams keeps one spare Raft stream for each other member. Followers have no streams to each
+// other while there is a leader. So without spares, each election would begin with handshakes, for
+// which two HSMs have to sign. A stream that breaks while it waits is replaced by the next Warm.
+type spareStreams struct {
 	mu     sync.Mutex
 	spares map[string]*spare
 	closed bool
@@ -17,13 +17,13 @@ type warmth struct {
 
 type spare struct {
 	s    *Stream
-	read chan error // how reading from the stream ended: it works only if that was a time-out
+	read chan error // how reading from the stream ended: it works only if that was a timeout
 }
 
-func (w *warmth) init() { w.spares = make(map[string]*spare) }
+func (w *spareStreams) init() { w.spares = make(map[string]*spare) }
 
-// Warm makes sure that there is a stream in reserve to each of these members, and to no others. It dials all at the same time,
-// and waits for them. Call it every second or so.
+// Warm makes sure that there is a spare Raft stream to each of these members, and to no others. It
+// dials all at the same time, and waits for them. Call it every second or so.
 func (m *Mux) Warm(ctx context.Context, ids []string) {
 	want := make(map[string]bool, len(ids))
 	var wg sync.WaitGroup
@@ -50,7 +50,7 @@ func (m *Mux) Warm(ctx context.Context, ids []string) {
 	wg.Wait()
 }
 
-func (w *warmth) has(id string) bool {
+func (w *spareStreams) has(id string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	sp := w.spares[id]
@@ -66,7 +66,7 @@ func (w *warmth) has(id string) bool {
 	}
 }
 
-func (w *warmth) others(want map[string]bool) []string {
+func (w *spareStreams) others(want map[string]bool) []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var ids []string
@@ -78,7 +78,7 @@ func (w *warmth) others(want map[string]bool) []string {
 	return ids
 }
 
-func (w *warmth) put(id string, s *Stream) {
+func (w *spareStreams) put(id string, s *Stream) {
 	sp := &spare{s: s, read: make(chan error, 1)}
 	w.mu.Lock()
 	old := w.spares[id]
@@ -94,8 +94,8 @@ func (w *warmth) put(id string, s *Stream) {
 	if old != nil {
 		old.s.cut()
 	}
-	// The other node sends nothing before it gets a request. So this read ends when the stream breaks, or when take sets a
-	// deadline.
+	// The other node sends nothing before it gets a request. So this read ends when the stream
+	// breaks, or when take sets a deadline.
 	go func() {
 		n, err := s.Read(make([]byte, 1))
 		if n > 0 {
@@ -105,8 +105,8 @@ func (w *warmth) put(id string, s *Stream) {
 	}()
 }
 
-// take returns the stream in reserve, or nil if there is none that works.
-func (w *warmth) take(id string) *Stream {
+// take returns the spare stream, or nil if there is none that works.
+func (w *spareStreams) take(id string) *Stream {
 	w.mu.Lock()
 	sp := w.spares[id]
 	delete(w.spares, id)
@@ -123,7 +123,7 @@ func (w *warmth) take(id string) *Stream {
 	return sp.s
 }
 
-func (w *warmth) drop(id string) {
+func (w *spareStreams) drop(id string) {
 	w.mu.Lock()
 	sp := w.spares[id]
 	delete(w.spares, id)
@@ -133,7 +133,7 @@ func (w *warmth) drop(id string) {
 	}
 }
 
-func (w *warmth) close() {
+func (w *spareStreams) close() {
 	w.mu.Lock()
 	w.closed = true
 	spares := w.spares

@@ -18,16 +18,18 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// NewRequestID makes an id for a call that changes something.
+// NewRequestID returns a new ID for a mutation: a UUIDv7 (RFC 9562, section 5.7) in its
+// 36-character text form.
 func NewRequestID() string { return uuid.Must(uuid.NewV7()).String() }
 
-// WithRequestID makes calls with ctx use this request id instead of a new one. It is for repeating a change whose outcome is
-// unknown: the cluster makes the change once.
+// WithRequestID makes calls with the returned context use id, a result of NewRequestID or an
+// UnknownOutcomeError.RequestID, instead of a new ID. Use it to retry a mutation whose outcome is
+// unknown: within 24 hours, the cluster applies it at most once. Use one ID for only one request.
 func WithRequestID(ctx context.Context, id string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, hizov1.MetaRequestID, id)
 }
 
-// invoke gets one answer, in as many attempts as that takes.
+// invoke performs one unary call, with retries.
 func (c *Client) invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
 	caller := ctx
 	_, bounded := ctx.Deadline()
@@ -37,10 +39,11 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 		defer cancel()
 	}
 	k := c.newCall(ctx, method)
-	seeks := time.Now()
+	searchStart := time.Now()
 	for {
-		if slices.Contains(lasting, method) && time.Since(seeks) > c.cfg.Timeout {
-			return k.ended(context.DeadlineExceeded) // the work itself may take hours, but not the search for a node that does it
+		if slices.Contains(longRunning, method) && time.Since(searchStart) > c.cfg.Timeout {
+			// the work itself may take hours, but not the search for a node that does it
+			return k.giveUpError(context.DeadlineExceeded)
 		}
 		if err := k.next(ctx); err != nil {
 			return err
@@ -48,14 +51,14 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 		begun := time.Now()
 		sent, err := c.attempt(ctx, k, args, reply, opts)
 		if time.Since(begun) > c.cfg.AttemptTimeout {
-			seeks = time.Now()
+			searchStart = time.Now()
 		}
 		if err == nil {
 			c.setLeader(k.current)
 			c.reserve(k.current)
 			return nil
 		}
-		if wait, ok := k.turn(fromStatus(err, k.current)); ok && !bounded && time.Since(k.started)+wait < c.cfg.LoginQueue {
+		if wait, ok := k.loginQueueWait(fromStatus(err, k.current)); ok && !bounded && time.Since(k.started)+wait < c.cfg.LoginQueue {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(caller, wait+c.cfg.Timeout)
 			defer cancel()
@@ -70,7 +73,7 @@ func (c *Client) invoke(ctx context.Context, method string, args, reply any, opt
 func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []grpc.CallOption) (sent bool, err error) {
 	var giveUp context.CancelCauseFunc
 	if !sentOnce(k.method) {
-		if !slices.Contains(lasting, k.method) {
+		if !slices.Contains(longRunning, k.method) {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, c.cfg.AttemptTimeout)
 			defer cancel()
@@ -88,7 +91,7 @@ func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []g
 	}
 	defer c.release(n)
 	if giveUp != nil {
-		defer c.lookout(ctx, n, giveUp).Stop()
+		defer c.monitorAttempt(ctx, n, giveUp).Stop()
 	}
 	if c.cfg.Sending != nil {
 		c.cfg.Sending(k.method)
@@ -105,7 +108,7 @@ func (c *Client) attempt(ctx context.Context, k *call, args, reply any, opts []g
 	return true, err
 }
 
-// notice passes on what the cluster has to tell the user.
+// notice passes the cluster's notice for the user, if any, to Config.Notice.
 func (c *Client) notice(header metadata.MD) {
 	if text := header.Get(hizov1.MetaNotice); len(text) > 0 && c.cfg.Notice != nil {
 		c.cfg.Notice(text[0])
@@ -114,27 +117,29 @@ func (c *Client) notice(header metadata.MD) {
 
 // call is the state of one call during all its attempts.
 type call struct {
-	c        *Client
-	method   string
-	id       string
-	started  time.Time
-	attempts int
-	current  string // address of the current attempt; connect may change it
-	reached  bool   // a node has answered, or may have got the request
-	unknown  bool   // an attempt may have made the change
-	last     error
-	headless *Error // the last answer "not the leader" that did not lead to one
+	c         *Client
+	method    string
+	id        string
+	started   time.Time
+	attempts  int
+	current   string // address of the current attempt; connect may change it
+	reached   bool   // a node has responded, or may have received the request
+	unknown   bool   // an attempt may have made the change
+	last      error
+	notLeader *Error // the last NOT_LEADER response, while no leader has been found
 
-	place *placing        // for calls that any node can answer; nil: only the leader can
-	hint  string          // the leader that the last answer named
-	found string          // address at which lookout found the leader
-	own   bool            // since the last pause, a node has named itself as the leader
-	heard bool            // a node has answered since the last pause
-	gone  []string        // names of nodes that could not be reached, or broke the connection; one may have been the leader
+	affinity *affinity // for calls that any node can serve; nil: only the leader can
+	hint     string    // the leader that the last response named
+	found    string    // address at which monitorAttempt found the leader
+	own      bool      // since the last pause, a node has named itself as the leader
+	heard    bool      // a node has responded since the last pause
+	// names of nodes that could not be reached, or broke the connection; one may have been the
+	// leader
+	gone  []string
 	tried map[string]bool // addresses tried since the last pause
 	round int             // number of pauses so far
 	wait  time.Duration   // pause that the server asked for
-	// refused holds the answers of nodes that would give the same answer again.
+	// refused holds the errors of nodes that would return the same error again.
 	refused map[string]*Error
 	away    map[string]*ConnectError // nodes that could not be reached at the last try
 }
@@ -149,8 +154,8 @@ func (c *Client) newCall(ctx context.Context, method string) *call {
 	if k.id == "" {
 		k.id = NewRequestID()
 	}
-	if anywhere(method) {
-		k.place = placingOf(ctx)
+	if allowsFollower(method) {
+		k.affinity = affinityOf(ctx)
 	}
 	return k
 }
@@ -184,15 +189,15 @@ func (k *call) outgoing(ctx context.Context) (context.Context, error) {
 // next chooses the address for the next attempt (current), after a pause when all have been tried.
 func (k *call) next(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
-		return k.ended(err)
+		return k.giveUpError(err)
 	}
 	if k.c.refresh(false) {
 		k.c.awaitNames(ctx)
 	}
 	addr := k.choose()
 	if addr == "" {
-		if err := k.pause(ctx); err != nil {
-			return k.ended(err)
+		if err := k.backOff(ctx); err != nil {
+			return k.giveUpError(err)
 		}
 		if len(k.gone) > 0 {
 			k.c.refresh(true)
@@ -200,13 +205,13 @@ func (k *call) next(ctx context.Context) error {
 				k.c.await(ctx, func() bool { return false }) // all known addresses may be out of date
 			}
 		}
-		if h := k.headless; h != nil && h.Metadata[hizov1.InfoLeaderAddr] != "" && k.onlyReaches(h.Node) {
-			k.c.renew(h.Node)
+		if h := k.notLeader; h != nil && h.Metadata[hizov1.InfoLeaderAddr] != "" && k.onlyReaches(h.Node) {
+			k.c.replaceConn(h.Node)
 		}
 		clear(k.tried)
 		k.own, k.heard = false, false
 		if addr = k.choose(); addr == "" {
-			return k.ended(errClosed) // can't happen: a client always has addresses
+			return k.giveUpError(errClosed) // can't happen: a client always has addresses
 		}
 	}
 	k.hint, k.found = "", ""
@@ -216,14 +221,16 @@ func (k *call) next(ctx context.Context) error {
 	return nil
 }
 
-// onlyReaches reports whether addr is the only address that can be reached, as with a load balancer or a firewall. A new
-// connection to it may then reach the leader: a load balancer may choose another node, or the node forwards to the leader.
+// onlyReaches reports whether addr is the only address that can be reached, as with a load balancer
+// or a firewall. A new connection to it may then reach the leader: a load balancer may choose
+// another node, or the node forwards to the leader.
 func (k *call) onlyReaches(addr string) bool {
 	return !k.c.pinned && !slices.ContainsFunc(k.candidates(), func(a string) bool { return a != addr && !k.c.suspended(a) })
 }
 
-// choose returns an address that was not tried since the last pause, or "". It prefers the leader that was just found or
-// named, then the last known leader, then other nodes, and those that failed recently last.
+// choose returns an address that was not tried since the last pause, or "". It prefers the leader
+// that was just found or named, then the last known leader, then other nodes, and those that failed
+// recently last.
 func (k *call) choose() string {
 	if k.found != "" {
 		return k.found
@@ -244,14 +251,14 @@ func (k *call) choose() string {
 }
 
 func (k *call) candidates() []string {
-	if k.place != nil {
-		return k.c.ranked(k.place.seed)
+	if k.affinity != nil {
+		return k.c.ranked(k.affinity.seed)
 	}
 	return k.c.candidates()
 }
 
-// pause waits a random time, whose upper limit doubles each time.
-func (k *call) pause(ctx context.Context) error {
+// backOff waits a random time, whose upper limit doubles each time.
+func (k *call) backOff(ctx context.Context) error {
 	most := k.c.cfg.BackoffMax
 	if shift := min(k.round, 20); k.c.cfg.BackoffBase<<shift < most {
 		most = k.c.cfg.BackoffBase << shift
@@ -269,7 +276,8 @@ func (k *call) pause(ctx context.Context) error {
 	}
 }
 
-// failed handles the error of an attempt. It returns the error of the call, or nil if there should be another attempt.
+// failed handles the error of an attempt. It returns the error of the call, or nil if there should
+// be another attempt.
 func (k *call) failed(ctx context.Context, sent bool, err error) error {
 	addr := k.current
 	if !sent {
@@ -278,43 +286,44 @@ func (k *call) failed(ctx context.Context, sent bool, err error) error {
 	k.reached = true
 	e := fromStatus(err, addr)
 	k.last = e
-	v := judge(e)
+	v := classifyError(e)
 	delete(k.refused, addr)
 	delete(k.away, addr)
-	if v == ambiguous && errors.Is(ctx.Err(), context.Canceled) { // the caller cancelled the call: that is no failure of the node
+	// the caller canceled the call: that is no failure of the node
+	if v == ambiguous && errors.Is(ctx.Err(), context.Canceled) {
 		k.unknown = true
-		return k.ended(ctx.Err())
+		return k.giveUpError(ctx.Err())
 	}
 	if v == ambiguous && e.Reason == "" || e.Reason == hizov1.ReasonShutdown {
 		k.c.suspend(addr)
-		k.lost(k.c.nameOf(addr))
+		k.markGone(k.c.nameOf(addr))
 	} else {
-		k.back(addr)
+		k.markResponsive(addr)
 	}
 	if v == ambiguous && sentOnce(k.method) {
 		k.unknown = true
-		return k.ended(e)
+		return k.giveUpError(e)
 	}
 	switch v {
 	case final:
-		if k.unknown && isMutation(k.method) && undecided(e.Reason) {
-			return k.ended(e)
+		if k.unknown && isMutation(k.method) && precedesDeduplication(e.Reason) {
+			return k.giveUpError(e)
 		}
-		if k.place == nil {
+		if k.affinity == nil {
 			k.c.setLeader(addr)
 		}
 		return e
 	case elsewhere:
-		k.headless = e
+		k.notLeader = e
 		k.c.forgetLeader(addr)
-		k.follow(e.Metadata[hizov1.InfoLeaderAddr])
+		k.followLeaderHint(e.Metadata[hizov1.InfoLeaderAddr])
 	case again:
 		wait := e.retryAfter()
-		_, queued := k.turn(e)
+		_, queued := k.loginQueueWait(e)
 		if deadline, ok := ctx.Deadline(); wait > k.c.cfg.BackoffMax && !queued || ok && time.Until(deadline) <= wait {
-			return k.decided(e) // report the long wait instead of waiting silently
+			return k.finalError(e) // report the long wait instead of blocking
 		}
-		k.wait, k.headless = max(k.wait, wait), nil
+		k.wait, k.notLeader = max(k.wait, wait), nil
 		// Do not try other nodes before the pause: they would name this one again.
 		for _, a := range k.candidates() {
 			k.tried[a] = true
@@ -323,7 +332,7 @@ func (k *call) failed(ctx context.Context, sent bool, err error) error {
 		k.c.forgetLeader(addr)
 		k.refused[addr] = e
 		if k.allRefused() && !k.mayUnseal(e) {
-			return k.decided(e)
+			return k.finalError(e)
 		}
 	case ambiguous:
 		k.unknown = true
@@ -333,8 +342,9 @@ func (k *call) failed(ctx context.Context, sent bool, err error) error {
 	return nil
 }
 
-// turn reports whether an answer tells the login of a machine to wait for its turn, and for how long.
-func (k *call) turn(e *Error) (time.Duration, bool) {
+// loginQueueWait returns the delay that e requests, and whether e rate-limits a login without a
+// password. Such logins wait; see Config.LoginQueue.
+func (k *call) loginQueueWait(e *Error) (time.Duration, bool) {
 	return e.retryAfter(), e.Reason == hizov1.ReasonRateLimited && isLogin(k.method) && k.method != hizov1.AuthService_Login_FullMethodName
 }
 
@@ -346,7 +356,7 @@ func (k *call) notSent(ctx context.Context, addr string, err error) error {
 	if !ok {
 		k.last = err
 		if k.unknown && isMutation(k.method) {
-			return k.ended(err)
+			return k.giveUpError(err)
 		}
 		return err // a local reason, such as a missing token: other nodes would not help
 	}
@@ -359,17 +369,17 @@ func (k *call) notSent(ctx context.Context, addr string, err error) error {
 	switch {
 	case !errors.Is(ce, errSlow):
 		k.away[addr] = ce
-		k.lost(k.c.nameOf(addr))
+		k.markGone(k.c.nameOf(addr))
 	case ctx.Err() == nil:
 		delete(k.away, addr)
 	}
-	if ce.impostor() {
+	if ce.failedVerification() {
 		k.refused[addr] = &Error{
 			Reason: ReasonUnreachable, Code: codes.Unavailable, Node: addr, cause: ce,
 			Message: fmt.Sprintf("%v: check that --cacert is the CA of this cluster and that the address is right", ce),
 		}
 		if k.allRefused() {
-			return k.decided(k.refused[addr])
+			return k.finalError(k.refused[addr])
 		}
 	}
 	if !k.reached && time.Since(k.started) > k.c.cfg.Patience {
@@ -379,48 +389,49 @@ func (k *call) notSent(ctx context.Context, addr string, err error) error {
 	return nil
 }
 
-// mayUnseal reports whether the nodes may still unseal each other. After a cold start, all nodes are sealed for a moment.
+// mayUnseal reports whether the nodes may still unseal each other. After a cold start, all nodes
+// are sealed for a moment.
 func (k *call) mayUnseal(e *Error) bool {
 	return e.Reason == hizov1.ReasonSealed && e.Metadata[hizov1.InfoSealedBy] != hizov1.SealedByCommand &&
 		time.Since(k.started) < k.c.cfg.Patience
 }
 
-// follow makes the leader that an answer named the next node to try.
-func (k *call) follow(text string) {
+// followLeaderHint makes the leader that a response named the next node to try.
+func (k *call) followLeaderHint(text string) {
 	if parseName(text) == nil || !k.c.learn(text) {
 		return
 	}
 	k.hint = text
-	if slices.Contains(k.c.addresses(text), k.current) && !k.own { // it has become the leader since it answered
+	if slices.Contains(k.c.addresses(text), k.current) && !k.own { // it has become the leader since it responded
 		k.own, k.found = true, k.current
 		return
 	}
 	if !slices.ContainsFunc(k.c.addresses(text), func(a string) bool { return k.away[a] == nil }) {
-		k.lost(text)
+		k.markGone(text)
 	}
 }
 
 // maxGone bounds the number of nodes that a request names as gone.
 const maxGone = 8
 
-// lost notes that a node has refused or broken a connection. If it was the leader, this call knows that earlier than the other nodes, and tells
-// them.
-func (k *call) lost(name string) {
+// markGone records that a node refused or broke a connection. If it was the leader, this call knows
+// that before the other nodes do, and tells them.
+func (k *call) markGone(name string) {
 	if !slices.Contains(k.gone, name) && len(k.gone) < maxGone {
 		k.gone = append(k.gone, name)
 	}
 }
 
-// back notes that a node has answered, so it is not gone.
-func (k *call) back(addr string) {
+// markResponsive records that a node has responded, and removes it from k.gone.
+func (k *call) markResponsive(addr string) {
 	k.heard = true
-	k.c.answered(addr)
+	k.c.markHealthy(addr)
 	k.gone = slices.DeleteFunc(k.gone, func(name string) bool {
 		return name == addr || slices.Contains(k.c.addresses(name), addr)
 	})
 }
 
-// allRefused reports whether each node either can't be reached or would give the same refusal again.
+// allRefused reports whether each node is either unreachable or would return the same error again.
 func (k *call) allRefused() bool {
 	for _, a := range k.candidates() {
 		if k.refused[a] == nil && k.away[a] == nil {

@@ -11,9 +11,10 @@ import (
 // stagger is how long to wait for a connection before another address is tried at the same time.
 const stagger = 200 * time.Millisecond
 
-// connect returns a connection to the chosen address, or to another one that is ready first (RFC 8305, section 5). A machine
-// without power does not refuse connections, it does not answer at all. A node that is far away takes long, too, so connections
-// that are late go on in the background, and the call comes back to them if their node is the leader.
+// connect returns a connection to the chosen address, or to another one that is ready first
+// (RFC 8305, section 5). A powered-off machine drops connection attempts silently. But a distant
+// node is slow too, so late connections continue in the background, and the call returns to one if
+// its node is the leader.
 //
 // k.current becomes the address of the connection or of the error.
 func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
@@ -66,7 +67,7 @@ func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
 			return nil, first.connectError(errSlow)
 		case <-next.C:
 			addr := k.choose()
-			if addr == "" && k.heard { // the nodes that have answered may know another leader by now
+			if addr == "" && k.heard { // the nodes that have responded may know another leader by now
 				return nil, &ConnectError{Addr: k.current, Err: errSlow}
 			}
 			if addr == "" {
@@ -83,7 +84,7 @@ func (k *call) connect(ctx context.Context, stream bool) (*conn, error) {
 	}
 }
 
-// movedBy notes the new leader if lookout ended the attempt because it had found one.
+// movedBy notes the new leader if monitorAttempt canceled the attempt because it had found one.
 func (k *call) movedBy(ctx context.Context) {
 	if moved, ok := errors.AsType[*movedError](context.Cause(ctx)); ok {
 		k.found = moved.to

@@ -10,10 +10,11 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// decided returns the error that nothing was changed, unless an earlier attempt may have made the change.
-func (k *call) decided(e *Error) error {
+// finalError returns e, which promises that nothing changed, unless an earlier attempt may have
+// applied the mutation.
+func (k *call) finalError(e *Error) error {
 	if k.unknown && isMutation(k.method) {
-		return k.ended(e)
+		return k.giveUpError(e)
 	}
 	return e
 }
@@ -25,8 +26,9 @@ func (k *call) unreachable(cause error) error {
 	}
 }
 
-// ended returns the error of a call that ends without a final answer of the cluster.
-func (k *call) ended(cause error) error {
+// giveUpError returns the error of a call that stops without a definitive response from the
+// cluster.
+func (k *call) giveUpError(cause error) error {
 	if k.last == nil {
 		k.last = cause
 	}
@@ -39,11 +41,11 @@ func (k *call) ended(cause error) error {
 	e, ok := errors.AsType[*Error](k.last)
 	_, away := errors.AsType[*ConnectError](k.last)
 	cut := ok && e.Reason == "" && e.Code == codes.DeadlineExceeded // the call ended during an attempt
-	barrier := k.barrier()
-	if k.headless != nil && (away || barrier != nil || cut && k.headless.Metadata[hizov1.InfoLeaderAddr] == "") {
-		e, ok = k.headless, true // more helpful than an error about the node that was tried last
+	barrier := k.leaderUnreachableError()
+	if k.notLeader != nil && (away || barrier != nil || cut && k.notLeader.Metadata[hizov1.InfoLeaderAddr] == "") {
+		e, ok = k.notLeader, true // more helpful than an error about the node that was tried last
 	}
-	if ok && judge(e) != ambiguous {
+	if ok && classifyError(e) != ambiguous {
 		if e.Reason == hizov1.ReasonNotLeader {
 			e.Message = fmt.Sprintf("the cluster has no leader that can be reached (%d attempts, the last at %s): check that a majority of the nodes is running and that they can reach each other", k.attempts, e.Node)
 			if barrier != nil {
@@ -68,18 +70,19 @@ func (k *call) ended(cause error) error {
 	}
 }
 
-// barrier returns the reason why the leader that the nodes name can't be reached, or nil if there is none.
-func (k *call) barrier() *Error {
-	if k.headless == nil {
+// leaderUnreachableError returns the reason why the leader that the nodes name can't be reached, or
+// nil if there is none.
+func (k *call) leaderUnreachableError() *Error {
+	if k.notLeader == nil {
 		return nil
 	}
-	leader := k.headless.Metadata[hizov1.InfoLeaderAddr]
+	leader := k.notLeader.Metadata[hizov1.InfoLeaderAddr]
 	for _, addr := range k.c.addresses(leader) {
 		if refusal := k.refused[addr]; refusal != nil {
 			return refusal
 		}
 		if why := k.away[addr]; why != nil {
-			e := *k.headless
+			e := *k.notLeader
 			e.Message = fmt.Sprintf("%s says that %s is the leader, which can't be reached (%v): if that node is down, a majority of the nodes must be running to elect another; if it is running, correct its address for clients (clients.advertise)", e.Node, leader, why)
 			return &e
 		}

@@ -18,7 +18,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Many calls of one client hang at one node: what one of them learns of the next leader is good for all.
+// Concurrent calls that hang at the same node share one search for the new leader.
 func TestManyCallsLeaveAHangingLeaderTogether(t *testing.T) {
 	ca := newAuthority(t)
 	const calls = 32
@@ -47,7 +47,8 @@ func TestManyCallsLeaveAHangingLeaderTogether(t *testing.T) {
 	}
 }
 
-// What gRPC refuses to send is the caller's mistake: no node is asked again for it, and none is to blame.
+// A request that gRPC can't encode is the caller's error. It is not retried, and no node is
+// suspended.
 func TestWhatCannotBeSentIsToldAtOnce(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, ok)
@@ -65,7 +66,7 @@ func TestWhatCannotBeSentIsToldAtOnce(t *testing.T) {
 	}
 }
 
-// Tokens are read from files and pasted, with what stands around them.
+// White space around a token, as from a file or the clipboard, is ignored.
 func TestTokensAreTrimmed(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, ok)
@@ -101,7 +102,7 @@ func TestNameServerIsNotWaitedForWhileNodesAnswer(t *testing.T) {
 	answered := make(chan struct{})
 	c := newClient(t, ca, func(cfg *client.Config) {
 		cfg.Addrs, cfg.Dial, cfg.Timeout = []string{"n1.hizo.example:1", "n2.hizo.example:1"}, w.dial, 10*time.Second
-		cfg.BackoffBase = time.Second // so that a look-up is due again
+		cfg.BackoffBase = time.Second // so that a lookup is due again
 		cfg.BackoffMax = time.Second
 		cfg.Resolve = func(ctx context.Context, host string) ([]string, error) {
 			if down.Load() {
@@ -122,7 +123,7 @@ func TestNameServerIsNotWaitedForWhileNodesAnswer(t *testing.T) {
 	}
 }
 
-// A connection takes longer than an attempt may, with an HSM that is slow to sign: it is made beside the attempts.
+// With a slow HSM, a handshake can outlast AttemptTimeout. It continues across attempts.
 func TestConnectionsMayTakeLongerThanAttempts(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, ok)
@@ -143,7 +144,8 @@ func TestConnectionsMayTakeLongerThanAttempts(t *testing.T) {
 	}
 }
 
-// A stream that was quiet for longer than a call may take fails over like one that has just been opened.
+// A stream that was idle for longer than Config.Timeout fails over like one that has just been
+// opened.
 func TestQuietStreamFailsOver(t *testing.T) {
 	ca := newAuthority(t)
 	dying, heir := newNode(t, ca, ok), newNode(t, ca, ok)
@@ -166,7 +168,7 @@ func TestQuietStreamFailsOver(t *testing.T) {
 	}
 }
 
-// Once a stream has answered, nobody asks the other nodes about its node any more.
+// After a stream's first response, the client stops probing the other nodes.
 func TestStreamThatAnsweredIsLeftAlone(t *testing.T) {
 	ca := newAuthority(t)
 	var asked atomic.Int64
@@ -214,7 +216,7 @@ func TestStreamThatAnsweredIsLeftAlone(t *testing.T) {
 	}
 }
 
-// A node that shuts down answers what it has begun, also while other calls find its door closed.
+// A node that shuts down completes its running calls, even while it rejects new connections.
 func TestCallsUnderWayAreAnsweredByANodeThatEnds(t *testing.T) {
 	ca := newAuthority(t)
 	begun, finish := make(chan struct{}), make(chan struct{})
@@ -253,7 +255,7 @@ func TestCallsUnderWayAreAnsweredByANodeThatEnds(t *testing.T) {
 	}
 }
 
-// Whoever is called at night learns from the error what is wrong with the leader.
+// The error says why the leader is unreachable.
 func TestWhyTheLeaderIsOutOfReach(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	follower := newNode(t, ca, func(context.Context, int) error { return notLeader("10.0.0.9:1") })
@@ -279,7 +281,7 @@ func TestWhyTheLeaderIsOutOfReach(t *testing.T) {
 	}
 }
 
-// Whoever cancels a call had no use for its answer any more: the leader is as good as before.
+// Canceling a call does not suspend the leader.
 func TestCancellingIsNotTheLeadersFault(t *testing.T) {
 	ca := newAuthority(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -308,7 +310,7 @@ func TestCancellingIsNotTheLeadersFault(t *testing.T) {
 	}
 }
 
-// Watches last, and a connection has room for so many calls: all others go on beside them.
+// Long-lived watches do not use up a connection's stream limit and block other calls.
 func TestManyWatchesLeaveRoom(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, ok)
@@ -330,7 +332,7 @@ func TestManyWatchesLeaveRoom(t *testing.T) {
 	}
 }
 
-// Close ends what is under way, and leaves neither connections nor goroutines.
+// Close cancels running calls, and leaves neither connections nor goroutines.
 func TestCloseEndsEverything(t *testing.T) {
 	ca := newAuthority(t)
 	begun := make(chan struct{}, 2)

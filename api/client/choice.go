@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// health says until when an address is suspended because it failed. Suspended addresses are still used, but last.
+// health says until when an address is suspended because it failed. Suspended addresses are still
+// used, but last.
 type health struct {
 	fails int
 	until time.Time
@@ -25,7 +26,7 @@ const (
 	suspendMost  = 10 * time.Second
 )
 
-// suspend notes that a node could not be reached, did not answer, or is stopping.
+// suspend notes that a node could not be reached, did not respond, or is stopping.
 func (c *Client) suspend(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -52,15 +53,15 @@ func (c *Client) suspended(addr string) bool {
 	return h != nil && time.Now().Before(h.until)
 }
 
-// answered notes that a node gave an answer.
-func (c *Client) answered(addr string) {
+// markHealthy lifts the suspension of a node that has responded.
+func (c *Client) markHealthy(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.health, addr)
 }
 
-// candidates returns all known addresses: the leader first, then the others in the order of the names, and suspended ones
-// last.
+// candidates returns all known addresses: the leader first, then the others in the order of the
+// names, and suspended ones last.
 func (c *Client) candidates() []string {
 	return c.order(func(a, b string) int {
 		switch c.leader {
@@ -73,8 +74,9 @@ func (c *Client) candidates() []string {
 	})
 }
 
-// ranked returns all known addresses in an order that depends on seed only (rendezvous hashing). With random seeds, calls
-// spread evenly over the nodes. When a node is added or removed, only the calls that must move get another first node.
+// ranked returns all known addresses in an order that depends on seed only (rendezvous hashing).
+// With random seeds, calls spread evenly over the nodes. When a node is added or removed, only the
+// calls that must move get another first node.
 func (c *Client) ranked(seed uint64) []string {
 	return c.order(func(a, b string) int { return cmp.Compare(weight(seed, b), weight(seed, a)) })
 }
@@ -139,14 +141,15 @@ type movedError struct{ to string }
 
 func (e *movedError) Error() string { return e.to + " is the leader now" }
 
-// lookout looks for another leader while an attempt takes long, and gives the attempt up when it finds one. A hanging node
-// keeps its connections open, while the others may have elected a new leader. It ends with ctx.
-func (c *Client) lookout(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) *time.Timer {
+// monitorAttempt searches for another leader while an attempt is slow, and cancels the attempt if
+// it finds one. A hanging node keeps its connections open, while the others may have elected a new
+// leader. It ends with ctx.
+func (c *Client) monitorAttempt(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) *time.Timer {
 	return time.AfterFunc(c.cfg.SuspectAfter, func() {
 		pause := time.NewTicker(c.cfg.SuspectAfter)
 		defer pause.Stop()
 		for ctx.Err() == nil {
-			if other := c.leaderBeside(ctx, n); other != "" {
+			if other := c.findOtherLeader(ctx, n); other != "" {
 				giveUp(&movedError{to: other})
 				return
 			}
@@ -158,26 +161,26 @@ func (c *Client) lookout(ctx context.Context, n *conn, giveUp context.CancelCaus
 	})
 }
 
-// look is one search for the leader. All calls that wait for the same node share it.
-type look struct {
+// leaderSearch is one search for the leader. All calls that wait for the same node share it.
+type leaderSearch struct {
 	done   chan struct{}
 	leader string // "": none of them is the leader
 }
 
-// leaderBeside returns the address of the leader if it is another node than n, or "".
-func (c *Client) leaderBeside(ctx context.Context, n *conn) string {
+// findOtherLeader returns the address of the leader if it is another node than n, or "".
+func (c *Client) findOtherLeader(ctx context.Context, n *conn) string {
 	if c.pinned {
 		return ""
 	}
 	c.mu.Lock()
-	l := c.looks[n.addr]
+	l := c.leaderSearches[n.addr]
 	if l == nil {
-		l = &look{done: make(chan struct{})}
-		c.looks[n.addr] = l
+		l = &leaderSearch{done: make(chan struct{})}
+		c.leaderSearches[n.addr] = l
 		go func() {
-			l.leader = c.askWhoLeads(n)
+			l.leader = c.probeForLeader(n)
 			c.mu.Lock()
-			delete(c.looks, n.addr)
+			delete(c.leaderSearches, n.addr)
 			c.mu.Unlock()
 			close(l.done)
 		}()
@@ -191,9 +194,10 @@ func (c *Client) leaderBeside(ctx context.Context, n *conn) string {
 	}
 }
 
-// askWhoLeads asks all nodes except n whether they are the leader. Followers may pass connections on to the leader, so the answer
-// may come from n by another address. Such an answer does not count.
-func (c *Client) askWhoLeads(n *conn) string {
+// probeForLeader asks all nodes except n whether they are the leader. Followers may forward
+// connections to the leader, so a response may come from n through another address. Such a response
+// is ignored.
+func (c *Client) probeForLeader(n *conn) string {
 	ctx, cancel := context.WithTimeout(context.Background(), c.cfg.SuspectAfter)
 	defer cancel()
 	asked := 0

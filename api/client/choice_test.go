@@ -15,7 +15,7 @@ func clientOf(t *testing.T, addrs ...string) *Client {
 	return c
 }
 
-// Watches spread over the nodes, and one node more takes from each no more than its share.
+// Watches spread over the nodes, and adding a node moves only its fair share of them.
 func TestWatchesSpread(t *testing.T) {
 	addr := func(i int) string { return fmt.Sprintf("10.0.0.%d:7902", i) }
 	three, four := clientOf(t, addr(1), addr(2), addr(3)), clientOf(t, addr(1), addr(2), addr(3), addr(4))
@@ -55,7 +55,7 @@ func TestSuspendedNodesComeLast(t *testing.T) {
 	is("a leader that failed", "10.0.0.1:1", "10.0.0.3:1", "10.0.0.2:1")
 	c.suspend("10.0.0.1:1")
 	is("two that failed", "10.0.0.3:1", "10.0.0.1:1", "10.0.0.2:1")
-	c.answered("10.0.0.1:1")
+	c.markHealthy("10.0.0.1:1")
 	is("one that answers again", "10.0.0.1:1", "10.0.0.3:1", "10.0.0.2:1")
 	c.health["10.0.0.2:1"].until = time.Now()
 	is("in the end it is tried again", "10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1")
@@ -67,7 +67,7 @@ func TestSuspendedNodesComeLast(t *testing.T) {
 	}
 }
 
-// A client of one node learns no other, and hints fill no memory.
+// A client pinned to one node learns no other, and the number of learned addresses is bounded.
 func TestHintsAreBounded(t *testing.T) {
 	c := clientOf(t, "10.0.0.1:1")
 	for i := range 100 {

@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Defaults of Config.
+// Defaults for the Config fields of the same names.
 const (
 	DefaultTimeout        = 30 * time.Second
 	DefaultAttemptTimeout = 5 * time.Second
@@ -25,74 +25,87 @@ const (
 	DefaultReturnEvery    = 10 * time.Second
 )
 
-// Config of a Client. Addrs is required, and either CA or PinnedKey.
+// Config configures a Client. Addrs is required, and so is either CA or PinnedKey. A duration of
+// zero or less selects its default.
 type Config struct {
-	// Addrs are client addresses (HOST:PORT) of one or more nodes. A DNS name may resolve to several nodes, so one name for
-	// the whole cluster is enough.
+	// Addrs are client addresses (HOST:PORT) of one or more nodes. A DNS name may resolve to
+	// several nodes, so one name for the whole cluster is enough.
 	Addrs []string
-	// CA is the cluster's CA in PEM.
+	// CA holds the cluster's CA certificates in PEM (RFC 7468).
 	CA []byte
-	// PinnedKey is the SHA-256 of the server's public key in PKIX form. It replaces the CA while a cluster is initialised.
+	// PinnedKey is the SHA-256 of the server's DER SubjectPublicKeyInfo (RFC 5280,
+	// section 4.1.2.7). It is for initializing a cluster that has no CA yet, and overrides CA.
 	PinnedKey *[32]byte
-	// Clock says at which time the certificates of nodes must be valid. Default: time.Now.
+	// Clock returns the time at which the nodes' certificates must be valid. Default: time.Now.
 	Clock func() time.Time
 	// Token returns the token for each attempt. It may be nil if no call needs a token.
 	Token TokenSource
-	// Pipeline (VAULT/NAME) is the pipeline that the caller runs. A person needs it for injections, leases and consumers.
+	// Pipeline (VAULT/NAME) is the pipeline that the caller runs. A user needs it for injections,
+	// leases and consumers.
 	Pipeline string
 	// Certificate returns the client certificate for LoginCertificate and LoginSPIFFE.
 	Certificate Certificate
 	// Timeout bounds a call whose context has no deadline.
 	Timeout time.Duration
-	// AttemptTimeout bounds one attempt, so that a hanging node does not use up the time of the call. It does not apply to
-	// calls that work for a long time, such as making a backup.
+	// AttemptTimeout bounds one attempt, so that a hanging node does not use up the time of the
+	// call. It does not apply to calls that work for a long time, such as creating a backup.
 	AttemptTimeout time.Duration
-	// SuspectAfter is how long an attempt may take before the client asks the other nodes whether one of them is the leader.
+	// SuspectAfter is how long an attempt may take before the client asks the other nodes whether
+	// one of them is the leader.
 	SuspectAfter time.Duration
-	// Patience is how long to keep trying while no node can be reached, or while all are sealed and may unseal each other.
+	// Patience is how long to keep trying while no node can be reached, or while all are sealed and
+	// may unseal each other.
 	Patience time.Duration
 	// BackoffBase and BackoffMax bound the pauses between rounds over all addresses.
 	BackoffBase, BackoffMax time.Duration
-	// LoginQueue is how long a login without a password goes on beyond Timeout while the cluster tells it to wait for its turn.
-	// It does not extend the deadline of a context.
+	// LoginQueue is the total time for which a rate-limited login without a password may keep
+	// retrying, even beyond Timeout. It does not extend the deadline of a context. Default: no
+	// extension.
 	LoginQueue time.Duration
-	// Notice gets texts that the cluster has for the owner of the token. The same text comes with every answer.
+	// Notice receives the cluster's notices for the owner of the token. The same text comes with
+	// every response.
 	Notice func(text string)
-	// Sending is called with the full name of the method just before a request goes to a node. Streams, which only read, are left out.
+	// Sending is called with the full name of the method just before a request goes to a node.
+	// Streams, which only read, are left out.
 	Sending func(method string)
-	// Logger gets one line for each attempt that is repeated. Default: nothing is logged.
+	// Logger gets one line for each attempt that is retried. Default: nothing is logged.
 	Logger *slog.Logger
 	// UserAgent is the name of the program, for the server.
 	UserAgent string
-	// Dial replaces the TCP dialler. It gets DNS names unresolved, unless Resolve is set, too.
+	// Dial replaces the TCP dialer. It gets DNS names unresolved, unless Resolve is set, too.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// Resolve replaces the system's resolver. It returns IP addresses.
 	Resolve func(ctx context.Context, host string) ([]string, error)
-	// ResolveEvery is how long an answer of the resolver is used while nothing fails.
+	// ResolveEvery is how long a DNS result is cached while nothing fails.
 	ResolveEvery time.Duration
-	// ReturnEvery is how often a watch that had to leave its preferred node checks whether it can go back.
+	// ReturnEvery is how often a watch that had to leave its preferred node checks whether it can
+	// go back.
 	ReturnEvery time.Duration
 }
 
-// Client is safe for concurrent use.
+// Client is a connection to a cluster that finds the leader and retries failed calls. It is safe
+// for concurrent use. The methods of its service stubs return the errors of Invoke and NewStream.
 type Client struct {
 	pinned bool // uses one node only, see Node
 	cfg    Config
 	tls    *tls.Config
 
-	mu       sync.Mutex
-	names    []*name            // configured ones, then those learned from answers
-	lookedUp chan struct{}      // closed and replaced when a look-up of a name ends
-	conns    map[string]*conn   // by address; further ones to the same address by ADDRESS#NUMBER
-	dropped  map[*conn]struct{} // removed from conns, but still in use
-	health   map[string]*health // of addresses that failed recently
-	leader   string             // address at which the last call succeeded
-	looks    map[string]*look   // running searches for another leader than this address
-	reserved time.Time          // when reserve was last run
-	closed   bool
+	mu             sync.Mutex
+	names          []*name                  // configured ones, then those learned from responses
+	lookedUp       chan struct{}            // closed and replaced when a lookup of a name ends
+	conns          map[string]*conn         // by address; further ones to the same address by ADDRESS#NUMBER
+	dropped        map[*conn]struct{}       // removed from conns, but still in use
+	health         map[string]*health       // of addresses that failed recently
+	leader         string                   // address at which the last call succeeded
+	leaderSearches map[string]*leaderSearch // running searches for another leader than this address
+	reserved       time.Time                // when reserve was last run
+	closed         bool
 }
 
-// New makes a client. It connects at the first call.
+// New returns a client, which connects on its first call. The caller closes it.
+//
+// It returns an *AddressError for an address that is not HOST:PORT, and an error if cfg has no
+// address, or has neither a PinnedKey nor a CA with a valid PEM certificate.
 func New(cfg Config) (*Client, error) {
 	if len(cfg.Addrs) == 0 {
 		return nil, errors.New("no address of a node is known: give at least one as HOST:PORT")
@@ -122,7 +135,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	c := &Client{
 		cfg: cfg, tls: conf, lookedUp: make(chan struct{}), conns: map[string]*conn{}, dropped: map[*conn]struct{}{},
-		health: map[string]*health{}, looks: map[string]*look{}, reserved: time.Now(),
+		health: map[string]*health{}, leaderSearches: map[string]*leaderSearch{}, reserved: time.Now(),
 	}
 	for _, a := range cfg.Addrs {
 		if c.named(a) == nil {
@@ -139,7 +152,8 @@ func orDefault(d, otherwise time.Duration) time.Duration {
 	return d
 }
 
-// Close closes all connections. Running calls end.
+// Close closes all connections, so that running and later calls fail. It returns the joined errors
+// of closing them, and nil on later calls.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -156,11 +170,12 @@ func (c *Client) Close() error {
 	return errors.Join(errs...)
 }
 
-// Addrs returns the configured addresses.
+// Addrs returns a copy of Config.Addrs.
 func (c *Client) Addrs() []string { return slices.Clone(c.cfg.Addrs) }
 
-// Node returns a client that uses one node only and does not look for the leader. Calls such as Unseal and Status are about a
-// node, not about the cluster. The caller closes the returned client.
+// Node returns a client with the same configuration that uses only addr (HOST:PORT) and does not
+// look for the leader. It is for calls about one node, such as Unseal and Status. The caller closes
+// it. It returns an *AddressError if addr is malformed.
 func (c *Client) Node(addr string) (*Client, error) {
 	cfg := c.cfg
 	cfg.Addrs = []string{addr}
@@ -175,7 +190,7 @@ func (c *Client) Node(addr string) (*Client, error) {
 // Auth returns the stub of the service for logins.
 func (c *Client) Auth() hizov1.AuthServiceClient { return hizov1.NewAuthServiceClient(c) }
 
-// Overview returns the service that says what waits for a person, and finds names.
+// Overview returns the stub of the service that lists what needs attention, and searches for names.
 func (c *Client) Overview() hizov1.OverviewServiceClient { return hizov1.NewOverviewServiceClient(c) }
 
 // Vaults returns the stub of the service for vaults.
@@ -196,13 +211,13 @@ func (c *Client) Policies() hizov1.PolicyServiceClient { return hizov1.NewPolicy
 // Passkeys returns the stub of the service for one-time links and passkeys.
 func (c *Client) Passkeys() hizov1.PasskeyServiceClient { return hizov1.NewPasskeyServiceClient(c) }
 
-// IDTokens is the cluster as an identity provider for its jobs.
+// IDTokens returns the stub of the service that issues OpenID Connect ID tokens to jobs.
 func (c *Client) IDTokens() hizov1.IDTokenServiceClient { return hizov1.NewIDTokenServiceClient(c) }
 
 // SSO returns the stub of the service for single sign-on.
 func (c *Client) SSO() hizov1.SSOServiceClient { return hizov1.NewSSOServiceClient(c) }
 
-// Sinks returns the stub of the service for audit sinks and the retention.
+// Sinks returns the stub of the service for audit sinks and audit retention.
 func (c *Client) Sinks() hizov1.SinkServiceClient { return hizov1.NewSinkServiceClient(c) }
 
 // Backups returns the stub of the service for backups.

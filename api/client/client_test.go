@@ -155,7 +155,8 @@ func TestLongRateLimitIsToldAtOnce(t *testing.T) {
 	oneID(t, 1, n)
 }
 
-// A server that dies after it took the request leaves the outcome open; the next node knows it by the id.
+// A server that dies after it took the request leaves the outcome unknown. The next node recognizes
+// the request ID.
 func TestFailsOverWhenANodeDiesMidCall(t *testing.T) {
 	ca := newAuthority(t)
 	var dying *node
@@ -183,7 +184,7 @@ func TestHangingNodeDoesNotUseUpTheCall(t *testing.T) {
 	oneID(t, 2, hanging, other)
 }
 
-// The port takes connections and never answers the handshake.
+// The port accepts connections, but never completes the handshake.
 func TestSilentPortDoesNotUseUpTheCall(t *testing.T) {
 	ca := newAuthority(t)
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
@@ -222,7 +223,7 @@ func TestUnknownOutcomeIsTyped(t *testing.T) {
 		t.Errorf("%+v after %d attempts", u, len(ids))
 	}
 
-	// A read in the same place is a mere timeout.
+	// In the same situation, a read is only a timeout.
 	ctx, cancel = context.WithTimeout(t.Context(), 120*time.Millisecond)
 	defer cancel()
 	if _, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); !client.IsReason(err, client.ReasonTimeout) || !errors.Is(err, context.DeadlineExceeded) {
@@ -230,7 +231,8 @@ func TestUnknownOutcomeIsTyped(t *testing.T) {
 	}
 }
 
-// A logout whose first answer was lost finds its token gone: that does not say that it failed.
+// If the first response to a logout is lost, the retry finds the token revoked. That does not prove
+// that the logout failed.
 func TestDenialAfterAmbiguityIsUnknown(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, func(_ context.Context, attempt int) error {
@@ -274,7 +276,7 @@ func TestCancelledMutationIsUnknown(t *testing.T) {
 	oneID(t, 1, n)
 }
 
-// Init hands out shares that exist once: repeating it could only replace them by a refusal.
+// Init returns its shares only once, so a retry could only fail.
 func TestInitIsSentOnce(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, func(context.Context, int) error { return status.Error(codes.Unavailable, "lost") })
@@ -363,7 +365,8 @@ func TestSealedLeaderIsTold(t *testing.T) {
 func TestNoLeaderUntilTheDeadline(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, func(context.Context, int) error { return notLeader("") })
-	// The deadline falls into the pause: an attempt under way at that moment would rightly be unknown.
+	// The deadline falls into the pause: an attempt under way at that moment would rightly be
+	// unknown.
 	c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, n)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()

@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Three real nodes; the leader dies while clients write. Every put that was acknowledged is there, each once,
-// and no failed one is called anything but failed.
+// Three real nodes; the leader dies while clients write. Every put that was acknowledged is there,
+// each once, and every failed one is reported as failed.
 func TestFailOverOfARealCluster(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
@@ -40,7 +40,8 @@ func TestFailOverOfARealCluster(t *testing.T) {
 				put, err := cl.Secrets().Put(t.Context(), &hizov1.PutRequest{
 					Vault: "ml", Path: fmt.Sprintf("writer/%d", w), Fields: map[string][]byte{"f": fmt.Appendf(nil, "%d", i)},
 				})
-				// A writer has its path to itself: a version beyond its own count is a put that took effect twice.
+				// A writer has its path to itself: a version beyond its own count is a put that
+				// took effect twice.
 				if err != nil || put.GetVersion() != uint32(i+1) {
 					t.Errorf("writer %d, put %d: version %d, %v", w, i, put.GetVersion(), err)
 					return
@@ -58,7 +59,7 @@ func TestFailOverOfARealCluster(t *testing.T) {
 			t.Errorf("writer %d: version %d, %v", w, got.GetVersion(), err)
 		}
 	}
-	// A repetition under one request id has one effect, also when the first answer had come.
+	// A retry with the same request ID takes effect once, even if the first response arrived.
 	ctx := client.WithRequestID(t.Context(), client.NewRequestID())
 	request := &hizov1.PutRequest{Vault: "ml", Path: "once", Fields: map[string][]byte{"f": []byte("x")}}
 	for range 2 {
@@ -83,7 +84,8 @@ func TestFailOverOfARealCluster(t *testing.T) {
 	}
 }
 
-// Three nodes pass their clients on to the leader, so each address leads to it. A login that takes long is sent once.
+// Three nodes forward their clients to the leader, so each address leads to it. A login that takes
+// long is sent once.
 func TestSlowLoginAtNodesThatPassClientsOn_Slow(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
@@ -106,7 +108,8 @@ func TestSlowLoginAtNodesThatPassClientsOn_Slow(t *testing.T) {
 	}
 }
 
-// Leadership moves under load, a node is shut down in an orderly way and comes back: calls take longer, and none fails.
+// Leadership moves under load, a node is shut down in an orderly way and comes back: calls take
+// longer, and none fails.
 func TestPlannedChangesFailNoCall(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/keepalive"
 )
 
-// conn is a connection to one node. It finds out three things that gRPC does not tell a program: whether a request was sent, why
-// a connection failed, and which node answers.
+// conn is a connection to one node. It finds out three things that gRPC does not tell a program:
+// whether a request was sent, why a connection failed, and which node responds.
 type conn struct {
 	addr  string
 	key   string // key in Client.conns
@@ -29,19 +29,22 @@ type conn struct {
 	users int                    // number of attempts that use it; guarded by Client.mu
 }
 
-// ConnectError means that a request was not sent, because the node could not be reached or could not prove its identity.
+// ConnectError means that a request was not sent, because the node could not be reached or could
+// not prove its identity.
 type ConnectError struct {
 	Addr string
 	Err  error
 }
 
+// Error returns the address and the cause.
 func (e *ConnectError) Error() string { return fmt.Sprintf("%s: %v", e.Addr, e.Err) }
 
 // Unwrap returns the cause.
 func (e *ConnectError) Unwrap() error { return e.Err }
 
-// impostor reports whether the node was reached but could not prove its identity. Trying again does not help then.
-func (e *ConnectError) impostor() bool {
+// failedVerification reports whether the node was reached but could not prove its identity. Trying
+// again does not help then.
+func (e *ConnectError) failedVerification() bool {
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](e.Err); ok {
 		return true
 	}
@@ -56,12 +59,13 @@ const keepalivePeriod = 10 * time.Second
 
 var errClosed = errors.New("the client is closed")
 
-// crowded is the number of uses above which a new stream gets another connection. A node accepts 128 calls at a time on one
-// connection. Streams may last for ever, so they must leave room for other calls.
-const crowded = 64
+// maxUsersPerConn is the number of concurrent calls at which a new stream gets another connection.
+// A node accepts 128 calls at a time on one connection. Streams may last forever, so they must
+// leave room for other calls.
+const maxUsersPerConn = 64
 
-// conn returns the connection to addr and makes it if there is none. A stream gets another one if the first is crowded. The
-// caller must release it.
+// conn returns the connection to addr and creates it if there is none. A stream gets an additional
+// one if the others have maxUsersPerConn calls. The caller must release it.
 func (c *Client) conn(addr string, stream bool) (*conn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -69,7 +73,7 @@ func (c *Client) conn(addr string, stream bool) (*conn, error) {
 		return nil, errClosed
 	}
 	key := addr
-	for i := 2; stream && c.conns[key] != nil && c.conns[key].users >= crowded; i++ {
+	for i := 2; stream && c.conns[key] != nil && c.conns[key].users >= maxUsersPerConn; i++ {
 		key = fmt.Sprintf("%s#%d", addr, i)
 	}
 	if n, ok := c.conns[key]; ok {
@@ -77,7 +81,8 @@ func (c *Client) conn(addr string, stream bool) (*conn, error) {
 		return n, nil
 	}
 	n := &conn{addr: addr, key: key, users: 1}
-	// A connection may take longer than an attempt, because a node's HSM may need long to sign the handshake.
+	// A connection may take longer than an attempt, because a node's HSM may need long to sign the
+	// handshake.
 	patience := max(c.cfg.AttemptTimeout, DefaultAttemptTimeout)
 	creds := handshake{TransportCredentials: credentials.NewTLS(c.tls), conn: n}
 	cc, err := grpc.NewClient("passthrough:///"+addr,
@@ -95,7 +100,7 @@ func (c *Client) conn(addr string, stream bool) (*conn, error) {
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepalivePeriod, Timeout: patience}),
 		grpc.WithDisableServiceConfig(),
-		grpc.WithDisableRetry(), // this package repeats calls itself, because it knows which may be repeated
+		grpc.WithDisableRetry(), // this package knows which calls are safe to retry
 		grpc.WithUserAgent(c.cfg.UserAgent),
 	)
 	if err != nil {
@@ -122,7 +127,8 @@ func (n *conn) same(other *conn) bool {
 	return n.addr == other.addr || a != nil && b != nil && *a != "" && *a == *b
 }
 
-// ready waits until the node is connected and has proved its identity. Its error is a *ConnectError.
+// ready waits until the node is connected and has proved its identity. Its error is a
+// *ConnectError.
 func (n *conn) ready(ctx context.Context) error {
 	n.grpc.Connect()
 	for {
@@ -151,8 +157,9 @@ func (n *conn) connectError(otherwise error) error {
 	return &ConnectError{Addr: n.addr, Err: otherwise}
 }
 
-// drop removes a failed connection, so that the next call makes a new one at once. gRPC itself would wait for its own back-off.
-// The last user closes the old connection: a node that is shutting down still answers running calls on it.
+// drop removes a failed connection, so that the next call makes a new one at once. gRPC itself
+// would wait for its own backoff. The last user closes the old connection: a node that is shutting
+// down still completes running calls on it.
 func (c *Client) drop(n *conn) {
 	if n.grpc.GetState() != connectivity.TransientFailure {
 		return
@@ -165,8 +172,9 @@ func (c *Client) drop(n *conn) {
 	}
 }
 
-// renew makes the next call to addr use a new connection. Running calls continue on the old one.
-func (c *Client) renew(addr string) {
+// replaceConn makes the next call to addr use a new connection. Running calls continue on the old
+// one.
+func (c *Client) replaceConn(addr string) {
 	c.mu.Lock()
 	n := c.conns[addr]
 	if n != nil {
@@ -194,8 +202,9 @@ func (c *Client) release(n *conn) {
 	}
 }
 
-// retire closes unused connections to addresses that no name resolves to any more. mu is held.
-func (c *Client) retire() {
+// closeStaleConns closes unused connections to addresses that no name resolves to any more. mu is
+// held.
+func (c *Client) closeStaleConns() {
 	for key, n := range c.conns {
 		if n.users > 0 || n.addr == c.leader || slices.ContainsFunc(c.names, func(m *name) bool { return slices.Contains(m.addrsOf(), n.addr) }) {
 			continue
@@ -206,14 +215,15 @@ func (c *Client) retire() {
 	}
 }
 
-// A client that is used for longer keeps connections in reserve to some nodes besides the leader. Without them, all clients
-// would connect to a new leader at the same time, and its HSM, which may be slow, would have to sign each handshake.
+// A client that is used for longer keeps spare connections to some nodes besides the leader.
+// Without them, all clients would connect to a new leader at the same time, and its HSM, which may
+// be slow, would have to sign each handshake.
 const (
-	reserveEvery = time.Second // also the least age of a client that has a reserve
+	reserveEvery = time.Second // also the minimum age of a client with spare connections
 	reserveMost  = 4
 )
 
-// reserve makes or renews the connections in reserve. It never waits for them.
+// reserve opens or reopens the spare connections. It never waits for them.
 func (c *Client) reserve(leader string) {
 	c.mu.Lock()
 	due := !c.pinned && time.Since(c.reserved) >= reserveEvery
@@ -240,7 +250,7 @@ func (c *Client) reserve(leader string) {
 	}
 }
 
-// handshake tells a conn why a TLS handshake failed, or which node has answered.
+// handshake tells a conn why a TLS handshake failed, or which node has responded.
 type handshake struct {
 	credentials.TransportCredentials
 	conn *conn

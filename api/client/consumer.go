@@ -18,14 +18,14 @@ import (
 // DefaultConsumerTTL is the time without a heartbeat after which a consumer goes stale.
 const DefaultConsumerTTL = 5 * time.Minute
 
-// ConsumerConfig of a Consumer.
+// ConsumerConfig configures a Consumer.
 type ConsumerConfig struct {
-	ID  string        // id of this process, unique for its identity; "": a random one
+	ID  string        // unique per identity, up to 128 of [A-Za-z0-9._-]; "": a random UUID
 	TTL time.Duration // 0: DefaultConsumerTTL; whole seconds, 10 s to 24 h
 }
 
-// Consumer tells the cluster which versions this process uses, so that rotations wait for it. It is safe for concurrent
-// use.
+// Consumer tells the cluster which versions this process uses, so that rotations wait for it. It is
+// safe for concurrent use.
 type Consumer struct {
 	c   *Client
 	id  string
@@ -37,7 +37,8 @@ type Consumer struct {
 	outdated   bool
 }
 
-// Consumer makes a Consumer. The first Use registers it with the cluster.
+// Consumer returns a Consumer without contacting the cluster. The first Use registers it and
+// validates cfg. Call Run to keep it from going stale.
 func (c *Client) Consumer(cfg ConsumerConfig) *Consumer {
 	k := &Consumer{c: c, id: cfg.ID, ttl: orDefault(cfg.TTL, DefaultConsumerTTL)}
 	if k.id == "" {
@@ -49,8 +50,12 @@ func (c *Client) Consumer(cfg ConsumerConfig) *Consumer {
 // ID returns the id of this process in the list of consumers.
 func (k *Consumer) ID() string { return k.id }
 
-// Use tells the cluster which version of which secrets ("ml/db") this process uses from now on. versions replaces all earlier
-// ones. Version 0 means that the process waits for its first version. When Use returns nil, the report is committed.
+// Use reports the versions that this process uses from now on, by "VAULT/PATH". It replaces all
+// earlier reports, and an empty map is the same as Leave. Version 0 means that the process is
+// waiting for its first version. When Use returns nil, the report is committed.
+//
+// It returns an error for a name without "/", and the errors of Client.Invoke. hizov1.ReasonInvalid
+// means a malformed ID or name, a TTL out of range, or too many secrets.
 func (k *Consumer) Use(ctx context.Context, versions map[string]uint32) error {
 	if len(versions) == 0 {
 		return k.Leave(ctx)
@@ -76,7 +81,7 @@ func (k *Consumer) Use(ctx context.Context, versions map[string]uint32) error {
 		return err
 	}
 	_, err = k.c.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: k.id, Uses: uses})
-	if IsReason(err, hizov1.ReasonNotFound) { // the cluster has removed it after a long silence
+	if IsReason(err, hizov1.ReasonNotFound) { // the cluster has removed it after too many missed heartbeats
 		return k.register(ctx, versions)
 	}
 	if err == nil {
@@ -85,8 +90,9 @@ func (k *Consumer) Use(ctx context.Context, versions map[string]uint32) error {
 	return err
 }
 
-// Outdated reports whether one of the versions was no longer current when Use registered the consumer. A rotation may have ended that
-// value before it knew of the consumer. Fetch the values once more then: rotations know of the consumer from now on.
+// Outdated reports whether a version was no longer current when the consumer last registered. A
+// rotation may have revoked that value before it knew of the consumer. If so, fetch the values
+// again; later rotations wait for the consumer.
 func (k *Consumer) Outdated() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -120,8 +126,9 @@ func consumerUses(versions map[string]uint32) ([]*hizov1.ConsumerUse, error) {
 	return uses, nil
 }
 
-// Run sends at least three heartbeats in each TTL until ctx ends, and then leaves. It logs failures and tries again. If no
-// heartbeat arrives, the consumer goes stale, and rotations no longer wait for it.
+// Run sends at least three heartbeats per TTL until ctx is done, and then calls Leave for at most
+// Config.AttemptTimeout. It only logs failures, and always returns context.Cause(ctx) as its error.
+// Without heartbeats, the consumer goes stale, and rotations no longer wait for it.
 func (k *Consumer) Run(ctx context.Context) error {
 	defer func() {
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.cfg.AttemptTimeout)
@@ -131,7 +138,8 @@ func (k *Consumer) Run(ctx context.Context) error {
 		}
 	}()
 	for {
-		// A random pause, so that consumers that were started together do not send their heartbeats together.
+		// A random pause, so that consumers that were started together do not send their heartbeats
+		// together.
 		timer := time.NewTimer(k.ttl/4 + rand.N(k.ttl/12))
 		select {
 		case <-timer.C:
@@ -158,7 +166,8 @@ func (k *Consumer) beat(ctx context.Context) error {
 	return err
 }
 
-// Leave removes this process from the list of consumers.
+// Leave unregisters this process. It returns nil if the process is not registered, and otherwise
+// the errors of Client.Invoke.
 func (k *Consumer) Leave(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -15,7 +15,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// TokenSource returns the token for the next attempt.
+// TokenSource returns the bearer token for the next attempt. It must be safe for concurrent use. An
+// error stops the call without a retry; it should match ErrNoToken if there is no login.
 type TokenSource func(context.Context) (string, error)
 
 // ErrNoToken means that there is no login yet.
@@ -29,12 +30,15 @@ var errToken = errors.New("the token is not valid: it has spaces or characters t
 
 type tokenKey struct{}
 
-// WithToken makes calls with ctx use this token instead of the one from Config.Token, which must still be set.
+// WithToken makes calls with ctx use this token instead of the one from Config.Token, which must
+// still be set.
 func WithToken(ctx context.Context, token string) context.Context {
 	return context.WithValue(ctx, tokenKey{}, Token(token))
 }
 
-// CurrentToken gets the token from the source and checks its characters. gRPC would refuse an invalid one at every attempt.
+// CurrentToken returns the token of WithToken, or else of Config.Token, without surrounding white
+// space. It returns ErrNoToken if there is no source or the token is empty, the source's error, or
+// an error if the token has spaces or characters outside printable ASCII.
 func (c *Client) CurrentToken(ctx context.Context) (string, error) {
 	source, ok := ctx.Value(tokenKey{}).(TokenSource)
 	if !ok {
@@ -62,7 +66,9 @@ func Token(token string) TokenSource {
 	return func(context.Context) (string, error) { return token, nil }
 }
 
-// TokenFile returns a source that reads the token from a file each time, so that it notices new logins.
+// TokenFile returns a source that rereads the first 4 KiB of a file for each attempt, so that it
+// picks up new logins. The source returns ErrNoToken if the file is missing or empty, and otherwise
+// wraps the errors of package os.
 func TokenFile(path string) TokenSource {
 	return func(context.Context) (string, error) {
 		f, err := os.Open(path)
@@ -85,7 +91,8 @@ func TokenFile(path string) TokenSource {
 	}
 }
 
-// Certificate returns the client certificate for the next connection.
+// Certificate returns the TLS client certificate for the next connection. An error fails the
+// handshake.
 type Certificate func() (*tls.Certificate, error)
 
 func tlsConfig(cfg Config) (*tls.Config, error) {
@@ -116,5 +123,5 @@ func tlsConfig(cfg Config) (*tls.Config, error) {
 	return conf, nil
 }
 
-// ErrPin means that the server has another key than the pinned one.
+// ErrPin means that the server's key does not match Config.PinnedKey.
 var ErrPin = errors.New("the server's key is not the pinned one: this is not the node that wrote the bootstrap file, or someone intercepts the connection")

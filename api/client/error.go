@@ -17,36 +17,40 @@ import (
 
 // Reasons of errors that the client itself reports. The reasons of the server are in hizov1.
 const (
-	ReasonUnreachable = "UNREACHABLE" // no node could be reached, or none answered, until the deadline
+	ReasonUnreachable = "UNREACHABLE" // no node was reachable in time
 	ReasonTimeout     = "TIMEOUT"     // the context ended
 )
 
-// Error says why a call failed. The call has changed nothing.
+// Error says why a call failed. The call has changed nothing, unless the Error is wrapped in an
+// *UnknownOutcomeError, so check for that type first.
 type Error struct {
 	Reason   string            // a reason of hizov1 or of this package; "" if the server named none
 	Message  string            // says what to do next
 	Metadata map[string]string // see hizov1.Info…
 	Code     codes.Code
-	Node     string // address of the node that answered
+	Node     string // address of the node that responded
 	cause    error
 }
 
+// Error returns e.Message.
 func (e *Error) Error() string { return e.Message }
 
-// Unwrap returns the error of the context if that ended the call, and the reasons why nodes could not be reached.
+// Unwrap returns the error of the context if that ended the call, and the reasons why nodes could
+// not be reached.
 func (e *Error) Unwrap() error { return e.cause }
 
-// GRPCStatus makes status.FromError work.
+// GRPCStatus returns e.Code and e.Message, for status.FromError.
 func (e *Error) GRPCStatus() *status.Status { return status.New(e.Code, e.Message) }
 
-// IsReason reports whether err is an Error with this reason.
+// IsReason reports whether the first *Error in err's tree has this reason: a Reason constant of
+// hizov1 or of this package.
 func IsReason(err error, reason string) bool {
 	e, ok := errors.AsType[*Error](err)
 	return ok && e.Reason == reason
 }
 
-// UnknownOutcomeError means that a change may or may not have taken effect. Repeating the call with the same request id is safe
-// for 24 hours (see WithRequestID).
+// UnknownOutcomeError means that a change may or may not have taken effect. Repeating the call with
+// the same request id is safe for 24 hours (see WithRequestID).
 type UnknownOutcomeError struct {
 	Method    string // "/hizo.v1.SecretService/Put"
 	RequestID string
@@ -55,6 +59,7 @@ type UnknownOutcomeError struct {
 	cause     error // why there was no further attempt
 }
 
+// Error names the last failure, and says what to do next.
 func (e *UnknownOutcomeError) Error() string {
 	if isLogin(e.Method) { // there is nothing to check: nobody has the token
 		return fmt.Sprintf("the login got no answer (%d attempts; last: %v): log in again; a one-time credential may be used up", e.Attempts, e.Err)
@@ -63,10 +68,11 @@ func (e *UnknownOutcomeError) Error() string {
 		e.Method[strings.LastIndexByte(e.Method, '/')+1:], e.RequestID, e.Attempts, e.Err)
 }
 
-// Unwrap returns the error of the last attempt, and the error of the context if that ended the call.
+// Unwrap returns the error of the last attempt, and the error of the context if that ended the
+// call.
 func (e *UnknownOutcomeError) Unwrap() []error { return []error{e.Err, e.cause} }
 
-// GRPCStatus makes status.FromError work.
+// GRPCStatus returns codes.Unknown and the message, for status.FromError.
 func (e *UnknownOutcomeError) GRPCStatus() *status.Status {
 	return status.New(codes.Unknown, e.Error())
 }
@@ -74,6 +80,7 @@ func (e *UnknownOutcomeError) GRPCStatus() *status.Status {
 // AddressError means that an address is not HOST:PORT.
 type AddressError struct{ Address string }
 
+// Error quotes the address.
 func (e *AddressError) Error() string {
 	return fmt.Sprintf("address %q is not of the form HOST:PORT", e.Address)
 }
@@ -82,10 +89,10 @@ func (e *AddressError) Error() string {
 type verdict uint8
 
 const (
-	final     verdict = iota // the answer of the cluster: the call ends
-	elsewhere                // this node did nothing and can't: ask another
+	final     verdict = iota // a definitive response: the call ends
+	elsewhere                // this node can't serve the call: try another
 	again                    // nothing was done, but the same request may succeed later
-	node                     // this node would refuse again: ask each other node once
+	node                     // this node would fail again: try each other node once
 	ambiguous                // the request may have taken effect
 )
 
@@ -101,7 +108,8 @@ func fromStatus(err error, addr string) *Error {
 	return e
 }
 
-// unsendable returns an error if gRPC can't encode the request, so that no attempt can succeed, and nil otherwise.
+// unsendable returns an error if gRPC can't encode the request, so that no attempt can succeed, and
+// nil otherwise.
 func unsendable(request any, err error) error {
 	m, ok := request.(proto.Message)
 	if !ok || status.Code(err) != codes.Internal {
@@ -113,8 +121,9 @@ func unsendable(request any, err error) error {
 	return &Error{Reason: hizov1.ReasonInvalid, Code: codes.InvalidArgument, Message: fmt.Sprintf("the request can't be sent: %v", err), cause: err}
 }
 
-// judge decides by the reason of the error. An error without a reason comes from gRPC or from a proxy.
-func judge(e *Error) verdict {
+// classifyError returns the verdict for the error's reason. An error without a reason comes from
+// gRPC or from a proxy.
+func classifyError(e *Error) verdict {
 	switch e.Reason {
 	case hizov1.ReasonNotLeader, hizov1.ReasonShutdown, hizov1.ReasonBehind:
 		return elsewhere
@@ -133,10 +142,10 @@ func judge(e *Error) verdict {
 	return final
 }
 
-// undecided reports whether the cluster gives this answer before it checks the request id. After an attempt with an unknown
-// outcome, such an answer does not prove that nothing has changed: a successful logout, for example, makes its own token
-// invalid.
-func undecided(reason string) bool {
+// precedesDeduplication reports whether the cluster returns this reason before it checks the
+// request ID. After an attempt with an unknown outcome, such a response does not prove that nothing
+// has changed: a successful logout, for example, makes its own token invalid.
+func precedesDeduplication(reason string) bool {
 	switch reason {
 	case hizov1.ReasonUnauthenticated, hizov1.ReasonPermissionDenied, hizov1.ReasonRequestExpired, hizov1.ReasonInternal, "":
 		return true

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// One name that leads to all nodes is enough. The token is read from its file for each attempt, so that a login in another
-// process is seen at once.
+// One name that leads to all nodes is enough. The token is read from its file for each attempt, so
+// that a login in another process is seen at once.
 func ExampleNew() {
 	ca, err := os.ReadFile("/etc/hizo/ca.pem")
 	if err != nil {
@@ -38,8 +38,8 @@ func ExampleNew() {
 	fmt.Println(who.GetPrincipal())
 }
 
-// A mutation whose outcome is unknown is repeated under its own request id: it takes effect once, whatever became of the
-// first try.
+// A mutation whose outcome is unknown is repeated under its own request id: it takes effect once,
+// whatever became of the first try.
 func ExampleUnknownOutcomeError() {
 	var c *client.Client // of client.New
 	put := &hizov1.PutRequest{Vault: "ml", Path: "db/main", Fields: map[string][]byte{"password": []byte("…")}}
@@ -58,14 +58,14 @@ func ExampleUnknownOutcomeError() {
 	}
 }
 
-// Changes come in order, each at least once, from whichever node is there. A program that keeps the cursor misses nothing
-// while it is not running.
+// Changes come in order, each at least once, from whichever node is there. A program that keeps the
+// cursor misses nothing while it is not running.
 func ExampleClient_Watch() {
 	var c *client.Client // of client.New
 	cursor := ""         // from where the last run stopped
 	for change, err := range c.Watch(context.Background(), client.WatchConfig{Secrets: []string{"ml/db/main"}, Cursor: cursor}) {
 		if err != nil {
-			log.Fatal(err) // the right to it has ended
+			log.Fatal(err) // the permission was revoked
 		}
 		if change.Kind == client.ChangePromoted {
 			fmt.Println("version", change.Version, "is current")

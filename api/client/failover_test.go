@@ -19,10 +19,10 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// network leads addresses that tests make up to nodes, or nowhere.
+// network routes made-up addresses to nodes, or drops them.
 type network struct {
 	mu     sync.Mutex
-	nodes  map[string]*node // nil: silent, as a machine without power is
+	nodes  map[string]*node // nil: drops packets, like a powered-off machine
 	dialed map[string]int
 	names  map[string][]string
 }
@@ -126,7 +126,7 @@ func TestNameIsLookedUpAgain(t *testing.T) {
 	if len(moved.calls()) != 1 {
 		t.Errorf("the new address saw %d calls", len(moved.calls()))
 	}
-	// What can't be resolved says so.
+	// The error names a host that can't be resolved.
 	lost := newClient(t, ca, func(cfg *client.Config) {
 		cfg.Addrs, cfg.Resolve, cfg.Patience = []string{"nowhere.invalid:7902"}, w.resolve, 50*time.Millisecond
 	})
@@ -154,8 +154,8 @@ func TestHintByName(t *testing.T) {
 	}
 }
 
-// Machines without power refuse no connection. The next address is tried beside them, long before an attempt's time is
-// over, and the next call asks them last.
+// Powered-off machines drop connection attempts silently. The next address is tried in parallel,
+// long before AttemptTimeout, and the next call tries them last.
 func TestSilentMachinesAreNotWaitedFor(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	w.set("10.0.0.1:1", nil)
@@ -175,8 +175,8 @@ func TestSilentMachinesAreNotWaitedFor(t *testing.T) {
 	}
 }
 
-// A leader that hangs keeps its connections. The others have elected another one meanwhile, and the call goes there
-// under the same request id instead of waiting until its attempt is over.
+// A leader that hangs keeps its connections. The others have elected another one meanwhile, and the
+// call goes there under the same request id instead of waiting until its attempt is over.
 func TestHangingLeaderIsLeftForTheNextOne(t *testing.T) {
 	ca := newAuthority(t)
 	next := newNode(t, ca, ok)
@@ -195,7 +195,7 @@ func TestHangingLeaderIsLeftForTheNextOne(t *testing.T) {
 	}
 }
 
-// A slow answer of a node that leads is waited for.
+// The client waits for a slow response from the leader.
 func TestSlowLeaderIsWaitedFor(t *testing.T) {
 	ca := newAuthority(t)
 	var asked atomic.Int64
@@ -220,8 +220,8 @@ func TestSlowLeaderIsWaitedFor(t *testing.T) {
 	oneID(t, 1, slow, other)
 }
 
-// Another address that leads to the same node, by way of a follower that passes clients on, is no other leader. A slow login
-// would otherwise be given up and begun again, until the node refuses further tries.
+// A follower that forwards to the same leader is not mistaken for a new leader. Otherwise a slow
+// login would be restarted until it is rate-limited.
 func TestSlowLeaderAtTwoAddresses(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	var asked atomic.Int64
@@ -248,7 +248,7 @@ func TestSlowLeaderAtTwoAddresses(t *testing.T) {
 	oneID(t, 1, slow)
 }
 
-// A backup or a demotion takes longer than an attempt may. It is not cut and begun again.
+// A backup or a demotion may outlast AttemptTimeout. It is not canceled and restarted.
 func TestLastingCallIsNotCut(t *testing.T) {
 	ca := newAuthority(t)
 	leader := newNode(t, ca, func(ctx context.Context, _ int) error {
@@ -278,7 +278,8 @@ func TestLastingCallFindsNobody(t *testing.T) {
 	}
 }
 
-// Nobody leads, and the end of the call finds a node that waits for the next leader: what is wrong is said all the same.
+// If the deadline passes while a node waits for an election, the error still says that there is no
+// leader.
 func TestNobodyLeadsUntilTheEnd(t *testing.T) {
 	ca := newAuthority(t)
 	follower := newNode(t, ca, func(ctx context.Context, attempt int) error {
@@ -293,8 +294,8 @@ func TestNobodyLeadsUntilTheEnd(t *testing.T) {
 	}
 }
 
-// A client that has seen the leader die tells the others, which still believe in it, so that they can make it wait for
-// the next one instead of sending it back.
+// A client that saw the leader fail tells the followers, so that they hold the call until the
+// election instead of redirecting it to the old leader.
 func TestNodesAreToldWhoIsGone(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	dying := newNode(t, ca, ok)
@@ -322,13 +323,13 @@ func TestNodesAreToldWhoIsGone(t *testing.T) {
 	if got := follower.gone; !slices.Equal(got, []string{"n1.hizo.example:7902"}) {
 		t.Errorf("told of %v", got)
 	}
-	// It has answered a call since: nothing is said of it any more.
+	// It has responded since, so it is no longer reported as gone.
 	if err := whoAmI(t, c); err != nil || len(follower.gone) != 0 {
 		t.Errorf("told of %v, %v", follower.gone, err)
 	}
 }
 
-// A node may become the leader between an answer and the next question: it names itself, and is asked again at once.
+// A node may become the leader between two attempts: it names itself, and is asked again at once.
 func TestNodeThatNamesItself(t *testing.T) {
 	ca := newAuthority(t)
 	var self *node
@@ -342,7 +343,7 @@ func TestNodeThatNamesItself(t *testing.T) {
 	if err := whoAmI(t, c); err != nil {
 		t.Fatal(err)
 	}
-	// One that goes on saying so is not asked without a pause.
+	// A node that keeps naming itself is retried with backoff.
 	always := newNode(t, ca, nil)
 	always.answer = func(context.Context, int) error { return notLeader(always.addr) }
 	c = newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, always)
@@ -354,7 +355,8 @@ func TestNodeThatNamesItself(t *testing.T) {
 	}
 }
 
-// A watch leaves a node that ends, goes on from its cursor at another one, and comes home when the first is ready again.
+// A watch on a node that stops resumes from its cursor at another one, and returns when the first
+// is ready again.
 func TestWatchComesHome(t *testing.T) {
 	ca := newAuthority(t)
 	var nodes [3]*node
@@ -435,7 +437,7 @@ func TestNewClientsBeginAtDifferentNodes(t *testing.T) {
 	}
 }
 
-// A client that lives on has connections in reserve before it needs them.
+// A long-lived client opens spare connections before it needs them.
 func TestConnectionsInReserve(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	follower := newNode(t, ca, func(context.Context, int) error { return notLeader("") })
@@ -461,8 +463,9 @@ func TestConnectionsInReserve(t *testing.T) {
 	}
 }
 
-// Only one address can be reached, and its node has handed leadership over. A new connection is joined to the leader (or
-// a load balancer takes it there); the old one would say for ever who leads, where nobody gets from here.
+// Only one address can be reached, and its node has transferred leadership. A new connection is
+// forwarded or load-balanced to the leader. The old one would keep redirecting to an unreachable
+// address.
 func TestOneAddressForAllNodes(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	led := newNode(t, ca, func(_ context.Context, attempt int) error {
@@ -472,7 +475,7 @@ func TestOneAddressForAllNodes(t *testing.T) {
 		return nil
 	})
 	w.set("10.0.0.1:1", led)
-	w.set("10.0.0.2:1", nil) // silent, as behind a firewall
+	w.set("10.0.0.2:1", nil) // drops packets, like a firewall
 	c := newClient(t, ca, func(cfg *client.Config) { cfg.Addrs, cfg.Dial = []string{"10.0.0.1:1"}, w.dial })
 	if err := whoAmI(t, c); err != nil {
 		t.Fatal(err)

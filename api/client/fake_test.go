@@ -56,7 +56,8 @@ func newAuthority(t *testing.T) *authority {
 	return &authority{cert: cert, key: key, pem: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})}
 }
 
-// issue makes the certificate of one node. As in a cluster, all nodes share a name, and each has its own besides.
+// issue makes the certificate of one node. As in a cluster, all nodes share a name, and each has
+// its own besides.
 func (a *authority) issue(t *testing.T, name, node string) tls.Certificate {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -74,8 +75,8 @@ func (a *authority) issue(t *testing.T, name, node string) tls.Certificate {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
-// node is a server that answers Put and WhoAmI as a test tells it to, over real TLS on loopback. What a real
-// cluster does is tested in api/apitest.
+// node is a server that handles Put and WhoAmI as a test tells it to, over real TLS on loopback.
+// What a real cluster does is tested in api/apitest.
 type node struct {
 	hizov1.UnimplementedSecretServiceServer
 	hizov1.UnimplementedAuthServiceServer
@@ -225,7 +226,7 @@ func (h *healthOf) Check(_ context.Context, req *grpc_health_v1.HealthCheckReque
 	return &grpc_health_v1.HealthCheckResponse{Status: grpc_health_v1.HealthCheckResponse_NOT_SERVING}, nil
 }
 
-// Watch tells where it was opened, as the vault of one change, and then lasts.
+// Watch tells where it was opened, as the vault of one change, and then stays open.
 func (n *node) Watch(_ *hizov1.WatchRequest, s grpc.ServerStreamingServer[hizov1.WatchResponse]) error {
 	if err := n.watch(n.seen(s.Context())); err != nil {
 		return err

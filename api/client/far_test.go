@@ -93,8 +93,9 @@ func carry(to, from net.Conn, delay time.Duration) {
 	_, _ = to.Close(), from.Close()
 }
 
-// A new client reaches a leader that is far away in the few round trips that it takes, also if other nodes are near. It never
-// says that the leader is gone, because other nodes would wait for the next one then.
+// A new client reaches a leader that is far away in the few round trips that it takes, also if
+// other nodes are near. It never says that the leader is gone, because other nodes would wait for
+// the next one then.
 func TestFarLeaderIsWaitedFor(t *testing.T) {
 	for name, tc := range map[string]struct {
 		leader time.Duration
@@ -123,7 +124,8 @@ func TestFarLeaderIsWaitedFor(t *testing.T) {
 				if err := whoAmI(t, c); err != nil {
 					t.Fatal(err)
 				}
-				// One round trip each for TCP, for TLS, and for the call, and one for the settings of HTTP/2.
+				// One round trip each for TCP, for TLS, and for the call, and one for the settings
+				// of HTTP/2.
 				if took, want := time.Since(begun), 4*tc.leader+20*time.Millisecond; took > want {
 					t.Errorf("the first call took %v, want %v", took, want)
 				}

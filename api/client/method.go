@@ -25,21 +25,21 @@ var tokenless = []string{
 // tokenOptional reports whether a method also works without a token. Status shows more with one.
 func tokenOptional(method string) bool { return method == hizov1.ClusterService_Status_FullMethodName }
 
-// isMutation reports whether it matters if a call has taken effect.
+// isMutation reports whether a method changes state, so that an unknown outcome matters.
 func isMutation(method string) bool { return !hizov1.Repeatable(method) }
 
-// sentOnce reports whether a request must not be repeated: the answer of Init exists only once, and a second attempt would get
-// an error instead.
+// sentOnce reports whether a request must not be retried: the response of Init is available only
+// once, and a second attempt would get an error instead.
 func sentOnce(method string) bool { return method == hizov1.ClusterService_Init_FullMethodName }
 
 func needsToken(method string) bool { return !slices.Contains(tokenless, method) }
 
-// anywhere reports whether any node can answer, not only the leader.
-func anywhere(method string) bool { return method == hizov1.WatchService_Watch_FullMethodName }
+// allowsFollower reports whether any node can serve a method, not only the leader.
+func allowsFollower(method string) bool { return method == hizov1.WatchService_Watch_FullMethodName }
 
-// lasting are the methods that may work for a long time. AttemptTimeout does not apply to them: they would start again each
-// time and never finish.
-var lasting = []string{
+// longRunning are the methods that may work for a long time. AttemptTimeout does not apply to them:
+// they would start again each time and never finish.
+var longRunning = []string{
 	hizov1.RotationService_Try_FullMethodName,
 	hizov1.AuditService_Prove_FullMethodName, // it may read the archive
 	hizov1.SinkService_TrySink_FullMethodName,

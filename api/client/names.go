@@ -9,22 +9,23 @@ import (
 	"time"
 )
 
-// name is a HOST:PORT from the configuration or from an answer, with the addresses that it resolves to. Guarded by Client.mu.
+// name is a HOST:PORT from the configuration or from a response, with the addresses that it
+// resolves to. Guarded by Client.mu.
 type name struct {
 	text, host, port string
-	literal          bool     // an IP address, or a name that the dialler resolves
-	addrs            []string // IP:PORT; empty before the first answer
+	literal          bool     // an IP address, or a name that the dialer resolves
+	addrs            []string // IP:PORT; empty before the first DNS result
 	at               time.Time
-	looking, looked  bool // a look-up is running; one has ended
+	looking, looked  bool // a lookup is running; one has ended
 	learned          bool
 }
 
 const (
-	maxLearned   = 16              // names learned from answers
+	maxLearned   = 16              // names learned from responses
 	maxAddrs     = 64              // addresses of one name
-	lookupLimit  = 2 * time.Second // longest time of one look-up
-	lookupAgain  = time.Second     // shortest time between two look-ups while all nodes fail
-	lookupFailed = 5 * time.Second // time before a failed look-up is repeated
+	lookupLimit  = 2 * time.Second // longest time of one lookup
+	lookupAgain  = time.Second     // shortest time between two lookups while all nodes fail
+	lookupFailed = 5 * time.Second // time before a failed lookup is repeated
 )
 
 func parseName(text string) *name {
@@ -54,7 +55,8 @@ func (c *Client) named(text string) *name {
 	return nil
 }
 
-// learn adds the address of a leader that an answer named. It returns false if the client must not use it.
+// learn adds the address of a leader that a response named. It returns false if the client must not
+// use it.
 func (c *Client) learn(text string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -66,7 +68,7 @@ func (c *Client) learn(text string) bool {
 	}
 	if learned := slices.IndexFunc(c.names, func(n *name) bool { return n.learned }); learned >= 0 && len(c.names)-learned >= maxLearned {
 		c.names = slices.Delete(c.names, learned, learned+1) // drop the oldest one, because addresses of nodes change
-		c.retire()
+		c.closeStaleConns()
 	}
 	n := c.newName(text)
 	n.learned = true
@@ -74,8 +76,9 @@ func (c *Client) learn(text string) bool {
 	return true
 }
 
-// refresh starts look-ups in the background: of names without an address, of names with old answers, and of all names while
-// nodes fail, because their addresses may have changed. It reports whether a call should wait for them (awaitNames).
+// refresh starts lookups in the background: of names without an address, of names with expired
+// results, and of all names while nodes fail, because their addresses may have changed. It reports
+// whether a call should wait for them (awaitNames).
 func (c *Client) refresh(failing bool) (wait bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -100,7 +103,8 @@ func (c *Client) refresh(failing bool) (wait bool) {
 	return !c.allLooked() || !c.anyAddress()
 }
 
-// allLooked reports whether each name was looked up at least once, even without success. mu is held.
+// allLooked reports whether each name was looked up at least once, even without success. mu is
+// held.
 func (c *Client) allLooked() bool {
 	return !slices.ContainsFunc(c.names, func(n *name) bool { return n.looking && !n.looked })
 }
@@ -110,8 +114,8 @@ func (c *Client) anyAddress() bool {
 	return slices.ContainsFunc(c.names, func(n *name) bool { return len(n.addrs) > 0 })
 }
 
-// awaitNames waits for the first answers of the resolver, and no longer than for a connection if there is a node to ask
-// without them: the name server may be as dead as the leader.
+// awaitNames waits for the first DNS results. If some address is already known, it waits for at
+// most stagger, because the name server may have failed together with the leader.
 func (c *Client) awaitNames(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, stagger)
 	defer cancel()
@@ -119,7 +123,8 @@ func (c *Client) awaitNames(ctx context.Context) {
 	c.await(ctx, c.anyAddress)
 }
 
-// await waits until enough, which is called with mu held, or until no name is being looked up.
+// await waits until enough, which is called with mu held, returns true, or until no name is being
+// looked up.
 func (c *Client) await(ctx context.Context, enough func() bool) {
 	for {
 		c.mu.Lock()
@@ -151,7 +156,8 @@ func (c *Client) lookup(n *name) {
 			addrs = append(addrs, addr)
 		}
 	}
-	// Resolvers return sorted addresses. In a random order, clients do not all start at the same node.
+	// Resolvers return sorted addresses. In a random order, clients do not all start at the same
+	// node.
 	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -159,13 +165,13 @@ func (c *Client) lookup(n *name) {
 		n.addrs = addrs
 	}
 	n.looking, n.looked = false, true
-	c.retire()
+	c.closeStaleConns()
 	close(c.lookedUp)
 	c.lookedUp = make(chan struct{})
 }
 
-// addrsOf returns the addresses of a name. A name that can't be resolved is its own address, so that the dialler reports the
-// error. mu is held.
+// addrsOf returns the addresses of a name. A name that can't be resolved is its own address, so
+// that the dialer reports the error. mu is held.
 func (n *name) addrsOf() []string {
 	if len(n.addrs) == 0 {
 		return []string{n.text}

@@ -9,11 +9,16 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// followSilence is how long a stream of Follow may be silent. The server sends a message every three seconds.
+// followSilence is the idle timeout of a Follow stream. The server sends a message every three
+// seconds.
 const followSilence = 8 * time.Second
 
-// FollowRotation yields the state of a rotation, now and after changes, until ctx ends. The same state may come again. If the leader
-// changes or hangs, it opens a new stream, which leaves one more audit record. An error is the last thing that it yields.
+// FollowRotation yields the state of a rotation, at once and after each change. A state may repeat.
+// If the leader changes or sends nothing for 8 seconds, it opens a new stream, which adds an audit
+// record.
+//
+// Unless the caller stops early, the last pair has an error of Client.NewStream: for example, ctx
+// is done, or the reason is hizov1.ReasonNotFound or hizov1.ReasonPermissionDenied.
 func (c *Client) FollowRotation(ctx context.Context, req *hizov1.RotationRequest) iter.Seq2[*hizov1.FollowRotationResponse, error] {
 	return func(yield func(*hizov1.FollowRotationResponse, error) bool) {
 		for c.followOnce(ctx, req, yield) {
@@ -37,7 +42,7 @@ func (c *Client) followOnce(ctx context.Context, req *hizov1.RotationRequest, yi
 			}
 		}
 	}
-	if e, ok := errors.AsType[*Error](err); ok && begun && ctx.Err() == nil && judge(e) != final {
+	if e, ok := errors.AsType[*Error](err); ok && begun && ctx.Err() == nil && classifyError(e) != final {
 		return true
 	}
 	yield(nil, err)

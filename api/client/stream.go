@@ -14,9 +14,12 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// NewStream implements grpc.ClientConnInterface for calls with one request and a stream of answers. Until the first answer,
-// failed attempts are repeated at other nodes, as for other calls. If the stream breaks later, it ends with an error, and the
-// caller continues after the last answer.
+// NewStream implements grpc.ClientConnInterface for server-streaming calls. It returns a
+// codes.Unimplemented error for client streams.
+//
+// The request is sent by the first RecvMsg, which retries at other nodes and returns the errors of
+// Invoke. Config.Timeout bounds the search for a node, not the stream. If the stream breaks after
+// its first response, RecvMsg returns an *Error, and it is up to the caller to resume.
 func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	if desc.ClientStreams {
 		return nil, status.Error(codes.Unimplemented, "streams of requests are not part of this API")
@@ -24,8 +27,8 @@ func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 	return &stream{c: c, ctx: ctx, desc: desc, opts: opts, call: c.newCall(ctx, method)}, nil
 }
 
-// stream opens the real stream when the first answer is requested. Only one goroutine may receive, as with any
-// grpc.ClientStream.
+// stream opens the real stream when the first response is requested. Only one goroutine may
+// receive, as with any grpc.ClientStream.
 type stream struct {
 	c    *Client
 	ctx  context.Context
@@ -33,13 +36,13 @@ type stream struct {
 	opts []grpc.CallOption
 	call *call
 
-	request any
-	inner   grpc.ClientStream
-	begun   bool // the first answer has arrived
-	done    error
-	attempt context.Context // of inner
-	opened  time.Time       // when inner was opened
-	trust   func()          // stops lookout; called at the first answer
+	request     any
+	inner       grpc.ClientStream
+	begun       bool // the first response has arrived
+	done        error
+	attempt     context.Context // of inner
+	opened      time.Time       // when inner was opened
+	stopMonitor func()          // stops monitorAttempt; called at the first response
 }
 
 func (s *stream) SendMsg(m any) error { s.request = m; return nil }
@@ -57,7 +60,7 @@ func (s *stream) RecvMsg(m any) error {
 			}
 		}
 		err := s.inner.RecvMsg(m)
-		s.trust()
+		s.stopMonitor()
 		if !s.begun {
 			header, _ := s.inner.Header() // has arrived by now, or never will
 			s.c.notice(header)
@@ -66,7 +69,7 @@ func (s *stream) RecvMsg(m any) error {
 		case err == nil:
 			if !s.begun {
 				s.begun = true
-				s.arrived()
+				s.recordNode()
 			}
 			return nil
 		case errors.Is(err, io.EOF):
@@ -80,7 +83,8 @@ func (s *stream) RecvMsg(m any) error {
 		}
 		s.inner = nil
 		s.call.movedBy(s.attempt)
-		if time.Since(s.opened) > s.c.cfg.AttemptTimeout { // the stream was open for a while, so the search for a node starts anew
+		// the stream was open for a while, so the search for a node restarts
+		if time.Since(s.opened) > s.c.cfg.AttemptTimeout {
 			s.call.started = time.Now()
 		}
 		if err := s.call.failed(s.ctx, true, err); err != nil {
@@ -90,7 +94,8 @@ func (s *stream) RecvMsg(m any) error {
 	}
 }
 
-// open tries nodes until one has accepted the request, for at most Config.Timeout. The stream itself may last longer.
+// open tries nodes until one has accepted the request, for at most Config.Timeout. The stream
+// itself may last longer.
 func (s *stream) open() error {
 	limit, cancel := context.WithDeadline(s.ctx, s.call.started.Add(s.c.cfg.Timeout))
 	defer cancel()
@@ -139,16 +144,17 @@ func (s *stream) try(limit context.Context) (sent bool, err error) {
 		giveUp(nil)
 		return true, err
 	}
-	watched, trust := context.WithCancel(out)
-	s.inner, s.attempt, s.opened, s.trust = inner, out, time.Now(), trust
-	s.lookout(watched, n, giveUp)
+	watched, stopMonitor := context.WithCancel(out)
+	s.inner, s.attempt, s.opened, s.stopMonitor = inner, out, time.Now(), stopMonitor
+	s.monitorAttempt(watched, n, giveUp)
 	return true, nil
 }
 
-// lookout looks for another leader, as for other calls. If any node can answer, it only gives up a node that hangs.
-func (s *stream) lookout(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) {
-	if s.call.place == nil {
-		s.c.lookout(ctx, n, giveUp)
+// monitorAttempt looks for another leader, as for other calls. If any node can serve the call, it
+// only cancels an attempt at an unresponsive node.
+func (s *stream) monitorAttempt(ctx context.Context, n *conn, giveUp context.CancelCauseFunc) {
+	if s.call.affinity == nil {
+		s.c.monitorAttempt(ctx, n, giveUp)
 		return
 	}
 	time.AfterFunc(s.c.cfg.SuspectAfter, func() {
@@ -160,11 +166,11 @@ func (s *stream) lookout(ctx context.Context, n *conn, giveUp context.CancelCaus
 	})
 }
 
-// arrived notes which node has answered.
-func (s *stream) arrived() {
-	s.call.back(s.call.current)
-	if s.call.place != nil {
-		s.call.place.set(s.call.current)
+// recordNode records which node has responded.
+func (s *stream) recordNode() {
+	s.call.markResponsive(s.call.current)
+	if s.call.affinity != nil {
+		s.call.affinity.set(s.call.current)
 	} else {
 		s.c.setLeader(s.call.current)
 	}

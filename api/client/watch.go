@@ -19,15 +19,15 @@ type ChangeKind string
 
 // Kinds of change.
 const (
-	ChangeStart        ChangeKind = "start"      // the beginning of a watch without a cursor; Current is set
-	ChangeReset        ChangeKind = "start-over" // the cluster no longer knows what has changed since the cursor; Current is set
-	ChangeHeartbeat    ChangeKind = "heartbeat"  // no change, but a newer cursor
-	ChangePut          ChangeKind = "put"        // a new version was stored and is current
-	ChangePromoted     ChangeKind = "promoted"   // a rotation's version became current
-	ChangeRetired      ChangeKind = "retired"    // an old version is no longer valid at its server
-	ChangeDeleted      ChangeKind = "deleted"
-	ChangeUndeleted    ChangeKind = "undeleted"
-	ChangeDestroyed    ChangeKind = "destroyed"
+	ChangeStart        ChangeKind = "start"            // a watch without a cursor begins; Current is set
+	ChangeReset        ChangeKind = "start-over"       // changes may have been missed; Current is set
+	ChangeHeartbeat    ChangeKind = "heartbeat"        // no change, but a newer cursor
+	ChangePut          ChangeKind = "put"              // a new version was stored and is current
+	ChangePromoted     ChangeKind = "promoted"         // a rotation's version became current
+	ChangeRetired      ChangeKind = "retired"          // an old version is no longer valid at its server
+	ChangeDeleted      ChangeKind = "deleted"          // a version was deleted, and can be restored
+	ChangeUndeleted    ChangeKind = "undeleted"        // a deleted version was restored
+	ChangeDestroyed    ChangeKind = "destroyed"        // a version was destroyed permanently
 	ChangeRotation     ChangeKind = "rotation"         // a rotation has changed its state
 	ChangeLeaseRevoked ChangeKind = "lease-revoked"    // a lease was revoked; Path is its role
 	ChangePipeline     ChangeKind = "pipeline-changed" // Path is the name of the pipeline
@@ -36,11 +36,12 @@ const (
 // WatchConfig says what to watch.
 type WatchConfig struct {
 	Secrets  []string // single secrets, such as "ml/db"
-	Prefixes []string // everything below, such as "ml/" or "ml/train/"; needs the right to watch the vault
+	Prefixes []string // everything below, such as "ml/" or "ml/train/"; needs permission to watch the vault
 	Pipeline bool     // instead of these: all secrets of the caller's pipeline
 	Cursor   string   // cursor of a Change after which to continue; "": from now on
-	// Injectable watches all secrets that the caller may have injected, and nothing else. ChangeReset comes whenever the caller's
-	// rights may have changed, and after each interruption.
+	// Injectable watches all secrets that the caller may have injected, and nothing else.
+	// ChangeReset comes whenever the caller's permissions may have changed, and after each
+	// interruption.
 	Injectable bool
 	// Retry, if set, gets the reason each time the stream is opened again.
 	Retry func(error)
@@ -57,9 +58,12 @@ type Change struct {
 	Current map[string]uint32
 }
 
-// Watch reports changes in the order of the log, each at least once. It ends with one error when ctx ends, or when the caller
-// loses the right to watch. A broken stream is opened again at any node, from where it ended, until that succeeds. Only if the
-// first stream can't be opened, Watch ends at once.
+// Watch yields changes in log order, each at least once. If an established stream breaks, Watch
+// resumes from its cursor at any node, and retries indefinitely with backoff.
+//
+// Unless the caller stops early, the last pair has an error: context.Cause(ctx); an error for a
+// name in cfg.Secrets without "/"; any error of Client.NewStream for the first stream; or a
+// permanent one for a later stream, such as hizov1.ReasonPermissionDenied or ErrNoToken.
 func (c *Client) Watch(ctx context.Context, cfg WatchConfig) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
 		req, err := cfg.request()
@@ -67,7 +71,7 @@ func (c *Client) Watch(ctx context.Context, cfg WatchConfig) iter.Seq2[Change, e
 			yield(Change{}, err)
 			return
 		}
-		w := &watcher{c: c, cfg: cfg, req: req, yield: yield, place: newPlacing()}
+		w := &watcher{c: c, cfg: cfg, req: req, yield: yield, affinity: newAffinity()}
 		if err := w.run(ctx); err != nil {
 			yield(Change{}, err)
 		}
@@ -100,9 +104,9 @@ type watcher struct {
 	req   *hizov1.WatchRequest
 	yield func(Change, error) bool
 
-	begun bool // a stream has reported something
-	ended bool // the caller has ended the loop
-	place *placing
+	begun    bool // a stream has reported something
+	ended    bool // the caller has ended the loop
+	affinity *affinity
 }
 
 // steady is how long a stream must last before the next pause is short again.
@@ -112,18 +116,18 @@ func (w *watcher) run(ctx context.Context) error {
 	k := w.c.newCall(ctx, hizov1.WatchService_Watch_FullMethodName) // only for its pauses
 	for {
 		opened := time.Now()
-		told, err := w.stream(ctx)
+		received, err := w.stream(ctx)
 		if w.ended {
 			return nil
 		}
 		switch {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case errors.Is(err, errHome):
+		case errors.Is(err, errPreferredNodeReady):
 			continue
 		case !w.begun:
 			return err
-		case !told && w.lasting(err):
+		case !received && w.isPermanent(err):
 			return err
 		}
 		if w.cfg.Retry != nil {
@@ -133,27 +137,28 @@ func (w *watcher) run(ctx context.Context) error {
 		if time.Since(opened) > steady {
 			k.round = 0
 		}
-		if err := k.pause(ctx); err != nil {
+		if err := k.backOff(ctx); err != nil {
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// lasting reports whether opening a stream would be refused again. It is not asked about errors of open streams: those are
-// always opened again, and if the right is lost, that fails with a lasting error.
-func (w *watcher) lasting(err error) bool {
+// isPermanent reports whether opening a stream would fail again. It is not used for errors of
+// established streams. Those are always reopened, which fails permanently if the permission was
+// revoked.
+func (w *watcher) isPermanent(err error) bool {
 	e, ok := errors.AsType[*Error](err)
 	if !ok {
 		return true // a local reason, such as a missing token
 	}
-	return e.Reason != ReasonUnreachable && e.Reason != ReasonTimeout && judge(e) == final
+	return e.Reason != ReasonUnreachable && e.Reason != ReasonTimeout && classifyError(e) == final
 }
 
 // stream reads one stream until it ends, and reports whether anything arrived.
-func (w *watcher) stream(ctx context.Context) (told bool, err error) {
-	var minding sync.WaitGroup
-	defer minding.Wait()
-	ctx, leave := context.WithCancelCause(withPlacing(ctx, w.place))
+func (w *watcher) stream(ctx context.Context) (received bool, err error) {
+	var monitor sync.WaitGroup
+	defer monitor.Wait()
+	ctx, leave := context.WithCancelCause(withAffinity(ctx, w.affinity))
 	defer leave(nil)
 	stream, err := w.c.Watches().Watch(ctx, w.req)
 	if err != nil {
@@ -162,30 +167,31 @@ func (w *watcher) stream(ctx context.Context) (told bool, err error) {
 	for {
 		m, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
-			return told, &Error{Reason: hizov1.ReasonShutdown, Message: "the node ended the watch"}
+			return received, &Error{Reason: hizov1.ReasonShutdown, Message: "the node ended the watch"}
 		}
 		if err != nil {
-			if errors.Is(context.Cause(ctx), errHome) {
-				err = errHome
+			if errors.Is(context.Cause(ctx), errPreferredNodeReady) {
+				err = errPreferredNodeReady
 			}
-			return told, err
+			return received, err
 		}
-		if !told {
-			told, w.begun = true, true
-			minding.Go(func() { w.c.mind(ctx, w.place, leave) })
+		if !received {
+			received, w.begun = true, true
+			monitor.Go(func() { w.c.awaitPreferredNode(ctx, w.affinity, leave) })
 		}
 		for _, change := range changes(m, w.req.GetCursor()) {
 			if !w.yield(change, nil) {
 				w.ended = true
-				return told, nil
+				return received, nil
 			}
 		}
 		w.req.Cursor = m.GetCursor()
 	}
 }
 
-// changes returns the changes in one message. The cursor of the message is after its last change. The other changes get the
-// previous cursor, so a watch that continues from there sees some changes again.
+// changes returns the changes in one message. The cursor of the message is after its last change.
+// The other changes get the previous cursor, so a watch that continues from there sees some changes
+// again.
 func changes(m *hizov1.WatchResponse, before string) []Change {
 	var list []Change
 	if p := m.GetPosition(); p != nil {

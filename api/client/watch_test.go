@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Whoever stops after any change and goes on from its cursor sees everything behind it: inside a message the cursor is
-// the one before the message.
+// Resuming from any change's cursor misses nothing, because changes inside a message carry the
+// previous message's cursor.
 func TestCursorsOfChanges(t *testing.T) {
 	event := func(version uint32) *hizov1.WatchResponse_Event {
 		return &hizov1.WatchResponse_Event{Kind: "put", Vault: "ml", Path: "db", Version: version}
@@ -41,20 +41,20 @@ func TestCursorsOfChanges(t *testing.T) {
 	}
 }
 
-// What is worth opening a stream again for, and what is not.
+// Only transient errors reopen a stream.
 func TestWatchGivesUp(t *testing.T) {
 	w := &watcher{}
-	for reason, lasting := range map[string]bool{
+	for reason, longRunning := range map[string]bool{
 		hizov1.ReasonPermissionDenied: true, hizov1.ReasonUnauthenticated: true, hizov1.ReasonInvalid: true,
 		hizov1.ReasonBehind: false, hizov1.ReasonNotLeader: false, hizov1.ReasonShutdown: false, hizov1.ReasonSealed: false,
 		hizov1.ReasonOverloaded: false, hizov1.ReasonRateLimited: false, hizov1.ReasonUnknownOutcome: false,
 		ReasonUnreachable: false, ReasonTimeout: false,
 	} {
-		if got := w.lasting(&Error{Reason: reason, Code: codes.Unavailable}); got != lasting {
+		if got := w.isPermanent(&Error{Reason: reason, Code: codes.Unavailable}); got != longRunning {
 			t.Errorf("%s lasts: %t", reason, got)
 		}
 	}
-	if !w.lasting(ErrNoToken) {
+	if !w.isPermanent(ErrNoToken) {
 		t.Error("without a token nothing is opened, however often")
 	}
 }

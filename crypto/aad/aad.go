@@ -1,8 +1,9 @@
-// Package aad encodes the context that a ciphertext, a MAC or a commitment is bound to. (AAD is additional authenticated
-// data.) A ciphertext of one context does not open in another.
+// Package aad encodes the context that a ciphertext, a MAC or a commitment is bound to. (AAD is
+// additional authenticated data.) A ciphertext of one context does not open in another.
 //
-// A tuple is a domain and any number of fields. A domain names the purpose, for example "hizo/value/v1". Each item is
-// preceded by its length as 4 bytes, big endian, so two different tuples never encode to the same bytes.
+// A tuple is a domain and any number of fields. A domain names the purpose, for example
+// "hizo/value/v1". Each item is preceded by its length as 4 bytes, big endian, so two different
+// tuples never encode to the same bytes.
 //
 //	tuple  = item(domain) item(field 1) … item(field n)
 //	item x = uint32(len(x)) x
@@ -10,7 +11,7 @@ package aad
 
 import "encoding/binary"
 
-// Tuple encodes a domain and fields.
+// Tuple returns the encoding of domain and fields. Each item must be shorter than 4 GiB.
 func Tuple(domain string, fields ...[]byte) []byte {
 	n := 4 + len(domain)
 	for _, f := range fields {
@@ -23,31 +24,32 @@ func Tuple(domain string, fields ...[]byte) []byte {
 	return b
 }
 
-// AppendBytes appends one field. Start a tuple with AppendString(buf, domain).
+// AppendBytes appends field to b, after its length as 4 big-endian bytes. Start a tuple with
+// AppendString(buf, domain).
 func AppendBytes(b, field []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, uint32(len(field)))
 	return append(b, field...)
 }
 
-// AppendString appends one field.
+// AppendString is AppendBytes for a string.
 func AppendString(b []byte, field string) []byte {
 	b = binary.BigEndian.AppendUint32(b, uint32(len(field)))
 	return append(b, field...)
 }
 
-// AppendUint64 appends a number as a field of 8 bytes.
+// AppendUint64 appends v as a field of 8 big-endian bytes.
 func AppendUint64(b []byte, v uint64) []byte {
 	b = binary.BigEndian.AppendUint32(b, 8)
 	return binary.BigEndian.AppendUint64(b, v)
 }
 
-// AppendUint32 appends a number as a field of 4 bytes.
+// AppendUint32 appends v as a field of 4 big-endian bytes.
 func AppendUint32(b []byte, v uint32) []byte {
 	b = binary.BigEndian.AppendUint32(b, 4)
 	return binary.BigEndian.AppendUint32(b, v)
 }
 
-// AppendByte appends a number as a field of 1 byte.
+// AppendByte appends v as a field of 1 byte.
 func AppendByte(b []byte, v byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, 1)
 	return append(b, v)

@@ -24,7 +24,7 @@ func TestTuple(t *testing.T) {
 	}
 }
 
-// parse inverts Tuple. That it can is why no two tuples encode alike.
+// parse inverts Tuple, which shows that the encoding is injective.
 func parse(b []byte) (items [][]byte, ok bool) {
 	for len(b) > 0 {
 		if len(b) < 4 {

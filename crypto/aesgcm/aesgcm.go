@@ -1,5 +1,5 @@
-// Package aesgcm encrypts with AES-256-GCM. It is the only symmetric cipher that Hizo uses in software. Each ciphertext has a
-// random nonce and begins with a format byte:
+// Package aesgcm encrypts with AES-256-GCM (NIST SP 800-38D). It is the only symmetric cipher that
+// Hizo uses in software. Each ciphertext has a random nonce and begins with a format byte:
 //
 //	ciphertext = format(1) nonce(12) sealed(n) tag(16)
 package aesgcm
@@ -13,21 +13,25 @@ import (
 
 const (
 	format = 1
-	// Overhead is by how much a ciphertext is longer than its plaintext.
+	// Overhead is the length of a ciphertext minus that of its plaintext, in bytes.
 	Overhead = 1 + 12 + 16
 )
 
-// ErrAuth means that a ciphertext was changed, moved from another place, or made under another key.
+// ErrAuth means that a ciphertext was modified, or was created with another key or other additional
+// data.
 var ErrAuth = errors.New("ciphertext does not authenticate: it was changed, moved from another place, or made under another key")
 
-// KeySize is the length of a key.
+// KeySize is the length of a key, in bytes.
 const KeySize = 32
 
-// Cipher encrypts under one key. It may be used concurrently.
+// Cipher encrypts under one key. It is safe for concurrent use.
 type Cipher struct{ aead cipher.AEAD }
 
-// New returns the cipher of a key. The caller may wipe key afterwards; a copy inside crypto/aes stays. One key may encrypt
-// 2^31 times, because nonces are random. The caller counts.
+// New returns the cipher for key. It returns an error unless key has KeySize bytes. The caller may
+// wipe key afterward, but a copy stays inside crypto/aes.
+//
+// Nonces are random, so the caller must limit one key to 2^31 encryptions. That is half the limit
+// of NIST SP 800-38D, section 8.3.
 func New(key []byte) (*Cipher, error) {
 	if len(key) != KeySize {
 		return nil, fmt.Errorf("an AES-256 key has 32 bytes, not %d", len(key))
@@ -43,19 +47,22 @@ func New(key []byte) (*Cipher, error) {
 	return &Cipher{a}, nil
 }
 
-// Seal encrypts plaintext and binds it to aad.
+// Seal encrypts plaintext and binds it to the additional data aad. The result is Overhead bytes
+// longer than plaintext.
 func (c *Cipher) Seal(plaintext, aad []byte) []byte {
 	out := make([]byte, 1, Overhead+len(plaintext))
 	out[0] = format
 	return c.aead.Seal(out, nil, plaintext, aad)
 }
 
-// AppendSeal is like Seal, and appends the ciphertext to dst.
+// AppendSeal is like Seal, but appends the ciphertext to dst, which must not overlap plaintext or
+// aad.
 func (c *Cipher) AppendSeal(dst, plaintext, aad []byte) []byte {
 	return c.aead.Seal(append(dst, format), nil, plaintext, aad)
 }
 
-// Open decrypts a ciphertext that Seal made with the same aad. Otherwise it returns ErrAuth. The caller owns the plaintext.
+// Open decrypts a result of Seal into a new slice. It returns ErrAuth if the ciphertext is
+// truncated or modified, or if the key or aad differs.
 func (c *Cipher) Open(ciphertext, aad []byte) ([]byte, error) {
 	if len(ciphertext) < Overhead || ciphertext[0] != format {
 		return nil, ErrAuth

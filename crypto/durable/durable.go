@@ -1,9 +1,11 @@
-// Package durable replaces small files in one step. After a crash, a file has either its old or its new content:
+// Package durable replaces small files atomically. After a crash, a file has either its old or its
+// new content:
 //
-//	crash before the rename   the old content; a temporary file remains, and the next write replaces it
+//	crash before the rename   the old content; a temporary file remains until the next write
 //	crash after the rename    the new content, or the old one if the directory was not synced yet
 //
-// When WriteFile has returned without an error, the new content survives a crash. Writer is for large files.
+// When WriteFile has returned without an error, the new content survives a crash. Writer is for
+// large files.
 package durable
 
 import (
@@ -14,15 +16,18 @@ import (
 	"path/filepath"
 )
 
-// WriteFile replaces the content of a file. Only the file's owner can read it. The caller makes sure that a file has one writer
-// at a time.
+// WriteFile atomically creates or replaces a file with mode 0600, through the temporary file
+// path+".tmp". The caller must serialize writes to one path.
+//
+// Errors wrap those of package os. After an error, the file has either its old or its new content.
 func WriteFile(path string, content []byte) error {
 	return write(path, content, func(*os.File) error { return nil })
 }
 
 func write(path string, content []byte, prepare func(*os.File) error) (err error) {
 	temp := path + ".tmp"
-	// Remove the temporary file of an earlier crash instead of reusing it, because its mode or owner may differ.
+	// Remove the temporary file of an earlier crash instead of reusing it, because its mode or
+	// owner may differ.
 	if err := os.Remove(temp); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
@@ -53,7 +58,8 @@ func write(path string, content []byte, prepare func(*os.File) error) (err error
 	return SyncDir(filepath.Dir(path))
 }
 
-// SyncDir makes sure that new, renamed and deleted files in a directory stay so after a crash.
+// SyncDir makes the creation, renaming and deletion of files in dir survive a crash. Errors wrap
+// those of package os.
 func SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

@@ -31,7 +31,7 @@ func TestWriteFile(t *testing.T) {
 			t.Errorf("mode %v, %v", info.Mode(), err)
 		}
 	}
-	// What a crash before the rename left does not get in the way, nor lend its mode.
+	// A temporary file left by a crash neither blocks a write nor affects the new file's mode.
 	if err := os.WriteFile(path+".tmp", []byte("half"), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -47,7 +47,8 @@ func TestWriteFile(t *testing.T) {
 	}
 }
 
-// A link at the temporary name is not followed: it would let another user choose what is overwritten.
+// A link at the temporary name is not followed: it would let another user choose what is
+// overwritten.
 func TestWriteFileFollowsNoLink(t *testing.T) {
 	dir := t.TempDir()
 	victim := filepath.Join(dir, "victim")

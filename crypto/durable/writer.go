@@ -5,11 +5,13 @@ import "io"
 // File is a file that is being written, such as an *os.File or a vfs.File of Pebble.
 type File interface {
 	io.Writer
+	// Sync flushes the written bytes to stable storage. After an error, they may be lost.
 	Sync() error
 }
 
-// Writer writes a large file and syncs it in small steps. One sync of gigabytes would hold up all other syncs on the same disk for
-// seconds, among them those of the Raft log. The caller syncs the file once more at the end, and closes it.
+// Writer writes a large file and syncs it in small steps. One sync of gigabytes would hold up all
+// other syncs on the same disk for seconds, among them those of the Raft log. The caller syncs the
+// file once more at the end, and closes it.
 type Writer struct {
 	file           File
 	step, unsynced int
@@ -18,7 +20,8 @@ type Writer struct {
 // NewWriter returns a writer that syncs f after every step bytes. step must be positive.
 func NewWriter(f File, step int) *Writer { return &Writer{file: f, step: step} }
 
-// Write implements io.Writer. It also returns the error of a sync. The file is useless after an error.
+// Write implements io.Writer. It returns the first error of a write or a sync. The caller must then
+// discard the file.
 func (w *Writer) Write(p []byte) (written int, err error) {
 	for written < len(p) && err == nil {
 		var n int

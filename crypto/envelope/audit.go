@@ -15,11 +15,13 @@ import (
 //
 //	sealed = scheme(1) generation(4) ciphertext of salt(16) ‖ plaintext
 //
-// An unsealed node uses scheme 3, with a key that it derives from the audit key (keyring.SealSalted). Every request has an
-// audit record, which is too many for one key with random nonces. Scheme 1 used the audit key itself; old records have it.
-// A sealed node has no keys. It uses scheme 2, which encrypts to the replicated audit public key.
+// An unsealed node uses scheme 3, with a key that it derives from the audit key
+// (keyring.SealSalted). Every request has an audit record, which is too many for one key with
+// random nonces. Scheme 1 used the audit key itself; old records have it. A sealed node has no
+// keys. It uses scheme 2, which encrypts to the replicated audit public key.
 //
-// The audit tree holds hashes of these bytes. The salt keeps anybody from guessing a private part by its hash.
+// The audit tree holds hashes of these bytes. The salt keeps anybody from guessing a private part
+// by its hash.
 const (
 	auditKeyring = 1
 	auditHPKE    = 2
@@ -28,7 +30,7 @@ const (
 	auditHead    = 5
 )
 
-// ErrAuditBody means that bytes are not an encrypted private part.
+// ErrAuditBody means that an encrypted private part is truncated or has an unknown scheme.
 var ErrAuditBody = errors.New("not the private part of an audit record in a known form: was it written by a newer release?")
 
 func auditAAD(cluster [16]byte, scheme byte, generation uint32, bind []byte) []byte {
@@ -45,8 +47,12 @@ func salted(body []byte) []byte {
 	return append(b, body...)
 }
 
-// SealAudit encrypts the private part of an audit record. bind is the public part of the same record, such as principal,
-// action and resource. OpenAudit needs the same bind.
+// SealAudit encrypts body, the private part of an audit record, under the given generation of the
+// keyring.Audit key. bind is the record's public part, from AuditBind. The result is 66 bytes
+// longer than body.
+//
+// It returns the key lookup errors of keyring.Keyring, such as keyring.ErrNoKey and
+// keyring.ErrClosed.
 func SealAudit(kr *keyring.Keyring, generation uint32, bind, body []byte) ([]byte, error) {
 	plain := salted(body)
 	sealed, err := kr.SealSalted(keyring.Audit, generation, plain, auditAAD(kr.Cluster(), auditSalted, generation, bind))
@@ -56,8 +62,11 @@ func SealAudit(kr *keyring.Keyring, generation uint32, bind, body []byte) ([]byt
 	return auditBody(auditSalted, generation, sealed), nil
 }
 
-// SealAuditTo is like SealAudit for a node without a keyring. public is the audit public key, and generation that of the
-// AuditHPKE key.
+// SealAuditTo is SealAudit for a sealed node, which has no keyring. It encrypts with HPKE
+// (RFC 9180) to public, the public key of the given generation of keyring.AuditHPKE. The result is
+// hybrid.Overhead+21 bytes longer than body.
+//
+// It returns hybrid.ErrPublicKey if public is not a valid key of hybrid.PublicSize bytes.
 func SealAuditTo(public []byte, cluster [16]byte, generation uint32, bind, body []byte) ([]byte, error) {
 	sealed, err := hybrid.Seal(public, auditAAD(cluster, auditHPKE, generation, bind), salted(body))
 	if err != nil {
@@ -73,7 +82,8 @@ func auditBody(scheme byte, generation uint32, sealed []byte) []byte {
 	return append(b, sealed...)
 }
 
-// OpenAudit decrypts the private part of an audit record. bind is the public part of the same record.
+// OpenAudit decrypts a result of SealAudit or SealAuditTo. It returns ErrAuditBody, ErrAuth if
+// sealed was modified or bind differs, or a key lookup error of keyring.Keyring.
 func OpenAudit(kr *keyring.Keyring, bind, sealed []byte) ([]byte, error) {
 	if len(sealed) < auditHead {
 		return nil, ErrAuditBody

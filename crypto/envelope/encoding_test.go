@@ -36,8 +36,8 @@ func TestValueEncoding(t *testing.T) {
 	}
 }
 
-// The value is bound by itself as well: a data key that someone with the vault's key wraps for another
-// path does not carry the value there.
+// The value is bound by itself as well: a data key that someone with the vault's key wraps for
+// another path does not carry the value there.
 func TestValueIsBoundWithoutItsDataKey(t *testing.T) {
 	var w keyring.WrappedKey
 	kr, err := keyring.Open(keyring.NewRoot(), 1, [16]byte{1}, func(string, uint32) (keyring.WrappedKey, error) { return w, nil })

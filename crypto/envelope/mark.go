@@ -9,8 +9,9 @@ import (
 
 const jsonMark = "#json:"
 
-// JSONMark names the empty entry of a value which says that a field is JSON and not text: 5432 and not "5432". No field can have
-// such a name. The mark is encrypted with the value, as the names of the fields are.
+// JSONMark returns the name of an empty entry that marks field as JSON instead of text: 5432
+// instead of "5432". The name is not a valid field name. Marks are encrypted with the value, like
+// the names of its fields.
 func JSONMark(field string) string { return jsonMark + field }
 
 // TakeJSONMarks removes the marks from a value, and returns the sorted names of the marked fields.

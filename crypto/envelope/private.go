@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/crypto/aad"
 )
 
-// PrivatePart is the part of an audit record that only auditors read. This is its encoding, which SealAudit then salts and
-// encrypts:
+// PrivatePart is the part of an audit record that only auditors read. This is its encoding, which
+// SealAudit then salts and encrypts:
 //
 //	format(1) uvarint(len) address uvarint(len) reason request(16)
 //	uvarint(count) { uvarint(len) key uvarint(len) value } × count, keys ascending
@@ -30,7 +30,8 @@ func appendText[T string | []byte](b []byte, s T) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// AppendPrivatePart encodes a private part. Its claims are encoded already, because those of a caller are the same in each call.
+// AppendPrivatePart appends the encoding of a PrivatePart to b. addr may be the zero Addr. claims
+// must be a result of EncodeClaims, which a caller can reuse for all requests of one principal.
 func AppendPrivatePart(b []byte, addr netip.Addr, reason string, request [16]byte, claims []byte) []byte {
 	b = append(b, privateFormat)
 	var text [64]byte
@@ -40,7 +41,7 @@ func AppendPrivatePart(b []byte, addr netip.Addr, reason string, request [16]byt
 	return append(b, claims...)
 }
 
-// EncodeClaims encodes the claims of a private part.
+// EncodeClaims encodes claims for AppendPrivatePart, sorted by key. A nil map is valid.
 func EncodeClaims(claims map[string]string) []byte {
 	b := binary.AppendUvarint(nil, uint64(len(claims)))
 	for _, k := range slices.Sorted(maps.Keys(claims)) {
@@ -49,7 +50,8 @@ func EncodeClaims(claims map[string]string) []byte {
 	return b
 }
 
-// DecodePrivatePart reads what AppendPrivatePart has written.
+// DecodePrivatePart decodes a result of AppendPrivatePart. It returns an error if b is truncated,
+// or has trailing bytes, an unknown format or an invalid address.
 func DecodePrivatePart(b []byte) (PrivatePart, error) {
 	fail := func() (PrivatePart, error) { return PrivatePart{}, errPrivatePart }
 	next := func() (string, bool) {
@@ -70,7 +72,7 @@ func DecodePrivatePart(b []byte) (PrivatePart, error) {
 	if !ok {
 		return fail()
 	}
-	if addr != "" && addr != "invalid IP" { // counts of many clients have no address
+	if addr != "" && addr != "invalid IP" { // a record that aggregates many clients has no address
 		var err error
 		if p.Addr, err = netip.ParseAddr(addr); err != nil {
 			return fail()
@@ -103,7 +105,8 @@ func DecodePrivatePart(b []byte) (PrivatePart, error) {
 	return p, nil
 }
 
-// AuditBind ties a private part to its record, so that it can't be moved to another record.
+// AuditBind encodes the public part of an audit record for SealAudit and OpenAudit, so that a
+// private part can't be moved to a record with another principal, action or resource.
 func AuditBind(principal, action, resource string) []byte {
 	b := aad.AppendString(make([]byte, 0, 12+len(principal)+len(action)+len(resource)), principal)
 	b = aad.AppendString(b, action)

@@ -1,13 +1,15 @@
 // Package envelope encrypts secrets and the private parts of audit records.
 //
-// Each version of a secret has a data key of its own. The vault's key encrypts ("wraps") the data key. To renew a vault's key,
-// only the data keys are wrapped again; the values stay as they are.
+// Each version of a secret has a data key of its own. The vault's key encrypts ("wraps") the data
+// key. Rotating a vault's key rewraps only the data keys, and leaves the encrypted values
+// unchanged.
 //
 //	vault key (generation g) ─ wraps ─> data key, AAD: cluster, vault, path, version, format, g
 //	data key ─ encrypts ─> value,                 AAD: cluster, vault, path, version, format
 //
-// A ciphertext opens only at the place for which it was made. To destroy a version, its wrapped data key is deleted. The length
-// of a ciphertext reveals the length of the value.
+// A ciphertext decrypts only for the cluster, secret and version that it was created for. To
+// destroy a version, its wrapped data key is deleted. The length of a ciphertext reveals the length
+// of the value.
 package envelope
 
 import (
@@ -24,21 +26,23 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Format is the version of value encoding and AAD that SealValue makes.
+// Format is the version of the value encoding and the AAD that SealValue writes.
 const Format = 1
 
 const dataKeySize = 32
 
 var (
-	// ErrFormat means that a newer release encrypted the value.
+	// ErrFormat means that Sealed.Format is unknown, usually because a newer release encrypted the
+	// value.
 	ErrFormat = errors.New("the encrypted value has an unknown format: a newer release has probably written it; upgrade this node")
 	// ErrEncoding means that a decrypted value is not a map of fields.
 	ErrEncoding = errors.New("the decrypted value is malformed")
-	// ErrAuth means that the ciphertext was changed, or moved from another place.
+	// ErrAuth means that a ciphertext was modified, or belongs to another Bind or key.
 	ErrAuth = keyring.ErrAuth
 )
 
-// Bind is the place of a value: one version of one secret.
+// Bind identifies one version of one secret. It is authenticated as AAD with the value and its data
+// key.
 type Bind struct {
 	Cluster [16]byte
 	Vault   string
@@ -67,11 +71,15 @@ func (b Bind) dataKey(buf []byte, format uint8, generation uint32) []byte {
 type Sealed struct {
 	Format     uint8
 	Generation uint32 // of the vault's key
-	WrappedKey []byte
-	Ciphertext []byte
+	WrappedKey []byte // the 32-byte data key, plus aesgcm.Overhead
+	Ciphertext []byte // the encoded fields, plus aesgcm.Overhead
 }
 
-// SealValue encrypts a value under a new data key. The caller wipes value.
+// SealValue encrypts value, a map from field names to contents, with AES-256-GCM under a new data
+// key. It wraps the data key with the given generation of the vault's key. The caller wipes value.
+//
+// It returns the key lookup errors of keyring.Keyring, such as keyring.ErrNoKey and
+// keyring.ErrClosed.
 func SealValue(kr *keyring.Keyring, bind Bind, generation uint32, value map[string]secret.Bytes) (Sealed, error) {
 	var key [dataKeySize]byte
 	rand.Read(key[:])
@@ -93,7 +101,10 @@ func SealValue(kr *keyring.Keyring, bind Bind, generation uint32, value map[stri
 	return s, nil
 }
 
-// OpenValue decrypts a value. The caller wipes it with WipeValue.
+// OpenValue decrypts a result of SealValue. The caller wipes the fields with WipeValue.
+//
+// It returns ErrFormat, ErrAuth if s was modified or bind differs, ErrEncoding, or a key lookup
+// error of keyring.Keyring.
 func OpenValue(kr *keyring.Keyring, bind Bind, s Sealed) (map[string]secret.Bytes, error) {
 	key, err := openDataKey(kr, bind, s)
 	if err != nil {
@@ -112,7 +123,11 @@ func OpenValue(kr *keyring.Keyring, bind Bind, s Sealed) (map[string]secret.Byte
 	return decodeValue(plain)
 }
 
-// Rewrap wraps a value's data key under another generation of the vault's key. The ciphertext stays.
+// Rewrap returns s with its data key wrapped under another generation of the vault's key. It
+// neither changes nor verifies s.Ciphertext.
+//
+// It returns ErrFormat, ErrAuth if the wrapped key was modified or bind differs, or a key lookup
+// error of keyring.Keyring for either generation.
 func Rewrap(kr *keyring.Keyring, bind Bind, s Sealed, generation uint32) (Sealed, error) {
 	key, err := openDataKey(kr, bind, s)
 	if err != nil {
@@ -147,7 +162,8 @@ func WipeValue(value map[string]secret.Bytes) {
 	}
 }
 
-// encodeValue writes the fields in the order of their names, so that equal values have equal encodings:
+// encodeValue writes the fields in the order of their names, so that equal values have equal
+// encodings:
 //
 //	uvarint(count) { uvarint(len) name uvarint(len) bytes } × count
 func encodeValue(value map[string]secret.Bytes) []byte {

@@ -1,9 +1,10 @@
-// Package hybrid encrypts messages to a public key with HPKE (RFC 9180). It always uses the KEM MLKEM768-X25519
-// (draft-ietf-hpke-pq), HKDF-SHA256 and AES-256-GCM. The KEM combines a post-quantum key exchange with a classic one. A
-// message stays secret as long as one of them is unbroken.
+// Package hybrid encrypts messages to a public key with HPKE (RFC 9180). It always uses the KEM
+// MLKEM768-X25519 (draft-ietf-hpke-pq), HKDF-SHA256 and AES-256-GCM. The KEM combines a
+// post-quantum key exchange with a classic one. A message stays secret as long as one of them is
+// unbroken.
 //
-// Anybody can encrypt to a public key, so a message does not prove who sent it. Receivers that need to know the sender must
-// authenticate the connection.
+// Anybody can encrypt to a public key, so a message does not prove who sent it. Receivers that need
+// to know the sender must authenticate the connection.
 //
 //	sealed = format(1) enc(1120) ciphertext
 package hybrid
@@ -17,30 +18,32 @@ import (
 )
 
 const (
-	// PublicSize is the length of an encoded public key: ML-KEM-768 (1184) and X25519 (32).
+	// PublicSize is the length of an encoded public key, in bytes: ML-KEM-768 (FIPS 203) and X25519
+	// (RFC 7748).
 	PublicSize = 1184 + 32
-	// EncSize is the length of an encapsulated key: ML-KEM-768 (1088) and X25519 (32).
+	// EncSize is the length of an encapsulated key, in bytes: ML-KEM-768 and X25519.
 	EncSize = 1088 + 32
-	// Overhead is the length of a sealed message minus that of its plaintext.
+	// Overhead is the length of a sealed message minus that of its plaintext, in bytes.
 	Overhead = 1 + EncSize + 16
 
 	format = 1
 )
 
 var (
-	// ErrOpen means that a message was encrypted to another key or info, or was changed on its way.
+	// ErrOpen means that a message was modified, or was encrypted with another key or info.
 	ErrOpen = errors.New("the encrypted message does not open: it was made for another key or purpose, or changed on its way")
-	// ErrPublicKey means that bytes are not a public key of this kind.
+	// ErrPublicKey means that bytes are not an encoded MLKEM768-X25519 public key.
 	ErrPublicKey = errors.New("not an MLKEM768-X25519 public key")
 )
 
-// Key is a private key. It exists in memory only.
+// Key is an MLKEM768-X25519 private key. It exists only in memory.
 type Key struct {
 	private hpke.PrivateKey
 	public  []byte
 }
 
-// NewKey makes a random key for one use, for example for one call.
+// NewKey generates a random ephemeral key, for example for one call. It returns an error only if
+// crypto/hpke fails to generate one.
 func NewKey() (*Key, error) {
 	k, err := hpke.MLKEM768X25519().GenerateKey()
 	if err != nil {
@@ -49,8 +52,8 @@ func NewKey() (*Key, error) {
 	return &Key{private: k, public: k.PublicKey().Bytes()}, nil
 }
 
-// DeriveKey derives a key from a seed of at least 32 random bytes (RFC 9180, section 7.1.3, DeriveKeyPair). The same seed
-// gives the same key.
+// DeriveKey deterministically derives a key from a random seed (RFC 9180, section 7.1.3,
+// DeriveKeyPair). It returns an error if seed is shorter than 32 bytes.
 func DeriveKey(seed secret.Bytes) (*Key, error) {
 	if seed.Len() < 32 {
 		return nil, fmt.Errorf("derive HPKE key: the seed has %d bytes and needs 32", seed.Len())
@@ -62,10 +65,11 @@ func DeriveKey(seed secret.Bytes) (*Key, error) {
 	return &Key{private: k, public: k.PublicKey().Bytes()}, nil
 }
 
-// Public returns the encoded public key.
+// Public returns the encoded public key, of PublicSize bytes. The caller must not modify it.
 func (k *Key) Public() []byte { return k.public }
 
-// Open decrypts a message that Seal made for this key with the same info.
+// Open decrypts a result of Seal (RFC 9180, section 6.1). The caller wipes the plaintext. It
+// returns ErrOpen if sealed is truncated or modified, or if the key or info differs.
 func (k *Key) Open(sealed, info []byte) (secret.Bytes, error) {
 	if len(sealed) < Overhead || sealed[0] != format {
 		return secret.Bytes{}, ErrOpen
@@ -77,7 +81,8 @@ func (k *Key) Open(sealed, info []byte) (secret.Bytes, error) {
 	return secret.New(plain), nil
 }
 
-// CheckPublic returns ErrPublicKey unless public is a public key of this suite.
+// CheckPublic returns ErrPublicKey unless public is a valid MLKEM768-X25519 public key of
+// PublicSize bytes.
 func CheckPublic(public []byte) error {
 	if _, err := hpke.MLKEM768X25519().NewPublicKey(public); err != nil {
 		return ErrPublicKey
@@ -85,7 +90,12 @@ func CheckPublic(public []byte) error {
 	return nil
 }
 
-// Seal encrypts plaintext to a public key. info is an aad tuple that says what the message is for. Open needs the same info.
+// Seal encrypts plaintext to public with single-shot HPKE in base mode (RFC 9180, section 6.1).
+// info is an aad tuple that names the message's purpose; Open needs the same info. The result is
+// Overhead bytes longer than plaintext.
+//
+// It returns ErrPublicKey if public fails CheckPublic, and another error if the encapsulation
+// fails.
 func Seal(public, info, plaintext []byte) ([]byte, error) {
 	pk, err := hpke.MLKEM768X25519().NewPublicKey(public)
 	if err != nil {

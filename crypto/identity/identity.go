@@ -1,8 +1,10 @@
-// Package identity has the signature algorithms of the nodes' identity keys. A node signs checkpoints, clock readings and
-// reports with this key, and proves by it to other nodes who it is.
+// Package identity has the signature algorithms of the nodes' identity keys. A node signs
+// checkpoints, clock readings and reports with this key, and uses it to authenticate to other
+// nodes.
 //
-// A signature does not name its algorithm. The signer's public key does: it is stored as a PKIX SubjectPublicKeyInfo (RFC 5280,
-// section 4.1.2.7), and each kind of key has exactly one algorithm. So a forger can't choose a weaker one.
+// A signature does not name its algorithm. The signer's public key does: it is stored as a PKIX
+// SubjectPublicKeyInfo (RFC 5280, section 4.1.2.7), and each kind of key has exactly one algorithm.
+// So a forger can't choose a weaker one.
 package identity
 
 import (
@@ -16,7 +18,7 @@ import (
 	"fmt"
 )
 
-// Algorithm is how one kind of identity key signs.
+// Algorithm describes how one kind of identity key signs.
 type Algorithm struct {
 	Level uint32      // the feature level from which a member may have such a key
 	Hash  crypto.Hash // 0 if the key signs the message itself
@@ -26,8 +28,9 @@ type Algorithm struct {
 	fits func(crypto.PublicKey) bool
 }
 
-// algorithms is the table of all algorithms. A new line needs a new feature level, because older builds can't check such
-// signatures. No line may change or go: stored checkpoints and logs depend on it.
+// algorithms is the table of all algorithms. A new entry needs a new feature level, because older
+// builds can't check such signatures. Never change or remove an entry: stored checkpoints and logs
+// depend on it.
 func algorithms() []Algorithm {
 	return []Algorithm{
 		{Level: 1, Hash: crypto.SHA256, TLS: tls.ECDSAWithP256AndSHA256, X509: x509.ECDSAWithSHA256, fits: onCurve(elliptic.P256())},
@@ -42,13 +45,15 @@ func onCurve(curve elliptic.Curve) func(crypto.PublicKey) bool {
 }
 
 var (
-	// ErrAlgorithm means that a key is unreadable, or of a kind that is not in the table.
+	// ErrAlgorithm means that a key is malformed, or has an algorithm that this build does not
+	// support.
 	ErrAlgorithm = errors.New("this build does not know the algorithm of the identity key; if a newer release made the key, install that release")
-	// ErrSignature means that the key has not signed the message.
+	// ErrSignature means that a signature is not valid for the key and the message.
 	ErrSignature = errors.New("the signature does not verify")
 )
 
-// Of returns the algorithm of a public key. Errors: ErrAlgorithm.
+// Of returns the algorithm of a public key, or ErrAlgorithm if it has none. The only algorithm is
+// ECDSA on P-256 with SHA-256 (FIPS 186-5).
 func Of(public crypto.PublicKey) (Algorithm, error) {
 	for _, a := range algorithms() {
 		if a.fits(public) {
@@ -58,7 +63,8 @@ func Of(public crypto.PublicKey) (Algorithm, error) {
 	return Algorithm{}, ErrAlgorithm
 }
 
-// Parse reads a public key in PKIX form. Errors: ErrAlgorithm.
+// Parse decodes a DER SubjectPublicKeyInfo (RFC 5280, section 4.1.2.7). It returns ErrAlgorithm if
+// the key is malformed or unsupported.
 func Parse(pkix []byte) (crypto.PublicKey, Algorithm, error) {
 	public, err := x509.ParsePKIXPublicKey(pkix)
 	if err != nil {
@@ -68,7 +74,8 @@ func Parse(pkix []byte) (crypto.PublicKey, Algorithm, error) {
 	return public, a, err
 }
 
-// Sign signs a whole message, not its digest. Errors: ErrAlgorithm, and those of the signer.
+// Sign signs a whole message, not its digest. An ECDSA signature is in ASN.1 DER (RFC 3279,
+// section 2.2.3). It returns ErrAlgorithm or the signer's error.
 func Sign(signer crypto.Signer, message []byte) ([]byte, error) {
 	a, err := Of(signer.Public())
 	if err != nil {
@@ -77,7 +84,8 @@ func Sign(signer crypto.Signer, message []byte) ([]byte, error) {
 	return crypto.SignMessage(signer, rand.Reader, message, a.Hash)
 }
 
-// Verify checks a signature of Sign against a public key in PKIX form. Errors: ErrAlgorithm, ErrSignature.
+// Verify checks a result of Sign against pkix, a DER SubjectPublicKeyInfo. It returns ErrAlgorithm
+// if Parse rejects the key, and ErrSignature if the signature is invalid.
 func Verify(pkix, message, signature []byte) error {
 	public, a, err := Parse(pkix)
 	if err != nil {

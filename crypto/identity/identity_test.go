@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/crypto/identity"
 )
 
-// Stored signatures are ECDSA over SHA-256 in ASN.1. The same from a key of another curve does not count.
+// Stored signatures are ECDSA over SHA-256 in ASN.1. The same from a key of another curve does not
+// count.
 func TestOnlyKeysOfTheTableSign(t *testing.T) {
 	message := []byte("checkpoint")
 	digest := sha256.Sum256(message)

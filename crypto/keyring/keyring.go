@@ -1,13 +1,14 @@
-// Package keyring holds the cluster's keys. There is one key for each purpose and generation, and the root key encrypts
-// ("wraps") all of them:
+// Package keyring holds the cluster's keys. There is one key for each purpose and generation, and
+// the root key encrypts ("wraps") all of them:
 //
 //	root key
-//	  └ HKDF → wrapping key ─ AES-256-GCM ─> WrappedKey (replicated), AAD: cluster, purpose, both generations
+//	  └ HKDF → wrapping key ─ AES-256-GCM ─> WrappedKey (replicated)
 //	                                            └ 32 random bytes; HKDF derives one key for each use:
-//	                                                 encryption (Seal, Open), MAC, fingerprint, HPKE, Derive
+//	                                                 Seal and Open, MAC, Fingerprint, HPKE, Derive
 //
-// A Keyring decrypts a wrapped key at its first use and keeps it in memory. Close wipes the keys. The copies inside crypto/aes
-// can't be wiped.
+// The AAD of a wrapped key is the cluster, the purpose and both generations. A Keyring decrypts a
+// wrapped key on first use and keeps it in memory. Close wipes the keys. The copies inside
+// crypto/aes can't be wiped.
 //
 // All methods may be called concurrently.
 package keyring
@@ -42,26 +43,29 @@ const (
 
 const vaultPrefix = "vault/"
 
-// Vault returns the purpose of a vault's key.
+// Vault returns the purpose of the named vault's key: "vault/NAME".
 func Vault(name string) string { return vaultPrefix + name }
 
 var (
-	// ErrAuth is aesgcm.ErrAuth.
+	// ErrAuth is aesgcm.ErrAuth: a ciphertext or a wrapped key failed authentication.
 	ErrAuth = aesgcm.ErrAuth
-	// ErrNoKey means that the key does not exist: it was never made, or it was retired or destroyed.
+	// ErrNoKey means that the key does not exist: it was never generated, or it was retired or
+	// destroyed.
 	ErrNoKey = errors.New("no such key in the keyring")
 	// ErrClosed means that the node was sealed.
 	ErrClosed = errors.New("the keyring is closed: the node is sealed")
-	// ErrOtherRoot means that the key is wrapped under another generation of the root key than the keyring's. While the root
-	// key is renewed, a node has the old keyring for a moment. ErrOtherRoot is also an ErrAuth.
+	// ErrOtherRoot means that the key is wrapped under another generation of the root key than the
+	// keyring's. During a root key rotation, a node briefly has the old keyring. ErrOtherRoot also
+	// matches ErrAuth.
 	ErrOtherRoot = fmt.Errorf("the keyring belongs to another generation of the root key: %w", ErrAuth)
-	// ErrMAC means that this cluster did not make the object, or that somebody changed it.
+	// ErrMAC means that an object was modified, or was not created by this cluster.
 	ErrMAC = errors.New("the object's MAC is wrong: it was changed outside the cluster")
 	// ErrPurpose means that a purpose is unknown.
 	ErrPurpose = errors.New("unknown key purpose")
 )
 
-// CheckPurpose returns ErrPurpose for anything but the purposes above.
+// CheckPurpose returns ErrPurpose unless purpose is one of this package's constants, or a result of
+// Vault for a name of 1 to 255 bytes.
 func CheckPurpose(purpose string) error {
 	switch purpose {
 	case Audit, AuditHPKE, MAC, Password, Fingerprint, CA, Gossip, Pipeline:
@@ -78,14 +82,15 @@ type WrappedKey struct {
 	Purpose        string
 	Generation     uint32
 	RootGeneration uint32
-	Ciphertext     []byte
+	Ciphertext     []byte // the 32-byte key, plus aesgcm.Overhead
 }
 
-// Loader finds a wrapped key in the state. It returns ErrNoKey where there is none.
+// Loader looks up a wrapped key in the replicated state. It returns ErrNoKey if there is none. It
+// must be safe for concurrent use.
 type Loader func(purpose string, generation uint32) (WrappedKey, error)
 
-// Static returns a Loader of the given keys. It is for keys that are not in the state yet, for example while a cluster is
-// initialised.
+// Static returns a Loader of the given keys. It is for keys that are not in the state yet, for
+// example while a cluster is initialized.
 func Static(keys ...WrappedKey) Loader {
 	return func(purpose string, generation uint32) (WrappedKey, error) {
 		for _, k := range keys {
@@ -97,7 +102,11 @@ func Static(keys ...WrappedKey) Loader {
 	}
 }
 
-// Keyring decrypts keys and keeps them in memory.
+// Keyring decrypts keys on demand and caches them in memory. It is safe for concurrent use.
+//
+// Every method that uses an existing key can return these key lookup errors: ErrClosed after Close,
+// ErrPurpose for an unknown purpose, ErrNoKey or another error of the Loader, and ErrOtherRoot or
+// ErrAuth if the key can't be unwrapped.
 type Keyring struct {
 	cluster [16]byte
 	rootGen uint32
@@ -125,7 +134,8 @@ type key struct {
 	hpke func() (*hybrid.Key, error)
 }
 
-// Open returns the keyring of a root key. The caller may wipe root afterwards.
+// Open returns the keyring for a root key. The caller may wipe root afterward. It returns ErrRoot
+// if root is not Valid. It loads no key, so a wrong root key causes ErrAuth only on first use.
 func Open(root Root, rootGeneration uint32, cluster [16]byte, load Loader) (*Keyring, error) {
 	wrap, err := wrapper(root)
 	if err != nil {
@@ -155,7 +165,8 @@ func (kr *Keyring) Cluster() [16]byte { return kr.cluster }
 // RootGeneration returns the generation of the root key that opened the keyring.
 func (kr *Keyring) RootGeneration() uint32 { return kr.rootGen }
 
-// Close wipes the keys. Calls that are running finish normally, later ones return ErrClosed.
+// Close wipes the keys. Calls that already have their key finish normally; later ones return
+// ErrClosed.
 func (kr *Keyring) Close() {
 	kr.mu.Lock()
 	defer kr.mu.Unlock()
@@ -165,7 +176,8 @@ func (kr *Keyring) Close() {
 	kr.keys = nil
 }
 
-// Forget removes a key from memory. It is called when the key's generation has been retired.
+// Forget wipes a key and removes it from the cache. Call it when the key's generation has been
+// retired.
 func (kr *Keyring) Forget(purpose string, generation uint32) {
 	kr.mu.Lock()
 	defer kr.mu.Unlock()
@@ -184,8 +196,8 @@ func wrapAAD(cluster [16]byte, purpose string, generation, rootGen uint32) []byt
 	return aad.AppendUint32(b, rootGen)
 }
 
-// Generate makes a new random key and returns it wrapped. The keyring can use the key as soon as the Loader finds it, which is
-// after the record with the key has committed.
+// Generate creates a random 32-byte key and returns it wrapped. The keyring can use the key once
+// the Loader finds it, that is, after it has been committed. It returns ErrPurpose or ErrClosed.
 func (kr *Keyring) Generate(purpose string, generation uint32) (WrappedKey, error) {
 	if err := CheckPurpose(purpose); err != nil {
 		return WrappedKey{}, err
@@ -225,7 +237,11 @@ func (kr *Keyring) unwrap(w WrappedKey) (secret.Bytes, error) {
 	return secret.New(raw), nil
 }
 
-// RewrapAll wraps keys under a new root key. The keys themselves stay the same, so everything that they encrypted stays readable.
+// RewrapAll returns keys, in the same order, wrapped under a new root key. The keys themselves do
+// not change, so existing ciphertexts stay readable.
+//
+// It returns ErrRoot if root is not Valid, ErrClosed, and ErrOtherRoot or ErrAuth if any key can't
+// be unwrapped.
 func (kr *Keyring) RewrapAll(keys []WrappedKey, root Root, rootGeneration uint32) ([]WrappedKey, error) {
 	wrap, err := wrapper(root)
 	if err != nil {
@@ -330,7 +346,9 @@ func newKey(raw secret.Bytes) (*key, error) {
 	return k, nil
 }
 
-// Seal encrypts under a key. aad is the context of the ciphertext (see package aad).
+// Seal encrypts plaintext with AES-256-GCM and binds it to aad (see package aad). The result is
+// aesgcm.Overhead bytes longer. The caller must limit one key to 2^31 calls; SealSalted has no such
+// limit. It returns the key lookup errors of Keyring.
 func (kr *Keyring) Seal(purpose string, generation uint32, plaintext, aad []byte) ([]byte, error) {
 	k, err := kr.get(purpose, generation)
 	if err != nil {
@@ -339,7 +357,8 @@ func (kr *Keyring) Seal(purpose string, generation uint32, plaintext, aad []byte
 	return k.aead.Seal(plaintext, aad), nil
 }
 
-// Open decrypts a ciphertext that Seal made with the same purpose, generation and aad. The caller owns the plaintext.
+// Open decrypts a result of Seal into a new slice. It returns ErrAuth if the ciphertext was
+// modified or if purpose, generation or aad differs, and the key lookup errors of Keyring.
 func (kr *Keyring) Open(purpose string, generation uint32, ciphertext, aad []byte) ([]byte, error) {
 	k, err := kr.get(purpose, generation)
 	if err != nil {
@@ -348,7 +367,8 @@ func (kr *Keyring) Open(purpose string, generation uint32, ciphertext, aad []byt
 	return k.aead.Open(ciphertext, aad)
 }
 
-// HPKE returns the key pair that is derived from a key.
+// HPKE returns the HPKE key pair derived from a key (RFC 9180, section 7.1.3). It returns the key
+// lookup errors of Keyring.
 func (kr *Keyring) HPKE(purpose string, generation uint32) (*hybrid.Key, error) {
 	k, err := kr.get(purpose, generation)
 	if err != nil {
@@ -357,7 +377,9 @@ func (kr *Keyring) HPKE(purpose string, generation uint32) (*hybrid.Key, error) 
 	return k.hpke()
 }
 
-// Derive derives n bytes from a key. label names their use, for example "memberlist".
+// Derive derives n bytes from a key with HKDF-SHA256 (RFC 5869). label names their use, for example
+// "memberlist". The caller wipes the result. It returns the key lookup errors of Keyring, and an
+// error if n exceeds 8160.
 func (kr *Keyring) Derive(purpose string, generation uint32, label string, n int) (secret.Bytes, error) {
 	for {
 		k, err := kr.get(purpose, generation)
@@ -367,7 +389,8 @@ func (kr *Keyring) Derive(purpose string, generation uint32, label string, n int
 		if sub, ok, err := kr.deriveFrom(k, keyID{purpose, generation}, label, n); ok {
 			return sub, err
 		}
-		// Forget or Close wiped the key after get had returned it. Try again: get then loads it, or returns ErrClosed.
+		// Forget or Close wiped the key after get had returned it. Try again: get then loads it, or
+		// returns ErrClosed.
 	}
 }
 
@@ -381,10 +404,11 @@ func (kr *Keyring) deriveFrom(k *key, id keyID, label string, n int) (sub secret
 	return sub, true, err
 }
 
-// MACSize is the length of a MAC.
+// MACSize is the length of a MAC, in bytes.
 const MACSize = sha256.Size
 
-// MAC authenticates a stored object that grants something (HMAC-SHA256 over domain, cluster and body).
+// MAC authenticates a stored object that grants access. It returns the MACSize bytes of HMAC-SHA256
+// (RFC 2104) over the aad tuple (domain, cluster, body), or a key lookup error of Keyring.
 func (kr *Keyring) MAC(generation uint32, domain string, body []byte) ([]byte, error) {
 	k, err := kr.get(MAC, generation)
 	if err != nil {
@@ -393,7 +417,8 @@ func (kr *Keyring) MAC(generation uint32, domain string, body []byte) ([]byte, e
 	return kr.hmac(&k.macs, domain, body, make([]byte, 0, MACSize)), nil
 }
 
-// VerifyMAC returns ErrMAC if mac does not belong to the other arguments.
+// VerifyMAC checks a result of MAC in constant time. It returns ErrMAC if mac does not match, and
+// the key lookup errors of Keyring.
 func (kr *Keyring) VerifyMAC(generation uint32, domain string, body, mac []byte) error {
 	k, err := kr.get(MAC, generation)
 	if err != nil {
@@ -406,11 +431,12 @@ func (kr *Keyring) VerifyMAC(generation uint32, domain string, body, mac []byte)
 	return nil
 }
 
-// FingerprintSize is the length of a fingerprint.
+// FingerprintSize is the length of a fingerprint, in bytes.
 const FingerprintSize = 16
 
-// Fingerprint returns a keyed digest. Within one generation, equal bodies have equal fingerprints. Without the key nobody can
-// find a body by trying.
+// Fingerprint returns a keyed digest of body: HMAC-SHA256 (RFC 2104), truncated to FingerprintSize
+// bytes. Within one generation and domain, equal bodies have equal fingerprints. Without the key, a
+// body can't be found by brute force. It returns the key lookup errors of Keyring.
 func (kr *Keyring) Fingerprint(generation uint32, domain string, body []byte) ([]byte, error) {
 	k, err := kr.get(Fingerprint, generation)
 	if err != nil {

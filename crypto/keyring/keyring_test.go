@@ -147,7 +147,7 @@ func TestPurposes(t *testing.T) {
 	}
 }
 
-// A wrapped key opens in its own place only.
+// A wrapped key decrypts only with its own cluster, purpose and generations.
 func TestWrappedKeysAreBound(t *testing.T) {
 	root := keyring.NewRoot()
 	kr, _ := filled(t, root)
@@ -510,7 +510,7 @@ func TestRootWrappings(t *testing.T) {
 	}
 }
 
-// vector holds what a cluster stored once; it must open for ever.
+// vector holds what a cluster stored once; it must open forever.
 type vector struct {
 	Root                           []byte
 	NodeSecret, ForNodes           []byte

@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/crypto/keyring"
 )
 
-// What one pipeline's key opens, no other name, salt or generation may.
+// A pipeline's key differs for every name, salt and generation.
 func TestPipelineKeysDiffer(t *testing.T) {
 	root := keyring.NewRoot()
 	kr, _ := filled(t, root)

@@ -15,26 +15,27 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// RootSize is the length of a root key.
+// RootSize is the length of a root key, in bytes.
 const RootSize = 32
 
-// ErrRoot means that bytes are not a root key.
+// ErrRoot means that a root key does not have RootSize bytes.
 var ErrRoot = errors.New("not a root key")
 
-// Root is the root key, which wraps the keyring. Unsealed nodes have it in memory. It is stored encrypted only: once for the
-// nodes and once for the operators.
+// Root is the root key, which wraps the keyring. Unsealed nodes have it in memory. It is stored
+// encrypted only: once for the nodes and once for the operators.
 type Root struct{ key secret.Bytes }
 
 // RootID is a public fingerprint of a root key.
 type RootID [8]byte
 
-// String returns the fingerprint in hex.
+// String returns the fingerprint as 16 hex digits.
 func (id RootID) String() string { return hex.EncodeToString(id[:]) }
 
-// NewRoot makes a random root key.
+// NewRoot generates a random root key.
 func NewRoot() Root { return Root{key: secret.Random(RootSize)} }
 
-// RootFrom returns the root key with these 32 bytes. It takes ownership of them.
+// RootFrom returns key as a root key, and takes ownership of it. It returns ErrRoot unless key has
+// RootSize bytes.
 func RootFrom(key secret.Bytes) (Root, error) {
 	if key.Len() != RootSize {
 		return Root{}, ErrRoot
@@ -48,7 +49,8 @@ func (r Root) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "root key %s %s", r.I
 // LogValue implements slog.LogValuer.
 func (r Root) LogValue() slog.Value { return slog.StringValue(fmt.Sprint(r)) }
 
-// Valid reports whether r has a key.
+// Valid reports whether r holds RootSize bytes. It is false for the zero Root, and stays true after
+// Wipe.
 func (r Root) Valid() bool { return r.key.Len() == RootSize }
 
 // Bytes returns the bytes of the key. The slice shares r's memory.
@@ -57,7 +59,8 @@ func (r Root) Bytes() secret.Bytes { return r.key }
 // Wipe overwrites the key in memory. Package secret says what can remain.
 func (r Root) Wipe() { r.key.Wipe() }
 
-// ID returns the public fingerprint. It is derived by HKDF, so it reveals nothing about the key.
+// ID returns the public fingerprint, or the zero RootID for the zero Root. It is derived with
+// HKDF-SHA256 (RFC 5869), so it reveals nothing about the key.
 func (r Root) ID() RootID {
 	var id RootID
 	b, err := derive(r.key, nil, "hizo/root/id/v1", len(id))
@@ -68,8 +71,9 @@ func (r Root) ID() RootID {
 	return id
 }
 
-// BackupMAC authenticates the digest of a backup (HMAC-SHA256). The key is derived from the root key at the time of the backup.
-// An older root key, whose shares somebody may still have, therefore can't forge a backup.
+// BackupMAC returns the 32-byte HMAC-SHA256 (RFC 2104) of a backup's digest. The MAC key is derived
+// from the root key at the time of the backup, so the shares of an older root key can't forge a
+// backup. It returns ErrRoot if root is not Valid.
 func BackupMAC(root Root, cluster [16]byte, digest []byte) ([]byte, error) {
 	if !root.Valid() {
 		return nil, ErrRoot
@@ -84,7 +88,7 @@ func BackupMAC(root Root, cluster [16]byte, digest []byte) ([]byte, error) {
 	return h.Sum(nil), nil
 }
 
-// Context says what a wrapped root key belongs to.
+// Context is the AAD of an encrypted root key. Decryption needs the same Context.
 type Context struct {
 	Cluster    [16]byte
 	Generation uint32  // of the root key
@@ -110,7 +114,9 @@ func derive(key secret.Bytes, salt []byte, info string, n int) (secret.Bytes, er
 	return secret.New(b), nil
 }
 
-// WrapForNodes wraps the root key for the nodes. nodeSecret is the secret that their shares give together.
+// WrapForNodes encrypts root with AES-256-GCM under a key derived from nodeSecret, the combined
+// secret of the nodes' shares. The result has RootSize+aesgcm.Overhead bytes. It returns ErrRoot if
+// root is not Valid, and an error if nodeSecret is shorter than 32 bytes.
 func WrapForNodes(nodeSecret secret.Bytes, root Root, ctx Context) ([]byte, error) {
 	if !root.Valid() {
 		return nil, ErrRoot
@@ -127,7 +133,9 @@ func WrapForNodes(nodeSecret secret.Bytes, root Root, ctx Context) ([]byte, erro
 	return a.Seal(root.key.Reveal(), ctx.aad("hizo/root/nodes/v1")), nil
 }
 
-// OpenForNodes decrypts a root key from WrapForNodes.
+// OpenForNodes decrypts a result of WrapForNodes. It returns ErrAuth if wrapped was modified or if
+// nodeSecret or ctx differs, ErrRoot if the plaintext is not a root key, and an error if nodeSecret
+// is shorter than 32 bytes.
 func OpenForNodes(nodeSecret secret.Bytes, wrapped []byte, ctx Context) (Root, error) {
 	key, err := derive(nodeSecret, nil, "hizo/root/nodes/key/v1", 32)
 	if err != nil {
@@ -145,11 +153,14 @@ func OpenForNodes(nodeSecret secret.Bytes, wrapped []byte, ctx Context) (Root, e
 	return RootFrom(secret.New(b))
 }
 
-// OperatorKey derives the operators' key pair. seed is the secret that their shares give together. The public key is
-// replicated, so the cluster can encrypt a new root key for the operators while none of them is there.
+// OperatorKey derives the key holders' HPKE key pair from seed, the combined secret of their
+// shares. The public key is replicated, so the cluster can encrypt a new root key for them in their
+// absence. It returns an error if seed is shorter than 32 bytes.
 func OperatorKey(seed secret.Bytes) (*hybrid.Key, error) { return hybrid.DeriveKey(seed) }
 
-// SealForOperators encrypts the root key to the operators' public key.
+// SealForOperators encrypts root with HPKE (RFC 9180) to public, the public half of OperatorKey.
+// The result has RootSize+hybrid.Overhead bytes. It returns ErrRoot if root is not Valid, or
+// hybrid.ErrPublicKey.
 func SealForOperators(public []byte, root Root, ctx Context) ([]byte, error) {
 	if !root.Valid() {
 		return nil, ErrRoot
@@ -157,7 +168,9 @@ func SealForOperators(public []byte, root Root, ctx Context) ([]byte, error) {
 	return hybrid.Seal(public, ctx.aad("hizo/root/operators/v1"), root.key.Reveal())
 }
 
-// OpenForOperators decrypts a root key from SealForOperators.
+// OpenForOperators decrypts a result of SealForOperators. It returns hybrid.ErrOpen if sealed was
+// modified or if seed or ctx differs, ErrRoot if the plaintext is not a root key, and the error of
+// OperatorKey.
 func OpenForOperators(seed secret.Bytes, sealed []byte, ctx Context) (Root, error) {
 	key, err := OperatorKey(seed)
 	if err != nil {
@@ -170,7 +183,9 @@ func OpenForOperators(seed secret.Bytes, sealed []byte, ctx Context) (Root, erro
 	return RootFrom(b)
 }
 
-// SealRootTo encrypts the root key for one member, which made a key pair for this call. node is the member's id.
+// SealRootTo encrypts root with HPKE (RFC 9180) to public, an ephemeral key of the member whose ID
+// is node. The result has RootSize+hybrid.Overhead bytes. It returns ErrRoot if root is not Valid,
+// or hybrid.ErrPublicKey.
 func SealRootTo(public []byte, root Root, ctx Context, node string) ([]byte, error) {
 	if !root.Valid() {
 		return nil, ErrRoot
@@ -178,7 +193,8 @@ func SealRootTo(public []byte, root Root, ctx Context, node string) ([]byte, err
 	return hybrid.Seal(public, aad.AppendString(ctx.aad("hizo/root/handover/v1"), node), root.key.Reveal())
 }
 
-// OpenRoot decrypts a root key from SealRootTo.
+// OpenRoot decrypts a result of SealRootTo. It returns hybrid.ErrOpen if sealed was modified or if
+// key, ctx or node differs, and ErrRoot if the plaintext is not a root key.
 func OpenRoot(key *hybrid.Key, sealed []byte, ctx Context, node string) (Root, error) {
 	b, err := key.Open(sealed, aad.AppendString(ctx.aad("hizo/root/handover/v1"), node))
 	if err != nil {

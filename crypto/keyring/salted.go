@@ -9,9 +9,10 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// With random nonces of 96 bits, one key may encrypt 2^32 messages (NIST SP 800-38D, section 8.3). Every request has an audit
-// record, so one key for all of them would reach this limit within weeks. Therefore each keyring derives a key of its own by
-// HKDF from a random salt. The ciphertext begins with the salt. A keyring lives as long as its node stays unsealed.
+// With random nonces of 96 bits, one key may encrypt 2^32 messages (NIST SP 800-38D, section 8.3).
+// Every request has an audit record, so one key for all of them would reach this limit within
+// weeks. Therefore each keyring derives a key of its own by HKDF from a random salt. The ciphertext
+// begins with the salt. A keyring lives as long as its node stays unsealed.
 const (
 	saltSize     = 16
 	saltMessages = 1 << 31 // after so many messages a new salt is made
@@ -84,7 +85,9 @@ func (s *salted) opening(salt [saltSize]byte) (*aesgcm.Cipher, error) {
 	return c, nil
 }
 
-// SealSalted is like Seal, without its limit on the number of messages. It returns
+// SealSalted is like Seal, but has no limit on the number of messages: it encrypts under a subkey
+// derived from a random salt (HKDF, RFC 5869). It returns the key lookup errors of Keyring. The
+// result is 16+aesgcm.Overhead bytes longer than plaintext:
 //
 //	salt(16) ciphertext
 func (kr *Keyring) SealSalted(purpose string, generation uint32, plaintext, aad []byte) ([]byte, error) {
@@ -101,8 +104,9 @@ func (kr *Keyring) SealSalted(purpose string, generation uint32, plaintext, aad 
 	return c.cipher.AppendSeal(out, plaintext, aad), nil
 }
 
-// OpenSalted decrypts a ciphertext that SealSalted made with the same purpose, generation and aad. The caller owns the
-// plaintext.
+// OpenSalted decrypts a result of SealSalted into a new slice. It returns ErrAuth if sealed is
+// truncated or modified, or if purpose, generation or aad differs, and the key lookup errors of
+// Keyring.
 func (kr *Keyring) OpenSalted(purpose string, generation uint32, sealed, aad []byte) ([]byte, error) {
 	if len(sealed) < saltSize+aesgcm.Overhead {
 		return nil, ErrAuth

@@ -18,23 +18,24 @@ import (
 // CheckCallers is the number of concurrent calls that Check makes.
 const CheckCallers = 16
 
-// Report is what Check found out about a seal that works.
+// Report is the result of a successful Check.
 type Report struct {
 	Wrapping       string // what the device computes for a record: "HMAC-SHA-256" or "AES-256-GCM"
 	Signs, Unwraps Speed
 }
 
-// Speed is a number of operations a second, including the check of each result.
+// Speed is a throughput in operations per second, including the verification of each result.
 type Speed struct {
 	Alone      float64 // one call at a time
 	Concurrent float64 // CheckCallers calls at a time
 }
 
-// Check tries every operation that a node needs, and checks the results. Each of its four measurements lasts for the given time,
-// or until every caller has had one answer. An error names the operation that failed.
+// Check runs every operation that a node needs, and verifies the results. Each of its four
+// throughput measurements lasts for measure, and for at least one call per caller. It returns the
+// first error of the seal or of ctx, or an error that describes a wrong result.
 //
-// Check makes and destroys keys, and may leave some after an error. So give it a seal that no node uses, and remove that seal's keys
-// afterwards.
+// Check creates and destroys keys, and may leave some behind after an error. So pass a seal that no
+// node uses, and remove its keys afterward.
 func Check(ctx context.Context, s Seal, measure time.Duration) (Report, error) {
 	if err := s.Healthy(ctx); err != nil {
 		return Report{}, err
@@ -59,7 +60,7 @@ func checkSignature(key crypto.Signer) error {
 	return nil
 }
 
-// checkKey takes one wrapping key through its life. It fills in all of the Report but Signs.
+// checkKey creates, uses and destroys one wrapping key. It fills in all of the Report but Signs.
 func checkKey(ctx context.Context, s Seal, h Handle, measure time.Duration) (r Report, err error) {
 	if err := s.CreateKey(ctx, h); err != nil {
 		return r, err
@@ -131,7 +132,8 @@ func speed(ctx context.Context, d time.Duration, op func() error) (s Speed, err 
 	return s, nil
 }
 
-// rate returns how often op runs in a second. Each caller runs it once, and again until d has passed or a call has failed.
+// rate returns how often op runs in a second. Each caller runs it once, and again until d has
+// passed or a call has failed.
 func rate(ctx context.Context, callers int, d time.Duration, op func() error) (float64, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)

@@ -14,7 +14,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal/software"
 )
 
-// chip is a seal that does one thing at a time, signs 5 times and unwraps 50 times a second, and may have one fault.
+// chip is a seal that does one thing at a time, signs 5 times and unwraps 50 times a second, and
+// may have one fault.
 type chip struct {
 	seal.Seal
 	crypto.Signer

@@ -8,7 +8,8 @@ import (
 	"fmt"
 )
 
-// Fingerprint returns the name of an identity key for people: the SHA-256 of its PKIX encoding, in hex.
+// Fingerprint returns the SHA-256 of an identity key's DER SubjectPublicKeyInfo (RFC 5280,
+// section 4.1.2.7), as 64 hex digits. It returns an error if crypto/x509 can't encode the key.
 func Fingerprint(identity crypto.Signer) (string, error) {
 	der, err := x509.MarshalPKIXPublicKey(identity.Public())
 	if err != nil {
@@ -18,7 +19,8 @@ func Fingerprint(identity crypto.Signer) (string, error) {
 	return hex.EncodeToString(sum[:]), nil
 }
 
-// CheckIdentity returns ErrIdentity if identity is nil or has another Fingerprint than want.
+// CheckIdentity returns ErrIdentity if identity is nil or its Fingerprint is not want, or the error
+// of Fingerprint.
 func CheckIdentity(identity crypto.Signer, want string) error {
 	if identity == nil {
 		return fmt.Errorf("%w (it has no identity key)", ErrIdentity)

@@ -10,7 +10,8 @@ import (
 	"github.com/hizo/hizo/crypto/aad"
 )
 
-// A record is what Wrap returns. Only the seal that made a record can decrypt it. The first byte names the algorithm.
+// A record is what Wrap returns. Only the seal that made a record can decrypt it. The first byte
+// names the algorithm.
 //
 //	FormatAES(1)  nonce(12) sealed(n) tag(16)    AES-256-GCM in the seal
 //	FormatHMAC(1) nonce(32) sealed(n) tag(16)    HMAC-SHA-256 in the seal, AES-256-GCM in software
@@ -19,7 +20,8 @@ import (
 //
 //	record key = HMAC-SHA-256(key of the handle, Tuple(domain, handle, SHA-256(aad), nonce))
 //
-// Whoever learns a record key can read that record, and forge records of the same handle and aad.
+// Anyone who learns a record key can read that record, and forge records of the same handle and
+// aad.
 const (
 	FormatAES  = 1
 	FormatHMAC = 2
@@ -35,11 +37,13 @@ const (
 	hmacDomain    = "hizo/seal/record/v2/hmac-sha256/aes-256-gcm"
 )
 
-// MAC computes HMAC-SHA-256 (RFC 2104) in the seal, under the key of one handle. message has less than 256 bytes. The caller wipes
-// the result.
+// MAC computes HMAC-SHA-256 (RFC 2104) in the seal, under the key of one handle. message is shorter
+// than 256 bytes. It returns 32 bytes, which the caller wipes, or an error of the Seal.
 type MAC func(message []byte) ([]byte, error)
 
-// WrapHMAC makes a record of FormatHMAC. It calls mac once. Errors: ErrTooLarge, and those of mac.
+// WrapHMAC encrypts plaintext to a FormatHMAC record, which is OverheadHMAC bytes longer. It calls
+// mac once. It returns ErrTooLarge above MaxPlaintext, the error of mac, or an *UnsupportedError if
+// mac does not return 32 bytes.
 func WrapHMAC(mac MAC, h Handle, plaintext, aad []byte) ([]byte, error) {
 	if len(plaintext) > MaxPlaintext {
 		return nil, ErrTooLarge
@@ -54,7 +58,9 @@ func WrapHMAC(mac MAC, h Handle, plaintext, aad []byte) ([]byte, error) {
 	return gcm.Seal(record, make([]byte, NonceSize), plaintext, nil), nil
 }
 
-// UnwrapHMAC decrypts a record of FormatHMAC. It calls mac at most once. Errors: ErrAuth, and those of mac.
+// UnwrapHMAC decrypts a result of WrapHMAC. It calls mac at most once. It returns ErrAuth if record
+// is malformed or modified, or if the key, h or aad differs; the error of mac; or an
+// *UnsupportedError if mac does not return 32 bytes.
 func UnwrapHMAC(mac MAC, h Handle, record, aad []byte) ([]byte, error) {
 	if len(record) < OverheadHMAC || len(record) > MaxRecord || record[0] != FormatHMAC {
 		return nil, ErrAuth

@@ -31,7 +31,7 @@ func macWith(key []byte) seal.MAC {
 	}
 }
 
-// testdata/records.py has made the records. They must open for ever, and only as they are.
+// testdata/records.py has made the records. They must open forever, and only as they are.
 func TestGoldenRecords(t *testing.T) {
 	var golden []struct {
 		Handle                      seal.Handle

@@ -1,8 +1,9 @@
-// Package seal is the interface to a node's seal: the device with the node's keys, usually an HSM. A seal encrypts ("wraps")
-// small secrets under keys that never leave it, and signs as the node.
+// Package seal is the interface to a node's seal: the device with the node's keys, usually an HSM.
+// A seal encrypts ("wraps") small secrets under keys that never leave it, and signs as the node.
 //
-// Package pkcs11 is a seal for all devices with a PKCS#11 library. Package tpm is a seal in a TPM 2.0. Package software is a seal
-// in a file, for development. All pass the tests of package sealtest.
+// Package pkcs11 is a seal for all devices with a PKCS#11 library. Package tpm is a seal in a TPM
+// 2.0. Package software is a seal in a file, for development. All pass the tests of package
+// sealtest.
 package seal
 
 import (
@@ -24,7 +25,7 @@ import (
 // Kind is the kind of a seal. It is stored with the cluster's members.
 type Kind string
 
-// The kinds.
+// The kinds of seals.
 const (
 	PKCS11   Kind = "pkcs11"
 	TPM      Kind = "tpm"
@@ -61,21 +62,24 @@ var (
 	ErrNoKey = errors.New("the seal has no key with this name")
 	// ErrKeyExists means that the seal already has a key with this name.
 	ErrKeyExists = errors.New("the seal already has a key with this name")
-	// ErrAuth means that a ciphertext was changed, or made under another key or for another context.
+	// ErrAuth means that a ciphertext was modified, or was created with another key or aad.
 	ErrAuth = errors.New("the wrapped data does not authenticate: it was changed, or made under another key or for another purpose; check that the HSM and the data directory belong to the same node")
-	// ErrDevice means that the HSM does not answer. The next call connects to it again.
+	// ErrDevice means that the HSM is unreachable or has failed. The next call reconnects.
 	ErrDevice = errors.New("the HSM does not answer; check that it is connected and its service runs")
-	// ErrBusy means that the HSM answers, but had too many other calls to get to this one in time.
+	// ErrBusy means that the HSM works, but is too overloaded to serve this call in time.
 	ErrBusy = errors.New("the HSM is busy; try again, and compare its load with the speed that `hizod check --token` measures")
-	// ErrPIN means that the token refused the PIN. The seal does not try again, because tokens lock after a few attempts.
+	// ErrPIN means that the token rejected the PIN. The seal does not retry, because tokens lock
+	// after a few attempts.
 	ErrPIN = errors.New("the token refused the PIN; correct the PIN file and restart the node")
 	// ErrNoToken means that no token has the configured label or serial number.
-	ErrNoToken = errors.New("no token with this label or serial number; check the configuration, and that the token is initialised")
-	// ErrExtractable means that the HSM would give a key out.
-	ErrExtractable = errors.New("the token has marked this key as extractable or not sensitive, so Hizo does not use it; initialise a new token for this node")
-	// ErrAmbiguous means that a token has two keys with one name, or that two tokens match the configuration.
+	ErrNoToken = errors.New("no token with this label or serial number; check the configuration, and that the token is initialized")
+	// ErrExtractable means that the HSM would allow a key to be exported.
+	ErrExtractable = errors.New("the token has marked this key as extractable or not sensitive, so Hizo does not use it; initialize a new token for this node")
+	// ErrAmbiguous means that a token has two keys with one name, or that two tokens match the
+	// configuration.
 	ErrAmbiguous = errors.New("more than one match")
-	// ErrIdentity means that the identity key is not the node's: the HSM is another one, or has lost its keys.
+	// ErrIdentity means that the identity key is not the node's: the HSM is another one, or has
+	// lost its keys.
 	ErrIdentity = errors.New("the HSM does not have this node's identity key; connect the node's own HSM, or correct the section seal of the configuration")
 	// ErrPermissions means that other users could read a file with a key or PIN.
 	ErrPermissions = errors.New("other users may read this file; make the node's user its owner, and set mode 0600")
@@ -89,63 +93,75 @@ var (
 	ErrClosed = errors.New("the seal is closed")
 )
 
-// Seal is an HSM or something that replaces one. All methods may be called concurrently. They return when their context ends,
-// even if the HSM is still working.
+// Seal is an HSM or a substitute for one. It is safe for concurrent use. Methods return when their
+// context is done, even if the HSM is still working.
 //
-// All implementations return the same errors. Package sealtest tests that.
+// Besides the errors that it lists, every method with a context can return ErrClosed, ErrDevice,
+// ErrBusy, the context's error, or an error specific to the device. Every method with a Handle can
+// return ErrHandle. Package sealtest checks that the implementations agree.
 type Seal interface {
+	// Kind returns the kind of the seal.
 	Kind() Kind
 
-	// Identity returns the key that signs as the node, in TLS and on checkpoints. It is a P-256 key and signs SHA-256 digests.
-	// It is created when the seal is opened for the first time.
+	// Identity returns the key that signs as the node, in TLS and on checkpoints. It is a P-256 key
+	// and signs SHA-256 digests. It is created when the seal is opened for the first time.
 	Identity() crypto.Signer
 
-	// CreateKey makes a key that can't leave the seal. Errors: ErrKeyExists, *UnsupportedError.
+	// CreateKey generates a non-exportable wrapping key. It returns ErrKeyExists, or an
+	// *UnsupportedError if the device can't hold such a key.
 	CreateKey(ctx context.Context, h Handle) error
 
-	// Wrap encrypts to a record in the format of the key (record.go). Errors: ErrNoKey, ErrTooLarge, ErrDevice.
+	// Wrap encrypts up to MaxPlaintext bytes and binds them to aad. The record is OverheadAES or
+	// OverheadHMAC bytes longer, depending on the key's format. It returns ErrNoKey or ErrTooLarge.
 	Wrap(ctx context.Context, h Handle, plaintext, aad []byte) ([]byte, error)
 
-	// Unwrap decrypts a ciphertext that Wrap made with the same key and aad. Errors: ErrNoKey, ErrAuth, ErrDevice.
+	// Unwrap decrypts a result of Wrap. It returns ErrNoKey, or ErrAuth if the record was modified
+	// or the key or aad differs.
 	Unwrap(ctx context.Context, h Handle, ciphertext, aad []byte) ([]byte, error)
 
-	// DestroyKey deletes a key for good. It returns no error if the key does not exist.
+	// DestroyKey deletes a key permanently. A missing key is not an error.
 	DestroyKey(ctx context.Context, h Handle) error
 
-	// Keys returns the names of all keys, sorted.
+	// Keys returns the sorted handles of all wrapping keys. It has only the common errors.
 	Keys(ctx context.Context) ([]Handle, error)
 
-	// Healthy returns an error if the HSM does not work.
+	// Healthy returns nil if the HSM works, and otherwise an error such as ErrDevice.
 	Healthy(ctx context.Context) error
 
+	// Close releases the device, and returns an error if that fails. Later operations return
+	// ErrClosed.
 	Close() error
 }
 
-// Describer is a seal that can tell people what it is.
+// Describer is a seal that can describe its device.
 type Describer interface {
+	// Describe returns the description without contacting the device.
 	Describe() Description
 }
 
-// Description says what a seal is. It holds nothing secret.
+// Description identifies a seal's device for display. It holds nothing secret.
 type Description struct {
 	Name    string // such as "token hizo-n1" or "TPM /dev/tpmrm0"
-	Product string // maker and model, as the device reports them
+	Product string // vendor and model, as the device reports them
 	Version string
 }
 
-// UnsupportedError means that the HSM answers, but can't do something that a node needs. Trying again does not help.
+// UnsupportedError means that the HSM lacks a capability that a node needs. Retrying does not help.
 type UnsupportedError struct {
 	Lacks string // such as "P-256 keys" or "HMAC-SHA-256"
-	Err   error  // the HSM's answer
+	Err   error  // the HSM's own error
 }
 
+// Error names the missing capability and the HSM's own error.
 func (e *UnsupportedError) Error() string {
 	return fmt.Sprintf("the HSM can't keep a node's keys: it lacks %s (%v); docs/tokens.md lists tokens that can", e.Lacks, e.Err)
 }
 
+// Unwrap returns e.Err.
 func (e *UnsupportedError) Unwrap() error { return e.Err }
 
-// EnsureKey makes a key unless it exists.
+// EnsureKey creates a key unless it exists. It returns the errors of Seal.CreateKey except
+// ErrKeyExists.
 func EnsureKey(ctx context.Context, s Seal, h Handle) error {
 	if err := s.CreateKey(ctx, h); err != nil && !errors.Is(err, ErrKeyExists) {
 		return err
@@ -155,11 +171,12 @@ func EnsureKey(ctx context.Context, s Seal, h Handle) error {
 
 func fileAAD(name string) []byte { return aad.Tuple("hizo/seal/file/v1", []byte(name)) }
 
-// WriteFile writes a small file that only this seal can write and read. record has at most MaxPlaintext bytes. name says what
-// the file contains, so one file can't replace another. ReadFile does not notice when somebody puts an older file of the same
-// name back.
+// WriteFile wraps record under the Local key, which it creates if necessary, and atomically writes
+// the result to path with mode 0600. name says what the file contains and is authenticated, so one
+// file can't be substituted for another. ReadFile does not detect a rollback to an older file of
+// the same name.
 //
-// After a crash the file has its old or its new content.
+// It returns ErrTooLarge above MaxPlaintext bytes, and the errors of s and of durable.WriteFile.
 func WriteFile(ctx context.Context, s Seal, path, name string, record []byte) error {
 	if err := EnsureKey(ctx, s, Local); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
@@ -171,8 +188,9 @@ func WriteFile(ctx context.Context, s Seal, path, name string, record []byte) er
 	return durable.WriteFile(path, b)
 }
 
-// ReadFile reads a file that WriteFile wrote with the same name. It returns fs.ErrNotExist if the file is missing, and ErrAuth
-// if it was changed or belongs to another seal or name.
+// ReadFile reads a file that WriteFile wrote with the same name. It returns fs.ErrNotExist if the
+// file is missing, ErrAuth if it was modified or belongs to another seal or name, and other errors
+// of s and of package os.
 func ReadFile(ctx context.Context, s Seal, path, name string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -203,8 +221,10 @@ func ReadFile(ctx context.Context, s Seal, path, name string) ([]byte, error) {
 // maxSecretFile is the maximum size of PIN and key files, in bytes.
 const maxSecretFile = 4 << 20
 
-// ReadSecretFile reads a file with a PIN or a key. It refuses a file that other users could read or replace. It accepts a pipe
-// (a file under /dev/fd), because other users can't open that.
+// ReadSecretFile reads a PIN or key of at most 4 MiB. The caller wipes the result. path must be a
+// pipe, such as /dev/fd/3, or a regular file that belongs to this user or root and has no
+// permissions for group or others. Anything else returns ErrPermissions. It also returns an error
+// for larger content, and the errors of package os, such as fs.ErrNotExist.
 func ReadSecretFile(path string) (secret.Bytes, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -249,11 +269,11 @@ func ReadSecretFile(path string) (secret.Bytes, error) {
 	}
 }
 
-// ErrDigest means that an identity was asked to sign something else than a SHA-256 digest.
+// ErrDigest means that an identity was asked to sign something other than a SHA-256 digest.
 var ErrDigest = errors.New("identity keys sign SHA-256 digests only")
 
-// CheckDigest returns ErrDigest if an identity must not sign this digest. Every implementation calls it, because tokens treat
-// other lengths differently.
+// CheckDigest returns ErrDigest unless opts names SHA-256 and digest has 32 bytes. Every
+// implementation calls it before signing, because tokens differ in how they treat other lengths.
 func CheckDigest(digest []byte, opts crypto.SignerOpts) error {
 	if opts == nil || opts.HashFunc() != crypto.SHA256 || len(digest) != crypto.SHA256.Size() {
 		return ErrDigest

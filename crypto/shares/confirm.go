@@ -18,7 +18,8 @@ var ErrRecipient = errors.New("not an age recipient (age1…): make one with `hi
 // maxRecipient is the maximum length of a recipient. A hybrid recipient has about 2,000 characters.
 const maxRecipient = 8 << 10
 
-// ParseRecipient reads one operator's age recipient.
+// ParseRecipient parses a key holder's age recipient ("age1…", https://c2sp.org/age). It returns
+// ErrRecipient unless text is one line of at most 8 KiB with exactly one recipient.
 func ParseRecipient(text string) (age.Recipient, error) {
 	if len(text) > maxRecipient || strings.ContainsAny(text, "\n\r") {
 		return nil, ErrRecipient
@@ -30,7 +31,9 @@ func ParseRecipient(text string) (age.Recipient, error) {
 	return list[0], nil
 }
 
-// Encrypt returns an armoured age file with the text of the share. Only the operator with this recipient can decrypt it.
+// Encrypt returns an ASCII-armored age file (https://c2sp.org/age) that holds the share's Text and
+// a newline. Only the recipient can decrypt it. It returns ErrFormat if the share is incomplete, or
+// an error of package age.
 func (s Share) Encrypt(to age.Recipient) ([]byte, error) {
 	text, err := s.Text()
 	if err != nil {
@@ -51,7 +54,8 @@ func (s Share) Encrypt(to age.Recipient) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// Confirmation returns the code with which an operator confirms that they can read the share.
+// Confirmation returns the 32-byte code with which a key holder proves that they can read the
+// share. It returns ErrFormat if the share is incomplete.
 func (s Share) Confirmation() ([]byte, error) {
 	b, err := s.MarshalBinary()
 	if err != nil {

@@ -22,7 +22,7 @@ const MaxCount = 64
 var (
 	// ErrOtherCluster means that a share belongs to another cluster.
 	ErrOtherCluster = errors.New("this share belongs to another cluster")
-	// ErrOtherSet means that a node's share was used as an operator's, or the other way round.
+	// ErrOtherSet means that a node's share was used as a key holder's, or vice versa.
 	ErrOtherSet = errors.New("this share belongs to the other set: nodes and operators have different shares")
 	// ErrOtherDeal means that a share is from an earlier or later deal.
 	ErrOtherDeal = errors.New("this share is from another deal; use the newest share")
@@ -32,15 +32,16 @@ var (
 	ErrDuplicateShare = errors.New("the same share was given twice")
 	// ErrTooFew matches every TooFewError.
 	ErrTooFew = errors.New("not enough shares")
-	// ErrProof means that a node did not prove that it can read its share.
+	// ErrProof means that a node did not prove possession of its share.
 	ErrProof = errors.New("the proof does not match the share: the node can't read its share, or the proof belongs to another deal")
 	// ErrThreshold means that the threshold or the number of shares is out of range.
 	ErrThreshold = fmt.Errorf("the threshold must be at least 1 and at most the number of shares, and those at most %d", MaxCount)
 )
 
-// WrongShareError means that a share differs from the dealt one with its number.
+// WrongShareError means that a share does not match the deal's commitment for its index.
 type WrongShareError struct{ Index uint8 }
 
+// Error names the share's index, but not its value.
 func (e *WrongShareError) Error() string {
 	return fmt.Sprintf("wrong share: number %d differs from the dealt one; check the text for mistakes", e.Index)
 }
@@ -51,6 +52,7 @@ func (*WrongShareError) Is(target error) bool { return target == ErrWrongShare }
 // DuplicateShareError means that a share was entered twice.
 type DuplicateShareError struct{ Index uint8 }
 
+// Error names the share's index.
 func (e *DuplicateShareError) Error() string {
 	return fmt.Sprintf("share number %d was given twice; another one is needed", e.Index)
 }
@@ -61,6 +63,7 @@ func (*DuplicateShareError) Is(target error) bool { return target == ErrDuplicat
 // TooFewError means that more shares are needed.
 type TooFewError struct{ Have, Need int }
 
+// Error says how many shares are present and how many are needed.
 func (e *TooFewError) Error() string {
 	return fmt.Sprintf("%d of %d needed shares are there: more operators have to enter theirs", e.Have, e.Need)
 }
@@ -68,7 +71,7 @@ func (e *TooFewError) Error() string {
 // Is makes errors.Is(err, ErrTooFew) hold.
 func (*TooFewError) Is(target error) bool { return target == ErrTooFew }
 
-// Commitment is the salted hash of one share. It reveals nothing about the share.
+// Commitment is the salted SHA-256 hash of one share. It reveals nothing about the share.
 type Commitment struct {
 	Index uint8
 	Salt  [16]byte
@@ -85,7 +88,11 @@ type Deal struct {
 	Commitments []Commitment // of index 1 to Count, in that order
 }
 
-// Split makes a new secret of 32 bytes and n shares. Any t of them give the secret back. Fewer reveal nothing about it.
+// Split generates a 32-byte secret and n Shamir shares with the indexes 1 to n. Any t shares
+// reconstruct the secret; fewer reveal nothing about it. The caller wipes the secret and the
+// shares.
+//
+// It returns ErrThreshold unless 1 ≤ t ≤ n ≤ MaxCount, and an error if set is unknown.
 func Split(cluster [16]byte, set Set, t, n int) (secret.Bytes, Deal, []Share, error) {
 	if !set.valid() {
 		return secret.Bytes{}, Deal{}, nil, fmt.Errorf("split: unknown set %d", set)
@@ -97,7 +104,8 @@ func Split(cluster [16]byte, set Set, t, n int) (secret.Bytes, Deal, []Share, er
 	rand.Read(deal.ID[:])
 
 	scalar := group.Ristretto255.RandomNonZeroScalar(rand.Reader)
-	// The t of package secretsharing is the number of shares that reveal nothing. That is one less than ours.
+	// The t of package secretsharing is the number of shares that reveal nothing. That is one less
+	// than ours.
 	dealt := secretsharing.New(rand.Reader, uint(t-1), scalar).Share(uint(n))
 
 	list := make([]Share, n)
@@ -142,8 +150,8 @@ func (d Deal) secret(scalar group.Scalar) (secret.Bytes, error) {
 	return secret.New(key), nil
 }
 
-// Check returns nil if s is a share of this deal. Otherwise it returns ErrOtherCluster, ErrOtherSet, ErrOtherDeal or a
-// *WrongShareError.
+// Check returns nil if s is a share of this deal. Otherwise it returns ErrOtherCluster,
+// ErrOtherSet, ErrOtherDeal or a *WrongShareError.
 func (d Deal) Check(s Share) error {
 	switch {
 	case s.Cluster != d.Cluster:
@@ -166,8 +174,9 @@ func (d Deal) Check(s Share) error {
 	return &WrongShareError{Index: s.Index}
 }
 
-// Combine returns the secret of this deal. It checks every share first. Its errors are those of Check, a *DuplicateShareError
-// or a *TooFewError.
+// Combine reconstructs the deal's 32-byte secret from at least Threshold shares, in any order. The
+// caller wipes it. Every share is verified first, even a surplus one. It returns the errors of
+// Check, a *DuplicateShareError or a *TooFewError.
 func (d Deal) Combine(list []Share) (secret.Bytes, error) {
 	var seen [256]bool
 	for _, s := range list {
@@ -206,8 +215,9 @@ func (d Deal) interpolate(list []Share) (secret.Bytes, error) {
 	return d.secret(scalar)
 }
 
-// Prove returns a proof that its caller can read the share: HMAC(share, nonce ‖ deal number ‖ node). The leader checks it with
-// VerifyProof while it still knows the share. A proof is valid for one deal number only.
+// Prove returns a 32-byte proof of possession of s: HMAC-SHA256 (RFC 2104), keyed with the share's
+// value, over its identity, nonce, the deal's number and the node's ID. The leader checks it with
+// VerifyProof while it still knows the share.
 func Prove(s Share, nonce []byte, number uint64, node string) []byte {
 	m := hmac.New(sha256.New, s.value.Reveal())
 	b := aad.AppendString(nil, "hizo/share/proof/v1")
@@ -222,7 +232,8 @@ func Prove(s Share, nonce []byte, number uint64, node string) []byte {
 	return m.Sum(nil)
 }
 
-// VerifyProof returns ErrProof if proof does not belong to the other arguments.
+// VerifyProof checks a result of Prove in constant time. It returns ErrProof if proof does not
+// match the other arguments.
 func VerifyProof(s Share, nonce []byte, number uint64, node string, proof []byte) error {
 	if !hmac.Equal(Prove(s, nonce, number, node), proof) {
 		return ErrProof
@@ -232,7 +243,8 @@ func VerifyProof(s Share, nonce []byte, number uint64, node string, proof []byte
 
 const dealFormat = 1
 
-// MarshalBinary encodes the deal:
+// MarshalBinary encodes the deal in 28+48×Count bytes. It returns ErrFormat if the set, threshold,
+// count or commitments are invalid. The layout is:
 //
 //	format(1) cluster(16) set(1) id(8) threshold(1) count(1) { salt(16) hash(32) } × count
 func (d Deal) MarshalBinary() ([]byte, error) {
@@ -252,7 +264,8 @@ func (d Deal) MarshalBinary() ([]byte, error) {
 	return b, nil
 }
 
-// UnmarshalBinary decodes a deal from MarshalBinary.
+// UnmarshalBinary decodes a result of MarshalBinary. For any other input it returns ErrFormat and
+// leaves d unchanged.
 func (d *Deal) UnmarshalBinary(b []byte) error {
 	if len(b) < 28 || b[0] != dealFormat || len(b) != 28+48*int(b[27]) {
 		return ErrFormat

@@ -1,13 +1,15 @@
-// Package shares splits a secret into n shares, of which any t give the secret back (Shamir's scheme).
+// Package shares splits a secret into n shares, of which any t reconstruct it (Shamir's secret
+// sharing).
 //
-// A deal is one such splitting, with a new secret each time. The secret has 32 bytes and is derived by HKDF from a random
-// scalar of Ristretto255. Deal is the public part of a deal and is replicated. It has a salted hash of each share, so a wrong
-// share is recognised when it is entered. (Feldman's commitments would reveal the secret to a quantum computer.)
+// A deal is one such splitting, with a new secret each time. The secret has 32 bytes and is derived
+// by HKDF from a random scalar of ristretto255 (RFC 9496). Deal is the public part of a deal and is
+// replicated. It has a salted hash of each share, so a wrong share is recognized when it is
+// entered. (Feldman's commitments would reveal the secret to a quantum computer.)
 //
 //	share, 60 bytes:  format(1) cluster(16) set(1) deal(8) threshold(1) index(1) value(32)
 //
-// Package sharetext has the text form of a share. This package writes no shares to disk. Nodes encrypt their share with their
-// seal before they store it, with StorageAAD as context.
+// Package sharetext has the text form of a share. This package writes no shares to disk. Nodes
+// encrypt their share with their seal before they store it, with StorageAAD as context.
 package shares
 
 import (
@@ -23,7 +25,7 @@ import (
 	"github.com/hizo/hizo/crypto/shares/sharetext"
 )
 
-// Set says who has the shares of a deal.
+// Set says who holds the shares of a deal.
 type Set uint8
 
 // There are two sets. The root key is stored twice, encrypted once for each set.
@@ -48,7 +50,7 @@ func (s Set) valid() bool { return s == NodeSet || s == OperatorSet }
 // DealID is the random id of a deal.
 type DealID [8]byte
 
-// String returns the id in hex.
+// String returns the ID as 16 hex digits.
 func (d DealID) String() string { return hex.EncodeToString(d[:]) }
 
 const (
@@ -63,7 +65,7 @@ var (
 	ErrFormat = errors.New("not a share or deal of a known format")
 )
 
-// Share is the part of one node or operator. Printing it does not show its value.
+// Share is the share of one node or key holder. Printing or logging it does not reveal its value.
 type Share struct {
 	Cluster   [16]byte
 	Set       Set
@@ -90,13 +92,16 @@ func (s Share) Format(f fmt.State, _ rune) { _, _ = f.Write([]byte(s.String())) 
 // LogValue implements slog.LogValuer.
 func (s Share) LogValue() slog.Value { return slog.StringValue(s.String()) }
 
-// MarshalJSON does not encode the value. Only Text and MarshalBinary do.
+// MarshalJSON returns String as a JSON string, and never fails. Only Text, Encrypt and
+// MarshalBinary encode the value.
 func (s Share) MarshalJSON() ([]byte, error) { return []byte(`"` + s.String() + `"`), nil }
 
 // Wipe overwrites the value in memory.
 func (s Share) Wipe() { s.value.Wipe() }
 
-// MarshalBinary encodes the share with its value. The result is secret.
+// MarshalBinary encodes the share with its value in sharetext.Size bytes; see the package comment.
+// The caller wipes the result. It returns ErrFormat if the share is incomplete, like the zero
+// Share.
 func (s Share) MarshalBinary() ([]byte, error) {
 	if !s.Set.valid() || s.Index == 0 || s.Threshold == 0 || s.value.Len() != valueSize {
 		return nil, ErrFormat
@@ -110,7 +115,9 @@ func (s Share) MarshalBinary() ([]byte, error) {
 	return append(b, s.value.Reveal()...), nil
 }
 
-// UnmarshalBinary decodes a share from MarshalBinary.
+// UnmarshalBinary decodes a result of MarshalBinary, and copies the value. For a wrong length,
+// format, set, index, threshold or scalar it returns ErrFormat and leaves s unchanged. Deal.Check
+// verifies the value.
 func (s *Share) UnmarshalBinary(b []byte) error {
 	if len(b) != sharetext.Size || b[0] != shareFormat {
 		return ErrFormat
@@ -129,7 +136,8 @@ func (s *Share) UnmarshalBinary(b []byte) error {
 	return nil
 }
 
-// Text encodes the share for people. The result is secret.
+// Text encodes the share as 112 characters of bech32m (BIP 350), starting with "hizoshare1". The
+// result is secret. It returns ErrFormat if the share is incomplete.
 func (s Share) Text() (string, error) {
 	b, err := s.MarshalBinary()
 	if err != nil {
@@ -139,7 +147,9 @@ func (s Share) Text() (string, error) {
 	return sharetext.Encode(b)
 }
 
-// ParseText decodes a share's text.
+// ParseText decodes a result of Share.Text, ignoring surrounding white space. It returns ErrText
+// for a wrong length, prefix or checksum, and ErrFormat for invalid content. Errors never quote the
+// input.
 func ParseText(text string) (Share, error) {
 	b, err := sharetext.Decode(text)
 	if err != nil {
@@ -151,7 +161,8 @@ func ParseText(text string) (Share, error) {
 	return s, err
 }
 
-// StorageAAD returns the context of a node's stored share. A share that was copied from another deal or node does not open.
+// StorageAAD returns the AAD with which a node's seal wraps its share, so that a share copied from
+// another cluster, deal or node does not decrypt.
 func StorageAAD(cluster [16]byte, deal DealID, node string) []byte {
 	return aad.Tuple("hizo/share/stored/v1", cluster[:], deal[:], []byte(node))
 }

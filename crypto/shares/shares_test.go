@@ -89,8 +89,8 @@ func TestEverySubset(t *testing.T) {
 	}
 }
 
-// One share fewer than the threshold gives nothing, even to who lies about the threshold and leaves the
-// commitments out.
+// One share fewer than the threshold gives nothing, even to an attacker who lies about the
+// threshold and leaves the commitments out.
 func TestFewerSharesDontInterpolate(t *testing.T) {
 	s, deal, list := split(t, shares.OperatorSet, 3, 5)
 	deal.Threshold = 2
@@ -222,8 +222,8 @@ func TestText(t *testing.T) {
 	if !strings.HasPrefix(s, "hizoshare1") {
 		t.Errorf("begins with %.12s", s)
 	}
-	// Every single mistyped character, every swap of neighbours and every cut is noticed, and no error
-	// repeats what was typed or what should have been.
+	// Every single mistyped character, every swap of neighbors and every cut is noticed, and no
+	// error repeats what was typed or what should have been.
 	const charset = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
 	refuse := func(what, typed string) {
 		t.Helper()

@@ -2,9 +2,9 @@
 // It is in the lowest layer so that the tests of every package can import it.
 //
 // Tests come in two tiers. `make test` runs those that need at most SoftHSM2, PostgreSQL and common
-// command-line tools, except tests whose names end in _Slow. `make test-integration` runs all tests:
-// it sets HIZO_TEST_INTEGRATION, which enables those that call Integration, and gives sweeps and
-// loads their full Size.
+// command-line tools, except tests whose names end in _Slow. `make test-integration` runs all
+// tests: it sets HIZO_TEST_INTEGRATION, which enables those that call Integration, and gives sweeps
+// and loads their full Size.
 package testenv
 
 import (
@@ -91,7 +91,8 @@ var isolate = sync.OnceFunc(func() {
 	}
 	for _, sig := range []os.Signal{syscall.SIGHUP, syscall.SIGINT} {
 		if signal.Ignored(sig) {
-			// This process still discards the signal. But exec resets a handler to the default action.
+			// This process still discards the signal. But exec resets a handler to the default
+			// action.
 			signal.Notify(make(chan os.Signal, 1), sig)
 		}
 	}

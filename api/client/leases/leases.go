@@ -1,4 +1,5 @@
-// Package leases gets leased credentials for one run, renews them during the run and revokes them at its end.
+// Package leases obtains dynamic credentials for one run, renews them during the run, and revokes
+// them at its end.
 package leases
 
 import (
@@ -16,7 +17,7 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// ErrLongest means that a lease has lasted as long as its role allows.
+// ErrLongest means that a lease has reached the maximum lifetime of its role.
 var ErrLongest = errors.New("the lease has lasted as long as its role allows: get a new one")
 
 // Set holds the leases of one run, one for each role.
@@ -33,8 +34,12 @@ type held struct {
 	username, password secret.Bytes
 }
 
-// Issue gets a lease for each role that the references name. If one fails, it revokes the others. execution names the run in
-// the audit log.
+// Issue obtains one lease for each distinct role in refs. execution names the run in the audit log.
+// The caller runs Keep and finally calls Close.
+//
+// If a lease fails, Issue spends up to 10 seconds revoking the earlier ones. The error names the
+// role, and wraps the error of service (see client.Client.Invoke) or hybrid.ErrOpen, and any error
+// of Close.
 func Issue(ctx context.Context, service hizov1.LeaseServiceClient, execution string, refs []name.LeaseReference) (*Set, error) {
 	s := &Set{service: service, held: make(map[name.LeaseRole]*held), now: time.Now}
 	for _, ref := range refs {
@@ -43,7 +48,7 @@ func Issue(ctx context.Context, service hizov1.LeaseServiceClient, execution str
 		}
 		h, err := s.issue(ctx, execution, ref.LeaseRole)
 		if err != nil {
-			// If revoking fails, too, the leases end when they expire.
+			// If revoking fails, too, the leases expire on their own.
 			back, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 			defer cancel()
 			return nil, errors.Join(fmt.Errorf("%s%s: %w", name.LeaseScheme, ref.LeaseRole, err), s.Close(back))
@@ -79,7 +84,8 @@ func (s *Set) issue(ctx context.Context, execution string, role name.LeaseRole) 
 	return h, nil
 }
 
-// Value returns the value of a reference. Close wipes it.
+// Value returns the user name or password that ref names, or false if the set has no lease for its
+// role. The result shares the set's memory, and Close wipes it.
 func (s *Set) Value(ref name.LeaseReference) (secret.Bytes, bool) {
 	h, ok := s.held[ref.LeaseRole]
 	switch {
@@ -91,7 +97,8 @@ func (s *Set) Value(ref name.LeaseReference) (secret.Bytes, bool) {
 	return h.password, true
 }
 
-// Leases returns the leases as the cluster described them last.
+// Leases returns the leases as last issued or renewed, in no particular order. The caller must not
+// modify them.
 func (s *Set) Leases() []*hizov1.Lease {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -102,9 +109,13 @@ func (s *Set) Leases() []*hizov1.Lease {
 	return out
 }
 
-// Keep renews each lease after two thirds of its time, until ctx ends. It calls lost once for each lease that can't be renewed
-// any more: the lease or the right to it was revoked, or it has lasted as long as its role allows. Several goroutines may call
-// lost at once.
+// Keep renews each lease after two thirds of its remaining time, and retries failures with a
+// backoff of 1 s to 1 min. It returns when ctx is done or all leases are lost.
+//
+// It calls lost once for each lease that can't be renewed, possibly from several goroutines at
+// once. The error is ErrLongest when the lease expires at its maximum lifetime; a *client.Error
+// with hizov1.ReasonPermissionDenied, ReasonNotFound or ReasonExpired; or the last failure before
+// the lease expired.
 func (s *Set) Keep(ctx context.Context, lost func(role name.LeaseRole, why error)) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -117,10 +128,10 @@ func (s *Set) Keep(ctx context.Context, lost func(role name.LeaseRole, why error
 	}
 }
 
-// fastest and slowest bound the pause between two attempts to renew a lease.
+// minBackoff and maxBackoff bound the pause between two attempts to renew a lease.
 const (
-	fastest = time.Second
-	slowest = time.Minute
+	minBackoff = time.Second
+	maxBackoff = time.Minute
 )
 
 func (s *Set) keep(ctx context.Context, h *held) error {
@@ -144,9 +155,9 @@ func (s *Set) keep(ctx context.Context, h *held) error {
 	}
 }
 
-// renew tries until it gets an answer, or until the lease has expired.
+// renew retries until it succeeds or fails permanently, or until the lease has expired.
 func (s *Set) renew(ctx context.Context, h *held, expires time.Time) error {
-	for pause := fastest; ; pause = min(2*pause, slowest) {
+	for pause := minBackoff; ; pause = min(2*pause, maxBackoff) {
 		renewed, err := s.service.Renew(ctx, &hizov1.RenewLeaseRequest{Id: h.lease.GetId()})
 		if err == nil {
 			s.mu.Lock()
@@ -154,7 +165,7 @@ func (s *Set) renew(ctx context.Context, h *held, expires time.Time) error {
 			s.mu.Unlock()
 			return nil
 		}
-		if final(err) || !s.now().Before(expires) {
+		if isPermanent(err) || !s.now().Before(expires) {
 			return err
 		}
 		if !wait(ctx, min(pause, max(0, expires.Sub(s.now())))) {
@@ -163,8 +174,8 @@ func (s *Set) renew(ctx context.Context, h *held, expires time.Time) error {
 	}
 }
 
-// final reports whether another attempt would get the same answer.
-func final(err error) bool {
+// isPermanent reports whether another attempt would fail in the same way.
+func isPermanent(err error) bool {
 	e, ok := errors.AsType[*client.Error](err)
 	if !ok {
 		return false
@@ -187,7 +198,8 @@ func wait(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// Close revokes the leases and wipes the credentials. It ignores leases that have ended already.
+// Close wipes the credentials and revokes the leases. Call it after Keep has returned. It ignores
+// leases that no longer exist, and returns the joined errors of the other revocations.
 func (s *Set) Close(ctx context.Context) error {
 	var errs []error
 	for role, h := range s.held {
@@ -195,7 +207,7 @@ func (s *Set) Close(ctx context.Context) error {
 		h.password.Wipe()
 		_, err := s.service.Revoke(ctx, &hizov1.RevokeLeasesRequest{Id: h.lease.GetId()})
 		if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == hizov1.ReasonNotFound {
-			continue // it has ended
+			continue // already expired or revoked
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("revoke the lease of %s: %w", role, err))

@@ -18,7 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// service answers like the leader of a cluster, with leases of an hour that are renewable to three.
+// service responds like the leader of a cluster, with leases of an hour that are renewable to
+// three.
 type service struct {
 	hizov1.LeaseServiceClient
 	issued, revoked []string
@@ -111,7 +112,7 @@ func TestOneLeaseForARole(t *testing.T) {
 	}
 }
 
-// All or none: what was made before another is refused is given back.
+// If one lease is denied, the leases issued before it are revoked.
 func TestRefusedTogether(t *testing.T) {
 	s := &service{refuse: "cache"}
 	_, err := Issue(t.Context(), s, "run", refs(t, "hizo-lease://ml/db#username", "hizo-lease://ml/cache#password"))

@@ -1,7 +1,8 @@
-// Package upstreams is a broker's side of the cluster: it gets an upstream with its credential, learns of changes and of the end
-// of its grant, and puts connections on record.
+// Package upstreams is the client that a broker uses. It fetches an upstream with its credential,
+// waits for changes and for the revocation of the grant, and reports connections to the audit log.
 //
-// Counts are in memory between two records. A broker that is killed loses those since the last one.
+// Connection counts are kept in memory between reports, so a killed broker loses those since the
+// last report.
 package upstreams
 
 import (
@@ -38,17 +39,18 @@ type Handle struct {
 	unrecorded           atomic.Bool
 }
 
-// New makes a handle without calling the cluster. execution names the run in the audit log.
+// New returns a handle without contacting the cluster. execution names the run in the audit log.
 func New(cluster *client.Client, n name.Upstream, execution string) *Handle {
 	return &Handle{cluster: cluster, name: n, execution: execution}
 }
 
-// NewCheck is New for a SecurityEngineer who tries an upstream. Only Fetch and Leases work.
+// NewCheck is New for a SecurityEngineer who tests an upstream. Only Fetch and Leases work.
 func NewCheck(cluster *client.Client, n name.Upstream) *Handle {
 	return &Handle{cluster: cluster, name: n, execution: "hizo upstream check", check: true}
 }
 
-// Release is an upstream with its credential. Never use the Fields of one release with the Options of another.
+// Release is an upstream with its credential. Never use the Fields of one release with the Options
+// of another.
 type Release struct {
 	Kind        string
 	Options     map[string]string
@@ -57,11 +59,11 @@ type Release struct {
 	Version     uint32                  // of Secret
 	LeaseRole   string                  // VAULT/ROLE, or empty; see Handle.Leases
 	Revision    uint64                  // differs after each change of the upstream
-	RecordEach  bool
-	Disconnects bool // the rotation of Secret ends sessions when it retires a value
+	RecordEach  bool                    // each connection is audited before it opens
+	Disconnects bool                    // the rotation of Secret closes sessions when it retires a value
 }
 
-// State tells releases apart.
+// State identifies a release: the upstream's revision and the secret's version.
 type State struct {
 	Revision uint64
 	Version  uint32
@@ -77,7 +79,11 @@ func (r *Release) Wipe() {
 	}
 }
 
-// Fetch gets the upstream and the current value from the leader. Each call is a record. Wipe the result after use.
+// Fetch gets the upstream and its current credential from the leader, encrypted to an ephemeral
+// HPKE key (RFC 9180). Each call adds an audit record. The caller wipes the result.
+//
+// It returns the errors of client.Client.Invoke, which Withdrawn classifies, and hybrid.ErrOpen if
+// the response does not decrypt.
 func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
 	key, err := hybrid.NewKey()
 	if err != nil {
@@ -105,8 +111,9 @@ func (h *Handle) Fetch(ctx context.Context) (*Release, error) {
 	return r, nil
 }
 
-// Await returns as soon as the state differs from have, and otherwise after two seconds. Without an error, a majority of the nodes
-// has confirmed the grant. An error for which Withdrawn is false says nothing about the grant.
+// Await returns the current state as soon as it differs from have, or else after two seconds. A nil
+// error means that a quorum has confirmed the grant. It returns the errors of client.Client.Invoke;
+// one for which Withdrawn is false says nothing about the grant.
 func (h *Handle) Await(ctx context.Context, have State) (State, error) {
 	now, err := h.cluster.Upstreams().AwaitUpstream(ctx, &hizov1.AwaitUpstreamRequest{
 		Vault: h.name.Vault, Name: h.name.Name, Have: &hizov1.UpstreamState{Revision: have.Revision, Version: have.Version},
@@ -114,15 +121,17 @@ func (h *Handle) Await(ctx context.Context, have State) (State, error) {
 	return State{now.GetRevision(), now.GetVersion()}, err
 }
 
-// Withdrawn reports whether an error means that the grant, the login, the upstream or its credential is gone.
+// Withdrawn reports whether an error means that the grant, the login, the upstream or its
+// credential is gone.
 func Withdrawn(err error) bool {
 	return slices.ContainsFunc([]string{
 		hizov1.ReasonPermissionDenied, hizov1.ReasonUnauthenticated, hizov1.ReasonNotFound, hizov1.ReasonDeleted, hizov1.ReasonDestroyed,
 	}, func(reason string) bool { return client.IsReason(err, reason) })
 }
 
-// Connection counts a connection that is about to open. With r.RecordEach it returns after the record has committed. The connection
-// must not open after an error.
+// Connection counts a connection that is about to open. With r.RecordEach, it waits until the audit
+// record is committed, and returns the errors of client.Client.Invoke. After an error, the caller
+// must not open the connection.
 func (h *Handle) Connection(ctx context.Context, r *Release) error {
 	n := h.connections.Add(1)
 	if r.RecordEach {
@@ -132,14 +141,15 @@ func (h *Handle) Connection(ctx context.Context, r *Release) error {
 	return nil
 }
 
-// LoginRefused counts a login that the server refused although the value was fresh.
+// LoginRefused counts a login that the server rejected although the credential was current.
 func (h *Handle) LoginRefused() {
 	h.refused.Add(1)
 	h.unrecorded.Store(true)
 }
 
-// Run records the counts every ten seconds if they have changed, and once more when ctx ends. It returns an error if the last counts
-// are not on record.
+// Run reports changed counts to the audit log every 10 seconds, and once more, for at most 5
+// seconds, when ctx is done. It returns only the error of that last report, or nil if the counts
+// were audited.
 func (h *Handle) Run(ctx context.Context) error {
 	for {
 		select {
@@ -159,7 +169,7 @@ func (h *Handle) report(ctx context.Context) error {
 	}
 	err := h.record(ctx, h.connections.Load(), false)
 	if err == nil || client.IsReason(err, hizov1.ReasonPermissionDenied) || client.IsReason(err, hizov1.ReasonNotFound) {
-		return nil // the record of a refusal has the counts too
+		return nil // the audit record of a denial has the counts too
 	}
 	h.unrecorded.Store(true)
 	return fmt.Errorf("record the connections to %s: %w", h.name, err)
@@ -172,7 +182,8 @@ func (h *Handle) record(ctx context.Context, connections uint64, opening bool) e
 	return err
 }
 
-// Leases returns a stub that gets and renews leases of Release.LeaseRole by the right to connect.
+// Leases returns a stub whose Issue and Renew, for Release.LeaseRole, are authorized by the
+// permission to connect to the upstream.
 func (h *Handle) Leases() hizov1.LeaseServiceClient { return leasesOf{h.cluster.Leases(), h} }
 
 type leasesOf struct {

@@ -1,4 +1,5 @@
-// Package golden keeps test vectors in testdata. They show that a new release can read what older ones have stored.
+// Package golden keeps test vectors in testdata. They show that a new release can read what older
+// ones have stored.
 package golden
 
 import (

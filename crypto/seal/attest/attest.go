@@ -1,12 +1,14 @@
-// Package attest proves to another machine that a node's keys were made in a TPM 2.0 and can't leave it.
+// Package attest proves to another machine that a node's keys were generated in a TPM 2.0 and can't
+// leave it.
 //
-//	maker's certificate ─signs→ endorsement key (EK) ─same TPM→ attestation key (AK) ─certifies→ identity key, wrapping key
+//	vendor's certificate ─signs→ endorsement key (EK) ─same TPM→ attestation key (AK)
+//	AK ─certifies→ identity key, wrapping key
 //
-// The prover sends Evidence for the verifier's nonce. That shows the first and the last link. For the link between them, the
-// verifier encrypts a secret to the EK and the name of the AK. A TPM gives the secret back only if it holds both keys (TPM 2.0
-// Library, Part 1, "Credential Protection").
+// The prover sends Evidence for the verifier's nonce. That proves the first and the last link. For
+// the link between them, the verifier encrypts a secret to the EK and the name of the AK. A TPM can
+// decrypt the secret only if it holds both keys (TPM 2.0 Library, Part 1, "Credential Protection").
 //
-// Neither side stores anything, so a proof that was interrupted is simply begun again.
+// Neither side stores anything, so an interrupted attestation is simply restarted.
 package attest
 
 import (
@@ -23,48 +25,54 @@ import (
 
 // Prover is a seal in a TPM, or a connection to a node that has one.
 type Prover interface {
-	// Certify has the TPM describe the node's keys. The nonce has at most 32 bytes.
+	// Certify returns the TPM's signed statements about the node's keys. It returns
+	// ErrNoCertificate, an error if nonce is longer than 32 bytes, and the errors of the device or
+	// the connection.
 	Certify(ctx context.Context, nonce []byte) (Evidence, error)
-	// Activate returns the secret of a credential.
+	// Activate decrypts the secret in c. It returns ErrNoCertificate, an error if c is for another
+	// TPM or attestation key, and the errors of the device or the connection.
 	Activate(ctx context.Context, c Credential) ([]byte, error)
 }
 
-// Evidence is what a TPM says about a node's keys. Nothing in it is secret. The structures are those of the TPM 2.0 Library,
-// Part 2, and each names its algorithms.
+// Evidence is what a TPM says about a node's keys. Nothing in it is secret. The structures are
+// those of the TPM 2.0 Library, Part 2, and each names its algorithms.
 type Evidence struct {
 	Certificate        []byte // of the endorsement key, DER
 	AttestationKey     []byte // TPMT_PUBLIC
 	Identity, Wrapping CertifiedKey
 }
 
-// CertifiedKey is the answer of TPM2_Certify about one key.
+// CertifiedKey is the result of TPM2_Certify for one key.
 type CertifiedKey struct {
 	Public    []byte // TPMT_PUBLIC
 	Statement []byte // TPMS_ATTEST
 	Signature []byte // TPMT_SIGNATURE of the statement, by the attestation key
 }
 
-// Credential is a secret that only one TPM can decrypt, and only while it holds one attestation key.
+// Credential is a secret that only one TPM can decrypt, and only while it holds one attestation
+// key.
 type Credential struct {
 	Blob []byte // content of TPM2B_ID_OBJECT
 	Seed []byte // content of TPM2B_ENCRYPTED_SECRET
 }
 
 var (
-	// ErrNoCertificate means that a TPM can't say who made it.
+	// ErrNoCertificate means that the TPM has no endorsement key certificate.
 	ErrNoCertificate = errors.New("the TPM holds no certificate for an RSA-2048 or P-256 endorsement key; many virtual TPMs have none")
-	// ErrMaker means that the certificate is not that of a TPM from a trusted maker.
+	// ErrMaker means that the certificate is not a supported endorsement key certificate from a
+	// trusted vendor.
 	ErrMaker = errors.New("no trusted maker vouches for the TPM")
 	// ErrKey means that a key is not the expected one, or that it could exist outside the TPM.
 	ErrKey = errors.New("a key is not bound to the TPM")
 	// ErrStatement means that a statement is forged, old, or about another key.
 	ErrStatement = errors.New("the TPM's statement does not verify")
-	// ErrCredential means that the statements may be from another TPM than the certificate, or from none.
+	// ErrCredential means that the statements may be from another TPM than the certificate, or from
+	// none.
 	ErrCredential = errors.New("the node did not show that its keys are in the TPM of the certificate")
 )
 
-// endorsementKey returns the template from which a TPM derives the key of its certificate, and the public area that results
-// (TCG EK Credential Profile, templates L-1 and L-2).
+// endorsementKey returns the template from which a TPM derives the key of its certificate, and the
+// public area that results (TCG EK Credential Profile, templates L-1 and L-2).
 func endorsementKey(public crypto.PublicKey) (template, area tpm2.TPMTPublic, err error) {
 	switch key := public.(type) {
 	case *rsa.PublicKey:

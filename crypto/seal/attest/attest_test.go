@@ -127,8 +127,9 @@ func TestForgeries(t *testing.T) {
 	}
 }
 
-// FuzzEvidence replaces some bytes in one part of real evidence. A forger can also sign what it likes with a key of its own, which
-// only the credential exposes. No change of a key's description may pass, and none of a statement under the TPM's signature.
+// FuzzEvidence replaces some bytes in one part of real evidence. A forger can also sign what it
+// likes with a key of its own, which only the credential exposes. No change of a key's description
+// may pass, and none of a statement under the TPM's signature.
 func FuzzEvidence(f *testing.F) {
 	m, nonce := newMachine(f, attesttest.NewMaker(f)), make([]byte, 32)
 	genuine := must(m.Certify(f.Context(), nonce))

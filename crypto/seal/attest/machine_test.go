@@ -129,7 +129,8 @@ func (m *machine) setIdentity(key tpm2.AuthHandle) {
 	m.identity, m.want.Identity = key, m.publicKey(key)
 }
 
-// softwareKey returns a key in memory, and a public area that claims the attributes of template for it.
+// softwareKey returns a key in memory, and a public area that claims the attributes of template for
+// it.
 func softwareKey(template tpm2.TPMTPublic) (*ecdsa.PrivateKey, tpm2.TPMTPublic) {
 	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
 	b := must(key.PublicKey.Bytes())
@@ -137,7 +138,8 @@ func softwareKey(template tpm2.TPMTPublic) (*ecdsa.PrivateKey, tpm2.TPMTPublic) 
 	return key, template
 }
 
-// claim makes a key in memory the member's. The evidence gets a statement about it, and is then passed to sign.
+// claim makes a key in memory the member's. The evidence gets a statement about it, and is then
+// passed to sign.
 func (m *machine) claim(sign func(*Evidence)) {
 	key, area := softwareKey(signingTemplate())
 	m.want.Identity = key.Public()
@@ -163,7 +165,8 @@ func signInSoftware(e *Evidence) {
 	}
 }
 
-// signInTPM has a key of the TPM sign statements as ordinary data, and makes that key the attestation key.
+// signInTPM has a key of the TPM sign statements as ordinary data, and makes that key the
+// attestation key.
 func (m *machine) signInTPM(template tpm2.TPMTPublic, e *Evidence, keys ...*CertifiedKey) {
 	signer, public, err := derive(m.tpm, template)
 	e.AttestationKey = must(public, err)

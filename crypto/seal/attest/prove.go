@@ -11,18 +11,20 @@ import (
 	"github.com/google/go-tpm/tpm2/transport"
 )
 
-// Where makers and installers put things (TCG EK Credential Profile, and the TCG's registry of reserved handles).
+// The handles at which vendors and installers store certificates and keys (TCG EK Credential
+// Profile, and the TCG's registry of reserved handles).
 const (
 	certificateRSA  tpm2.TPMHandle = 0x01c00002
 	certificateP256 tpm2.TPMHandle = 0x01c0000a
 	endorsementRSA  tpm2.TPMHandle = 0x81010001
 )
 
-// errTooLarge keeps requests from the TPM that no verifier makes.
+// errTooLarge rejects requests that no legitimate verifier sends, before they reach the TPM.
 var errTooLarge = errors.New("the request for a proof is too large")
 
-// attestationTemplate gives the same key each time in one TPM, so nothing stays loaded between Certify and Activate. The text
-// in it makes the key Hizo's own: Activate can't open the credentials of other programs.
+// attestationTemplate gives the same key each time in one TPM, so nothing stays loaded between
+// Certify and Activate. The text in it makes the key Hizo's own: Activate can't open the
+// credentials of other programs.
 func attestationTemplate() tpm2.TPMTPublic {
 	return tpm2.TPMTPublic{
 		Type: tpm2.TPMAlgECC, NameAlg: tpm2.TPMAlgSHA256,
@@ -40,7 +42,9 @@ func attestationTemplate() tpm2.TPMTPublic {
 	}
 }
 
-// Certify is Prover.Certify for two keys of a TPM. Nobody else may use t meanwhile. Errors: ErrNoCertificate, and the TPM's.
+// Certify implements Prover.Certify for two loaded keys (TPM 2.0 Library, Part 3, TPM2_Certify).
+// The caller needs exclusive use of t. It returns ErrNoCertificate, an error if nonce is longer
+// than 32 bytes, and the TPM's errors.
 func Certify(t transport.TPM, identity, wrapping tpm2.AuthHandle, nonce []byte) (e Evidence, err error) {
 	if len(nonce) > 32 {
 		return e, errTooLarge
@@ -78,7 +82,9 @@ func certify(t transport.TPM, signer, key tpm2.AuthHandle, nonce []byte) (Certif
 	return CertifiedKey{Public: public.OutPublic.Bytes(), Statement: r.CertifyInfo.Bytes(), Signature: tpm2.Marshal(r.Signature)}, nil
 }
 
-// Activate is Prover.Activate. Nobody else may use t meanwhile. Errors: ErrNoCertificate, and the TPM's.
+// Activate implements Prover.Activate (TPM 2.0 Library, Part 3, TPM2_ActivateCredential). The
+// caller needs exclusive use of t. It returns ErrNoCertificate, ErrMaker for an unsupported
+// endorsement key, an error if c is larger than 512 bytes, and the TPM's errors.
 func Activate(t transport.TPM, c Credential) ([]byte, error) {
 	if len(c.Blob)+len(c.Seed) > 512 {
 		return nil, errTooLarge
@@ -119,7 +125,8 @@ func activate(t transport.TPM, template tpm2.TPMTPublic, c Credential) ([]byte, 
 	return r.CertInfo.Buffer, nil
 }
 
-// loadEndorsementKey returns the key of the TPM's certificate. It prefers a stored one, because deriving an RSA key is slow.
+// loadEndorsementKey returns the key of the TPM's certificate. It prefers a stored one, because
+// deriving an RSA key is slow.
 func loadEndorsementKey(t transport.TPM) (tpm2.AuthHandle, error) {
 	cert, err := readCertificate(t)
 	if err != nil {
@@ -137,7 +144,8 @@ func loadEndorsementKey(t transport.TPM) (tpm2.AuthHandle, error) {
 	return key, err
 }
 
-// derive loads a primary key of the endorsement hierarchy, and returns it with its public area. The caller flushes it.
+// derive loads a primary key of the endorsement hierarchy, and returns it with its public area. The
+// caller flushes it.
 func derive(t transport.TPM, template tpm2.TPMTPublic) (tpm2.AuthHandle, []byte, error) {
 	r, err := tpm2.CreatePrimary{PrimaryHandle: tpm2.TPMRHEndorsement, InPublic: tpm2.New2B(template)}.Execute(t)
 	if errors.Is(err, tpm2.TPMRCBadAuth) {
@@ -149,7 +157,8 @@ func derive(t transport.TPM, template tpm2.TPMTPublic) (tpm2.AuthHandle, []byte,
 	return tpm2.AuthHandle{Handle: r.ObjectHandle, Name: r.Name, Auth: tpm2.PasswordAuth(nil)}, r.OutPublic.Bytes(), nil
 }
 
-// flush frees a place in the TPM. It fails only if the connection is gone, which the next command reports.
+// flush frees an object or session slot in the TPM. It fails only if the connection is gone, which
+// the next command reports.
 func flush(t transport.TPM, h tpm2.TPMHandle) { _, _ = tpm2.FlushContext{FlushHandle: h}.Execute(t) }
 
 // readCertificate prefers the certificate of the P-256 key, which a TPM derives much faster.

@@ -24,23 +24,25 @@ import (
 // Expected is what a proof is checked against. All fields are required.
 type Expected struct {
 	Identity crypto.PublicKey // the key by which the cluster knows the node
-	Roots    *x509.CertPool   // one of these has to have issued the TPM's certificate
+	Roots    *x509.CertPool   // one of these must have issued the TPM's certificate
 	Now      time.Time
 }
 
-// Result describes the TPM of a proof, in the words of its certificate.
+// Result describes an attested TPM, as its endorsement key certificate does.
 type Result struct {
 	Manufacturer, Model, Version string
-	EndorsementKey               [32]byte          // SHA-256 of its PKIX form; names the TPM for life
+	EndorsementKey               [32]byte          // SHA-256 of its PKIX form; identifies the TPM permanently
 	Issuer                       *x509.Certificate // of Expected.Roots
 }
 
 // maxPart bounds each part of Evidence, in bytes. Real certificates have less than half of it.
 const maxPart = 4 << 10
 
-// Verify has a prover show that the expected identity key and an HMAC key were made in one TPM of a trusted maker, and that
-// they can't leave it. It trusts nothing that the prover says. Errors: ErrMaker, ErrKey, ErrStatement, ErrCredential, and those
-// of the prover.
+// Verify checks that want.Identity and an HMAC key were generated in one TPM of a trusted vendor,
+// and can't be exported. It calls p.Certify and then p.Activate, and does not trust p. Each part of
+// the Evidence is limited to 4 KiB.
+//
+// It returns ErrMaker, ErrKey, ErrStatement, ErrCredential, or the error of p.
 func Verify(ctx context.Context, p Prover, want Expected) (Result, error) {
 	nonce, secret := make([]byte, 32), make([]byte, 32)
 	rand.Read(nonce)
@@ -63,7 +65,8 @@ func Verify(ctx context.Context, p Prover, want Expected) (Result, error) {
 	return result, nil
 }
 
-// challenge checks the evidence and encrypts the secret. The result holds only if the prover can decrypt the secret.
+// challenge checks the evidence and encrypts the secret. The result holds only if the prover can
+// decrypt the secret.
 func (e Evidence) challenge(want Expected, nonce, secret []byte) (result Result, c Credential, err error) {
 	result, public, err := checkCertificate(e.Certificate, want)
 	if err != nil {
@@ -89,7 +92,8 @@ func (e Evidence) checkKeys(identity crypto.PublicKey, nonce []byte) error {
 	if err != nil {
 		return fmt.Errorf("attestation key: %w", err)
 	}
-	// A restricted key signs nothing that looks like a statement of the TPM, unless the TPM has made it.
+	// A restricted key signs nothing that looks like a statement of the TPM, unless the TPM has
+	// made it.
 	signer, ok := ecdsaKey(area)
 	if !ok || !area.ObjectAttributes.Restricted {
 		return fmt.Errorf("attestation key: %w: it is not a restricted ECDSA key", ErrKey)
@@ -109,7 +113,8 @@ func (e Evidence) checkKeys(identity crypto.PublicKey, nonce []byte) error {
 	return nil
 }
 
-// check returns the public area of a key that signer has certified for this nonce (TPM 2.0 Library, Part 3, TPM2_Certify).
+// check returns the public area of a key that signer has certified for this nonce (TPM 2.0 Library,
+// Part 3, TPM2_Certify).
 func (k CertifiedKey) check(signer *ecdsa.PublicKey, nonce []byte) (*tpm2.TPMTPublic, error) {
 	if !k.signedBy(signer) {
 		return nil, fmt.Errorf("%w: the attestation key has not signed it", ErrStatement)
@@ -138,7 +143,8 @@ func (k CertifiedKey) signedBy(signer *ecdsa.PublicKey) bool {
 		ecdsa.Verify(signer, digest[:], new(big.Int).SetBytes(s.SignatureR.Buffer), new(big.Int).SetBytes(s.SignatureS.Buffer))
 }
 
-// boundKey reads the public area of a signing or HMAC key that a TPM has made and does not give out.
+// boundKey reads the public area of a signing or HMAC key that a TPM has generated and does not
+// export.
 func boundKey(public []byte) (*tpm2.TPMTPublic, error) {
 	area, ok := parse[tpm2.TPMTPublic](public)
 	if !ok || area.NameAlg != tpm2.TPMAlgSHA256 {
@@ -161,7 +167,8 @@ func ecdsaKey(area *tpm2.TPMTPublic) (*ecdsa.PublicKey, bool) {
 	return key, err == nil && ok
 }
 
-// nameOf returns the TPM's name of a public area whose name algorithm is SHA-256. The name covers the key's attributes.
+// nameOf returns the TPM's name of a public area whose name algorithm is SHA-256. The name covers
+// the key's attributes.
 func nameOf(public []byte) []byte {
 	sum := sha256.Sum256(public)
 	return append(binary.BigEndian.AppendUint16(nil, uint16(tpm2.TPMAlgSHA256)), sum[:]...)
@@ -202,7 +209,7 @@ func checkCertificate(der []byte, want Expected) (Result, crypto.PublicKey, erro
 	if cert.IsCA || names[oidManufacturer] == "" {
 		return Result{}, nil, errors.New("its certificate is not that of an endorsement key")
 	}
-	// x509 does not read directory names, and would refuse the extension that tpmNames has read.
+	// x509 does not read directory names, and would reject the extension that tpmNames has read.
 	cert.UnhandledCriticalExtensions = slices.DeleteFunc(cert.UnhandledCriticalExtensions,
 		func(id asn1.ObjectIdentifier) bool { return id.String() == oidAltName })
 	chains, err := cert.Verify(x509.VerifyOptions{Roots: want.Roots, CurrentTime: want.Now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
@@ -215,7 +222,8 @@ func checkCertificate(der []byte, want Expected) (Result, crypto.PublicKey, erro
 	}, cert.PublicKey, nil
 }
 
-// tpmNames returns the attributes of the directory names among a certificate's alternative names, by object identifier.
+// tpmNames returns the attributes of the directory names among a certificate's alternative names,
+// by object identifier.
 func tpmNames(cert *x509.Certificate) map[string]string {
 	i := slices.IndexFunc(cert.Extensions, func(e pkix.Extension) bool { return e.Id.String() == oidAltName })
 	if i < 0 {

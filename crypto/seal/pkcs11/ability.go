@@ -25,9 +25,9 @@ var aesTemplate = &template{
 // hmacTemplates are tried in this order.
 var hmacTemplates = []*template{
 	hmacTemplate(p11.CKK_GENERIC_SECRET, 32, p11.CKA_DERIVE, p11.CKA_ENCRYPT, p11.CKA_DECRYPT, p11.CKA_WRAP, p11.CKA_UNWRAP),
-	// Some tokens refuse the attributes of ciphers on other keys, even as false.
+	// Some tokens reject the attributes of ciphers on other keys, even as false.
 	hmacTemplate(p11.CKK_GENERIC_SECRET, 32, p11.CKA_DERIVE),
-	// YubiHSM 2 wants the hash in the key's type, and refuses a length.
+	// YubiHSM 2 wants the hash in the key's type, and rejects a length.
 	hmacTemplate(p11.CKK_SHA256_HMAC, 0, p11.CKA_DERIVE),
 }
 
@@ -51,8 +51,8 @@ func (s session) generate(t *template, label string, stored bool) (p11.ObjectHan
 	return object, classify(t.need, err)
 }
 
-// ability says which keys a token can wrap with. It is found by trying, because lists of mechanisms are wrong, and say nothing
-// about templates, IVs and sizes.
+// ability says which keys a token can wrap with. It is found by probing, because mechanism lists
+// are unreliable, and say nothing about templates, IVs and sizes.
 type ability struct {
 	aes  bool
 	hmac *template // nil: none works
@@ -108,8 +108,9 @@ func (c *connection) try(t *template) error {
 	return nil
 }
 
-// probeKey makes a session key, which takes no room in the token and leaves nothing after a crash. Some tokens have stored
-// keys only, such as YubiHSM 2. There it first deletes the key that a crash has left.
+// probeKey makes a session key, which takes no room in the token and leaves nothing after a crash.
+// Some tokens have stored keys only, such as YubiHSM 2. There it first deletes the key that a crash
+// has left.
 func (s session) probeKey(t *template) (p11.ObjectHandle, error) {
 	label := s.prefix + probeLabel
 	if object, err := s.generate(t, label, false); err == nil {
@@ -125,16 +126,17 @@ func (s session) probeKey(t *template) (p11.ObjectHandle, error) {
 	return s.generate(t, label, true)
 }
 
-// failedTry explains why the first use of something failed. Tokens refuse with all sorts of return values, CKR_GENERAL_ERROR
-// among them. So a token that still answers lacks what was tried.
+// failedTry explains why the first use of something failed. Tokens report a missing feature with
+// many different codes, even CKR_GENERAL_ERROR. So if the token still responds, it lacks the
+// feature.
 func (c *connection) failedTry(need string, err error) error {
-	if known := classify(need, answer(err)); errors.Is(known, ErrFull) || errors.Is(known, seal.ErrBusy) || lost(err) {
+	if known := classify(need, tokenError(err)); errors.Is(known, ErrFull) || errors.Is(known, seal.ErrBusy) || isSessionLost(err) {
 		return known
 	}
-	if err := c.with(session.answers); err != nil {
+	if err := c.with(session.ping); err != nil {
 		return err
 	}
-	return &seal.UnsupportedError{Lacks: need, Err: answer(err)}
+	return &seal.UnsupportedError{Lacks: need, Err: tokenError(err)}
 }
 
 // nextTemplate returns the template for a new key. The caller holds s.objects for writing.

@@ -24,7 +24,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// quirky puts a module with these behaviours in front of a token.
+// quirky puts a module with these behaviors in front of a token.
 func quirky(t *testing.T, token softhsm.Token, names ...string) (pkcs11.Config, *quirktest.Module) {
 	module := quirktest.Build(t, token.Module)
 	module.Set(names...)

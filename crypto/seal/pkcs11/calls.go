@@ -10,19 +10,21 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// lane limits the calls of one kind. It has an element for each running call, also for those that hang.
-type lane chan struct{}
+// semaphore limits the calls of one kind. It has an element for each running call, also for those
+// that hang.
+type semaphore chan struct{}
 
-// calls runs calls into a module, and tells a busy token from one that does not answer.
+// calls runs calls into a module, and distinguishes a busy token from an unresponsive one.
 type calls struct {
 	timeout  time.Duration // a call that runs longer counts as hanging
 	answered atomic.Uint64
 	hanging  atomic.Int64
 }
 
-// run runs f and returns its error. If ctx ends first, f runs on and keeps its place in the lane. The error is then ErrBusy if
-// other calls succeeded meanwhile and none hangs, else ErrDevice. It is neither if the caller cancelled.
-func (c *calls) run(ctx context.Context, l lane, f func() error) error {
+// run runs f and returns its error. If ctx ends first, f keeps running and keeps its slot in l. The
+// error is then ErrBusy if other calls succeeded meanwhile and none hangs, else ErrDevice. It is
+// neither if the caller canceled.
+func (c *calls) run(ctx context.Context, l semaphore, f func() error) error {
 	before := c.answered.Load()
 	done := make(chan error, 1)
 	select {

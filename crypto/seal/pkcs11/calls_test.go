@@ -11,11 +11,11 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// A module that never returns holds up nobody for longer than they said, and takes no more goroutines
+// A module that hangs blocks no caller beyond its deadline, and uses no more goroutines
 // than there are sessions.
 func TestHungModule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		slots, c := make(lane, 2), &calls{timeout: time.Minute}
+		slots, c := make(semaphore, 2), &calls{timeout: time.Minute}
 		release := make(chan struct{})
 		var started atomic.Int64
 		call := func() error {
@@ -43,16 +43,17 @@ func TestHungModule(t *testing.T) {
 	})
 }
 
-// A call that runs out of time while others are answered finds the token busy, unless a call hangs.
+// A call that times out while others succeed reports ErrBusy, unless a call hangs.
 func TestBusyIsNotDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, release := &calls{timeout: 2500 * time.Millisecond}, make(chan struct{})
 		defer close(release)
-		duties, signatures := make(lane, 1), make(lane, 1)
-		for i, want := range []error{seal.ErrBusy, seal.ErrBusy, seal.ErrDevice} { // in the module, waiting, behind one that hangs
+		keyOps, signatures := make(semaphore, 1), make(semaphore, 1)
+		// in the module, waiting, behind one that hangs
+		for i, want := range []error{seal.ErrBusy, seal.ErrBusy, seal.ErrDevice} {
 			time.AfterFunc(time.Millisecond, func() { _ = c.run(t.Context(), signatures, func() error { return nil }) })
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			err := c.run(ctx, duties, func() error { <-release; return nil })
+			err := c.run(ctx, keyOps, func() error { <-release; return nil })
 			cancel()
 			if !errors.Is(err, want) || errors.Is(err, seal.ErrBusy) == errors.Is(err, seal.ErrDevice) {
 				t.Errorf("call %d: %v, want %v", i, err, want)

@@ -13,14 +13,14 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// connection is a login to a token, with its sessions and the handles of its keys. Handles become invalid with their session,
-// so the whole connection is replaced after any device error.
+// connection is a login to a token, with its sessions and the handles of its keys. Handles become
+// invalid with their session, so the whole connection is replaced after any device error.
 type connection struct {
 	prefix string
 	slot   uint
 	token  p11.TokenInfo
 
-	// crypto11 initialises and finalises the module. It signs in sessions of its own.
+	// crypto11 initializes and finalizes the module. It signs in sessions of its own.
 	ctx      *crypto11.Context
 	identity crypto11.Signer
 
@@ -35,8 +35,8 @@ type connection struct {
 // notOpen stands for a session that is opened when a call needs it. It is CK_INVALID_HANDLE.
 const notOpen p11.SessionHandle = 0
 
-// initMu is locked while a PKCS#11 module is initialised or finalised. A module has one state in the whole process: C_Initialize
-// succeeds once until C_Finalize.
+// initMu is locked while a PKCS#11 module is initialized or finalized. A module has one state in
+// the whole process: C_Initialize succeeds once until C_Finalize.
 var initMu sync.Mutex
 
 // connect opens the slot of the configured token. It does not log in.
@@ -48,7 +48,7 @@ func connect(cfg Config) (*connection, error) {
 	}
 }
 
-// errMoved happens behind p11-kit, which numbers all slots anew when any token comes or goes.
+// errMoved happens behind p11-kit, which renumbers all slots when any token comes or goes.
 var errMoved = errors.New("the token moved to another slot while it was opened")
 
 func connectOnce(cfg Config) (_ *connection, err error) {
@@ -79,7 +79,7 @@ func connectOnce(cfg Config) (_ *connection, err error) {
 		return nil, classify("sessions that may write", err)
 	}
 	c.module = moduleOf(c.ctx)
-	// crypto11 has initialised the module anew, and a module may then number its slots differently.
+	// crypto11 has initialized the module anew, and a module may then number its slots differently.
 	slot, token, err := findToken(c.module, cfg)
 	if err != nil {
 		return nil, err
@@ -99,19 +99,20 @@ func connectOnce(cfg Config) (_ *connection, err error) {
 	return c, nil
 }
 
-// moduleOf returns the module as crypto11 has loaded it. Loading it a second time is not the same: p11-kit gives each caller of
-// C_GetFunctionList a module of its own, which knows nothing of the other's sessions. crypto11 has no method for this. If a new
-// version renames the field, every test of this package fails.
+// moduleOf returns the module as crypto11 has loaded it. Loading it a second time is not the same:
+// p11-kit gives each caller of C_GetFunctionList a module of its own, which knows nothing of the
+// other's sessions. crypto11 has no method for this. If a new version renames the field, every test
+// of this package fails.
 func moduleOf(ctx *crypto11.Context) *p11.Ctx {
 	field := reflect.ValueOf(ctx).Elem().FieldByName("ctx").FieldByName("Ctx")
 	return reflect.NewAt(field.Type().Elem(), field.UnsafePointer()).Interface().(*p11.Ctx)
 }
 
-// findSlot is findToken for a module that may not be initialised yet.
+// findSlot is findToken for a module that may not be initialized yet.
 func findSlot(module *p11.Ctx, cfg Config) (uint, error) {
 	switch err := module.Initialize(); err {
 	case nil:
-		defer func() { _ = module.Finalize() }() // crypto11 wants to initialise it itself
+		defer func() { _ = module.Finalize() }() // crypto11 wants to initialize it itself
 	case p11.Error(p11.CKR_CRYPTOKI_ALREADY_INITIALIZED):
 	default:
 		return 0, classify("a module that starts without parameters", err)
@@ -120,8 +121,8 @@ func findSlot(module *p11.Ctx, cfg Config) (uint, error) {
 	return slot, err
 }
 
-// findToken returns the slot of the only token that matches the configuration. Neither label nor serial number has to be
-// unique: tpm2-pkcs11 and NSS give all their tokens one serial number.
+// findToken returns the slot of the only token that matches the configuration. Neither label nor
+// serial number has to be unique: tpm2-pkcs11 and NSS give all their tokens one serial number.
 func findToken(module *p11.Ctx, cfg Config) (slot uint, token p11.TokenInfo, err error) {
 	slots, err := module.GetSlotList(true)
 	if err != nil {
@@ -156,7 +157,8 @@ func unpad(field string) string { return strings.TrimRight(field, " \x00") }
 func (c *connection) describe() seal.Description {
 	version := c.token.FirmwareVersion
 	if slot, err := c.module.GetSlotInfo(c.slot); err == nil && version == (p11.Version{}) {
-		version = slot.HardwareVersion // NSS has its version here; behind p11-kit, the version of the library is that of the proxy
+		// NSS has its version here; behind p11-kit, the version of the library is that of the proxy
+		version = slot.HardwareVersion
 	}
 	if info, err := c.module.GetInfo(); err == nil && version == (p11.Version{}) {
 		version = info.LibraryVersion
@@ -186,7 +188,7 @@ func (c *connection) close() <-chan struct{} {
 	return done
 }
 
-// unload finalises the module, if nothing else in this process uses it. The caller holds initMu.
+// unload finalizes the module, if nothing else in this process uses it. The caller holds initMu.
 func (c *connection) unload() {
 	if c.ctx != nil {
 		_ = c.ctx.Close() // always nil
@@ -199,7 +201,8 @@ type session struct {
 	handle p11.SessionHandle
 }
 
-// with runs f in a session. It closes the session after an error, because an operation may still be active in it.
+// with runs f in a session. It closes the session after an error, because an operation may still be
+// active in it.
 func (c *connection) with(f func(session) error) (err error) {
 	handle, ok := <-c.idle
 	if !ok {
@@ -220,13 +223,15 @@ func (c *connection) with(f func(session) error) (err error) {
 	return err
 }
 
-// search returns the objects of a class that have this label. The label "" matches all sensitive keys.
+// search returns the objects of a class that have this label. The label "" matches all sensitive
+// keys.
 func (s session) search(class uint, label string) (all []p11.ObjectHandle, err error) {
 	template := []*p11.Attribute{p11.NewAttribute(p11.CKA_CLASS, class)}
 	if label != "" {
 		template = append(template, p11.NewAttribute(p11.CKA_LABEL, label))
 	} else {
-		// This leaves out a key that another process is just making. In SoftHSM 2.6.1, reading its attributes can damage it.
+		// This leaves out a key that another process is just making. In SoftHSM 2.6.1, reading its
+		// attributes can damage it.
 		template = append(template, p11.NewAttribute(p11.CKA_SENSITIVE, true))
 	}
 	if err := s.module.FindObjectsInit(s.handle, template); err != nil {
@@ -252,18 +257,18 @@ func (s session) attribute(object p11.ObjectHandle, which uint) ([]byte, error) 
 	return values[0].Value, nil
 }
 
-// answers asks for random bytes, which a module can't take from a cache as it does with objects.
-func (s session) answers() error {
+// ping asks for random bytes, which a module can't take from a cache as it does with objects.
+func (s session) ping() error {
 	_, err := s.module.GenerateRandom(s.handle, 16)
 	if err = classify("random numbers", err); unsupported(err) {
-		return nil // a refusal is an answer too
+		return nil // a rejection also shows that the token responds
 	}
 	return err
 }
 
-// alive returns an error if the token does not answer or does not show the identity key.
+// alive returns an error if the token does not respond or does not show the identity key.
 func (s session) alive() error {
-	if err := s.answers(); err != nil {
+	if err := s.ping(); err != nil {
 		return err
 	}
 	found, err := s.search(p11.CKO_PRIVATE_KEY, s.prefix+identityLabel)

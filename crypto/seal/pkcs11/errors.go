@@ -30,8 +30,9 @@ const (
 // ckrAEADDecryptFailed is CKR_AEAD_DECRYPT_FAILED of PKCS#11 3.0, which miekg/pkcs11 (2.40) lacks.
 const ckrAEADDecryptFailed = 0x42
 
-// classify turns an error of the module into one of package seal. need says what the call asked of the token. An error that is
-// not known to be a refusal becomes ErrDevice. The seal then connects again, which is always safe.
+// classify turns an error of the module into one of package seal. need says what the call asked of
+// the token. An error that is not known to be a rejection becomes ErrDevice. The seal then
+// reconnects, which is always safe.
 func classify(need string, err error) error {
 	if err == nil {
 		return nil
@@ -56,8 +57,8 @@ func classify(need string, err error) error {
 	return fmt.Errorf("%w (%w)", class, err)
 }
 
-// answer returns the token's own answer within an error, without the class that it was given.
-func answer(err error) error {
+// tokenError returns the token's own error within err, without the class that classify gave it.
+func tokenError(err error) error {
 	if code, ok := errors.AsType[p11.Error](err); ok {
 		return code
 	}
@@ -77,12 +78,13 @@ func hasCode(err error, codes ...p11.Error) bool {
 	return ok && slices.Contains(codes, code)
 }
 
-// lost reports whether the token, the session or the login has gone.
-func lost(err error) bool {
+// isSessionLost reports whether the token, the session or the login has gone.
+func isSessionLost(err error) bool {
 	return hasCode(err, p11.CKR_DEVICE_REMOVED, p11.CKR_TOKEN_NOT_PRESENT, p11.CKR_SESSION_CLOSED, p11.CKR_SESSION_HANDLE_INVALID, p11.CKR_USER_NOT_LOGGED_IN)
 }
 
-// vague reports whether tokens return this error both for a wrong authentication tag and for failures of their own.
-func vague(err error) bool {
+// isAmbiguousCode reports whether tokens return this error both for a wrong authentication tag and
+// for failures of their own.
+func isAmbiguousCode(err error) bool {
 	return hasCode(err, p11.CKR_GENERAL_ERROR, p11.CKR_FUNCTION_FAILED, p11.CKR_DATA_INVALID)
 }

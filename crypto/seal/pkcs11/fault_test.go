@@ -21,7 +21,7 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// raw reaches past the seal into the module that this process has initialised.
+// raw reaches past the seal into the module that this process has initialized.
 func raw(t *testing.T, token softhsm.Token) (*p11.Ctx, uint) {
 	t.Helper()
 	ctx := p11.New(token.Module)
@@ -306,7 +306,7 @@ func TestRefusesIdentityThatCouldLeave(t *testing.T) {
 	cfg := config(token)
 	other := cfg
 	other.KeyPrefix = "other/"
-	open(t, other) // initialises the module
+	open(t, other) // initializes the module
 	ctx, slot := raw(t, token)
 	s := session(t, ctx, slot)
 	curve := []byte{0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07} // OID of P-256

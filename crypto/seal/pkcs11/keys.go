@@ -25,7 +25,7 @@ func flags(value bool, types ...uint) (list []*p11.Attribute) {
 	return list
 }
 
-// assertSealed checks the attributes of a key in the token: the token must never give the key out.
+// assertSealed checks the attributes of a key in the token: the token must never export the key.
 func assertSealed(attribute func(which uint) ([]byte, error)) error {
 	for which, want := range map[uint]byte{p11.CKA_EXTRACTABLE: 0, p11.CKA_SENSITIVE: 1} {
 		value, err := attribute(which)
@@ -51,8 +51,8 @@ func (s session) find(label string) ([]p11.ObjectHandle, error) {
 	if err != nil || len(found) > 0 {
 		return found, err
 	}
-	// If something has logged the session out, the token hides private objects. alive notices that. Search again after it,
-	// because another connection may have logged in between.
+	// If something has logged the session out, the token hides private objects. alive notices that.
+	// Search again after it, because another connection may have logged in between.
 	if err := s.alive(); err != nil {
 		return nil, err
 	}

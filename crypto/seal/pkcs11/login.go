@@ -18,7 +18,7 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// login tries the PIN once, unless this token has refused it before.
+// login tries the PIN once, unless this token has rejected it before.
 func (c *connection) login(cfg Config, pin string) error {
 	refused := func(format string, args ...any) error {
 		return fmt.Errorf("%s: %w. %s", cfg.token(), seal.ErrPIN, fmt.Sprintf(format, args...))
@@ -31,7 +31,8 @@ func (c *connection) login(cfg Config, pin string) error {
 	if why := mark.blocks(); why != "" {
 		return refused("No login was tried this time, because %s. %s. To try the PIN as it is, delete %s", why, triesLeft(c.token.Flags), mark.marker)
 	}
-	// If the last refusal could not be recorded, this one might not be either. Restarts would then use up all tries.
+	// If the last rejection could not be recorded, this one might not be either. Restarts would
+	// then use up all tries.
 	if c.token.Flags&(p11.CKF_USER_PIN_COUNT_LOW|p11.CKF_USER_PIN_FINAL_TRY) != 0 {
 		if err := mark.writable(); err != nil {
 			return refused("No login was tried this time, because another refusal could not be recorded: %v", err)
@@ -67,25 +68,27 @@ func triesLeft(flags uint) string {
 	return "The token does not tell how many tries are left"
 }
 
-// refusal remembers a refused PIN from one process to the next. It goes by the PIN itself, because a pipe or a credential of
-// systemd is a new file at each start. A refused PIN may be the right one with a typing mistake, so nothing that depends on it
-// may be on the data disk. There are two files:
+// refusal remembers a rejected PIN across restarts. It compares the PIN itself, because a pipe or a
+// credential of systemd is a new file at each start. A rejected PIN may be the correct one with a
+// typo, so nothing that depends on it may be on the data disk. There are two files:
 //
 //	marker   on the data disk                   a random key
 //	digest   in memory, or beside the PIN file  HMAC-SHA-256(key, token and PIN)
 //
-// A marker without its digest, as after a reboot or a crash between the two writes, blocks every PIN until an operator deletes it.
+// A marker without its digest, as after a reboot or a crash between the two writes, blocks every
+// PIN until an operator deletes it.
 type refusal struct {
 	marker  string // "": nothing is remembered
 	pinFile string
 	attempt []byte // token and PIN
 }
 
-// digestFiles returns the places for the digest, the best one first.
+// digestFiles returns the candidate paths for the digest, the best one first.
 func (r refusal) digestFiles(key []byte) (paths []string) {
 	runtime, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":") // of systemd
 	dirs := []string{runtime, "/dev/shm"}
-	if info, err := os.Lstat(r.pinFile); err == nil && info.Mode().IsRegular() { // beside a pipe or link, the disk holds no PIN
+	// beside a pipe or link, the disk holds no PIN
+	if info, err := os.Lstat(r.pinFile); err == nil && info.Mode().IsRegular() {
 		dirs = []string{runtime, filepath.Dir(r.pinFile), "/dev/shm"}
 	}
 	for _, dir := range dirs {
@@ -115,7 +118,7 @@ func (r refusal) blocks() string {
 		if info, err := os.Lstat(path); err != nil || !info.Mode().IsRegular() {
 			continue
 		}
-		if digest, err := seal.ReadSecretFile(path); err == nil { // refuses the files of other users
+		if digest, err := seal.ReadSecretFile(path); err == nil { // rejects the files of other users
 			if hmac.Equal(digest.Reveal(), r.digest(key)) {
 				return "the PIN in " + r.pinFile + " has not changed since the refusal"
 			}
@@ -159,7 +162,8 @@ func writeMarker(path string, content []byte) error {
 	return durable.WriteFile(path, content)
 }
 
-// remove forgets the refusal. If the marker stays, so does its digest, and both block only the PIN that was refused.
+// remove forgets the rejection. If the marker stays, so does its digest, and both block only the
+// PIN that was rejected.
 func (r refusal) remove() {
 	if key, err := os.ReadFile(r.marker); err == nil && os.Remove(r.marker) == nil {
 		r.removeDigest(key)

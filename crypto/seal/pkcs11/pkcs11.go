@@ -1,16 +1,19 @@
 // Package pkcs11 is a seal that keeps its keys in a PKCS#11 token. It uses the package crypto11.
 //
-// The token generates the keys as sensitive and not extractable. The seal reads these attributes back before it uses a key. A key
-// is for HMAC-SHA-256 or for AES-GCM, and keeps its format of records (package seal). Open tries which of them the token can do.
+// The token generates the keys as sensitive and not extractable. The seal reads these attributes
+// back before it uses a key. A key is for HMAC-SHA-256 or for AES-GCM, which determines the format
+// of its records (see package seal). Open probes which of them the token supports.
 //
-// Failures: after any error that the caller did not cause, the seal closes its connection to the token. Then it connects again,
-// logs in and finds its keys again: once within the same call, and at every later call. So it recovers when a token comes back.
-// It does not connect again after a refused PIN, because tokens lock. It uses no token with another serial number or identity key. A
-// call into the module that hangs can't be ended. Its caller gets ErrDevice after Config.Timeout.
+// Failures: after any error that the caller did not cause, the seal closes its connection to the
+// token. Then it connects again, logs in and finds its keys again: once within the same call, and
+// at every later call. So it recovers when a token comes back. It does not reconnect after a
+// rejected PIN, because tokens lock. It never uses a token with another serial number or identity
+// key. A call into the module that hangs can't be interrupted. Its caller gets seal.ErrDevice after
+// Config.Timeout.
 //
-// A process initialises a PKCS#11 module once. All seals of a process share that, and with it the environment variable
-// SOFTHSM2_CONF of the first seal. If the process is already logged in to a token, the token does not check the PIN of a second
-// seal.
+// A process initializes a PKCS#11 module once. All seals of a process share that, and with it the
+// environment variable SOFTHSM2_CONF of the first seal. If the process is already logged in to a
+// token, the token does not check the PIN of a second seal.
 package pkcs11
 
 import (
@@ -36,19 +39,20 @@ type Config struct {
 	TokenSerial string
 	PINFile     string // mode 0600, or a pipe such as /dev/fd/3; Open reads it once
 
-	// RefusalFile is written when the token refuses the PIN. Open then does not try that PIN on that token again. The file says
-	// nothing about the PIN. "": each Open tries.
+	// RefusalFile is written when the token rejects the PIN. Open then does not try that PIN on
+	// that token again. The file says nothing about the PIN. "": each Open tries.
 	RefusalFile string
-	// Identity is the seal.Fingerprint that the identity key must have. With another key or none, Open returns seal.ErrIdentity
-	// and creates nothing. "": any key, or a new one.
+	// Identity is the seal.Fingerprint that the identity key must have. With another key or none,
+	// Open returns seal.ErrIdentity and creates nothing. "": any key, or a new one.
 	Identity string
 
-	// KeyPrefix is the first part of all keys' labels. With different prefixes, nodes can share a token. Default "hizo/".
+	// KeyPrefix is the first part of all keys' labels. With different prefixes, nodes can share a
+	// token. Default "hizo/".
 	KeyPrefix string
 	// Timeout is the longest time for one operation and the wait for a session. Default 10 s.
 	Timeout time.Duration
-	// MaxSessions is the maximum number of concurrent operations. Default 8, at least 2. Signatures get a quarter of them,
-	// so they never keep the other operations from the token.
+	// MaxSessions is the maximum number of concurrent operations. Default 8, at least 2. Signatures
+	// get a quarter of them, so they can't starve other operations.
 	MaxSessions int
 }
 
@@ -65,11 +69,15 @@ func (c Config) token() string {
 	return "token with " + strings.Join(by, " and ")
 }
 
-// Seal implements seal.Seal with a token.
+// Seal implements seal.Seal with a PKCS#11 token.
+//
+// Besides the common errors of seal.Seal, an operation can return seal.ErrPIN or seal.ErrIdentity
+// after a reconnect, a *seal.UnsupportedError, and seal.ErrAmbiguous or seal.ErrExtractable for an
+// unusable key. After Config.Timeout it returns seal.ErrBusy or seal.ErrDevice.
 type Seal struct {
 	cfg                Config
 	calls              calls
-	signatures, duties lane
+	signatures, keyOps semaphore
 	refused            chan error
 
 	// Open sets these.
@@ -77,8 +85,9 @@ type Seal struct {
 	serial      string
 	description seal.Description
 
-	// objects is locked for writing while a key is created or destroyed, for two reasons: a token accepts a second key with the
-	// same label, and SoftHSM 2.6.1 answers searches with CKR_GENERAL_ERROR meanwhile.
+	// objects is locked for writing while a key is created or destroyed, for two reasons: a token
+	// accepts a second key with the same label, and SoftHSM 2.6.1 fails searches with
+	// CKR_GENERAL_ERROR meanwhile.
 	objects sync.RWMutex
 	can     ability // guarded by objects
 
@@ -94,8 +103,12 @@ var _ interface {
 	seal.Describer
 } = (*Seal)(nil)
 
-// Open logs in to the token and tries what it can. It creates the identity key if the token has none. Errors: ErrConfig, ErrFull,
-// *seal.UnsupportedError, seal.ErrPermissions, ErrPIN, ErrNoToken, ErrAmbiguous, ErrIdentity, ErrExtractable and ErrDevice.
+// Open logs in to the token and probes its capabilities, within three times Config.Timeout. It
+// generates the identity key if the token has none.
+//
+// It returns ErrConfig, ErrFull, a *seal.UnsupportedError, an error of seal.ReadSecretFile for the
+// PIN file, seal.ErrPIN, seal.ErrNoToken, seal.ErrAmbiguous, seal.ErrIdentity, seal.ErrExtractable,
+// seal.ErrBusy or seal.ErrDevice.
 func Open(cfg Config) (*Seal, error) {
 	pin, err := cfg.load()
 	if err != nil {
@@ -140,11 +153,11 @@ func (c *Config) load() (pin string, err error) {
 func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 	s := &Seal{
 		cfg: cfg, pin: pin, calls: calls{timeout: cfg.Timeout}, refused: make(chan error, 1),
-		signatures: make(lane, cfg.signSessions()), duties: make(lane, cfg.MaxSessions-cfg.signSessions()),
+		signatures: make(semaphore, cfg.signSessions()), keyOps: make(semaphore, cfg.MaxSessions-cfg.signSessions()),
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 3*cfg.Timeout) // the login, the tries, the identity key
+	ctx, cancel := context.WithTimeout(context.Background(), 3*cfg.Timeout) // the login, the probes, the identity key
 	defer cancel()
-	err = s.calls.run(ctx, s.duties, func() error {
+	err = s.calls.run(ctx, s.keyOps, func() error {
 		conn, err := connect(cfg)
 		if err != nil {
 			return err
@@ -168,7 +181,8 @@ func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 	return s, nil
 }
 
-// prepare checks that the token is the right one and can keep a node's keys. Only then does it create an identity key.
+// prepare checks that the token is the right one and can keep a node's keys. Only then does it
+// create an identity key.
 func (s *Seal) prepare(c *connection) (err error) {
 	if err := c.findIdentity(); err != nil {
 		return err
@@ -179,7 +193,8 @@ func (s *Seal) prepare(c *connection) (err error) {
 		}
 	}
 	if s.can, err = c.findAbility(); err != nil {
-		// A token that makes no more keys, for example a full one, still serves the node whose keys it has.
+		// A token that can't create more keys, for example a full one, still serves the node whose
+		// keys it has.
 		if errors.Is(err, seal.ErrDevice) || c.with(func(s session) error { _, err := s.key(seal.Local); return err }) != nil {
 			return fmt.Errorf("%s: %w", s.cfg.token(), err)
 		}
@@ -199,7 +214,7 @@ func (s *Seal) prepare(c *connection) (err error) {
 
 // read runs f, which creates and destroys no keys.
 func (s *Seal) read(ctx context.Context, f func(session) error) error {
-	return s.do(ctx, s.duties, func(c *connection) error {
+	return s.do(ctx, s.keyOps, func(c *connection) error {
 		s.objects.RLock()
 		defer s.objects.RUnlock()
 		return c.with(f)
@@ -208,15 +223,16 @@ func (s *Seal) read(ctx context.Context, f func(session) error) error {
 
 // write runs f, which creates or destroys keys, while nothing else runs.
 func (s *Seal) write(ctx context.Context, f func(*connection) error) error {
-	return s.do(ctx, s.duties, func(c *connection) error {
+	return s.do(ctx, s.keyOps, func(c *connection) error {
 		s.objects.Lock()
 		defer s.objects.Unlock()
 		return f(c)
 	})
 }
 
-// do runs f. If the device fails, do runs f once more on a new connection, unless the outcome of the first run is unknown.
-func (s *Seal) do(ctx context.Context, l lane, f func(*connection) error) error {
+// do runs f. If the device fails, do runs f once more on a new connection, unless the outcome of
+// the first run is unknown.
+func (s *Seal) do(ctx context.Context, l semaphore, f func(*connection) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -250,7 +266,8 @@ func (s *Seal) connection(ctx context.Context) (*connection, error) {
 		return s.conn, nil
 	}
 	if s.closing != nil {
-		// C_Initialize works only after the old context was closed. A context that hangs in the module never closes.
+		// C_Initialize works only after the old context was closed. A context that hangs in the
+		// module never closes.
 		select {
 		case <-s.closing:
 			s.closing = nil
@@ -307,7 +324,8 @@ func (s *Seal) drop(conn *connection) {
 	}
 }
 
-// Refused delivers one error if the token refuses the PIN when the seal connects again. The seal is then of no more use.
+// Refused returns a channel that delivers one error, matching seal.ErrPIN, if the token rejects the
+// PIN during a reconnect. The seal is unusable from then on.
 func (s *Seal) Refused() <-chan error { return s.refused }
 
 // Describe implements seal.Describer.
@@ -319,12 +337,14 @@ func (*Seal) Kind() seal.Kind { return seal.PKCS11 }
 // Identity implements seal.Seal.
 func (s *Seal) Identity() crypto.Signer { return s.identity }
 
-// CreateKey implements seal.Seal. After ErrDevice the key may exist.
+// CreateKey implements seal.Seal. It returns seal.ErrKeyExists, ErrFull and the errors listed at
+// Seal. After seal.ErrDevice, the key may exist.
 func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	if err := h.Check(); err != nil {
 		return err
 	}
-	// seal.WriteFile asks for a key that exists, at each checkpoint. That must not wait for all other calls.
+	// seal.WriteFile asks for a key that exists, at each checkpoint. That must not wait for all
+	// other calls.
 	absent := func(s session) error { return s.absent(h) }
 	if err := s.read(ctx, absent); err != nil {
 		return err
@@ -341,7 +361,8 @@ func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	})
 }
 
-// Wrap implements seal.Seal.
+// Wrap implements seal.Seal. It returns seal.ErrNoKey, seal.ErrTooLarge and the errors listed at
+// Seal.
 func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) ([]byte, error) {
 	if err := h.Check(); err != nil {
 		return nil, err
@@ -349,7 +370,8 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	if len(plaintext) > seal.MaxPlaintext {
 		return nil, fmt.Errorf("wrap: %w", seal.ErrTooLarge)
 	}
-	// Copy the input: after a timeout the call runs on, and the caller may already have wiped the input or used it again.
+	// Copy the input: after a timeout the call runs on, and the caller may already have wiped the
+	// input or used it again.
 	plaintext, aad = slices.Clone(plaintext), slices.Clone(aad)
 	defer clear(plaintext) // a call that runs on then wraps zeros, and its result is dropped
 	out := make(chan []byte, 1)
@@ -370,7 +392,8 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	return <-out, nil
 }
 
-// Unwrap implements seal.Seal.
+// Unwrap implements seal.Seal. It returns seal.ErrNoKey, seal.ErrAuth and the errors listed at
+// Seal.
 func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte) ([]byte, error) {
 	if err := h.Check(); err != nil {
 		return nil, err
@@ -394,7 +417,7 @@ func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte
 	return <-out, nil
 }
 
-// DestroyKey implements seal.Seal.
+// DestroyKey implements seal.Seal. It returns the errors listed at Seal.
 func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
 	if err := h.Check(); err != nil {
 		return err
@@ -404,7 +427,7 @@ func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
 	})
 }
 
-// Keys implements seal.Seal.
+// Keys implements seal.Seal. It returns the errors listed at Seal.
 func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 	out := make(chan []seal.Handle, 1)
 	err := s.read(ctx, func(s session) error {
@@ -420,12 +443,14 @@ func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 	return slices.Sorted(slices.Values(<-out)), nil
 }
 
-// Healthy implements seal.Seal. It connects again if the connection was lost.
+// Healthy implements seal.Seal. It reconnects if the connection was lost. It returns the errors
+// listed at Seal.
 func (s *Seal) Healthy(ctx context.Context) error {
 	return s.read(ctx, session.alive)
 }
 
-// Close closes all sessions, which logs out. It waits for running operations, at most for Config.Timeout.
+// Close closes all sessions, which logs out. It waits for running operations, and returns
+// seal.ErrDevice if they outlast Config.Timeout.
 func (s *Seal) Close() error {
 	s.mu.Lock()
 	conn, closing := s.conn, s.closing

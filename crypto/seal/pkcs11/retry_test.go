@@ -47,7 +47,7 @@ func TestRetry(t *testing.T) {
 			}
 			first := s.conn
 			var seen []*connection
-			err := s.do(t.Context(), s.duties, func(conn *connection) error {
+			err := s.do(t.Context(), s.keyOps, func(conn *connection) error {
 				seen = append(seen, conn)
 				return c.answers[len(seen)-1]
 			})

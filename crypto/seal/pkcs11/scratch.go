@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Scratch is a place in a token for keys that are only tried out. Their labels begin with "check-", seven random characters and
-// "/", so no node and no other Scratch uses them. Its methods must not be called concurrently.
+// Scratch is a namespace in a token for temporary test keys. Their labels begin with "check-",
+// seven random characters and "/", so no node and no other Scratch uses them. It is not safe for
+// concurrent use.
 type Scratch struct {
 	cfg         Config
 	pin         string
@@ -22,9 +23,12 @@ type Scratch struct {
 	refused     error // if set, no more logins are tried
 }
 
-// NewScratch reads the PIN and does not use the token yet. It ignores cfg.KeyPrefix and cfg.Identity.
+// NewScratch reads the PIN, but does not contact the token. It ignores cfg.KeyPrefix and
+// cfg.Identity. It returns ErrConfig, seal.ErrPIN for an empty PIN file, or an error of
+// seal.ReadSecretFile.
 func NewScratch(cfg Config) (*Scratch, error) {
-	// With this prefix a share's key has a label of 40 bytes, which is what a YubiHSM 2 stores with a key.
+	// With this prefix a share's key has a label of 40 bytes, which is what a YubiHSM 2 stores with
+	// a key.
 	cfg.KeyPrefix, cfg.Identity = "check-"+rand.Text()[:7]+"/", ""
 	pin, err := cfg.load()
 	if err != nil {
@@ -33,7 +37,8 @@ func NewScratch(cfg Config) (*Scratch, error) {
 	return &Scratch{cfg: cfg, pin: pin}, nil
 }
 
-// Open is like the function Open. Each call returns a seal with the same keys, until Clear.
+// Open is like the function Open, and returns the same errors. Each call returns a seal with the
+// same keys, until Clear. After seal.ErrPIN, it does not try the PIN again.
 func (s *Scratch) Open() (*Seal, error) {
 	// Log in first, to know whether Clear has to and may log in after a failure.
 	var found seal.Description
@@ -44,11 +49,12 @@ func (s *Scratch) Open() (*Seal, error) {
 	return openWithPIN(s.cfg, s.pin)
 }
 
-// Describe says which token Open has logged in to, also if that token can't keep keys.
+// Describe describes the token that Open logged in to, even if that token can't hold a node's keys.
 func (s *Scratch) Describe() seal.Description { return s.description }
 
-// Clear deletes all keys of the Scratch, with the identity key. Call it also after Open has failed. Close the seals first, because
-// a call that was cancelled may still be making a key.
+// Clear deletes all keys of the Scratch, including the identity key. Call it even after Open has
+// failed. Close the seals first, because a canceled call may still be creating a key. An error
+// wraps the token's, and names the label prefix of the keys that may remain.
 func (s *Scratch) Clear() error {
 	if !s.used {
 		return nil
@@ -71,7 +77,7 @@ func (s *Scratch) loggedIn(f func(session) error) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 3*s.cfg.Timeout)
 	defer cancel()
-	err := (&calls{timeout: s.cfg.Timeout}).run(ctx, make(lane, 1), func() error {
+	err := (&calls{timeout: s.cfg.Timeout}).run(ctx, make(semaphore, 1), func() error {
 		c, err := connect(s.cfg)
 		if err != nil {
 			return err

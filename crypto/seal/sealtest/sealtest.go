@@ -27,8 +27,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Device stores the keys of one test and is empty at first. Open can be called again after the seal was closed. It then returns a
-// seal with the same keys.
+// Device stores the keys of one test and is empty at first. Open can be called again after the seal
+// was closed. It then returns a seal with the same keys.
 type Device struct {
 	Open func(t *testing.T) seal.Seal
 }

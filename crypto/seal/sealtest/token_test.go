@@ -69,7 +69,8 @@ func (tok token) device(t *testing.T) sealtest.Device {
 	}}
 }
 
-// TestToken runs the suite on the token that the flags name, and prints a line for the table in docs/tokens.md.
+// TestToken runs the suite on the token that the flags name, and prints a line for the table in
+// docs/tokens.md.
 func TestToken(t *testing.T) {
 	tok := chosenToken(t)
 	// After a signal the running test ends and removes its keys, and no other test begins.

@@ -1,5 +1,5 @@
-// Package softhsm creates SoftHSM2 tokens, for development and tests. SoftHSM2 is software with a PKCS#11 interface. Its keys are
-// in files, and only the PIN protects them.
+// Package softhsm creates SoftHSM2 tokens, for development and tests. SoftHSM2 is software with a
+// PKCS#11 interface. Its keys are in files, and only the PIN protects them.
 package softhsm
 
 import (
@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// ConfEnv is the environment variable with the path of SoftHSM2's configuration. The module reads it when a process initialises
-// it.
+// ConfEnv is the environment variable with the path of SoftHSM2's configuration. The module reads
+// it when a process initializes it.
 const ConfEnv = "SOFTHSM2_CONF"
 
 var (
@@ -65,23 +65,26 @@ const minPIN, maxPIN = 4, 255
 
 var labelText = regexp.MustCompile(`^[A-Za-z0-9_-]{1,32}$`)
 
-// mu guards the environment variable and the initialisation of the module. A process has one of each.
+// mu guards the environment variable and the initialization of the module. A process has one of
+// each.
 var mu sync.Mutex
 
-// Provision creates a token in dir and writes its random PIN to a file. It returns the existing token if dir has one with this
-// label. All tokens in dir share one configuration, so a process can use several of them.
+// Provision creates a token in dir and writes its random PIN to a file. It returns the existing
+// token if dir has one with this label. All tokens in dir share one configuration, so a process can
+// use several of them.
 //
 //	dir/softhsm2.conf  dir/tokens/  dir/<label>.pin
 //
-// Provision does not run softhsm2-util, because that would show the PIN in the list of processes. The PIN of the security officer
-// is random and stored nowhere, so nobody can change the user's PIN. After a crash there may be a PIN file, which the next call
-// replaces, or a token without a PIN, which the next call reports.
+// Provision does not run softhsm2-util, because that would show the PIN in the list of processes.
+// The PIN of the security officer is random and stored nowhere, so nobody can change the user's
+// PIN. After a crash there may be a PIN file, which the next call replaces, or a token without a
+// PIN, which the next call reports.
 func Provision(dir, label string) (Token, error) {
 	return provision(dir, label, nil)
 }
 
-// ProvisionPIN is like Provision, with a PIN that the caller stores. Token.PINFile is empty. An existing token is returned
-// without a check of its PIN.
+// ProvisionPIN is like Provision, with a PIN that the caller stores. Token.PINFile is empty. An
+// existing token is returned without a check of its PIN.
 func ProvisionPIN(dir, label string, pin secret.Bytes) (Token, error) {
 	if pin.Len() < minPIN || pin.Len() > maxPIN {
 		return Token{}, fmt.Errorf("provision SoftHSM2 token %s: %w", label, ErrPIN)
@@ -90,7 +93,8 @@ func ProvisionPIN(dir, label string, pin secret.Bytes) (Token, error) {
 	return provision(dir, label, &text)
 }
 
-// provision creates a token with the given PIN. If given is nil, it makes a PIN and writes it to a file.
+// provision creates a token with the given PIN. If given is nil, it makes a PIN and writes it to a
+// file.
 func provision(dir, label string, given *string) (_ Token, err error) {
 	if !labelText.MatchString(label) {
 		return Token{}, fmt.Errorf("%q: %w", label, ErrLabel)
@@ -158,7 +162,8 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 	if given != nil {
 		pin = *given
 	} else if err := durable.WriteFile(t.PINFile, []byte(pin+"\n")); err != nil {
-		// Write the PIN before the token is created. After a crash in between, the next call writes a new PIN file.
+		// Write the PIN before the token is created. After a crash in between, the next call writes
+		// a new PIN file.
 		return Token{}, err
 	}
 	if err := ctx.InitToken(free.id, soPIN, label); err != nil {
@@ -169,7 +174,7 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 		return Token{}, err
 	}
 	if len(after) != len(before)+1 {
-		return Token{}, ErrBusy // the module was initialised with another configuration
+		return Token{}, ErrBusy // the module was initialized with another configuration
 	}
 	if slots, err = list(ctx); err != nil {
 		return Token{}, err
@@ -185,7 +190,7 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 	return t, nil
 }
 
-// load initialises the module with a configuration, unless this process has already done that.
+// load initializes the module with a configuration, unless this process has already done that.
 func load(module, conf string) (*pkcs11.Ctx, func(), error) {
 	ctx := pkcs11.New(module)
 	if ctx == nil {

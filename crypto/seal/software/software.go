@@ -1,11 +1,11 @@
-// Package software is a seal without hardware, for development. Its keys are in an unencrypted file, so whoever can read the
-// file has the keys. Nodes log a warning at every start.
+// Package software is a seal without hardware, for development. Its keys are in an unencrypted
+// file, so anyone who can read the file has the keys. Nodes log a warning at every start.
 //
 // The file is JSON with mode 0600:
 //
 //	{"format":1,"identity":"<PKCS#8>","keys":{"share-…":"<32 bytes>"}}
 //
-// Every change replaces the file in one step, so after a crash it has its old or its new content.
+// Every change replaces the file atomically, so after a crash it has its old or its new content.
 package software
 
 import (
@@ -56,8 +56,11 @@ type Seal struct {
 
 var _ seal.Seal = (*Seal)(nil)
 
-// Open opens a key file. If the file does not exist, Open creates it with a new identity. It refuses a file that other users can
-// read (seal.ErrPermissions) or that another process uses (seal.ErrInUse).
+// Open opens a key file, or creates it with a new identity key if it does not exist. It locks
+// path+".lock" until Close.
+//
+// It returns seal.ErrInUse if the file is locked, seal.ErrPermissions if other users can access it,
+// ErrFile if it is malformed, and the errors of package os.
 func Open(path string) (_ *Seal, err error) {
 	lock, err := os.OpenFile(path+".lock", os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -144,7 +147,8 @@ func (*Seal) Kind() seal.Kind { return seal.Software }
 // Identity implements seal.Seal.
 func (s *Seal) Identity() crypto.Signer { return s.identity }
 
-// CreateKey implements seal.Seal.
+// CreateKey implements seal.Seal with a random AES-256 key. It returns seal.ErrKeyExists, an error
+// if the file can't be written, and the common errors of seal.Seal.
 func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	if err := errors.Join(ctx.Err(), h.Check()); err != nil {
 		return err
@@ -188,7 +192,8 @@ func (s *Seal) aead(ctx context.Context, h seal.Handle) (*aesgcm.Cipher, error) 
 	return a, nil
 }
 
-// Wrap implements seal.Seal.
+// Wrap implements seal.Seal with seal.FormatAES. It returns seal.ErrNoKey, seal.ErrTooLarge and the
+// common errors of seal.Seal.
 func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) ([]byte, error) {
 	a, err := s.aead(ctx, h)
 	if err != nil {
@@ -200,7 +205,8 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	return a.Seal(plaintext, aad), nil
 }
 
-// Unwrap implements seal.Seal.
+// Unwrap implements seal.Seal. It returns seal.ErrNoKey, seal.ErrAuth and the common errors of
+// seal.Seal.
 func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte) ([]byte, error) {
 	a, err := s.aead(ctx, h)
 	if err != nil {
@@ -213,8 +219,8 @@ func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte
 	return plain, nil
 }
 
-// DestroyKey implements seal.Seal. The disk may still have older versions of the file with the key. Only hardware destroys keys
-// for good.
+// DestroyKey implements seal.Seal. The key may survive on the disk in older versions of the file.
+// It returns an error if the file can't be written, and the common errors of seal.Seal.
 func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
 	if err := errors.Join(ctx.Err(), h.Check()); err != nil {
 		return err
@@ -239,7 +245,7 @@ func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
 	return nil
 }
 
-// Keys implements seal.Seal.
+// Keys implements seal.Seal. It returns seal.ErrClosed or the error of ctx.
 func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -252,13 +258,14 @@ func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 	return slices.Sorted(maps.Keys(s.keys)), nil
 }
 
-// Healthy implements seal.Seal.
+// Healthy implements seal.Seal. It returns seal.ErrClosed or the error of ctx.
 func (s *Seal) Healthy(ctx context.Context) error {
 	_, err := s.Keys(ctx)
 	return err
 }
 
-// Close wipes the keys in memory and unlocks the file.
+// Close wipes the wrapping keys in memory and unlocks the file. It returns the error of closing the
+// lock file, and nil on later calls.
 func (s *Seal) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,4 +1,5 @@
-// Package swtpm runs a software TPM 2.0, the program swtpm, for development and tests. Its keys are in ordinary files.
+// Package swtpm runs a software TPM 2.0, the program swtpm, for development and tests. Its keys are
+// in ordinary files.
 package swtpm
 
 import (
@@ -22,9 +23,11 @@ const (
 	startLimit    = 30 * time.Second
 )
 
-// TPM is a software TPM. It ends with this process at the latest. Its methods must not be called concurrently.
+// TPM is a software TPM. It ends with this process at the latest. Its methods must not be called
+// concurrently.
 type TPM struct {
-	// Socket is the path for tpm.Config.Device. swtpm serves one connection at a time, and others wait.
+	// Socket is the path for tpm.Config.Device. swtpm serves one connection at a time, and others
+	// wait.
 	Socket string
 
 	dir     string
@@ -102,7 +105,8 @@ func (t *TPM) PowerOn() error {
 	}
 }
 
-// PowerOff stops the TPM as a power loss does: without TPM2_Shutdown. It lets swtpm finish writing its file.
+// PowerOff stops the TPM as a power loss does: without TPM2_Shutdown. It lets swtpm finish writing
+// its file.
 func (t *TPM) PowerOff() {
 	if t.process == nil {
 		return

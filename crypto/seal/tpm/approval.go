@@ -19,12 +19,12 @@ import (
 	"github.com/google/go-tpm/tpm2"
 )
 
-// MaxPCR is the number of the last PCR.
+// MaxPCR is the highest PCR number. PCRs count from 0.
 const MaxPCR = 23
 
 const (
 	approvalAlgorithm = "ecdsa-p256-sha256"
-	policyRef         = "hizo/seal/tpm/boot/v1" // what the approver's key signs for other programs does not count
+	policyRef         = "hizo/seal/tpm/boot/v1" // so signatures for other programs are not valid here
 )
 
 var errApprover = errors.New("the approver's key must be a P-256 key")
@@ -41,7 +41,8 @@ func (s BootState) String() string {
 	return strings.Join(parts, ",")
 }
 
-// ParseBootState reads the form of String, with at least one PCR.
+// ParseBootState parses a result of BootState.String. It returns an error unless text names at
+// least one PCR, each from 0 to MaxPCR, only once, and with 64 hex digits.
 func ParseBootState(text string) (BootState, error) {
 	state := BootState{}
 	for part := range strings.SplitSeq(text, ",") {
@@ -70,7 +71,8 @@ func (s BootState) policy() tpm2.PolicyPCR {
 	return tpm2.PolicyPCR{Pcrs: selectPCRs(pcrs...), PcrDigest: tpm2.TPM2BDigest{Buffer: sum.Sum(nil)}}
 }
 
-// digests returns the digest of the state's policy, and the digest that the approver signs (part 3, 23.16).
+// digests returns the digest of the state's policy, and the digest that the approver signs (part 3,
+// 23.16).
 func (s BootState) digests() (policy, signed []byte, err error) {
 	policy, err = policyDigest(s.policy())
 	sum := sha256.Sum256(slices.Concat(policy, []byte(policyRef)))
@@ -86,8 +88,12 @@ func policyDigest(command tpm2.PolicyCommand) ([]byte, error) {
 	return calculator.Hash().Digest, err
 }
 
-// Approve signs a boot state with a P-256 key. It needs no TPM. The approval holds for ever, for all seals of this approver.
-// It is one line: the state, the algorithm, and r(32) s(32) in hex.
+// Approve signs a boot state for TPM2_PolicyAuthorize (TPM 2.0 Library, Part 3, section 23.16). It
+// needs no TPM. The approval never expires, and is valid for all seals with this approver. It
+// returns an error if key is not on P-256. The result is one line, with r and s as 64 hex digits
+// each:
+//
+//	STATE ecdsa-p256-sha256 RS
 func Approve(key *ecdsa.PrivateKey, state BootState) (string, error) {
 	if key.Curve != elliptic.P256() {
 		return "", errApprover
@@ -103,7 +109,8 @@ func Approve(key *ecdsa.PrivateKey, state BootState) (string, error) {
 	return fmt.Sprintf("%s %s %064x%064x", state, approvalAlgorithm, r, s), nil
 }
 
-// findApproval returns the approver's signature of a state, or a *BootError. A wrong line does not hide a right one.
+// findApproval returns the approver's signature of a state, or a *BootError. Invalid lines are
+// skipped.
 func (b *Boot) findApproval(state BootState, digest []byte) ([]byte, error) {
 	content, err := os.ReadFile(b.Approvals)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

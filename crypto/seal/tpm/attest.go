@@ -9,7 +9,8 @@ import (
 
 var _ attest.Prover = (*Seal)(nil)
 
-// Certify implements attest.Prover. Proofs have a lane of their own, so that they can't starve the node's duties.
+// Certify implements attest.Prover. Attestations queue separately, so they can't starve signing and
+// wrapping. It returns the errors of attest.Certify and those listed at Seal.
 func (s *Seal) Certify(ctx context.Context, nonce []byte) (attest.Evidence, error) {
 	nonce = slices.Clone(nonce) // the operation may outlast this call
 	return call(ctx, s, s.proving, func(c *conn) (attest.Evidence, error) {
@@ -17,7 +18,8 @@ func (s *Seal) Certify(ctx context.Context, nonce []byte) (attest.Evidence, erro
 	})
 }
 
-// Activate implements attest.Prover.
+// Activate implements attest.Prover. It returns the errors of attest.Activate and those listed at
+// Seal.
 func (s *Seal) Activate(ctx context.Context, credential attest.Credential) ([]byte, error) {
 	credential = attest.Credential{Blob: slices.Clone(credential.Blob), Seed: slices.Clone(credential.Seed)}
 	return call(ctx, s, s.proving, func(c *conn) ([]byte, error) { return attest.Activate(c, credential) })

@@ -9,10 +9,10 @@ import (
 	"github.com/google/go-tpm/tpm2"
 )
 
-// Boot binds a seal to the boot state. The TPM then gives out the password of the keys only if the approver has signed the
-// present values of the PCRs. That is checked once, by Open.
+// Boot binds a seal to the boot state. The TPM then releases the password of the keys only if the
+// approver has signed the current values of the PCRs. That is checked once, by Open.
 type Boot struct {
-	Approver  *ecdsa.PublicKey // P-256; can't change after the seal was made
+	Approver  *ecdsa.PublicKey // P-256; can't change after the seal was created
 	PCRs      []uint           // 0 to 23, of the SHA-256 bank; may change
 	Approvals string           // path of a file with lines from Approve; not secret
 }
@@ -20,18 +20,20 @@ type Boot struct {
 // ErrBinding means that Config.Boot does not fit the seal.
 var ErrBinding = errors.New("seal.tpm.boot was added, removed or given another approver after the node's keys were made; undo that change, or " + joinAnew)
 
-// BootError means that nobody has approved what this machine has booted. The keys are unharmed.
+// BootError means that the machine's boot state has no valid approval. The keys are intact.
 type BootError struct {
 	State     BootState
 	Approvals string
 }
 
+// Error gives the command that approves the state.
 func (e *BootError) Error() string {
 	return fmt.Sprintf("this boot state is not approved; if you expect it, as after an update, run `hizod tpm approve --key KEY %s` "+
 		"where the approver's key is, and add its output to %s", e.State, e.Approvals)
 }
 
-// bound is the password in a sealed data object whose policy is TPM2_PolicyAuthorize by the approver.
+// bound is the password in a sealed data object whose policy is TPM2_PolicyAuthorize by the
+// approver.
 type bound struct {
 	Parent   []byte `json:"parent"`   // name of the storage key
 	Approver []byte `json:"approver"` // name of the approver's key
@@ -78,7 +80,7 @@ func (c *conn) readPassword() (password []byte, err error) {
 	if c.state.Bound == nil {
 		return c.state.Password, nil
 	}
-	for range 8 { // the TPM refuses if any PCR changes meanwhile, even one outside the policy
+	for range 8 { // the TPM fails the policy if any PCR changes meanwhile, even one outside the policy
 		if password, err = c.unseal(); !isAny(err, tpm2.TPMRCPCRChanged) {
 			return password, err
 		}
@@ -126,7 +128,8 @@ func (c *conn) unseal() ([]byte, error) {
 	return r.OutData.Buffer, nil
 }
 
-// verifyApproval has the TPM check the approval of a state, and returns the command that presents the TPM's ticket.
+// verifyApproval has the TPM check the approval of a state, and returns the command that presents
+// the TPM's ticket.
 func (c *conn) verifyApproval(state BootState) (*tpm2.PolicyAuthorize, error) {
 	public, name, err := c.cfg.Boot.approver()
 	if err != nil {
@@ -163,7 +166,9 @@ func (c *conn) verifyApproval(state BootState) (*tpm2.PolicyAuthorize, error) {
 	}, nil
 }
 
-// ReadBootState returns the present values of the PCRs of cfg.Boot, which must be set. It works while the seal is open.
+// ReadBootState returns the current values of the PCRs of cfg.Boot, which must be set. It works
+// while the seal is open. It returns ErrAccess, seal.ErrDevice, or an error if the TPM has no
+// SHA-256 value for a PCR.
 func ReadBootState(cfg Config) (state BootState, err error) {
 	err = (&Seal{cfg: cfg.withDefaults()}).connected(func(c *conn) error {
 		state, err = c.bootState()

@@ -57,16 +57,17 @@ func TestPCRsChanged(t *testing.T) {
 	must(t, intact(s)) // a running node goes on
 	must(t, s.Close())
 
-	stranger := newApprover(t)
-	now := approveNow(t, cfg, stranger)
+	otherApprover := newApprover(t)
+	now := approveNow(t, cfg, otherApprover)
 	err := tryOpen(cfg)
 	if _, ok := errors.AsType[*BootError](err); !ok || !strings.Contains(err.Error(), "hizod tpm approve --key KEY "+now.String()) {
 		t.Fatalf("got %v, want the command that approves", err)
 	}
 	says(t, tryOpen(Config{Device: cfg.Device, File: cfg.File}), ErrBinding, "undo that change")
 
-	// The TPM itself refuses: another approver, although the state file names it, and a program that claims the old values.
-	theirs := Config{Device: cfg.Device, File: cfg.File + ".edited", Boot: &Boot{&stranger.PublicKey, cfg.Boot.PCRs, cfg.Boot.Approvals}}
+	// The TPM itself refuses: another approver, although the state file names it, and a program
+	// that claims the old values.
+	theirs := Config{Device: cfg.Device, File: cfg.File + ".edited", Boot: &Boot{&otherApprover.PublicKey, cfg.Boot.PCRs, cfg.Boot.Approvals}}
 	file, err := readState(cfg.File)
 	must(t, err)
 	_, name, err := theirs.Boot.approver()

@@ -18,7 +18,8 @@ import (
 	"github.com/google/go-tpm/tpmutil"
 )
 
-// A tap sits between a seal and a real TPM. It returns the response to a command, or nil to break the connection.
+// A tap sits between a seal and a real TPM. It returns the response to a command, or nil to break
+// the connection.
 type tap func(command []byte, send func() []byte) []byte
 
 func plain(_ []byte, send func() []byte) []byte { return send() }
@@ -67,7 +68,8 @@ func tapped(t *testing.T, cfg Config) (Config, func(tap)) {
 	return cfg, func(next tap) { current.Store(next) }
 }
 
-// cutAt breaks the connection before command step/2 or, for an odd step, before its response. It stays broken if lasting is set.
+// cutAt breaks the connection before command step/2 or, for an odd step, before its response. It
+// stays broken if lasting is set.
 func cutAt(step int, lasting bool) tap {
 	now := -1
 	cut := func() bool { now++; return now == step || lasting && now > step }
@@ -97,7 +99,8 @@ func execute[R any](t *testing.T, cfg Config, command tpm2.Command[R, *R]) (r *R
 	return r
 }
 
-// holds checks how many keys, sessions and NV indices the TPM has besides its storage key. A seal has three.
+// holds checks how many keys, sessions and NV indices the TPM has besides its storage key. A seal
+// has three.
 func holds(t *testing.T, cfg Config, n int) {
 	t.Helper()
 	var all []tpm2.TPMHandle
@@ -128,7 +131,8 @@ func tryOpen(cfg Config) error {
 	return s.Close()
 }
 
-// remember wraps a record. The result checks that a seal opens this record and signs with the same identity.
+// remember wraps a record. The result checks that a seal opens this record and signs with the same
+// identity.
 func remember(t *testing.T, first *Seal) (intact func(*Seal) error) {
 	t.Helper()
 	must(t, first.CreateKey(t.Context(), "kept"))

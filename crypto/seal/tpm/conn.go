@@ -20,14 +20,16 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// conn is a seal during one operation, with the device open. It implements go-tpm's transport.TPM. Nothing stays loaded in the
-// TPM between two operations, so a restart of the TPM or of its resource manager loses nothing.
+// conn is a seal during one operation, with the device open. It implements go-tpm's transport.TPM.
+// Nothing stays loaded in the TPM between two operations, so a restart of the TPM or of its
+// resource manager loses nothing.
 type conn struct {
 	*Seal
 	device io.ReadWriteCloser
 }
 
-// connected opens the device for the time that f runs. The caller holds the turn, or is the only user of s.
+// connected opens the device for the time that f runs. The caller holds s.turn, or is the only user
+// of s.
 func (s *Seal) connected(f func(*conn) error) error {
 	device, err := dial(s.cfg)
 	switch {
@@ -76,7 +78,8 @@ func (c *conn) Send(command []byte) ([]byte, error) {
 	return response, nil
 }
 
-// A session encrypts the first parameter of a command, of its response, or both (TPM 2.0 Library, part 1, 21).
+// A session encrypts the first parameter of a command, of its response, or both (TPM 2.0 Library,
+// part 1, 21).
 var (
 	encryptIn   = tpm2.AESEncryption(128, tpm2.EncryptIn)
 	encryptOut  = tpm2.AESEncryption(128, tpm2.EncryptOut)
@@ -88,7 +91,8 @@ func session(password []byte, options ...tpm2.AuthOption) tpm2.Session {
 	return tpm2.HMAC(tpm2.TPMAlgSHA256, 16, append(options, tpm2.Auth(password))...)
 }
 
-// use authorises one command with a key or the NV index. The session needs no salt, because its keys come from a random password.
+// use authorizes one command with a key or the NV index. The session needs no salt, because its
+// keys come from a random password.
 func (c *conn) use(o object, options ...tpm2.AuthOption) tpm2.AuthHandle {
 	return tpm2.AuthHandle{Handle: o.Handle, Name: o.named().Name, Auth: session(c.password, options...)}
 }
@@ -96,8 +100,9 @@ func (c *conn) use(o object, options ...tpm2.AuthOption) tpm2.AuthHandle {
 // flush unloads a key or a session. If that fails, the resource manager or the next sweep does it.
 func (c *conn) flush(h tpm2.TPMHandle) { _, _ = tpm2.FlushContext{FlushHandle: h}.Execute(c) }
 
-// sweep unloads what an interrupted operation has left, because a TPM has room for only three keys and three sessions. It harms
-// no running program: a resource manager hides what others have loaded, and a TPM without one serves one program at a time.
+// sweep unloads what an interrupted operation has left, because a TPM has room for only three keys
+// and three sessions. It harms no running program: a resource manager hides what others have
+// loaded, and a TPM without one serves one program at a time.
 func (c *conn) sweep() {
 	for _, kind := range []tpm2.TPMHT{tpm2.TPMHTTransient, tpm2.TPMHTHMACSession} {
 		loaded, _ := c.handles(kind) // the next command reports a TPM that does not work
@@ -120,7 +125,8 @@ func (c *conn) handles(kind tpm2.TPMHT) ([]tpm2.TPMHandle, error) {
 	return list.Handle, nil
 }
 
-// readPublic returns the public part of a key, or ErrOtherTPM if the handle holds no key or another one.
+// readPublic returns the public part of a key, or ErrOtherTPM if the handle holds no key or another
+// one.
 func (c *conn) readPublic(key object) (*tpm2.TPMTPublic, error) {
 	r, err := tpm2.ReadPublic{ObjectHandle: key.Handle}.Execute(c)
 	if isAny(err, tpm2.TPMRCHandle) {

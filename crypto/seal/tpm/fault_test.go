@@ -18,7 +18,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// restarts lets 16 callers work while something goes off and on five times. swtpm goes into lockout after three power losses.
+// restarts lets 16 callers work while something goes off and on five times. swtpm goes into lockout
+// after three power losses.
 func restarts(t *testing.T, s *Seal, off, on func()) {
 	intact := remember(t, s)
 	ctx, stop := context.WithCancel(t.Context())
@@ -54,8 +55,9 @@ func TestRestartUnderLoad(t *testing.T) {
 	restarts(t, open(t, cfg), chip.PowerOff, func() { must(t, chip.PowerOn()) })
 }
 
-// The kernel's resource manager needs a driver. A pseudo-terminal stands in: a character device that goes away in the middle of
-// an operation and comes back as another one, while the TPM runs on.
+// The kernel's resource manager needs a driver. A pseudo-terminal stands in: a character device
+// that goes away in the middle of an operation and comes back as another one, while the TPM runs
+// on.
 func TestResourceManagerRestartUnderLoad(t *testing.T) {
 	_, direct := machine(t)
 	cfg := Config{Device: filepath.Join(t.TempDir(), "tpmrm0"), File: direct.File}
@@ -177,7 +179,8 @@ func TestOldStateFile(t *testing.T) {
 	must(t, intact(open(t, cfg)))
 }
 
-// A seal that can't reach its TPM any more cleans nothing up, so it leaves what a crash at that step leaves.
+// A seal that can't reach its TPM any more cleans nothing up, so it leaves what a crash at that
+// step leaves.
 func TestCrashAtEachStepOfSetUp(t *testing.T) {
 	_, direct := machine(t)
 	cfg, set := tapped(t, direct)
@@ -282,8 +285,8 @@ func TestBusyIsNotDead(t *testing.T) {
 		<-hanging.Done()
 		return send()
 	})
-	says(t, healthy(silence/10), seal.ErrBusy, "try again")
-	says(t, healthy(silence*3/2), seal.ErrDevice, "check that it is connected")
+	says(t, healthy(unresponsiveAfter/10), seal.ErrBusy, "try again")
+	says(t, healthy(unresponsiveAfter*3/2), seal.ErrDevice, "check that it is connected")
 	answer()
 	must(t, healthy(time.Minute))
 }

@@ -9,13 +9,14 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// A lane lets one caller in at a time, in the order of arrival. A nil lane lets everybody in.
+// semaphore admits one caller at a time, in order of arrival. A nil semaphore admits every caller.
 //
-// A TPM does one thing at a time, so every operation needs Seal.turn. Signatures and wraps first pass a lane of their own. So at
-// most one of each kind waits for the turn, and neither kind can starve the other or a health check.
-type lane chan struct{}
+// A TPM runs one command at a time, so every operation acquires Seal.turn. Signatures, wraps and
+// attestations first acquire a semaphore for their kind. So at most one of each kind waits for
+// Seal.turn, and no kind can starve another or a health check.
+type semaphore chan struct{}
 
-func (l lane) enter(ctx context.Context) bool {
+func (l semaphore) enter(ctx context.Context) bool {
 	if l == nil {
 		return true
 	}
@@ -27,17 +28,19 @@ func (l lane) enter(ctx context.Context) bool {
 	}
 }
 
-func (l lane) leave() {
+func (l semaphore) leave() {
 	if l != nil {
 		<-l
 	}
 }
 
-// silence is how long a TPM may owe an answer before a caller that gives up calls it dead instead of busy.
-const silence = time.Second
+// unresponsiveAfter is how long a command may be pending before a timeout is reported as
+// seal.ErrDevice instead of seal.ErrBusy.
+const unresponsiveAfter = time.Second
 
-// call runs f when its turn has come. It returns when ctx ends, even if f still runs. f may run twice.
-func call[T any](ctx context.Context, s *Seal, first lane, f func(*conn) (T, error)) (T, error) {
+// call runs f with exclusive use of the TPM. It returns when ctx ends, even if f still runs. f may
+// run twice.
+func call[T any](ctx context.Context, s *Seal, first semaphore, f func(*conn) (T, error)) (T, error) {
 	var none, value T
 	if err := ctx.Err(); err != nil {
 		return none, err
@@ -45,11 +48,11 @@ func call[T any](ctx context.Context, s *Seal, first lane, f func(*conn) (T, err
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeout)
 	defer cancel()
 	if !first.enter(ctx) {
-		return none, s.late(ctx)
+		return none, s.timeoutError(ctx)
 	}
 	defer first.leave()
 	if !s.turn.enter(ctx) {
-		return none, s.late(ctx)
+		return none, s.timeoutError(ctx)
 	}
 	done := make(chan error, 1)
 	go func() {
@@ -63,23 +66,24 @@ func call[T any](ctx context.Context, s *Seal, first lane, f func(*conn) (T, err
 	case err := <-done:
 		return value, err
 	case <-ctx.Done():
-		return none, s.late(ctx)
+		return none, s.timeoutError(ctx)
 	}
 }
 
-// late explains why an operation did not finish before ctx ended.
-func (s *Seal) late(ctx context.Context) error {
+// timeoutError explains why an operation did not finish before ctx ended.
+func (s *Seal) timeoutError(ctx context.Context) error {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return ctx.Err()
 	}
-	if since := s.unanswered.Load(); since != nil && time.Since(*since) > silence {
+	if since := s.unanswered.Load(); since != nil && time.Since(*since) > unresponsiveAfter {
 		return fmt.Errorf("%w (TPM %s: %w)", seal.ErrDevice, s.cfg.Device, ctx.Err())
 	}
 	return fmt.Errorf("%w (%w)", seal.ErrBusy, ctx.Err())
 }
 
-// run tries f twice. After a failure nothing is certain: the TPM may have restarted, be another one, or have stored a write
-// whose answer was lost. So the next attempt first compares the TPM with the state file.
+// run tries f twice. After a failure nothing is certain: the TPM may have restarted, be another
+// one, or have stored a write whose response was lost. So the next attempt first compares the TPM
+// with the state file.
 func (s *Seal) run(ctx context.Context, f func(*conn) error) (err error) {
 	if s.lock == nil {
 		return seal.ErrClosed

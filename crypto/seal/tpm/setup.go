@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Handles, from TCG's "Registry of Reserved TPM 2.0 Handles and Localities". A seal takes random ones of the owner's ranges.
-// Should one be taken, set-up fails and leaves it alone.
+// Handles, from TCG's "Registry of Reserved TPM 2.0 Handles and Localities". A seal takes random
+// ones of the owner's ranges. Should one be taken, setup fails and leaves it alone.
 const (
 	storageHandle       tpm2.TPMHandle = 0x81000001
 	firstKey, keyRange  tpm2.TPMHandle = 0x81020000, 0x7e0000
@@ -58,7 +58,8 @@ func (c *conn) setUp() (err error) {
 			return err
 		}
 	}
-	// The password has no zero byte, because go-tpm's sessions cut a password at the first one. A TPM takes 32 bytes.
+	// The password has no zero byte, because go-tpm's sessions cut a password at the first one. A
+	// TPM takes 32 bytes.
 	c.password = base64.RawStdEncoding.AppendEncode(nil, random(24))
 	c.state = state{Format: stateFormat, Unfinished: true, Index: firstIndex + rand.N(nvRange)}
 	if err = c.provision(); err != nil && c.state.Wrapping.Handle != 0 {
@@ -179,7 +180,8 @@ func (c *conn) evict(owner tpm2.AuthHandle, key object, at tpm2.TPMHandle) error
 	return asOwner(err)
 }
 
-// storage is the machine's storage key: the parent of other keys. It has no password, and other programs use it too.
+// storage is the machine's storage key: the parent of other keys. It has no password, and other
+// programs use it too.
 type storage struct {
 	object
 	salt tpm2.AuthOption // gives a session a secret that only the TPM can decrypt
@@ -205,7 +207,8 @@ func (c *conn) storageKey() (storage, error) {
 	return storage{object{storageHandle, name.Buffer}, tpm2.Salted(storageHandle, *public)}, nil
 }
 
-// makeStorageKey makes the key persistent. Deriving it at each start would need the owner's password each time.
+// makeStorageKey makes the key persistent. Deriving it at each start would need the owner's
+// password each time.
 func (c *conn) makeStorageKey(password []byte) (storage, error) {
 	r, err := tpm2.CreatePrimary{PrimaryHandle: owner(password), InPublic: tpm2.New2B(tpm2.ECCSRKTemplate)}.Execute(c)
 	if err != nil {
@@ -225,7 +228,8 @@ type blob struct {
 	Private []byte `json:"private"`
 }
 
-// create makes a key, or with data a sealed data object. Some chips lack TPM2_CreateLoaded, so loading is a step of its own.
+// create makes a key, or with data a sealed data object. Some chips lack TPM2_CreateLoaded, so
+// loading is a step of its own.
 func (c *conn) create(parent storage, template tpm2.TPMTPublic, password, data []byte) (blob, error) {
 	r, err := tpm2.Create{
 		ParentHandle: parent.use(parent.salt, encryptBoth), InPublic: tpm2.New2B(template),

@@ -27,7 +27,7 @@ const (
 // state is the state file, in JSON.
 type state struct {
 	Format     string         `json:"format"`
-	Unfinished bool           `json:"unfinished,omitempty"` // set-up has not ended, so nobody has used the keys
+	Unfinished bool           `json:"unfinished,omitempty"` // setup has not ended, so nobody has used the keys
 	Identity   object         `json:"identity"`
 	Wrapping   object         `json:"wrapping"`
 	Index      tpm2.TPMHandle `json:"index"`              // holds the key of Table
@@ -67,7 +67,8 @@ func (s state) write(path string) error {
 	return durable.WriteFile(path, content)
 }
 
-// mark tells this seal's NV index from others. It is stored as the index's policy, which no attribute puts to use.
+// mark tells this seal's NV index from others. It is stored as the index's policy, which no
+// attribute puts to use.
 func (s state) mark() []byte {
 	sum := sha256.Sum256(s.Identity.Name)
 	return sum[:]
@@ -135,7 +136,8 @@ func (c *conn) load() error {
 	return ErrOldFile
 }
 
-// writeTable stores the table under a new key. The write to the NV index decides whether the old or the new file is valid.
+// writeTable stores the table under a new key. The write to the NV index decides whether the old or
+// the new file is valid.
 func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
 	table, err := json.Marshal(salts)
 	if err != nil {

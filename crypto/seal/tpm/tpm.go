@@ -1,13 +1,15 @@
-// Package tpm is a seal in a TPM 2.0. It speaks to the TPM directly, without PKCS#11 and without a PIN. DESIGN.md says why.
+// Package tpm is a seal in a TPM 2.0. It speaks to the TPM directly, without PKCS#11 and without a
+// PIN. DESIGN.md says why.
 //
-// The TPM keeps an identity key (P-256), a wrapping key (HMAC-SHA-256) and 32 bytes in an NV index. A handle is a random salt.
-// The salts are in a table in the state file, encrypted under the bytes of the NV index. Records have seal.FormatHMAC.
+// The TPM keeps an identity key (P-256), a wrapping key (HMAC-SHA-256) and 32 bytes in an NV index.
+// A handle is a random salt. The salts are in a table in the state file, encrypted under the bytes
+// of the NV index. Records have seal.FormatHMAC.
 //
 // What a crash leaves behind:
 //
-//	during set-up                  a state file that names what may be in the TPM; Open removes that and starts again
+//	during setup                  a state file that lists objects for Open to remove
 //	before the NV index is written the old table
-//	after it is written            the new table in FILE.next; Open gives it the name of the state file
+//	after it is written            the new table in FILE.next, which Open renames
 package tpm
 
 import (
@@ -41,9 +43,11 @@ const DefaultDevice = "/dev/tpmrm0"
 type Config struct {
 	// Device is a character device, or the Unix socket of a software TPM. Default: DefaultDevice.
 	Device string
-	// File is the state file, of mode 0600. Without Boot, whoever has it and can open Device can use the keys.
+	// File is the state file, of mode 0600. Without Boot, anyone who has it and can open Device can
+	// use the keys.
 	File string
-	// OwnerPasswordFile is for a TPM whose owner hierarchy has a password. It is read only to make or remove a seal.
+	// OwnerPasswordFile is for a TPM whose owner hierarchy has a password. It is read only to
+	// create or remove a seal.
 	OwnerPasswordFile string
 	// Boot binds a new seal to the boot state. Optional.
 	Boot *Boot
@@ -56,15 +60,20 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Seal implements seal.Seal and seal.Describer.
+// Seal implements seal.Seal, seal.Describer and attest.Prover.
+//
+// Besides the common errors of seal.Seal, an operation can return ErrAccess, ErrLockout, and
+// ErrOtherTPM, ErrOldFile or ErrFile if the TPM no longer matches the state file. After
+// Config.Timeout it returns seal.ErrBusy, or seal.ErrDevice if the TPM has not responded for a
+// second.
 type Seal struct {
 	// Constant after Open.
 	cfg         Config
 	public      *ecdsa.PublicKey
 	description seal.Description
 
-	turn, signing, wrapping, proving lane
-	unanswered                       atomic.Pointer[time.Time] // since when the TPM owes an answer
+	turn, signing, wrapping, proving semaphore
+	unanswered                       atomic.Pointer[time.Time] // when the pending command was sent
 
 	// Owned by the holder of turn.
 	lock     *os.File // nil after Close
@@ -78,9 +87,13 @@ var (
 	_ seal.Describer = (*Seal)(nil)
 )
 
-// Open opens the seal. If the state file does not exist, it makes new keys in the TPM.
+// Open opens the seal, and locks its state file until Close. If the file does not exist, Open
+// generates new keys in the TPM.
 //
-// Errors: those of this package, seal.ErrDevice, seal.ErrInUse, seal.ErrPermissions, *seal.UnsupportedError.
+// It returns seal.ErrInUse, seal.ErrPermissions, seal.ErrDevice, seal.ErrBusy, ErrAccess or
+// ErrLockout. Creating a seal can also return ErrOwner, ErrFull or a *seal.UnsupportedError. An
+// existing seal can return ErrFile, ErrOldFile, ErrOtherTPM or ErrBinding. With Config.Boot, an
+// unapproved boot state is a *BootError.
 func Open(cfg Config) (*Seal, error) {
 	s, err := lock(cfg)
 	if err != nil {
@@ -106,8 +119,10 @@ func Open(cfg Config) (*Seal, error) {
 	return s, nil
 }
 
-// OpenScratch makes a second seal in the TPM of cfg, for trying the TPM out. It does not touch the seal of cfg, which may be
-// open in another process. The caller ends with Remove. If it can't, the next OpenScratch removes what is left.
+// OpenScratch creates a temporary seal, with the state file cfg.File+".scratch", for testing the
+// TPM. It does not touch the seal of cfg, which another process may have open. The caller deletes
+// it with Seal.Remove; the next OpenScratch removes any leftovers. It returns the errors of Remove
+// and Open.
 func OpenScratch(cfg Config) (*Seal, error) {
 	cfg.File, cfg.Boot = cfg.File+".scratch", nil
 	if err := Remove(cfg); err != nil {
@@ -116,11 +131,15 @@ func OpenScratch(cfg Config) (*Seal, error) {
 	return Open(cfg)
 }
 
-// Remove closes the seal and deletes it for good, like the function Remove.
+// Remove closes the seal and deletes it permanently. It returns the errors of Close and of the
+// function Remove.
 func (s *Seal) Remove() error { return errors.Join(s.Close(), Remove(s.cfg)) }
 
-// Remove deletes a seal for good: its keys and NV index, as far as this TPM has them, and then its files. The machine's storage
-// key stays. It returns seal.ErrInUse if the seal is open, and no error if there is no seal.
+// Remove deletes a seal permanently: its keys and NV index, if this TPM has them, and then its
+// files. The machine's storage key stays. A missing seal is not an error.
+//
+// It returns seal.ErrInUse if the seal is open, ErrOwner, ErrFile, ErrAccess, seal.ErrPermissions
+// or seal.ErrDevice.
 func Remove(cfg Config) error {
 	s, err := lock(cfg)
 	if err != nil {
@@ -150,10 +169,11 @@ func lock(cfg Config) (*Seal, error) {
 	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil || syscall.Fstat(int(f.Fd()), &info) != nil || info.Nlink == 0 {
 		return nil, errors.Join(fmt.Errorf("%s: %w; stop the node first", cfg.File, seal.ErrInUse), f.Close())
 	}
-	return &Seal{cfg: cfg.withDefaults(), lock: f, turn: make(lane, 1), signing: make(lane, 1), wrapping: make(lane, 1), proving: make(lane, 1)}, nil
+	return &Seal{cfg: cfg.withDefaults(), lock: f, turn: make(semaphore, 1), signing: make(semaphore, 1), wrapping: make(semaphore, 1), proving: make(semaphore, 1)}, nil
 }
 
-// Close implements seal.Seal. It waits for the operation that the TPM is working on.
+// Close implements seal.Seal. It waits for the TPM's current operation. It returns the error of
+// closing the lock file, and nil on later calls.
 func (s *Seal) Close() error {
 	s.turn <- struct{}{}
 	defer s.turn.leave()
@@ -173,7 +193,8 @@ func (*Seal) Kind() seal.Kind { return seal.TPM }
 // Describe implements seal.Describer.
 func (s *Seal) Describe() seal.Description { return s.description }
 
-// Wrap implements seal.Seal.
+// Wrap implements seal.Seal with seal.FormatHMAC. It returns seal.ErrNoKey, seal.ErrTooLarge and
+// the errors listed at Seal.
 func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) ([]byte, error) {
 	if err := h.Check(); err != nil {
 		return nil, err
@@ -181,7 +202,8 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	return seal.WrapHMAC(s.mac(ctx, h), h, plaintext, aad)
 }
 
-// Unwrap implements seal.Seal.
+// Unwrap implements seal.Seal. It returns seal.ErrNoKey, seal.ErrAuth and the errors listed at
+// Seal.
 func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte) ([]byte, error) {
 	if err := h.Check(); err != nil {
 		return nil, err
@@ -190,7 +212,8 @@ func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte
 	if !errors.Is(err, seal.ErrAuth) {
 		return plaintext, err
 	}
-	// A malformed record is refused without a look at the key. A missing key is the better explanation.
+	// A malformed record is rejected before the key is looked up. A missing key is the better
+	// explanation.
 	if keys, err := s.Keys(ctx); err != nil {
 		return nil, err
 	} else if !slices.Contains(keys, h) {
@@ -222,11 +245,13 @@ func (c *conn) hmac(message []byte) ([]byte, error) {
 	return r.OutHMAC.Buffer, nil
 }
 
-// CreateKey implements seal.Seal. It writes to the TPM's flash memory once.
+// CreateKey implements seal.Seal. It writes to the TPM's flash memory once. It returns
+// seal.ErrKeyExists, an error if the state file can't be written, and the errors listed at Seal.
 func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	salt := random(32)
 	return s.change(ctx, h, func(salts map[seal.Handle][]byte) error {
-		// The same salt means that this call's first attempt succeeded, and only the answer was lost.
+		// The same salt means that this call's first attempt succeeded, and only the response was
+		// lost.
 		if old, ok := salts[h]; ok && !bytes.Equal(old, salt) {
 			return fmt.Errorf("%s: %w", h, seal.ErrKeyExists)
 		}
@@ -235,7 +260,8 @@ func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	})
 }
 
-// DestroyKey implements seal.Seal. The key is also gone from all copies of the state file.
+// DestroyKey implements seal.Seal. The key also becomes unrecoverable from all copies of the state
+// file. It returns an error if the state file can't be written, and the errors listed at Seal.
 func (s *Seal) DestroyKey(ctx context.Context, h seal.Handle) error {
 	return s.change(ctx, h, func(salts map[seal.Handle][]byte) error {
 		delete(salts, h)
@@ -258,12 +284,13 @@ func (s *Seal) change(ctx context.Context, h seal.Handle, edit func(map[seal.Han
 	return err
 }
 
-// Keys implements seal.Seal.
+// Keys implements seal.Seal. It returns the errors listed at Seal.
 func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 	return call(ctx, s, s.wrapping, func(c *conn) ([]seal.Handle, error) { return slices.Sorted(maps.Keys(c.salts)), nil })
 }
 
-// Healthy implements seal.Seal. It waits for at most one signature, one wrap and one step of a proof.
+// Healthy implements seal.Seal. It waits for at most one signature, one wrap and one step of a
+// proof. It returns the errors listed at Seal.
 func (s *Seal) Healthy(ctx context.Context) error {
 	_, err := call(ctx, s, nil, (*conn).identityKey)
 	return err

@@ -92,8 +92,8 @@ func TestOwnerPassword(t *testing.T) {
 	}
 }
 
-// testdata/v1 has the memory of a software TPM, the state files of a plain and a bound seal, and a record of each. They must
-// open for ever.
+// testdata/v1 has the memory of a software TPM, the state files of a plain and a bound seal, and a
+// record of each. They must open forever.
 func TestFormatV1(t *testing.T) {
 	machine(t) // skips without swtpm
 	dir := t.TempDir()

@@ -1,5 +1,6 @@
-// Package sharetext encodes shares for people. It knows a share's bytes and not their meaning, so that the client can read a
-// share without the arithmetic of package shares and the libraries for it.
+// Package sharetext encodes shares for people. It knows a share's bytes and not their meaning, so
+// that the client can read a share without the arithmetic of package shares and the libraries for
+// it.
 //
 //	text: bech32m (BIP 350) with the human-readable part "hizoshare"
 package sharetext
@@ -26,8 +27,10 @@ const (
 // ErrText means that a text is not a share: it was mistyped or cut short, or it is something else.
 var ErrText = errors.New("not a share: the text does not match its checksum; compare it with the original, character by character")
 
-// Encode returns the text of a share. The text is secret. Its checksum detects up to three mistyped characters always, and
-// more of them with a probability of 1 - 2^-30.
+// Encode returns the bech32m text (BIP 350) of a share, which must have Size bytes. The text has
+// 112 characters and is secret. Its checksum detects up to three mistyped characters, and more with
+// a probability of 1 - 2^-30. The error comes from package bech32, which does not fail for such
+// input.
 func Encode(share []byte) (string, error) {
 	groups, err := bech32.ConvertBits(share, 8, 5, true)
 	if err != nil {
@@ -37,8 +40,9 @@ func Encode(share []byte) (string, error) {
 	return bech32.EncodeM(hrp, groups)
 }
 
-// Decode returns the bytes of a share. It ignores spaces around the text. Its errors never contain the input: those of the
-// bech32 package would print the right checksum of a mistyped share.
+// Decode returns the Size bytes of a share, which the caller wipes. It ignores surrounding white
+// space. It returns ErrText for a wrong length, prefix or checksum. The error never quotes the
+// input, whereas those of package bech32 would print the correct checksum of a mistyped share.
 func Decode(text string) ([]byte, error) {
 	text = strings.TrimSpace(text)
 	if len(text) != textSize {
@@ -56,8 +60,8 @@ func Decode(text string) ([]byte, error) {
 	return share, nil
 }
 
-// Confirmation returns a code that proves that its sender can read the share. The code is a hash over 252 random bits, so it
-// reveals nothing about the share.
+// Confirmation returns a 32-byte code that proves that its sender can read the share. The code is a
+// SHA-256 hash over 252 random bits, so it reveals nothing about the share.
 func Confirmation(share []byte) []byte {
 	sum := sha256.Sum256(aad.AppendBytes(aad.AppendString(nil, "hizo/share/confirm/v1"), share))
 	return sum[:]

@@ -59,7 +59,8 @@ func NewMaker(t testing.TB) *Maker {
 	return m
 }
 
-// Manufacture writes the state of a new swtpm into dir, with an RSA endorsement key and its certificate.
+// Manufacture writes the state of a new swtpm into dir, with an RSA endorsement key and its
+// certificate.
 func (m *Maker) Manufacture(t testing.TB, dir string) {
 	t.Helper()
 	check(t, os.MkdirAll(dir, 0o700))

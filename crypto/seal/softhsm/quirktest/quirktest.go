@@ -1,5 +1,6 @@
-// Package quirktest is for tests. It builds a PKCS#11 module that passes calls on to SoftHSM2, and can behave as other tokens do.
-// testdata/quirks.c lists the behaviours. They can be changed while a process uses the module.
+// Package quirktest is for tests. It builds a PKCS#11 module that passes calls on to SoftHSM2, and
+// can behave as other tokens do. testdata/quirks.c lists the behaviors. They can be changed while a
+// process uses the module.
 package quirktest
 
 import (
@@ -37,7 +38,7 @@ func Build(t testing.TB, behind string) *Module {
 	return m
 }
 
-// Set turns these behaviours on, in this order, and all others off.
+// Set turns these behaviors on, in this order, and all others off.
 func (m *Module) Set(names ...string) {
 	m.t.Helper()
 	on := filepath.Join(m.dir, "on")

@@ -50,24 +50,24 @@ func TestMembersHaveHandshakesOfTheirOwn(t *testing.T) {
 	for i := range 8 {
 		tcpFrom(t, fmt.Sprintf("127.0.2.%d", i+1), b.Addr())
 	}
-	ended(t, "the oldest handshake of a stranger", first)
+	ended(t, "the oldest handshake of a non-member", first)
 	if err := enter(slow, a, protoPeer); err != nil {
-		t.Errorf("strangers pushed out the handshake of a member: %v", err)
+		t.Errorf("non-members evicted the handshake of a member: %v", err)
 	}
 }
 
 func TestJoinersShareTheirPlaces(t *testing.T) {
 	t.Parallel()
 	b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: &members{}, MaxJoiners: 2})
-	stranger := listen(t, "x", &members{})
+	outsider := listen(t, "x", &members{})
 	for _, from := range []string{"127.0.1.1", "127.0.1.1", "127.0.2.1"} {
-		if err := enter(tcpFrom(t, from, b.Addr()), stranger, protoJoin); err != nil {
+		if err := enter(tcpFrom(t, from, b.Addr()), outsider, protoJoin); err != nil {
 			t.Errorf("%s: %v", from, err)
 		}
 	}
 }
 
-func TestPeerPortHasABudgetForStrangers(t *testing.T) {
+func TestPeerPortLimitsCPUOfNonMembers(t *testing.T) {
 	t.Parallel()
 	dir := &members{}
 	a, b := listen(t, "a", dir), listen(t, "b", dir)
@@ -81,9 +81,10 @@ func TestPeerPortHasABudgetForStrangers(t *testing.T) {
 		return err
 	}
 	if send(a.DialJoin(t.Context(), b.Addr().String(), b.Key())) == nil {
-		t.Error("the node read 48 MiB of a stranger")
+		t.Error("the node read 48 MiB of a non-member")
 	}
-	// The address is in debt now. A member that proves its key there ends that, even if this node has dialled.
+	// The address has exceeded its CPU budget. A member that authenticates there lifts the limit,
+	// even if this node has dialed.
 	if _, err := b.DialPeer(t.Context(), "a"); err != nil {
 		t.Fatal(err)
 	}
@@ -106,7 +107,7 @@ func TestSpliceSharesItsPlaces(t *testing.T) {
 	ended(t, "the oldest connection of the client that has most", first)
 }
 
-// After a fail-over all clients connect at once, faster than the leader accepts them.
+// After a failover all clients connect at once, faster than the leader accepts them.
 func TestSpliceKeepsABurstOfClients(t *testing.T) {
 	t.Parallel()
 	var dir members
@@ -166,8 +167,8 @@ func TestGossipPortHasABudget(t *testing.T) {
 		}
 		return n
 	}
-	if greedy, other := served("127.0.1.1", 1000), served("127.0.2.1", 10); greedy > 800 || other != 10 {
-		t.Errorf("served %d of 1000 connections of one address, and %d of 10 of another", greedy, other)
+	if busiest, other := served("127.0.1.1", 1000), served("127.0.2.1", 10); busiest > 800 || other != 10 {
+		t.Errorf("served %d of 1000 connections of one address, and %d of 10 of another", busiest, other)
 	}
 }
 
@@ -176,7 +177,7 @@ type lineSizes chan int
 
 func (l lineSizes) Write(p []byte) (int, error) { l <- len(p); return len(p), nil }
 
-func TestStrangersWriteShortLines(t *testing.T) {
+func TestNonMembersCauseShortLogLines(t *testing.T) {
 	t.Parallel()
 	sizes := make(lineSizes, 16)
 	logger := slog.New(slog.NewTextHandler(sizes, &slog.HandlerOptions{Level: slog.LevelWarn}))

@@ -1,0 +1,94 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/api/hizov1"
+)
+
+// Each watch prefers the nodes in a random order of its own (Client.ranked). If it had to leave its
+// first node, it goes back when that node is ready again. Otherwise, after a restart of all nodes
+// one by one, all watches would be on the first ones. A watch continues from its cursor, so it
+// misses nothing when it moves.
+
+// affinity holds the preferred order of nodes for a call that any node can serve, and the node that
+// it uses now.
+type affinity struct {
+	seed uint64
+	mu   sync.Mutex
+	at   string
+}
+
+type affinityKey struct{}
+
+func newAffinity() *affinity { return &affinity{seed: rand.Uint64()} }
+
+func (p *affinity) set(addr string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.at = addr
+}
+
+func (p *affinity) where() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.at
+}
+
+func withAffinity(ctx context.Context, p *affinity) context.Context {
+	return context.WithValue(ctx, affinityKey{}, p)
+}
+
+func affinityOf(ctx context.Context) *affinity {
+	if p, ok := ctx.Value(affinityKey{}).(*affinity); ok {
+		return p
+	}
+	return newAffinity()
+}
+
+// errPreferredNodeReady ends a stream because its watch goes back to a preferred node.
+var errPreferredNodeReady = errors.New("a node that this watch prefers is ready again")
+
+// awaitPreferredNode polls the nodes that p prefers to its current one, and calls leave when one is
+// ready. The interval is jittered, so that a returning node does not get all watches at once.
+func (c *Client) awaitPreferredNode(ctx context.Context, p *affinity, leave context.CancelCauseFunc) {
+	for {
+		timer := time.NewTimer(c.cfg.ReturnEvery/2 + rand.N(c.cfg.ReturnEvery))
+		select {
+		case <-timer.C:
+		case <-ctx.Done():
+			timer.Stop()
+			return
+		}
+		c.refresh(false)
+		for _, addr := range c.preferred(p) {
+			check, cancel := context.WithTimeout(ctx, c.cfg.SuspectAfter)
+			_, ready := c.serving(check, addr, hizov1.HealthReady)
+			cancel()
+			if ready && ctx.Err() == nil {
+				c.markHealthy(addr)
+				leave(errPreferredNodeReady)
+				return
+			}
+		}
+	}
+}
+
+// preferred returns the nodes that p prefers to its current one.
+func (c *Client) preferred(p *affinity) []string {
+	at := p.where()
+	if at == "" {
+		return nil
+	}
+	var better []string
+	for _, addr := range c.ranked(p.seed) {
+		if weight(p.seed, addr) > weight(p.seed, at) {
+			better = append(better, addr)
+		}
+	}
+	return better
+}
