@@ -1,14 +1,16 @@
 package fsm
 
-// When no SecurityEngineer can log in any more, the operators let one in: enough of them approve the hash of one enrolment code.
-// The code itself never leaves the person who made it, until that person uses it.
+// When no SecurityEngineer can log in any more, the operators let one in: enough of them approve
+// the hash of one enrollment code. The code itself never leaves the person who made it, until that
+// person uses it.
 
-// Access holds the operators' approvals, and the newest enrolment that came from them.
+// Access holds the key holders' approvals for break-glass access, and describes the last enrollment
+// that they granted.
 type Access struct {
 	Approvals []AccessApproval // one for each operator, the latest
 	MAC       []byte
 
-	Enrolled  int64    // cluster time at which operators last made an enrolment; 0: never
+	Enrolled  int64    // cluster time at which operators last made an enrollment; 0: never
 	Operators []uint32 // who did, by the numbers of their shares
 	Changed   uint64
 }
@@ -19,25 +21,26 @@ func (o *Access) changed() uint64 { return o.Changed }
 type AccessApproval struct {
 	Operator uint32 // number of the share
 	Deal     []byte // id of the deal that the share belongs to
-	Code     []byte // hash of the enrolment code
+	Code     []byte // hash of the enrollment code
 	At       int64  // cluster time
 }
 
-// AccessApprove replaces the approvals. With an enrolment, the approvals are enough for it. The proposer has checked the shares.
+// AccessApprove replaces the approvals. If Enrolment is set, enough key holders have approved it.
+// The proposer has verified their shares.
 type AccessApprove struct {
 	Approvals []AccessApproval
 	MAC       []byte // of Access
 	Enrolment Enrolment
-	Operators []uint32 // who approved the enrolment
+	Operators []uint32 // who approved the enrollment
 }
 
-// ObjAccess names the one Access.
+// ObjAccess is the key of the singleton Access.
 const ObjAccess = "access"
 
-// MACDomain of the approvals.
+// MACDomain implements MACed.
 func (Access) MACDomain() string { return "hizo/mac/access/1" }
 
-// MACBody covers the approvals, so that nobody adds one on a disk.
+// MACBody implements MACed. It covers the approvals, so that none can be added by editing a disk.
 func (a Access) MACBody() []byte {
 	t := tuple(nil).number(uint64(len(a.Approvals)))
 	for _, p := range a.Approvals {
@@ -46,5 +49,5 @@ func (a Access) MACBody() []byte {
 	return t
 }
 
-// Access returns the operators' approvals. It is false if there never were any.
+// Access returns the operators' approvals. It returns false if there never were any.
 func (s *Store) Access() (Access, bool) { return read[Access](s, ObjAccess) }

@@ -7,9 +7,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Apply applies one committed entry. It returns []Result, one for each record in order. For an entry that it had applied before a
-// restart, the list is nil. For data that is no entry it returns an error and only moves the position. An entry that another
-// version of Hizo wrote, with a format or command unknown to this build, stops the node.
+// Apply applies one committed entry. It returns []Result, one for each record in order. For an
+// entry that it had applied before a restart, the list is nil. For data that is no entry it returns
+// an error and only moves the position. An entry that another version of Hizo wrote, with a format
+// or command unknown to this build, stops the node.
 func (s *Store) Apply(log *raft.Log) any {
 	s.applying.Lock()
 	defer s.applying.Unlock()
@@ -42,8 +43,8 @@ func (s *Store) Apply(log *raft.Log) any {
 	return results
 }
 
-// stopAtUnknown stops the node if err says that another version of Hizo wrote the log entry. If this node skipped the entry, its
-// state would differ from that of nodes which know it.
+// stopAtUnknown stops the node if err says that another version of Hizo wrote the log entry. If
+// this node skipped the entry, its state would differ from that of nodes which know it.
 func (s *Store) stopAtUnknown(log *raft.Log, err error) {
 	if unknown, ok := errors.AsType[*UnknownFormatError](err); ok {
 		s.fatal(fmt.Errorf("raft entry %d: %w", log.Index, unknown))
@@ -78,7 +79,8 @@ func superseded(object string) outcome {
 	return outcome{Result: Result{Code: CodeSuperseded, Changed: object}}
 }
 
-// apply decides one record. Its changes become visible to the records behind it only if it was accepted.
+// apply decides one record. Its changes become visible to the records behind it only if it was
+// accepted.
 func (t *tx) apply() Result {
 	if t.err != nil && (t.kind == nil || len(t.cmd.Audits) > MaxRefs) {
 		return Result{Code: CodeInvalid, Index: t.index, Time: t.time}
@@ -104,7 +106,8 @@ func (t *tx) apply() Result {
 	out.Time = t.time
 	switch out.Code {
 	case CodeSuperseded, CodeFenced, CodeClock:
-		// Nothing happened, and the proposer tries again. The next attempt leaves the audit records.
+		// Nothing happened, and the proposer tries again. The next attempt leaves the audit
+		// records.
 	default:
 		out.Audit = t.size
 		t.audit(&out)
@@ -193,8 +196,9 @@ func (t *tx) wellFormed() bool {
 	return true
 }
 
-// checkReads compares the objects that the proposer's decision depended on with the present ones. Earlier records of this entry may
-// have changed them too. If one has changed, the proposer has to decide again.
+// checkReads compares the objects that the proposer's decision depended on with the present ones.
+// Earlier records of this entry may have changed them too. If one has changed, the proposer has to
+// decide again.
 func (t *tx) checkReads(reads []Read) outcome {
 	checked := reads
 	for i := range reads {

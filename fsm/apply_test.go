@@ -28,8 +28,8 @@ func TestGenesisHappensOnce(t *testing.T) {
 	}
 }
 
-// If anything that a decision depended on has changed, the command does nothing, and the answer names the object. The change may be in
-// an earlier entry or in an earlier record of the same one.
+// If anything that a decision depended on has changed, the command does nothing, and the answer
+// names the object. The change may be in an earlier entry or in an earlier record of the same one.
 func TestSupersededByEveryObject(t *testing.T) {
 	token := fsmtest.HashOf("bob's")
 	for _, c := range []struct {
@@ -336,7 +336,8 @@ func TestRequestMemoryEnds(t *testing.T) {
 	}
 }
 
-// Each entry deletes a limited number of expired objects, and later entries go on until none is left.
+// Each entry deletes a limited number of expired objects, and later entries go on until none is
+// left.
 func TestSweepIsBoundedAndFinishes(t *testing.T) {
 	w := newWorld(t)
 	for range 10 {
@@ -411,7 +412,8 @@ func TestClusterTime(t *testing.T) {
 		t.Errorf("%+v", results)
 	}
 	w.Time = to
-	// Readings must be of approved members, one of each. Members without a vote don't count for the majority.
+	// Readings must be of approved members, one of each. Members without a vote don't count for the
+	// majority.
 	w.ok(w.joinToken("n2"), w.join("n2", nil), w.joinToken("n3"), w.join("n3", nil), w.approve("n3"))
 	for _, nodes := range [][]string{nil, {"stranger"}, {"n1", "stranger"}, {"n2"}, {"n1", "n2"}, {"n1", "n1"}} {
 		body := fsm.ClockJump{To: to + 1}

@@ -5,8 +5,9 @@ import (
 	"iter"
 )
 
-// ArchiveObject says where a sink has stored the audit records [From, To), and is the command that records this. It has no MAC, because
-// nobody relies on it without reading the object. It has no audit record, which would make the next object due.
+// ArchiveObject says where a sink has stored the audit records [From, To), and is the command that
+// records this. It has no MAC, because the object is always read before it is relied on. It has no
+// audit record, which would make the next object due.
 type ArchiveObject struct {
 	Sink     [8]byte // Sink.ID
 	From, To uint64
@@ -15,8 +16,9 @@ type ArchiveObject struct {
 	Time     int64  // of the last record; set by Apply
 }
 
-// AuditPrune drops the audit records below To, after the leader has read their object back. The answer is CodeDenied unless the sink is
-// an archive, the object begins no later than the nodes' records, and its last record is older than the retention.
+// AuditPrune drops the audit records below To, after the leader has read their object back. The
+// result is CodeDenied unless the sink is an archive, the object begins no later than the nodes'
+// records, and its last record is older than the retention.
 type AuditPrune struct {
 	Sink     string
 	From, To uint64 // of the object
@@ -31,7 +33,8 @@ func objArchived(sink [8]byte, from, to uint64) string {
 	return prefixArchived + string(sink[:]) + string(be64(to)) + string(be64(from))
 }
 
-// ArchiveObjects yields the objects of a sink that end after record seq, in the order of their ends. Objects may overlap.
+// ArchiveObjects yields the objects of a sink that end after record seq, in the order of their
+// ends. Objects may overlap.
 func (s *Store) ArchiveObjects(sink [8]byte, seq uint64) iter.Seq[ArchiveObject] {
 	return func(yield func(ArchiveObject) bool) {
 		for _, o := range s.scan(prefixArchived+string(sink[:]), objArchived(sink, 0, seq+1)) {
@@ -42,8 +45,10 @@ func (s *Store) ArchiveObjects(sink [8]byte, seq uint64) iter.Seq[ArchiveObject]
 	}
 }
 
-// AuditWritten returns the time from which the retention of record seq counts, in Unix milliseconds. That is dated, the record's own
-// time, unless cluster time was set back below it afterwards. Otherwise a clock that once was years ahead would stop pruning for years.
+// AuditWritten returns the time from which the retention of record seq counts, in Unix
+// milliseconds. That is dated, the record's own time, unless cluster time was later corrected to an
+// earlier time. Otherwise a clock that was once years ahead would stop pruning for years. It
+// returns the errors of AuditBefore.
 func (s *Store) AuditWritten(seq uint64, dated int64) (int64, error) {
 	mark, _ := read[clockMark](s, ObjClock)
 	before, err := s.AuditBefore(mark.Changed)

@@ -24,8 +24,9 @@ type AuditRecord struct {
 	Private    []byte
 }
 
-// Actions of audit records that change who may sign checkpoints. Apply words these records itself, and refuses other records with
-// these actions, because an offline verifier learns the signers from them.
+// Actions of audit records that change who may sign checkpoints. Apply writes these records itself,
+// and rejects other records with these actions, because an offline verifier learns the signers from
+// them.
 const (
 	ActionGenesis = "genesis"
 	ActionJoin    = "join"
@@ -36,13 +37,14 @@ const (
 // leafFormat leads every leaf.
 const leafFormat = 1
 
-// LeafBytes is the only form of an audit record. The audit tree hashes these bytes (RFC 6962 section 2.1), the store returns them, and
-// exports have them. The form is
+// LeafBytes returns the canonical encoding of an audit record. The audit tree hashes these bytes
+// (RFC 6962 section 2.1), the store returns them, and exports have them. The form is
 //
 //	format ‖ private ‖ seq ‖ index ‖ time ‖ principal ‖ action ‖ resource ‖ version ‖ decision ‖ policies ‖
 //	outcome ‖ detail ‖ count ‖ generation
 //
-// with numbers as unsigned varints of the shortest form. The length of a text or list stands before it.
+// with numbers as unsigned varints of the shortest form. Strings and lists are prefixed with their
+// length.
 func (r AuditRecord) LeafBytes() []byte {
 	return r.appendLeaf(make([]byte, 0, 96+len(r.Private)+len(r.Principal)+len(r.Resource)+len(r.Detail)))
 }
@@ -65,7 +67,8 @@ func (r *AuditRecord) appendLeaf(b []byte) []byte {
 	return binary.AppendUvarint(t, uint64(r.Generation))
 }
 
-// ParseLeaf is the inverse of LeafBytes. It refuses everything that LeafBytes would not have written.
+// ParseLeaf decodes a result of LeafBytes. It returns an *UnknownFormatError for another format
+// byte, and ErrMalformed for any other input that is not canonical.
 func ParseLeaf(data []byte) (AuditRecord, error) {
 	var r AuditRecord
 	if err := formatOf("audit leaf", data, leafFormat); err != nil {

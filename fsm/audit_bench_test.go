@@ -17,8 +17,9 @@ import (
 
 var indexRecords = flag.Uint64("index-records", 1<<20, "audit records of BenchmarkAuditIndex and BenchmarkAuditDistinct")
 
-// BenchmarkAuditIndex compares the replicated index with two that a node could build beside the state, in a second database: the
-// same filters, and keys sorted by name. One operation indexes the whole log, so run it with -benchtime 1x.
+// BenchmarkAuditIndex compares the replicated index with two that a node could build beside the
+// state, in a second database: the same filters, and keys sorted by name. One operation indexes the
+// whole log, so run it with -benchtime 1x.
 func BenchmarkAuditIndex(b *testing.B) {
 	s, build := benchStore(b, nil, b.TempDir())
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -34,7 +35,8 @@ func BenchmarkAuditIndex(b *testing.B) {
 	}
 	size := s.AuditSize()&^255 - 256 // all of them are packed
 
-	// index reports the processor time, with that of compactions, and the bytes that fill takes for each record.
+	// index reports the CPU time, with that of compactions, and the bytes that fill takes for each
+	// record.
 	index := func(b *testing.B, fill func(*pebble.DB)) *pebble.DB {
 		db := must(pebble.Open(b.TempDir(), &pebble.Options{DisableWAL: true, MemTableSize: 8 << 20, L0CompactionThreshold: 12, L0StopWritesThreshold: 36}))
 		b.Cleanup(func() { must(0, db.Close()) })

@@ -79,7 +79,8 @@ func (l *logReader) checkPacks() error {
 	})
 }
 
-// checkHashes computes every stored hash again, with the code of x/mod instead of ours. Of a dropped pack it takes the root as given.
+// checkHashes computes every stored hash again, with the code of x/mod instead of ours. Of a
+// dropped pack it takes the root as given.
 func checkHashes(v *verifier, l *logReader, size uint64) error {
 	computed := map[int64]tlog.Hash{}
 	reader := tlog.HashReaderFunc(func(indexes []int64) (out []tlog.Hash, err error) {

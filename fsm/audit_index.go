@@ -15,15 +15,17 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// AuditQuery selects audit records. A record has to match one name of each list that is not empty. A name that ends with a slash
-// matches all names that begin with it.
+// AuditQuery selects audit records. A record has to match one name of each list that is not empty.
+// A name that ends with a slash matches all names that begin with it.
 type AuditQuery struct {
 	Principals, Resources, Actions []string
-	// Where, if it is set, has to accept the record too. It sees only Version, Decision, Policies, Outcome, Detail, Count and
-	// Generation, because one answer serves all records that agree in these.
+	// Where, if it is set, has to accept the record too. It sees only Version, Decision, Policies,
+	// Outcome, Detail, Count and Generation, because its result is reused for all records that
+	// agree in these.
 	Where func(AuditRecord) bool
-	// Distinct lets the search leave out a record if it has yielded one that differs only in Seq, Index, Time and Private. Some
-	// repetitions remain. The search keeps some bytes for each record that it yields.
+	// Distinct lets the search leave out a record if it has yielded one that differs only in Seq,
+	// Index, Time and Private. Some repetitions remain. The search keeps some bytes for each record
+	// that it yields.
 	Distinct bool
 
 	answers map[string]bool // of Where during one search, by the text of columnRest; nil: none are kept
@@ -51,7 +53,8 @@ func (q *AuditQuery) accepts(text []byte) bool {
 	return answer
 }
 
-// yielded has a 64-bit hash of the records of one search. The seed is random, so nobody can hide a record behind another one.
+// yielded has a 64-bit hash of the records of one search. The seed is random, so nobody can hide a
+// record behind another one.
 type yielded struct {
 	seed   maphash.Seed
 	hashes map[uint64]bool
@@ -59,13 +62,15 @@ type yielded struct {
 	last   [columns]hashedTexts
 }
 
-// hashedTexts is a column's texts in the pack before. If a job repeats its reads, the next pack has the same.
+// hashedTexts is a column's texts in the pack before. If a job repeats its reads, the next pack has
+// the same.
 type hashedTexts struct {
 	stored []byte
 	hashes [packSize]uint64
 }
 
-// keepNew returns the newest row of each kind of record that is not known yet. rows are oldest first, and so is the result.
+// keepNew returns the newest row of each kind of record that is not known yet. rows are oldest
+// first, and so is the result.
 func (y *yielded) keepNew(public []byte, rows []int) (kept []int, _ error) {
 	d := leafReader{rest: public[1:]}
 	var ofRow [packSize]uint64
@@ -114,7 +119,8 @@ func (q *AuditQuery) matches(r AuditRecord) bool {
 	return named && (q.Where == nil || q.Where(r))
 }
 
-// rows appends the records that match in the public part of a pack, oldest first. It decodes only the columns that q asks about.
+// rows appends the records that match in the public part of a pack, oldest first. It decodes only
+// the columns that q asks about.
 func (q *AuditQuery) rows(rows []int, public []byte) ([]int, error) {
 	if err := formatOf("audit pack", public, packFormat); err != nil {
 		return nil, err
@@ -149,8 +155,8 @@ func (q *AuditQuery) rows(rows []int, public []byte) ([]int, error) {
 	return rows, nil
 }
 
-// publicParts returns a function that reads the public part of a pack, which is valid until the next call. For the pack before the
-// last one, that costs a fraction of get.
+// publicParts returns a function that reads the public part of a pack, which is valid until the
+// next call. For the pack before the last one, that costs a fraction of get.
 func (l *logReader) publicParts() (read func(first uint64) ([]byte, error), _ io.Closer, _ error) {
 	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: numberedKey(prefixPack, 0), UpperBound: numberedKey(prefixPack, l.Packed)})
 	at := func(first uint64) bool {
@@ -169,7 +175,8 @@ func (l *logReader) publicParts() (read func(first uint64) ([]byte, error), _ io
 	}, it, err
 }
 
-// matching lists the records of a pack that match, oldest first. If there are any, it returns the whole pack too. known may be nil.
+// matching lists the records of a pack that match, oldest first. If there are any, it returns the
+// whole pack too. known may be nil.
 func (l *logReader) matching(first uint64, read func(uint64) ([]byte, error), q *AuditQuery, known *yielded, buffer []int) (p *pack, rows []int, _ error) {
 	public, err := read(first)
 	if err == nil {
@@ -190,8 +197,9 @@ func (l *logReader) matching(first uint64, read func(uint64) ([]byte, error), q 
 	return p, rows, err
 }
 
-// The index is a Bloom filter for each pack. Its terms are the principals, actions and resources, and their prefixes up to each
-// slash. About 1 filter in 100 claims a term that its pack lacks. All of this is part of packFormat.
+// The index is a Bloom filter for each pack. Its terms are the principals, actions and resources,
+// and their prefixes up to each slash. About 1 filter in 100 claims a term that its pack lacks. All
+// of this is part of packFormat.
 const (
 	filterBitsPerTerm = 10
 	filterProbes      = 6
@@ -204,8 +212,9 @@ func newTerm(column int) term { return term(14695981039346656037).add(byte(colum
 
 func (t term) add(b byte) term { return (t ^ term(b)) * 1099511628211 }
 
-// bits are the term's places in a filter of size bytes. They depend on the pack's first record, because otherwise a false claim
-// would be repeated by all packs with the same names. The mixing is that of SplitMix64.
+// bits are the term's places in a filter of size bytes. They depend on the pack's first record,
+// because otherwise a false claim would be repeated by all packs with the same names. The mixing is
+// that of SplitMix64.
 func (t term) bits(first uint64, size int) (places [filterProbes]uint64) {
 	for i := range places {
 		h := uint64(t) + (first+uint64(i))*0x9e3779b97f4a7c15
@@ -270,8 +279,10 @@ func (q *AuditQuery) byFilter() func(first uint64, filter []byte) bool {
 	}
 }
 
-// AuditFind yields the records of a span that match, newest first, back to AuditFirst. It reads only those packs that the index
-// names, and every record that is not packed yet. An error ends the sequence, and so does the end of ctx, with its error.
+// AuditFind yields the matching records of a span, newest first, back to AuditFirst. It reads only
+// the blocks that the index selects, and the records that are not in a block yet. The sequence
+// stops at the first error: that of ctx, ErrMalformed for damaged data, or that of a closed store
+// or of Pebble.
 func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.Seq2[AuditRecord, error] {
 	return records(s, in, func(l *logReader, visit func(AuditRecord) error) error {
 		from := max(in.From, l.First)

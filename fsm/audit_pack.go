@@ -28,8 +28,9 @@ const (
 //	public:  format ‖ 4 × { bytes of the texts ‖ texts ‖ 256 × number of a text (1 byte) } ‖ 256 × { index ‖ time }
 //	private: 256 × text
 //
-// Numbers are unsigned varints. Index and time are the difference to the record before, modulo 2^64. A text is the number of bytes
-// that it shares with the start of the text before, then the length of the rest, then the rest. Each column's texts are sorted.
+// Numbers are unsigned varints. Index and time are the difference to the record before, modulo
+// 2^64. A text is the number of bytes that it shares with the start of the text before, then the
+// length of the rest, then the rest. Each column's texts are sorted.
 type pack struct {
 	first       uint64 // number of its first record
 	columns     [columns]column

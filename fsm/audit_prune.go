@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// keptRecords selects the records that are never pruned. Verifiers learn the signers of checkpoints from them.
+// keptRecords selects the records that are never pruned. Verifiers learn the signers of checkpoints
+// from them.
 var keptRecords = AuditQuery{
 	Actions: []string{ActionGenesis, ActionJoin, ActionApprove, ActionRemove, ActionRestore, ActionRecover},
 	Where:   func(r AuditRecord) bool { return r.Decision == Allowed && r.Outcome == CodeOK },
@@ -16,7 +17,8 @@ func isKept(leaf []byte) bool {
 	return err == nil && keptRecords.matches(r)
 }
 
-// AuditFirst is the number from which on the store has all audit records. It is 0 until records are pruned.
+// AuditFirst returns the number from which the store has all audit records. It is 0 until records
+// are pruned.
 func (s *Store) AuditFirst() uint64 {
 	marks, _ := read[auditMarks](s, objAuditMarks)
 	return marks.First
@@ -34,8 +36,8 @@ func committedLog(t *tx) *logReader {
 	return &logReader{db: pebbleOf(t.s.db), auditMarks: marksOf(t.s)}
 }
 
-// pruneAudit stages that the records below a number are pruned. A checkpoint of an earlier entry has to cover them. Readers miss
-// them at once, and the next entry deletes their packs.
+// pruneAudit stages that the records below a number are pruned. A checkpoint of an earlier entry
+// has to cover them. Readers miss them at once, and the next entry deletes their packs.
 func (t *tx) pruneAudit(below uint64) Code {
 	marks := marksOf(t)
 	if newest, _ := t.s.LatestCheckpoint(); below <= marks.First || below > newest.Size {
@@ -46,7 +48,8 @@ func (t *tx) pruneAudit(below uint64) Code {
 	return CodeOK
 }
 
-// tidyAudit ends each entry. It drops what earlier entries have pruned, and packs what they have completed.
+// tidyAudit ends each entry. It drops what earlier entries have pruned, and packs what they have
+// completed.
 func (t *tx) tidyAudit() {
 	before := marksOf(t.s)
 	dropTo := min(packStart(before.First), before.Packed)
@@ -101,13 +104,15 @@ func (t *tx) pack(first uint64) {
 	k.buffer = appendTexts(k.buffer[:0], p.private)
 	t.set(prefixPrivate, first, k.buffer)
 	t.deleteRange(prefixLeaf, first, end)
-	// With this key all new tables of leaves overlap, so Pebble merges them. If each overlapped only the one before, they would pile up
-	// as sublevels of level 0, and every read of the state would look at each sublevel.
+	// With this key all new tables of leaves overlap, so Pebble merges them. If each overlapped
+	// only the one before, they would pile up as sublevels of level 0, and every read of the state
+	// would look at each sublevel.
 	t.must(batchOf(t).Delete(numberedKey(prefixLeaf, 0), nil))
 }
 
-// dropPacks deletes the packs and checkpoints of the records [from, to). The checkpoints on both sides of each change of signers
-// stay. So do the leaf hashes of their packs, and of the packs of kept records.
+// dropPacks deletes the packs and checkpoints of the records [from, to). The checkpoints on both
+// sides of each change of signers stay. So do the leaf hashes of their packs, and of the packs of
+// kept records.
 func (t *tx) dropPacks(from, to uint64) {
 	l := committedLog(t)
 	var needed []uint64
@@ -145,8 +150,8 @@ func (t *tx) deleteRange(prefix string, from, to uint64) {
 	t.must(batchOf(t).DeleteRange(numberedKey(prefix, from), numberedKey(prefix, to), nil))
 }
 
-// reclaim has the numbered keys below a number compacted after this entry. It begins at 0, which makes up for a compaction that a
-// restart cut off.
+// reclaim has the numbered keys below a number compacted after this entry. It begins at 0, which
+// makes up for a compaction that a restart cut off.
 func (t *tx) reclaim(below uint64, prefixes ...string) {
 	for _, prefix := range prefixes {
 		t.freed = append(t.freed, keyRange{numberedKey(prefix, 0), numberedKey(prefix, below)})

@@ -12,7 +12,8 @@ import (
 	"golang.org/x/mod/sumdb/tlog"
 )
 
-// Keys of the audit log. The number of a record follows the slash, big-endian. For a pack it is that of its first record.
+// Keys of the audit log. The number of a record follows the slash, big-endian. For a pack it is
+// that of its first record.
 const (
 	prefixHash    = "hash/"        // the hashes that the last leaf of a pack completed
 	prefixLeaf    = "leaf/"        // a leaf that is not packed yet
@@ -41,9 +42,9 @@ type auditMarks struct {
 }
 
 var (
-	// ErrBeyond says that the audit log is not that long yet, or that there is no proof for such a range.
+	// ErrBeyond means that a record number or tree size is outside the audit log.
 	ErrBeyond = errors.New("beyond the audit log")
-	// ErrPruned says that the answer needs audit records that only the archive has.
+	// ErrPruned means that a read needs audit records that only the archive still has.
 	ErrPruned = errors.New("pruned from the audit log")
 
 	// errClosed is the error of all reads that come after Close and can return one.
@@ -93,7 +94,8 @@ func readLog(s *Store, read func(*logReader) error) error {
 	return read(l)
 }
 
-// get calls use with a value, which is valid during the call. If there is none, the error is pebble.ErrNotFound.
+// get calls use with a value, which is valid during the call. If there is none, the error is
+// pebble.ErrNotFound.
 func (l *logReader) get(prefix string, n uint64, use func([]byte) error) error {
 	data, closer, err := l.db.Get(numberedKey(prefix, n))
 	if err == nil {
@@ -150,7 +152,8 @@ func (l *logReader) readPrivate(p *pack) error {
 	})
 }
 
-// stored visits those of the leaves [from, to) that are on the disk, oldest first. Some of them may be pruned and not dropped yet.
+// stored visits those of the leaves [from, to) that are on the disk, oldest first. Some of them may
+// be pruned and not dropped yet.
 func (l *logReader) stored(from, to uint64, visit visitor) error {
 	if err := l.each(prefixKept, from, min(to, l.Dropped), false, visit); err != nil {
 		return err
@@ -172,7 +175,8 @@ func (l *logReader) stored(from, to uint64, visit visitor) error {
 	return l.each(prefixLeaf, max(from, l.Packed), to, false, visit)
 }
 
-// leaves visits the leaves [from, to), oldest first. It ends with ErrPruned at the first one that is pruned.
+// leaves visits the leaves [from, to), oldest first. It ends with ErrPruned at the first one that
+// is pruned.
 func (l *logReader) leaves(from, to uint64, visit func(leaf []byte) error) error {
 	next := from
 	pruned := func() error { return fmt.Errorf("record %d: %w, which begins at record %d", next, ErrPruned, l.First) }
@@ -189,14 +193,15 @@ func (l *logReader) leaves(from, to uint64, visit func(leaf []byte) error) error
 	return err
 }
 
-// AuditSize is the number of audit records, with those that are pruned.
+// AuditSize returns the number of audit records, including pruned ones.
 func (s *Store) AuditSize() uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.size
 }
 
-// AuditLeaf returns the audit record number seq, in the form of LeafBytes. Its errors include ErrBeyond and ErrPruned.
+// AuditLeaf returns audit record seq, counted from 0, as encoded by LeafBytes. It returns
+// ErrBeyond, ErrPruned, or an error if the store is closed or unreadable.
 func (s *Store) AuditLeaf(seq uint64) (leaf []byte, err error) {
 	err = readLog(s, func(l *logReader) error {
 		return l.leaves(seq, seq+1, func(data []byte) error {
@@ -210,14 +215,16 @@ func (s *Store) AuditLeaf(seq uint64) (leaf []byte, err error) {
 	return leaf, err
 }
 
-// AuditRecords yields the records [from, to), oldest first. An error ends the sequence: ErrPruned at the first record that is pruned.
+// AuditRecords yields the records [from, to), oldest first. An error ends the sequence: ErrPruned
+// at the first record that is pruned.
 func (s *Store) AuditRecords(from, to uint64) iter.Seq2[AuditRecord, error] {
 	return records(s, AuditSpan{from, to}, func(l *logReader, visit func(AuditRecord) error) error {
 		return l.leaves(from, to, func(leaf []byte) error { return visitParsed(leaf, visit) })
 	})
 }
 
-// AuditRecordsBackward yields the records [from, to), newest first, back to AuditFirst. An error ends the sequence.
+// AuditRecordsBackward yields the records [from, to), newest first, back to AuditFirst. It has the
+// errors of AuditFind.
 func (s *Store) AuditRecordsBackward(from, to uint64) iter.Seq2[AuditRecord, error] {
 	return s.AuditFind(context.Background(), AuditSpan{from, to}, AuditQuery{})
 }

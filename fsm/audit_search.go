@@ -8,12 +8,14 @@ import (
 // AuditSpan is the audit records [From, To).
 type AuditSpan struct{ From, To uint64 }
 
-// objClockBefore names what ObjClock was before the correction at a Raft index; zeros before the first.
+// objClockBefore names what ObjClock was before the correction at a Raft index; zeros before the
+// first.
 func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(index)) }
 
-// AuditSpans returns where the records are whose time t has since <= t < until (Unix milliseconds; 0: no bound), newest span first.
-// Cluster time only goes back at a correction, so there is one binary search between each two corrections.
-// No span begins before AuditFirst.
+// AuditSpans returns where the records are whose time t has since <= t < until (Unix milliseconds;
+// 0: no bound), newest span first. Cluster time only goes back at a correction, so there is one
+// binary search between each two corrections. No span begins before AuditFirst. It returns the
+// errors of AuditBefore.
 func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
 	var spans []AuditSpan
 	first := s.AuditFirst()
@@ -40,7 +42,9 @@ func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
 	return spans, nil
 }
 
-// AuditBefore counts the audit records of the entries before a Raft index, by binary search. The answer is at least AuditFirst.
+// AuditBefore returns the number of audit records written before a Raft index, but at least
+// AuditFirst. It uses binary search. It returns ErrMalformed for a damaged record, or an error if
+// the store is closed or unreadable.
 func (s *Store) AuditBefore(index uint64) (uint64, error) {
 	if index == 0 {
 		return s.AuditFirst(), nil
@@ -48,7 +52,8 @@ func (s *Store) AuditBefore(index uint64) (uint64, error) {
 	return s.firstRecord(AuditSpan{0, s.AuditSize()}, func(r AuditRecord) bool { return r.Index >= index })
 }
 
-// firstRecord finds the record from which on reached is true, or in.To. It skips pruned records. reached may use Index and Time.
+// firstRecord finds the record from which on reached is true, or in.To. It skips pruned records.
+// reached may use Index and Time.
 func (s *Store) firstRecord(in AuditSpan, reached func(AuditRecord) bool) (seq uint64, err error) {
 	err = readLog(s, func(l *logReader) (failed error) {
 		from := min(max(in.From, l.First), in.To)

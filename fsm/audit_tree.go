@@ -9,12 +9,14 @@ import (
 	"golang.org/x/mod/sumdb/tlog"
 )
 
-// edge is the right edge of the audit tree, which is all that appending needs. A tree of n leaves consists of one complete subtree
-// for each bit of n that is set, the largest first (RFC 6962 section 2.1). edge holds the roots of these subtrees.
+// edge is the right edge of the audit tree, which is all that appending needs. A tree of n leaves
+// consists of one complete subtree for each bit of n that is set, the largest first (RFC 6962
+// section 2.1). edge holds the roots of these subtrees.
 type edge [64]tlog.Hash
 
-// hashes adds leaf number n, which has the hash h. It appends to dst the hashes that this leaf completes: its own, and the roots of
-// the subtrees that end with it. These are the stored hashes of x/mod/sumdb/tlog from StoredHashIndex(0, n) on.
+// hashes adds leaf number n, which has the hash h. It appends to dst the hashes that this leaf
+// completes: its own, and the roots of the subtrees that end with it. These are the stored hashes
+// of x/mod/sumdb/tlog from StoredHashIndex(0, n) on.
 func (e *edge) hashes(dst []byte, n uint64, h tlog.Hash) []byte {
 	dst = append(dst, h[:]...)
 	level := 0
@@ -47,7 +49,8 @@ func loadEdge(r pebble.Reader, size uint64) (edge, error) {
 	return e, nil
 }
 
-// hash returns the root of subtree n of a level. Below packLevel it is computed, unless it is stored.
+// hash returns the root of subtree n of a level. Below packLevel it is computed, unless it is
+// stored.
 func (l *logReader) hash(level int, n int64) (h tlog.Hash, err error) {
 	from, to := uint64(n)<<level, uint64(n+1)<<level
 	err = l.get(prefixHash, to-1, func(data []byte) error {
@@ -102,7 +105,8 @@ func (l *logReader) leafHashes(first uint64) (hashes []tlog.Hash, err error) {
 	return hashes, nil
 }
 
-// droppedHashes returns the leaf hashes of a dropped pack: those that were kept, or else those of the archive's leaves.
+// droppedHashes returns the leaf hashes of a dropped pack: those that were kept, or else those of
+// the archive's leaves.
 func (l *logReader) droppedHashes(first uint64) (hashes []tlog.Hash, err error) {
 	err = l.get(prefixHashes, first, func(data []byte) error {
 		if len(data) != packSize*tlog.HashSize {
@@ -147,9 +151,10 @@ func (l *logReader) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
 	return hashes, nil
 }
 
-// AuditHashes reads the hashes of the audit tree, for the proofs of package tlog. The store has all that are needed for the records
-// and sizes from AuditFirst on, for the kept records, and for its checkpoints. For other hashes it asks archived for the 256 leaves
-// [from, to), and checks them against the tree. If archived is nil, the error is ErrPruned.
+// AuditHashes reads the hashes of the audit tree, for the proofs of package tlog. The store has all
+// that are needed for the records and sizes from AuditFirst on, for the kept records, and for its
+// checkpoints. For other hashes it asks archived for the 256 leaves [from, to), and checks them
+// against the tree. If archived is nil, the error is ErrPruned.
 func (s *Store) AuditHashes(archived func(from, to uint64) ([][]byte, error)) tlog.HashReader {
 	return tlog.HashReaderFunc(func(indexes []int64) (hashes []tlog.Hash, err error) {
 		err = readLog(s, func(l *logReader) error {
@@ -161,7 +166,9 @@ func (s *Store) AuditHashes(archived func(from, to uint64) ([][]byte, error)) tl
 	})
 }
 
-// TreeRoot is the root hash of the first size records (RFC 6962 section 2.1).
+// TreeRoot returns the SHA-256 Merkle tree hash of the first size records (RFC 6962, section 2.1).
+// It returns ErrBeyond if size exceeds AuditSize, ErrPruned if it needs pruned hashes, or an error
+// if the store is closed or unreadable.
 func (s *Store) TreeRoot(size uint64) ([32]byte, error) {
 	return proof(s, size, func(r tlog.HashReader) ([32]byte, error) {
 		h, err := tlog.TreeHash(int64(size), r)
@@ -169,7 +176,8 @@ func (s *Store) TreeRoot(size uint64) ([32]byte, error) {
 	})
 }
 
-// ProveRecord proves that record seq is in the tree of size records (RFC 6962 section 2.1.1).
+// ProveRecord returns the inclusion proof of record seq in the tree of size records (RFC 6962,
+// section 2.1.1). It returns ErrBeyond unless seq < size, and the errors of TreeRoot.
 func (s *Store) ProveRecord(seq, size uint64) (tlog.RecordProof, error) {
 	if seq >= size {
 		return nil, fmt.Errorf("leaf %d of %d: %w", seq, size, ErrBeyond)
@@ -179,7 +187,8 @@ func (s *Store) ProveRecord(seq, size uint64) (tlog.RecordProof, error) {
 	})
 }
 
-// ProveTree proves that the tree of old records is the beginning of the tree of size records (RFC 6962 section 2.1.2).
+// ProveTree returns the consistency proof between the trees of old and of size records (RFC 6962,
+// section 2.1.2). It returns ErrBeyond unless 0 < old ≤ size, and the errors of TreeRoot.
 func (s *Store) ProveTree(old, size uint64) (tlog.TreeProof, error) {
 	if old == 0 || old > size {
 		return nil, fmt.Errorf("from %d to %d leaves: %w", old, size, ErrBeyond)

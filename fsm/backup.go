@@ -11,11 +11,12 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// A backup is an export of the whole state (Export). The log records that it was made (Backup) and that it was read back
-// (BackupKept). A restore puts the export on one node, which then begins a new cluster with it (BeginAnew).
+// A backup is an export of the whole state (Export). The log records that it was made (Backup) and
+// that it was read back (BackupKept). A restore puts the export on one node, which then begins a
+// new cluster with it (BeginAnew).
 
-// Actions of audit records about backups and restores. Apply writes the details of these records, because offline verifiers trust
-// them.
+// Actions of audit records about backups and restores. Apply writes the details of these records,
+// because offline verifiers trust them.
 const (
 	ActionBackup  = "backup"
 	ActionRestore = "restore"
@@ -24,8 +25,8 @@ const (
 // ObjBackup names the newest Backup.
 const ObjBackup = "backup"
 
-// Backup describes a backup, and is the command that records one. The audit record has the digest of the file. So the members'
-// signatures under the next checkpoint also vouch for the file.
+// Backup describes a backup, and is the command that records one. The audit record has the digest
+// of the file. So the members' signatures under the next checkpoint also vouch for the file.
 type Backup struct {
 	Name    string
 	Digest  []byte // SHA-256 of the file, without the proof at its end
@@ -43,8 +44,8 @@ type Backup struct {
 	KeptBytes uint64
 }
 
-// BackupKept records that the newest backup is complete and was read back. Backup can't say so, because the end of the file is
-// written after it.
+// BackupKept records that the newest backup is complete and was read back. Backup can't say so,
+// because the end of the file is written after it.
 type BackupKept struct {
 	Seq uint64 // of the backup
 }
@@ -58,7 +59,7 @@ func (o *Backup) detail() string {
 		" index=" + strconv.FormatUint(o.Index, 10)
 }
 
-// LastBackup is the newest backup that this cluster made.
+// LastBackup returns this cluster's newest backup, or false if there is none.
 func (s *Store) LastBackup() (Backup, bool) { return read[Backup](s, ObjBackup) }
 
 func (b *Backup) apply(t *tx) outcome {
@@ -94,12 +95,12 @@ func (b *BackupKept) apply(t *tx) outcome {
 type Restore struct {
 	ID     []byte // 8 random bytes, which become part of the audit log's name
 	Record uint64 // number of its audit record
-	Time   int64  // cluster time; which older assertions have logged in is not known any more
+	Time   int64  // cluster time; it is unknown whether older assertions were used
 }
 
 const restoreIDSize = 8
 
-// Anew says how a cluster begins anew with a restored state.
+// Anew holds the parameters of Store.BeginAnew.
 type Anew struct {
 	Cluster Cluster // as it will be, with its MAC; the last of Restored is this restore
 	Member  Member  // the only member from now on, approved, with its MAC
@@ -111,15 +112,21 @@ type Anew struct {
 	Private           []byte // private part of the audit record
 }
 
-// droppedAtRestore lists what a restore deletes: credentials, members and proposed changes of sinks. Some of them may have been
-// used, revoked or removed after the backup was made, and the backup can't know that.
+// droppedAtRestore lists what a restore deletes: credentials, members and proposed changes of
+// sinks. Some of them may have been used, revoked or removed after the backup was made, and the
+// backup can't know that.
 var droppedAtRestore = []string{
 	"token/", "secretid/", "enrolment/", "jointoken/", prefixCertificate, "member/", prefixDeal, prefixSinkChange,
 	ObjAccess, prefixOrigin + "secretid/", prefixOrigin + "jointoken/", prefixOrigin + prefixCertificate,
 }
 
-// BeginAnew turns a restored state into that of a cluster with one node, and adds an audit record of it. It works like the first
-// entry of a new log: the index moves on by one, in a new term. Call it before Raft has the store. It is no command of the log, because a leader could then make itself the only member.
+// BeginAnew turns a restored state into that of a single-node cluster, and adds an audit record. It
+// acts like the first entry of a new log: the index and the term advance by one. Call it before
+// passing the store to Raft. It is not a log command, because a leader could then make itself the
+// only member.
+//
+// It returns ErrOtherCluster if a.Cluster is not the state's cluster, an error that names any other
+// invalid field, or Pebble's error.
 func (s *Store) BeginAnew(a Anew) error {
 	s.applying.Lock()
 	defer s.applying.Unlock()
@@ -196,8 +203,8 @@ func (t *tx) restart(a *Anew) {
 		t.accept()
 	}
 
-	// Servers may have newer values than the backup, so rotations wait until a person has looked. The leader still finishes an
-	// attempt that was under way, because the backup has its value.
+	// Servers may have newer values than the backup, so rotations wait until a person has looked.
+	// The leader still finishes an attempt that was under way, because the backup has its value.
 	for _, have := range all[Rotation](t, "rotation/") {
 		r := *have
 		r.Paused, r.Requested, r.Changed = true, false, t.index

@@ -12,8 +12,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Export is the whole state as of one entry, as the stream that Store.Restore reads. Reading fails with ErrDamaged if a file does
-// not fit its checksum, because nobody could restore that stream.
+// Export is the whole state as of one entry, as the stream that Store.Restore reads. Reading fails
+// with ErrDamaged if a file does not match its checksum, because such a stream could not be
+// restored.
 type Export struct {
 	io.ReadCloser
 	At      Position
@@ -30,7 +31,9 @@ type ExportOptions struct {
 
 const exportDir = "export" + tmpSuffix
 
-// Export exports the state while Apply goes on. There is one export at a time; the caller has to close it.
+// Export returns a consistent copy of the state while Apply continues. It blocks until the previous
+// export is closed, so the caller must close the result. It returns an error if the store is
+// closed, the error of opts.Pace, and those of Pebble and the file system.
 func (s *Store) Export(opts ExportOptions) (*Export, error) {
 	s.exporting.Lock()
 	dir := s.fs.PathJoin(s.dir, exportDir)
@@ -85,7 +88,8 @@ func (s *Store) export(dir string, opts ExportOptions, done func()) (*Export, er
 	return e, nil
 }
 
-// exportOf reads from a Pebble checkpoint which entry was its last. A checkpoint holds whole entries only (see openPebble).
+// exportOf reads from a Pebble checkpoint which entry was its last. A checkpoint holds whole
+// entries only (see openPebble).
 func (s *Store) exportOf(dir string) (*Export, error) {
 	db, err := pebble.Open(dir, &pebble.Options{FS: s.fs, ReadOnly: true, LoggerAndTracer: pebbleLogger{log: s.log, halt: s.halt}})
 	if err != nil {
@@ -98,7 +102,8 @@ func (s *Store) exportOf(dir string) (*Export, error) {
 	return &Export{At: at, Time: int64(now), Records: size}, err
 }
 
-// checkedFS paces the reads of an export, and compares the files that it knows with their checksums.
+// checkedFS paces the reads of an export, and compares the files that it knows with their
+// checksums.
 type checkedFS struct {
 	vfs.FS
 	pace  func() error            // may be nil

@@ -163,7 +163,8 @@ func TestBeginAnewRefuses(t *testing.T) {
 	}
 }
 
-// Apply words the audit record of a backup, so that nobody else can say that a file is a backup of the cluster.
+// Apply words the audit record of a backup, so that nobody else can say that a file is a backup of
+// the cluster.
 func TestBackupRecord(t *testing.T) {
 	w := newWorld(t)
 	duty := func(b fsm.Backup) fsm.Command {

@@ -50,8 +50,8 @@ func reads(s *fsm.Store) []fsm.Read {
 	return out
 }
 
-// One operation is one audited read of 256 bytes, in an entry of 64. It includes decoding, the read set, the audit record and the
-// batch.
+// One operation is one audited read of 256 bytes, in an entry of 64. It includes decoding, the read
+// set, the audit record and the batch.
 func BenchmarkApplyRead(b *testing.B) {
 	s, build := benchStore(b, nil, b.TempDir())
 	const records = 64

@@ -5,9 +5,10 @@ import (
 	"sync"
 )
 
-// cache holds decoded objects of the committed state, and the names of absent ones. When it is full, the oldest entries leave,
-// unless they were used meanwhile: these begin at the front again (the algorithm "second chance"). So a use changes no other entry.
-// Idle objects leave even if there is room. It never differs from the database: Store.mu says how writers ensure that.
+// cache holds decoded objects of the committed state, and the names of absent ones. When it is
+// full, the oldest entries leave, unless they were used meanwhile: these begin at the front again
+// (the algorithm "second chance"). So a use changes no other entry. Idle objects leave even if
+// there is room. It never differs from the database: Store.mu says how writers ensure that.
 type cache struct {
 	mu     sync.Mutex
 	byName map[string]*cached
@@ -17,12 +18,14 @@ type cache struct {
 	uses   uint64 // of all entries so far
 }
 
-// overhead of one entry in bytes: itself, its slot in the map, and what an object takes in memory beyond its encoding.
+// overhead of one entry in bytes: itself, its slot in the map, and what an object takes in memory
+// beyond its encoding.
 const overhead = 320
 
-// idleAfter is after how many uses of the cache an entry is idle, if none of them was for this entry. It is three times the entries
-// that fit into a cache of the default size. Without this rule, replaced versions and ended tokens would fill the cache of every
-// node that runs long enough.
+// idleAfter is after how many uses of the cache an entry is idle, if none of them was for this
+// entry. It is three times the entries that fit into a cache of the default size. Without this
+// rule, replaced versions and ended tokens would fill the cache of every node that runs long
+// enough.
 const idleAfter = 1 << 18
 
 type cached struct {
@@ -52,8 +55,8 @@ func (c *cache) get(name string) (o object, known bool) {
 	return e.object, true
 }
 
-// put takes an object in whose encoding has size bytes, or with a nil object the fact that there is none. It ignores kinds
-// of objects that the table keeps out.
+// put takes an object in whose encoding has size bytes, or with a nil object the fact that there is
+// none. It ignores kinds of objects that the table keeps out.
 func (c *cache) put(name string, o object, size int) {
 	if kindOf(name).uncached {
 		return

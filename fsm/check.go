@@ -10,9 +10,10 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Replicated visits every replicated key with its value, in the order of keys. Two stores at the same index hold the same, byte for
-// byte. It leaves out what only concerns this node: its position and Raft's configuration. Key and value are valid during the
-// visit.
+// Replicated calls visit for every replicated key and its value, in key order. Two stores at the
+// same index yield identical bytes. Node-local data, the position and Raft's configuration, is left
+// out. Key and value are valid only during the call. It returns the first error of visit, or an
+// error if the store is closed or unreadable.
 func (s *Store) Replicated(visit func(key, value []byte) error) error {
 	db := s.acquire()
 	if db == nil {
@@ -36,8 +37,9 @@ func replicated(db *database, visit func(key, value []byte) error) error {
 	return it.Error()
 }
 
-// Verify reads the whole state and reports everything that contradicts itself. Tests call it after each history. It is slow, and
-// nothing may be applied meanwhile. The checks of each topic stand in its X_check.go.
+// Verify checks the invariants of the whole state, and returns all violations as one joined error.
+// It also fails if the store is closed or unreadable. It is slow and blocks Apply. The checks of a
+// topic are in its file TOPIC_check.go.
 func (s *Store) Verify() error {
 	s.applying.Lock() // it also looks at what only Apply may touch
 	defer s.applying.Unlock()

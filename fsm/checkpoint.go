@@ -11,11 +11,12 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// A checkpoint is a statement about the audit tree, signed by nodes. Whoever has one can check later that no record was
-// changed or removed. Which nodes may sign is itself on record, so that somebody without access to the cluster can follow
-// the signers from genesis on.
+// A checkpoint is a statement about the audit tree, signed by nodes. Whoever has one can check
+// later that no record was changed or removed. Which nodes may sign is itself on record, so that
+// somebody without access to the cluster can follow the signers from genesis on.
 
-// Checkpoint is a signed statement of the audit tree's size and root.
+// Checkpoint is a signed statement of the audit tree's size and root hash, like a signed tree head
+// (RFC 6962, section 3.5).
 type Checkpoint struct {
 	Origin     string
 	Size       uint64
@@ -36,8 +37,9 @@ type Signer struct {
 	Key []byte // PKIX
 }
 
-// signerSet lists the nodes that may sign checkpoints of at least the size in its name, until the next set. All sets stay:
-// a verifier needs the signers of the last checkpoint to trust the next one, however many changes lie between them.
+// signerSet lists the nodes that may sign checkpoints of at least the size in its name, until the
+// next set. All sets stay: a verifier needs the signers of the last checkpoint to trust the next
+// one, however many changes lie between them.
 type signerSet struct{ Signers []Signer }
 
 const (
@@ -48,7 +50,8 @@ const (
 func objCheckpoint(size uint64) string { return prefixCheckpoint + string(be64(size)) }
 func objSigners(size uint64) string    { return prefixSigners + string(be64(size)) }
 
-// NoteText returns what nodes sign: a checkpoint in the form of C2SP tlog-checkpoint, with its time as an extension line.
+// NoteText returns the text that nodes sign: a checkpoint in the format of
+// https://c2sp.org/tlog-checkpoint, with its time as an extension line.
 func (c Checkpoint) NoteText() []byte {
 	b := append([]byte(c.Origin), '\n')
 	b = append(strconv.AppendUint(b, c.Size, 10), '\n')
@@ -61,8 +64,8 @@ func (s *Store) Checkpoint(size uint64) (Checkpoint, bool) {
 	return read[Checkpoint](s, objCheckpoint(size))
 }
 
-// Checkpoints yields the checkpoints of at least this size, smallest first. There can be millions. It therefore
-// reads a page at a time and keeps no iterator open in between.
+// Checkpoints yields the checkpoints of at least this size, smallest first. There can be millions.
+// It therefore reads a page at a time and keeps no iterator open in between.
 func (s *Store) Checkpoints(size uint64) iter.Seq[Checkpoint] {
 	return func(yield func(Checkpoint) bool) {
 		for from := size; ; {
@@ -142,7 +145,8 @@ func (s *Store) SignersAt(size uint64) (signers []Signer) {
 	return signers
 }
 
-// SignerChanges lists the audit records that changed who may sign checkpoints, beginning with record number from.
+// SignerChanges lists the audit records that changed who may sign checkpoints, beginning with
+// record number from.
 func (s *Store) SignerChanges(from uint64) (records []uint64) {
 	for name := range s.scan(prefixSigners, objSigners(from+1)) {
 		records = append(records, binary.BigEndian.Uint64([]byte(name[len(prefixSigners):]))-1)
@@ -150,10 +154,11 @@ func (s *Store) SignerChanges(from uint64) (records []uint64) {
 	return records
 }
 
-// SignerGaps lists the audit records of removals that no checkpoint can vouch for, beginning with record number from. Such a
-// removal left no majority of the nodes that signed the checkpoint before it: one of two members went, or several members
-// went within a second. An offline verifier has to be told to trust these records. The same holds for the records of
-// recoveries, which are not listed here.
+// SignerGaps lists the audit records of removals that no checkpoint can vouch for, beginning with
+// record number from. Such a removal left no majority of the nodes that signed the checkpoint
+// before it: one of two members went, or several members went within a second. An offline verifier
+// has to be told to trust these records. The same holds for the records of recoveries, which are
+// not listed here.
 func (s *Store) SignerGaps(from uint64) []uint64 {
 	recovery, _ := s.Recovery()
 	var gaps []uint64

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/mod/sumdb/tlog"
 )
 
-// apply stores a checkpoint. Signatures over the same checkpoint are gathered in one object. The root is compared with the
-// tree as it was before this entry, because no signer can have seen more.
+// apply stores a checkpoint. Signatures over the same checkpoint are gathered in one object. The
+// root is compared with the tree as it was before this entry, because no signer can have seen more.
 func (b *Checkpoint) apply(t *tx) outcome {
 	if b.Size == 0 || b.Size > t.s.size || len(b.Root) != tlog.HashSize || len(b.Signatures) == 0 ||
 		len(b.Signatures) > 255 || b.Size < marksOf(t).First {
@@ -39,8 +39,9 @@ func (b *Checkpoint) apply(t *tx) outcome {
 	return done()
 }
 
-// A later checkpoint proves all that an earlier one proves, except how early the records were there. So of the checkpoints that are
-// older than thinAfter, only the last of each thinPeriod and of each thinRecords stays.
+// A later checkpoint proves all that an earlier one proves, except how early the records were
+// there. So of the checkpoints that are older than thinAfter, only the last of each thinPeriod and
+// of each thinRecords stays.
 const (
 	thinAfter   = 24 * thinPeriod
 	thinPeriod  = 3_600_000 // ms
@@ -48,7 +49,8 @@ const (
 	thinAtOnce  = 256 // checkpoints that one command looks at
 )
 
-// thinCheckpoints deletes old checkpoints. Those on both sides of a change of signers stay, because verifiers follow them.
+// thinCheckpoints deletes old checkpoints. Those on both sides of a change of signers stay, because
+// verifiers follow them.
 func (t *tx) thinCheckpoints() {
 	marks, changes := marksOf(t), t.s.trustChanges()
 	var c *Checkpoint
@@ -56,7 +58,8 @@ func (t *tx) thinCheckpoints() {
 	for _, o := range t.s.scan(prefixCheckpoint, objCheckpoint(marks.Thinned+1)) {
 		next := o.(*Checkpoint)
 		if c != nil {
-			if looked == thinAtOnce || max(t.time-c.Time, c.Time-t.time) < thinAfter { // the clock may have been set back
+			// the clock may have been set back
+			if looked == thinAtOnce || max(t.time-c.Time, c.Time-t.time) < thinAfter {
 				break
 			}
 			beside := slices.ContainsFunc(changes, func(seq uint64) bool { return marks.Thinned <= seq && seq < next.Size })
@@ -79,7 +82,8 @@ func (s *Store) trustChanges() []uint64 {
 	return append(s.SignerChanges(0), recovery.Records...)
 }
 
-// putSigners stores that from the audit record of this command on, the approved members may sign checkpoints.
+// putSigners stores that from the audit record of this command on, the approved members may sign
+// checkpoints.
 func (t *tx) putSigners() {
 	set := new(signerSet)
 	for _, m := range all[Member](t, ObjMember("")) {
@@ -90,7 +94,8 @@ func (t *tx) putSigners() {
 	t.put(objSigners(t.size+1), set)
 }
 
-// signersChanged is the outcome of a command that changed who may sign checkpoints. Its audit record names the member.
+// signersChanged is the outcome of a command that changed who may sign checkpoints. Its audit
+// record names the member.
 func signersChanged(c *Cluster, m *Member) outcome {
 	out := done()
 	out.detail = signerDetail(c, m)

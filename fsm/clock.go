@@ -8,21 +8,25 @@ import (
 	"github.com/hizo/hizo/crypto/identity"
 )
 
-// Cluster time is the time that everything expires by. An entry carries the leader's clock, and moves cluster time by
-// MaxClockStep at most: one wrong clock would otherwise expire everything for good. ClockJump moves it further, and ClockCorrect
-// sets it back. Both need what the clocks of a majority of the voters show, signed by their HSM keys.
+// Cluster time is the time that everything expires by. An entry carries the leader's clock, and
+// moves cluster time by MaxClockStep at most: one wrong clock would otherwise expire everything
+// permanently. ClockJump moves it further, and ClockCorrect sets it back. Both need what the clocks
+// of a majority of the voters show, signed by their HSM keys.
 
-// Tick moves cluster time on while nothing else does and runs expiry. Every entry does both by itself.
+// Tick advances cluster time and runs expiry while the log is idle. Every other entry does both as
+// well.
 type Tick struct{}
 
-// ClockJump lets cluster time move more than MaxClockStep at once, up to a time that a majority of the voters has reached.
+// ClockJump lets cluster time move more than MaxClockStep at once, up to a time that a majority of
+// the voters has reached.
 type ClockJump struct {
 	To       int64 // Unix milliseconds
 	Readings []ClockReading
 }
 
-// ClockCorrect sets cluster time back to a time that a majority of the voters has not passed. Before that, everything ends that
-// had expired by the wrong time: nobody gets back what was called over.
+// ClockCorrect sets cluster time back to a time that a majority of the voters has not passed. It
+// first removes everything that had expired by the wrong time, so that nothing expired becomes
+// valid again.
 type ClockCorrect struct{ Readings []ClockReading }
 
 // ClockReading is one node's signed clock.
@@ -32,9 +36,10 @@ type ClockReading struct {
 	Signature []byte
 }
 
-// ClockState returns what makes a reading fresh: the index of the last correction and cluster time, 8 bytes each. A node signs its
-// own state with its clock, and Apply accepts the reading only in that state. No state returns once cluster time has moved, so a
-// leader can't keep readings for later.
+// ClockState returns what makes a reading fresh: the index of the last correction and cluster time,
+// 8 bytes each. A node signs its own state with its clock, and Apply accepts the reading only in
+// that state. No state returns once cluster time has moved, so a leader can't keep readings for
+// later.
 func (s *Store) ClockState() []byte {
 	m, _ := read[clockMark](s, ObjClock) // before the time: a correction in between then gives a state that is over
 	return clockState(m.Changed, s.Time())
@@ -44,7 +49,8 @@ func clockState(corrected uint64, now int64) []byte {
 	return append(be64(corrected), be64(uint64(now))...)
 }
 
-// Message is what the node signs. state is the node's Store.ClockState, or empty if the reading only serves to compare clocks.
+// Message returns the bytes that the node signs. state is the node's Store.ClockState, or empty if
+// the reading only serves to compare clocks.
 func (r ClockReading) Message(cluster [16]byte, state []byte) []byte {
 	fields := [][]byte{[]byte("hizo/clock/v1"), cluster[:], []byte(r.Node), be64(uint64(r.Time))}
 	if len(state) > 0 {
@@ -57,7 +63,8 @@ func (r ClockReading) Message(cluster [16]byte, state []byte) []byte {
 	return b
 }
 
-// Reached returns the latest time that a majority of so many voters has reached, and false if there are too few readings.
+// Reached returns the latest time that a majority of the given number of voters has reached, and
+// false if there are too few readings.
 func Reached(readings []ClockReading, voters int) (int64, bool) {
 	majority := voters/2 + 1
 	if len(readings) < majority {
@@ -91,7 +98,7 @@ func (t *tx) putVoters(ids ...string) {
 	t.put(ObjVoters, &voters{IDs: ids, Changed: t.index})
 }
 
-// ObjClock says that cluster time was set back.
+// ObjClock is the key of the object that records the last correction of cluster time.
 const ObjClock = "clock"
 
 // clockMark is that object. Times are Unix milliseconds.
@@ -109,8 +116,8 @@ func (t *tx) correction() clockMark {
 	return clockMark{}
 }
 
-// forgotten returns the time up to which request ids may have been forgotten. After a correction, that includes ids from before it
-// that were forgotten by the wrong time.
+// forgotten returns the time up to which request ids may have been forgotten. After a correction,
+// that includes ids from before it that were forgotten by the wrong time.
 func (t *tx) forgotten() int64 {
 	oldest := t.time - millis(RequestMemory)
 	if m := find[clockMark](t, ObjClock); m != nil {
@@ -121,7 +128,8 @@ func (t *tx) forgotten() int64 {
 
 func (*Tick) apply(*tx) outcome { return done() }
 
-// apply moves cluster time on. Only the first record of an entry may, so that an entry has one time.
+// apply moves cluster time on. Only the first record of an entry may, so that an entry has one
+// time.
 func (b *ClockJump) apply(t *tx) outcome {
 	if !t.first {
 		return refuse(CodeClock)
@@ -154,7 +162,8 @@ func (t *tx) reached(readings []ClockReading) (int64, bool) {
 	return Reached(readings, len(known.IDs))
 }
 
-// setTime sets the entry's time. Cluster time does not go back here, and moves by MaxClockStep at most.
+// setTime sets the entry's time. Cluster time does not go back here, and moves by MaxClockStep at
+// most.
 func (t *tx) setTime(proposed int64) {
 	t.proposed = proposed
 	if t.cluster() == nil {
@@ -168,7 +177,8 @@ func (t *tx) setTime(proposed int64) {
 	t.time = max(t.time, proposed)
 }
 
-// lookAtClockAgain accepts the time of the entry, if its first record was a ClockJump that made it possible.
+// lookAtClockAgain accepts the time of the entry, if its first record was a ClockJump that made it
+// possible.
 func (t *tx) lookAtClockAgain() {
 	if t.timeTooFar && t.proposed <= t.time+millis(MaxClockStep) {
 		t.timeTooFar = false

@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// Setting cluster time back must bring nothing back. Stored credentials that have ended are dropped. Sealed values and assertions
-// are not stored, and Apply has forgotten that they were revoked or used when they expired. So pipelines and issuers keep a mark
-// of what is over.
+// Setting cluster time back must bring nothing back. Stored credentials that have ended are
+// dropped. Sealed values and assertions are not stored, and Apply has forgotten that they were
+// revoked or used when they expired. So pipelines and issuers keep a mark of what is over.
 
 // apply sets cluster time back. Only the first record of an entry may, as with ClockJump.
 func (b *ClockCorrect) apply(t *tx) outcome {
@@ -17,7 +17,8 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 	}
 	now, ok := t.reached(b.Readings)
 	if ok {
-		// The earliest time that a majority has not passed. A majority has "reached" whatever early time one of them names.
+		// The earliest time that a majority has not passed. A majority has "reached" whatever early
+		// time one of them names.
 		now = sortedTimes(b.Readings)[len(find[voters](t, ObjVoters).IDs)/2]
 	}
 	if !ok || now <= 0 {
@@ -43,8 +44,8 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 	return done()
 }
 
-// dropEnded drops the credentials that have ended and are still stored, to tell those who use them late. With an earlier cluster time
-// they would be good again.
+// dropEnded drops the credentials that have ended and are still stored, to tell those who use them
+// late. With an earlier cluster time they would be good again.
 func (t *tx) dropEnded() {
 	var ended []string
 	for k := range t.s.keys(prefixExpiry, prefixExpiry) {
@@ -72,8 +73,8 @@ func (t *tx) dropEnded() {
 	}
 }
 
-// dropMisdated ends the logins that began ahead of now: they would last longer than was granted. It also drops stale consumers,
-// because rotations would wait for them again.
+// dropMisdated ends the logins that began ahead of now: they would last longer than was granted. It
+// also drops stale consumers, because rotations would wait for them again.
 func (t *tx) dropMisdated(now int64) {
 	for _, o := range all[storedToken](t, ObjToken(nil)) {
 		if o.Token.Issued > now+millis(MaxClockStep) {
@@ -89,8 +90,8 @@ func (t *tx) dropMisdated(now int64) {
 	}
 }
 
-// requeueLeases moves the next tries of ended leases back with cluster time. Otherwise their users would stay at the servers until
-// the wrong time has come.
+// requeueLeases moves the next tries of ended leases back with cluster time. Otherwise their users
+// would stay at the servers until the wrong time has come.
 func (t *tx) requeueLeases(now int64) {
 	for _, key := range slices.Collect(t.names(prefixLeaseQueue, "")) {
 		have := find[Lease](t, ObjLease([16]byte([]byte(key[len(key)-16:]))))
@@ -106,15 +107,17 @@ func (t *tx) requeueLeases(now int64) {
 	}
 }
 
-// KeyMark says what was over for one key of a pipeline when cluster time was set back.
+// KeyMark records what had expired for one pipeline key when cluster time was set back.
 type KeyMark struct {
-	ID     []byte
-	Latest int64 // the latest cluster time that the key has seen, Unix milliseconds; values that expire by then stay expired
-	Ended  bool  // the key had stopped opening values
+	ID []byte
+	// the latest cluster time that the key has seen, Unix milliseconds; values that expire by then
+	// stay expired
+	Latest int64
+	Ended  bool // the key had stopped opening values
 }
 
-// pipelineMark has the keys that a pipeline had at the last correction. It stands beside the pipeline, because Apply can't make
-// the pipeline's MAC.
+// pipelineMark has the keys that a pipeline had at the last correction. It stands beside the
+// pipeline, because Apply can't make the pipeline's MAC.
 type pipelineMark struct{ Keys []KeyMark }
 
 func objPipelineMark(vault, name string) string { return "pipelinemark/" + vault + "/" + name }
@@ -130,7 +133,8 @@ func (m *pipelineMark) key(id []byte) KeyMark {
 	return KeyMark{}
 }
 
-// KeyMark returns the mark of a pipeline's key. It is zero if cluster time was not set back since the key was made.
+// KeyMark returns the mark of a pipeline's key. It is zero if cluster time was not set back since
+// the key was made.
 func (s *Store) KeyMark(vault, pipeline string, id []byte) KeyMark {
 	m, _ := read[pipelineMark](s, objPipelineMark(vault, pipeline))
 	return m.key(id)
@@ -149,8 +153,8 @@ func (t *tx) markPipelines() {
 	}
 }
 
-// issuerMark says up to which time of issue the one-time assertions of an issuer were used. Times are Unix milliseconds by the
-// issuer's clock, which may have been as wrong as the cluster's.
+// issuerMark says up to which time of issue the one-time assertions of an issuer were used. Times
+// are Unix milliseconds by the issuer's clock, which may have been as wrong as the cluster's.
 type issuerMark struct {
 	Newest    int64 // of all that have logged in
 	Forgotten int64 // Newest at the last correction
@@ -174,8 +178,8 @@ func (t *tx) markIssuers() {
 	}
 }
 
-// admitAssertion notes the use of a one-time assertion. It is false if the assertion may have been used, and forgotten, before
-// cluster time was set back.
+// admitAssertion notes the use of a one-time assertion. It returns false if the assertion may have
+// been used, and forgotten, before cluster time was set back.
 func (t *tx) admitAssertion(b *Login) bool {
 	clock, m := t.correction(), t.issuerMark(b.Token.Issuer)
 	if b.AssertionExpires <= clock.Latest && b.AssertionIssued <= max(clock.Corrected, m.Forgotten) {

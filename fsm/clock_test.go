@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// clockWorld has a cluster that knows its voters: n1, n2 and n3, and the approved member n4 without a vote.
+// clockWorld has a cluster that knows its voters: n1, n2 and n3, and the approved member n4 without
+// a vote.
 func clockWorld(t *testing.T) *world {
 	t.Helper()
 	w := emptyWorld(t)
@@ -34,7 +35,8 @@ func (w *world) clock(body fsm.Body) fsm.Command {
 	return w.Command("node/n1", "clock", "cluster", body)
 }
 
-// Cluster time jumps only to a time that the signed clocks of a majority of the voters have reached.
+// Cluster time jumps only to a time that the signed clocks of a majority of the voters have
+// reached.
 func TestJumpNeedsAMajorityOfVoters(t *testing.T) {
 	w := clockWorld(t)
 	start := w.s.Time()
@@ -66,8 +68,8 @@ func TestJumpNeedsAMajorityOfVoters(t *testing.T) {
 	}
 }
 
-// After cluster time has followed wrong clocks, operators set it back. What has expired by the wrong time stays expired, and a request
-// that was forgotten by it is not carried out again.
+// After cluster time has followed wrong clocks, operators set it back. What has expired by the
+// wrong time stays expired, and a request that was forgotten by it is not carried out again.
 func TestCorrectedTime(t *testing.T) {
 	w := clockWorld(t)
 	start := w.s.Time()
@@ -103,7 +105,8 @@ func TestVotersDoNotGoBack(t *testing.T) {
 	w.want(fsm.CodeInvalid, w.clock(&fsm.ClockJump{To: to, Readings: []fsm.ClockReading{fsmtest.Reading(w.s, "n1", to)}}))
 }
 
-// A token that has just ended is still stored, to tell those who use it late. The correction must not make it good again.
+// A token that has just ended is still stored, to tell those who use it late. The correction must
+// not make it good again.
 func TestCorrectionRevivesNoToken(t *testing.T) {
 	w := clockWorld(t)
 	to := w.s.Time() + hour + 1000

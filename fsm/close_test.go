@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// A node that stops waits for reads under way. Otherwise Pebble would panic, and the stop would look like a crash.
+// A node that stops waits for reads under way. Otherwise Pebble would panic, and the stop would
+// look like a crash.
 func TestCloseWaitsForReaders(t *testing.T) {
 	t.Parallel()
 	s, err := fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem()})

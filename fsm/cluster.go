@@ -1,6 +1,7 @@
 package fsm
 
-// Cluster describes the cluster as a whole. It is stored in plain form, so everybody with a node's disk can read it.
+// Cluster describes the cluster as a whole. It is stored unencrypted, so anyone with a node's disk
+// can read it.
 type Cluster struct {
 	ID                 [16]byte
 	Name               string
@@ -29,7 +30,7 @@ type Cluster struct {
 
 func (o *Cluster) changed() uint64 { return o.Changed }
 
-// Genesis starts a cluster with its first node. It is refused if there is a cluster already.
+// Genesis starts a cluster with its first node. It is rejected if the cluster already exists.
 type Genesis struct {
 	Cluster   Cluster
 	Member    Member
@@ -41,23 +42,25 @@ type Genesis struct {
 // SealSoftware is the SealKind of a node whose keys are in a file.
 const SealSoftware = "software"
 
-// SealFlag seals the cluster or lifts that.
+// SealFlag sets or clears Cluster.Sealed.
 type SealFlag struct{ Sealed bool }
 
-// Unsealed records that a node has its keys. Method says from whom: "quorum" for the shares of other nodes, "operators", or
-// "handover" for a node that operators had unsealed. Operators also lift the seal flag, unless it was set after they decided.
+// Unsealed records that a node has its keys. Method says from whom: "quorum" for the shares of
+// other nodes, "operators", or "handover" for a node that operators had unsealed. Operators also
+// lift the seal flag, unless it was set after they decided.
 type Unsealed struct {
 	Node, Method string
 	Changed      uint64 // Cluster.Changed at the time of the decision
 }
 
-// ObjCluster names the one Cluster.
+// ObjCluster is the key of the singleton Cluster.
 const ObjCluster = "cluster"
 
-// MACDomain of the cluster.
+// MACDomain implements MACed.
 func (Cluster) MACDomain() string { return "hizo/mac/cluster/1" }
 
-// MACBody covers what people and new root keys set. It leaves out the seal flag and the deals, which Apply changes.
+// MACBody implements MACed. It covers the fields that administrators and root key rotations set. It
+// leaves out the seal flag and the deals, which Apply changes.
 func (c Cluster) MACBody() []byte {
 	t := tuple(nil).bytes(c.ID[:]).text(c.Name).flag(c.Development).flag(c.RequireHardware).
 		number(uint64(c.RootGeneration)).bytes(c.RootID).number(uint64(c.MACGeneration)).
@@ -69,5 +72,5 @@ func (c Cluster) MACBody() []byte {
 	return t
 }
 
-// Cluster describes the cluster. It is false before Genesis.
+// Cluster returns the cluster's description, or false before Genesis.
 func (s *Store) Cluster() (Cluster, bool) { return read[Cluster](s, ObjCluster) }

@@ -10,7 +10,8 @@ func (b *Genesis) apply(t *tx) outcome {
 	if b.Cluster.RequireHardware && b.Member.SealKind == SealSoftware {
 		return refuse(CodeDenied)
 	}
-	if b.Level > t.s.highest { // refusing would not do: nodes that know the level accept the command, and states would differ
+	// refusing would not do: nodes that know the level accept the command, and states would differ
+	if b.Level > t.s.highest {
 		t.s.fatal(&LevelError{Cluster: b.Level, Build: t.s.highest})
 	}
 	for _, key := range b.Keys {

@@ -12,9 +12,10 @@ import (
 	"github.com/hizo/hizo/crypto/identity"
 )
 
-// Everything stored is one format byte, followed by msgpack with structs as arrays. Fields have no names there, so renaming one
-// changes nothing. After a tagged release, adding, moving or removing a field takes a new format
-// number and a new feature level. A build that doesn't know a format number stops.
+// Everything stored is one format byte, followed by msgpack with structs as arrays. Fields have no
+// names there, so renaming one changes nothing. After a tagged release, adding, moving or removing
+// a field takes a new format number and a new feature level. A build that doesn't know a format
+// number stops.
 
 // BodyFormat is the format version of command bodies this build writes.
 const BodyFormat = 2
@@ -22,18 +23,19 @@ const BodyFormat = 2
 // objectFormat is the format version of stored objects this build writes.
 const objectFormat = 2
 
-// UnknownFormatError says that another version of Hizo wrote something. A node can't skip it, because its state would differ from
-// that of the other nodes.
+// UnknownFormatError means that data was written by another version of Hizo. A node can't skip such
+// data, because its state would diverge from that of the other nodes.
 type UnknownFormatError struct {
 	What string // "entry", "command", …
 	Got  uint64
 }
 
+// Error names the unknown format.
 func (e *UnknownFormatError) Error() string {
 	return fmt.Sprintf("unknown %s %d: written by another version of Hizo; install that version on this node", e.What, e.Got)
 }
 
-// ErrMalformed says that data has no valid form.
+// ErrMalformed means that data is not a valid encoding.
 var ErrMalformed = errors.New("malformed encoding")
 
 // handle holds the settings of the msgpack library. They never change.
@@ -106,7 +108,7 @@ func formatOf(what string, data []byte, known byte) error {
 	return nil
 }
 
-// EncodeEntry encodes an entry for raft.Apply.
+// EncodeEntry encodes an entry for raft.Apply. The first byte is EntryFormat. It checks no limits.
 func EncodeEntry(e Entry) []byte {
 	if e.Time < 0 {
 		return encode(EntryFormat, &e)
@@ -114,7 +116,9 @@ func EncodeEntry(e Entry) []byte {
 	return writeEntry(&e)
 }
 
-// DecodeEntry is the inverse of EncodeEntry. The records stay encoded, and may share memory with data.
+// DecodeEntry decodes a result of EncodeEntry. The records stay encoded, and may share memory with
+// data. It returns an *UnknownFormatError for another format byte, and ErrMalformed for invalid
+// data or more than MaxRecords records.
 func DecodeEntry(data []byte) (Entry, error) {
 	var e Entry
 	if err := formatOf("entry", data, EntryFormat); err != nil {
@@ -132,7 +136,8 @@ func DecodeEntry(data []byte) (Entry, error) {
 	return e, nil
 }
 
-// EncodeCommand encodes a command for Entry.Records.
+// EncodeCommand encodes a command for Entry.Records. The caller must check the result against
+// MaxRecord.
 func EncodeCommand(c Command) []byte {
 	return writeCommand(&storedCommand{
 		Kind: c.Kind().Number, Principal: c.Principal, Request: c.Request, Fingerprint: c.Fingerprint, Term: c.Term,
@@ -140,13 +145,16 @@ func EncodeCommand(c Command) []byte {
 	})
 }
 
-// DecodeCommand is the inverse of EncodeCommand. The command may share memory with data.
+// DecodeCommand decodes a result of EncodeCommand. The command may share memory with data. It
+// returns an *UnknownFormatError for an unknown format or kind, and ErrMalformed for invalid data
+// or more than MaxRecord bytes.
 func DecodeCommand(data []byte) (Command, error) {
 	c, _, err := decodeCommand(data)
 	return c, err
 }
 
-// decodeCommand also returns the kind. If there is a kind and an error, only the body can't be decoded.
+// decodeCommand also returns the kind. If there is a kind and an error, only the body can't be
+// decoded.
 func decodeCommand(data []byte) (Command, *Kind, error) {
 	if len(data) > MaxRecord {
 		return Command{}, nil, fmt.Errorf("%w: a record of %d bytes, at most %d", ErrMalformed, len(data), MaxRecord)
@@ -174,7 +182,7 @@ func decodeCommand(data []byte) (Command, *Kind, error) {
 	return c, kind, err
 }
 
-// EncodeBody encodes a body as it stands in the log. The encoding of nil is nil.
+// EncodeBody encodes a body as it is stored in the log. The encoding of nil is nil.
 func EncodeBody(body Body) []byte {
 	if body == nil {
 		return nil

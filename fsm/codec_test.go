@@ -69,7 +69,8 @@ func TestWireEqualsLibrary(t *testing.T) {
 	}
 }
 
-// For any data, the readers that are written out by hand agree with the library or leave the data to it.
+// For any data, the readers that are written out by hand agree with the library or leave the data
+// to it.
 func FuzzDecodeCommand(f *testing.F) {
 	for _, c := range commandSamples() {
 		if data := writeCommand(&c); len(data) < 4096 {

@@ -5,11 +5,13 @@ import (
 	"math"
 )
 
-// Every node decodes the command of every request. Doing that by reflection took half the time of Apply. So the encoding of Entry,
-// Command and ReadVersions is written out here. The format is the same as that of the library, which tests compare byte for byte.
-// Data that these readers don't expect goes to the library.
+// Every node decodes the command of every request. Doing that by reflection took half the time of
+// Apply. So the encoding of Entry, Command and ReadVersions is written out here. The format is the
+// same as that of the library, which tests compare byte for byte. Data that these readers don't
+// expect goes to the library.
 
-// wireReader reads msgpack. At the first thing that it doesn't expect, ok becomes false, and it reads nothing more.
+// wireReader reads msgpack. At the first thing that it doesn't expect, ok becomes false, and it
+// reads nothing more.
 type wireReader struct {
 	data []byte
 	text string // data as one string, so that all texts of a small record cost one allocation; empty for large records

@@ -12,14 +12,14 @@ type Entry struct {
 // CommandFormat is the format of Command that this build writes.
 const CommandFormat = 2
 
-// Command is one record of an entry. The proposer has put in everything that is random or comes from a clock, so that all nodes
-// decide the same.
+// Command is one record of an entry. The proposer supplies all random values and clock readings, so
+// that Apply is deterministic.
 type Command struct {
 	Principal   string   // "user/alice", "workload/train", "node/n1", "anonymous"
-	Request     [16]byte // UUIDv7, by which a retry is recognised; zero for commands that are not remembered
+	Request     [16]byte // UUIDv7 (RFC 9562), by which a retry is recognized; zero for commands that are not remembered
 	Fingerprint []byte   // of the request, keyed; the same id with another fingerprint is an error
-	Term        uint64   // if not 0, the command is refused in another term, so that a deposed leader changes nothing
-	Reads       []Read   // objects that the decision depended on; if one has changed, the answer is CodeSuperseded
+	Term        uint64   // if not 0, the command is rejected in another term, so that a deposed leader changes nothing
+	Reads       []Read   // objects that the decision depended on; if one has changed, the result is CodeSuperseded
 	Audits      []Audit  // one audit record each; for ReadVersions one for each reference, in order
 	Body        Body     // what the command does; nil: it only leaves its audit records
 }
@@ -36,7 +36,8 @@ type storedCommand struct {
 	Body        []byte // with its own leading format byte
 }
 
-// Read names an object that a decision depended on, and the index of its last change (0: it was absent).
+// Read names an object that a decision depended on, and the index of its last change (0: it was
+// absent).
 type Read struct {
 	Object string // see object.go
 	Index  uint64
@@ -52,7 +53,8 @@ const (
 	Failed  Decision = 3 // the caller was not authenticated, or the request was refused before a decision
 )
 
-// Audit is an audit record as far as the proposer knows it. Apply adds number, time, version and outcome.
+// Audit is an audit record as far as the proposer knows it. Apply adds number, time, version and
+// outcome.
 type Audit struct {
 	Action     string // as policies name it, for example "reveal"
 	Resource   string // "vault/path", "user/alice", …

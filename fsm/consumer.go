@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// A consumer is one running process that says which versions of secrets it uses. A rotation can wait for its consumers, so that
-// an old value is only retired when nobody uses it any more. A consumer that was not heard of for its time to live is stale, and
-// no rotation waits for it.
+// A consumer is one running process that says which versions of secrets it uses. A rotation can
+// wait for its consumers, so that an old value is only retired when nobody uses it any more. A
+// consumer that was not heard of for its time to live is stale, and no rotation waits for it.
 //
 // On disk:
 //
@@ -15,10 +15,12 @@ import (
 //	using/ VAULT / PATH NUL PRINCIPAL / ID     marker: finds the consumers of a secret
 //	consumers, consumers/ PRINCIPAL            consumerCount: of all, of one principal
 //
-// A stale consumer is shown for another ConsumerMemory. Then the expiry index removes it with its markers.
+// A stale consumer is shown for another ConsumerMemory. Then the expiry index removes it with its
+// markers.
 //
-// A consumer costs one record when it registers, one for each version that it acknowledges, and one when it leaves. The leader
-// gathers the heartbeats of many consumers into one record (ConsumerSeen).
+// A consumer costs one record when it registers, one for each version that it acknowledges, and one
+// when it leaves. The leader gathers the heartbeats of many consumers into one record
+// (ConsumerSeen).
 
 // Use is one secret that a consumer uses. With version 0 it has no value of the secret yet.
 type Use struct {
@@ -27,7 +29,8 @@ type Use struct {
 	Since       int64 // cluster time at which the consumer said so; set by Apply
 }
 
-// ConsumerPut registers a consumer of the command's principal, or replaces the list of what it uses.
+// ConsumerPut registers a consumer of the command's principal, or replaces the list of what it
+// uses.
 type ConsumerPut struct {
 	ID   string
 	TTL  int64 // ms
@@ -46,10 +49,12 @@ type ConsumerLeave struct{ ID string }
 // ConsumerName names a consumer.
 type ConsumerName struct{ Principal, ID string }
 
-// ConsumerSeen records the heartbeats of many consumers. It skips consumers that have left in the meantime.
+// ConsumerSeen records the heartbeats of many consumers. It skips consumers that have left in the
+// meantime.
 type ConsumerSeen struct{ Consumers []ConsumerName }
 
-// Consumer is one use of one secret by one consumer. The consumer is stale once cluster time has reached Expires.
+// Consumer is one use of one secret by one consumer. The consumer is stale once cluster time has
+// reached Expires.
 type Consumer struct {
 	ID, Principal string
 	Vault, Path   string
@@ -115,14 +120,15 @@ func (o *consumer) of(u *Use) Consumer {
 	}
 }
 
-// Consumers lists the consumers of a secret, also stale ones, by principal and id.
+// Consumers lists the consumers of a secret, including stale ones, by principal and id.
 func (s *Store) Consumers(vault, path string) []Consumer {
 	list, _ := s.VaultConsumers(vault, path+"\x00", "", MaxConsumers)
 	return list
 }
 
-// VaultConsumers lists the consumers of a vault's secrets whose paths begin with prefix, by path, principal and id. It returns
-// at most limit, and the place from which another call goes on: "" is the beginning, and the end.
+// VaultConsumers lists the consumers of a vault's secrets whose paths begin with prefix, by path,
+// principal and id. It returns at most limit, and a cursor to pass as after in the next call. The
+// cursor is "" for the first call and after the last page.
 func (s *Store) VaultConsumers(vault, prefix, after string, limit int) (out []Consumer, next string) {
 	root, from := prefixUsing+vault+"/", ""
 	if after != "" {
@@ -154,7 +160,7 @@ func (s *Store) Lagging(vault, path string, version uint32) []Consumer {
 	})
 }
 
-// Consumer lists what one consumer uses. It is false if no such consumer is registered.
+// Consumer lists what one consumer uses. It returns false if no such consumer is registered.
 func (s *Store) Consumer(principal, id string) ([]Consumer, bool) {
 	c, ok := read[consumer](s, ObjConsumer(principal, id))
 	if !ok {

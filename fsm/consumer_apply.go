@@ -17,7 +17,8 @@ func (t *tx) checkUses(list []Use) ([]Use, Code) {
 		}
 		head := find[Secret](t, ObjSecret(u.Vault, u.Path))
 		if head == nil || u.Version > head.Current {
-			return nil, CodeNotFound // with a version that is still to come, no rotation would ever wait for this consumer
+			// with a version that is still to come, no rotation would ever wait for this consumer
+			return nil, CodeNotFound
 		}
 		out[i] = Use{Vault: strings.Clone(u.Vault), Path: strings.Clone(u.Path), Version: u.Version, Since: t.time}
 	}
@@ -30,7 +31,8 @@ func (t *tx) checkUses(list []Use) ([]Use, Code) {
 	return out, CodeOK
 }
 
-// keepSince returns a use with the time at which it began, if the consumer used the same version before.
+// keepSince returns a use with the time at which it began, if the consumer used the same version
+// before.
 func keepSince(before []Use, now Use) Use {
 	if i, found := slices.BinarySearchFunc(before, now, compareUses); found && before[i].Version == now.Version {
 		return before[i]
@@ -65,7 +67,8 @@ func (b *ConsumerPut) apply(t *tx) outcome {
 	return usesRecorded(b.Uses)
 }
 
-// usesRecorded is success with a version for each audit record, in the order in which the command names its uses.
+// usesRecorded is success with a version for each audit record, in the order in which the command
+// names its uses.
 func usesRecorded(uses []Use) outcome {
 	out := done()
 	for i := range uses {
@@ -74,8 +77,8 @@ func usesRecorded(uses []Use) outcome {
 	return out
 }
 
-// countConsumer counts one more consumer of a principal. Where the principal has too many, its stale ones are removed first. It
-// is false if there is no room.
+// countConsumer counts one more consumer of a principal. Where the principal has too many, its
+// stale ones are removed first. It is false if there is no room.
 func (t *tx) countConsumer(principal string) bool {
 	total, own := t.consumerCount(keyConsumers), t.consumerCount(objConsumerCount(principal))
 	if own >= MaxConsumersEach {
@@ -183,7 +186,8 @@ func (b *ConsumerSeen) apply(t *tx) outcome {
 	return done()
 }
 
-// consumersOf lists the consumers of a secret, also stale ones, by principal and id. It scans, so it is for rare commands.
+// consumersOf lists the consumers of a secret, including stale ones, by principal and id. It scans,
+// so it is for rare commands.
 func (t *tx) consumersOf(vault, path string) (list []*consumer) {
 	prefix := usingPrefix(vault, path)
 	for name := range t.scan(prefix) {

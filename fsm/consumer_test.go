@@ -135,7 +135,8 @@ func TestConsumersSayWhatTheyUse(t *testing.T) {
 		t.Errorf("%d use less than version 3", n)
 	}
 
-	// A consumer can only acknowledge a secret that it has registered for, and a version that exists.
+	// A consumer can only acknowledge a secret that it has registered for, and a version that
+	// exists.
 	since := c.s.Consumers("ml", "db")[1].Since
 	c.time += 1000
 	c.want(CodeNotFound, "workload/eval", &ConsumerAck{ID: "run-2", Uses: []Use{use("db", 3)}})
@@ -197,8 +198,8 @@ func TestConsumersRefusals(t *testing.T) {
 	}
 }
 
-// Without heartbeats a consumer becomes stale, by cluster time. No rotation waits for it then. It is shown for a while, and then
-// deleted with all that finds it.
+// Without heartbeats a consumer becomes stale, by cluster time. No rotation waits for it then. It
+// is shown for a while, and then deleted with all that finds it.
 func TestConsumersGoStale(t *testing.T) {
 	c := newConsumers(t)
 	for _, id := range []string{"quiet", "beating"} {
@@ -234,7 +235,8 @@ func TestConsumersGoStale(t *testing.T) {
 	}
 }
 
-// The number of consumers is limited, for one principal and for all. Stale consumers of the same principal make room.
+// The number of consumers is limited, for one principal and for all. Stale consumers of the same
+// principal make room.
 func TestConsumersAreBounded(t *testing.T) {
 	c := newConsumers(t)
 	fill := func(principal string, from, to int) {

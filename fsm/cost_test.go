@@ -51,7 +51,8 @@ func TestVersionsThatNobodyReadsTakeNoMemory(t *testing.T) {
 	}
 }
 
-// Apply does not check a read set again for a row of reads. A change between two of them must end the row.
+// Apply does not check a read set again for a row of reads. A change between two of them must end
+// the row.
 func TestChangeBetweenReadsOfOneEntryCounts(t *testing.T) {
 	s, build := benchStore(t, vfs.NewMem(), "state")
 	read := build.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db/password-0"})

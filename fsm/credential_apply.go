@@ -44,7 +44,8 @@ func (t *tx) putEnrolment(e Enrolment) Code {
 	return CodeOK
 }
 
-// apply makes the user. A retry only gets another token, because the first attempt has made the user.
+// apply makes the user. A retry only gets another token, because the first attempt has made the
+// user.
 func (b *Enrol) apply(t *tx) outcome {
 	name := ObjUser(b.User.Name)
 	if b.Token.Principal != name {

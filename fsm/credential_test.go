@@ -97,8 +97,8 @@ func TestRevokingAllTokensAtOnce(t *testing.T) {
 	w.want(fsm.CodeNotFound, w.login("user/none", "x"))
 }
 
-// The answer to a one-time login was lost, and the client retries with the same request id and key. It gets a new token, and the first
-// one is revoked.
+// The answer to a one-time login was lost, and the client retries with the same request id and key.
+// It gets a new token, and the first one is revoked.
 func TestLoginRetry(t *testing.T) {
 	for _, oneTime := range []bool{true, false} {
 		w := newWorld(t)
@@ -245,7 +245,8 @@ func TestUsersAndRoles(t *testing.T) {
 	w.want(fsm.CodeInvalid, w.user("a/b"))
 	update := func(u fsm.User) fsm.Command { return w.do(&fsm.UserPut{User: u, Update: true}) }
 	w.want(fsm.CodeNotFound, update(fsm.User{Name: "none"}))
-	// PrincipalDisable changes that flag, because it also revokes tokens and keeps the last SecurityEngineer enabled.
+	// PrincipalDisable changes that flag, because it also revokes tokens and keeps the last
+	// SecurityEngineer enabled.
 	w.want(fsm.CodeInvalid, update(fsm.User{Name: "alice", Disabled: true}))
 	w.want(fsm.CodeInvalid, w.do(&fsm.UserPut{User: fsm.User{Name: "new", Disabled: true}}))
 	w.want(fsm.CodeOK, update(fsm.User{Name: "bob", Password: []byte("sealed")}))
@@ -457,7 +458,8 @@ func TestOriginOfCredentials(t *testing.T) {
 	w.later(3 * hour) // what expires leaves no origin behind: the invariants at the end say so
 }
 
-// Operators' approvals let a SecurityEngineer in. The proposer checks shares and counts; the state keeps what was decided.
+// Operators' approvals let a SecurityEngineer in. The proposer checks shares and counts; the state
+// keeps what was decided.
 func TestAccessByOperators(t *testing.T) {
 	w := newWorld(t)
 	code := fsmtest.HashOf("code")

@@ -14,7 +14,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// database is one Pebble directory. It counts its readers, so that a read that began before a restore can end on the old database.
+// database is one Pebble directory. It counts its readers, so that a read that began before a
+// restore can end on the old database.
 type database struct {
 	handle any    // a *pebble.DB; see pebbleOf
 	name   string // of its directory in the store's
@@ -29,9 +30,10 @@ type database struct {
 	idle    chan struct{} // closed when the last reader ends; nil: nobody waits for that
 }
 
-// pebbleOf and batchOf hide the types of two fields from other packages. Otherwise the compiler would generate the code of Pebble's
-// generic types again in every package that uses a Store or a command: 5 MB and a second of processor time for each. For the same
-// reason, no method of these types has a type of Pebble in its signature.
+// pebbleOf and batchOf hide the types of two fields from other packages. Otherwise the compiler
+// would generate the code of Pebble's generic types again in every package that uses a Store or a
+// command: 5 MB and a second of CPU time for each. For the same reason, no method of these types
+// has a type of Pebble in its signature.
 func pebbleOf(d *database) *pebble.DB { return d.handle.(*pebble.DB) }
 
 func batchOf(t *tx) *pebble.Batch { return t.batch.(*pebble.Batch) }
@@ -53,7 +55,8 @@ func (d *database) release() {
 	}
 }
 
-// drain waits until all readers have ended, because Pebble panics if a reader goes on after Close. It gives up after drainFor.
+// drain waits until all readers have ended, because Pebble panics if a reader goes on after Close.
+// It gives up after drainFor.
 func (d *database) drain() {
 	d.endUse()
 	d.mu.Lock()
@@ -87,7 +90,8 @@ func (d *database) retire() {
 // keyRange is the keys [from, to).
 type keyRange struct{ from, to []byte }
 
-// compact gives the space of deleted keys back, in the background. By itself Pebble may wait for many more writes.
+// compact gives the space of deleted keys back, in the background. By itself Pebble may wait for
+// many more writes.
 func (s *Store) compact(ranges []keyRange) {
 	db := s.acquire()
 	if db == nil {
@@ -107,18 +111,20 @@ func (s *Store) compact(ranges []keyRange) {
 	}()
 }
 
-// openPebble opens a database without a write-ahead log, because the Raft log is one. A crash leaves the batches up to some entry, each
-// of them whole: a batch never spans two memtables, and memtables are flushed in order. The position in each batch says which entry
-// was the last. With still there are no compactions.
+// openPebble opens a database without a write-ahead log, because the Raft log is one. A crash
+// leaves the batches up to some entry, each of them whole: a batch never spans two memtables, and
+// memtables are flushed in order. The position in each batch says which entry was the last. With
+// still there are no compactions.
 func openPebble(fs vfs.FS, dir string, log *slog.Logger, halt func(error), still bool) (*pebble.DB, error) {
 	opts := &pebble.Options{
-		FS:                          fs,
-		DisableWAL:                  true,
-		MemTableSize:                8 << 20,
-		CacheSize:                   32 << 20, // with the memtables; the kernel caches the files too
-		L0CompactionThreshold:       12,       // six flushes are merged at once
-		L0StopWritesThreshold:       36,
-		FormatMajorVersion:          pebble.FormatTableFormatV6, // a build with an older format can't open a newer one, so raise it only on purpose
+		FS:                    fs,
+		DisableWAL:            true,
+		MemTableSize:          8 << 20,
+		CacheSize:             32 << 20, // with the memtables; the kernel caches the files too
+		L0CompactionThreshold: 12,       // six flushes are merged at once
+		L0StopWritesThreshold: 36,
+		// a build with an older format can't open a newer one, so raise it only on purpose
+		FormatMajorVersion:          pebble.FormatTableFormatV6,
 		LoggerAndTracer:             pebbleLogger{log: log, halt: halt},
 		DisableAutomaticCompactions: still,
 	}
@@ -127,13 +133,14 @@ func openPebble(fs vfs.FS, dir string, log *slog.Logger, halt func(error), still
 	// Large values are ciphertext or hashes. Compressing them costs time and saves nothing.
 	opts.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })
 	for i := range opts.Levels {
-		opts.Levels[i].FilterPolicy = bloom.FilterPolicy(10) // 10 bits for each key: most request ids are new, and then nothing is read
+		// 10 bits for each key: most request ids are new, and then nothing is read
+		opts.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 	}
 	var flush atomic.Pointer[error] // error of the last flush
 	opts.EventListener = &pebble.EventListener{
-		// A failed flush must stop the node. After a failed sync the kernel may call pages clean that it never wrote, so another try
-		// could succeed without the data. After a restart the log brings the entries again. Pebble reports the end of every flush,
-		// and then each error.
+		// A failed flush must stop the node. After a failed sync the kernel may call pages clean
+		// that it never wrote, so another try could succeed without the data. After a restart the
+		// log brings the entries again. Pebble reports the end of every flush, and then each error.
 		FlushEnd: func(info pebble.FlushInfo) { flush.Store(&info.Err) },
 		BackgroundError: func(err error) {
 			if ended := flush.Load(); ended != nil && *ended != nil && errors.Is(err, *ended) {
@@ -153,10 +160,12 @@ func openPebble(fs vfs.FS, dir string, log *slog.Logger, halt func(error), still
 	return db, nil
 }
 
-// tableEnd says where a table that begins with key ends at the latest. It gives the ranges that only grow at their end tables of their
-// own. Otherwise each new table would overlap all older ones, and compactions would write the audit tree again and again.
+// tableEnd says where a table that begins with key ends at the latest. It gives the ranges that
+// only grow at their end tables of their own. Otherwise each new table would overlap all older
+// ones, and compactions would write the audit tree again and again.
 func tableEnd(key []byte) (_ pebble.SpanPolicy, end []byte, _ error) {
-	for _, prefix := range []string{prefixHash, prefixLeaf, prefixIndex, prefixPack, prefixPrivate, prefixRequest} { // sorted
+	// sorted
+	for _, prefix := range []string{prefixHash, prefixLeaf, prefixIndex, prefixPack, prefixPrivate, prefixRequest} {
 		for _, end := range []string{prefix, prefix + "\xff"} {
 			if string(key) < end {
 				return pebble.SpanPolicy{}, []byte(end), nil

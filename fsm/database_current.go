@@ -35,8 +35,9 @@ func (s *Store) currentDatabase() (string, error) {
 	return name, nil
 }
 
-// firstDatabase handles a state directory without the file CURRENT. That is right if the directory is new, or if a crash came before
-// CURRENT was first written. If there is state, it returns an error, because it can't know which state is the right one.
+// firstDatabase handles a state directory without the file CURRENT. That is right if the directory
+// is new, or if a crash came before CURRENT was first written. If there is state, it returns an
+// error, because it can't know which state is the right one.
 func (s *Store) firstDatabase() (string, error) {
 	names, err := s.fs.List(s.dir)
 	if err != nil {

@@ -6,7 +6,8 @@ import (
 	"log/slog"
 )
 
-// pebbleLogger logs the errors of Pebble, which an operator can act on. It leaves out Infof, which is about Pebble's files.
+// pebbleLogger logs the errors of Pebble, which an operator can act on. It leaves out Infof, which
+// is about Pebble's files.
 type pebbleLogger struct {
 	log  *slog.Logger
 	halt func(error)

@@ -1,8 +1,9 @@
 package fsm
 
-// Nodes unseal each other with shares: the root key is split among them, and a threshold of shares opens it. Splitting it is a
-// deal. The leader proposes a deal and sends each node its share. Once enough nodes have proven that they hold theirs, it commits
-// the deal, and the shares of older deals are destroyed.
+// Nodes unseal each other with shares: the root key is split among them, and a threshold of shares
+// opens it. Splitting it is a deal. The leader proposes a deal and sends each node its share. Once
+// enough nodes have proven that they hold theirs, it commits the deal, and the shares of older
+// deals are destroyed.
 
 // Deal is one split of the root key among nodes.
 type Deal struct {
@@ -21,8 +22,8 @@ func (o *Deal) changed() uint64 { return o.Changed }
 // DealPropose opens a deal. One deal can be open at a time.
 type DealPropose struct{ Deal Deal }
 
-// DealCommit puts the open deal in force. It needs proofs from a majority of the deal's members and from one node more than the
-// threshold. With fewer, one lost node could leave too few shares.
+// DealCommit puts the open deal in force. It needs proofs from a majority of the deal's members and
+// from one node more than the threshold. With fewer, one lost node could leave too few shares.
 type DealCommit struct {
 	Number  uint64
 	Provers []string
@@ -31,10 +32,12 @@ type DealCommit struct {
 // DealAbort drops the open deal.
 type DealAbort struct{ Number uint64 }
 
-// DealRetire says that every prover knows of the deal in force. Shares of older deals may be destroyed then.
+// DealRetire says that every prover knows of the deal in force. Shares of older deals may be
+// destroyed then.
 type DealRetire struct{ Number uint64 }
 
-// ShareRelease records that Holder sends its share to Node. Holder waits for this record before it sends anything.
+// ShareRelease records that Holder sends its share to Node. Holder waits for this record before it
+// sends anything.
 type ShareRelease struct {
 	Deal   uint64
 	Holder string

@@ -12,7 +12,8 @@ func (b *DealPropose) apply(t *tx) outcome {
 	if n == 0 || n > 255 || d.Threshold < 1 || d.Threshold > n || len(d.Root) == 0 {
 		return refuse(CodeInvalid)
 	}
-	// A deal splits the root key in force, or the next one, which RootRenew puts in force together with the deal.
+	// A deal splits the root key in force, or the next one, which RootRenew puts in force together
+	// with the deal.
 	if d.RootGeneration != cluster.RootGeneration && d.RootGeneration != cluster.RootGeneration+1 {
 		return superseded(ObjCluster)
 	}

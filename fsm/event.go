@@ -7,8 +7,9 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Events tell watchers what changed: names and versions, never values. They are part of the replicated state. So every node has the
-// same events in the order of the log, and a watcher can go on at any node.
+// Events tell watchers what changed: names and versions, never values. They are part of the
+// replicated state. So every node has the same events in the order of the log, and a watcher can go
+// on at any node.
 //
 // On disk:
 //
@@ -16,7 +17,8 @@ import (
 //	events                             eventMark: how many there are, and the newest that was dropped
 //	epoch                              number of the history; a restore from a backup changes it, on all nodes to the same number
 //
-// The newest MaxEvents are kept. A watcher that has missed older ones, or that knows another history, is told to start over.
+// The newest MaxEvents are kept. A watcher that has missed older ones, or that knows another
+// history, is told to start over.
 
 // EventKind says what happened. Numbers are part of the log format.
 type EventKind uint8
@@ -45,19 +47,19 @@ type Event struct {
 	Time    int64  // set by Apply: cluster time
 }
 
-// Cursor is a place in a history of events: behind the event with this index and ordinal.
+// Cursor is a position in a history of events, just after the event with this index and ordinal.
 type Cursor struct {
 	History uint64
 	Index   uint64
 	Ordinal uint32
 }
 
-// Before says whether a is a place before b of the same history.
+// Before reports whether a precedes b. Both must belong to the same history.
 func (a Cursor) Before(b Cursor) bool {
 	return a.Index < b.Index || a.Index == b.Index && a.Ordinal < b.Ordinal
 }
 
-// At returns the cursor behind an event.
+// At returns the cursor just after e.
 func (e Event) At(history uint64) Cursor { return Cursor{history, e.Index, e.Ordinal} }
 
 // eventMark says which events are kept.
@@ -77,7 +79,7 @@ func objEvent(index uint64, ordinal uint32) string {
 	return prefixEvent + string(be64(index)) + string(be32(ordinal))
 }
 
-// EventsEnd returns the cursor behind everything that this node has applied.
+// EventsEnd returns the cursor after all events that this node has applied.
 func (s *Store) EventsEnd() Cursor {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -86,9 +88,9 @@ func (s *Store) EventsEnd() Cursor {
 
 func (s *Store) eventsEnd() Cursor { return Cursor{s.history, s.position.Index, math.MaxUint32} }
 
-// Events returns up to limit events behind a cursor, and the cursor from which the next call goes on. It is false if the events behind
-// the cursor are not known any more: they are too old, or of another history. If this node has not applied as much as the cursor
-// says, there are no events yet, and the cursor stays.
+// Events returns up to limit events after from, and the cursor for the next call. ok is false if
+// those events are no longer known: the cursor is older than the last MaxEvents events, or belongs
+// to another history. If from is ahead of this node, it returns no events and the same cursor.
 func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok bool) {
 	s.mu.RLock()
 	end := s.eventsEnd()

@@ -11,7 +11,8 @@ func (t *tx) emit(e Event) {
 	t.stagedEvents = append(t.stagedEvents, e)
 }
 
-// writeEvents writes the events of the entry into the batch. If there are too many then, it deletes the oldest.
+// writeEvents writes the events of the entry into the batch. If there are too many then, it deletes
+// the oldest.
 func (t *tx) writeEvents() {
 	if len(t.events) == 0 {
 		return

@@ -133,8 +133,8 @@ func TestEventsHaveAFloor_Slow(t *testing.T) {
 	}
 }
 
-// A node that got a snapshot has the same events under the same cursors. After a restore from a backup, all nodes tell watchers with
-// an old cursor to start over.
+// A node that got a snapshot has the same events under the same cursors. After a restore from a
+// backup, all nodes tell watchers with an old cursor to start over.
 func TestEventsSurviveSnapshots(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	from := newReplica(t)

@@ -6,14 +6,15 @@ import (
 	"strings"
 )
 
-// Apply deletes what has expired, by cluster time. At the end of every entry it deletes the oldest, up to a limit, so that no entry
-// takes long. The limit grows with the entry, so that deleting keeps up with adding. All nodes delete the same objects at the same
-// index.
+// Apply deletes what has expired, by cluster time. At the end of every entry it deletes the oldest,
+// up to a limit, so that no entry takes long. The limit grows with the entry, so that deleting
+// keeps up with adding. All nodes delete the same objects at the same index.
 
 func sweepLimit(records int) int { return 64 + 2*records }
 
-// sweeps says from where on Apply looks for objects that have expired. Where nothing is due, Apply reads nothing. Otherwise it skips
-// what was deleted before, which is slow to read over. The values may be too early, never too late. So they only save time.
+// sweeps says from where on Apply looks for objects that have expired. Where nothing is due, Apply
+// reads nothing. Otherwise it skips what was deleted before, which is slow to read over. The values
+// may be too early, never too late. So they only save time.
 type sweeps struct {
 	expiry, requests int64  // ms
 	lease            string // key of leasedue/
@@ -32,7 +33,8 @@ func (t *tx) setExpiry(at int64, object string) {
 // clearExpiry takes back a setExpiry with the same time.
 func (t *tx) clearExpiry(at int64, object string) { t.del(objExpiry(at, object)) }
 
-// sweep drops up to limit objects that have expired, and as many requests that are too old to be remembered.
+// sweep drops up to limit objects that have expired, and as many requests that are too old to be
+// remembered.
 func (t *tx) sweep(limit int) {
 	if t.s.sweeps.expiry <= t.time {
 		t.s.sweeps.expiry = t.sweepKeys(prefixExpiry, t.s.sweeps.expiry, 8, t.time, limit, func(key string) {
@@ -61,8 +63,9 @@ func (t *tx) dropExpired(name string) {
 	}
 }
 
-// sweepKeys deletes committed keys that begin with prefix and then a time of width bytes. It deletes up to limit keys with a time of
-// at most until, and calls drop for each. It returns a time that none of the remaining keys is before.
+// sweepKeys deletes committed keys that begin with prefix and then a time of width bytes. It
+// deletes up to limit keys with a time of at most until, and calls drop for each. It returns a time
+// that none of the remaining keys is before.
 func (t *tx) sweepKeys(prefix string, from int64, width int, until int64, limit int, drop func(key string)) int64 {
 	lower := binary.BigEndian.AppendUint64([]byte(prefix), uint64(max(from, 0))<<(8*(8-width)))[:len(prefix)+width]
 	for k := range t.s.keys(prefix, string(lower)) {

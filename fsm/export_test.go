@@ -39,7 +39,8 @@ func (s *Store) Flush() error { return pebbleOf(s.db).Flush() }
 // Sublevels counts the sublevels of Pebble's level 0.
 func (s *Store) Sublevels() int32 { return pebbleOf(s.db).Metrics().Levels[0].Sublevels }
 
-// ReadPack returns a function that makes the filter of a pack, and the pack's principals, actions and resources.
+// ReadPack returns a function that makes the filter of a pack, and the pack's principals, actions
+// and resources.
 func (s *Store) ReadPack(first uint64) (filter func() []byte, names [][][]byte) {
 	p, err := (&logReader{db: pebbleOf(s.db)}).pack(first)
 	if err != nil {

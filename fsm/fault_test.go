@@ -123,7 +123,8 @@ func (f *faultFile) Sync() error {
 	return f.fs.do("sync "+f.name, f.File.Sync)
 }
 
-// faultDir is a directory. If syncing one of the database fails, the node dies at once, because Pebble would panic.
+// faultDir is a directory. If syncing one of the database fails, the node dies at once, because
+// Pebble would panic.
 type faultDir struct{ faultFile }
 
 func (f *faultDir) Sync() error {
@@ -138,8 +139,8 @@ func (f *faultFile) SyncData() error {
 	return f.fs.do("sync "+f.name, f.File.SyncData)
 }
 
-// faulty runs a step on a node, and lets operation n on its disk fail. It says whether the step got that far. A node that halts counts
-// as crashed.
+// faulty runs a step on a node, and lets operation n on its disk fail. It says whether the step got
+// that far. A node that halts counts as crashed.
 func faulty(t *testing.T, n int, persisted bool, prepare func(*replica), step func(*replica) error, check func(r *replica, stepErr error)) bool {
 	t.Helper()
 	mem := vfs.NewCrashableMem()
@@ -167,8 +168,9 @@ func faulty(t *testing.T, n int, persisted bool, prepare func(*replica), step fu
 	case stepErr = <-done:
 	case stepErr = <-halted:
 	}
-	// The fault may have hit a goroutine of Pebble, and the step goes on although a process would have ended. So the log is taken from
-	// before the disk. Otherwise it could be truncated behind a snapshot that the clone of the disk lacks.
+	// The fault may have hit a goroutine of Pebble, and the step goes on although a process would
+	// have ended. So the log is taken from before the disk. Otherwise it could be truncated behind
+	// a snapshot that the clone of the disk lacks.
 	log := cloneLog(t, r.log)
 	hit := fs.disarm()
 	if hit == "" {
@@ -212,7 +214,8 @@ func cloneLog(t *testing.T, log *raft.InmemStore) *raft.InmemStore {
 	return out
 }
 
-// Writing a snapshot fails at any point, and the node crashes then. The state is complete, and the existing snapshots can be restored.
+// Writing a snapshot fails at any point, and the node crashes then. The state is complete, and the
+// existing snapshots can be restored.
 func TestSnapshotFaults(t *testing.T) {
 	steady := newReplica(t)
 	history := historyOf(steady, 60)
@@ -243,8 +246,8 @@ func TestSnapshotFaults(t *testing.T) {
 	})
 }
 
-// A node receives and restores a snapshot while its disk fails at any point. It has its old state or the new one then, and a second
-// attempt succeeds.
+// A node receives and restores a snapshot while its disk fails at any point. It has its old state
+// or the new one then, and a second attempt succeeds.
 func TestRestoreFaults_Slow(t *testing.T) {
 	leader := newReplica(t)
 	history := historyOf(leader, 60)

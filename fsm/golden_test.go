@@ -14,7 +14,7 @@ import (
 
 var update = flag.Bool("update", false, "add formats that are new to the golden file")
 
-// fill sets every field below v to a value that is not zero and differs from that of its neighbours.
+// fill sets every field below v to a value that is not zero and differs from that of its neighbors.
 func fill(v reflect.Value, path string, n *int) {
 	*n++
 	switch v.Kind() {
@@ -55,7 +55,8 @@ func filled[T any](v *T) *T {
 	return v
 }
 
-// goldens returns all formats that are stored, each with a value and the function that decodes it, if there is one.
+// goldens returns all formats that are stored, each with a value and the function that decodes it,
+// if there is one.
 func goldens() (names []string, forms map[string][]byte, back map[string]func([]byte) (any, error), values map[string]any) {
 	forms, back, values = map[string][]byte{}, map[string]func([]byte) (any, error){}, map[string]any{}
 	add := func(name string, form []byte, value any, decode func([]byte) (any, error)) {

@@ -7,8 +7,10 @@ import (
 
 // User is a person.
 type User struct {
-	Name       string
-	Password   []byte // argon2id PHC string, encrypted under the keyring's key "password"; empty: no password login
+	Name string
+	// Argon2id (RFC 9106) PHC string, encrypted under the keyring's key "password"; empty: no
+	// password login
+	Password   []byte
 	Generation uint32 // of that key
 	Disabled   bool
 	Created    int64
@@ -40,37 +42,40 @@ type UserPut struct {
 // WorkloadPut creates a workload.
 type WorkloadPut struct{ Workload Workload }
 
-// PrincipalDisable disables a user or workload and revokes all its tokens, certificates and secret ids.
+// PrincipalDisable disables a user or workload and revokes all its tokens, certificates and secret
+// ids.
 type PrincipalDisable struct {
 	Principal string
 	Disabled  bool
 	MAC       []byte // of the user or workload with the new flag
 }
 
-// ObjUser names a user. It is also the name of the principal.
+// ObjUser returns the key "user/NAME" of a user. It is also the name of the principal.
 func ObjUser(name string) string { return "user/" + name }
 
-// ObjWorkload names a workload. It is also the name of the principal.
+// ObjWorkload returns the key "workload/NAME" of a workload. It is also the name of the principal.
 func ObjWorkload(name string) string { return "workload/" + name }
 
-// isIdentity says whether name can be the principal of a user or a workload. Nodes are principals too, but no identities.
+// isIdentity says whether name can be the principal of a user or a workload. Nodes are principals
+// too, but no identities.
 func isIdentity(name string) bool {
 	return isPrincipal(name) && (strings.HasPrefix(name, "user/") || strings.HasPrefix(name, "workload/"))
 }
 
-// MACDomain of a user.
+// MACDomain implements MACed.
 func (User) MACDomain() string { return "hizo/mac/user/1" }
 
-// MACBody covers all that lets the user log in. Of the password it has the hash, so that checking the MAC needs no long text.
+// MACBody implements MACed. It covers every field that authorizes a login. The password enters as a
+// hash, to keep the body short.
 func (u User) MACBody() []byte {
 	password := sha256.Sum256(u.Password)
 	return tuple(nil).text(u.Name).bytes(password[:]).number(uint64(u.Generation)).flag(u.Disabled)
 }
 
-// MACDomain of a workload.
+// MACDomain implements MACed.
 func (Workload) MACDomain() string { return "hizo/mac/workload/1" }
 
-// MACBody covers all that lets the workload log in.
+// MACBody implements MACed. It covers every field that authorizes a login.
 func (w Workload) MACBody() []byte { return tuple(nil).text(w.Name).flag(w.Disabled) }
 
 // User returns a user.

@@ -33,7 +33,9 @@ func (b *UserPut) apply(t *tx) outcome {
 	case b.Update && have == nil:
 		return refuse(CodeNotFound)
 	case b.Update && have.Disabled != user.Disabled, !b.Update && user.Disabled:
-		return refuse(CodeInvalid) // PrincipalDisable changes that flag: it also revokes tokens, and keeps the last SecurityEngineer enabled
+		// PrincipalDisable changes that flag: it also revokes tokens, and keeps the last
+		// SecurityEngineer enabled
+		return refuse(CodeInvalid)
 	case b.Update:
 		user.Created = have.Created
 	}

@@ -2,9 +2,11 @@ package fsm
 
 import "slices"
 
-// The cluster signs ID tokens for its jobs. The state has the keys and the allowed audiences. A token leaves only an audit record.
+// The cluster signs ID tokens for its jobs. The state has the keys and the allowed audiences. A
+// token leaves only an audit record.
 
-// IDProvider is the cluster as an identity provider. As a command, it replaces the one before.
+// IDProvider configures the cluster as an OpenID Connect provider. As a command, it replaces the
+// previous configuration.
 type IDProvider struct {
 	URL       string  // iss
 	Publisher string  // the workload that may publish the keys, or empty
@@ -13,7 +15,7 @@ type IDProvider struct {
 	Changed   uint64
 }
 
-// IDKey signs ID tokens.
+// IDKey is an RSA key that signs ID tokens. It is encoded as in RFC 8017, appendix A.1.
 type IDKey struct {
 	ID         string // kid
 	Public     []byte // PKCS #1
@@ -25,7 +27,8 @@ type IDKey struct {
 // IDProviderDelete removes the provider with its keys. The audiences stay.
 type IDProviderDelete struct{}
 
-// IDAudiences are the audiences for which the runs of a pipeline get tokens. As a command, it replaces those before.
+// IDAudiences are the audiences for which the runs of a pipeline get tokens. As a command, it
+// replaces the previous list.
 type IDAudiences struct {
 	Vault, Pipeline string
 	Audiences       []IDAudience
@@ -48,7 +51,7 @@ const (
 // ObjIDProvider names the provider.
 const ObjIDProvider = "idprovider"
 
-// ObjIDAudiences names the audiences of a pipeline.
+// ObjIDAudiences returns the key "idaudiences/VAULT/PIPELINE" of the audiences of a pipeline.
 func ObjIDAudiences(vault, pipeline string) string { return "idaudiences/" + vault + "/" + pipeline }
 
 // IDProvider returns the provider. The caller may change the list of keys.
@@ -58,8 +61,9 @@ func (s *Store) IDProvider() (IDProvider, bool) {
 	return p, ok
 }
 
-// IDAudiences returns the audiences of a pipeline. The caller may change the list. The result has the names that were asked for, so
-// the MAC of an object that was copied from another pipeline does not fit.
+// IDAudiences returns the audiences of a pipeline. The caller may change the list. The result has
+// the names that were asked for, so the MAC of an object that was copied from another pipeline does
+// not verify.
 func (s *Store) IDAudiences(vault, pipeline string) (IDAudiences, bool) {
 	a, ok := read[IDAudiences](s, ObjIDAudiences(vault, pipeline))
 	a.Vault, a.Pipeline, a.Audiences = vault, pipeline, slices.Clone(a.Audiences)
@@ -100,10 +104,10 @@ func (b *IDAudiences) apply(t *tx) outcome {
 func (b *IDProvider) changed() uint64  { return b.Changed }
 func (b *IDAudiences) changed() uint64 { return b.Changed }
 
-// MACDomain of the provider.
+// MACDomain implements MACed.
 func (IDProvider) MACDomain() string { return "hizo/mac/idprovider/1" }
 
-// MACBody covers the settings and all keys.
+// MACBody implements MACed. It covers the settings and all keys.
 func (b IDProvider) MACBody() []byte {
 	t := tuple(nil).text(b.URL).text(b.Publisher).number(uint64(len(b.Keys)))
 	for _, k := range b.Keys {
@@ -112,10 +116,10 @@ func (b IDProvider) MACBody() []byte {
 	return t
 }
 
-// MACDomain of a pipeline's audiences.
+// MACDomain implements MACed.
 func (IDAudiences) MACDomain() string { return "hizo/mac/idaudiences/1" }
 
-// MACBody covers the pipeline and all audiences.
+// MACBody implements MACed. It covers the pipeline and all audiences.
 func (b IDAudiences) MACBody() []byte {
 	t := tuple(nil).text(b.Vault).text(b.Pipeline).number(uint64(len(b.Audiences)))
 	for _, a := range b.Audiences {

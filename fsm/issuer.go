@@ -2,12 +2,13 @@ package fsm
 
 import "encoding/hex"
 
-// A machine can log in with an assertion: a token or certificate that an identity provider gave it. The cluster calls the
-// providers that it trusts issuers. A binding says which workload a machine with certain claims is. The token of such a login
-// keeps the claims (Token.Claims).
+// A machine can log in with an assertion: a token or certificate that an identity provider gave it.
+// The cluster calls the providers that it trusts issuers. A binding says which workload a machine
+// with certain claims is. The token of such a login keeps the claims (Token.Claims).
 //
-// The proposer verifies assertions, because that needs keys and sometimes the network. Apply checks what only the order of the
-// log can decide: issuer and binding are still those of the decision, and an assertion for one login is used once.
+// The proposer verifies assertions, because that needs keys and sometimes the network. Apply checks
+// what only the order of the log can decide: issuer and binding are still those of the decision,
+// and an assertion for one login is used once.
 
 // Limits of workload identity.
 const (
@@ -22,15 +23,15 @@ const (
 	IssuerSPIFFE = "spiffe" // signs X.509-SVIDs and JWT-SVIDs; URL is its trust domain, "spiffe://example.org"
 )
 
-// Issuer is an identity provider for machines that the cluster trusts. The keys of an OIDC issuer come from Keys, from KeysURL or,
-// when both are empty, from its discovery document.
+// Issuer is an identity provider for machines that the cluster trusts. The keys of an OIDC issuer
+// come from Keys, from KeysURL or, when both are empty, from its discovery document.
 type Issuer struct {
 	Name       string
 	Kind       string
 	URL        string
 	Audiences  []string // an assertion must be made for one of them
-	Algorithms []string // that signatures may use, as JWS names them
-	Keys       []byte   // JWKS; for SPIFFE a trust bundle
+	Algorithms []string // that signatures may use, by their JWS names (RFC 7518, section 3.1)
+	Keys       []byte   // JWKS (RFC 7517, section 5); for SPIFFE a trust bundle
 	KeysURL    string
 	CA         []byte // PEM certificates that verify TLS to the issuer; empty: the system's roots
 	Local      bool   // the issuer may have a loopback or link-local address
@@ -40,11 +41,12 @@ type Issuer struct {
 	Created    int64
 	MAC        []byte
 
-	Made    uint64 // set by Apply: Raft index; tokens of earlier logins are dead
+	Made    uint64 // set by Apply: Raft index; tokens of earlier logins are invalid
 	Changed uint64
 }
 
-// ClaimBinding says that a machine with certain claims from an issuer is a workload. All of Match must hold, and Condition.
+// ClaimBinding says that a machine with certain claims from an issuer is a workload. All of Match
+// must hold, and Condition.
 type ClaimBinding struct {
 	Name      string
 	Issuer    string
@@ -64,19 +66,19 @@ type ClaimBinding struct {
 // Claim is one claim of an assertion, as text.
 type Claim struct{ Name, Value string }
 
-// IssuerPut makes or changes an issuer. With EndLogins the tokens of all logins through it are dead.
+// IssuerPut creates or updates an issuer. EndLogins revokes the tokens of all logins through it.
 type IssuerPut struct {
 	Issuer    Issuer
 	EndLogins bool
 }
 
-// IssuerDelete removes an issuer. The tokens of all logins through it are dead.
+// IssuerDelete removes an issuer, and revokes the tokens of all logins through it.
 type IssuerDelete struct{ Name string }
 
-// ClaimBindingPut makes or changes a binding.
+// ClaimBindingPut creates or updates a binding.
 type ClaimBindingPut struct{ Binding ClaimBinding }
 
-// ClaimBindingDelete removes a binding. The tokens of all logins through it are dead.
+// ClaimBindingDelete removes a binding, and revokes the tokens of all logins through it.
 type ClaimBindingDelete struct{ Name string }
 
 // assertion remembers an assertion that has logged in, where its issuer allows one login.
@@ -94,16 +96,16 @@ const (
 	ObjClaimBindings = "claimbindings"
 )
 
-// ObjIssuer names an issuer.
+// ObjIssuer returns the key "issuer/NAME" of an issuer.
 func ObjIssuer(name string) string { return "issuer/" + name }
 
-// ObjClaimBinding names a binding of claims to a workload.
+// ObjClaimBinding returns the key "claimbinding/NAME" of a binding of claims to a workload.
 func ObjClaimBinding(name string) string { return "claimbinding/" + name }
 
-// ObjAssertion names an assertion by its hash.
+// ObjAssertion returns the key "assertion/HEX" of an assertion.
 func ObjAssertion(hash []byte) string { return "assertion/" + hex.EncodeToString(hash) }
 
-// AssertionUsed reports whether an assertion that logs in once has done so.
+// AssertionUsed reports whether the single-use assertion with this hash has been used.
 func (s *Store) AssertionUsed(hash []byte) bool {
 	_, used := read[assertion](s, ObjAssertion(hash))
 	return used
@@ -127,20 +129,20 @@ func (o *Issuer) changed() uint64       { return o.Changed }
 func (o *ClaimBinding) changed() uint64 { return o.Changed }
 func (o *assertion) changed() uint64    { return o.Changed }
 
-// MACDomain of an issuer.
+// MACDomain implements MACed.
 func (Issuer) MACDomain() string { return "hizo/mac/issuer/1" }
 
-// MACBody covers all that decides which assertions are accepted.
+// MACBody implements MACed. It covers all that decides which assertions are accepted.
 func (i Issuer) MACBody() []byte {
 	t := tuple(nil).text(i.Name).text(i.Kind).text(i.URL)
 	return t.texts(i.Audiences).texts(i.Algorithms).bytes(i.Keys).text(i.KeysURL).bytes(i.CA).
 		flag(i.Local).flag(i.Once).number(uint64(i.MaxAge)).text(i.By)
 }
 
-// MACDomain of a binding of claims.
+// MACDomain implements MACed.
 func (ClaimBinding) MACDomain() string { return "hizo/mac/claimbinding/1" }
 
-// MACBody covers all that decides which machine is which workload.
+// MACBody implements MACed. It covers all that decides which machine is which workload.
 func (b ClaimBinding) MACBody() []byte {
 	return tuple(nil).text(b.Name).text(b.Issuer).text(b.Workload).claims(b.Match).text(b.Condition).
 		texts(b.Carry).number(uint64(b.MaxTTL)).text(b.By)

@@ -60,8 +60,9 @@ func (b *ClaimBindingDelete) apply(t *tx) outcome {
 	return out
 }
 
-// bindingStands says whether the issuer and the binding of a token are still those of its login. Their conditions may have
-// changed since. The proposer checks that, because it has to evaluate claims.
+// bindingStands says whether the issuer and the binding of a token are still those of its login.
+// Their conditions may have changed since. The proposer checks that, because it has to evaluate
+// claims.
 func bindingStands(f finder, t *Token) bool {
 	if t.Binding == "" {
 		return true
@@ -116,8 +117,8 @@ func (t *tx) checkFederated(b *Login) outcome {
 	return out
 }
 
-// forgottenUntil is the cluster time up to which assertions may have been used that nobody remembers. A restore from a backup
-// and a recovery both lose the end of the history.
+// forgottenUntil is the cluster time up to which assertions may have been used that nobody
+// remembers. A restore from a backup and a recovery both lose the end of the history.
 func (t *tx) forgottenUntil() (until int64) {
 	if c := t.cluster(); c != nil && len(c.Restored) > 0 {
 		until = c.Restored[len(c.Restored)-1].Time

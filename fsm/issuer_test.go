@@ -8,7 +8,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// federated is a world with the issuer ci and a binding: machines with the repository org/b are the workload train.
+// federated is a world with the issuer ci and a binding: machines with the repository org/b are the
+// workload train.
 func federated(t *testing.T, change func(*fsm.Issuer)) *world {
 	t.Helper()
 	w := newWorld(t)
@@ -110,7 +111,8 @@ func TestFederatedLoginEndsWithItsGround(t *testing.T) {
 	}
 }
 
-// Changing the keys of an issuer or the conditions of a binding doesn't end logins in Apply. The proposer checks their claims again.
+// Changing the keys of an issuer or the conditions of a binding doesn't end logins in Apply. The
+// proposer checks their claims again.
 func TestFederatedLoginOutlivesChanges(t *testing.T) {
 	w := federated(t, nil)
 	w.ok(w.Federated(w.s, "b", "one", "jwt"))
@@ -179,7 +181,8 @@ func TestIssuersAndBindings(t *testing.T) {
 	w.ok(w.do(&fsm.IssuerPut{Issuer: fsmtest.Issuer("ci")}))
 }
 
-// A restore and a recovery lose the end of the history. An assertion from before may have logged in there, so it is refused.
+// A restore and a recovery lose the end of the history. An assertion from before may have logged in
+// there, so it is refused.
 func TestAssertionFromBeforeARestoreIsRefused(t *testing.T) {
 	hold := func(t *testing.T, s *fsm.Store, w *world, until int64) {
 		t.Helper()

@@ -1,7 +1,8 @@
 package fsm
 
-// The keyring is all keys of the cluster below the root key. A key has a purpose, such as "mac" or "vault/ml", and generations:
-// each renewal adds one. New data is encrypted under the newest generation, and older ones stay as long as data needs them.
+// The keyring is all keys of the cluster below the root key. A key has a purpose, such as "mac" or
+// "vault/ml", and generations: each renewal adds one. New data is encrypted under the newest
+// generation, and older ones stay as long as data needs them.
 
 // WrappedKey is one generation of a key, encrypted under the root key.
 type WrappedKey struct {
@@ -33,10 +34,12 @@ const (
 	PurposeAudit = "audit"
 )
 
-// KeyAdd adds the next generation of a key. For a vault's key, new values are encrypted under it from then on.
+// KeyAdd adds the next generation of a key. For a vault's key, new values are encrypted under it
+// from then on.
 type KeyAdd struct{ Key WrappedKey }
 
-// ObjKey names the object that changes when a key gets another generation.
+// ObjKey returns the key "key/PURPOSE" of the object that changes when a key gets another
+// generation.
 func ObjKey(purpose string) string { return "key/" + purpose }
 
 const prefixKeyGen = "keygen/"

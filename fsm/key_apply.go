@@ -46,7 +46,8 @@ func (t *tx) putKey(key WrappedKey) {
 	t.put(ObjKey(key.Purpose), &keyHead{Purpose: key.Purpose, Current: key.Generation, Changed: t.index})
 }
 
-// countLive changes the counts of a key generation. Its index stays, because the key itself has not changed.
+// countLive changes the counts of a key generation. Its index stays, because the key itself has not
+// changed.
 func (t *tx) countLive(purpose string, generation uint32, change func(*WrappedKey)) {
 	name := objKeyGen(purpose, generation)
 	if have := find[WrappedKey](t, name); have != nil {

@@ -2,7 +2,8 @@ package fsm
 
 import "strings"
 
-// keys checks that all data keys are counted and can be unwrapped, and that the newest generations are there.
+// keys checks that all data keys are counted and can be unwrapped, and that the newest generations
+// are there.
 func (v *verifier) keys() {
 	live := make(map[string]uint64)
 	for name, o := range v.objects {

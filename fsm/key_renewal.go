@@ -2,8 +2,8 @@ package fsm
 
 import "encoding/binary"
 
-// Names of the keys that the cluster renews by itself or on demand. Users type them, and they stand in audit records. The key of a
-// single vault is "vault/NAME".
+// Names of the keys that the cluster rotates on a schedule or on demand. Users type them, and they
+// appear in audit records. The key of a single vault is "vault/NAME".
 const (
 	RenewRoot           = "root"
 	RenewNodeShares     = "node-shares"
@@ -12,23 +12,23 @@ const (
 	RenewVaultKeys      = "vaults"       // the keys of all vaults
 )
 
-// KeyRenewal says when some keys are renewed, and whether a renewal is under way. It has no MAC because it grants nothing: whoever
-// edits it on a disk can only make keys be renewed too often or too late.
+// KeyRenewal holds the schedule and the state of a key rotation. It has no MAC because it grants
+// nothing: editing it on a disk can only make the rotation happen too often or too late.
 type KeyRenewal struct {
 	Name    string
-	Every   int64 // ms; without Every and Cron the keys are renewed on demand only
+	Every   int64 // ms; without Every and Cron the keys are rotated only on demand
 	Cron    string
 	Zone    string
 	Window  string
 	Next    int64 // when the schedule is due next, in ms; 0: never
-	Due     int64 // when the renewal under way began, in ms; 0: none is under way
-	Last    int64 // when the last renewal ended, in ms
+	Due     int64 // when the running rotation began, in ms; 0: none is running
+	Last    int64 // when the last rotation finished, in ms
 	Changed uint64
 }
 
 func (o *KeyRenewal) changed() uint64 { return o.Changed }
 
-// KeySchedule sets a schedule. Without Every and Cron it removes one. The proposer works out Next.
+// KeySchedule sets a schedule. Without Every and Cron it removes one. The proposer computes Next.
 type KeySchedule struct {
 	Name   string
 	Every  int64
@@ -38,20 +38,22 @@ type KeySchedule struct {
 	Next   int64
 }
 
-// KeyRenewalBegin asks for a renewal. With Done it ends one, where no other command does.
+// KeyRenewalBegin requests a key rotation. With Done, it finishes a rotation that no other command
+// finishes.
 type KeyRenewalBegin struct {
 	Name string
 	Next int64 // when the schedule is due next; 0: unchanged
-	Skip bool  // the schedule was due, and the keys can't be renewed now: change Next only
+	Skip bool  // the schedule was due, and the keys can't be rotated now: change Next only
 	Done bool
 }
 
-// RootRenew puts a new root key in force. Keys must hold every key generation of the state, encrypted under the new root key,
-// otherwise the answer is CodeSuperseded. It may hold the next generations too, which become current. It may leave out old
-// generations of vaults' keys that wrap nothing, which are then removed.
+// RootRenew activates a new root key. Keys must hold every key generation of the state, encrypted
+// under the new root key, otherwise the result is CodeSuperseded. It may hold the next generations
+// too, which become current. It may leave out old generations of vaults' keys that wrap nothing,
+// which are then removed.
 //
-// With Deal != 0 the command also commits that open deal, which must be of the new root key. Without a deal no nodes hold shares
-// from then on.
+// With Deal != 0 the command also commits that open deal, which must be of the new root key.
+// Without a deal no nodes hold shares from then on.
 type RootRenew struct {
 	Deal           uint64
 	Provers        []string
@@ -62,7 +64,8 @@ type RootRenew struct {
 	MAC            []byte // of Cluster as it will be
 }
 
-// KeyRewrap moves data keys of a vault to the newest generation of its key. The encrypted values don't change.
+// KeyRewrap moves data keys of a vault to the newest generation of its key. The encrypted values
+// don't change.
 type KeyRewrap struct {
 	Vault      string
 	Generation uint32
@@ -83,15 +86,15 @@ type KeyRetire struct {
 	Generation uint32
 }
 
-// ObjKeyRenewal names a KeyRenewal.
+// ObjKeyRenewal returns the key "keyrotation/NAME" of a KeyRenewal.
 func ObjKeyRenewal(name string) string { return "keyrotation/" + name }
 
-// KeyRenewal returns the schedule and the state of a renewal.
+// KeyRenewal returns the schedule and the state of a key rotation.
 func (s *Store) KeyRenewal(name string) (KeyRenewal, bool) {
 	return read[KeyRenewal](s, ObjKeyRenewal(name))
 }
 
-// KeyRenewals lists, by name, all keys that have a schedule or were renewed.
+// KeyRenewals lists, by name, all keys that have a schedule or were rotated.
 func (s *Store) KeyRenewals() []KeyRenewal { return list[KeyRenewal](s, ObjKeyRenewal("")) }
 
 // StaleData is a version whose data key is wrapped by an older generation of its vault's key.
@@ -101,8 +104,9 @@ type StaleData struct {
 	Data    EncryptedValue // without the value's ciphertext
 }
 
-// StaleData lists at most limit versions of a vault whose data keys are wrapped by a generation below the given one. Another call
-// goes on behind last; an empty last means that there are no more.
+// StaleData lists at most limit versions of a vault whose data keys are wrapped by a generation
+// below the given one. Pass last as behind to get the next page; an empty last means that there are
+// no more.
 func (s *Store) StaleData(vault string, below uint32, behind string, limit int) (list []StaleData, last string) {
 	prefix := prefixData + vault + "/"
 	from := prefix

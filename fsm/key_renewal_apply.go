@@ -62,8 +62,9 @@ func (b *KeyRenewalBegin) apply(t *tx) outcome {
 	return done()
 }
 
-// canRenew says whether the state allows to renew these keys now. Other nodes get a new root key only through their shares. So
-// without a deal the root key can be renewed only while there is a single node.
+// canRenew says whether the state allows to renew these keys now. Other nodes get a new root key
+// only through their shares. So without a deal the root key can be renewed only while there is a
+// single node.
 func (t *tx) canRenew(name string) bool {
 	switch name {
 	case RenewNodeShares:
@@ -136,7 +137,8 @@ func (b *RootRenew) apply(t *tx) outcome {
 	return done()
 }
 
-// unused says whether a generation of a vault's key is old and wraps nothing, so that RootRenew may leave it out.
+// unused says whether a generation of a vault's key is old and wraps nothing, so that RootRenew may
+// leave it out.
 func (t *tx) unused(name string) bool {
 	key := find[WrappedKey](t, name)
 	_, isVault := vaultOf(key.Purpose)

@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// Data keys are moved only from the generation that they have. A generation is retired only when it wraps nothing. The counts are
-// always right.
+// Data keys are moved only from the generation that they have. A generation is retired only when it
+// wraps nothing. The counts are always right.
 func TestRewrapAndRetire(t *testing.T) {
 	w := newWorld(t)
 	put := func(path string, version, generation uint32) {
@@ -116,8 +116,8 @@ func TestKeyRotations(t *testing.T) {
 	w.ok(begin(fsm.KeyRenewalBegin{Name: "root"})) // one member alone
 }
 
-// A new set of operators' shares comes into force when one more operator than the threshold has confirmed. Then the root key is
-// renewed too.
+// A new set of operators' shares comes into force when one more operator than the threshold has
+// confirmed. Then the root key is renewed too.
 func TestOperatorSets(t *testing.T) {
 	w := newWorld(t)
 	set := fsmtest.Operators("deal", 2, "age1a", "age1b", "age1c", "age1d")

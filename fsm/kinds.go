@@ -5,26 +5,29 @@ import (
 	"reflect"
 )
 
-// Body says what a command does. Each type of body is one kind of command. Its apply method has the rules, and its line in the table
-// of commands says the rest.
+// Body says what a command does. Each type of body is one kind of command. Its apply method holds
+// the rules, and its Kind holds its other properties.
 type Body interface {
-	// apply decides the command by the state that tx shows, and stages its changes. They take effect only with CodeOK.
+	// apply decides the command by the state that tx shows, and stages its changes. They take
+	// effect only with CodeOK.
 	apply(t *tx) outcome
 }
 
 // Kind is one kind of command.
 type Kind struct {
-	Number uint16 // stands in the log; never changed or used again
+	Number uint16 // stored in the log; never changed or reused
 	Body   Body   // an example of its type; nil: the command only leaves its audit records
 	Since  uint32 // feature level that it belongs to (level.go); 0: every build knows it
 
-	Unaudited    bool   // has no audit record, because it releases and grants nothing
-	Unremembered bool   // retries are not recognised, because a second copy changes nothing
-	Afresh       bool   // a retry is decided again, because the first answer had a token or password that is not stored
-	WhileSealed  bool   // allowed while the cluster is sealed
-	Keyless      bool   // a leader without keys may propose it; such a leader can neither make nor check MACs
-	Routine      bool   // frequent, and gives no work to the background (Store.Notable)
-	Action       string // action of its audit record if Apply words that record; no other command may use this action
+	Unaudited    bool // has no audit record, because it releases and grants nothing
+	Unremembered bool // retries are not recognized, because a second copy changes nothing
+	// a retry is decided again, because the first response had a token or password that is not
+	// stored
+	Afresh      bool
+	WhileSealed bool   // allowed while the cluster is sealed
+	Keyless     bool   // a leader without keys may propose it; such a leader can neither make nor check MACs
+	Routine     bool   // frequent, and gives no work to the background (Store.Notable)
+	Action      string // action of its audit record if Apply writes that record; no other command may use this action
 }
 
 // kinds is the table of commands. To add one: write a type with an apply method, and a line here.
@@ -174,7 +177,7 @@ var kindByNumber, kindByBody = func() (map[uint16]*Kind, map[reflect.Type]*Kind)
 	return numbers, bodies
 }()
 
-// Kind returns the command's line in the table of commands.
+// Kind returns the command's entry in the table of commands.
 func (c *Command) Kind() *Kind {
 	k := kindByBody[reflect.TypeOf(c.Body)]
 	if k == nil {

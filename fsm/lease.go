@@ -2,8 +2,9 @@ package fsm
 
 import "time"
 
-// A lease is a user that the cluster makes at a database server for one run, and drops again. The state never holds its password.
-// Each step has a record in the log before or after it, in an order that leaves no user behind after a crash:
+// A lease is a user that the cluster makes at a database server for one run, and drops again. The
+// state never holds its password. Each step has a record in the log before or after it, in an order
+// that leaves no user behind after a crash:
 //
 //	record         state      meaning
 //	LeaseCreate    creating   the user may be made now, until a deadline
@@ -25,7 +26,7 @@ import "time"
 //	leaseof/SCOPE 0 INDEX ID     finds leases by role, principal, pipeline, login and claim, in the order in which they were made
 //	leasemark/SCOPE              leaseMark: revokes all leases of a scope, until LeaseSweep has reached each of them
 
-// Limits of leases. They are replicated behaviour, as those in limits.go.
+// Limits of leases. They are replicated behavior, as those in limits.go.
 const (
 	MaxLeaseBatch   = 128             // leases that one command changes
 	MaxLeaseOptions = 64              // settings of a role
@@ -40,7 +41,8 @@ const (
 	maxLeaseError       = 256
 )
 
-// LeaseRole says which users are made at which server, and for how long.
+// LeaseRole describes the dynamic credentials of one role: which users are created at which server,
+// and for how long.
 type LeaseRole struct {
 	Vault, Name string
 	Revision    [16]byte      // random, and new with each change; leases name the revision that they were made under
@@ -81,7 +83,7 @@ const (
 	LeaseDead     LeaseState = 4
 )
 
-// Lease is a user at a server.
+// Lease is one dynamic credential: a temporary user at a server.
 type Lease struct {
 	ID           [16]byte
 	Vault, Role  string
@@ -119,14 +121,16 @@ type LeaseRolePut struct{ Role LeaseRole }
 // LeaseRoleDelete removes a role and revokes its leases.
 type LeaseRoleDelete struct{ Vault, Name string }
 
-// LeaseCreate opens a lease. A retry with the same request id revokes the first lease and opens another. The password of the
-// first may have been lost, and a call that is still under way could change the password of a user that both share.
+// LeaseCreate opens a lease. A retry with the same request id revokes the first lease and opens
+// another. The password of the first may have been lost, and a call that is still under way could
+// change the password of a user that both share.
 type LeaseCreate struct{ Lease Lease }
 
-// LeaseActivate lets the password be handed out. It is refused once the lease is being revoked.
+// LeaseActivate marks a lease as active, so that its password can be released. It is rejected once
+// the lease is being revoked.
 type LeaseActivate struct{ ID [16]byte }
 
-// LeaseRenew moves the time at which a lease expires, up to its MaxExpires.
+// LeaseRenew sets the expiry of a lease, up to its MaxExpires.
 type LeaseRenew struct {
 	ID      [16]byte
 	Expires int64
@@ -161,20 +165,21 @@ func (l *Lease) scopes() []string {
 	return scopes
 }
 
-// MACDomain of a lease role.
+// MACDomain implements MACed.
 func (LeaseRole) MACDomain() string { return "hizo/mac/leaserole/1" }
 
-// MACBody covers the whole role: it decides where the admin login is sent, and what is done with it.
+// MACBody implements MACed. It covers the whole role: it decides where the admin login is sent, and
+// what is done with it.
 func (r LeaseRole) MACBody() []byte {
 	return tuple(nil).text(r.Vault).text(r.Name).bytes(r.Revision[:]).text(r.Target).text(r.Server).options(r.Config).
 		text(r.AdminVault).text(r.AdminPath).number(uint64(r.DefaultTTL)).number(uint64(r.MaxTTL)).
 		number(uint64(r.Limit)).text(r.By)
 }
 
-// MACDomain of a lease.
+// MACDomain implements MACed.
 func (Lease) MACDomain() string { return "hizo/mac/lease/1" }
 
-// MACBody covers everything that Apply does not set.
+// MACBody implements MACed. It covers everything that Apply does not set.
 func (l Lease) MACBody() []byte {
 	return tuple(nil).bytes(l.ID[:]).text(l.Vault).text(l.Role).bytes(l.Revision[:]).text(l.Server).text(l.Principal).
 		text(l.Pipeline).text(l.Username).number(uint64(l.Issued)).number(uint64(l.Expires)).

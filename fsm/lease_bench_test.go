@@ -10,7 +10,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// fillLeases makes n active leases of workload/train, 64 in an entry, which all expire at the same time.
+// fillLeases makes n active leases of workload/train, 64 in an entry, which all expire at the same
+// time.
 func fillLeases(b *testing.B, s *fsm.Store, build *fsmtest.Builder, n int) {
 	b.Helper()
 	apply := func(commands ...fsm.Command) {
@@ -69,7 +70,8 @@ func BenchmarkOpenWithLeases(b *testing.B) {
 	}
 }
 
-// One operation begins to revoke 64 leases, or records that their users are dropped. Other records wait for no longer than that.
+// One operation begins to revoke 64 leases, or records that their users are dropped. Other records
+// wait for no longer than that.
 func BenchmarkApplyLeases(b *testing.B) {
 	const batch = 64
 	s, build := benchStore(b, vfs.NewMem(), "state")

@@ -9,16 +9,17 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// ObjLeaseRole names a lease role.
+// ObjLeaseRole returns the key "leaserole/VAULT/NAME" of a lease role.
 func ObjLeaseRole(vault, name string) string { return "leaserole/" + vault + "/" + name }
 
 // ObjLease names a lease.
 func ObjLease(id [16]byte) string { return prefixLease + LeaseText(id) }
 
-// LeaseText is the id of a lease as people and audit records write it.
+// LeaseText returns a lease ID as users and audit records write it: 32 lowercase hex digits.
 func LeaseText(id [16]byte) string { return hex.EncodeToString(id[:]) }
 
-// ParseLease is the inverse of LeaseText.
+// ParseLease decodes a result of LeaseText. It returns an error unless text is exactly 32 lowercase
+// hex digits.
 func ParseLease(text string) (id [16]byte, err error) {
 	b, err := hex.DecodeString(text)
 	if err != nil || len(b) != len(id) || hex.EncodeToString(b) != text {
@@ -75,9 +76,9 @@ func (s *Store) LeaseTerms(revision [16]byte) (LeaseRole, uint32, bool) {
 // Lease returns a lease.
 func (s *Store) Lease(id [16]byte) (Lease, bool) { return read[Lease](s, ObjLease(id)) }
 
-// Leases lists at most limit leases of a scope, for example LeasesOfRole and a role, in the order in which they were made. With
-// of == "" it lists the leases of all scopes by id. The list begins behind place, and another call goes on from next. At the end
-// next is empty.
+// Leases lists at most limit leases of a scope, for example LeasesOfRole and a role, in the order
+// in which they were made. With of == "" it lists the leases of all scopes by id. place is a
+// cursor: "" for the first page, and then next, which is empty after the last page.
 func (s *Store) Leases(of, name, place string, limit int) (leases []Lease, next string) {
 	prefix := prefixLease
 	if of != "" {
@@ -86,13 +87,13 @@ func (s *Store) Leases(of, name, place string, limit int) (leases []Lease, next 
 	return s.pageLeases(prefix, place, limit, func(string) bool { return true })
 }
 
-// DeadLeases lists at most limit dead leases, as Leases does.
+// DeadLeases lists at most limit irrevocable leases. It pages like Leases.
 func (s *Store) DeadLeases(place string, limit int) (leases []Lease, next string) {
 	return s.pageLeases(prefixLeaseDead, place, limit, func(string) bool { return true })
 }
 
-// LeaseQueue lists at most limit leases whose users are to be dropped at a server until a time, the earliest first. It goes on as
-// Leases does.
+// LeaseQueue lists at most limit leases whose users are to be dropped at a server until a time, the
+// earliest first. It pages like Leases.
 func (s *Store) LeaseQueue(server string, until int64, place string, limit int) (leases []Lease, next string) {
 	prefix := leaseQueueOf(server)
 	return s.pageLeases(prefix, place, limit, func(key string) bool {
@@ -100,7 +101,8 @@ func (s *Store) LeaseQueue(server string, until int64, place string, limit int) 
 	})
 }
 
-// pageLeases reads leases by the keys of an index, which end with the id. A place is the hex of what follows the prefix.
+// pageLeases reads leases by the keys of an index, which end with the id. A place is the hex of
+// what follows the prefix.
 func (s *Store) pageLeases(prefix, place string, limit int, want func(key string) bool) (leases []Lease, next string) {
 	from := prefix
 	if place != "" {
@@ -156,8 +158,8 @@ func (s *Store) pageLeases(prefix, place string, limit int, want func(key string
 	return leases, ""
 }
 
-// LeaseServers lists the servers at which users are to be dropped, with the time of the earliest next try. It seeks once for each
-// server, however many leases there are.
+// LeaseServers lists the servers at which users are to be dropped, with the time of the earliest
+// next try. It seeks once for each server, however many leases there are.
 func (s *Store) LeaseServers() map[string]int64 {
 	out := map[string]int64{}
 	for from := ""; ; {
@@ -171,8 +173,8 @@ func (s *Store) LeaseServers() map[string]int64 {
 	}
 }
 
-// LeasesDue says when LeaseSweep has something to do next: 0 means now, false means not before there are other leases. The time may
-// be too early.
+// LeasesDue says when LeaseSweep has something to do next: 0 means now, false means not before
+// there are other leases. The time may be too early.
 func (s *Store) LeasesDue() (int64, bool) {
 	if _, marked := s.first(prefixLeaseMark, ""); marked {
 		return 0, true

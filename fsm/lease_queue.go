@@ -22,8 +22,9 @@ const (
 	leasesOfPipelineUser = "pipelineuser" // VAULT/NAME/user/NAME
 )
 
-// LoginScope names a login for LeasesOfLogin. A job logs in again and again by its identity provider. So all such logins of one
-// principal with the same issuer and claims have the same name. Every other login has a name of its own.
+// LoginScope names a login for LeasesOfLogin. A job logs in again and again by its identity
+// provider. So all such logins of one principal with the same issuer and claims have the same name.
+// Every other login has a name of its own.
 func LoginScope(t Token) string {
 	if t.Issuer != "" {
 		return scopeHash(tuple(nil).text(t.Principal).text(t.Issuer).claims(t.Claims))
@@ -31,7 +32,8 @@ func LoginScope(t Token) string {
 	return scopeHash(tuple(nil).bytes(t.Hash))
 }
 
-// ClaimScope names a claim for LeasesOfClaim. It is a hash, because a claim may be longer than the name of an object.
+// ClaimScope names a claim for LeasesOfClaim. It is a hash, because a claim may be longer than the
+// name of an object.
 func ClaimScope(c Claim) string { return scopeHash(tuple(nil).text(c.Name).text(c.Value)) }
 
 func scopeHash(t tuple) string {
@@ -41,8 +43,9 @@ func scopeHash(t tuple) string {
 
 func leaseScope(kind, name string) string { return kind + "/" + name }
 
-// leaseMark revokes all leases of a scope that exist when it is written. It is one write, however many leases there are.
-// LeaseSweep revokes them in batches. Until it has reached a lease, the mark keeps that lease from being renewed or handed out.
+// leaseMark revokes all leases of a scope that exist when it is written. It is one write, however
+// many leases there are. LeaseSweep revokes them in batches. Until it has reached a lease, the mark
+// keeps that lease from being renewed or handed out.
 type leaseMark struct {
 	Scope   string
 	Index   uint64 // Raft index; the mark covers leases that were created up to it
@@ -56,8 +59,8 @@ type leaseMark struct {
 
 func (o *leaseMark) changed() uint64 { return o.Changed }
 
-// LeaseRevoke begins to revoke one lease (ID), or all leases of a scope (Of and Name). With LeasesOfAdmin it revokes the leases that
-// were made with the secret's versions up to Version.
+// LeaseRevoke begins to revoke one lease (ID), or all leases of a scope (Of and Name). With
+// LeasesOfAdmin it revokes the leases that were made with the secret's versions up to Version.
 type LeaseRevoke struct {
 	ID      [16]byte
 	Of      string
@@ -65,7 +68,8 @@ type LeaseRevoke struct {
 	Version uint32
 }
 
-// LeaseSweep begins to revoke leases that have ended or are marked. It looks at no more than Limit leases.
+// LeaseSweep begins to revoke leases that have expired or are marked for revocation. It looks at no
+// more than Limit leases.
 type LeaseSweep struct{ Limit uint32 }
 
 // LeaseSwept is the Result.Value of a LeaseSweep.
@@ -74,10 +78,10 @@ type LeaseSwept struct {
 	More   bool // there are more to revoke now
 }
 
-// LeaseOutcomes records the answers of servers that were asked to drop users.
+// LeaseOutcomes records the results of attempts to drop users at their servers.
 type LeaseOutcomes struct{ Outcomes []LeaseOutcome }
 
-// LeaseOutcome is one answer.
+// LeaseOutcome is the result of one attempt to drop a user.
 type LeaseOutcome struct {
 	ID        [16]byte
 	Changed   uint64 // Lease.Changed when the drop began; if it has changed since, the outcome is ignored
@@ -86,10 +90,10 @@ type LeaseOutcome struct {
 	Permanent bool   // another try won't help
 }
 
-// LeaseRetry tries again to drop the users of dead leases.
+// LeaseRetry tries again to drop the users of irrevocable leases (LeaseDead).
 type LeaseRetry struct{ IDs [][16]byte }
 
-// LeaseForget deletes dead leases. Their users stay at the server.
+// LeaseForget deletes irrevocable leases (LeaseDead). Their users stay at the server.
 type LeaseForget struct{ IDs [][16]byte }
 
 // beginRevocation ends a lease, unless that has happened before. The leader then drops its user.
@@ -168,8 +172,8 @@ func (b *LeaseRevoke) apply(t *tx) outcome {
 // revokeLeases revokes all present leases of a scope.
 func (t *tx) revokeLeases(of, name string) { t.markLeases(leaseMark{Scope: leaseScope(of, name)}) }
 
-// revokeLeasesOfAdmin revokes the leases whose users were made with a secret, up to a version of it (0: with any version). It looks
-// at all roles, which are few.
+// revokeLeasesOfAdmin revokes the leases whose users were made with a secret, up to a version of it
+// (0: with any version). It looks at all roles, which are few.
 func (t *tx) revokeLeasesOfAdmin(vault, path string, version uint32) {
 	if version == 0 {
 		version = math.MaxUint32
@@ -208,7 +212,8 @@ func (t *tx) markLeases(m leaseMark) {
 	}
 }
 
-// name returns the name of a mark. A role can have a mark for all its leases, and one for each secret that made users.
+// name returns the name of a mark. A role can have a mark for all its leases, and one for each
+// secret that made users.
 func (m *leaseMark) name() string {
 	if m.Admin {
 		return prefixLeaseMark + LeasesOfAdmin + "/" + m.Vault + "/" + m.Path + "\x00" + m.Scope
@@ -247,8 +252,9 @@ func (t *tx) marked(l *Lease) bool {
 	return false
 }
 
-// apply handles marks first, then leases that have ended, oldest first. It accepts each lease by itself, because every lookup walks
-// through all staged changes, and with hundreds of leases that would be slow.
+// apply handles marks first, then leases that have ended, oldest first. It accepts each lease by
+// itself, because every lookup walks through all staged changes, and with hundreds of leases that
+// would be slow.
 func (b *LeaseSweep) apply(t *tx) outcome {
 	limit := int(min(max(b.Limit, 1), MaxLeaseBatch))
 	left := limit
@@ -269,7 +275,8 @@ func (b *LeaseSweep) apply(t *tx) outcome {
 	return out
 }
 
-// followMark revokes up to left leases of a mark. It returns how many leases may still be looked at.
+// followMark revokes up to left leases of a mark. It returns how many leases may still be looked
+// at.
 func (t *tx) followMark(name string, left int) int {
 	m := *find[leaseMark](t, name)
 	root := leasesOf(m.Scope)
@@ -307,7 +314,8 @@ func (t *tx) followMark(name string, left int) int {
 	return max(0, left-max(1, len(keys)))
 }
 
-// sweepLeases revokes up to left leases that have ended. It returns how many may still be looked at, and whether more have ended.
+// sweepLeases revokes up to left leases that have ended. It returns how many may still be looked
+// at, and whether more have ended.
 func (t *tx) sweepLeases(left int) (rest int, more bool) {
 	if left == 0 {
 		return 0, true
@@ -360,7 +368,8 @@ func (t *tx) leaseOutcome(l Lease, o *LeaseOutcome) {
 	t.del(objLeaseQueue(l.Server, l.NextTry, l.ID))
 	l.Changed = t.index
 	if o.Dropped {
-		// A former leader's call to make the user may still be under way. So the user is dropped again later.
+		// A former leader's call to make the user may still be under way. So the user is dropped
+		// again later.
 		l.Drops++
 		l.Tries, l.LastError, l.NextTry = 0, "", second
 	} else {

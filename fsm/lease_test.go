@@ -123,7 +123,8 @@ func TestLeaseLives(t *testing.T) {
 	}
 }
 
-// If the leader stops between two records, the lease ends by itself. A user that may be made late is dropped again.
+// If the leader stops between two records, the lease ends by itself. A user that may be made late
+// is dropped again.
 func TestLeaseThatWasNeverReleased(t *testing.T) {
 	w := leaseWorld(t)
 	l := w.newLease("a")
@@ -211,7 +212,8 @@ func TestLeaseRefused(t *testing.T) {
 	w.want(fsm.CodeLimit, w.Lease(w.NewLease(role.Role, "c", "workload/train")))
 }
 
-// A role can be changed and deleted while it has leases. They keep the terms that they were made under.
+// A role can be changed and deleted while it has leases. They keep the terms that they were made
+// under.
 func TestLeaseRolesChangeUnderLeases(t *testing.T) {
 	w := leaseWorld(t)
 	old := w.active("old")
@@ -233,7 +235,8 @@ func TestLeaseRolesChangeUnderLeases(t *testing.T) {
 	}
 }
 
-// Revoking many leases is one write. They can't be used from then on, and later leases are not affected.
+// Revoking many leases is one write. They can't be used from then on, and later leases are not
+// affected.
 func TestLeasesRevokedTogether(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -306,8 +309,8 @@ func TestLeasesRevokedTogether(t *testing.T) {
 	}
 }
 
-// If a user can't be dropped, the leader tries again after growing pauses. Then the lease is dead. Outcomes of other leases don't
-// affect it.
+// If a user can't be dropped, the leader tries again after growing pauses. Then the lease is dead.
+// Outcomes of other leases don't affect it.
 func TestLeaseDeadLetters(t *testing.T) {
 	w := leaseWorld(t)
 	w.active("a")
@@ -368,7 +371,8 @@ func TestLeasesRevokedOneByOne(t *testing.T) {
 	}
 }
 
-// More leases than one sweep handles expire together. Each sweep goes on where the last one stopped, and none is forgotten.
+// More leases than one sweep handles expire together. Each sweep goes on where the last one
+// stopped, and none is forgotten.
 func TestLeasesExpireTogether(t *testing.T) {
 	w := leaseWorld(t)
 	const n = 3*fsm.MaxLeaseBatch + 7

@@ -7,9 +7,10 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Feature levels let nodes of two builds work together during an upgrade. A new build may have commands, formats and rules that the
-// old build doesn't know. They belong to a new level. A cluster is at one level, which every member's build knows. When all
-// members have announced a higher one, the leader raises the cluster's level. Only then are the new commands proposed.
+// Feature levels let nodes of two builds work together during an upgrade. A new build may have
+// commands, formats and rules that the old build doesn't know. They belong to a new level. A
+// cluster is at one level, which every member's build knows. When all members have announced a
+// higher one, the leader raises the cluster's level. Only then are the new commands proposed.
 //
 // Only a tag freezes a format. When you add something that the last tagged release doesn't know,
 // raise HighestLevel, unless that was done since the tag. Give new commands their level
@@ -18,16 +19,19 @@ import (
 // HighestLevel is the highest level that this build knows.
 const HighestLevel = 1
 
-// ObjLevel is the name of the cluster's level. Its form never changes, so that an old build can read it and stop.
+// ObjLevel is the name of the cluster's level. Its form never changes, so that an old build can
+// read it and stop.
 const ObjLevel = "level"
 
-// LevelRaise raises the cluster's level. The answer is CodeLevel if a member has not announced that its build knows the level.
+// LevelRaise raises the cluster's level. The result is CodeLevel if a member has not announced that
+// its build knows the level.
 type LevelRaise struct{ Level uint32 }
 
-// LevelError says that the cluster is at a level that this build doesn't know. The node must stop, because it would apply commands of
-// that level wrongly or not at all.
+// LevelError says that the cluster is at a level that this build doesn't know. The node must stop,
+// because it would apply commands of that level wrongly or not at all.
 type LevelError struct{ Cluster, Build uint32 }
 
+// Error names the cluster's level and this build's.
 func (e *LevelError) Error() string {
 	return fmt.Sprintf("the cluster is at feature level %d, and this hizod knows levels up to %d. "+
 		"Install the version of hizod that the other nodes run, and start it again. Nothing on this node was changed", e.Cluster, e.Build)
@@ -58,8 +62,9 @@ func (t *tx) level() uint32 {
 	return 1
 }
 
-// apply stops a node whose build doesn't know the new level. That happens to a node that was put back to an older build. It stops
-// before anything of the entry is written, so the newer build can go on from there.
+// apply stops a node whose build doesn't know the new level. That happens to a node that was put
+// back to an older build. It stops before anything of the entry is written, so the newer build can
+// go on from there.
 func (b *LevelRaise) apply(t *tx) outcome {
 	if have := find[level](t, ObjLevel); b.Level == 0 || have != nil && b.Level <= have.Level {
 		return refuse(CodeExists)

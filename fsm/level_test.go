@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// build opens a store as a build does that knows levels up to highest. If it stops, *stopped has the reason.
+// build opens a store as a build does that knows levels up to highest. If it stops, *stopped has
+// the reason.
 func build(t *testing.T, disk vfs.FS, highest uint32) (s *fsm.Store, stopped *error, err error) {
 	t.Helper()
 	stopped = new(error)
@@ -112,8 +113,9 @@ func TestLevelRaise(t *testing.T) {
 	}
 }
 
-// A node is put back to an older build. It may find the new level in its log, in the state on its disk, or in a snapshot. Each time it
-// stops with one sentence and changes nothing, so the right build can go on.
+// A node is put back to an older build. It may find the new level in its log, in the state on its
+// disk, or in a snapshot. Each time it stops with one sentence and changes nothing, so the right
+// build can go on.
 func TestOlderBuildStops(t *testing.T) {
 	var b fsmtest.Builder
 	logs := append(twoMembers(t, &b), b.Entry(announce(&b, "n1", 2)), b.Entry(raise(&b, 2)), b.Entry(b.Enrol("alice", "t")))
@@ -160,7 +162,7 @@ func TestOlderBuildStops(t *testing.T) {
 			defer func() { _ = recover() }()
 			failed = s.Restore(io.NopCloser(stream()))
 		}()
-		if initialised { // it would be sent for ever
+		if initialised { // it would be sent forever
 			failed = *stopped
 		}
 		wantLevelError(t, "a snapshot", failed)
@@ -184,7 +186,8 @@ func TestOlderBuildStops(t *testing.T) {
 	}
 }
 
-// A cluster may have begun at a level that this build doesn't know. The node stops, and doesn't take the state for an empty one.
+// A cluster may have begun at a level that this build doesn't know. The node stops, and doesn't
+// take the state for an empty one.
 func TestOlderBuildStopsAtGenesis(t *testing.T) {
 	var b fsmtest.Builder
 	cmd := b.Genesis()

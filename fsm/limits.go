@@ -2,8 +2,8 @@ package fsm
 
 import "time"
 
-// Limits of commands and of the state. Apply decides by them, so all nodes of a cluster must have the same. Changing one takes a new
-// feature level.
+// Limits of commands and of the state. Apply decides by them, so all nodes of a cluster must have
+// the same. Changing one takes a new feature level.
 const (
 	MaxEntry    = 256 << 10 // bytes of records after which the leader begins another entry
 	MaxRecord   = 1 << 20   // bytes of one encoded command
@@ -25,11 +25,12 @@ const (
 	MaxWraps = 1 << 31 // data keys that one key generation wraps (random 96-bit nonces, NIST SP 800-38D section 8.3)
 )
 
-// MaxKeys lets RootRenew, which has every key generation, fit in one record. A generation takes at most 183 bytes there: purpose
-// "vault/" and 64 characters with its head 72, two generations 10, ciphertext 61 with its head 63, creation, wraps, live and change
-// 36, retired 1, the array 1. So 5,000 take 915,000 of the 1,048,576 bytes of MaxRecord. The rest has room for 255 provers of 66
-// bytes, and for 600 more generations of audit and gossip keys. A renewal adds those even when there are too many generations to renew
-// the vaults' keys.
+// MaxKeys lets RootRenew, which has every key generation, fit in one record. A generation takes at
+// most 183 bytes there: purpose "vault/" and 64 characters with its head 72, two generations 10,
+// ciphertext 61 with its head 63, creation, wraps, live and change 36, retired 1, the array 1. So
+// 5,000 take 915,000 of the 1,048,576 bytes of MaxRecord. The rest has room for 255 provers of 66
+// bytes, and for 600 more generations of audit and gossip keys. A renewal adds those even when
+// there are too many generations to renew the vaults' keys.
 
 // Times, in cluster time. They are limits as those above.
 const (
@@ -42,9 +43,11 @@ const (
 
 	OneTimeMemory = 24 * time.Hour // how long an expired one-time credential is kept, for retries
 
-	MaxLifetime    = time.Hour   // from a release to its end date; a recipient can delay the end of an old value by this much
+	// from a release to its end date; a recipient can delay the end of an old value by this much
+	MaxLifetime    = time.Hour
 	LifetimeMargin = time.Minute // how long an old value outlives its last end date, for requests that are under way
 )
 
-// RoleSecurityEngineer is the one role that Apply knows: at least one enabled user or workload must always have it.
+// RoleSecurityEngineer is the one role that Apply knows: at least one enabled user or workload must
+// always have it.
 const RoleSecurityEngineer = "SecurityEngineer"

@@ -12,12 +12,13 @@ const (
 	LinkSession LinkUse = 4 // logs in, on a development cluster
 )
 
-// Link is a one-time link. Only the hash of its code is stored. It is also the command that stores one.
+// Link is a one-time link. Only the hash of its code is stored. It is also the command that stores
+// one.
 type Link struct {
 	Hash    []byte
 	User    string // empty: the first user of the cluster, who does not exist yet
 	Uses    LinkUse
-	Replace bool   // its passkey ends the user's other ones
+	Replace bool   // its passkey revokes the user's other ones
 	By      string // a principal, or a text about operators
 	Expires int64
 	MAC     []byte
@@ -43,13 +44,13 @@ type LinkLogin struct {
 	Token Token
 }
 
-// ObjLink names a link by the hash of its code.
+// ObjLink returns the key "link/HEX" of a link by the hash of its code.
 func ObjLink(hash []byte) string { return "link/" + hex.EncodeToString(hash) }
 
-// MACDomain of a link.
+// MACDomain implements MACed.
 func (Link) MACDomain() string { return "hizo/mac/link/1" }
 
-// MACBody covers what the link gives, and to whom. Apply records the use.
+// MACBody implements MACed. It covers what the link gives, and to whom. Apply records the use.
 func (l Link) MACBody() []byte {
 	return tuple(nil).bytes(l.Hash).text(l.User).number(uint64(l.Uses)).flag(l.Replace).text(l.By).number(uint64(l.Expires))
 }
@@ -57,10 +58,11 @@ func (l Link) MACBody() []byte {
 // Left returns the uses that are not spent.
 func (l Link) Left() LinkUse { return l.Uses &^ l.Spent }
 
-// Link returns a link, also a spent or revoked one.
+// Link returns a link, including a spent or revoked one.
 func (s *Store) Link(hash []byte) (Link, bool) { return read[Link](s, ObjLink(hash)) }
 
-// LinkStands reports whether a link is for this user, and the user's credentials were not revoked since it was made.
+// LinkStands reports whether a link is valid for this user: it names this user or none, the user is
+// enabled, and their credentials were not revoked since it was created.
 func (s *Store) LinkStands(l Link, user string) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

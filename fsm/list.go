@@ -2,45 +2,46 @@ package fsm
 
 import "iter"
 
-// The methods of this file read lists of any length. Each yields the objects whose names sort behind after, with these names.
-// With after == "" it yields all. Each reads little more than its caller takes.
+// The methods in this file page through lists of any length. Each reads little more than its caller
+// consumes.
 
-// UsersAfter yields users by name.
+// UsersAfter yields the users whose names sort after the given one, in order; "" yields all.
 func (s *Store) UsersAfter(after string) iter.Seq2[string, User] {
 	return listAfter[User](s, ObjUser(""), after)
 }
 
-// WorkloadsAfter yields workloads by name.
+// WorkloadsAfter is like UsersAfter, for workloads.
 func (s *Store) WorkloadsAfter(after string) iter.Seq2[string, Workload] {
 	return listAfter[Workload](s, ObjWorkload(""), after)
 }
 
-// VaultsAfter yields vaults by name.
+// VaultsAfter is like UsersAfter, for vaults.
 func (s *Store) VaultsAfter(after string) iter.Seq2[string, Vault] {
 	return listAfter[Vault](s, ObjVault(""), after)
 }
 
-// PoliciesAfter yields policies by name.
+// PoliciesAfter is like UsersAfter, for policies.
 func (s *Store) PoliciesAfter(after string) iter.Seq2[string, Policy] {
 	return listAfter[Policy](s, ObjPolicy(""), after)
 }
 
-// IssuersAfter yields issuers by name.
+// IssuersAfter is like UsersAfter, for issuers.
 func (s *Store) IssuersAfter(after string) iter.Seq2[string, Issuer] {
 	return listAfter[Issuer](s, ObjIssuer(""), after)
 }
 
-// ClaimBindingsAfter yields bindings of claims by name.
+// ClaimBindingsAfter is like UsersAfter, for claim bindings.
 func (s *Store) ClaimBindingsAfter(after string) iter.Seq2[string, ClaimBinding] {
 	return listAfter[ClaimBinding](s, ObjClaimBinding(""), after)
 }
 
-// LeaseRolesAfter yields the lease roles of a vault by name.
+// LeaseRolesAfter is like UsersAfter, for the lease roles of one vault.
 func (s *Store) LeaseRolesAfter(vault, after string) iter.Seq2[string, LeaseRole] {
 	return listAfter[LeaseRole](s, ObjLeaseRole(vault, ""), after)
 }
 
-// RotationsAfter yields the rotations of a vault by path, or with vault == "" all rotations by VAULT/PATH.
+// RotationsAfter is like UsersAfter, for the rotations of one vault, by path. With vault == "" it
+// yields all rotations, by VAULT/PATH.
 func (s *Store) RotationsAfter(vault, after string) iter.Seq2[string, Rotation] {
 	if vault == "" {
 		return listAfter[Rotation](s, "rotation/", after)
@@ -48,7 +49,8 @@ func (s *Store) RotationsAfter(vault, after string) iter.Seq2[string, Rotation] 
 	return listAfter[Rotation](s, ObjRotation(vault, ""), after)
 }
 
-// listAfter keeps no iterator of the database open while it yields, so its caller may read other objects.
+// listAfter keeps no iterator of the database open while it yields, so its caller may read other
+// objects.
 func listAfter[T any](s *Store, prefix, after string) iter.Seq2[string, T] {
 	const batch = 32
 	return func(yield func(string, T) bool) {

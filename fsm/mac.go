@@ -2,17 +2,16 @@ package fsm
 
 import "encoding/binary"
 
-// Every object that grants something has a MAC. The proposer makes it with a key of the keyring, and whoever uses the object checks
-// it. So nobody gains anything by editing a node's disk. This package has no keys. It only says which fields the MAC covers. Fields
-// that Apply sets, such as Changed, are left out.
-
-// MACed is an object with a MAC.
+// MACed is a stored object that is authenticated by a MAC. The proposer computes it with
+// keyring.Keyring.MAC from the domain and the body, and every user of the object must verify it. So
+// editing a node's disk grants no access. Fields that Apply sets, such as Changed, are not covered.
 type MACed interface {
 	MACDomain() string // a different one for each type
 	MACBody() []byte   // the fields that the MAC covers
 }
 
-// tuple encodes fields, each behind its length. So two different lists of fields never have the same encoding.
+// tuple encodes fields, each behind its length. So two different lists of fields never have the
+// same encoding.
 type tuple []byte
 
 func (t tuple) bytes(b []byte) tuple {

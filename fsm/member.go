@@ -61,20 +61,22 @@ type MemberApprove struct {
 	MAC []byte // of the member as it will be
 }
 
-// MemberUpdate changes the addresses, the client certificate or the level of a member. Empty fields stay as they are.
+// MemberUpdate changes the addresses, the client certificate or the level of a member. Empty fields
+// stay as they are.
 type MemberUpdate struct{ Member Member }
 
 // MemberRemove removes a member.
 type MemberRemove struct{ ID string }
 
-// Quarantine cuts a member off from the cluster's keys, or lets it back.
+// Quarantine denies a member access to the cluster's keys, or restores that access.
 type Quarantine struct {
 	ID  string
 	On  bool
 	MAC []byte // of the member as it will be
 }
 
-// MemberVote makes a member a voter or a NonVoter. The leader then changes Raft's configuration and deals new shares.
+// MemberVote makes a member a voter or a NonVoter. The leader then changes Raft's configuration and
+// reshares the root key.
 type MemberVote struct {
 	ID    string
 	Voter bool
@@ -84,19 +86,20 @@ type MemberVote struct {
 // MembershipSet changes the settings for members.
 type MembershipSet struct{ Membership Membership }
 
-// ObjMember names a member.
+// ObjMember returns the key "member/ID" of a member.
 func ObjMember(id string) string { return "member/" + id }
 
-// ObjJoinToken names a join token by its hash.
+// ObjJoinToken returns the key "jointoken/HEX" of a join token.
 func ObjJoinToken(hash []byte) string { return "jointoken/" + hex.EncodeToString(hash) }
 
-// ObjMembership names the one Membership. It is absent until somebody changes a setting.
+// ObjMembership names the one Membership. It is absent until a setting is changed.
 const ObjMembership = "membership"
 
-// MACDomain of a member.
+// MACDomain implements MACed.
 func (Member) MACDomain() string { return "hizo/mac/member/1" }
 
-// MACBody covers which key the member has and what it is allowed. It leaves out addresses, which the member changes by itself.
+// MACBody implements MACed. It covers which key the member has and what it is allowed. It leaves
+// out addresses, which the member changes by itself.
 func (m Member) MACBody() []byte {
 	t := tuple(nil).text(m.ID).bytes(m.Key).text(m.SealKind).flag(m.Approved).flag(m.Quarantined)
 	if m.NonVoter { // only then, so that the MACs of older members still verify
@@ -105,10 +108,10 @@ func (m Member) MACBody() []byte {
 	return t
 }
 
-// MACDomain of a join token.
+// MACDomain implements MACed.
 func (JoinToken) MACDomain() string { return "hizo/mac/jointoken/1" }
 
-// MACBody covers all that decides who may join.
+// MACBody implements MACed. It covers all that decides who may join.
 func (j JoinToken) MACBody() []byte {
 	t := tuple(nil).bytes(j.Hash).text(j.Node).bytes(j.Fingerprint).number(uint64(j.Expires))
 	if j.NonVoter {
@@ -117,10 +120,10 @@ func (j JoinToken) MACBody() []byte {
 	return t
 }
 
-// MACDomain of the settings for members.
+// MACDomain implements MACed.
 func (Membership) MACDomain() string { return "hizo/mac/membership/1" }
 
-// MACBody covers all settings, because a shorter time can remove members.
+// MACBody implements MACed. It covers all settings, because a shorter time can remove members.
 func (m Membership) MACBody() []byte {
 	return tuple(nil).number(uint64(m.Stabilise)).number(uint64(m.CleanUpAfter))
 }
@@ -131,13 +134,13 @@ func (s *Store) Member(id string) (Member, bool) { return read[Member](s, ObjMem
 // Members lists all members by id.
 func (s *Store) Members() []Member { return list[Member](s, ObjMember("")) }
 
-// JoinToken returns a join token, also a used one.
+// JoinToken returns a join token, including a used one.
 func (s *Store) JoinToken(hash []byte) (JoinToken, bool) {
 	return read[JoinToken](s, ObjJoinToken(hash))
 }
 
-// JoinTokens lists all join tokens, also used ones.
+// JoinTokens lists all join tokens, including used ones.
 func (s *Store) JoinTokens() []JoinToken { return list[JoinToken](s, ObjJoinToken(nil)) }
 
-// Membership returns the settings for members. It is false if nobody has changed any.
+// Membership returns the settings for members. It returns false if none was ever changed.
 func (s *Store) Membership() (Membership, bool) { return read[Membership](s, ObjMembership) }

@@ -25,7 +25,8 @@ func (b *JoinTokenPut) apply(t *tx) outcome {
 	return done()
 }
 
-// apply adds a member. If the same node asks again, because the first answer was lost, it hears that it is a member.
+// apply adds a member. If the same node asks again, because the first answer was lost, it hears
+// that it is a member.
 func (b *MemberJoin) apply(t *tx) outcome {
 	m := b.Member
 	if !isSegment(m.ID) || len(m.Key) == 0 || m.Approved || m.Quarantined {
@@ -160,7 +161,8 @@ func (b *MemberVote) apply(t *tx) outcome {
 	})
 }
 
-// otherVoter says whether another member may vote. After a recovery the surviving node votes, even if it was a NonVoter before.
+// otherVoter says whether another member may vote. After a recovery the surviving node votes, even
+// if it was a NonVoter before.
 func (t *tx) otherVoter(id string) bool {
 	survivor := ""
 	if r := find[Recovery](t, ObjRecovered); r != nil {

@@ -237,7 +237,8 @@ func (w *world) lift(node string) fsm.Command {
 	return w.do(&fsm.Unsealed{Node: node, Method: "operators", Changed: c.Changed})
 }
 
-// A member that is not approved, or is quarantined, can never unseal, and loses its certificate for clients.
+// A member that is not approved, or is quarantined, can never unseal, and loses its certificate for
+// clients.
 func TestUnsealingOfWhoMayNot(t *testing.T) {
 	w := threeNodes(t)
 	w.ok(w.joinToken("n7"))
@@ -350,7 +351,8 @@ func TestRootRotation(t *testing.T) {
 	}
 }
 
-// RootRenew has every key generation in one record. It must fit with the longest names, all provers and new generations.
+// RootRenew has every key generation in one record. It must fit with the longest names, all provers
+// and new generations.
 func TestKeysFitOneRotation(t *testing.T) {
 	w := emptyWorld(t)
 	var b fsm.RootRenew
@@ -459,7 +461,8 @@ func TestManyCheckpoints(t *testing.T) {
 	}
 }
 
-// Removals are gaps if no majority of the nodes that signed before is left, whatever else happened in between.
+// Removals are gaps if no majority of the nodes that signed before is left, whatever else happened
+// in between.
 func TestSignerGaps(t *testing.T) {
 	w := newWorld(t)
 	signed := func() {
@@ -513,7 +516,8 @@ func TestSignerGaps(t *testing.T) {
 	}
 }
 
-// Every record can be proven in a tree of every size, and every tree is the beginning of every later one (RFC 6962 section 2.1).
+// Every record can be proven in a tree of every size, and every tree is the beginning of every
+// later one (RFC 6962 section 2.1).
 func TestAuditProofs(t *testing.T) {
 	w := newWorld(t)
 	for range 40 {

@@ -70,7 +70,8 @@ func TestMembershipSettings(t *testing.T) {
 	w.want(fsm.CodeSuperseded, late) // a clean-up that rests on older settings
 }
 
-// The MAC covers the vote, so nobody can change it on a disk. The MACs of voters are the same as before NonVoter existed.
+// The MAC covers the vote, so nobody can change it on a disk. The MACs of voters are the same as
+// before NonVoter existed.
 func TestMembershipMACs(t *testing.T) {
 	voter := fsm.Member{ID: "n1", Key: []byte("k"), SealKind: "pkcs11", Approved: true}
 	without := voter

@@ -7,8 +7,9 @@ const (
 	MaxMetadataValue = 512 // bytes
 )
 
-// Metadata is what people and tools have noted about a path. It is not encrypted and gives no right. It is no part of the head,
-// because it may exist before the first version, and because each write stores the head again.
+// Metadata holds the custom key-value pairs of a path. It is not encrypted and grants no
+// permission. It is not part of Secret, because it may exist before the first version, and because
+// each write stores Secret again.
 type Metadata struct {
 	Custom           []MetadataPair // sorted by key
 	Created, Updated int64
@@ -17,8 +18,8 @@ type Metadata struct {
 // MetadataPair is one entry of Metadata.
 type MetadataPair struct{ Key, Value string }
 
-// MetadataPut changes the metadata of a path, which need not have a version. The answer is CodeLimit if the result would be above
-// a limit.
+// MetadataPut changes the metadata of a path, which need not have a version. The result is
+// CodeLimit if the result would be above a limit.
 type MetadataPut struct {
 	Vault, Path string
 	Replace     bool // drop all entries first

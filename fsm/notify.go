@@ -5,13 +5,15 @@ import (
 	"sync"
 )
 
-// Outdated returns a channel that receives a value when an object may no longer have the index that it was read at, and at once if it
-// has another index already. Unlike Changed, it costs nothing for entries about other objects. Call stop when you no longer wait.
+// Outdated returns a channel that receives a value when an object may no longer have the index that
+// it was read at, and at once if it has another index already. Unlike Changed, it costs nothing for
+// entries about other objects. Call stop when you no longer wait.
 func (s *Store) Outdated(reads ...Read) (outdated <-chan struct{}, stop func()) {
 	w := make(waiter, 1)
 	s.mu.RLock() // no entry commits between reading and registering
 	defer s.mu.RUnlock()
-	// An index can depend on other objects: a token is revoked by a change to a count of its principal.
+	// An index can depend on other objects: a token is revoked by a change to a count of its
+	// principal.
 	used := &lookups{finder: s}
 	for _, r := range reads {
 		if indexOf(used, r.Object) != r.Index {

@@ -1,6 +1,6 @@
 package fsm
 
-// Numbers say how large the state of this node is, for metrics.
+// Numbers holds the storage metrics of this node.
 type Numbers struct {
 	DiskBytes     uint64 // with files that are about to be removed
 	MemtableBytes uint64
@@ -9,7 +9,7 @@ type Numbers struct {
 	WrittenBytes  uint64 // by flushes and compactions since the start
 }
 
-// Numbers measures the state.
+// Numbers returns the current storage metrics.
 func (s *Store) Numbers() Numbers {
 	s.mu.RLock()
 	cache := s.cache.size()

@@ -5,8 +5,8 @@ import (
 	"unicode/utf8"
 )
 
-// object is something stored: a pointer to one of the types in the table below. Never change an object that was stored. Change a copy,
-// because readers and the cache share it.
+// object is something stored: a pointer to one of the types in the table below. Never change an
+// object that was stored. Change a copy, because readers and the cache share it.
 type object any
 
 // indexed is an object that knows the Raft index of its last change.
@@ -20,12 +20,13 @@ type storedKind struct {
 	cold     bool   // the cache takes it only when it is read, because most objects of this kind are not read soon
 }
 
-// stored is the table of everything that the state consists of. The name of an object is also its key on the disk and in read sets.
-// The word before the first slash decides the type. The comment says what follows behind the slash. Numbers in names are big-endian,
-// so that the order of names is the order of numbers. Hashes are hex.
+// stored is the table of everything that the state consists of. The name of an object is also its
+// key on the disk and in read sets. The word before the first slash decides the type. The comment
+// says what follows behind the slash. Numbers in names are big-endian, so that the order of names
+// is the order of numbers. Hashes are hex.
 //
-// To store something new, write a type and add a line here. The state also has the audit log (audit_read.go), the position and some
-// numbers (store.go).
+// To store something new, write a type and add a line here. The state also has the audit log
+// (audit_read.go), the position and some numbers (store.go).
 var stored = map[string]storedKind{
 	"cluster":    {object: &Cluster{}, readable: true},
 	"level":      {object: &level{}},
@@ -123,7 +124,8 @@ var stored = map[string]storedKind{
 	"expiry":  {object: &marker{}, uncached: true},  // TIME, name of the object that expires
 }
 
-// kindOf returns the line of a name in the table. If nothing is stored under such names, the line is empty.
+// kindOf returns the line of a name in the table. If nothing is stored under such names, the line
+// is empty.
 func kindOf(name string) storedKind {
 	kind, _, _ := strings.Cut(name, "/")
 	return stored[kind]
@@ -149,7 +151,8 @@ func decodeObject(name string, data []byte) (object, error) {
 // marker is an object without content. Its name says everything.
 type marker struct{}
 
-// changeMark holds the index of the last change to any object of a kind. A decision that depends on all of them names the mark.
+// changeMark holds the index of the last change to any object of a kind. A decision that depends on
+// all of them names the mark.
 type changeMark struct{ Changed uint64 }
 
 func (o *changeMark) changed() uint64 { return o.Changed }
@@ -170,8 +173,9 @@ func (t *tx) remove(name, mark string) outcome {
 	return done()
 }
 
-// isSegment says whether s can be one part of an object's name. Package api/name is much stricter with the names that people choose.
-// This check only ensures that two objects never have the same name.
+// isSegment says whether s can be one part of an object's name. Package api/name is much stricter
+// with the names that people choose. This check only ensures that two objects never have the same
+// name.
 func isSegment(s string) bool { return isPath(s) && !strings.Contains(s, "/") }
 
 // isPath says whether s can be the end of an object's name, which may have several parts.

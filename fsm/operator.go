@@ -1,7 +1,8 @@
 package fsm
 
-// OperatorSet is a set of operators' shares. A new set is offered to its operators first. It comes into force once enough of them
-// have confirmed that they can read their shares. Until then the old set opens the cluster.
+// OperatorSet is a set of operators' shares. A new set is offered to its operators first. It comes
+// into force once enough of them have confirmed that they can read their shares. Until then the old
+// set opens the cluster.
 type OperatorSet struct {
 	Deal       []byte // crypto/shares.Deal, encoded
 	Key        []byte // HPKE public key derived from the operators' seed
@@ -17,8 +18,8 @@ type OperatorSet struct {
 
 func (o *OperatorSet) changed() uint64 { return o.Changed }
 
-// Need is how many operators must confirm before the set comes into force. That is one more than it takes to open the cluster, if
-// there are so many, so that a single lost share does no harm.
+// Need returns how many key holders must confirm before the set takes effect: one more than the
+// threshold, so that one lost share does no harm, but at most all of them.
 func (o OperatorSet) Need() int { return min(len(o.Recipients), o.Threshold+1) }
 
 // Confirmations is how many operators have confirmed.
@@ -37,7 +38,8 @@ type OperatorsPropose struct {
 	Next int64 // as in KeyRenewalBegin
 }
 
-// OperatorsConfirm shows that an operator can read the new share: Code stands beside it in the encrypted file.
+// OperatorsConfirm shows that an operator can read the new share: Code stands beside it in the
+// encrypted file.
 type OperatorsConfirm struct {
 	Index int // from 1
 	Code  []byte
@@ -59,10 +61,10 @@ const (
 	objOperators     = "operators/current"
 )
 
-// MACDomain of an operator set.
+// MACDomain implements MACed.
 func (OperatorSet) MACDomain() string { return "hizo/mac/operators/1" }
 
-// MACBody covers everything but the confirmations, which Apply records.
+// MACBody implements MACed. It covers everything but the confirmations, which Apply records.
 func (o OperatorSet) MACBody() []byte {
 	t := tuple(nil).bytes(o.Deal).bytes(o.Key).number(uint64(o.Threshold)).texts(o.Recipients)
 	for _, list := range [][][]byte{o.Files, o.Proofs} {
@@ -74,8 +76,8 @@ func (o OperatorSet) MACBody() []byte {
 	return t
 }
 
-// OperatorSets returns the set that waits for its operators, and the one in force. The second is nil as long as the shares of
-// genesis are in force.
+// OperatorSets returns the set that waits for its operators, and the one in force. The second is
+// nil as long as the shares of genesis are in force.
 func (s *Store) OperatorSets() (next, current *OperatorSet) {
 	if o, ok := read[OperatorSet](s, ObjOperatorsNext); ok {
 		next = &o

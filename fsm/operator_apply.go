@@ -36,7 +36,8 @@ func (b *OperatorsPropose) apply(t *tx) outcome {
 
 func (b *OperatorsConfirm) apply(t *tx) outcome {
 	code := sha256.Sum256(b.Code)
-	for _, name := range []string{ObjOperatorsNext, objOperators} { // a late operator confirms the set that is in force already
+	// a late operator confirms the set that is in force already
+	for _, name := range []string{ObjOperatorsNext, objOperators} {
 		have := find[OperatorSet](t, name)
 		if have == nil || b.Index < 1 || b.Index > len(have.Proofs) || !bytes.Equal(have.Proofs[b.Index-1], code[:]) {
 			continue
@@ -53,7 +54,8 @@ func (b *OperatorsConfirm) apply(t *tx) outcome {
 	return refuse(CodeNotFound)
 }
 
-// apply also asks for a new root key, because the shares of the old operators open the present one for ever.
+// apply also asks for a new root key, because the shares of the old operators open the present one
+// forever.
 func (b *OperatorsCommit) apply(t *tx) outcome {
 	have := find[OperatorSet](t, ObjOperatorsNext)
 	if have == nil || string(have.Deal) != string(b.Deal) {

@@ -3,7 +3,7 @@ package fsm
 // MaxPasskeys is how many passkeys one user can have.
 const MaxPasskeys = 8
 
-// Passkey is the public half of a WebAuthn credential.
+// Passkey is the public half of a WebAuthn credential (W3C Web Authentication Level 2).
 type Passkey struct {
 	Credential []byte // the id by which the browser finds it
 	Key        []byte // PKIX
@@ -29,16 +29,17 @@ type PasskeysSet struct {
 	Link     []byte // hash of the link that a new passkey spends; empty: the list must get shorter
 }
 
-// PasskeyUse spends a signature. Its request id is derived from the signed challenge, so a second use is a Duplicate.
+// PasskeyUse spends a signature. Its request id is derived from the signed challenge, so a second
+// use is a Duplicate.
 type PasskeyUse struct{}
 
-// ObjPasskeys names the passkeys of a user.
+// ObjPasskeys returns the key "passkeys/USER" of the passkeys of a user.
 func ObjPasskeys(user string) string { return "passkeys/" + user }
 
-// MACDomain of a user's passkeys.
+// MACDomain implements MACed.
 func (Passkeys) MACDomain() string { return "hizo/mac/passkeys/1" }
 
-// MACBody covers everything but the index of the last change.
+// MACBody implements MACed. It covers everything but the index of the last change.
 func (p Passkeys) MACBody() []byte {
 	t := tuple(nil).text(p.User).number(uint64(len(p.Keys)))
 	for _, k := range p.Keys {
@@ -47,7 +48,7 @@ func (p Passkeys) MACBody() []byte {
 	return t
 }
 
-// Passkeys returns the passkeys of a user. It is false if the user never had one.
+// Passkeys returns the passkeys of a user. It returns false if the user never had one.
 func (s *Store) Passkeys(user string) (Passkeys, bool) { return read[Passkeys](s, ObjPasskeys(user)) }
 
 func (b *PasskeysSet) apply(t *tx) outcome {

@@ -6,28 +6,32 @@ import (
 	"strings"
 )
 
-// Pipeline says which workloads may run a job and which variables a run gets. Identities and references are grants. The MAC
-// covers the whole pipeline, so every change is a new pipeline as a whole.
+// Pipeline says which workloads may run a job and which variables a run gets. Identities and
+// references are grants. The MAC covers the whole pipeline, so every change is a new pipeline as a
+// whole.
 type Pipeline struct {
 	Vault, Name string
 	Identities  []string           // "workload/x", sorted; each workload runs one pipeline at most
 	Variables   []PipelineVariable // sorted by name
 	Keys        []PipelineKey      // oldest first; new values are sealed to the last one
-	Offline     uint32             // seconds for which a machine may keep values, to start runs while the cluster is down; 0: not at all
-	Created     int64
-	MAC         []byte
-	Changed     uint64
+	// seconds for which a machine may keep values, to start runs while the cluster is down; 0: not
+	// at all
+	Offline uint32
+	Created int64
+	MAC     []byte
+	Changed uint64
 }
 
-// PipelineVariable is one variable of a run. Without Reference and SealedValue, the job's own configuration holds the sealed
-// value.
+// PipelineVariable is one variable of a run. Without Reference and SealedValue, the job's own
+// configuration holds the sealed value.
 type PipelineVariable struct {
 	Name        string
 	Reference   string // hizo://VAULT/PATH#FIELD, or that of a lease
 	SealedValue []byte // kept with the pipeline
 }
 
-// PipelineKey is a key pair that values are sealed to. The private key is derived from the keyring and Salt, and stored nowhere.
+// PipelineKey is a key pair that values are sealed to. The private key is derived from the keyring
+// and Salt, and stored nowhere.
 type PipelineKey struct {
 	ID         []byte // the first 16 bytes of the SHA-256 of the public key
 	Salt       []byte
@@ -36,16 +40,19 @@ type PipelineKey struct {
 	Until      int64 // when the key stops opening values; 0: the current key
 }
 
-// PipelinePut makes a pipeline (Create) or replaces it. The read set of a change names the pipeline that it replaces.
+// PipelinePut makes a pipeline (Create) or replaces it. The read set of a change names the pipeline
+// that it replaces.
 type PipelinePut struct {
 	Pipeline Pipeline
 	Create   bool
 }
 
-// PipelineDelete removes a pipeline with its keys and revocations. Values that were sealed for it can never be opened again.
+// PipelineDelete removes a pipeline with its keys and revocations. Values that were sealed for it
+// can never be opened again.
 type PipelineDelete struct{ Vault, Name string }
 
-// SealedValueRevocation says that one sealed value must not be opened any more. It is also the command that stores one.
+// SealedValueRevocation says that one sealed value must not be opened any more. It is also the
+// command that stores one.
 type SealedValueRevocation struct {
 	Vault, Pipeline string
 	Digest          []byte // SHA-256 of the sealed value
@@ -56,15 +63,17 @@ type SealedValueRevocation struct {
 	Changed         uint64
 }
 
-// Injection releases the variables of one run. For the references of the run, it releases the encrypted values, as ReadVersions does. For sealed values it
-// records that they are opened. The command has an audit for each reference, then one for each sealed value.
+// Injection releases the variables of one run. For the references of the run, it releases the
+// encrypted values, as ReadVersions does. For sealed values it records that they are opened. The
+// command has an audit for each reference, then one for each sealed value.
 type Injection struct {
 	Vault, Pipeline string
 	Refs            []Ref
 	SealedValues    [][]byte // digests
 }
 
-// runner says which pipeline a workload runs. It grants nothing: the pipeline itself has to name the workload.
+// runner says which pipeline a workload runs. It grants nothing: the pipeline itself has to name
+// the workload.
 type runner struct {
 	Vault, Name string
 	Changed     uint64
@@ -81,7 +90,7 @@ const (
 	MaxPipelineOffline    = 24 * 3600 // seconds
 )
 
-// ObjPipeline names a pipeline.
+// ObjPipeline returns the key "pipeline/VAULT/NAME" of a pipeline.
 func ObjPipeline(vault, name string) string { return "pipeline/" + vault + "/" + name }
 
 // ObjRunner returns the name of the stored object that says which pipeline a principal runs.
@@ -100,10 +109,10 @@ func (o *Pipeline) changed() uint64              { return o.Changed }
 func (o *runner) changed() uint64                { return o.Changed }
 func (o *SealedValueRevocation) changed() uint64 { return o.Changed }
 
-// MACDomain of a pipeline.
+// MACDomain implements MACed.
 func (Pipeline) MACDomain() string { return "hizo/mac/pipeline/1" }
 
-// MACBody covers all grants and keys.
+// MACBody implements MACed. It covers all grants and keys.
 func (p Pipeline) MACBody() []byte {
 	t := tuple(nil).text(p.Vault).text(p.Name).texts(p.Identities).number(uint64(len(p.Variables)))
 	for _, v := range p.Variables {
@@ -116,10 +125,10 @@ func (p Pipeline) MACBody() []byte {
 	return t.number(uint64(p.Offline))
 }
 
-// MACDomain of a revocation.
+// MACDomain implements MACed.
 func (SealedValueRevocation) MACDomain() string { return "hizo/mac/sealrevocation/1" }
 
-// MACBody covers the whole revocation.
+// MACBody implements MACed. It covers the whole revocation.
 func (r SealedValueRevocation) MACBody() []byte {
 	return tuple(nil).text(r.Vault).text(r.Pipeline).bytes(r.Digest).text(r.By).number(uint64(r.Expires))
 }
@@ -141,8 +150,8 @@ func (s *Store) Pipeline(vault, name string) (Pipeline, bool) {
 	return read[Pipeline](s, ObjPipeline(vault, name))
 }
 
-// Pipelines lists at most limit pipelines of a vault, or with vault == "" of all vaults. They are in the order of VAULT/NAME and
-// begin behind the one that after names.
+// Pipelines lists at most limit pipelines of a vault, or with vault == "" of all vaults. They are
+// in the order of VAULT/NAME and begin behind the one that after names.
 func (s *Store) Pipelines(vault, after string, limit int) []Pipeline {
 	prefix, from := "pipeline/", ""
 	if vault != "" {

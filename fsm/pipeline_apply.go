@@ -103,7 +103,8 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 	return done()
 }
 
-// apply revokes a sealed value for good. If its sender still needs it, the sender seals it again.
+// apply revokes a sealed value permanently. If its sender still needs it, the sender seals it
+// again.
 func (b *SealedValueRevocation) apply(t *tx) outcome {
 	if len(b.Digest) != 32 || b.Expires < 0 || b.By == "" {
 		return refuse(CodeInvalid)

@@ -2,8 +2,9 @@ package fsm
 
 import "strings"
 
-// PipelineUser lets a person run a pipeline under their own login. It is no part of the Pipeline, because Apply has no key for a new
-// MAC, and must remove the grant when the user is disabled. Deleting the pipeline removes it too.
+// PipelineUser lets a person run a pipeline under their own login. It is no part of the Pipeline,
+// because Apply has no key for a new MAC, and must remove the grant when the user is disabled.
+// Deleting the pipeline removes it too.
 type PipelineUser struct {
 	Vault, Pipeline string
 	Principal       string // "user/alice"
@@ -11,7 +12,8 @@ type PipelineUser struct {
 	Changed         uint64
 }
 
-// PipelineUsersSet allows users to run a pipeline, or with Remove takes that back and revokes the leases of their runs.
+// PipelineUsersSet allows users to run a pipeline, or with Remove takes that back and revokes the
+// leases of their runs.
 type PipelineUsersSet struct {
 	Users  []PipelineUser
 	Remove bool
@@ -30,10 +32,10 @@ func ObjPipelineUser(vault, pipeline, principal string) string {
 func (u *PipelineUser) changed() uint64 { return u.Changed }
 func (u *PipelineUser) name() string    { return ObjPipelineUser(u.Vault, u.Pipeline, u.Principal) }
 
-// MACDomain of the grant.
+// MACDomain implements MACed.
 func (PipelineUser) MACDomain() string { return "hizo/mac/pipelineuser/1" }
 
-// MACBody covers both names.
+// MACBody implements MACed. It covers both names.
 func (u PipelineUser) MACBody() []byte {
 	return tuple(nil).text(u.Vault).text(u.Pipeline).text(u.Principal)
 }
@@ -81,7 +83,8 @@ func (b *PipelineUsersSet) apply(t *tx) outcome {
 	return done()
 }
 
-// leavePipelines removes all grants of pipelines to a principal. Whoever gets its name later starts without them.
+// leavePipelines removes all grants of pipelines to a principal. Whoever gets its name later starts
+// without them.
 func (t *tx) leavePipelines(principal string) {
 	for name, o := range t.scan(prefixPipelineUser) {
 		if o.(*PipelineUser).Principal == principal {

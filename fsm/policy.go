@@ -18,16 +18,16 @@ type PolicyPut struct{ Policy Policy }
 // PolicyDelete removes a policy.
 type PolicyDelete struct{ Name string }
 
-// ObjPolicy names one policy.
+// ObjPolicy returns the key "policy/NAME" of one policy.
 func ObjPolicy(name string) string { return "policy/" + name }
 
 // ObjPolicies names the mark that changes whenever a policy is stored or deleted.
 const ObjPolicies = "policies"
 
-// MACDomain of a policy.
+// MACDomain implements MACed.
 func (Policy) MACDomain() string { return "hizo/mac/policy/1" }
 
-// MACBody covers name, text and author.
+// MACBody implements MACed. It covers name, text and author.
 func (p Policy) MACBody() []byte { return tuple(nil).text(p.Name).text(p.Text).text(p.By) }
 
 // Policy returns one policy.

@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// All nodes lose power at once. Each must have the others' keys on its own disk, because it learns only from them how much of the log
-// is committed.
+// All nodes lose power at once. Each must have the others' keys on its own disk, because it learns
+// only from them how much of the log is committed.
 func TestMembershipSurvivesPowerLossWithoutTheLog(t *testing.T) {
 	disk := vfs.NewCrashableMem()
 	s, err := fsm.Open(fsm.Options{Dir: "state", FS: disk})
@@ -39,7 +39,8 @@ func TestMembershipSurvivesPowerLossWithoutTheLog(t *testing.T) {
 	}
 }
 
-// A failed flush stops the node. Its entries are only in memory, and another try could succeed without writing them.
+// A failed flush stops the node. Its entries are only in memory, and another try could succeed
+// without writing them.
 func TestFailedFlushHalts(t *testing.T) {
 	met, first := 0, ""
 	for n := 1; ; n++ {
@@ -72,7 +73,8 @@ func TestFailedFlushHalts(t *testing.T) {
 		if hit == "" {
 			break
 		}
-		// The flush writes the first table. A later one belongs to a compaction, which may be tried again.
+		// The flush writes the first table. A later one belongs to a compaction, which may be tried
+		// again.
 		if _, table, _ := strings.Cut(hit, " "); strings.HasSuffix(table, ".sst") && (first == "" || table == first) {
 			first = table
 			met++

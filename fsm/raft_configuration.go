@@ -9,9 +9,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// StoreConfiguration implements raft.ConfigurationStore. It keeps the newest Raft configuration beside the state, for tools that
-// look at a node that is down, and the voters in the state (ObjVoters). It does not move the position, because Raft does not tell
-// the term. After a restart Raft may bring configurations again that the state has gone past.
+// StoreConfiguration implements raft.ConfigurationStore. It keeps the newest Raft configuration
+// beside the state, for tools that look at a node that is down, and the voters in the state
+// (ObjVoters). It does not move the position, because Raft does not tell the term. After a restart
+// Raft may bring configurations again that the state has gone past.
 func (s *Store) StoreConfiguration(index uint64, configuration raft.Configuration) {
 	s.applying.Lock()
 	defer s.applying.Unlock()
@@ -41,7 +42,8 @@ func (s *Store) StoreConfiguration(index uint64, configuration raft.Configuratio
 	s.wake()
 }
 
-// Configuration returns Raft's newest configuration and its index, 0 if there is none.
+// Configuration returns Raft's newest configuration and its index, which is 0 if there is none. It
+// returns ErrMalformed for a truncated value, or an error if the store is closed or unreadable.
 func (s *Store) Configuration() (raft.Configuration, uint64, error) {
 	db := s.acquire()
 	if db == nil {

@@ -133,8 +133,8 @@ func TestUnderRaft(t *testing.T) {
 	fsmtest.Check(t, leader.store, follower.store)
 }
 
-// Readers go on while entries apply, snapshots are taken and the state is replaced. Everything that they see is as of one entry. The
-// race detector checks the rest.
+// Readers go on while entries apply, snapshots are taken and the state is replaced. Everything that
+// they see is as of one entry. The race detector checks the rest.
 func TestReadersDuringSwap(t *testing.T) {
 	w := newWorld(t)
 	snaps, err := fsm.NewSnapshots(w.s, fsm.SnapshotOptions{Dir: "snapshots"})
@@ -151,7 +151,8 @@ func TestReadersDuringSwap(t *testing.T) {
 					return
 				default:
 				}
-				// Every put writes head, version and data in one entry, so a reader sees all of them or none.
+				// Every put writes head, version and data in one entry, so a reader sees all of
+				// them or none.
 				index := w.s.Index(fsm.ObjSecret("ml", "db"))
 				head, ok := w.s.Secret("ml", "db")
 				if !ok || head.Changed < index {
@@ -246,7 +247,8 @@ func TestPersistToForeignSink(t *testing.T) {
 	}
 }
 
-// Reads of a closed store find nothing or return an error. They never panic, because requests may still be running when a node stops.
+// Reads of a closed store find nothing or return an error. They never panic, because requests may
+// still be running when a node stops.
 func TestReadsAfterClose(t *testing.T) {
 	s, err := fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem()})
 	if err != nil {

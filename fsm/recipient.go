@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// A recipient is a principal that was given a value and does not report what it uses, as a consumer does. If the value came with
-// an end date, a rotation keeps it valid until then. Otherwise the end of its use is unknown, and a rotation can only name the
-// recipient.
+// A recipient is a principal that was given a value and does not report what it uses, as a consumer
+// does. If the value came with an end date, a rotation keeps it valid until then. Otherwise the end
+// of its use is unknown, and a rotation can only name the recipient.
 //
 // On disk:
 //
@@ -16,14 +16,17 @@ import (
 // Delivery releases values as Injection does, and notes the command's principal as their recipient.
 type Delivery struct {
 	Injection Injection
-	// Lifetime in ms, at most MaxLifetime: the values are used until Result.Time + Lifetime. 0: the end is unknown. With a
-	// lifetime no reference may name a version, because a recipient could keep an old value valid for ever that way.
+	// Lifetime in ms, at most MaxLifetime: the values are used until Result.Time + Lifetime. 0: the
+	// end is unknown. With a lifetime no reference may name a version, because a recipient could
+	// keep an old value valid forever that way.
 	Lifetime int64
-	// Consumer says that the process registers as a consumer. Only references that name a version are noted then.
+	// Consumer says that the process registers as a consumer. Only references that name a version
+	// are noted then.
 	Consumer bool
 }
 
-// Recipient sums up the releases of one secret to one principal: either those with an end date, or those without.
+// Recipient sums up the releases of one secret to one principal: either those with an end date, or
+// those without.
 type Recipient struct {
 	Principal   string // "": all principals for which the list had no room
 	Version     uint32 // the newest version that was released
@@ -47,7 +50,8 @@ type Recipients struct {
 
 func objRecipients(vault, path string) string { return "recipients/" + vault + "/" + path }
 
-// add notes one release. It copies the list that it changes, so r may be a shallow copy of a stored object.
+// add notes one release. It copies the list that it changes, so r may be a shallow copy of a stored
+// object.
 func (r *Recipients) add(principal string, version uint32, at, until int64) {
 	l := &r.Current
 	if version < r.Promoted {
@@ -76,11 +80,13 @@ func (r *Recipients) addStale(c Consumer, now int64) {
 	}
 }
 
-// promisedUntil is the cluster time before which the old value of a promoted attempt must not end; 0: there is none.
+// promisedUntil is the cluster time before which the old value of a promoted attempt must not end;
+// 0: there is none.
 func (r *Recipients) promisedUntil(a *RotationAttempt) (until int64) {
 	for _, e := range r.Old.Entries {
 		if e.Until != 0 {
-			// A later date than the longest lifetime allows is from before cluster time was set back.
+			// A later date than the longest lifetime allows is from before cluster time was set
+			// back.
 			until = max(until, min(e.Until, a.Promoted+millis(MaxLifetime))+millis(LifetimeMargin))
 		}
 	}
@@ -100,8 +106,9 @@ func (s *Store) Recipients(vault, path string) Recipients {
 	return r
 }
 
-// PromisedUntil is the cluster time, in Unix milliseconds, before which the old value of a promoted attempt must not end: its last
-// end date and LifetimeMargin. It is 0 if the value was never released with an end date.
+// PromisedUntil is the cluster time, in Unix milliseconds, before which the old value of a promoted
+// attempt must not end: its last end date and LifetimeMargin. It is 0 if the value was never
+// released with an end date.
 func (s *Store) PromisedUntil(r *Rotation) int64 {
 	given, _ := read[Recipients](s, objRecipients(r.Vault, r.Path))
 	return given.promisedUntil(&r.Attempt)

@@ -85,8 +85,8 @@ func (t *tx) keepAsRecipient(c *consumer) {
 // namedRecipients is how many recipients the record of a rotation names.
 const namedRecipients = 3
 
-// recipientsAllow says whether the end dates of the old value have passed. It completes why, the reason that grace and consumers
-// gave, by who may still use that value.
+// recipientsAllow says whether the end dates of the old value have passed. It completes why, the
+// reason that grace and consumers gave, by who may still use that value.
 func (t *tx) recipientsAllow(r *Rotation, why string) (string, bool) {
 	given := t.recipients(r.Vault, r.Path)
 	until := given.promisedUntil(&r.Attempt)

@@ -2,7 +2,8 @@ package fsm
 
 import "strings"
 
-// recipients checks that the lists belong to a secret, keep their bound, and have each version on its side of the promotion.
+// recipients checks that the lists belong to a secret, keep their bound, and have each version on
+// its side of the promotion.
 func (v *verifier) recipients() {
 	for name, o := range v.objects {
 		r, ok := o.(*Recipients)

@@ -91,7 +91,8 @@ func TestStaleConsumersAreRecipients(t *testing.T) {
 	}
 }
 
-// An end date counts whatever grace and deadline say, also if it is older than the rotation or the list is full.
+// An end date counts whatever grace and deadline say, also if it is older than the rotation or the
+// list is full.
 func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	w := newListed(t)
 	hour := fsm.MaxLifetime.Milliseconds()

@@ -8,15 +8,16 @@ import (
 	"strings"
 )
 
-// When most voters are lost for good, an operator makes one surviving node the only voter (hizod recover). As soon as that node leads,
-// it records the recovery in the log. The record names the nodes that were given up. Entries that only their disks have are not part
-// of the cluster's history any more.
+// When most voters are lost permanently, an operator makes one surviving node the only voter (hizod
+// recover). As soon as that node leads, it records the recovery in the log. The record names the
+// nodes that were given up. Entries that only their disks have are not part of the cluster's
+// history any more.
 
-// ActionRecover is the action of the audit record. Apply words it, because an offline verifier that is told to trust the record learns
-// the signers from it.
+// ActionRecover is the action of the audit record. Apply writes that record, because an offline
+// verifier that is told to trust the record learns the signers from it.
 const ActionRecover = "recover"
 
-// Recovered records a recovery. A second command with the same ID is refused.
+// Recovered records a recovery. A second command with the same ID is rejected.
 type Recovered struct {
 	ID        [16]byte
 	Node      string // the surviving node, whose log goes on
@@ -32,7 +33,8 @@ type Recovered struct {
 // ObjRecovered names the last Recovery.
 const ObjRecovered = "recovered"
 
-// objGivenUp names a node that was given up, by its key. If it comes back with its old disk, it is told so.
+// objGivenUp names a node that was given up, by its key. If it comes back with its old disk, it is
+// told so.
 func objGivenUp(key []byte) string {
 	sum := sha256.Sum256(key)
 	return "givenup/" + hex.EncodeToString(sum[:])
@@ -74,7 +76,8 @@ func (b *Recovered) apply(t *tx) outcome {
 		return refuse(CodeInvalid)
 	}
 	for _, id := range b.GivenUp {
-		if id == b.Node || !isSegment(id) || strings.ContainsAny(id, " \n\t,=") { // the detail of the audit record lists them
+		// the detail of the audit record lists them
+		if id == b.Node || !isSegment(id) || strings.ContainsAny(id, " \n\t,=") {
 			return refuse(CodeInvalid)
 		}
 		m := find[Member](t, ObjMember(id))

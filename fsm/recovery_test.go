@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// A recovery is recorded once, also while the cluster is sealed, and Apply words the audit record. The nodes that were given up are
-// known by their keys until they join again.
+// A recovery is recorded once, also while the cluster is sealed, and Apply words the audit record.
+// The nodes that were given up are known by their keys until they join again.
 func TestRecovered(t *testing.T) {
 	w := newWorld(t)
 	join := func(node string) {

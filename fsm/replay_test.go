@@ -16,7 +16,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// replica is a store with the log and the snapshots that Raft would keep. A crash takes away what was not synced.
+// replica is a store with the log and the snapshots that Raft would keep. A crash takes away what
+// was not synced.
 type replica struct {
 	t     *testing.T
 	fs    *vfs.MemFS
@@ -62,7 +63,8 @@ func (r *replica) open() {
 	}
 }
 
-// crash opens the replica again after a loss of power. The disk has everything that was synced, and unsynced percent of the rest.
+// crash opens the replica again after a loss of power. The disk has everything that was synced, and
+// unsynced percent of the rest.
 func (r *replica) crash(rng *rand.Rand, unsynced int) {
 	r.t.Helper()
 	old := r.store
@@ -81,7 +83,8 @@ func (r *replica) apply(entry *raft.Log) any {
 	return r.store.Apply(entry)
 }
 
-// snapshot takes a snapshot as Raft does. It truncates the log behind it, except for trailing entries.
+// snapshot takes a snapshot as Raft does. It truncates the log behind it, except for trailing
+// entries.
 func (r *replica) snapshot(trailing uint64) error {
 	r.t.Helper()
 	point, err := r.store.Snapshot()
@@ -143,8 +146,8 @@ func seed(t *testing.T) uint64 {
 	return seed
 }
 
-// Two replicas apply thousands of random commands. One of them crashes and restarts at random points. They stay equal, byte for byte,
-// and so does a third one that only gets snapshots.
+// Two replicas apply thousands of random commands. One of them crashes and restarts at random
+// points. They stay equal, byte for byte, and so does a third one that only gets snapshots.
 func TestCrashedReplicaEqualsOther(t *testing.T) {
 	entries := 1500
 	if testing.Short() {
@@ -205,8 +208,9 @@ func TestCrashedReplicaEqualsOther(t *testing.T) {
 	t.Logf("outcomes %v, %d leaves", outcomes, steady.store.AuditSize())
 }
 
-// The random histories must reach the success of every command, and every answer. If one seed doesn't reach something, another may.
-// What needs more than a few seeds is too rare to be tested by chance.
+// The random histories must reach the success of every command, and every answer. If one seed
+// doesn't reach something, another may. What needs more than a few seeds is too rare to be tested
+// by chance.
 func TestRandomReachesEverything_Slow(t *testing.T) {
 	outcomes, kinds := map[fsm.Code]int{}, map[uint16]int{}
 	missing := func() (list []string) {

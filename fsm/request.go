@@ -5,11 +5,12 @@ import (
 	"encoding/binary"
 )
 
-// Requests that change something are remembered by principal and request id. So a retry takes effect once, also if another leader gets
-// it.
+// Requests that change something are remembered by principal and request id. So a retry takes
+// effect once, also if another leader gets it.
 //
-// A request id is a UUIDv7 (RFC 9562 section 5.7), which begins with its time in milliseconds. So the memory is in the order of age
-// without an index. A request is forgotten exactly when its id is too old to be accepted.
+// A request id is a UUIDv7 (RFC 9562 section 5.7), which begins with its time in milliseconds. So
+// the memory is in the order of age without an index. A request is forgotten exactly when its id is
+// too old to be accepted.
 
 // request is what is remembered of one request.
 type request struct {
@@ -25,8 +26,8 @@ type request struct {
 // remembers says whether the request id of the present command is remembered.
 func (t *tx) remembers() bool { return !t.kind.Unremembered && t.cmd.Request != [16]byte{} }
 
-// settled says whether a retry must get the same answer again. After the other answers nothing has happened. The same request may be
-// tried again, and may succeed then.
+// settled says whether a retry must get the same answer again. After the other answers nothing has
+// happened. The same request may be tried again, and may succeed then.
 func settled(c Code) bool {
 	switch c {
 	case CodeOK, CodeNotFound, CodeExists, CodeConflict, CodeDeleted, CodeDestroyed, CodeUsed,
@@ -36,14 +37,14 @@ func settled(c Code) bool {
 	return false
 }
 
-// requestTime returns the time in a request id. It is false if the id is no UUIDv7.
+// requestTime returns the time in a request id. It returns false if the id is no UUIDv7.
 func requestTime(id [16]byte) (ms int64, ok bool) {
 	ms = int64(binary.BigEndian.Uint64(id[:8]) >> 16)
 	return ms, id[6]>>4 == 7 && id[8]>>6 == 2
 }
 
-// recall answers a retry with the first answer. Code 0 means that the command has to be decided. That also holds for a retry that is
-// decided afresh; firstAttempt is set then.
+// recall answers a retry with the first answer. Code 0 means that the command has to be decided.
+// That also holds for a retry that is decided afresh; firstAttempt is set then.
 func (t *tx) recall() outcome {
 	cmd := &t.cmd
 	ms, ok := requestTime(cmd.Request)
@@ -103,8 +104,9 @@ func objRequest(id [16]byte, principal string) string {
 	return prefixRequest + string(id[:]) + principal
 }
 
-// Remembered is the answer to an earlier request. A proposer can return it at once. If there is none, Apply still decides: the first
-// attempt may be in an entry that has not applied yet.
+// Remembered is the stored result of an earlier request, which a proposer can return at once. If
+// there is none, Apply still deduplicates, because the first attempt may be in an entry that is not
+// applied yet.
 type Remembered struct {
 	Fingerprint []byte
 	Code        Code
@@ -113,7 +115,8 @@ type Remembered struct {
 	Time        int64
 }
 
-// Remembered returns the answer to an earlier request of a principal.
+// Remembered returns the result of a principal's earlier request. Results are kept for
+// RequestMemory.
 func (s *Store) Remembered(principal string, id [16]byte) (Remembered, bool) {
 	r, ok := read[request](s, objRequest(id, principal))
 	return Remembered{Fingerprint: r.Fingerprint, Code: r.Code, Version: r.Version, Index: r.Index, Time: r.Time}, ok

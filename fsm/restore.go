@@ -9,8 +9,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Restore implements raft.FSM. It replaces the state by a snapshot. It unpacks and verifies the snapshot beside the state, and only
-// then makes the file CURRENT name it. Reads that have begun go on in the old state.
+// Restore implements raft.FSM. It replaces the state with a snapshot, which it first unpacks and
+// verifies in a separate directory. Running reads continue on the old state.
+//
+// It returns ErrDamaged, ErrOtherCluster, an *UnknownFormatError, a *LevelError or an I/O error,
+// and the state is then unchanged. It halts the node (Options.Halt) if the switch to the new state
+// fails, or instead of a *LevelError if the node already has a cluster.
 func (s *Store) Restore(snapshot io.ReadCloser) error {
 	s.applying.Lock()
 	defer s.applying.Unlock()
@@ -28,14 +32,16 @@ func (s *Store) Restore(snapshot io.ReadCloser) error {
 	dir := s.fs.PathJoin(s.dir, name)
 	if err := s.prepare(snapshot, dir, &m, index, term); err != nil {
 		err = errors.Join(err, s.fs.RemoveAll(dir))
-		// This build can never accept the snapshot, and the leader would send it again and again. So the node stops.
+		// This build can never accept the snapshot, and the leader would send it again and again.
+		// So the node stops.
 		if _, newer := errors.AsType[*LevelError](err); newer && s.lookup(ObjCluster) != nil {
 			s.fatal(err)
 		}
 		return err
 	}
 	if err := s.setCurrent(name); err != nil {
-		// CURRENT may name the old state or the new one. The next start can use either, but this process can't know which.
+		// CURRENT may name the old state or the new one. The next start can use either, but this
+		// process can't know which.
 		s.fatal(err)
 	}
 	db, err := s.openDatabase(name)
@@ -55,8 +61,9 @@ func (s *Store) Restore(snapshot io.ReadCloser) error {
 	return nil
 }
 
-// prepare makes the database of a snapshot in dir. It opens the database without compactions, because Pebble panics if opening fails
-// during one, and a failure here must leave everything as it was.
+// prepare makes the database of a snapshot in dir. It opens the database without compactions,
+// because Pebble panics if opening fails during one, and a failure here must leave everything as it
+// was.
 func (s *Store) prepare(r io.Reader, dir string, m *manifest, index, term uint64) (err error) {
 	if err := unpack(r, s.fs, dir, m); err != nil {
 		return err
@@ -73,14 +80,16 @@ func (s *Store) prepare(r io.Reader, dir string, m *manifest, index, term uint64
 	if err != nil {
 		return err
 	}
-	// The files may hold a few entries more than the snapshot's index says. Raft brings these again, and Apply skips them. A snapshot
-	// with another index than it was made at comes from a backup. This log doesn't have those entries, so the given index counts.
+	// The files may hold a few entries more than the snapshot's index says. Raft brings these
+	// again, and Apply skips them. A snapshot with another index than it was made at comes from a
+	// backup. This log doesn't have those entries, so the given index counts.
 	position := Position{Index: index, Term: term, RestoreID: restoreIDOf(streamHead(m, index, term))}
 	batch := db.NewBatch()
 	keys := map[string][]byte{}
 	if m.Index != index || m.Term != term {
-		// A restore from a backup begins another history for watchers. Its number follows from the stream, so all nodes have the same.
-		// Nodes that get a later snapshot find the number inside.
+		// A restore from a backup begins another history for watchers. Its number follows from the
+		// stream, so all nodes have the same. Nodes that get a later snapshot find the number
+		// inside.
 		keys[keyHistory] = be64(position.RestoreID)
 	} else if held.Index > index {
 		position.Index, position.Term = held.Index, held.Term
@@ -100,23 +109,26 @@ func (s *Store) prepare(r io.Reader, dir string, m *manifest, index, term uint64
 	return db.Flush()
 }
 
-// RecoveryError says that state, snapshots and log of this node don't fit together.
+// RecoveryError means that this node's state, snapshots and log are inconsistent.
 type RecoveryError struct {
 	Position              Position
 	Snapshot, First, Last uint64 // newest snapshot's index, first and last index of the log
 	Problem               string
 }
 
+// Error describes the inconsistency.
 func (e *RecoveryError) Error() string {
 	return fmt.Sprintf("%s (state at index %d term %d, newest snapshot at %d, log from %d to %d): "+
 		"the directories of this node were not saved at the same time; move them away and let the node join again",
 		e.Problem, e.Position.Index, e.Position.Term, e.Snapshot, e.First, e.Last)
 }
 
-// Recover prepares the state for a start of Raft. Raft takes everything up to the newest snapshot as applied, without looking at the
-// state. But a crash may have come after a snapshot was received and before it was restored. Recover then restores it, otherwise the
-// state would lack entries for good. It also checks that state, snapshots and log fit together. The result is for
-// raft.Config.NoSnapshotRestoreOnStart.
+// Recover prepares the state for starting Raft, which assumes that everything up to the newest
+// snapshot is applied. If the node crashed after receiving a snapshot but before restoring it,
+// Recover restores it. The result is for raft.Config.NoSnapshotRestoreOnStart.
+//
+// It returns a *RecoveryError if state, snapshots and log are inconsistent, and the errors of
+// Restore and of logs.
 func (s *Store) Recover(snaps *Snapshots, logs raft.LogStore) (noRestoreOnStart bool, err error) {
 	newest := snaps.newest()
 	at := s.Position()

@@ -34,7 +34,8 @@ func TestReceivedStateIsWrittenOnce(t *testing.T) {
 	_, r, err := snaps.Open(list[0].ID)
 	must(err)
 	defer r.Close()
-	// The tables are compared at the end of the stream, because a compaction may replace them as soon as the state is open.
+	// The tables are compared at the end of the stream, because a compaction may replace them as
+	// soon as the state is open.
 	compared := 0
 	end := atEnd(func() {
 		tables, _ := filepath.Glob(filepath.Join(dir, "snapshots", "*", "db", "*.sst"))

@@ -5,10 +5,11 @@ type Code uint8
 
 // Codes. Numbers are part of the audit format.
 const (
-	CodeOK                   Code = 1
-	CodeSuperseded           Code = 2 // something that the decision depended on has changed; the proposer decides again
-	CodeRequestReused        Code = 3 // the request id was used for another request
-	CodeRequestExpired       Code = 4 // the request id is too old to be remembered; whether the request took effect is unknown
+	CodeOK            Code = 1
+	CodeSuperseded    Code = 2 // something that the decision depended on has changed; the proposer decides again
+	CodeRequestReused Code = 3 // the request id was used for another request
+	// the request id is too old to be remembered; whether the request took effect is unknown
+	CodeRequestExpired       Code = 4
 	CodeNotFound             Code = 5
 	CodeExists               Code = 6
 	CodeConflict             Code = 7 // for SecretPut: CAS doesn't match; Result.Version is the current version
@@ -18,7 +19,7 @@ const (
 	CodeUsed                 Code = 11 // a one-time credential was used before
 	CodeInvalid              Code = 12
 	CodeLastSecurityEngineer Code = 13
-	CodeKeyExhausted         Code = 14 // the vault's key must be renewed first (MaxWraps)
+	CodeKeyExhausted         Code = 14 // the vault's key must be rotated first (MaxWraps)
 	CodeSealed               Code = 15
 	CodeFenced               Code = 16 // the command is of another term
 	CodeClock                Code = 17 // the entry's time is too far ahead; ClockJump must come first
@@ -29,7 +30,7 @@ const (
 	CodeLevel                Code = 22 // the cluster's feature level, or a member's build, is too low
 )
 
-// Result is the answer to one command.
+// Result is the outcome of one command.
 type Result struct {
 	Code      Code
 	Index     uint64 // Raft index at which it took effect; for a retry, that of the first attempt

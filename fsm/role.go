@@ -21,20 +21,22 @@ type roleSet struct {
 
 func (o *roleSet) changed() uint64 { return o.Changed }
 
-// RoleRevoke takes a role away. The last enabled SecurityEngineer keeps the role (CodeLastSecurityEngineer).
+// RoleRevoke takes a role away. The last enabled SecurityEngineer keeps the role
+// (CodeLastSecurityEngineer).
 type RoleRevoke struct{ Role, Principal string }
 
-// ObjRoles names the role bindings of a principal. The object changes when any of them does.
+// ObjRoles returns the key "roles/PRINCIPAL" of the role bindings of a principal. The object
+// changes when any of them does.
 func ObjRoles(principal string) string { return "roles/" + principal }
 
 const prefixHolder = "holder/" // markers: find the principals that have a role
 
 func objHolder(role, principal string) string { return prefixHolder + role + "/" + principal }
 
-// MACDomain of a role binding.
+// MACDomain implements MACed.
 func (RoleBinding) MACDomain() string { return "hizo/mac/role/1" }
 
-// MACBody covers the whole grant.
+// MACBody implements MACed. It covers the whole grant.
 func (r RoleBinding) MACBody() []byte {
 	return tuple(nil).text(r.Role).text(r.Principal).text(r.By)
 }
@@ -80,7 +82,7 @@ func (b *RoleBinding) apply(t *tx) outcome {
 	return done()
 }
 
-// bind adds a role binding. It is false if the principal has the role already.
+// bind adds a role binding. It returns false if the principal has the role already.
 func (t *tx) bind(b RoleBinding) bool {
 	b.Created, b.Changed = t.time, t.index
 	next := roleSet{Changed: t.index}

@@ -1,17 +1,19 @@
 package fsm
 
-// A rotation changes the value of a secret together with its server. The state holds its schedule and, while one is under way,
-// the attempt. Each step of an attempt is a record of the log, so a new leader reads here what has been done and goes on.
+// A rotation changes the value of a secret together with its server. The state holds its schedule
+// and, while one is under way, the attempt. Each step of an attempt is a record of the log, so a
+// new leader reads here what has been done and goes on.
 //
 //	          target.Stage        Apply           Verify                        grace        Retire
 //	(idle) ───────────────> staged ────> applied ────> verified ──> promoted ──────> retiring ────> (idle)
 //	                          │             │   ^          │
-//	                          └─────────────┴───┼──────────┘ the server refuses for good
+//	                          └─────────────┴───┼──────────┘ the server refuses permanently
 //	                                        giving up ──────> (idle), the new value destroyed
 //
-// The first record stores the new value, encrypted, before anything changes at the server. The value of an attempt never changes
-// afterwards. So a call that is made twice, or arrives late, sets what the server has already. After a crash the next leader
-// repeats the step: every step can be repeated within one attempt.
+// The first record stores the new value, encrypted, before anything changes at the server. The
+// value of an attempt never changes afterwards. So a call that is made twice, or arrives late, sets
+// what the server has already. After a crash the next leader repeats the step: every step can be
+// repeated within one attempt.
 //
 // On disk:
 //
@@ -19,7 +21,7 @@ package fsm
 //	rotated/  vault / path NUL be32(number)   RotationRecord, the newest MaxRotationRecords
 //	rotations                                 changeMark: the last change to any schedule by a person
 
-// Limits of rotations. They are replicated behaviour, as those in limits.go.
+// Limits of rotations. They are replicated behavior, as those in limits.go.
 const (
 	MaxRotationOptions = 32   // options of one target
 	MaxRotationOption  = 8192 // bytes of one option: room for two certificates
@@ -38,7 +40,7 @@ const (
 	RotationVerified RotationState = 3 // the new value logs in
 	RotationPromoted RotationState = 4 // the new value is current; the old one is still valid
 	RotationRetiring RotationState = 5 // the old value may go
-	RotationGivingUp RotationState = 6 // the server refuses the new value for good
+	RotationGivingUp RotationState = 6 // the server permanently rejects the new value
 	RotationRetired  RotationState = 7 // finished
 	RotationGivenUp  RotationState = 8 // ended without a new value
 	RotationDropped  RotationState = 9 // ended, and nobody knows which value the server has: both are kept
@@ -78,7 +80,8 @@ type Rotation struct {
 	Reset bool // the attempt that is requested or under way does not prove the current value
 }
 
-// Stuck reports whether an attempt is under way whose last try has failed. A SecretPut ends such an attempt.
+// Stuck reports whether an attempt is under way whose last try has failed. A SecretPut ends such an
+// attempt.
 func (r *Rotation) Stuck() bool {
 	return r.Attempt.State == RotationGivingUp || r.underWay() && r.Tries > 0
 }
@@ -116,22 +119,23 @@ type RotationRecord struct {
 	Requested    bool
 }
 
-// MACDomain of a rotation.
+// MACDomain implements MACed.
 func (Rotation) MACDomain() string { return "hizo/mac/rotation/1" }
 
-// MACBody covers what a person set. It leaves out how far an attempt has come: whoever edits that on a disk can only make the
-// leader repeat a step or leave one out, and gets no value.
+// MACBody implements MACed. It covers what a person set. It leaves out how far an attempt has come:
+// editing that on a disk can only make the leader repeat or skip a step, and reveals no value.
 func (r Rotation) MACBody() []byte {
 	return tuple(nil).text(r.Vault).text(r.Path).text(r.Target).options(r.Options).
 		number(uint64(r.Every)).text(r.Cron).text(r.Zone).text(r.Window).number(uint64(r.Grace)).flag(r.Wait).
 		number(uint64(r.Deadline)).flag(r.RevokeIssued).text(r.By)
 }
 
-// RotationSet stores the schedule of a secret. An attempt that is under way continues with the new settings.
+// RotationSet stores the schedule of a secret. An attempt that is under way continues with the new
+// settings.
 type RotationSet struct{ Rotation Rotation }
 
-// RotationDelete removes a schedule. While an attempt is under way this takes Force. The new value then stays as a version that
-// is not current, because the server may have it already.
+// RotationDelete removes a schedule. While an attempt is under way this takes Force. The new value
+// then stays as a version that is not current, because the server may have it already.
 type RotationDelete struct {
 	Vault, Path string
 	Force       bool
@@ -144,15 +148,16 @@ type RotationPause struct {
 	NextRun     int64
 }
 
-// RotationRun asks for an attempt now. Result.Version is the number of that attempt, or of the one under way.
+// RotationRun asks for an attempt now. Result.Version is the number of that attempt, or of the one
+// under way.
 type RotationRun struct{ Vault, Path string }
 
-// RotationReset is RotationRun for an attempt that does not prove the current value. The answer is CodeRotating if an attempt is
-// under way.
+// RotationReset is RotationRun for an attempt that does not prove the current value. The result is
+// CodeRotating if an attempt is under way.
 type RotationReset struct{ Vault, Path string }
 
-// RotationBegin begins an attempt and stores its value as a pending version. Version must be the path's next number. This and the
-// commands below come from the leader and carry its term.
+// RotationBegin begins an attempt and stores its value as a pending version. Version must be the
+// path's next number. This and the commands below come from the leader and carry its term.
 type RotationBegin struct {
 	Vault, Path string
 	ID          [16]byte
@@ -169,7 +174,8 @@ type RotationStep struct {
 	From, To    RotationState
 }
 
-// RotationFail records a failed try. With a zero ID no attempt has begun: making the new value failed.
+// RotationFail records a failed try. With a zero ID no attempt has begun: making the new value
+// failed.
 type RotationFail struct {
 	Vault, Path string
 	ID          [16]byte
@@ -180,8 +186,9 @@ type RotationFail struct {
 	NextRun     int64 // with GiveUp: when the next attempt is due. During an attempt 0 changes nothing
 }
 
-// RotationUse releases the values that the present step needs at the server. Result.Value is []VersionData in the order of Refs.
-// Each release has its audit record. A pending version is released to its own attempt only.
+// RotationUse releases the values that the present step needs at the server. Result.Value is
+// []VersionData in the order of Refs. Each release has its audit record. A pending version is
+// released to its own attempt only.
 type RotationUse struct {
 	Vault, Path string
 	ID          [16]byte
@@ -190,7 +197,7 @@ type RotationUse struct {
 
 func (o *Rotation) changed() uint64 { return o.Changed }
 
-// ObjRotation names the rotation of a secret.
+// ObjRotation returns the key "rotation/VAULT/PATH" of the rotation of a secret.
 func ObjRotation(vault, path string) string { return "rotation/" + vault + "/" + path }
 
 // ObjRotations changes when a person changes any schedule.

@@ -110,8 +110,8 @@ func (b *RotationReset) apply(t *tx) outcome {
 	return (*RotationRun)(b).apply(t)
 }
 
-// endStuckAttempt ends the attempt at a secret because a person stores a version. It returns the text for the audit record, or ""
-// if the attempt goes on.
+// endStuckAttempt ends the attempt at a secret because a person stores a version. It returns the
+// text for the audit record, or "" if the attempt goes on.
 func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	have := find[Rotation](t, ObjRotation(vault, path))
 	if have == nil || !have.Stuck() {
@@ -126,11 +126,13 @@ func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	return r.Failure
 }
 
-// Full reports whether a further pending version would push the current one out. Attempts that were given up count as versions too.
+// Full reports whether a further pending version would push the current one out. Attempts that were
+// given up count as versions too.
 func (s *Secret) Full() bool { return s.Next+1-s.Oldest > MaxVersions && s.Oldest == s.Current }
 
-// attemptOf returns a copy of the rotation whose attempt a command of the leader names. If that attempt is in another state by
-// now, the leader has to look again. Such commands must carry a term, so that a deposed leader can't change an attempt.
+// attemptOf returns a copy of the rotation whose attempt a command of the leader names. If that
+// attempt is in another state by now, the leader has to look again. Such commands must carry a
+// term, so that a deposed leader can't change an attempt.
 func (t *tx) attemptOf(vault, path string, id [16]byte, from RotationState) (*Rotation, outcome) {
 	if t.cmd.Term == 0 {
 		return nil, refuse(CodeInvalid)
@@ -268,8 +270,9 @@ func (t *tx) canRetire(r *Rotation) (why string, due bool) {
 
 const allMoved = "all consumers have moved"
 
-// CanRetire says whether the old value of a promoted attempt may go, and why. now is cluster time, and behind is how many
-// consumers still use an older version. End dates can keep the value longer (Store.PromisedUntil).
+// CanRetire says whether the old value of a promoted attempt may go, and why. now is cluster time,
+// and behind is how many consumers still use an older version. End dates can keep the value longer
+// (Store.PromisedUntil).
 func CanRetire(r *Rotation, now int64, behind int) (why string, due bool) {
 	a := &r.Attempt
 	switch {
@@ -287,8 +290,9 @@ func CanRetire(r *Rotation, now int64, behind int) (why string, due bool) {
 	return "", false
 }
 
-// retire takes the old value out of use. Its version is deleted, which can be taken back. Where the rotation says so, the tokens
-// of lagging consumers and the leases made with the old value are revoked.
+// retire takes the old value out of use. Its version is deleted, which can be taken back. Where the
+// rotation says so, the tokens of lagging consumers and the leases made with the old value are
+// revoked.
 func (t *tx) retire(r *Rotation) (detail string) {
 	if r.Attempt.Old == 0 {
 		return ""
@@ -314,8 +318,9 @@ func (t *tx) retire(r *Rotation) (detail string) {
 	return fmt.Sprintf("revoked: tokens of principals: %d, and the leases made with version %d", len(principals), r.Attempt.Old)
 }
 
-// endAttempt keeps a record of the attempt and ends it. A promoted version stays current. A pending one is destroyed if the
-// attempt was given up, and kept if it was dropped, because the server may have that value.
+// endAttempt keeps a record of the attempt and ends it. A promoted version stays current. A pending
+// one is destroyed if the attempt was given up, and kept if it was dropped, because the server may
+// have that value.
 func (t *tx) endAttempt(r *Rotation, state RotationState, detail string) {
 	a := r.Attempt
 	name := ObjSecret(r.Vault, r.Path)

@@ -157,7 +157,8 @@ func TestRotationIsFenced(t *testing.T) {
 	}
 }
 
-// There is one attempt at a time. While it is under way, nobody else changes the versions that it needs.
+// There is one attempt at a time. While it is under way, nobody else changes the versions that it
+// needs.
 func TestRotationKeepsOthersOut(t *testing.T) {
 	w := newRotated(t, nil)
 	w.ok(w.stage(2))
@@ -351,7 +352,8 @@ func TestRotationGivenUpForEver(t *testing.T) {
 	w.ok(w.Put("ml", "db", fsm.MaxVersions+1))
 }
 
-// The old value stays until its live consumers have moved, or until the deadline. The audit record says which.
+// The old value stays until its live consumers have moved, or until the deadline. The audit record
+// says which.
 func TestRotationWaitsForConsumers(t *testing.T) {
 	for _, c := range []struct {
 		name   string

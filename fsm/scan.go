@@ -12,8 +12,8 @@ import (
 
 // Objects are listed by the beginning of their names, in the order of names.
 
-// keys yields the committed keys that begin with prefix, starting at the key from, with their values. Both are valid until the
-// next pair. Once the store is closed there are none.
+// keys yields the committed keys that begin with prefix, starting at the key from, with their
+// values. Both are valid until the next pair. Once the store is closed there are none.
 func (s *Store) keys(prefix, from string) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
 		db := s.acquire()
@@ -89,8 +89,8 @@ func list[T any](s *Store, prefix string) []T {
 	return out
 }
 
-// scan yields the objects whose names begin with prefix, with everything that this entry has changed. It reads all of them
-// before it yields the first, so it is for rare commands.
+// scan yields the objects whose names begin with prefix, with everything that this entry has
+// changed. It reads all of them before it yields the first, so it is for rare commands.
 func (t *tx) scan(prefix string) iter.Seq2[string, object] {
 	found := maps.Collect(t.s.scan(prefix, ""))
 	change := func(name string, o object) {
@@ -126,8 +126,9 @@ func all[T any](t *tx, prefix string) []*T {
 	return out
 }
 
-// names yields the names that begin with prefix, starting at the name from, with what this entry's earlier records changed.
-// Unlike scan it reads no further than its caller asks and decodes nothing, so it is for indexes of any length.
+// names yields the names that begin with prefix, starting at the name from, with what this entry's
+// earlier records changed. Unlike scan it reads no further than its caller asks and decodes
+// nothing, so it is for indexes of any length.
 func (t *tx) names(prefix, from string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		from := max(from, prefix)

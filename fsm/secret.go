@@ -2,8 +2,8 @@ package fsm
 
 import "time"
 
-// Secret is the head of a path. Each version is stored under a name of its own (Store.Versions), so that writing costs the same
-// however many there are.
+// Secret is the head of a path. Each version is stored under a name of its own (Store.Versions), so
+// that writing costs the same however many there are.
 type Secret struct {
 	Vault, Path string
 	Current     uint32 // number of the current version; 0: none
@@ -45,7 +45,8 @@ type Version struct {
 	Size    uint32 // bytes of ciphertext
 }
 
-// storedVersion is a Version as it is stored. The stage is not stored: it follows from the head of the path.
+// storedVersion is a Version as it is stored. The stage is not stored: it follows from the head of
+// the path.
 type storedVersion struct {
 	Number    uint32
 	Created   int64
@@ -72,7 +73,8 @@ func (v *storedVersion) describe(head *Secret) Version {
 	return Version{Number: v.Number, Stage: stage, Created: v.Created, By: v.By, Deleted: v.Deleted, Size: v.Size}
 }
 
-// EncryptedValue is the ciphertext of one version, with its data key wrapped by the vault's key of a generation.
+// EncryptedValue is the ciphertext of one version, with its data key wrapped by the vault's key of
+// a generation.
 type EncryptedValue struct {
 	Format     uint8
 	Generation uint32
@@ -87,11 +89,13 @@ type VersionData struct {
 	Data    EncryptedValue
 }
 
-// ReadVersions releases the ciphertexts of versions. Result.Value is []VersionData in the order of Refs.
+// ReadVersions releases the ciphertexts of versions. Result.Value is []VersionData in the order of
+// Refs.
 type ReadVersions struct{ Refs []Ref }
 
-// SecretPut appends a version. Version must be the path's next number, otherwise the answer is CodeSuperseded. With CAS >= 0 the
-// current version must have that number (0: there must be none), otherwise the answer is CodeConflict.
+// SecretPut appends a version. Version must be the path's next number, otherwise the result is
+// CodeSuperseded. With CAS >= 0 the current version must have that number (0: there must be none),
+// otherwise the result is CodeConflict.
 type SecretPut struct {
 	Vault, Path string
 	Version     uint32
@@ -99,30 +103,32 @@ type SecretPut struct {
 	Data        EncryptedValue
 }
 
-// SecretPutOnce is a SecretPut with CAS whose retries have new request ids. If version CAS+1 is readable, younger than
-// PutOnceMemory, and from a command with the same principal and fingerprint, the answer is that version, as a duplicate.
+// SecretPutOnce is a SecretPut with CAS whose retries have new request ids. If version CAS+1 is
+// readable, younger than PutOnceMemory, and from a command with the same principal and fingerprint,
+// the result is that version, as a duplicate.
 type SecretPutOnce SecretPut
 
-// PutOnceMemory is how long a SecretPutOnce is recognised.
+// PutOnceMemory is how long a SecretPutOnce is recognized.
 const PutOnceMemory = 5 * time.Minute
 
-// SecretPurge removes a path with its metadata and versions, so their numbers begin at 1 again. The answer is CodeConflict while a
-// rotation, a lease role or a live consumer relies on these numbers.
+// SecretPurge removes a path with its metadata and versions, so their numbers begin at 1 again. The
+// result is CodeConflict while a rotation, a lease role or a live consumer relies on these numbers.
 type SecretPurge struct{ Vault, Path string }
 
-// SecretDelete deletes versions, which SecretRestore takes back. Without Versions it deletes the current one.
+// SecretDelete soft-deletes versions, which SecretRestore undoes. Without Versions, it deletes the
+// current one.
 type SecretDelete struct {
 	Vault, Path string
 	Versions    []uint32
 }
 
-// SecretRestore takes back a SecretDelete.
+// SecretRestore undoes a SecretDelete.
 type SecretRestore SecretDelete
 
-// SecretDestroy removes values for good.
+// SecretDestroy removes the values of versions permanently.
 type SecretDestroy SecretDelete
 
-// ObjSecret names a path of a vault.
+// ObjSecret returns the key "secret/VAULT/PATH" of a path of a vault.
 func ObjSecret(vault, path string) string { return "secret/" + vault + "/" + path }
 
 const (
@@ -147,7 +153,8 @@ func (s *Store) Secret(vault, path string) (Secret, bool) {
 	return read[Secret](s, ObjSecret(vault, path))
 }
 
-// Secrets lists at most limit paths of a vault that begin with prefix and sort behind the path after.
+// Secrets lists at most limit paths of a vault that begin with prefix and sort after the path named
+// by after.
 func (s *Store) Secrets(vault, prefix, after string, limit int) []Secret {
 	var out []Secret
 	root := ObjSecret(vault, "")
@@ -177,8 +184,8 @@ func (s *Store) Versions(vault, path string) []Version {
 	return out
 }
 
-// VersionData returns the ciphertext of a version without a record in the log. It is for encrypting again and for tests. A
-// value must never be released this way: releases go through ReadVersions.
+// VersionData returns the ciphertext of a version without a record in the log. It is for encrypting
+// again and for tests. A value must never be released this way: releases go through ReadVersions.
 func (s *Store) VersionData(vault, path string, number uint32) (VersionData, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

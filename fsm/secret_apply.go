@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// apply releases the ciphertexts of all references or of none. Each reference has its own audit record with the number of the
-// version.
+// apply releases the ciphertexts of all references or of none. Each reference has its own audit
+// record with the number of the version.
 func (b *ReadVersions) apply(t *tx) outcome {
 	n := len(b.Refs)
 	if n == 0 || n > MaxRefs || len(t.cmd.Audits) != n {
@@ -16,8 +16,8 @@ func (b *ReadVersions) apply(t *tx) outcome {
 	return t.release(b.Refs, make([]Code, n), t.resolve)
 }
 
-// release resolves references and writes how that went into the first of codes. If any code is not CodeOK, also one that the
-// caller has set behind them, nothing is released.
+// release resolves references and writes how that went into the first of codes. If any code is not
+// CodeOK, also one that the caller has set behind them, nothing is released.
 func (t *tx) release(refs []Ref, codes []Code, resolve func(Ref) (VersionData, Code)) outcome {
 	out := done()
 	out.versions = make([]uint32, len(refs))
@@ -43,7 +43,8 @@ func (t *tx) release(refs []Ref, codes []Code, resolve func(Ref) (VersionData, C
 	return out
 }
 
-// resolve finds the version that a reference names. The answer has the number of the version also if the version can't be read.
+// resolve finds the version that a reference names. The answer has the number of the version also
+// if the version can't be read.
 func (t *tx) resolve(ref Ref) (VersionData, Code) {
 	v := VersionData{Ref: ref}
 	head := find[Secret](t, ObjSecret(ref.Vault, ref.Path))
@@ -79,8 +80,8 @@ func (t *tx) version(ref Ref) (VersionData, Code) {
 	return v, CodeOK
 }
 
-// apply appends a version. The value was encrypted for one version number and one key generation. If either has changed since,
-// the proposer has to encrypt the value again.
+// apply appends a version. The value was encrypted for one version number and one key generation.
+// If either has changed since, the proposer has to encrypt the value again.
 func (b *SecretPut) apply(t *tx) outcome {
 	if !isSegment(b.Vault) || !isPath(b.Path) || len(b.Data.Ciphertext) == 0 || len(b.Data.WrappedKey) == 0 {
 		return refuse(CodeInvalid)
@@ -97,7 +98,8 @@ func (b *SecretPut) apply(t *tx) outcome {
 	out := wrote(b.Version)
 	if head.Rotating {
 		if out.note = t.endStuckAttempt(b.Vault, b.Path, b.Version); out.note == "" {
-			// The rotation has made another value valid at the server, which this version would replace.
+			// The rotation has made another value valid at the server, which this version would
+			// replace.
 			return outcome{Result: Result{Code: CodeRotating, Version: head.Current}}
 		}
 		head = *find[Secret](t, name)
@@ -139,8 +141,8 @@ func (b *SecretPutOnce) apply(t *tx) outcome {
 	return out
 }
 
-// appendVersion stores a version under the head's next number. If there are too many versions, it removes the oldest. The caller
-// has checked the number, and stores the head afterwards.
+// appendVersion stores a version under the head's next number. If there are too many versions, it
+// removes the oldest. The caller has checked the number, and stores the head afterwards.
 func (t *tx) appendVersion(head *Secret, number uint32, data *EncryptedValue) outcome {
 	purpose := vaultPurpose(head.Vault)
 	keyName := objKeyGen(purpose, data.Generation)
@@ -224,7 +226,8 @@ func (b *SecretPurge) apply(t *tx) outcome {
 	return done()
 }
 
-// makesLeases says whether a secret holds the administrator of a lease role, in any revision that is kept.
+// makesLeases says whether a secret holds the administrator of a lease role, in any revision that
+// is kept.
 func (t *tx) makesLeases(vault, path string) bool {
 	for _, terms := range all[leaseTerms](t, prefixLeaseTerms) {
 		if terms.Role.AdminVault == vault && terms.Role.AdminPath == path {
@@ -272,7 +275,8 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 		case EventUndeleted:
 			next.Deleted = 0
 		case EventDestroyed:
-			next.Destroyed, next.Fingerprint = true, nil // with the cluster's keys, it would confirm a guess of the value
+			// with the cluster's keys, it would confirm a guess of the value
+			next.Destroyed, next.Fingerprint = true, nil
 		}
 		changed = append(changed, &next)
 	}

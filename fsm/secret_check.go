@@ -12,7 +12,8 @@ func (v *verifier) secrets() {
 		if name != ObjSecret(head.Vault, head.Path) || v.objects[ObjVault(head.Vault)] == nil {
 			v.problem("secret %q is misplaced", name)
 		}
-		// Numbers behind the current one are of rotations: one under way, or such as ended without a new value.
+		// Numbers behind the current one are of rotations: one under way, or such as ended without
+		// a new value.
 		if head.Current >= head.Next || head.Previous >= max(head.Current, 1) || head.Oldest == 0 ||
 			head.Next-head.Oldest > MaxVersions || head.Current != 0 && head.Oldest > head.Current ||
 			head.Pending != 0 && (head.Pending != head.Next-1 || head.Pending <= head.Current || !head.Rotating) {

@@ -2,8 +2,8 @@ package fsm
 
 import "time"
 
-// A sink receives the audit log, and the retention says how long the nodes keep it. A change of either can destroy evidence. So
-// it takes two people and a day:
+// A sink receives the audit log, and the retention says how long the nodes keep it. A change of
+// either can destroy evidence. So it takes two people and a day:
 //
 //	SinkPropose ──▶ SinkConfirm, by another person ──▶ SinkDelay ──▶ SinkEnact, by the leader
 //
@@ -14,7 +14,7 @@ const (
 	MaxSinks  = 16             // those in effect and those proposed
 )
 
-// Sink says where the audit log goes.
+// Sink describes a destination of the audit log.
 type Sink struct {
 	Name       string
 	ID         [8]byte // random; a change keeps it if Kind, Archive and the Options but ca stay the same
@@ -29,15 +29,16 @@ type Sink struct {
 	Changed    uint64
 }
 
-// Retention says how long the nodes keep audit records. It is also the command that makes that time longer, which needs no
-// second person.
+// Retention says how long the nodes keep audit records. It is also the command that makes that time
+// longer, which needs no second person.
 type Retention struct {
-	Keep    int64 // ms; 0: for ever
+	Keep    int64 // ms; 0: forever
 	MAC     []byte
 	Changed uint64
 }
 
-// SinkChange is a change that is not in effect yet. Each sink has one at most, and so has the retention.
+// SinkChange is a change that is not in effect yet. Each sink has one at most, and so has the
+// retention.
 type SinkChange struct {
 	ID     string // random; a confirmation names it, so that nobody can swap the change after it was looked at
 	Sink   Sink   // without a name: the change is about the retention
@@ -50,18 +51,21 @@ type SinkChange struct {
 	Changed      uint64
 }
 
-// SinkCursor says how far a sink has come. It has no MAC: it grants nothing, and the numbers of the records show a gap.
+// SinkCursor records a sink's progress. It has no MAC: it grants nothing, and the record numbers
+// would reveal a gap.
 type SinkCursor struct {
 	Next       uint64 // the receiver has taken the records below this number
 	ResendFrom uint64 // the records from here to below ResendTo are still to be sent again
 	ResendTo   uint64
-	Skipped    uint64 // how many records the receiver has refused, or the nodes dropped before it got them
+	Skipped    uint64 // how many records the receiver has rejected, or the nodes dropped before it got them
 }
 
-// SinkPropose stores a change. The answer is CodeExists if the sink or the retention has one already.
+// SinkPropose stores a change. The result is CodeExists if the sink or the retention has one
+// already.
 type SinkPropose struct{ Change SinkChange }
 
-// SinkConfirm starts the delay of a change. The answer is CodeDenied for the person who proposed it.
+// SinkConfirm starts the delay of a change. The result is CodeDenied for the person who proposed
+// it.
 type SinkConfirm struct {
 	ID  string
 	By  string
@@ -72,40 +76,43 @@ type SinkConfirm struct {
 // SinkCancel drops a change.
 type SinkCancel struct{ ID string }
 
-// SinkEnact puts a confirmed change in effect. The answer is CodeDenied before it is due.
+// SinkEnact puts a confirmed change in effect. The result is CodeDenied before it is due.
 type SinkEnact struct {
 	ID  string
 	MAC []byte // of SinkChange.Result
 }
 
-// SinkAtOnce puts a change in effect without a second person or a delay. The answer is CodeDenied except in a development cluster.
+// SinkAtOnce puts a change in effect without a second person or a delay. The result is CodeDenied
+// except in a development cluster.
 type SinkAtOnce struct {
 	Change SinkChange
 	MAC    []byte // of SinkChange.Result
 }
 
-// SinkAdvance moves a cursor. The answer is CodeConflict if the sink or its cursor has changed since the leader read them. It
-// has no audit record, because sending that record would move the cursor again.
+// SinkAdvance moves a cursor. The result is CodeConflict if the sink or its cursor has changed
+// since the leader read them. It has no audit record, because sending that record would move the
+// cursor again.
 type SinkAdvance struct {
 	Name     string
 	ID       [8]byte
 	Old, New SinkCursor
 }
 
-// SinkResend has the records from From to below To sent again. If another range is still under way, one range covers both.
+// SinkResend has the records from From to below To sent again. If another range is still under way,
+// one range covers both.
 type SinkResend struct {
 	Name     string
 	From, To uint64
 }
 
 const (
-	ObjSinks     = "sinks" // changes with every sink, change and retention, but not with cursors
-	ObjRetention = "retention"
+	ObjSinks     = "sinks"     // changes with every sink, change and retention, but not with cursors
+	ObjRetention = "retention" // the key of the singleton Retention
 
 	prefixSinkChange = "sinkchange/"
 )
 
-// ObjSink names a sink.
+// ObjSink returns the key "sink/NAME" of a sink.
 func ObjSink(name string) string { return "sink/" + name }
 
 func objSinkCursor(name string) string { return "sinkcursor/" + name }
@@ -113,33 +120,33 @@ func objSinkCursor(name string) string { return "sinkcursor/" + name }
 func (o *Sink) changed() uint64      { return o.Changed }
 func (o *Retention) changed() uint64 { return o.Changed }
 
-// MACDomain of a sink in effect.
+// MACDomain implements MACed.
 func (Sink) MACDomain() string { return "hizo/mac/sink/1" }
 
-// MACBody covers all settings.
+// MACBody implements MACed. It covers all settings.
 func (o Sink) MACBody() []byte {
 	return tuple(nil).text(o.Name).bytes(o.ID[:]).text(o.Kind).options(o.Options).bytes(o.Credential).flag(o.Private).
 		flag(o.Archive).number(uint64(o.LockFor)).number(o.From)
 }
 
-// MACDomain of the retention.
+// MACDomain implements MACed.
 func (Retention) MACDomain() string { return "hizo/mac/retention/1" }
 
-// MACBody covers the time.
+// MACBody implements MACed. It covers the time.
 func (o Retention) MACBody() []byte { return tuple(nil).number(uint64(o.Keep)) }
 
-// MACDomain of a proposed change.
+// MACDomain implements MACed.
 func (SinkChange) MACDomain() string { return "hizo/mac/sinkchange/1" }
 
-// MACBody covers the proposal. The confirmation has a MAC of its own.
+// MACBody implements MACed. It covers the proposal. The confirmation has a MAC of its own.
 func (o SinkChange) MACBody() []byte {
 	return tuple(nil).text(o.ID).bytes(o.Sink.MACBody()).flag(o.Delete).number(uint64(o.Keep)).text(o.By)
 }
 
-// MACDomain of a confirmation.
+// MACDomain implements MACed.
 func (SinkConfirm) MACDomain() string { return "hizo/mac/sinkconfirm/1" }
 
-// MACBody covers the whole confirmation.
+// MACBody implements MACed. It covers the whole confirmation.
 func (b SinkConfirm) MACBody() []byte { return tuple(nil).text(b.ID).text(b.By).number(uint64(b.Due)) }
 
 // OfRetention reports whether the change is about the retention, and not about a sink.
@@ -156,7 +163,7 @@ func (o SinkChange) Result() MACed {
 	return o.Sink
 }
 
-// Shortens reports whether the nodes would drop records earlier with keep (ms; 0: for ever).
+// Shortens reports whether the nodes would drop records earlier with keep (ms; 0: forever).
 func (o Retention) Shortens(keep int64) bool { return keep != 0 && (o.Keep == 0 || keep < o.Keep) }
 
 // Sink returns a sink that is in effect.
@@ -179,5 +186,5 @@ func (s *Store) SinkChange(id string) (SinkChange, bool) {
 	return read[SinkChange](s, prefixSinkChange+id)
 }
 
-// Retention returns the retention in effect. It is false if none was ever set.
+// Retention returns the retention in effect. It returns false if none was ever set.
 func (s *Store) Retention() (Retention, bool) { return read[Retention](s, ObjRetention) }

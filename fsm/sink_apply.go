@@ -87,7 +87,8 @@ func (t *tx) enact(c *SinkChange, mac []byte) outcome {
 		t.del(ObjSink(s.Name))
 		t.del(objSinkCursor(s.Name))
 	default:
-		// A changed sink goes on at its cursor. An archive in a new place needs everything that the nodes still have.
+		// A changed sink goes on at its cursor. An archive in a new place needs everything that the
+		// nodes still have.
 		if old := find[Sink](t, ObjSink(s.Name)); old == nil || s.Archive && old.ID != s.ID {
 			t.put(objSinkCursor(s.Name), &SinkCursor{Next: min(s.From, t.size)})
 		}
@@ -139,7 +140,8 @@ func (b *SinkResend) apply(t *tx) outcome {
 	return done()
 }
 
-// unconfirmSinkChanges has all changes confirmed again after cluster time was set back: their delays were measured by a wrong clock.
+// unconfirmSinkChanges has all changes confirmed again after cluster time was set back: their
+// delays were measured by a wrong clock.
 func (t *tx) unconfirmSinkChanges() {
 	for _, c := range all[SinkChange](t, prefixSinkChange) {
 		t.putSinkChange(*c, SinkConfirm{})

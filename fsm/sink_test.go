@@ -76,7 +76,8 @@ func TestSinkCursor(t *testing.T) {
 	w.sinkStep(fsm.CodeOK, &fsm.SinkAdvance{Name: "s", New: at})
 	w.sinkStep(fsm.CodeOK, &fsm.SinkResend{Name: "s", From: 1, To: 2})
 	w.sinkStep(fsm.CodeOK, &fsm.SinkResend{Name: "s", From: 2, To: 3})
-	w.sinkStep(fsm.CodeConflict, &fsm.SinkAdvance{Name: "s", Old: at, New: fsm.SinkCursor{Next: 4}}) // would drop the range
+	// would drop the range
+	w.sinkStep(fsm.CodeConflict, &fsm.SinkAdvance{Name: "s", Old: at, New: fsm.SinkCursor{Next: 4}})
 	c.Sink.ID[0]++
 	if w.enactSink(c); w.s.SinkCursor("s") != (fsm.SinkCursor{Next: 3, ResendFrom: 1, ResendTo: 3}) {
 		t.Errorf("a changed sink is at %+v", w.s.SinkCursor("s"))

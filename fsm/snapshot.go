@@ -17,7 +17,7 @@ import (
 
 var _ raft.SnapshotStore = (*Snapshots)(nil)
 
-// SnapshotOptions of a snapshot store.
+// SnapshotOptions configures Snapshots. Dir is required.
 type SnapshotOptions struct {
 	Dir    string // must be on the file system of the store, so that snapshots can be hard links
 	FS     vfs.FS // nil: that of the store
@@ -57,8 +57,9 @@ type snapshot struct {
 	ConfigurationIndex uint64
 	Number             int
 	RestoreID          uint64 // of the state that it was made from; for a received snapshot, of the state that it gives
-	Database           string // directory that it was made from; as long as that is in use, its table files don't change
-	Manifest           manifest
+	// directory that it was made from; as long as that is in use, its table files don't change
+	Database string
+	Manifest manifest
 }
 
 const (
@@ -68,8 +69,9 @@ const (
 	tmpSuffix  = ".tmp"
 )
 
-// NewSnapshots opens the snapshots in opts.Dir. A damaged snapshot is an error. Without it, entries could be missing between the state
-// and the log.
+// NewSnapshots opens the snapshots in opts.Dir, and removes unfinished ones. It returns the file
+// system's errors, and an error for a damaged snapshot, because skipping it could leave a gap
+// between the state and the log.
 func NewSnapshots(store *Store, opts SnapshotOptions) (*Snapshots, error) {
 	s := &Snapshots{store: store, fs: opts.FS, dir: opts.Dir, log: opts.Logger, keep: opts.Keep, room: opts.Room, pins: map[string]int{}}
 	if s.fs == nil {
@@ -156,7 +158,8 @@ func (s *Snapshots) sort() {
 	})
 }
 
-// reap removes old snapshots that nobody reads. The caller holds mu, or nobody else has the store yet.
+// reap removes old snapshots that nobody reads. The caller holds mu, or nobody else has the store
+// yet.
 func (s *Snapshots) reap() {
 	kept := s.stored[:0]
 	for i, snap := range s.stored {
@@ -189,7 +192,7 @@ func (snap *snapshot) meta() *raft.SnapshotMeta {
 
 func (snap *snapshot) streamHead() []byte { return streamHead(&snap.Manifest, snap.Index, snap.Term) }
 
-// List implements raft.SnapshotStore. The newest comes first.
+// List implements raft.SnapshotStore. It returns the newest snapshot first, and never fails.
 func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -218,7 +221,8 @@ func (s *Snapshots) Newest() (index, term uint64) {
 	return 0, 0
 }
 
-// Open implements raft.SnapshotStore. The snapshot is kept until the reader is closed.
+// Open implements raft.SnapshotStore. The snapshot is kept until the reader is closed. It returns
+// an error if id is unknown.
 func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -243,8 +247,9 @@ func (s *Snapshots) unpin(id string) {
 	s.reap()
 }
 
-// Create implements raft.SnapshotStore. For a snapshot of this node, Persist puts a checkpoint into the sink. For one from another
-// node, the sink unpacks and verifies the bytes as they come.
+// Create implements raft.SnapshotStore. For a snapshot of this node, Persist puts a checkpoint into
+// the sink. For one from another node, the sink unpacks and verifies the bytes as they come. It
+// returns an error unless version is 1, or if the directory can't be created.
 func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration,
 	configurationIndex uint64, _ raft.Transport,
 ) (raft.SnapshotSink, error) {
@@ -265,8 +270,8 @@ func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, con
 	return k, nil
 }
 
-// known returns the checksums of table files that earlier snapshots of the same database have. Table files never change, so they
-// don't have to be read again.
+// known returns the checksums of table files that earlier snapshots of the same database have.
+// Table files never change, so they don't have to be read again.
 func (s *Snapshots) known(database string) func(name string, size int64) []byte {
 	sums := map[string]manifestFile{}
 	s.mu.Lock()
@@ -286,7 +291,8 @@ func (s *Snapshots) known(database string) func(name string, size int64) []byte 
 	}
 }
 
-// publish makes a complete snapshot visible. It syncs the files, renames the directory, and syncs that.
+// publish makes a complete snapshot visible. It syncs the files, renames the directory, and syncs
+// that.
 func (s *Snapshots) publish(k *sink) error {
 	if err := writeFile(s.fs, k.tmp, metaFile, encodeMeta(k.snap)); err != nil {
 		return err

@@ -9,13 +9,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Snapshot implements raft.FSM. It only notes the position. Persist makes the files, while Apply goes on.
+// Snapshot implements raft.FSM. It only records the position, and never fails. Persist writes the
+// files while Apply continues.
 func (s *Store) Snapshot() (raft.FSMSnapshot, error) {
 	return &point{store: s, at: s.Position()}, nil
 }
 
-// point is the position at which Raft asked for a snapshot. The files that Persist makes may have a few entries more. Their own position
-// says so, and Apply skips these entries when Raft brings them again.
+// point is the position at which Raft asked for a snapshot. The files that Persist makes may have a
+// few entries more. Their own position says so, and Apply skips these entries when Raft brings them
+// again.
 type point struct {
 	store *Store
 	at    Position
@@ -54,7 +56,8 @@ func (p *point) checkpoint(k *sink) error {
 	return k.Close()
 }
 
-// stream writes a snapshot to a sink of another type, as tests have. It makes a checkpoint beside the database first.
+// stream writes a snapshot to a sink of another type, as tests have. It makes a checkpoint beside
+// the database first.
 func (p *point) stream(to raft.SnapshotSink) error {
 	s := p.store
 	db, err := s.flushed(p.at.RestoreID, p.at.Index, p.at.Term)
@@ -83,9 +86,10 @@ func (p *point) stream(to raft.SnapshotSink) error {
 	return errors.Join(err, s.fs.RemoveAll(dir))
 }
 
-// flushed writes everything that has applied to the disk, and returns the database. Raft's index can be past the last command, because
-// Raft has entries of its own. The position then moves to that index. Otherwise the state would look older than its snapshot after
-// every restart, and would be restored each time.
+// flushed writes everything that has applied to the disk, and returns the database. Raft's index
+// can be past the last command, because Raft has entries of its own. The position then moves to
+// that index. Otherwise the state would look older than its snapshot after every restart, and would
+// be restored each time.
 func (s *Store) flushed(restoreID, index, term uint64) (*database, error) {
 	s.applying.Lock()
 	defer s.applying.Unlock()

@@ -19,8 +19,9 @@ import (
 //	"HIZOSNAP" ‖ format (1) ‖ index (8) ‖ term (8) ‖ length of manifest (4) ‖ SHA-256 of all before and the manifest ‖
 //	manifest ‖ the files, in the order of the manifest
 //
-// Index and term are those under which Raft stores the snapshot now. The manifest has those at which it was made. They differ after a
-// backup was restored into a running cluster, because Raft gives it a new index.
+// Index and term are those under which Raft stores the snapshot now. The manifest has those at
+// which it was made. They differ after a backup was restored into a running cluster, because Raft
+// gives it a new index.
 
 const (
 	streamMagic      = "HIZOSNAP"
@@ -29,10 +30,10 @@ const (
 	maxManifest      = 64 << 20
 )
 
-// ErrDamaged says that a snapshot is cut off or was changed, or that the data is no snapshot.
+// ErrDamaged means that a snapshot is truncated or modified, or that the data is not a snapshot.
 var ErrDamaged = errors.New("snapshot is damaged")
 
-// ErrOtherCluster says that a snapshot is of another cluster.
+// ErrOtherCluster means that a snapshot belongs to another cluster.
 var ErrOtherCluster = errors.New("snapshot is of another cluster")
 
 // manifest lists the files of a snapshot.
@@ -86,8 +87,9 @@ func streamHead(m *manifest, index, term uint64) []byte {
 	return append(sum.Sum(b), body...)
 }
 
-// restoreIDOf returns the restore id of the state that a stream is restored to. It is a hash of the stream, so restoring the
-// same stream again gives the same id. It is never 0, the id of a state that was never restored.
+// restoreIDOf returns the restore id of the state that a stream is restored to. It is a hash of the
+// stream, so restoring the same stream again gives the same id. It is never 0, the id of a state
+// that was never restored.
 func restoreIDOf(lead []byte) uint64 {
 	sum := sha256.Sum256(lead)
 	return max(binary.BigEndian.Uint64(sum[:]), 1)
@@ -135,7 +137,8 @@ func decodeManifest(data []byte) (m manifest, err error) {
 	return m, m.check()
 }
 
-// unpack writes the files of a stream into a new directory and syncs them. After an error the caller removes the directory.
+// unpack writes the files of a stream into a new directory and syncs them. After an error the
+// caller removes the directory.
 func unpack(r io.Reader, fs vfs.FS, dir string, m *manifest) error {
 	if err := fs.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -160,8 +163,8 @@ func unpack(r io.Reader, fs vfs.FS, dir string, m *manifest) error {
 	return syncDir(fs, dir)
 }
 
-// linkTable makes a hard link to a table file if r reads a snapshot of this node, and reports whether it did. Tables never change, so
-// the state can share them with the snapshot.
+// linkTable makes a hard link to a table file if r reads a snapshot of this node, and reports
+// whether it did. Tables never change, so the state can share them with the snapshot.
 func linkTable(r io.Reader, fs vfs.FS, path, name string) bool {
 	if w, ok := r.(raft.ReadCloserWrapper); ok {
 		r = w.WrappedReadCloser()
@@ -175,7 +178,8 @@ func unpackFile(r io.Reader, fs vfs.FS, path string, f manifestFile) error {
 	if err != nil {
 		return err
 	}
-	out = vfs.NewSyncingFile(out, vfs.SyncingFileOptions{BytesPerSync: 1 << 20}) // one large sync would hold up the log's syncs
+	// one large sync would hold up the log's syncs
+	out = vfs.NewSyncingFile(out, vfs.SyncingFileOptions{BytesPerSync: 1 << 20})
 	if err = copyChecked(out, r, f); err == nil {
 		err = out.Sync()
 	}
@@ -185,7 +189,8 @@ func unpackFile(r io.Reader, fs vfs.FS, path string, f manifestFile) error {
 // copyChecked copies one file of a stream, and checks its size and checksum.
 func copyChecked(out io.Writer, r io.Reader, f manifestFile) error {
 	sum := sha256.New()
-	n, err := io.Copy(io.MultiWriter(sum, out), io.LimitReader(r, f.Size)) // sum comes first, because vfs.File.Write may change the data
+	// sum comes first, because vfs.File.Write may change the data
+	n, err := io.Copy(io.MultiWriter(sum, out), io.LimitReader(r, f.Size))
 	switch {
 	case err != nil:
 		err = fmt.Errorf("read snapshot: %w", err)
@@ -197,7 +202,8 @@ func copyChecked(out io.Writer, r io.Reader, f manifestFile) error {
 	return err
 }
 
-// describe lists the files of dir with their checksums. known returns checksums that don't have to be computed, or nil.
+// describe lists the files of dir with their checksums. known returns checksums that don't have to
+// be computed, or nil.
 func describe(fs vfs.FS, dir string, known func(name string, size int64) []byte) ([]manifestFile, error) {
 	names, err := fs.List(dir)
 	if err != nil {
@@ -230,7 +236,8 @@ func sumFile(fs vfs.FS, path string, sum hash.Hash) ([]byte, error) {
 	return sum.Sum(nil), errors.Join(err, f.Close())
 }
 
-// streamReader reads a stored snapshot as a stream. If a file is too short, it returns an error instead of a shorter stream.
+// streamReader reads a stored snapshot as a stream. If a file is too short, it returns an error
+// instead of a shorter stream.
 type streamReader struct {
 	fs    vfs.FS
 	dir   string

@@ -74,7 +74,8 @@ func untouched(t *testing.T, r *replica) (check func()) {
 	}
 }
 
-// A stream with a wrong bit, cut off, or too long is refused with a clear error, and changes nothing.
+// A stream with a wrong bit, cut off, or too long is refused with a clear error, and changes
+// nothing.
 func TestDamagedStreamIsRefused(t *testing.T) {
 	from := newReplica(t)
 	historyOf(from, 30)
@@ -134,7 +135,8 @@ func TestOtherClustersSnapshotIsRefused(t *testing.T) {
 	check()
 }
 
-// A stored snapshot is damaged. Damage to its files is found when it is used, damage to its description at the start.
+// A stored snapshot is damaged. Damage to its files is found when it is used, damage to its
+// description at the start.
 func TestDamagedSnapshotOnDisk(t *testing.T) {
 	damage := func(r *replica, path string, change func([]byte) []byte) {
 		t.Helper()
@@ -259,7 +261,8 @@ func TestTwoSnapshotsAreKeptAndReadersPin(t *testing.T) {
 	}
 }
 
-// The files of a snapshot may have entries behind its index. They are not applied twice, and the log may end before them.
+// The files of a snapshot may have entries behind its index. They are not applied twice, and the
+// log may end before them.
 func TestSnapshotAheadOfItsIndex(t *testing.T) {
 	from := newReplica(t)
 	random := fsmtest.NewRandom(5, from.store)
@@ -304,7 +307,8 @@ func TestSnapshotAheadOfItsIndex(t *testing.T) {
 	fsmtest.Check(t, from.store, to.store)
 }
 
-// A backup that is restored into a running cluster gets a new index, and the log goes on from there.
+// A backup that is restored into a running cluster gets a new index, and the log goes on from
+// there.
 func TestBackupTakesItsNewIndex(t *testing.T) {
 	from := newReplica(t)
 	historyOf(from, 20)
@@ -414,7 +418,8 @@ func TestRecoverRule(t *testing.T) {
 		}
 	})
 	t.Run("state of before a restore", func(t *testing.T) {
-		// A snapshot with an older index is received and published. The node crashes before it is restored.
+		// A snapshot with an older index is received and published. The node crashes before it is
+		// restored.
 		older := newReplica(t)
 		historyOf(older, 10)
 		data := streamOf(t, older)
@@ -451,8 +456,8 @@ func TestRecoverRule(t *testing.T) {
 	})
 }
 
-// Raft's index may be past the last command. A snapshot moves the state's position to it. Otherwise every later start would restore a
-// complete state.
+// Raft's index may be past the last command. A snapshot moves the state's position to it. Otherwise
+// every later start would restore a complete state.
 func TestSnapshotMovesThePosition(t *testing.T) {
 	r := newReplica(t)
 	historyOf(r, 20)

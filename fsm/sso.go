@@ -6,11 +6,12 @@ import (
 	"iter"
 )
 
-// People can log in at their company's identity provider (single sign-on). A user has at most one account there, and an account
-// belongs to at most one user. The token of such a login has no Binding. Its IssuerMade is SSOProvider.Changed, and its BindingMade
-// is SSOAccount.ID. So the token is dead once the provider or the account changes.
+// People can log in at their company's identity provider (single sign-on). A user has at most one
+// account there, and an account belongs to at most one user. The token of such a login has no
+// Binding. Its IssuerMade is SSOProvider.Changed, and its BindingMade is SSOAccount.ID. So the
+// token is dead once the provider or the account changes.
 
-// SSOProvider is the identity provider for people. As a command, it replaces the one before.
+// SSOProvider is the OpenID Connect provider for users. As a command, it replaces the previous one.
 type SSOProvider struct {
 	URL             string // iss
 	ClientID        string
@@ -38,13 +39,15 @@ type SSOAccount struct {
 // ssoSubject finds the user of an account.
 type ssoSubject struct{ User string }
 
-// SSODelete removes the provider. Accounts stay bound, and count again if a provider with their issuer is put.
+// SSODelete removes the provider. Accounts stay bound, and count again if a provider with their
+// issuer is put.
 type SSODelete struct{}
 
-// SSOUnbind takes a user's account away.
+// SSOUnbind removes the binding between a user and an account.
 type SSOUnbind struct{ User string }
 
-// SSOLogin stores the token of a login at the provider. With Link, it uses up that link and binds Account first.
+// SSOLogin stores the token of a login at the provider. With Link, it uses up that link and binds
+// Account first.
 type SSOLogin struct {
 	Token         Token
 	Ticket        []byte // a hash that names the login; it gives one token
@@ -56,7 +59,7 @@ type SSOLogin struct {
 // ObjSSO names the provider.
 const ObjSSO = "sso"
 
-// ObjSSOAccount names the account of a user.
+// ObjSSOAccount returns the key "ssoaccount/USER" of the account of a user.
 func ObjSSOAccount(user string) string { return "ssoaccount/" + user }
 
 func objSSOSubject(issuer, subject string) string {
@@ -72,7 +75,8 @@ func (s *Store) SSOAccount(user string) (SSOAccount, bool) {
 	return read[SSOAccount](s, ObjSSOAccount(user))
 }
 
-// SSOAccountOf finds an account by issuer and subject. The index has no MAC, so only the account itself counts.
+// SSOAccountOf finds an account by issuer and subject. The index has no MAC, so only the account
+// itself counts.
 func (s *Store) SSOAccountOf(issuer, subject string) (SSOAccount, bool) {
 	index, _ := read[ssoSubject](s, objSSOSubject(issuer, subject))
 	a, ok := s.SSOAccount(index.User)
@@ -87,18 +91,18 @@ func (s *Store) SSOAccountsAfter(after string) iter.Seq2[string, SSOAccount] {
 func (o *SSOProvider) changed() uint64 { return o.Changed }
 func (o *SSOAccount) changed() uint64  { return o.Changed }
 
-// MACDomain of the provider.
+// MACDomain implements MACed.
 func (SSOProvider) MACDomain() string { return "hizo/mac/sso/1" }
 
-// MACBody covers all settings.
+// MACBody implements MACed. It covers all settings.
 func (p SSOProvider) MACBody() []byte {
 	return tuple(nil).text(p.URL).text(p.ClientID).bytes(p.ClientSecret).bytes(p.CA).flag(p.Local).flag(p.DeviceCode).flag(p.DeviceEngineers).text(p.By)
 }
 
-// MACDomain of an account.
+// MACDomain implements MACed.
 func (SSOAccount) MACDomain() string { return "hizo/mac/ssoaccount/1" }
 
-// MACBody covers who logs in as which user.
+// MACBody implements MACed. It covers who logs in as which user.
 func (a SSOAccount) MACBody() []byte {
 	return tuple(nil).text(a.User).text(a.Issuer).text(a.Subject).number(a.ID).text(a.By)
 }

@@ -2,9 +2,10 @@ package fsm
 
 import "slices"
 
-// PrincipalStop disables a principal and has secrets rotated without grace, in one step. The value that is current now ends as
-// soon as a newer one is current: neither the grace, nor consumers, nor end dates keep it. A secret without a rotation is skipped,
-// because that must not keep the principal enabled.
+// PrincipalStop disables a principal and has secrets rotated without a grace period, atomically.
+// The current value is revoked as soon as a newer one is promoted, regardless of the grace period,
+// consumers and promised lifetimes. A secret without a rotation is skipped, because that must not
+// keep the principal enabled.
 type PrincipalStop struct {
 	Disable PrincipalDisable
 	Rotate  []RotationRun
@@ -22,13 +23,15 @@ func (e *exposure) hurries(r *Rotation) bool {
 	return e != nil && r.underWay() && r.Attempt.Old <= e.Through
 }
 
-// WithoutGrace reports whether the attempt under way replaces a value that a stopped principal may have.
+// WithoutGrace reports whether the attempt under way replaces a value that a stopped principal may
+// have.
 func (s *Store) WithoutGrace(r *Rotation) bool {
 	e, ok := read[exposure](s, objExposure(r.Vault, r.Path))
 	return ok && e.hurries(r)
 }
 
-// TokensOf returns up to limit tokens of a principal that are valid at a cluster time. It reads all tokens of the cluster.
+// TokensOf returns up to limit tokens of a principal that are valid at a cluster time. It reads all
+// tokens of the cluster.
 func (s *Store) TokensOf(principal string, now int64, limit int) (out []Token) {
 	for _, t := range listAfter[storedToken](s, ObjToken(nil), "") {
 		if t.Token.Principal != principal || t.Token.Expires <= now {

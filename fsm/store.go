@@ -1,15 +1,28 @@
-// Package fsm is the replicated state machine. It applies the commands of the Raft log to the state, in the same way on every node, and
-// keeps an audit record of every request. DESIGN.md begins with its parts.
+// Package fsm is the replicated state machine. It applies the commands of the Raft log to the
+// state, in the same way on every node, and keeps an audit record of every request. DESIGN.md
+// describes its parts.
 //
 // After a crash:
 //
-//   - The state is as of some earlier entry, complete. Each entry is written as one batch with its position. Raft brings the later
-//     entries again, and Apply skips those that the state has.
-//   - There are the old snapshots, or also the new one. A snapshot is made under a temporary name, synced and renamed.
-//   - After an interrupted restore there is the old state or the new one. The new state is unpacked, verified and synced in a
-//     directory of its own before the file CURRENT names it.
+//   - The state is as of some earlier entry, complete. Each entry is written as one batch with its
+//     position. Raft brings the later entries again, and Apply skips those that the state has.
+//   - There are the old snapshots, or also the new one. A snapshot is made under a temporary name,
+//     synced and renamed.
+//   - After an interrupted restore there is the old state or the new one. The new state is
+//     unpacked, verified and synced in a directory of its own before the file CURRENT names it.
 //
-// If Apply can't read or write an entry, the node stops (Options.Halt) before anything of that entry is visible.
+// If Apply can't read or write an entry, the node stops (Options.Halt) before anything of that
+// entry is visible.
+//
+// # Conventions
+//
+// Unless a comment says otherwise, an int64 timestamp is cluster time in Unix milliseconds, and an
+// int64 duration is in milliseconds. A field named Changed holds the Raft index of the object's
+// last change, and is set by Apply. A field named MAC authenticates the object; see MACed. A field
+// named By holds the principal who made the change.
+//
+// A command (a Body) reports failure with a Code in its Result, not with an error. Names that begin
+// with Obj are the keys of stored objects, for Read.Object and Store.Index.
 package fsm
 
 import (
@@ -30,26 +43,31 @@ var (
 	_ raft.ConfigurationStore = (*Store)(nil)
 )
 
-// Options of a store.
+// Options configures a Store. Dir is required.
 type Options struct {
 	Dir    string
 	FS     vfs.FS // nil: the operating system's
 	Logger *slog.Logger
-	// Halt is called with the reason when this node must not go on. It should end the process. If it returns, the store panics.
+	// Halt is called with the reason when this node must not go on. It should end the process. If
+	// it returns, the store panics.
 	Halt func(error)
-	// Level is the highest feature level that this node knows. 0 means HighestLevel. Tests of upgrades set it.
+	// Level is the highest feature level that this node knows. 0 means HighestLevel. Tests of
+	// upgrades set it.
 	Level uint32
 	// CacheBytes limits the memory for decoded objects. 0 means 32 MiB.
 	CacheBytes int
 }
 
-// Position says which entry was the last to apply.
+// Position identifies the last applied Raft entry.
 type Position struct {
 	Index, Term uint64
 	RestoreID   uint64 // 0 until a snapshot or backup is restored; then a number of that restore
 }
 
-// Store is the state machine.
+// Store is the state machine. It is safe for concurrent use. Its getters read this node's applied
+// state, which may lag behind the leader's. They return false for a missing object, and do not
+// verify MACs. The slices in a result may be shared with the cache, so the caller must not modify
+// them.
 //
 // On disk, below Options.Dir:
 //
@@ -62,8 +80,9 @@ type Store struct {
 	halt    func(error)
 	highest uint32 // feature level that this build knows
 
-	// mu guards the committed state. Apply and Restore hold it while they publish, and readers share it. So everything that a reader
-	// finds under one lock is as of one entry, and a reader never puts an old object into the cache.
+	// mu guards the committed state. Apply and Restore hold it while they publish, and readers
+	// share it. So everything that a reader finds under one lock is as of one entry, and a reader
+	// never puts an old object into the cache.
 	mu       sync.RWMutex
 	db       *database
 	cache    *cache
@@ -78,8 +97,8 @@ type Store struct {
 
 	exporting sync.Mutex // one Export at a time
 
-	// applying is held by everything that writes: Apply, Restore, StoreConfiguration, BeginAnew, and snapshots, which may move the
-	// position.
+	// applying is held by everything that writes: Apply, Restore, StoreConfiguration, BeginAnew,
+	// and snapshots, which may move the position.
 	applying sync.Mutex
 	// Only the holder of applying uses these.
 	edge   edge
@@ -102,7 +121,12 @@ const (
 	localRestored      = "\x00restored" // index of the state that was restored last, 8 bytes big-endian
 )
 
-// Open opens the store in opts.Dir, or makes a new one there. Call Recover before Raft gets the store.
+// Open opens the store in opts.Dir, or creates one there. Call Recover before passing the store to
+// Raft.
+//
+// It returns a *LevelError if the state needs a newer build, an *UnknownFormatError for state in
+// another format, an error if the file CURRENT is damaged or missing beside a database, and the
+// errors of Pebble and the file system.
 func Open(opts Options) (*Store, error) {
 	s := &Store{dir: opts.Dir, fs: opts.FS, log: opts.Logger, halt: opts.Halt}
 	if s.fs == nil {
@@ -139,7 +163,8 @@ func Open(opts Options) (*Store, error) {
 	return s, nil
 }
 
-// Close writes the state to the disk and closes it. It waits for reads that have begun. Later reads find nothing.
+// Close waits for running reads, flushes the state and closes it. Later reads find nothing. It
+// returns Pebble's errors, and nil on later calls.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	if s.closed {
@@ -208,14 +233,15 @@ func (s *Store) adopt(db *database) error {
 	return nil
 }
 
-// fatal stops the node. If it went on, its state could differ from that of other nodes, or it could confirm a change that is not
-// stored.
+// fatal stops the node. If it went on, its state could differ from that of other nodes, or it could
+// confirm a change that is not stored.
 func (s *Store) fatal(err error) {
 	s.halt(err)
 	panic(err)
 }
 
-// lookup returns an object of the committed state, nil if it is absent. The caller holds mu or applying.
+// lookup returns an object of the committed state, nil if it is absent. The caller holds mu or
+// applying.
 func (s *Store) lookup(name string) object {
 	if o, known := s.cache.get(name); known {
 		return o

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// TargetOption is one setting of the server that a rotation or a lease changes, such as its host. It holds no secret.
+// TargetOption is one setting of the server that a rotation or a lease changes, such as its host.
+// It holds no secret.
 type TargetOption struct{ Name, Value string }
 
 // TargetOptions are the settings of one server, sorted by name.

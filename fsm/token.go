@@ -12,8 +12,8 @@ type Token struct {
 	MaxExpires int64
 	MAC        []byte
 
-	// Set for a login by a workload identity. Once the issuer or the binding is deleted or made anew, the token is dead.
-	// Single sign-on uses the two numbers too (sso.go).
+	// Set for a login by a workload identity. Once the issuer or the binding is deleted or
+	// recreated, the token is invalid. Single sign-on uses the two numbers too (sso.go).
 	Issuer      string
 	IssuerMade  uint64
 	Binding     string
@@ -31,8 +31,9 @@ type storedToken struct {
 
 func (o *storedToken) changed() uint64 { return o.Token.Changed }
 
-// revocationCount says how often all tokens of a principal were revoked, and how often all its credentials. A token is dead if it
-// was issued under another count. So revoking all of them is one write, however many there are.
+// revocationCount says how often all tokens of a principal were revoked, and how often all its
+// credentials. A token is dead if it was issued under another count. So revoking all of them is one
+// write, however many there are.
 type revocationCount struct {
 	Tokens      uint64
 	Credentials uint64 // client certificates and one-time secret ids
@@ -41,48 +42,50 @@ type revocationCount struct {
 
 func (o *revocationCount) changed() uint64 { return o.Changed }
 
-// Login stores a token. With SecretID it uses up that one-time secret id. A retry with the same request id and client key revokes
-// the first token and stores the new one.
+// Login stores a token. With SecretID it uses up that one-time secret id. A retry with the same
+// request id and client key revokes the first token and stores the new one.
 type Login struct {
 	Token     Token
 	SecretID  []byte // hash, or empty
 	ClientKey []byte // hash of a random number that the client chose for this login
-	// Certificate is the key of the client certificate that was used, or empty. The certificate must belong to the principal and
-	// must not be revoked, and the token can't be renewed beyond its end.
+	// Certificate is the key of the client certificate that was used, or empty. The certificate
+	// must belong to the principal and must not be revoked, and the token can't be renewed beyond
+	// its end.
 	Certificate []byte
-	// Assertion is the hash of the token or certificate by which a workload proved its identity. If the issuer allows each
-	// assertion one login, it is remembered until AssertionExpires.
+	// Assertion is the hash of the token or certificate by which a workload proved its identity. If
+	// the issuer allows each assertion one login, it is remembered until AssertionExpires.
 	Assertion        []byte
 	AssertionExpires int64
 	AssertionIssued  int64 // cluster time; the assertion can't have logged in before
-	// Again replaces the token of a used secret id. The secret id and that token must still be valid, and the client key the same.
+	// Again replaces the token of a used secret id. The secret id and that token must still be
+	// valid, and the client key the same.
 	Again bool
 }
 
-// TokenRevoke revokes one token (Hash), or all tokens of a principal. With Credentials it also revokes the principal's client
-// certificates and unused secret ids.
+// TokenRevoke revokes one token (Hash), or all tokens of a principal. With Credentials it also
+// revokes the principal's client certificates and unused secret ids.
 type TokenRevoke struct {
 	Hash        []byte
 	Principal   string
 	Credentials bool
 }
 
-// TokenRenew moves the time at which a token expires, up to its MaxExpires.
+// TokenRenew sets the expiry of a token, up to its MaxExpires.
 type TokenRenew struct {
 	Hash    []byte
 	Expires int64
 	MAC     []byte
 }
 
-// ObjToken names a token by its hash. Its index is 0 once it is revoked.
+// ObjToken returns the key "token/HEX" of a token. Its index is 0 once it is revoked.
 func ObjToken(hash []byte) string { return "token/" + hex.EncodeToString(hash) }
 
 func objRevocations(principal string) string { return "generation/" + principal }
 
-// MACDomain of a token.
+// MACDomain implements MACed.
 func (Token) MACDomain() string { return "hizo/mac/token/1" }
 
-// MACBody covers everything but the index of the last change.
+// MACBody implements MACed. It covers everything but the index of the last change.
 func (t Token) MACBody() []byte {
 	return tuple(nil).bytes(t.Hash).text(t.Principal).text(t.Method).
 		number(uint64(t.Issued)).number(uint64(t.Expires)).number(uint64(t.MaxExpires)).
@@ -102,8 +105,9 @@ func revocationsOf(f finder, principal string) revocationCount {
 	return revocationCount{}
 }
 
-// alive says whether an object still counts. A token, client certificate or secret id is dead once all of its principal were
-// revoked; a token also once its issuer, binding or client certificate is gone. All other objects live until they are deleted.
+// alive says whether an object still counts. A token, client certificate or secret id is dead once
+// all of its principal were revoked; a token also once its issuer, binding or client certificate is
+// gone. All other objects live until they are deleted.
 func alive(f finder, o object) bool {
 	switch o := o.(type) {
 	case *storedToken:

@@ -2,7 +2,8 @@ package fsm
 
 import "bytes"
 
-// putToken stores a token of an enabled principal. It checks expiry again, whatever the proposer saw.
+// putToken stores a token of an enabled principal. It checks expiry again, whatever the proposer
+// saw.
 func (t *tx) putToken(token Token) Code {
 	if !isHash(token.Hash) || !isIdentity(token.Principal) || token.MaxExpires < token.Expires {
 		return CodeInvalid
@@ -23,7 +24,7 @@ func (t *tx) putToken(token Token) Code {
 	return CodeOK
 }
 
-// dropToken revokes one token. It is false if the token was dead already.
+// dropToken revokes one token. It returns false if the token was dead already.
 func (t *tx) dropToken(hash []byte) bool {
 	name := ObjToken(hash)
 	have := find[storedToken](t, name)
@@ -36,7 +37,8 @@ func (t *tx) dropToken(hash []byte) bool {
 	return live
 }
 
-// apply stores a token. A retry revokes the token of the first attempt, whose answer may have been lost, so that nobody holds two.
+// apply stores a token. A retry revokes the token of the first attempt, whose answer may have been
+// lost, so that nobody holds two.
 func (b *Login) apply(t *tx) outcome {
 	if b.Again {
 		return b.again(t)
@@ -114,7 +116,8 @@ func (b *Login) apply(t *tx) outcome {
 	return out
 }
 
-// again replaces the token of a secret id. So a secret id has one token at a time, and revoking that token ends the login for good.
+// again replaces the token of a secret id. So a secret id has one token at a time, and revoking
+// that token ends the login permanently.
 func (b *Login) again(t *tx) outcome {
 	name := ObjSecretID(b.SecretID)
 	have := find[SecretID](t, name)
@@ -183,7 +186,8 @@ func (b *TokenRenew) apply(t *tx) outcome {
 	return done()
 }
 
-// revokeTokens revokes all tokens of a principal. The dead tokens stay on the disk until they expire.
+// revokeTokens revokes all tokens of a principal. The dead tokens stay on the disk until they
+// expire.
 func (t *tx) revokeTokens(principal string) {
 	next := revocationsOf(t, principal)
 	next.Tokens, next.Changed = next.Tokens+1, t.index
@@ -198,7 +202,8 @@ func (t *tx) revokeCredentials(principal string) {
 	t.revokeLeases(LeasesOfPrincipal, principal)
 }
 
-// endLogins revokes all tokens of a principal but one. The index of that token stays, so that requests under way with it go on.
+// endLogins revokes all tokens of a principal but one. The index of that token stays, so that
+// requests under way with it go on.
 func (t *tx) endLogins(name string, keep []byte) {
 	kept := find[storedToken](t, ObjToken(keep))
 	live := kept != nil && kept.Token.Principal == name && alive(t, kept)

@@ -6,15 +6,17 @@ import (
 	"strings"
 )
 
-// A job may run longer than its login. So a token that has got or renewed a lease stays stored until the lease's maximum. After it has
-// expired, it can renew and revoke leases and log out, and do nothing else. Whatever revokes the token ends that too.
+// A job may run longer than its login. So a token that has got or renewed a lease stays stored
+// until the lease's maximum. After it has expired, it can renew and revoke leases and log out, and
+// do nothing else. Whatever revokes the token ends that too.
 
 // deleteAt is the cluster time at which the token is deleted.
 func (o *storedToken) deleteAt() int64 {
 	return max(o.Token.Expires, o.LeasesUntil) + millis(TokenMemory)
 }
 
-// LeasesUntil returns the cluster time up to which a token keeps its leases. It is 0 if the token had none, or was revoked.
+// LeasesUntil returns the cluster time up to which a token keeps its leases. It is 0 if the token
+// had none, or was revoked.
 func (s *Store) LeasesUntil(hash []byte) int64 {
 	t, _ := readAlive[storedToken](s, ObjToken(hash))
 	return t.LeasesUntil

@@ -7,7 +7,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// longWorld has the workload train, which has logged in with a secret id for three hours. Its token is "t".
+// longWorld has the workload train, which has logged in with a secret id for three hours. Its token
+// is "t".
 func longWorld(t *testing.T) *world {
 	w := emptyWorld(t)
 	w.ok(w.Genesis(), w.Enrol("alice", "a"), w.Vault("ml"), w.Put("ml", "db", 1))

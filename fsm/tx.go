@@ -10,8 +10,9 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// tx applies one entry. It sees the state in three layers: the committed state below, then what earlier records of this entry have
-// changed, and on top what the present record would change. Only an accepted record gets into the middle layer.
+// tx applies one entry. It sees the state in three layers: the committed state below, then what
+// earlier records of this entry have changed, and on top what the present record would change. Only
+// an accepted record gets into the middle layer.
 type tx struct {
 	s           *Store
 	index, term uint64
@@ -168,9 +169,10 @@ func (t *tx) commit() {
 	}
 }
 
-// changesMembers says whether the entry changed how nodes recognise each other. Such changes go to the disk before anybody hears of
-// them. A node that starts needs its peers' keys to reach them, and learns only from them how much of the log is committed. If all
-// nodes lost power with the keys in memory alone, they could not elect a leader.
+// changesMembers says whether the entry changed how nodes recognise each other. Such changes go to
+// the disk before anybody hears of them. A node that starts needs its peers' keys to reach them,
+// and learns only from them how much of the log is committed. If all nodes lost power with the keys
+// in memory alone, they could not elect a leader.
 func (t *tx) changesMembers() bool {
 	return slices.ContainsFunc(t.order, func(name string) bool {
 		return name == ObjCluster || strings.HasPrefix(name, ObjMember(""))

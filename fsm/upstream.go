@@ -6,13 +6,14 @@ import (
 	"strings"
 )
 
-// Limits of upstreams. They are replicated behaviour, as those in limits.go.
+// Limits of upstreams. They are replicated behavior, as those in limits.go.
 const (
 	MaxUpstreams       = 256 // of one vault
 	MaxUpstreamOptions = 64
 )
 
-// Upstream says to which server a broker may send a credential. As a command it creates or replaces the upstream.
+// Upstream says to which server a broker may send a credential. As a command it creates or replaces
+// the upstream.
 type Upstream struct {
 	Vault, Name string
 	Kind        string // the protocol
@@ -28,15 +29,15 @@ type Upstream struct {
 // UpstreamDelete removes an upstream.
 type UpstreamDelete struct{ Vault, Name string }
 
-// ObjUpstream names an upstream.
+// ObjUpstream returns the key "upstream/VAULT/NAME" of an upstream.
 func ObjUpstream(vault, name string) string { return "upstream/" + vault + "/" + name }
 
 func (u *Upstream) changed() uint64 { return u.Changed }
 
-// MACDomain of an upstream.
+// MACDomain implements MACed.
 func (Upstream) MACDomain() string { return "hizo/mac/upstream/1" }
 
-// MACBody covers everything that Apply does not set.
+// MACBody implements MACed. It covers everything that Apply does not set.
 func (u Upstream) MACBody() []byte {
 	return tuple(nil).text(u.Vault).text(u.Name).text(u.Kind).options(u.Options).text(u.Secret).text(u.LeaseRole).flag(u.RecordEach).text(u.By)
 }
@@ -51,8 +52,8 @@ func (s *Store) UpstreamsAfter(vault, after string) iter.Seq2[string, Upstream] 
 	return listAfter[Upstream](s, ObjUpstream(vault, ""), after)
 }
 
-// UpstreamVersion returns the current version of an upstream's secret, or 0 without a secret. It is false if that version can't be
-// released, or if the upstream's lease role is gone.
+// UpstreamVersion returns the current version of an upstream's secret, or 0 without a secret. It
+// returns false if that version can't be released, or if the upstream's lease role is gone.
 func (s *Store) UpstreamVersion(u Upstream) (uint32, bool) {
 	if u.LeaseRole != "" && s.Index(ObjLeaseRole(u.Vault, u.LeaseRole)) == 0 {
 		return 0, false

@@ -19,17 +19,18 @@ type VaultCreate struct {
 	Key   WrappedKey
 }
 
-// ObjVault names a vault.
+// ObjVault returns the key "vault/NAME" of a vault.
 func ObjVault(name string) string { return "vault/" + name }
 
 // vaultPurpose is the purpose of a vault's key in the keyring, and vaultOf the way back.
 func vaultPurpose(vault string) string              { return "vault/" + vault }
 func vaultOf(purpose string) (name string, ok bool) { return strings.CutPrefix(purpose, "vault/") }
 
-// MACDomain of a vault.
+// MACDomain implements MACed.
 func (Vault) MACDomain() string { return "hizo/mac/vault/1" }
 
-// MACBody covers the name. It leaves out the generation, which Apply changes; keys are authenticated by their own wrapping.
+// MACBody implements MACed. It covers the name. It leaves out the generation, which Apply changes;
+// keys are authenticated by their own wrapping.
 func (v Vault) MACBody() []byte { return tuple(nil).text(v.Name) }
 
 // Vault returns a vault.

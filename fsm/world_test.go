@@ -16,7 +16,8 @@ type world struct {
 	s *fsm.Store
 }
 
-// newWorld has a cluster, the SecurityEngineer alice with the token "t", and the vault ml with the secret db.
+// newWorld has a cluster, the SecurityEngineer alice with the token "t", and the vault ml with the
+// secret db.
 func newWorld(t *testing.T) *world {
 	t.Helper()
 	w := emptyWorld(t)

@@ -19,7 +19,8 @@ const Start = 1_750_000_000_000
 // clusterID is the cluster that Genesis makes.
 var clusterID = [16]byte{1, 2, 3}
 
-// Builder makes commands and log entries. The zero Builder begins at index 1, term 1 and time Start.
+// Builder makes commands and log entries. The zero Builder begins at index 1, term 1 and time
+// Start.
 type Builder struct {
 	Index, Term uint64
 	Time        int64
@@ -64,7 +65,8 @@ func RequestID(ms int64, n uint64) (id [16]byte) {
 	return id
 }
 
-// Command makes a command that was allowed. It has one audit record and a request id, if commands of its kind have them.
+// Command makes a command that was allowed. It has one audit record and a request id, if commands
+// of its kind have them.
 func (b *Builder) Command(principal, action, resource string, body fsm.Body) fsm.Command {
 	c := fsm.Command{Principal: principal, Body: body}
 	kind := c.Kind()
@@ -112,7 +114,8 @@ func (b *Builder) Genesis() fsm.Command {
 	})
 }
 
-// Enrol makes the user name with the enrolment of Genesis. The user is a SecurityEngineer with a token whose hash is HashOf(token).
+// Enrol makes the user name with the enrolment of Genesis. The user is a SecurityEngineer with a
+// token whose hash is HashOf(token).
 func (b *Builder) Enrol(name, token string) fsm.Command {
 	return b.Command("anonymous", "enrol", "user/"+name, &fsm.Enrol{
 		Hash: HashOf("enrolment"), User: fsm.User{Name: name, Password: []byte("sealed"), Generation: 1},
@@ -174,7 +177,8 @@ func Key(node string) []byte {
 	return public
 }
 
-// Reading is what the clock of a node shows, signed by the node in the present state of store. The cluster is that of Genesis.
+// Reading is what the clock of a node shows, signed by the node in the present state of store. The
+// cluster is that of Genesis.
 func Reading(store *fsm.Store, node string, ms int64) fsm.ClockReading {
 	r := fsm.ClockReading{Node: node, Time: ms}
 	signature, err := crypto.SignMessage(NodeKey(node), nil, r.Message(clusterID, store.ClockState()), crypto.SHA256)

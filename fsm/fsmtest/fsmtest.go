@@ -1,5 +1,5 @@
-// Package fsmtest helps to test the state machine. It builds commands, makes random ones, and has the checks that every node's state
-// must pass at any time.
+// Package fsmtest helps to test the state machine. It builds commands, makes random ones, and has
+// the checks that every node's state must pass at any time.
 package fsmtest
 
 import (

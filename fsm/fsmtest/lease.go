@@ -53,7 +53,8 @@ func (b *Builder) Outcomes(list ...fsm.LeaseOutcome) fsm.Command {
 	return c
 }
 
-// lease makes a random command about leases. There are few roles, so that leases soon have every state.
+// lease makes a random command about leases. There are few roles, so that leases soon have every
+// state.
 func (r *Random) lease(who, vault string) fsm.Command {
 	role := r.name("r", 2)
 	all, _ := r.store.Leases("", "", "", 64)

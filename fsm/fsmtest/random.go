@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Random makes random commands. Most of them fit the state of a store, and some are stale, repeated or malformed. For the same states,
-// one seed gives the same commands.
+// Random makes random commands. Most of them fit the state of a store, and some are stale, repeated
+// or malformed. For the same states, one seed gives the same commands.
 type Random struct {
 	Builder
 	rng    *rand.Rand

@@ -2,7 +2,8 @@ package fsmtest
 
 import "github.com/hizo/hizo/fsm"
 
-// rotation makes a random command of a person or of the leader. Most of them fit the state of a rotation's attempt.
+// rotation makes a random command of a person or of the leader. Most of them fit the state of a
+// rotation's attempt.
 func (r *Random) rotation(who string) fsm.Command {
 	all := r.store.Rotations()
 	if len(all) == 0 || r.rng.IntN(12) == 0 {

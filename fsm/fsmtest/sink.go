@@ -41,7 +41,8 @@ func (r *Random) sink(who string) fsm.Command {
 	return r.Command(who, "sink", name, bodies[r.rng.IntN(len(bodies))])
 }
 
-// prune makes the next step towards dropping the records below size. Chance alone would rarely take all four steps.
+// prune makes the next step towards dropping the records below size. Chance alone would rarely take
+// all four steps.
 func (r *Random) prune(who string, size uint64) fsm.Command {
 	archive := fsm.Sink{Name: "archive", Kind: "file", Archive: true}
 	if _, ok := r.store.Sink(archive.Name); !ok {

@@ -6,7 +6,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// SSOLogin makes a login at the provider in store. With a link it binds the subject to the user. The ticket also names the token.
+// SSOLogin makes a login at the provider in store. With a link it binds the subject to the user.
+// The ticket also names the token.
 func (b *Builder) SSOLogin(store *fsm.Store, user, subject, ticket string, link []byte) *fsm.SSOLogin {
 	p, _ := store.SSOProvider()
 	body := &fsm.SSOLogin{Token: b.Token(fsm.ObjUser(user), ticket), Ticket: HashOf(ticket), TicketExpires: b.Now() + 600_000, Link: link}
