@@ -49,7 +49,7 @@ const (
 )
 
 func newJoinServer(r *Roster, forward func(context.Context, fsm.Command) (fsm.Result, error)) *joinServer {
-	nobody := limit.NewRegulars(nil) // members don't join
+	nobody := limit.NewKnownNetworks(nil) // members don't join
 	return &joinServer{
 		r: r, forward: forward, lines: limit.LogLines(),
 		attempts: limit.NewLimiter(joinAttempts, nobody), records: limit.NewLimiter(joinRecords, nobody),

@@ -44,8 +44,8 @@ func listenForGossip(mc *memberlist.Config) (*gossipPort, error) {
 }
 
 func (p *gossipPort) serve() {
-	slots := limit.NewPublicPlaces(gossipConnections)
-	budget := limit.NewBudget(unauthenticatedCPUBurst, limit.NewRegulars(nil)) // members connect about twice a minute
+	slots := limit.NewPublicSlots(gossipConnections)
+	budget := limit.NewBudget(unauthenticatedCPUBurst, limit.NewKnownNetworks(nil)) // members connect about twice a minute
 	for {
 		select {
 		case conn := <-p.NetTransport.StreamCh():

@@ -68,10 +68,10 @@ type Mux struct {
 	passServer           *grpc.Server // serves them
 	clients, browsers    *acceptQueue // the clients on these streams
 
-	members        *limit.Regulars // addresses at which a member has proven its key
-	pendingMembers pending         // handshakes from these addresses
-	pending        pending         // all other handshakes
-	joining        *limit.Places
+	members        *limit.KnownNetworks // addresses at which a member has proven its key
+	pendingMembers pending              // handshakes from these addresses
+	pending        pending              // all other handshakes
+	joining        *limit.Slots
 	limited        limit.Refusals
 
 	streams  registry
@@ -122,7 +122,7 @@ func Listen(cfg Config) (*Mux, error) {
 		cfg:      cfg,
 		log:      cfg.Logger.With("component", "transport"),
 		cert:     cert,
-		members:  limit.NewRegulars(nil),
+		members:  limit.NewKnownNetworks(nil),
 		refusals: rate.NewLimiter(1, 20),
 	}
 	if err := m.delegate(); err != nil {
@@ -131,7 +131,7 @@ func Listen(cfg Config) (*Mux, error) {
 	m.tcp = limit.NewBudget(unauthenticatedCPUBurst, m.members).Listener(tcp, m.limited.Add)
 	m.pending = pending{limit: cfg.MaxHandshakes, refused: m.limited.Add}
 	m.pendingMembers = pending{limit: cfg.MaxHandshakes, refused: m.limited.Add}
-	m.joining = limit.NewPlaces(2*cfg.MaxJoiners, m.members) // members use join streams to find each other
+	m.joining = limit.NewSlots(2*cfg.MaxJoiners, m.members) // members use join streams to find each other
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
 	m.server = &tls.Config{
 		MinVersion:             tls.VersionTLS13,

@@ -164,7 +164,7 @@ func (s *Splicer) forward(p *path, conn net.Conn) {
 	}
 	go func() {
 		defer cancel()
-		defer slot.Leave()
+		defer slot.Release()
 		if err := p.pass(ctx, conn); err != nil && ctx.Err() == nil {
 			s.warn("cannot pass a client on to the leader", "leader", p.id, "error", err)
 		}

@@ -25,8 +25,8 @@ type Stream struct {
 	peer     Peer
 	proto    string
 	registry *registry
-	expire   *time.Timer  // join streams only
-	slot     *limit.Place // join streams only
+	expire   *time.Timer // join streams only
+	slot     *limit.Slot // join streams only
 }
 
 // Peer returns the node at the other end.
@@ -48,7 +48,7 @@ func (s *Stream) cut() {
 
 func (s *Stream) leave() {
 	s.registry.remove(s)
-	s.slot.Leave()
+	s.slot.Release()
 	if s.expire != nil {
 		s.expire.Stop()
 	}

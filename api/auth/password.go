@@ -193,7 +193,7 @@ func (h *Hasher) VerifyThrottled(ctx context.Context, from limit.Client, hash st
 	if !ok {
 		return false, ErrBusy
 	}
-	defer slot.Leave()
+	defer slot.Release()
 	select {
 	case h.turns <- struct{}{}:
 		defer func() { <-h.turns }()

@@ -60,7 +60,7 @@ func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 		}
 	}
 	fields := &cache[fieldName, fieldName]{limit: fieldNamesBytes}
-	known := limit.NewRegulars(nil)
+	known := limit.NewKnownNetworks(nil)
 	rates, f, budget := newCallers(), newAuditThrottle(limits, known), limit.NewBudget(time.Second, known)
 	attempts := limit.NewLimiter(limit.LimiterConfig{Total: limit.Rate{Every: time.Microsecond, Burst: 1 << 30}}, known)
 	for _, tc := range []struct {

@@ -59,7 +59,7 @@ type Config struct {
 	Clock           func() time.Time
 	Logger          *slog.Logger
 	Tracer          Tracer                    // nil: nobody follows calls
-	KnownNetworks   *limit.Regulars           // from where clients have called with a login lately
+	KnownNetworks   *limit.KnownNetworks      // from where clients have called with a login lately
 	OnAuthenticated func(ctx context.Context) // the call has a good token that ReadToken did not know; may be nil
 	Limits          Limits
 }
@@ -83,7 +83,7 @@ type Gate struct {
 	fieldNames      *cache[fieldName, fieldName]
 	federation      *federation.Federation
 	throttle        *auditThrottle
-	knownNetworks   *limit.Regulars
+	knownNetworks   *limit.KnownNetworks
 	meters          *meters
 	tracer          Tracer                    // may be nil
 	onAuthenticated func(ctx context.Context) // may be nil

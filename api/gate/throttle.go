@@ -123,7 +123,7 @@ var (
 	}
 )
 
-func newAuditThrottle(l Limits, known *limit.Regulars) *auditThrottle {
+func newAuditThrottle(l Limits, known *limit.KnownNetworks) *auditThrottle {
 	return &auditThrottle{
 		unauthenticated: limit.NewLimiter(l.Anonymous, known), logins: limit.NewLimiter(l.Anonymous, known),
 		ceremonies: limit.NewLimiter(l.Anonymous, known), failures: limit.NewLimiter(failedLogins, known),

@@ -103,13 +103,13 @@ func Listen(cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("observe.listen: %w", err)
 	}
-	l = limit.NewPublicPlaces(maxConnections).Listener(l, func(netip.Addr) {})
+	l = limit.NewPublicSlots(maxConnections).Listener(l, func(netip.Addr) {})
 	s := &Server{cfg: cfg, log: cfg.Logger.With("component", "observe"), addr: l.Addr(), lag: newLag(cfg.Clock)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", s.healthz)
 	mux.HandleFunc("GET /readyz", s.readyz)
-	budget := limit.NewBudget(time.Second, limit.NewRegulars(nil))
+	budget := limit.NewBudget(time.Second, limit.NewKnownNetworks(nil))
 	mux.Handle("GET /metrics", paced(budget, costScrape, s.handler()))
 	s.http = &http.Server{
 		Handler: paced(budget, limit.CostCall, mux), DisableGeneralOptionsHandler: true,

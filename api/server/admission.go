@@ -23,27 +23,27 @@ import (
 // of call has its own slots, so that a flood of logins cannot block unsealing. Half of the slots are
 // reserved for networks from which a client has recently authenticated.
 type unauthenticatedLimits struct {
-	connections *limit.Places
-	calls       *limit.Places // all calls but the following
-	ceremonies  *limit.Places // the calls that initialize and unseal
-	health      *limit.Places // health checks, with or without a token
+	connections *limit.Slots
+	calls       *limit.Slots // all calls but the following
+	ceremonies  *limit.Slots // the calls that initialize and unseal
+	health      *limit.Slots // health checks, with or without a token
 
 	cpu       *limit.Budget // for connections, bytes and calls
 	passwords *limit.Budget // separate, so that a user who mistypes keeps the connection
 }
 
-func newUnauthenticatedLimits(l *request.Limits, known *limit.Regulars) unauthenticatedLimits {
+func newUnauthenticatedLimits(l *request.Limits, known *limit.KnownNetworks) unauthenticatedLimits {
 	return unauthenticatedLimits{
-		connections: limit.NewPlaces(l.Connections, known),
-		calls:       limit.NewPlaces(l.UnauthenticatedCalls, known),
-		ceremonies:  limit.NewPlaces(l.Ceremonies, known),
-		health:      limit.NewPlaces(l.Health, known),
+		connections: limit.NewSlots(l.Connections, known),
+		calls:       limit.NewSlots(l.UnauthenticatedCalls, known),
+		ceremonies:  limit.NewSlots(l.Ceremonies, known),
+		health:      limit.NewSlots(l.Health, known),
 		cpu:         limit.NewBudget(l.Credit, known),
 		passwords:   limit.NewBudget(l.Credit, known),
 	}
 }
 
-func (u *unauthenticatedLimits) slotsFor(method string) *limit.Places {
+func (u *unauthenticatedLimits) slotsFor(method string) *limit.Slots {
 	switch method {
 	case hizov1.ClusterService_Init_FullMethodName, hizov1.ClusterService_Status_FullMethodName,
 		hizov1.ClusterService_Unseal_FullMethodName, hizov1.ClusterService_ApproveAccess_FullMethodName:
@@ -63,7 +63,7 @@ type admission struct {
 	bytes   *limit.Pool // for a large request, and for its decoded form
 	unread  *limit.Pool // for a response that the client does not read
 	streams *limit.Pool // nil: the call is not a stream
-	slot    *limit.Place
+	slot    *limit.Slot
 	cancel  context.CancelCauseFunc
 	stop    func(why string) func() // returns a function that ends the call and counts the rejection
 	timer   *time.Timer             // ends the call
@@ -75,9 +75,9 @@ type admission struct {
 	timing        bool // Limits.UnauthenticatedCallTimeout is running
 
 	mu        sync.Mutex
-	held      []*limit.Place // memory and the stream slot, until the handler has returned
-	streaming bool           // the stream slot is taken
-	finished  bool           // the handler has returned
+	held      []*limit.Slot // memory and the stream slot, until the handler has returned
+	streaming bool          // the stream slot is taken
+	finished  bool          // the handler has returned
 }
 
 type admissionKey struct{}
@@ -147,7 +147,7 @@ func (s *Server) admit(
 
 func (a *admission) releaseSlot() {
 	a.timer.Stop()
-	a.slot.Leave()
+	a.slot.Release()
 }
 
 // reserve holds size bytes until the handler has returned. If they are not available, it ends the
@@ -166,7 +166,7 @@ func (a *admission) hold(ctx context.Context, pool *limit.Pool, client limit.Cli
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.finished {
-		slot.Leave()
+		slot.Release()
 	} else {
 		a.held = append(a.held, slot)
 	}
@@ -179,7 +179,7 @@ func (a *admission) finish() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, slot := range a.held {
-		slot.Leave()
+		slot.Release()
 	}
 	a.held, a.finished = nil, true
 }
@@ -200,7 +200,7 @@ func (s *Server) requestArrived(ctx context.Context, a *admission) error {
 		a.timing = true
 		a.timer.Reset(s.limits.UnauthenticatedCallTimeout)
 		if a.ceremony {
-			a.slot.Leave() // so that a new client cannot evict an operator's call
+			a.slot.Release() // so that a new client cannot evict an operator's call
 		}
 	}
 	return nil

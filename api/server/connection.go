@@ -149,7 +149,7 @@ func (o *outgoing) holdSlot(size int, gone <-chan bool) {
 		refuse()
 		return
 	}
-	defer slot.Leave()
+	defer slot.Release()
 	select {
 	case <-gone:
 	case <-o.conn.open.Done():

@@ -65,8 +65,8 @@ type Environment struct {
 	Logger         *slog.Logger
 	Clock          func() time.Time
 	Federation     *federation.Federation
-	KnownNetworks  *limit.Regulars // networks with a recent login
-	PasswordBudget *limit.Budget   // CPU time for failed logins from other networks
+	KnownNetworks  *limit.KnownNetworks // networks with a recent login
+	PasswordBudget *limit.Budget        // CPU time for failed logins from other networks
 }
 
 // Server serves the API of one node.
@@ -78,7 +78,7 @@ type Server struct {
 	federation      *federation.Federation
 	waits           request.Semaphore // one for each call that waits for a leader
 	meters          *meters
-	knownNetworks   *limit.Regulars
+	knownNetworks   *limit.KnownNetworks
 	unauthenticated unauthenticatedLimits
 	grpc            *grpc.Server
 
@@ -118,7 +118,7 @@ func New(c Config) *Server {
 	s := &Server{
 		node: c.Node, limits: c.Limits, log: log, federation: federation.New(log),
 		waits: make(request.Semaphore, c.Limits.Waits), meters: newMeters(),
-		knownNetworks: limit.NewRegulars(nil),
+		knownNetworks: limit.NewKnownNetworks(nil),
 		incoming:      limit.NewPool(c.Limits.Incoming, c.Limits.Incoming/4), unauthenticatedIncoming: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/32),
 		unread: limit.NewPool(c.Limits.Incoming, c.Limits.Incoming), unauthenticatedUnread: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/8),
 		streams:     limit.NewPool(c.Limits.OpenStreams, c.Limits.OpenStreams/4),

@@ -72,8 +72,8 @@ func (c *pgbouncerCmd) serve(listener net.Listener) error {
 			},
 		},
 	}
-	listener = limit.NewBudget(time.Second, limit.NewRegulars(nil)).Listener(listener, func(netip.Addr) {})
-	listener = limit.NewPublicPlaces(companionConnections).Listener(listener, func(netip.Addr) {})
+	listener = limit.NewBudget(time.Second, limit.NewKnownNetworks(nil)).Listener(listener, func(netip.Addr) {})
+	listener = limit.NewPublicSlots(companionConnections).Listener(listener, func(netip.Addr) {})
 	log.Info("listening", "address", listener.Addr().String())
 	if c.NoTLS {
 		return server.Serve(listener)

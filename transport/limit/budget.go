@@ -6,14 +6,15 @@ import (
 	"time"
 )
 
-// Budget shares processor time among strangers. Work for a stranger is a debt of the stranger's network. The debts shrink as time
-// passes, and a network whose debt is above its credit gets no new work. Regulars have no debts.
+// Budget shares CPU time among unauthenticated clients. Work for such a client adds to the debt of
+// its network. Debts shrink over time, and a network whose debt exceeds its credit gets no new work.
+// Known networks have no debts.
 //
-// All debts shrink equally fast, and together by an eightieth of a core. So a few attackers get no more than one, and a network that
-// has asked for little is served at once, whatever the others do.
+// All debts shrink equally fast, together by 1/80 of a core. So several attackers get no more than
+// one, and a network that has asked for little is served at once, whatever the others do.
 type Budget struct {
 	credit time.Duration
-	known  *Regulars
+	known  *KnownNetworks
 
 	mu      sync.Mutex
 	debts   map[Key]debt
@@ -32,9 +33,9 @@ const (
 	settleEvery = 100 * time.Millisecond
 )
 
-// NewBudget makes a Budget. credit is the processor time that one IPv4 address or IPv6 /64 may use at once. A /56 and a /48 have
-// twice the credit and twice the share, so that one /64 can't shut its neighbours out.
-func NewBudget(credit time.Duration, known *Regulars) *Budget {
+// NewBudget makes a Budget. credit is the CPU time that one IPv4 address or IPv6 /64 may use at once. A /56 and a /48 have
+// twice the credit and twice the share, so that one /64 can't shut its neighbors out.
+func NewBudget(credit time.Duration, known *KnownNetworks) *Budget {
 	return &Budget{credit: credit, known: known, debts: make(map[Key]debt), settled: time.Now()}
 }
 

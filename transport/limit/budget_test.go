@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestBudgetOfACrowd(t *testing.T) {
+func TestBudgetOfManyNetworks(t *testing.T) {
 	for name, c := range map[string]struct {
 		addr     func(i int) netip.Addr
 		want     time.Duration // in 400 s: credits, and the share
@@ -22,7 +22,7 @@ func TestBudgetOfACrowd(t *testing.T) {
 		"one /48":        {func(i int) netip.Addr { return netip.AddrFrom16([16]byte{0xfd, 6: byte(i), 7: byte(i >> 8)}) }, 12 * time.Second, "fd00:0:1::1"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			known := NewRegulars(nil)
+			known := NewKnownNetworks(nil)
 			b, used := NewBudget(time.Second, known), time.Duration(0)
 			tick := time.Tick(10 * time.Millisecond)
 			for i := range 40_000 {
@@ -47,7 +47,7 @@ func TestBudgetOfACrowd(t *testing.T) {
 }
 
 func TestBudgetRemembersFewNetworks(t *testing.T) {
-	b := NewBudget(time.Second, NewRegulars(nil))
+	b := NewBudget(time.Second, NewKnownNetworks(nil))
 	for i := range 2 * maxDebts {
 		b.Charge(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), time.Hour)
 	}
@@ -56,7 +56,7 @@ func TestBudgetRemembersFewNetworks(t *testing.T) {
 	}
 }
 
-// A stranger who sends without end loses the connection, and gets few new ones. By these, a client at the same address can show its login.
+// An unauthenticated client that sends without end loses the connection, and gets few new ones. By these, a client at the same address can show its login.
 func TestBytesAreCharged(t *testing.T) {
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -64,7 +64,7 @@ func TestBytesAreCharged(t *testing.T) {
 	}
 	defer tcp.Close()
 	refused := 0
-	l := NewBudget(time.Second, NewRegulars(nil)).Listener(tcp, func(netip.Addr) { refused++ })
+	l := NewBudget(time.Second, NewKnownNetworks(nil)).Listener(tcp, func(netip.Addr) { refused++ })
 	dial := func(from string) net.Conn {
 		c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}).Dial("tcp", tcp.Addr().String())
 		if err != nil {
@@ -115,7 +115,7 @@ func TestBytesAreCharged(t *testing.T) {
 // Many addresses, each within its rate, can't take the last attempts from somebody who makes few.
 func TestTotalKeepsRoomForQuietClients(t *testing.T) {
 	now := time.Now()
-	l := NewLimiter(LimiterConfig{Address: Rate{Every: 100 * time.Millisecond, Burst: 60}, Now: func() time.Time { return now }}, NewRegulars(nil))
+	l := NewLimiter(LimiterConfig{Address: Rate{Every: 100 * time.Millisecond, Burst: 60}, Now: func() time.Time { return now }}, NewKnownNetworks(nil))
 	for step := range 1200 {
 		now = now.Add(100 * time.Millisecond)
 		for i := range 100 {
@@ -127,9 +127,9 @@ func TestTotalKeepsRoomForQuietClients(t *testing.T) {
 	}
 }
 
-// Guesses from one /48 lock nobody else out of the account, and guesses from everywhere don't lock out a regular.
-func TestGuessesLeaveTheAccountToItsOwner(t *testing.T) {
-	now, known := time.Now(), NewRegulars(nil)
+// Guesses from one /48 lock nobody else out of the account, and guesses from everywhere don't lock out a known network.
+func TestGuessesReleaseTheAccountToItsOwner(t *testing.T) {
+	now, known := time.Now(), NewKnownNetworks(nil)
 	office := netip.MustParseAddr("198.51.100.1")
 	known.Add(office)
 	for owner, guesser := range map[netip.Addr]func(i int) netip.Addr{

@@ -1,7 +1,9 @@
-// Package limit shares the connections, calls, memory, processor time and login attempts of a node among its clients.
+// Package limit provides rate limits and admission control. It shares a node's connections, calls,
+// memory, CPU time and login attempts among its clients.
 //
-// A limit counts for a client and not for an address, because a client can have many addresses. Half of the places are kept for
-// clients that have logged in lately, so that strangers cannot use them up.
+// A limit applies to a client, not to an address, because a client can have many addresses. Half of
+// the slots are reserved for networks from which a client has recently authenticated, so that
+// unauthenticated clients cannot exhaust them.
 package limit
 
 import (
@@ -57,11 +59,12 @@ func (c Client) String() string { return c.narrowest().String() }
 // narrowest returns the smallest network, or the principal.
 func (c Client) narrowest() Key { return c[len(c)-1] }
 
-// Regulars remembers the networks from which clients have called with a login lately.
+// KnownNetworks remembers the networks from which clients have recently authenticated.
 //
-// It forgets a network between one and two weeks after its last call, or sooner if there are more networks than it holds. A /48
-// with logins from many of its /64 is remembered as a whole. Otherwise its owner could push all others out with one login.
-type Regulars struct {
+// It forgets a network one to two weeks after its last call, or sooner when it is full. A /48 with
+// logins from many of its /64s is remembered as a whole; otherwise its owner could evict all other
+// networks with one login.
+type KnownNetworks struct {
 	now func() time.Time
 
 	mu     sync.RWMutex
@@ -72,31 +75,31 @@ type Regulars struct {
 }
 
 const (
-	regularFor  = 7 * 24 * time.Hour
-	maxRegulars = 8192 // in each of the two maps
-	maxWithin   = 256  // of one /48
+	knownFor  = 7 * 24 * time.Hour
+	maxKnown  = 8192 // in each of the two maps
+	maxWithin = 256  // of one /48
 )
 
-// NewRegulars makes an empty memory. A nil clock is the clock of the machine.
-func NewRegulars(now func() time.Time) *Regulars {
+// NewKnownNetworks returns an empty set. A nil now means time.Now.
+func NewKnownNetworks(now func() time.Time) *KnownNetworks {
 	if now == nil {
 		now = time.Now
 	}
-	return &Regulars{now: now, recent: make(map[Key]struct{}), within: make(map[Key]int), since: now()}
+	return &KnownNetworks{now: now, recent: make(map[Key]struct{}), within: make(map[Key]int), since: now()}
 }
 
 // Add remembers where a client with a login has called from.
-func (r *Regulars) Add(addr netip.Addr) {
+func (r *KnownNetworks) Add(addr netip.Addr) {
 	who, now := Network(addr), r.now()
 	r.mu.RLock()
-	known := listed(r.recent, who) && now.Sub(r.since) < regularFor
+	known := listed(r.recent, who) && now.Sub(r.since) < knownFor
 	r.mu.RUnlock()
 	if known {
 		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(r.recent) >= maxRegulars || now.Sub(r.since) >= regularFor {
+	if len(r.recent) >= maxKnown || now.Sub(r.since) >= knownFor {
 		r.older, r.recent, r.since = r.recent, make(map[Key]struct{}), now
 		clear(r.within)
 	}
@@ -111,7 +114,7 @@ func (r *Regulars) Add(addr netip.Addr) {
 }
 
 // Has tells whether a client has called with a login from the network of this address.
-func (r *Regulars) Has(addr netip.Addr) bool {
+func (r *KnownNetworks) Has(addr netip.Addr) bool {
 	who := Network(addr)
 	r.mu.RLock()
 	defer r.mu.RUnlock()

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// What a node's work for a stranger counts in a Budget. Go can't measure the processor time of one connection, so these are
-// generous estimates.
+// Costs of work for an unauthenticated client. Go cannot measure the CPU time of one connection, so
+// these are generous estimates.
 const (
 	CostCall       = 100 * time.Microsecond // a call that is refused or answered from memory
 	CostPassword   = 200 * time.Millisecond // an argon2id hash
@@ -19,7 +19,7 @@ const (
 	costByte       = 500 * time.Nanosecond  // in the smallest frames of HTTP/2
 )
 
-// ErrOverBudget is what a read returns when the network of a stranger has used up its processor time.
+// ErrOverBudget is returned by a read when an unknown network has used up its CPU time.
 var ErrOverBudget = errors.New("the network of this client has used up its share of the processor")
 
 // AddrOf is the IP address of a connection's end.
@@ -30,14 +30,15 @@ func AddrOf(a net.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
-// Listener charges strangers for their connections and for the bytes that they send. It closes a connection that is above the budget, and
-// calls refused with its address.
+// Listener charges unknown networks for their connections and for the bytes that they send. It closes
+// a connection that is over budget, and calls refused with its address.
 func (b *Budget) Listener(l net.Listener, refused func(netip.Addr)) net.Listener {
 	return &chargingListener{Listener: l, budget: b, refused: refused}
 }
 
-// A node that has just started knows no regulars. So an attacker could shut out all clients that share its address, and none could show
-// its login. Therefore a few connections pass by chance, and may send a handshake and a call. They cost about as much as refusing the others.
+// A node that has just started knows no networks, so an attacker could lock out all clients that share
+// its address before any of them authenticates. Therefore a random few connections may send a
+// handshake and one call over budget. They cost about as much as rejecting the others.
 const (
 	luckyOneIn = 64
 	luckyBytes = 6 << 10
@@ -83,7 +84,7 @@ type chargedConn struct {
 	refused func(netip.Addr)
 	addr    netip.Addr
 	gift    int         // bytes that it may still send above the budget; owned by the reader
-	free    atomic.Bool // its network has been a regular, so nothing is counted any more
+	free    atomic.Bool // its network is known, so nothing is charged
 }
 
 func (c *chargedConn) Read(p []byte) (int, error) {
@@ -107,11 +108,11 @@ func (c *chargedConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Hold gives a connection a place until it is closed. If there is none, or if another client gets the place later, Hold closes the
-// connection and calls refused with its address.
-func (p *Places) Hold(conn net.Conn, refused func(netip.Addr)) (net.Conn, bool) {
+// Hold acquires a slot for a connection until it is closed. If there is none, or if the slot is evicted
+// later, Hold closes the connection and calls refused with its address.
+func (p *Slots) Hold(conn net.Conn, refused func(netip.Addr)) (net.Conn, bool) {
 	addr := AddrOf(conn.RemoteAddr())
-	place, ok := p.Take(addr, func() {
+	slot, ok := p.Take(addr, func() {
 		refused(addr)
 		go func() { _ = conn.Close() }()
 	})
@@ -120,27 +121,27 @@ func (p *Places) Hold(conn net.Conn, refused func(netip.Addr)) (net.Conn, bool) 
 		_ = conn.Close()
 		return nil, false
 	}
-	return &heldConn{Conn: conn, place: place}, true
+	return &heldConn{Conn: conn, slot: slot}, true
 }
 
 type heldConn struct {
 	net.Conn
-	place *Place
+	slot *Slot
 }
 
 func (c *heldConn) Close() error {
-	c.place.Leave()
+	c.slot.Release()
 	return c.Conn.Close()
 }
 
-// Listener accepts the connections that get a place by Hold.
-func (p *Places) Listener(l net.Listener, refused func(netip.Addr)) net.Listener {
-	return &holdingListener{Listener: l, places: p, refused: refused}
+// Listener accepts the connections that get a slot by Hold.
+func (p *Slots) Listener(l net.Listener, refused func(netip.Addr)) net.Listener {
+	return &holdingListener{Listener: l, slots: p, refused: refused}
 }
 
 type holdingListener struct {
 	net.Listener
-	places  *Places
+	slots   *Slots
 	refused func(netip.Addr)
 }
 
@@ -150,7 +151,7 @@ func (l *holdingListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if held, ok := l.places.Hold(conn, l.refused); ok {
+		if held, ok := l.slots.Hold(conn, l.refused); ok {
 			return held, nil
 		}
 	}

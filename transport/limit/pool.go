@@ -6,48 +6,51 @@ import (
 	"sync"
 )
 
-// Pool shares a fixed number of places among clients. While there are free places, each client gets as many as it asks for.
-// When there are none, the client with the most places loses one to a client with fewer.
+// Pool shares a fixed capacity among clients. While capacity is free, each client gets what it asks
+// for. When the pool is full, the client that holds the most is evicted from a slot in favor of one
+// that holds less.
 //
-// Networks contain smaller networks, and the rule applies at each level. So the owner of a /48 network counts as one client
-// among all networks, however many addresses it uses.
+// The rule applies at each level of nested networks. So the owner of a /48 counts as one client,
+// however many addresses it uses.
 type Pool struct {
 	size int
 	each int // the most that one client may have
-	// turnover lets a client without a place take the oldest place, if all clients have equally many. It is for short calls:
-	// honest clients have finished by then, and attackers who hold their places lose them.
+	// turnover lets a client without a slot evict the oldest one when all clients hold equally many.
+	// It suits short calls: honest clients have finished by then, and attackers lose their slots.
 	turnover bool
 
 	mu    sync.Mutex
 	root  group
-	order list.List // of *Place, oldest first
+	order list.List // of *Slot, oldest first
 }
 
-// group is one level of a client, with all places of that level.
+// group is one level of a client, with all slots of that level.
 type group struct {
 	key     Key
 	parent  *group
 	used    int
 	members map[Key]*group
-	places  list.List // of *Place, oldest first; only at the innermost level
+	slots   list.List // of *Slot, oldest first; only at the innermost level
 }
 
-// Place is a place that a client has taken.
-type Place struct {
+// Slot is a part of a Pool that a client holds.
+type Slot struct {
 	pool  *Pool
-	group *group // nil after the place was given back
+	group *group // nil after the slot was given back
 	size  int
 	end   func()
 
 	inPool, inGroup *list.Element
 }
 
-// NewPool makes a Pool of this size. No client gets more than each. Both are in the unit in which places are counted.
+// NewPool returns a Pool with a capacity of size, of which one client may hold at most each. The
+// caller chooses the unit, such as bytes or connections.
 func NewPool(size, each int) *Pool { return &Pool{size: size, each: each} }
 
-// Take asks for a place. end is called if another client gets the place later. It must not block.
-func (p *Pool) Take(who Client, size int, end func()) (*Place, bool) {
-	var ended []*Place
+// Take acquires a slot of the given size, or returns false. end is called if the slot is later evicted
+// for another client; it must not block.
+func (p *Pool) Take(who Client, size int, end func()) (*Slot, bool) {
+	var ended []*Slot
 	defer func() {
 		for _, other := range ended {
 			other.end()
@@ -56,16 +59,16 @@ func (p *Pool) Take(who Client, size int, end func()) (*Place, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for {
-		var other *Place
+		var other *Slot
 		own := p.root.members[who[0]]
-		if own.has()+size > p.each {
+		if own.inUse()+size > p.each {
 			if own != nil {
-				other = own.gives(who[1:], size)
+				other = own.victim(who[1:], size)
 			}
 		} else if p.root.used+size > p.size {
-			other = p.root.gives(who, size)
+			other = p.root.victim(who, size)
 			if other == nil && p.turnover && own == nil && p.order.Len() > 0 {
-				other = p.order.Front().Value.(*Place)
+				other = p.order.Front().Value.(*Slot)
 			}
 		} else {
 			break
@@ -90,9 +93,9 @@ func (p *Pool) Take(who Client, size int, end func()) (*Place, bool) {
 		g = next
 		g.used += size
 	}
-	place := &Place{pool: p, group: g, size: size, end: end}
-	place.inPool, place.inGroup = p.order.PushBack(place), g.places.PushBack(place)
-	return place, true
+	slot := &Slot{pool: p, group: g, size: size, end: end}
+	slot.inPool, slot.inGroup = p.order.PushBack(slot), g.slots.PushBack(slot)
+	return slot, true
 }
 
 // Used returns how much is taken.
@@ -102,8 +105,8 @@ func (p *Pool) Used() int {
 	return p.root.used
 }
 
-// Leave gives the place back. It may be called more than once, and on nil.
-func (p *Place) Leave() {
+// Release returns the slot to its pool. It may be called more than once, and on nil.
+func (p *Slot) Release() {
 	if p == nil {
 		return
 	}
@@ -112,12 +115,12 @@ func (p *Place) Leave() {
 	p.remove()
 }
 
-func (p *Place) remove() {
+func (p *Slot) remove() {
 	if p.group == nil {
 		return
 	}
 	p.pool.order.Remove(p.inPool)
-	p.group.places.Remove(p.inGroup)
+	p.group.slots.Remove(p.inGroup)
 	for g := p.group; g != nil; g = g.parent {
 		if g.used -= p.size; g.used == 0 && g.parent != nil {
 			delete(g.parent.members, g.key)
@@ -126,9 +129,9 @@ func (p *Place) remove() {
 	p.group = nil
 }
 
-// gives returns the place that a client may take over, or nil. It belongs to the member with the most places. Afterwards that
-// member still has at least as much as the client.
-func (g *group) gives(who Client, size int) *Place {
+// victim returns the slot that a client may evict, or nil. It belongs to the member that holds the
+// most, who afterwards still holds at least as much as the client.
+func (g *group) victim(who Client, size int) *Slot {
 	for len(who) > 0 {
 		own, most := g.members[who[0]], g.most()
 		if most == nil {
@@ -138,17 +141,17 @@ func (g *group) gives(who Client, size int) *Place {
 			g, who = own, who[1:] // share within the network of the client
 			continue
 		}
-		place := most.oldest()
-		if most.used-place.size < own.has()+size {
+		slot := most.oldest()
+		if most.used-slot.size < own.inUse()+size {
 			return nil
 		}
-		return place
+		return slot
 	}
 	return nil
 }
 
-// has returns what a member has taken. A client that has nothing is no member.
-func (g *group) has() int {
+// inUse returns how much a member holds. It is 0 for nil, a client without slots.
+func (g *group) inUse() int {
 	if g == nil {
 		return 0
 	}
@@ -164,40 +167,40 @@ func (g *group) most() (most *group) {
 	return most
 }
 
-// oldest returns the oldest place of the member with the most places, at the innermost level.
-func (g *group) oldest() *Place {
+// oldest returns the oldest slot of the member with the most slots, at the innermost level.
+func (g *group) oldest() *Slot {
 	for len(g.members) > 0 {
 		g = g.most()
 	}
-	return g.places.Front().Value.(*Place)
+	return g.slots.Front().Value.(*Slot)
 }
 
-// Places has two pools of the same size. One of them is for clients that have logged in lately.
-type Places struct {
-	known           *Regulars
-	regular, others *Pool
+// Slots is a pair of equal pools, one of which is reserved for known networks.
+type Slots struct {
+	known            *KnownNetworks
+	reserved, others *Pool
 }
 
-// NewPlaces makes places, half of them for regulars.
-func NewPlaces(size int, known *Regulars) *Places {
-	p := &Places{known: known, regular: NewPool(size/2, size/2), others: NewPool(size-size/2, size-size/2)}
+// NewSlots returns size slots, half of them reserved for known networks.
+func NewSlots(size int, known *KnownNetworks) *Slots {
+	p := &Slots{known: known, reserved: NewPool(size/2, size/2), others: NewPool(size-size/2, size-size/2)}
 	p.others.turnover = true
 	return p
 }
 
-// NewPublicPlaces makes places for a port at which nobody logs in.
-func NewPublicPlaces(size int) *Places { return NewPlaces(2*size, NewRegulars(nil)) }
+// NewPublicSlots returns size slots for a port that has no authentication.
+func NewPublicSlots(size int) *Slots { return NewSlots(2*size, NewKnownNetworks(nil)) }
 
-// Take asks for one place for the client at an address.
-func (p *Places) Take(addr netip.Addr, end func()) (*Place, bool) {
+// Take asks for one slot for the client at an address.
+func (p *Slots) Take(addr netip.Addr, end func()) (*Slot, bool) {
 	who := Network(addr)
 	if p.known.Has(addr) {
-		if place, ok := p.regular.Take(who, 1, end); ok {
-			return place, true
+		if slot, ok := p.reserved.Take(who, 1, end); ok {
+			return slot, true
 		}
 	}
 	return p.others.Take(who, 1, end)
 }
 
-// Used returns how many places are taken.
-func (p *Places) Used() int { return p.regular.Used() + p.others.Used() }
+// Used returns how many slots are taken.
+func (p *Slots) Used() int { return p.reserved.Used() + p.others.Used() }

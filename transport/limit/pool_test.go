@@ -25,7 +25,7 @@ func TestNetworks(t *testing.T) {
 	}
 }
 
-// takes asks for n places and returns how many of them this client still has.
+// takes asks for n slots and returns how many of them this client still has.
 func takes(p *Pool, who Client, n int) func() int {
 	var ended int
 	var mu sync.Mutex
@@ -42,7 +42,7 @@ func TestWhoHasMostGivesWay(t *testing.T) {
 	p := NewPool(100, 100)
 	first := takes(p, Network(addr("192.0.2.1")), 1000)
 	if first() != 100 {
-		t.Fatalf("one client got %d of 100 free places", first())
+		t.Fatalf("one client got %d of 100 free slots", first())
 	}
 	second := takes(p, Network(addr("192.0.2.2")), 1000)
 	if first() != 50 || second() != 50 {
@@ -50,7 +50,7 @@ func TestWhoHasMostGivesWay(t *testing.T) {
 	}
 	third := takes(p, Network(addr("192.0.2.3")), 1)
 	if third() != 1 || p.Used() != 100 {
-		t.Errorf("a third client has %d of one, %d places are taken", third(), p.Used())
+		t.Errorf("a third client has %d of one, %d slots are taken", third(), p.Used())
 	}
 }
 
@@ -70,12 +70,12 @@ func TestOneOwnerOfManyNetworks(t *testing.T) {
 		t.Errorf("the owner of the /48 has %d, another client %d", sum, other())
 	}
 	// In the /48, the first /56 has almost everything. Another /56 gets its share of it.
-	if neighbour := takes(p, Network(addr("2001:db8:1:ff00::1")), 10); neighbour() != 10 || other() != 50 {
-		t.Errorf("a neighbour has %d of 10, the other client %d", neighbour(), other())
+	if neighbor := takes(p, Network(addr("2001:db8:1:ff00::1")), 10); neighbor() != 10 || other() != 50 {
+		t.Errorf("a neighbor has %d of 10, the other client %d", neighbor(), other())
 	}
 }
 
-func TestPlacesOfDifferentSize(t *testing.T) {
+func TestSlotsOfDifferentSize(t *testing.T) {
 	p := NewPool(100, 100)
 	ended := 0
 	for range 5 {
@@ -90,51 +90,51 @@ func TestPlacesOfDifferentSize(t *testing.T) {
 	if _, ok := p.Take(Principal("user/b"), 40, nil); ok {
 		t.Error("a client got more than the others have")
 	}
-	big.Leave()
-	big.Leave()
-	(*Place)(nil).Leave()
+	big.Release()
+	big.Release()
+	(*Slot)(nil).Release()
 	if p.Used() != 60 || len(p.root.members) != 1 {
 		t.Errorf("%d taken by %d clients", p.Used(), len(p.root.members))
 	}
 }
 
-func TestRegularsKeepTheirHalf(t *testing.T) {
+func TestKnownNetworksKeepTheirHalf(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
-	known := NewRegulars(func() time.Time { return now })
-	p := NewPlaces(100, known)
+	known := NewKnownNetworks(func() time.Time { return now })
+	p := NewSlots(100, known)
 	known.Add(addr("192.0.2.1"))
 	var ended []int
-	for i := range 60 { // more strangers than places: the oldest give way, and nobody gets two
+	for i := range 60 { // more unknown networks than slots: the oldest give way, and nobody gets two
 		for range 2 {
 			p.Take(netip.AddrFrom4([4]byte{10, 0, 0, byte(i)}), func() { ended = append(ended, i) })
 		}
 	}
 	if p.Used() != 50 || len(ended) < 10 || len(ended) > 60 || slices.Contains(ended, 59) {
-		t.Errorf("strangers have %d places, and %v gave way", p.Used(), ended)
+		t.Errorf("unknown networks have %d slots, and %v gave way", p.Used(), ended)
 	}
 	before := len(ended)
 	for range 50 {
 		if _, ok := p.Take(addr("192.0.2.1"), func() { t.Error("a client that has logged in gave way") }); !ok {
-			t.Error("no place for a client that has logged in")
+			t.Error("no slot for a client that has logged in")
 		}
 	}
 	if p.Used() != 100 || len(ended) != before {
-		t.Errorf("%d places are taken, and %d gave way", p.Used(), len(ended)-before)
+		t.Errorf("%d slots are taken, and %d gave way", p.Used(), len(ended)-before)
 	}
-	now = now.Add(regularFor)
+	now = now.Add(knownFor)
 	known.Add(addr("192.0.2.3"))
 	if !known.Has(addr("192.0.2.1")) {
 		t.Error("forgotten after a week")
 	}
-	now = now.Add(regularFor)
+	now = now.Add(knownFor)
 	known.Add(addr("192.0.2.3"))
 	if known.Has(addr("192.0.2.1")) || !known.Has(addr("192.0.2.3")) {
 		t.Error("remembered after two weeks, or forgotten too soon")
 	}
-	for i := range 10 * maxRegulars {
+	for i := range 10 * maxKnown {
 		known.Add(netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)}))
 	}
-	if n := len(known.recent) + len(known.older); n > 2*maxRegulars {
+	if n := len(known.recent) + len(known.older); n > 2*maxKnown {
 		t.Errorf("%d networks remembered", n)
 	}
 }
@@ -143,8 +143,8 @@ func BenchmarkTake(b *testing.B) {
 	p, who := NewPool(1000, 1000), Principal("user/alice")
 	b.ReportAllocs()
 	for b.Loop() {
-		place, _ := p.Take(who, 1, nil)
-		place.Leave()
+		slot, _ := p.Take(who, 1, nil)
+		slot.Release()
 	}
 }
 
@@ -153,24 +153,24 @@ func TestOneClientHasALimit(t *testing.T) {
 	p := NewPool(100, 10)
 	first := takes(p, Network(addr("2001:db8:1:100::1")), 50)
 	if first() != 10 {
-		t.Errorf("one client has %d places", first())
+		t.Errorf("one client has %d slots", first())
 	}
-	neighbour := takes(p, Network(addr("2001:db8:1:200::1")), 50)
-	if first() != 5 || neighbour() != 5 || p.Used() != 10 {
-		t.Errorf("two networks of one owner have %d and %d", first(), neighbour())
+	neighbor := takes(p, Network(addr("2001:db8:1:200::1")), 50)
+	if first() != 5 || neighbor() != 5 || p.Used() != 10 {
+		t.Errorf("two networks of one owner have %d and %d", first(), neighbor())
 	}
 	if _, ok := p.Take(Principal("user/a"), 11, nil); ok {
-		t.Error("one place is larger than a client's share")
+		t.Error("one slot is larger than a client's share")
 	}
 }
 
-func TestOneNetworkPushesNoRegularsOut(t *testing.T) {
-	known := NewRegulars(nil)
+func TestOneNetworkPushesNoKnownNetworkOut(t *testing.T) {
+	known := NewKnownNetworks(nil)
 	known.Add(addr("192.0.2.1"))
-	for i := range 3 * maxRegulars {
+	for i := range 3 * maxKnown {
 		a := addr(fmt.Sprintf("2001:db8:6:%x::1", i))
 		if known.Add(a); !known.Has(a) {
-			t.Fatalf("%s has logged in and is no regular", a)
+			t.Fatalf("%s has logged in and is not known", a)
 		}
 	}
 	if !known.Has(addr("192.0.2.1")) {

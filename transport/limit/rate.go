@@ -31,10 +31,10 @@ func (r Rate) half() Rate { return Rate{Every: 2 * r.Every, Burst: (r.Burst + 1)
 
 // LimiterConfig sets up a Limiter. Zero values take the defaults.
 type LimiterConfig struct {
-	Address Rate // attempts from one IPv4 address or IPv6 /64; a /56 and a /48 have twice as much, except for regulars
+	Address Rate // attempts from one IPv4 address or IPv6 /64; a /56 and a /48 have twice as much, unless they are known
 	Pair    Rate // attempts on one account from one address
-	Account Rate // attempts on one account from all strangers, and from all regulars; higher than Pair, so that one address can't use it up
-	Total   Rate // attempts altogether, half of them kept for regulars
+	Account Rate // attempts on one account from all unknown networks, and from all known ones; higher than Pair, so that one address can't use it up
+	Total   Rate // attempts altogether, half of them reserved for known networks
 	Entries int  // how many addresses, accounts and pairs of them are remembered
 	Now     func() time.Time
 }
@@ -107,7 +107,7 @@ func (r *Refusals) Drain() Flood {
 	return out
 }
 
-// LogLines bounds one kind of line that strangers can cause in the log of the process.
+// LogLines bounds one kind of line that unauthenticated clients can cause in the process log.
 func LogLines() *rate.Limiter { return Rate{Every: 10 * time.Second, Burst: 20}.Limiter() }
 
 // Limiter limits attempts without a login, before they cost an argon2id hash or an audit record.
@@ -117,20 +117,20 @@ func LogLines() *rate.Limiter { return Rate{Every: 10 * time.Second, Burst: 20}.
 // bucket.
 type Limiter struct {
 	now   func() time.Time
-	known *Regulars
+	known *KnownNetworks
 
-	mu       sync.Mutex
-	regulars entry // total of the clients that have logged in lately
-	others   entry // total of everybody else
-	address  table
-	wide     table // IPv6 /56 and /48
-	scarce   table // what each network may take of the second half of a total
-	pairs    table
-	accounts table
+	mu           sync.Mutex
+	knownTotal   entry // total of the clients that have logged in lately
+	unknownTotal entry // total of everybody else
+	address      table
+	wide         table // IPv6 /56 and /48
+	scarce       table // what each network may take of the second half of a total
+	pairs        table
+	accounts     table
 }
 
 // NewLimiter makes a Limiter.
-func NewLimiter(c LimiterConfig, known *Regulars) *Limiter {
+func NewLimiter(c LimiterConfig, known *KnownNetworks) *Limiter {
 	c.Address = cmp.Or(c.Address, defaultAddress)
 	c.Pair = cmp.Or(c.Pair, defaultPair)
 	c.Account = cmp.Or(c.Account, defaultAccount)
@@ -140,24 +140,24 @@ func NewLimiter(c LimiterConfig, known *Regulars) *Limiter {
 		c.Now = time.Now
 	}
 	return &Limiter{
-		now:      c.Now,
-		known:    known,
-		regulars: entry{bucket: c.Total.half().Limiter()},
-		others:   entry{bucket: c.Total.half().Limiter()},
-		address:  newTable(c.Address, c.Entries),
-		wide:     newTable(c.Address.times(2), c.Entries),
-		scarce:   newTable(Rate{Every: 100 * c.Address.Every, Burst: 5}, c.Entries),
-		pairs:    newTable(c.Pair, c.Entries),
-		accounts: newTable(c.Account, c.Entries),
+		now:          c.Now,
+		known:        known,
+		knownTotal:   entry{bucket: c.Total.half().Limiter()},
+		unknownTotal: entry{bucket: c.Total.half().Limiter()},
+		address:      newTable(c.Address, c.Entries),
+		wide:         newTable(c.Address.times(2), c.Entries),
+		scarce:       newTable(Rate{Every: 100 * c.Address.Every, Burst: 5}, c.Entries),
+		pairs:        newTable(c.Pair, c.Entries),
+		accounts:     newTable(c.Account, c.Entries),
 	}
 }
 
 // Allow asks for one attempt from addr on an account. If there is no account, only the address is limited.
 func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
-	now, who, total := l.now(), Network(addr), &l.others
-	regular := l.known.Has(addr)
-	if regular {
-		total = &l.regulars
+	now, who, total := l.now(), Network(addr), &l.unknownTotal
+	isKnown := l.known.Has(addr)
+	if isKnown {
+		total = &l.knownTotal
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -169,23 +169,23 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 	if v := l.address.take(source, "", ByAddress, source, now); !v.OK {
 		return v
 	}
-	for i := len(who) - 2; i >= 0 && !regular; i-- {
+	for i := len(who) - 2; i >= 0 && !isKnown; i-- {
 		if v := l.wide.take(who[i].String(), "", ByAddress, source, now); !v.OK {
 			return v
 		}
 	}
 	// Many networks can use up a total, although each stays within its rate. So its second half is for those that try seldom.
-	if !regular && total.bucket.TokensAt(now) < float64(total.bucket.Burst())/2 {
+	if !isKnown && total.bucket.TokensAt(now) < float64(total.bucket.Burst())/2 {
 		if v := l.scarce.take(who[0].String(), "", ByTotal, source, now); !v.OK {
 			return v
 		}
 	}
 	if account != "" && total.bucket.TokensAt(now) >= 1 {
-		// All addresses of a stranger count as one, and strangers can't use up the attempts of regulars. Otherwise guesses would lock the
-		// owner of the account out.
+		// All addresses of an unknown network count as one, and cannot use up the attempts of known
+		// networks. Otherwise guesses would lock out the account's owner.
 		at, among := who[0].String(), ""
-		if regular {
-			at, among = source, "regulars"
+		if isKnown {
+			at, among = source, "known"
 		}
 		if v := l.pairs.take(account, at, ByPair, source, now); !v.OK {
 			return v
@@ -209,8 +209,8 @@ func (l *Limiter) Drain() []Flood {
 			e.stopped = Flood{}
 		}
 	}
-	collect(ByTotal, &l.regulars)
-	collect(ByTotal, &l.others)
+	collect(ByTotal, &l.knownTotal)
+	collect(ByTotal, &l.unknownTotal)
 	for _, t := range []struct {
 		by LimitedBy
 		*table
@@ -236,7 +236,7 @@ type entry struct {
 	queued  time.Time // the latest turn that was named
 
 	idleAt time.Time // when the bucket is full again, so that e can be forgotten
-	place  int       // in the heap
+	index  int       // in the heap
 }
 
 func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
@@ -245,7 +245,7 @@ func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
 	}
 	e.stopped.add(Flood{Count: 1, First: now, Last: now, Sources: []string{source}})
 	wait := e.until(1, now)
-	if by != ByAddress { // strangers could make everybody's wait long
+	if by != ByAddress { // attackers could make everybody's wait long
 		return Verdict{By: by, RetryAfter: wait, Turn: wait}
 	}
 	every := time.Duration(float64(time.Second) / float64(e.bucket.Limit()))
@@ -312,7 +312,7 @@ func (t *table) take(name, at string, by LimitedBy, source string, now time.Time
 	}
 	v := e.take(by, source, now)
 	e.idleAt = now.Add(e.until(float64(e.bucket.Burst()), now))
-	heap.Fix(t, e.place)
+	heap.Fix(t, e.index)
 	return v
 }
 
@@ -334,11 +334,11 @@ func (t *table) Len() int           { return len(t.entries) }
 func (t *table) Less(i, j int) bool { return t.entries[i].idleAt.Before(t.entries[j].idleAt) }
 func (t *table) Swap(i, j int) {
 	t.entries[i], t.entries[j] = t.entries[j], t.entries[i]
-	t.entries[i].place, t.entries[j].place = i, j
+	t.entries[i].index, t.entries[j].index = i, j
 }
 func (t *table) Push(x any) {
 	e := x.(*entry)
-	e.place = len(t.entries)
+	e.index = len(t.entries)
 	t.entries = append(t.entries, e)
 }
 func (t *table) Pop() any {

@@ -14,7 +14,7 @@ type clock struct{ now time.Time }
 func newLimiter(c LimiterConfig) (*Limiter, *clock) {
 	k := &clock{now: time.Unix(1_700_000_000, 0)}
 	c.Now = func() time.Time { return k.now }
-	return NewLimiter(c, NewRegulars(c.Now)), k
+	return NewLimiter(c, NewKnownNetworks(c.Now)), k
 }
 
 func user(s string) string { return "user/" + s }
@@ -73,9 +73,9 @@ func TestLimitByAccountFromEverywhere(t *testing.T) {
 	}
 }
 
-// TestOneGuesserLeavesTheTotal: what is stopped by a narrow bucket takes
+// TestOneGuesserReleasesTheTotal: what is stopped by a narrow bucket takes
 // nothing from the wide one, and what the wide one stops drains no account.
-func TestOneGuesserLeavesTheTotal(t *testing.T) {
+func TestOneGuesserReleasesTheTotal(t *testing.T) {
 	l, _ := newLimiter(LimiterConfig{Address: address, Account: account, Total: Rate{Every: time.Hour, Burst: 10}})
 	attempts(l, 1000, home, user("alice")) // 2 of the total's 5 pass
 	for i, want := range []bool{true, true, true, false} {
@@ -119,9 +119,9 @@ func TestOneClientsAddresses(t *testing.T) {
 	}
 }
 
-// TestOneOwnerLeavesTheLogins: neither the owner of a /56, nor one of a /48, nor four addresses use up what all share, and a client that
+// TestOneOwnerReleasesTheLogins: neither the owner of a /56, nor one of a /48, nor four addresses use up what all share, and a client that
 // has logged in lately does not notice more of them.
-func TestOneOwnerLeavesTheLogins(t *testing.T) {
+func TestOneOwnerReleasesTheLogins(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{Address: Rate{Every: 100 * time.Millisecond, Burst: 60}})
 	l.known.Add(home)
 	v6 := func(nets, second int) (list []netip.Addr) {
@@ -148,11 +148,11 @@ func TestOneOwnerLeavesTheLogins(t *testing.T) {
 			t.Errorf("%s: %d of 60 logins from elsewhere passed", what, passed)
 		}
 	}
-	for i := range 4096 { // a crowd of strangers uses up their half
+	for i := range 4096 { // many unknown networks use up their half
 		l.Allow(netip.AddrFrom4([4]byte{10, 1, byte(i >> 8), byte(i)}), "")
 	}
 	if v := l.Allow(addr("192.0.2.7"), ""); v.By != ByTotal {
-		t.Errorf("one more stranger: %+v", v)
+		t.Errorf("one more unknown network: %+v", v)
 	}
 	if ok, v := attempts(l, 50, home, ""); ok != 50 {
 		t.Errorf("a client that has logged in: %d of 50 passed, %+v", ok, v)
@@ -276,7 +276,7 @@ func TestLimiterConcurrently(t *testing.T) {
 }
 
 func TestLimiterDefaults(t *testing.T) {
-	l := NewLimiter(LimiterConfig{}, NewRegulars(nil))
+	l := NewLimiter(LimiterConfig{}, NewKnownNetworks(nil))
 	if ok, v := attempts(l, 1000, home, user("alice")); ok < defaultPair.Burst || ok > defaultPair.Burst+5 || v.OK {
 		t.Errorf("%d of 1000 passed", ok)
 	}
@@ -324,7 +324,7 @@ func TestFloodNamesItsSources(t *testing.T) {
 }
 
 func BenchmarkAllow(b *testing.B) {
-	l := NewLimiter(LimiterConfig{}, NewRegulars(nil))
+	l := NewLimiter(LimiterConfig{}, NewKnownNetworks(nil))
 	b.ReportAllocs()
 	for b.Loop() {
 		l.Allow(home, user("alice"))
@@ -332,7 +332,7 @@ func BenchmarkAllow(b *testing.B) {
 }
 
 // 500 clients at one address ask in the same moment, and each comes back when it is told to.
-func TestCrowdTakesTurns(t *testing.T) {
+func TestClientsAtOneAddressTakeTurns(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{Address: Rate{Every: 100 * time.Millisecond, Burst: 60}, Total: roomy})
 	start, tries := k.now, 0
 	for due := slices.Repeat([]time.Time{start}, 500); len(due) > 0; tries++ {

@@ -86,7 +86,7 @@ type turn struct {
 }
 
 // New makes Logins. Half of the total rate is reserved for known networks.
-func New(known *limit.Regulars, clock func() time.Time) *Logins {
+func New(known *limit.KnownNetworks, clock func() time.Time) *Logins {
 	return &Logins{
 		requests: limit.NewLimiter(limit.LimiterConfig{Address: perAddress, Total: total, Now: clock}, known),
 		turns:    make(map[string]*turn),

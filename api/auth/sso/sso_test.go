@@ -29,11 +29,11 @@ type world struct {
 	*Cluster
 	*Logins
 	idp   *issuertest.Provider
-	known *limit.Regulars
+	known *limit.KnownNetworks
 }
 
 func newWorld(t *testing.T) *world {
-	w := &world{T: t, idp: issuertest.NewProvider(t), known: limit.NewRegulars(nil)}
+	w := &world{T: t, idp: issuertest.NewProvider(t), known: limit.NewKnownNetworks(nil)}
 	w.Cluster = &Cluster{Now: time.Now().UnixMilli(), From: netip.MustParseAddr("192.0.2.1"), Key: func(id string) ([]byte, error) {
 		key := sha256.Sum256([]byte(id))
 		return key[:], nil

@@ -19,8 +19,8 @@ type Config struct {
 	Gate           *gate.Gate
 	Passwords      *account.Passwords
 	Federation     *federation.Federation
-	KnownNetworks  *limit.Regulars // networks with a recent login
-	PasswordBudget *limit.Budget   // CPU time for failed logins from other networks
+	KnownNetworks  *limit.KnownNetworks // networks with a recent login
+	PasswordBudget *limit.Budget        // CPU time for failed logins from other networks
 }
 
 // Service implements hizov1.AuthServiceServer.
@@ -28,7 +28,7 @@ type Service struct {
 	hizov1.UnimplementedAuthServiceServer
 	gate           *gate.Gate
 	passwords      *account.Passwords
-	knownNetworks  *limit.Regulars
+	knownNetworks  *limit.KnownNetworks
 	passwordBudget *limit.Budget
 	federation     *federation.Federation
 }

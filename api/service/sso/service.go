@@ -28,7 +28,7 @@ type Config struct {
 	Gate          *gate.Gate
 	Limits        *request.Limits
 	Federation    *federation.Federation
-	KnownNetworks *limit.Regulars // networks with a recent login
+	KnownNetworks *limit.KnownNetworks // networks with a recent login
 	Clock         func() time.Time
 	RedirectURL   string // the OIDC callback of the web UI; empty: the web UI is off
 }
