@@ -3,6 +3,7 @@ package api_test
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -36,6 +37,13 @@ func TestRequestsOfManyElementsAreNotDecoded(t *testing.T) {
 		w.post(inject, `{"refs":[`+strings.Repeat("{},", 300_000)+`{}]}`).is(tt.status, reasonAt, tt.reason)
 		w.post(inject, string(wire), "Content-Type", "application/proto").is(tt.status, reasonAt, tt.reason)
 	}
+	var headers []string
+	for i := range 200 {
+		headers = append(headers, fmt.Sprint("X-", i), "a")
+	}
+	w := web{t: t, c: c, token: bob.Token}
+	w.post(hizov1.AuthService_WhoAmI_FullMethodName, "{}", headers...).is(http.StatusBadRequest, reasonAt, hizov1.ReasonTooLarge)
+	w.get("/watch/poll?"+strings.Repeat("a&", 5000)).is(http.StatusBadRequest, reasonAt, hizov1.ReasonTooLarge)
 	c.Await("the memory to be released", func() bool { return c.Server(c.Leader().ID).Hooks().Incoming() == 0 })
 }
 
@@ -62,6 +70,8 @@ func TestStreamsOfAPrincipalAreBounded(t *testing.T) {
 		t.Errorf("a third stream: %v", err)
 	}
 	web{t: t, c: c, token: c.Engineer.Token}.get("/watch/poll?secret=ml/db").is(http.StatusTooManyRequests, reasonAt, hizov1.ReasonOverloaded)
+	web{t: t, c: c, token: c.Engineer.Token}.post(hizov1.RotationService_Show_FullMethodName, `{"vault":"ml","path":"db","after":"1"}`).
+		is(http.StatusTooManyRequests, reasonAt, hizov1.ReasonOverloaded)
 	if err := tail(ctx, c.User("audrey", "Auditor").Token); err != nil {
 		t.Errorf("a stream of another principal: %v", err)
 	}

@@ -34,7 +34,7 @@ e2e-soak: hizod ## Run a steady load for an hour, and fail if a node keeps growi
 	$(TOOLS)/soak $(ARGS)
 
 e2e-agent-load: ## Run 10,000 processes against one agent, and 1,000 agents (needs 20,000 file descriptors)
-	$(GO) test ./cmd/hizo/internal/agent -v -timeout 30m -run 'TestOnDemand/(crowd|fleet)' -processes 10000 -hosts 1000
+	$(GO) test ./cmd/hizo/internal/agent -v -timeout 30m -run 'TestOnDemand/(many|fleet)' -processes 10000 -hosts 1000
 
 # The race detector slows tests down several times, so this suite runs only the tests that are about
 # concurrency. `make test ARGS=-race` runs the others.

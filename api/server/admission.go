@@ -127,7 +127,7 @@ func (s *Server) admit(
 		client: limit.Network(addr), bytes: s.unauthenticatedIncoming, unread: s.unauthenticatedUnread,
 		cancel: cancel, stop: stop, health: slots == s.unauthenticated.health, ceremony: slots == s.unauthenticated.ceremonies,
 	}
-	if m := s.rpcs[method]; m != nil && m.stream != nil || method == hizov1.UpstreamService_AwaitUpstream_FullMethodName {
+	if m := s.rpcs[method]; m != nil && m.stream != nil || isLongPoll(method) {
 		a.streams = s.streams
 	}
 	var ok bool
@@ -143,6 +143,11 @@ func (s *Server) admit(
 	}
 	a.timer = time.AfterFunc(s.limits.RequestReadTimeout, stop(gate.TooLate))
 	return context.WithValue(ctx, admissionKey{}, a), a, nil
+}
+
+// isLongPoll reports whether a unary method may wait for a change, and so counts as a stream.
+func isLongPoll(method string) bool {
+	return method == hizov1.UpstreamService_AwaitUpstream_FullMethodName || method == hizov1.RotationService_Show_FullMethodName
 }
 
 func (a *admission) releaseSlot() {

@@ -2,6 +2,8 @@ package server
 
 import (
 	"context"
+	"net/http"
+	"strings"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -19,6 +21,11 @@ const (
 	maxElements = 4096
 	// elementSize is the memory reserved for each of them, in bytes.
 	elementSize = 512
+	// rawElementSize is the same for the elements of a form or of a request to Vault's API, most of which
+	// stay undecoded. It is small enough for every value within Limits.Value to fit a principal's share.
+	rawElementSize = 64
+	// maxHeaderLines bounds the headers of an HTTP request, so that callSize covers them.
+	maxHeaderLines = 100
 )
 
 // admitElements runs before a request with n elements is decoded. It rejects too many, and reserves
@@ -27,13 +34,25 @@ func admitElements(ctx context.Context, n int) error {
 	if n > maxElements {
 		return apierror.Newf(hizov1.ReasonTooLarge, "the request has more than %d list elements and map entries: split it", maxElements)
 	}
-	return reserveElements(ctx, n)
+	return reserveDecoded(ctx, n*elementSize)
 }
 
-// reserveElements reserves memory for n decoded elements, unless callSize covers them.
-func reserveElements(ctx context.Context, n int) error {
-	if a, ok := admissionOf(ctx); ok && n*elementSize > callSize {
-		return a.reserve(ctx, n*elementSize)
+// admitHeaders bounds what the header and the query of an HTTP request hold while it lasts.
+func admitHeaders(r *http.Request) error {
+	lines := 0
+	for _, values := range r.Header {
+		lines += len(values)
+	}
+	if lines > maxHeaderLines {
+		return apierror.Newf(hizov1.ReasonTooLarge, "the request has more than %d header lines: send fewer", maxHeaderLines)
+	}
+	return admitElements(r.Context(), strings.Count(r.URL.RawQuery, "&"))
+}
+
+// reserveDecoded reserves size bytes for a decoded request, unless callSize covers them.
+func reserveDecoded(ctx context.Context, size int) error {
+	if a, ok := admissionOf(ctx); ok && size > callSize {
+		return a.reserve(ctx, size)
 	}
 	return nil
 }

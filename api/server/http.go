@@ -135,6 +135,9 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 		call.streams = s.webRequests
 	}
 	r = r.WithContext(ctx)
+	if err := admitHeaders(r); err != nil {
+		return err
+	}
 	var body []byte
 	if r.ContentLength != 0 {
 		body, err = x.readBody(r, s.limits.MaxRequestSize(to.method)*3/2) // base64 is a third longer
@@ -155,9 +158,9 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 	}
 	// These two handlers decode the body themselves: JSON, and a form.
 	if err == nil && to.vault {
-		err = reserveElements(ctx, countJSONElements(body))
+		err = reserveDecoded(ctx, countJSONElements(body)*rawElementSize)
 	} else if err == nil && to.web {
-		err = reserveElements(ctx, bytes.Count(body, []byte("&")))
+		err = reserveDecoded(ctx, bytes.Count(body, []byte("&"))*rawElementSize)
 	}
 	if err != nil {
 		if !to.vault || ctx.Err() != nil {

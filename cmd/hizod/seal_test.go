@@ -110,8 +110,8 @@ func TestTokenFaults_Slow(t *testing.T) {
 	n.conf = own
 
 	t.Log("a token that no longer wraps")
-	n.module.Set("no-gcm")
-	n.fails("it lacks AES-GCM", "server", "recover")
+	n.module.Set("no-hmac")
+	n.fails("it lacks HMAC-SHA-256", "server", "recover")
 	n.module.Set()
 
 	t.Log("a wrong PIN")
