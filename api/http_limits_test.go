@@ -70,7 +70,8 @@ func httpLimitsSizes(w web, vault string) {
 }
 
 func httpRefusesSmuggling(w web) {
-	if _, answers := w.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 2)+"GET", "h2", "http/1.1"); w.rest(answers) != "" {
+	// The server may send its SETTINGS frame before it sees the wrong preface (RFC 9113, section 3.4).
+	if _, answers := w.raw(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 2)+"GET", "h2", "http/1.1"); strings.Contains(w.rest(answers), "HTTP/1.") {
 		w.t.Error("a client that has agreed on HTTP/2 is answered in HTTP/1.1")
 	}
 	second := w.head(whoPath, 2, "Connection: close\r\n") + "{}"
