@@ -56,7 +56,7 @@ test_tools = $(if $(filter ./...,$(PKG)),for module in tools $(filter-out tools/
   do (cd $$module && $(GOTEST) $(1) -count=1 ./...); done)
 
 # The nodes of a test cluster sync many small files, which costs far less in memory. The integration
-# tier keeps them in TMPDIR.
+# tier keeps them on disk.
 MEMORY_DIR = $(shell [ -w /dev/shm ] && ! grep -q ' /dev/shm .*noexec' /proc/mounts && \
   [ "$$(df --output=avail -BG /dev/shm | tr -dc 0-9)" -ge 3 ] && echo /dev/shm)
 
@@ -160,10 +160,6 @@ recording: build
 .PHONY: sentences
 sentences:
 	@$(GO) -C tools run ./sentences -root .. -seed $(or $(SEED),1)
-
-.PHONY: memory-dir
-memory-dir:
-	@echo $(or $(MEMORY_DIR),/tmp)
 
 .PHONY: goflags
 goflags:
