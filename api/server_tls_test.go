@@ -124,7 +124,10 @@ func TestUnauthenticatedClientsCauseNoHSMWork(t *testing.T) {
 			"as a joiner":           func() { knock(t, n, "hizo-join/1") },
 			"an uninitialised node": func() { knock(t, fresh, "hizo-join/1") },
 			"status and health": func() {
-				cl := c.Client()
+				cl, err := client.New(client.Config{Addrs: []string{c.Addr(n.ID)}, CA: c.CA})
+				if err != nil {
+					t.Fatal(err)
+				}
 				defer cl.Close()
 				if _, err := cl.Cluster().Status(t.Context(), &hizov1.StatusRequest{}); err != nil {
 					t.Error(err)
@@ -134,14 +137,16 @@ func TestUnauthenticatedClientsCauseNoHSMWork(t *testing.T) {
 				}
 			},
 		} {
-			// The node's own duties use the token now and then, so the quietest of some rounds counts.
+			// The leader checks its token once a second, and signs a checkpoint now and then. So a
+			// round may have one call for each full second, and the quietest round counts.
 			least := int64(1 << 20)
-			for round := 0; round < 8 && least > 0; round++ {
+			for round := 0; round < 16 && least > 0; round++ {
+				start := time.Now()
 				tokens.calls.Store(0)
 				for range 5 {
 					visit()
 				}
-				least = min(least, tokens.calls.Load())
+				least = min(least, tokens.calls.Load()-int64(time.Since(start)/time.Second))
 			}
 			if least > 0 {
 				t.Errorf("%s, %s: 5 visits caused %d calls of the token", state, name, least)

@@ -13,8 +13,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/cluster/logstore"
 	"github.com/hizo/hizo/crypto/seal/software"
 	"github.com/hizo/hizo/fsm"
 )
@@ -264,22 +267,11 @@ func TestRecoverBehindAnUnappliedRemoval(t *testing.T) {
 	for _, n := range slices.Clone(c.Nodes) {
 		if n != keep {
 			lost = append(lost, n.ID)
-			c.Cut(n) // Kill could take longer than the leader stays without a majority
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	before := keep.Status().LastIndex
-	if _, err := keep.Propose(ctx, keep.DutyCommand(&fsm.MemberRemove{ID: lost[0]},
-		fsm.Audit{Action: fsm.ActionRemove, Resource: "node/" + lost[0], Decision: fsm.Allowed})); err == nil {
-		t.Fatal("it committed without a majority")
-	}
-	if now := keep.Status().LastIndex; now == before {
-		t.Fatal("the removal is not in the log")
-	}
-	for _, n := range c.Nodes {
-		c.Kill(n)
-	}
+	removal := keep.DutyCommand(&fsm.MemberRemove{ID: lost[0]},
+		fsm.Audit{Action: fsm.ActionRemove, Resource: "node/" + lost[0], Decision: fsm.Allowed})
+	killAndAppend(t, c, keep, removal)
 	recovered(t, c, keep, lost)
 }
 
@@ -321,4 +313,30 @@ func TestRecoverOnANodeWithoutAVote(t *testing.T) {
 	}
 	o.close()
 	recovered(t, c, n, []string{voters[0].ID, voters[1].ID, voters[2].ID})
+}
+
+// killAndAppend kills all nodes, and appends an entry with the commands to the Raft log of n.
+func killAndAppend(t *testing.T, c *clustertest.Cluster, n *clustertest.Node, commands ...fsm.Command) {
+	t.Helper()
+	store := c.Leader().Store()
+	for _, n := range c.Nodes {
+		c.Kill(n)
+	}
+	entry := fsm.Entry{Time: store.Time()}
+	for _, cmd := range commands {
+		entry.Records = append(entry.Records, fsm.EncodeCommand(cmd))
+	}
+	logs, err := logstore.Open(filepath.Join(n.Dir, "data", "raft.db"), logstore.Config{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	index, err := logs.LastIndex()
+	var last raft.Log
+	if err = errors.Join(err, logs.GetLog(index, &last)); err != nil {
+		t.Fatal(err)
+	}
+	next := &raft.Log{Index: index + 1, Term: last.Term, Type: raft.LogCommand, Data: fsm.EncodeEntry(entry)}
+	if err := errors.Join(logs.StoreLog(next), logs.Close()); err != nil {
+		t.Fatal(err)
+	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"crypto/x509"
-	"errors"
 	"net"
 	"os"
 	"path/filepath"
@@ -17,7 +16,6 @@ import (
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/clustertest"
-	"github.com/hizo/hizo/cluster/logstore"
 	"github.com/hizo/hizo/cluster/peerpb"
 	"github.com/hizo/hizo/crypto/aad"
 	"github.com/hizo/hizo/crypto/hybrid"
@@ -274,32 +272,17 @@ func TestEditedLogGivesNoShare_Slow(t *testing.T) {
 	}
 	fingerprint := sha256.Sum256(public)
 	now := c.Leader().Store().Time()
-	for _, n := range c.Nodes {
-		c.Kill(n)
-	}
-	logs, err := logstore.Open(filepath.Join(n1.Dir, "data", "raft.db"), logstore.Config{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	last, err := logs.LastIndex()
-	var e raft.Log
-	if err = errors.Join(err, logs.GetLog(last, &e)); err != nil {
-		t.Fatal(err)
-	}
 	hash := make([]byte, 32)
 	hash[0] = 9
-	forged := func(action string, body fsm.Body) []byte {
-		return fsm.EncodeCommand(fsm.Command{Principal: "user/forged", Body: body,
-			Audits: []fsm.Audit{{Action: action, Resource: "node/x", Decision: fsm.Allowed}}})
+	forged := func(action string, body fsm.Body) fsm.Command {
+		return fsm.Command{Principal: "user/forged", Body: body,
+			Audits: []fsm.Audit{{Action: action, Resource: "node/x", Decision: fsm.Allowed}}}
 	}
-	data := fsm.EncodeEntry(fsm.Entry{Time: now, Records: [][]byte{
+	killAndAppend(t, c, n1,
 		forged("member.token", &fsm.JoinTokenPut{JoinToken: fsm.JoinToken{Hash: hash, Node: "x", Fingerprint: fingerprint[:], Expires: now + 1e7}}),
 		forged("join", &fsm.MemberJoin{Token: hash, Member: fsm.Member{ID: "x", PeerAddr: th.mux.Addr().String(), Key: public, SealKind: "pkcs11", Level: fsm.HighestLevel}}),
 		forged("approve", &fsm.MemberApprove{ID: "x", Key: public, MAC: []byte("junk")}),
-	}})
-	if err := errors.Join(logs.StoreLog(&raft.Log{Index: last + 1, Term: e.Term, Type: raft.LogCommand, Data: data}), logs.Close()); err != nil {
-		t.Fatal(err)
-	}
+	)
 
 	// One share is not enough for the two nodes, so they stay sealed for as long as the thief tries.
 	if err := os.RemoveAll(filepath.Join(n1.Dir, "data", "shares")); err != nil {

@@ -5,6 +5,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"syscall"
+	"testing"
 )
 
 // Build builds the program "hizo" or "hizod" into dir, and returns its path. The program never has
@@ -20,4 +22,16 @@ func Build(dir, program string) (string, error) {
 		return "", fmt.Errorf("build %s: %w\n%s", program, err, out)
 	}
 	return path, nil
+}
+
+// WriteProgram writes an executable file that the test can run at once. With os.WriteFile, a process
+// that a parallel test starts can inherit the open file for a moment, and running the file then fails
+// with ETXTBSY (https://go.dev/issue/22315).
+func WriteProgram(t testing.TB, path string, content []byte) {
+	t.Helper()
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	if err := os.WriteFile(path, content, 0o755); err != nil {
+		t.Fatal(err)
+	}
 }

@@ -24,7 +24,7 @@ func must(t *testing.T, err error) {
 func write(t *testing.T, path, content string) {
 	t.Helper()
 	must(t, os.MkdirAll(filepath.Dir(path), 0o755))
-	must(t, os.WriteFile(path, []byte(content), 0o755))
+	testenv.WriteProgram(t, path, []byte(content))
 }
 
 func read(t *testing.T, path string) string {

@@ -16,6 +16,7 @@ import (
 	"github.com/hizo/hizo/cluster/target/command"
 	"github.com/hizo/hizo/cluster/target/targettest"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // program is a shell script that a rotation may run, and the folder to which it writes.
@@ -44,9 +45,7 @@ func newProgram(t *testing.T, script string, change func(*command.Program)) *pro
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, "program")
-	if err := os.WriteFile(path, []byte("#!/bin/sh\ncd "+dir+"\n"+script), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	testenv.WriteProgram(t, path, []byte("#!/bin/sh\ncd "+dir+"\n"+script))
 	c := command.Program{Path: path, Args: []string{"one", "two words"}, Timeout: 10 * time.Second}
 	if os.Geteuid() == 0 {
 		c.User = "nobody"

@@ -19,6 +19,7 @@ import (
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/cluster/target/targettest"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // asProgram is the argument with which this test binary acts as the program of a target "command".
@@ -112,19 +113,11 @@ func ownBinary(t *testing.T, dir string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	from, err := os.Open(own)
+	program, err := os.ReadFile(own)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer from.Close()
 	path := filepath.Join(dir, "rotate")
-	to, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_EXCL, 0o755)
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, err = io.Copy(to, from)
-	if err := errors.Join(err, to.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testenv.WriteProgram(t, path, program)
 	return path
 }

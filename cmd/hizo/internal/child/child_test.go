@@ -80,9 +80,7 @@ func onShell(t *testing.T, value, script string) *screen {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "run")
 	text := "#!/bin/sh\nTEST_PARENT=" + value + " exec '" + os.Args[0] + "' sh -c \"$SCRIPT\"\n"
-	if err := os.WriteFile(file, []byte(text), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	testenv.WriteProgram(t, file, []byte(text))
 	return show(t, exec.Command("bash", "--norc", "--noprofile", "--noediting", "-i"), "RUN="+file, "SCRIPT="+script, "PS1=")
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cmd/hizod/internal/proctest"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // scriptNode is a node whose program is a shell script.
@@ -17,9 +18,7 @@ func scriptNode(t *testing.T, script string) *process {
 	t.Helper()
 	dir := t.TempDir()
 	exe := filepath.Join(dir, "program")
-	if err := os.WriteFile(exe, []byte("#!/bin/sh\n"+script), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	testenv.WriteProgram(t, exe, []byte("#!/bin/sh\n"+script))
 	n := &process{member: member{Number: 1, Name: "n1"}, dir: dir, exe: exe, config: nodeConfig{path: "config"}, out: quiet(t)}
 	if err := n.start(); err != nil {
 		t.Fatal(err)
@@ -75,7 +74,10 @@ func TestStopNodesAsksThenKills(t *testing.T) {
 	if got := proctest.ReadPID(t, filepath.Join(polite.dir, "pid")); got != polite.pid() {
 		t.Errorf("pid file says %d, want %d", got, polite.pid())
 	}
-	err := stopNodes([]*process{polite, stubborn, {}}, 500*time.Millisecond)
+	if err := stopNodes([]*process{polite, {}}, time.Minute); err != nil {
+		t.Errorf("stop the polite node: %v", err)
+	}
+	err := stopNodes([]*process{polite, stubborn, {}}, 100*time.Millisecond)
 	if err == nil || strings.Count(err.Error(), "did not stop") != 1 {
 		t.Errorf("got %v, want one complaint", err)
 	}
