@@ -46,9 +46,12 @@ demo-full: ## Run the long demo: policies, PgBouncer, the credential proxy, Pyth
 
 ##@ Test
 
+# Go's own linker needs a third less time than gcc's for a test binary that uses cgo.
+TEST_LINK := $(if $(filter Linux,$(shell uname)),-ldflags=-linkmode=internal)
+
 # Most tests wait for processes and elections, so more of them run at once than there are CPUs.
 # `make lint` runs vet.
-GOTEST = $(GO) test -vet=off -p 3 -parallel 3 -timeout 20m
+GOTEST = GOGC=200 $(GO) test -vet=off $(TEST_LINK) -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel 3 -timeout 20m
 
 # $(call test_tools,FLAGS) tests the modules in tools/, unless PKG is set. tools/browser is the suite
 # "web" of `make e2e`. -count=1, because the test cache does not track files outside a module.
@@ -60,10 +63,12 @@ test_tools = $(if $(filter ./...,$(PKG)),for module in tools $(filter-out tools/
 MEMORY_DIR = $(shell [ -w /dev/shm ] && ! grep -q ' /dev/shm .*noexec' /proc/mounts && \
   [ "$$(df --output=avail -BG /dev/shm | tr -dc 0-9)" -ge 3 ] && echo /dev/shm)
 
+# Each process gets one thread, because Go's idle threads spin and collect garbage while other
+# packages wait for a CPU. The integration tier runs the same tests with all threads.
 .PHONY: test
 test: ## Test all packages, with real SoftHSM2 and PostgreSQL; PKG=./fsm/... ARGS=-race
 	@tools/install-deps.sh gcc softhsm2 postgresql python3 openssl curl jq openssh-client
-	TMPDIR=$(or $(TMPDIR),$(MEMORY_DIR),/tmp) $(GOTEST) -skip '_Slow$$' $(PKG) $(ARGS)
+	TMPDIR=$(or $(TMPDIR),$(MEMORY_DIR),/tmp) GOMAXPROCS=1 $(GOTEST) -skip '_Slow$$' $(PKG) $(ARGS)
 	$(call test_tools,-skip '_Slow$$')
 
 .PHONY: test-integration
