@@ -87,10 +87,18 @@ func TestCanary(t *testing.T) {
 			panic(value)
 		},
 	} {
-		wrong.Store(&f)
-		short, cancel := context.WithTimeout(ctx, 200_000_000)
-		note(s.Secrets().Put(short, &hizov1.PutRequest{Vault: "ml", Path: "y", Fields: map[string][]byte{"f": []byte(value)}}))
-		cancel()
+		var reached atomic.Bool
+		fault := New(func(ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error)) (fsm.Result, error) {
+			reached.Store(true)
+			return f(ctx, cmd, propose)
+		})
+		wrong.Store(&fault)
+		c.Await("a call that gets as far as the panic", func() bool {
+			short, cancel := context.WithTimeout(ctx, 200_000_000)
+			defer cancel()
+			note(s.Secrets().Put(short, &hizov1.PutRequest{Vault: "ml", Path: "y", Fields: map[string][]byte{"f": []byte(value)}}))
+			return reached.Load()
+		})
 	}
 	wrong.Store(nil)
 	c.Kill(c.Leader())

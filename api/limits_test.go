@@ -386,8 +386,14 @@ func TestNamesAreRefusedAtTheDoor(t *testing.T) {
 	if _, err := s.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "shipped/mine", Text: "permit(principal, action, resource);"}); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("a shipped policy's name: %v", err)
 	}
-	if after := c.Leader().Store().AuditSize(); after != before {
-		t.Errorf("%d records of what was refused at the door", after-before)
+	store := c.Leader().Store()
+	for r, err := range store.AuditRecords(before, store.AuditSize()) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !strings.HasPrefix(r.Principal, "node/") { // the leader's duties write at any time
+			t.Errorf("a record of what was refused at the door: %+v", r)
+		}
 	}
 }
 

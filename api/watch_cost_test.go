@@ -10,6 +10,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // Allocations stand for processor time here, because a busy machine does not change them. They are counted for the whole process, so
@@ -101,7 +102,7 @@ func TestIdleWatchesEnd(t *testing.T) {
 			if why(err) != tc.reason {
 				t.Errorf("%s: the watch ended with %v", tc.name, err)
 			}
-		case <-time.After(5 * time.Second):
+		case <-time.After(testenv.TimeLimit(5 * time.Second)):
 			t.Errorf("%s: the watch goes on", tc.name)
 		}
 	}

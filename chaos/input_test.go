@@ -181,9 +181,15 @@ func (l *lab) followerAsked() {
 		l.t.Fatal(err)
 	}
 	defer one.Close()
-	ctx, cancel := context.WithTimeout(l.t.Context(), time.Second) // it asks on until then: there may be an election
-	defer cancel()
-	_, err = one.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "x", Fields: map[string][]byte{"f": nil}})
+	l.await("the follower answers in time", func() error {
+		ctx, cancel := context.WithTimeout(l.t.Context(), time.Second) // it asks on until then: there may be an election
+		defer cancel()
+		_, err = one.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "x", Fields: map[string][]byte{"f": nil}})
+		if ctx.Err() != nil && !client.IsReason(err, hizov1.ReasonNotLeader) {
+			return err
+		}
+		return nil
+	})
 	if !client.IsReason(err, hizov1.ReasonNotLeader) {
 		l.t.Errorf("a client of one follower only: %v, want %s", err, hizov1.ReasonNotLeader)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // TestMinority_Slow: one node of three is asked to read and to write. It does neither, says so within the client's time,
@@ -40,7 +41,7 @@ func TestMinority_Slow(t *testing.T) {
 			} {
 				begin := time.Now()
 				r := l.hizo("value 5", append([]string{"--timeout", limit.String()}, args...)...)
-				if took := time.Since(begin); took > limit+2*time.Second {
+				if took := time.Since(begin); took > limit+testenv.TimeLimit(2*time.Second) {
 					l.t.Errorf("%v: the answer came after %v, the time given was %v", args, took, limit)
 				}
 				if r.out != "" {

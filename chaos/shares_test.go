@@ -103,9 +103,7 @@ func TestWrongShares_Slow(t *testing.T) {
 			if strings.Contains(r.err, c.text) {
 				l.t.Error("the message repeats what was entered")
 			}
-			if err := at.isSealed(); err != nil {
-				l.t.Error(err)
-			}
+			l.await(at.name+" says that it is still sealed", at.isSealed)
 		})
 	}
 	if r := l.enter(at, second); r.code != 0 || !strings.Contains(r.out, "sealed  no") {

@@ -19,8 +19,20 @@ func TestOneNode(t *testing.T) {
 	n := c.Nodes[0]
 	before := n.Store().AuditSize()
 	result := c.Must(record("list"))
-	if got := n.Store().AuditSize(); got != before+1 || result.Audit != before {
-		t.Fatalf("audit size %d, record %d; want one more than %d", got, result.Audit, before)
+	// The leader's duties may write records of their own before and after it.
+	var found []uint64
+	at := before
+	for r, err := range n.Store().AuditRecords(before, n.Store().AuditSize()) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		if r.Principal != "node/"+n.ID {
+			found = append(found, at)
+		}
+		at++
+	}
+	if len(found) != 1 || found[0] != result.Audit {
+		t.Fatalf("new records at %v; want one, at %d", found, result.Audit)
 	}
 }
 

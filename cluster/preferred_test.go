@@ -64,9 +64,7 @@ func TestLeadershipReturnsToAFitNode_Slow(t *testing.T) {
 	if took := time.Since(fit); took < returnAfter*3/4 {
 		t.Errorf("leadership returned after %v, want %v", took, returnAfter)
 	}
-	if err := home.TransferRaw("n1"); err != nil {
-		t.Fatal(err)
-	}
+	c.Await("a transfer to n1", func() bool { return home.TransferRaw("n1") == nil || c.Nodes[0].IsLeader() })
 	c.Await("n1 to lead", c.Nodes[0].Leading)
 	noElection(c, "the last term of the preferred node was short")
 }

@@ -660,18 +660,23 @@ func (c *fakeConn) Close() error         { c.closed = true; return nil }
 
 func TestJoinersAreBounded(t *testing.T) {
 	dir := &members{}
-	b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: dir, MaxJoiners: 2, JoinerLifetime: 2 * time.Second}, dir)
 	outsider := listen(t, "x", &members{})
-	var open []net.Conn
-	for range 2 {
-		in := accepted(b.Joiners())
-		c, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key())
-		if err != nil {
-			t.Fatal(err)
+	// full returns a Mux whose slots for joiners are all taken, and the joiners' streams.
+	full := func(id string, lifetime time.Duration) (*Mux, []net.Conn) {
+		m := listenWith(t, Config{ID: id, Signer: newKey(t), Directory: dir, MaxJoiners: 2, JoinerLifetime: lifetime}, dir)
+		var open []net.Conn
+		for range 2 {
+			in := accepted(m.Joiners())
+			c, err := outsider.DialJoin(t.Context(), m.Addr().String(), m.Key())
+			if err != nil {
+				t.Fatal(err)
+			}
+			<-in
+			open = append(open, c)
 		}
-		<-in
-		open = append(open, c)
+		return m, open
 	}
+	b, _ := full("b", time.Hour)
 	if _, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key()); !errors.Is(err, ErrRefused) {
 		t.Errorf("a third joiner: %v, want ErrRefused", err)
 	}
@@ -682,6 +687,7 @@ func TestJoinersAreBounded(t *testing.T) {
 		t.Errorf("a member: %v", err)
 	}
 	<-in
+	b, open := full("c", 2*time.Second)
 	for _, c := range open {
 		ended(t, "a joiner's stream past its lifetime", c)
 	}

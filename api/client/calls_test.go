@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -147,167 +148,177 @@ func TestConnectionsMayTakeLongerThanAttempts(t *testing.T) {
 // A stream that was idle for longer than Config.Timeout fails over like one that has just been
 // opened.
 func TestQuietStreamFailsOver(t *testing.T) {
-	ca := newAuthority(t)
-	dying, heir := newNode(t, ca, ok), newNode(t, ca, ok)
-	dying.stream = func(s hizov1.AuditService_TailServer, _ int) error {
-		select {
-		case <-s.Context().Done():
-			return s.Context().Err()
-		case <-time.After(600 * time.Millisecond):
-			return status.Error(codes.Unavailable, "lost before the first record")
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		dying, heir := newVirtualNode(t, ca, ok), newVirtualNode(t, ca, ok)
+		dying.stream = func(s hizov1.AuditService_TailServer, _ int) error {
+			select {
+			case <-s.Context().Done():
+				return s.Context().Err()
+			case <-time.After(600 * time.Millisecond):
+				return status.Error(codes.Unavailable, "lost before the first record")
+			}
 		}
-	}
-	heir.stream = func(s hizov1.AuditService_TailServer, _ int) error { return s.Send(&hizov1.AuditRecord{Sequence: 5}) }
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout, cfg.AttemptTimeout = 500*time.Millisecond, 300*time.Millisecond }, dying, heir)
-	s, err := c.Audit().Tail(t.Context(), &hizov1.TailRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if r, err := s.Recv(); err != nil || r.GetSequence() != 5 {
-		t.Errorf("got %v, %v", r, err)
-	}
+		heir.stream = func(s hizov1.AuditService_TailServer, _ int) error { return s.Send(&hizov1.AuditRecord{Sequence: 5}) }
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout, cfg.AttemptTimeout = 500*time.Millisecond, 300*time.Millisecond }, dying, heir)
+		s, err := c.Audit().Tail(t.Context(), &hizov1.TailRequest{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if r, err := s.Recv(); err != nil || r.GetSequence() != 5 {
+			t.Errorf("got %v, %v", r, err)
+		}
+	})
 }
 
 // After a stream's first response, the client stops probing the other nodes.
 func TestStreamThatAnsweredIsLeftAlone(t *testing.T) {
-	ca := newAuthority(t)
-	var asked atomic.Int64
-	other := newNode(t, ca, ok)
-	first := make(chan struct{})
-	other.health = func(string) bool {
-		if asked.Add(1) == 1 {
-			close(first)
-		}
-		return false
-	}
-	leader := newNode(t, ca, ok)
-	more := make(chan struct{})
-	leader.stream = func(s hizov1.AuditService_TailServer, _ int) error {
-		for i, wait := range []chan struct{}{first, more} {
-			select {
-			case <-wait:
-			case <-s.Context().Done():
-				return s.Context().Err()
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		var asked atomic.Int64
+		other := newVirtualNode(t, ca, ok)
+		first := make(chan struct{})
+		other.health = func(string) bool {
+			if asked.Add(1) == 1 {
+				close(first)
 			}
-			if err := s.Send(&hizov1.AuditRecord{Sequence: uint64(i)}); err != nil {
-				return err
-			}
+			return false
 		}
-		return nil
-	}
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.SuspectAfter = 20 * time.Millisecond }, leader, other)
-	s, err := c.Audit().Tail(t.Context(), &hizov1.TailRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := s.Recv(); err != nil {
-		t.Fatal(err)
-	}
-	before := asked.Load()
-	for end := time.Now().Add(500 * time.Millisecond); asked.Load() <= before+2 && time.Now().Before(end); {
-		time.Sleep(5 * time.Millisecond)
-	}
-	if n := asked.Load() - before; n > 2 {
-		t.Errorf("another node was asked %d times more", n)
-	}
-	close(more)
-	if _, err := s.Recv(); err != nil {
-		t.Error(err)
-	}
+		leader := newVirtualNode(t, ca, ok)
+		more := make(chan struct{})
+		leader.stream = func(s hizov1.AuditService_TailServer, _ int) error {
+			for i, wait := range []chan struct{}{first, more} {
+				select {
+				case <-wait:
+				case <-s.Context().Done():
+					return s.Context().Err()
+				}
+				if err := s.Send(&hizov1.AuditRecord{Sequence: uint64(i)}); err != nil {
+					return err
+				}
+			}
+			return nil
+		}
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.SuspectAfter = 20 * time.Millisecond }, leader, other)
+		s, err := c.Audit().Tail(t.Context(), &hizov1.TailRequest{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := s.Recv(); err != nil {
+			t.Fatal(err)
+		}
+		before := asked.Load()
+		for end := time.Now().Add(500 * time.Millisecond); asked.Load() <= before+2 && time.Now().Before(end); {
+			time.Sleep(5 * time.Millisecond)
+		}
+		if n := asked.Load() - before; n > 2 {
+			t.Errorf("another node was asked %d times more", n)
+		}
+		close(more)
+		if _, err := s.Recv(); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // A node that shuts down completes its running calls, even while it rejects new connections.
 func TestCallsUnderWayAreAnsweredByANodeThatEnds(t *testing.T) {
-	ca := newAuthority(t)
-	begun, finish := make(chan struct{}), make(chan struct{})
-	ending := newNode(t, ca, func(ctx context.Context, attempt int) error {
-		if attempt > 1 {
-			return nil
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		begun, finish := make(chan struct{}), make(chan struct{})
+		ending := newVirtualNode(t, ca, func(ctx context.Context, attempt int) error {
+			if attempt > 1 {
+				return nil
+			}
+			close(begun)
+			select {
+			case <-finish:
+				return nil
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		})
+		heir := newVirtualNode(t, ca, ok)
+		c := newClient(t, ca, nil, ending, heir)
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
+				t.Error(err)
+			}
+		})
+		<-begun
+		wg.Go(ending.server.GracefulStop)
+		for len(heir.calls()) == 0 { // until the client has found out that no new call is taken
+			if err := whoAmI(t, c); err != nil {
+				t.Error(err)
+				break
+			}
 		}
-		close(begun)
-		select {
-		case <-finish:
-			return nil
-		case <-ctx.Done():
-			return ctx.Err()
+		close(finish)
+		wg.Wait()
+		if ids := heir.calls(); len(ids) != 1 {
+			t.Errorf("the next node saw %d calls, want the one that came later", len(ids))
 		}
 	})
-	heir := newNode(t, ca, ok)
-	c := newClient(t, ca, nil, ending, heir)
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
-			t.Error(err)
-		}
-	})
-	<-begun
-	wg.Go(ending.server.GracefulStop)
-	for len(heir.calls()) == 0 { // until the client has found out that no new call is taken
-		if err := whoAmI(t, c); err != nil {
-			t.Error(err)
-			break
-		}
-	}
-	close(finish)
-	wg.Wait()
-	if ids := heir.calls(); len(ids) != 1 {
-		t.Errorf("the next node saw %d calls, want the one that came later", len(ids))
-	}
 }
 
 // The error says why the leader is unreachable.
 func TestWhyTheLeaderIsOutOfReach(t *testing.T) {
-	ca, w := newAuthority(t), newNetwork()
-	follower := newNode(t, ca, func(context.Context, int) error { return notLeader("10.0.0.9:1") })
-	w.set("10.0.0.1:1", follower)
-	ask := func() string {
-		c := w.client(t, ca, "10.0.0.1:1")
-		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
-		defer cancel()
-		_, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{})
-		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("a deadline ended the call, and the error does not say so: %v", err)
+	synctest.Test(t, func(t *testing.T) {
+		ca, w := newAuthority(t), newNetwork()
+		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader("10.0.0.9:1") })
+		w.set("10.0.0.1:1", follower)
+		ask := func() string {
+			c := w.client(t, ca, "10.0.0.1:1")
+			ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+			defer cancel()
+			_, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{})
+			if !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("a deadline ended the call, and the error does not say so: %v", err)
+			}
+			return err.Error()
 		}
-		return err.Error()
-	}
-	// It advertises an address that leads nowhere from here.
-	if text := ask(); !strings.Contains(text, "10.0.0.9:1") || !strings.Contains(text, "connection refused") {
-		t.Errorf("unreachable: %s", text)
-	}
-	// Its certificate is another cluster's.
-	w.set("10.0.0.9:1", newNode(t, newAuthority(t), ok))
-	if text := ask(); !strings.Contains(text, "10.0.0.9:1") || !strings.Contains(text, "certificate") {
-		t.Errorf("not to be trusted: %s", text)
-	}
+		// It advertises an address that leads nowhere from here.
+		if text := ask(); !strings.Contains(text, "10.0.0.9:1") || !strings.Contains(text, "connection refused") {
+			t.Errorf("unreachable: %s", text)
+		}
+		// Its certificate is another cluster's.
+		w.set("10.0.0.9:1", newVirtualNode(t, newAuthority(t), ok))
+		if text := ask(); !strings.Contains(text, "10.0.0.9:1") || !strings.Contains(text, "certificate") {
+			t.Errorf("not to be trusted: %s", text)
+		}
+	})
 }
 
 // Canceling a call does not suspend the leader.
 func TestCancellingIsNotTheLeadersFault(t *testing.T) {
-	ca := newAuthority(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	leader := newNode(t, ca, func(ctx context.Context, attempt int) error {
-		if attempt != 2 {
-			return nil
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		leader := newVirtualNode(t, ca, func(ctx context.Context, attempt int) error {
+			if attempt != 2 {
+				return nil
+			}
+			cancel()
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader(leader.addr) })
+		c := newClient(t, ca, nil, follower, leader)
+		if err := whoAmI(t, c); err != nil {
+			t.Fatal(err)
 		}
-		cancel()
-		<-ctx.Done()
-		return ctx.Err()
+		if _, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); !errors.Is(err, context.Canceled) {
+			t.Errorf("got %v", err)
+		}
+		if err := whoAmI(t, c); err != nil {
+			t.Fatal(err)
+		}
+		if n := len(follower.calls()); n != 1 {
+			t.Errorf("the follower was asked %d times, want once", n)
+		}
 	})
-	follower := newNode(t, ca, func(context.Context, int) error { return notLeader(leader.addr) })
-	c := newClient(t, ca, nil, follower, leader)
-	if err := whoAmI(t, c); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v", err)
-	}
-	if err := whoAmI(t, c); err != nil {
-		t.Fatal(err)
-	}
-	if n := len(follower.calls()); n != 1 {
-		t.Errorf("the follower was asked %d times, want once", n)
-	}
 }
 
 // Long-lived watches do not use up a connection's stream limit and block other calls.

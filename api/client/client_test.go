@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/uuid"
@@ -16,14 +17,18 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/crypto/testenv"
 )
 
 func newClient(t *testing.T, ca *authority, change func(*client.Config), nodes ...*node) *client.Client {
 	t.Helper()
 	cfg := client.Config{CA: ca.pem, Timeout: 10 * time.Second, BackoffBase: time.Millisecond, BackoffMax: 5 * time.Millisecond}
+	w := newNetwork()
 	for _, n := range nodes {
 		cfg.Addrs = append(cfg.Addrs, n.addr)
+		if n.dial != nil {
+			w.set(n.addr, n)
+			cfg.Dial = w.dial
+		}
 	}
 	if change != nil {
 		change(&cfg)
@@ -158,77 +163,82 @@ func TestLongRateLimitIsToldAtOnce(t *testing.T) {
 // A server that dies after it took the request leaves the outcome unknown. The next node recognizes
 // the request ID.
 func TestFailsOverWhenANodeDiesMidCall(t *testing.T) {
-	ca := newAuthority(t)
-	var dying *node
-	dying = newNode(t, ca, func(ctx context.Context, _ int) error {
-		go dying.server.Stop()
-		<-ctx.Done()
-		return ctx.Err()
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		var dying *node
+		dying = newVirtualNode(t, ca, func(ctx context.Context, _ int) error {
+			go dying.server.Stop()
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		heir := newVirtualNode(t, ca, ok)
+		c := newClient(t, ca, nil, dying, heir)
+		if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
+			t.Fatal(err)
+		}
+		oneID(t, 2, dying, heir)
 	})
-	heir := newNode(t, ca, ok)
-	c := newClient(t, ca, nil, dying, heir)
-	if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
-		t.Fatal(err)
-	}
-	oneID(t, 2, dying, heir)
 }
 
 func TestHangingNodeDoesNotUseUpTheCall(t *testing.T) {
-	ca := newAuthority(t)
-	hanging := newNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
-	other := newNode(t, ca, ok)
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.AttemptTimeout = 100 * time.Millisecond }, hanging, other)
-	if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
-		t.Fatal(err)
-	}
-	oneID(t, 2, hanging, other)
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		hanging := newVirtualNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
+		other := newVirtualNode(t, ca, ok)
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.AttemptTimeout = 100 * time.Millisecond }, hanging, other)
+		if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
+			t.Fatal(err)
+		}
+		oneID(t, 2, hanging, other)
+	})
 }
 
 // The port accepts connections, but never completes the handshake.
 func TestSilentPortDoesNotUseUpTheCall(t *testing.T) {
-	ca := newAuthority(t)
-	lis, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer lis.Close()
-	other := newNode(t, ca, ok)
-	c := newClient(t, ca, func(cfg *client.Config) {
-		cfg.Addrs = []string{lis.Addr().String(), other.addr}
-		cfg.AttemptTimeout = 100 * time.Millisecond
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		silent := &node{addr: "10.0.0.1:1", dial: func(context.Context) (net.Conn, error) {
+			conn, _ := net.Pipe()
+			return conn, nil
+		}}
+		other := newVirtualNode(t, ca, ok)
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.AttemptTimeout = 100 * time.Millisecond }, silent, other)
+		if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
+			t.Fatal(err)
+		}
+		oneID(t, 1, other)
 	})
-	if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
-		t.Fatal(err)
-	}
-	oneID(t, 1, other)
 }
 
 func TestUnknownOutcomeIsTyped(t *testing.T) {
-	ca := newAuthority(t)
-	n := newNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.AttemptTimeout = 50 * time.Millisecond }, n)
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	begun := time.Now()
-	_, err := c.Secrets().Put(ctx, &hizov1.PutRequest{})
-	if took := time.Since(begun); took > testenv.TimeLimit(3*time.Second) {
-		t.Errorf("the deadline of 300 ms was kept after %v", took)
-	}
-	u, is := errors.AsType[*client.UnknownOutcomeError](err)
-	if !is {
-		t.Fatalf("got %T: %v", err, err)
-	}
-	ids := n.calls()
-	if u.RequestID != oneID(t, len(ids), n) || len(ids) < 2 || u.Method != hizov1.SecretService_Put_FullMethodName {
-		t.Errorf("%+v after %d attempts", u, len(ids))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		n := newVirtualNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.AttemptTimeout = 50 * time.Millisecond }, n)
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		begun := time.Now()
+		_, err := c.Secrets().Put(ctx, &hizov1.PutRequest{})
+		if took := time.Since(begun); took > 300*time.Millisecond {
+			t.Errorf("the deadline of 300 ms was kept after %v", took)
+		}
+		u, is := errors.AsType[*client.UnknownOutcomeError](err)
+		if !is {
+			t.Fatalf("got %T: %v", err, err)
+		}
+		synctest.Wait()
+		ids := n.calls()
+		if u.RequestID != oneID(t, len(ids), n) || len(ids) < 2 || u.Method != hizov1.SecretService_Put_FullMethodName {
+			t.Errorf("%+v after %d attempts", u, len(ids))
+		}
 
-	// In the same situation, a read is only a timeout.
-	ctx, cancel = context.WithTimeout(t.Context(), 120*time.Millisecond)
-	defer cancel()
-	if _, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); !client.IsReason(err, client.ReasonTimeout) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("read: got %T: %v", err, err)
-	}
+		// In the same situation, a read is only a timeout.
+		ctx, cancel = context.WithTimeout(t.Context(), 120*time.Millisecond)
+		defer cancel()
+		if _, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); !client.IsReason(err, client.ReasonTimeout) || !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("read: got %T: %v", err, err)
+		}
+	})
 }
 
 // If the first response to a logout is lost, the retry finds the token revoked. That does not prove
@@ -351,29 +361,33 @@ func TestNodesThatUnsealEachOtherAreWaitedFor(t *testing.T) {
 }
 
 func TestSealedLeaderIsTold(t *testing.T) {
-	ca := newAuthority(t)
-	leader := newNode(t, ca, func(context.Context, int) error { return refusal(codes.Unavailable, hizov1.ReasonSealed, nil) })
-	follower := newNode(t, ca, func(context.Context, int) error { return notLeader(leader.addr) })
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, leader, follower)
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond) // it may hand leadership on until then
-	defer cancel()
-	if _, err := c.Secrets().Put(ctx, &hizov1.PutRequest{}); !client.IsReason(err, hizov1.ReasonSealed) {
-		t.Errorf("got %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		leader := newVirtualNode(t, ca, func(context.Context, int) error { return refusal(codes.Unavailable, hizov1.ReasonSealed, nil) })
+		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader(leader.addr) })
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, leader, follower)
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond) // it may hand leadership on until then
+		defer cancel()
+		if _, err := c.Secrets().Put(ctx, &hizov1.PutRequest{}); !client.IsReason(err, hizov1.ReasonSealed) {
+			t.Errorf("got %v", err)
+		}
+	})
 }
 
 func TestNoLeaderUntilTheDeadline(t *testing.T) {
-	ca := newAuthority(t)
-	n := newNode(t, ca, func(context.Context, int) error { return notLeader("") })
-	// The deadline falls into the pause: an attempt under way at that moment would rightly be
-	// unknown.
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, n)
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	_, err := c.Secrets().Put(ctx, &hizov1.PutRequest{})
-	if !client.IsReason(err, hizov1.ReasonNotLeader) { // definite: never unknown
-		t.Errorf("got %T: %v", err, err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		n := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader("") })
+		// The deadline falls into the pause: an attempt under way at that moment would rightly be
+		// unknown.
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, n)
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		_, err := c.Secrets().Put(ctx, &hizov1.PutRequest{})
+		if !client.IsReason(err, hizov1.ReasonNotLeader) { // definite: never unknown
+			t.Errorf("got %T: %v", err, err)
+		}
+	})
 }
 
 func TestServersAreVerified(t *testing.T) {
@@ -457,23 +471,25 @@ func TestStreamFailsOverUntilItsFirstAnswer(t *testing.T) {
 }
 
 func TestNodeKeepsToItsNode(t *testing.T) {
-	ca := newAuthority(t)
-	leader := newNode(t, ca, ok)
-	follower := newNode(t, ca, func(context.Context, int) error { return notLeader(leader.addr) })
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, follower, leader)
-	n, err := c.Node(follower.addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer n.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	if _, err := n.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); !client.IsReason(err, hizov1.ReasonNotLeader) {
-		t.Errorf("got %v", err)
-	}
-	if len(leader.calls()) != 0 {
-		t.Error("a client of one node followed a hint")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		leader := newVirtualNode(t, ca, ok)
+		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader(leader.addr) })
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, follower, leader)
+		n, err := c.Node(follower.addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer n.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		if _, err := n.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); !client.IsReason(err, hizov1.ReasonNotLeader) {
+			t.Errorf("got %v", err)
+		}
+		if len(leader.calls()) != 0 {
+			t.Error("a client of one node followed a hint")
+		}
+	})
 }
 
 func TestNewRefusesBadConfiguration(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -60,6 +61,8 @@ func (w *network) dial(ctx context.Context, addr string) (net.Conn, error) {
 	case n == nil:
 		<-ctx.Done()
 		return nil, ctx.Err()
+	case n.dial != nil:
+		return n.dial(ctx)
 	}
 	var d net.Dialer
 	return d.DialContext(ctx, "tcp", n.addr)
@@ -178,46 +181,50 @@ func TestSilentMachinesAreNotWaitedFor(t *testing.T) {
 // A leader that hangs keeps its connections. The others have elected another one meanwhile, and the
 // call goes there under the same request id instead of waiting until its attempt is over.
 func TestHangingLeaderIsLeftForTheNextOne(t *testing.T) {
-	ca := newAuthority(t)
-	next := newNode(t, ca, ok)
-	next.health = func(service string) bool { return service == hizov1.HealthLeader }
-	hanging := newNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
-	follower := newNode(t, ca, func(context.Context, int) error { return notLeader(hanging.addr) })
-	c := newClient(t, ca, func(cfg *client.Config) {
-		cfg.Timeout, cfg.AttemptTimeout, cfg.SuspectAfter = time.Minute, time.Minute, 50*time.Millisecond
-	}, hanging, follower, next)
-	if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
-		t.Fatal(err)
-	}
-	oneID(t, 2, hanging, follower, next)
-	if len(follower.calls()) != 0 {
-		t.Error("a follower was asked although the leader had been found")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		next := newVirtualNode(t, ca, ok)
+		next.health = func(service string) bool { return service == hizov1.HealthLeader }
+		hanging := newVirtualNode(t, ca, func(ctx context.Context, _ int) error { <-ctx.Done(); return ctx.Err() })
+		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader(hanging.addr) })
+		c := newClient(t, ca, func(cfg *client.Config) {
+			cfg.Timeout, cfg.AttemptTimeout, cfg.SuspectAfter = time.Minute, time.Minute, 50*time.Millisecond
+		}, hanging, follower, next)
+		if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
+			t.Fatal(err)
+		}
+		oneID(t, 2, hanging, follower, next)
+		if len(follower.calls()) != 0 {
+			t.Error("a follower was asked although the leader had been found")
+		}
+	})
 }
 
 // The client waits for a slow response from the leader.
 func TestSlowLeaderIsWaitedFor(t *testing.T) {
-	ca := newAuthority(t)
-	var asked atomic.Int64
-	slow := newNode(t, ca, func(ctx context.Context, _ int) error {
-		for asked.Load() < 3 { // the other node was asked for its opinion
-			select {
-			case <-ctx.Done():
-				return ctx.Err()
-			case <-time.After(time.Millisecond):
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		var asked atomic.Int64
+		slow := newVirtualNode(t, ca, func(ctx context.Context, _ int) error {
+			for asked.Load() < 3 { // the other node was asked for its opinion
+				select {
+				case <-ctx.Done():
+					return ctx.Err()
+				case <-time.After(time.Millisecond):
+				}
 			}
+			return nil
+		})
+		other := newVirtualNode(t, ca, ok)
+		other.health = func(string) bool { asked.Add(1); return false }
+		c := newClient(t, ca, func(cfg *client.Config) {
+			cfg.Timeout, cfg.AttemptTimeout, cfg.SuspectAfter = time.Minute, time.Minute, 100*time.Millisecond
+		}, slow, other)
+		if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
+			t.Fatal(err)
 		}
-		return nil
+		oneID(t, 1, slow, other)
 	})
-	other := newNode(t, ca, ok)
-	other.health = func(string) bool { asked.Add(1); return false }
-	c := newClient(t, ca, func(cfg *client.Config) {
-		cfg.Timeout, cfg.AttemptTimeout, cfg.SuspectAfter = time.Minute, time.Minute, 100*time.Millisecond
-	}, slow, other)
-	if _, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
-		t.Fatal(err)
-	}
-	oneID(t, 1, slow, other)
 }
 
 // A follower that forwards to the same leader is not mistaken for a new leader. Otherwise a slow
@@ -281,133 +288,148 @@ func TestLastingCallFindsNobody(t *testing.T) {
 // If the deadline passes while a node waits for an election, the error still says that there is no
 // leader.
 func TestNobodyLeadsUntilTheEnd(t *testing.T) {
-	ca := newAuthority(t)
-	follower := newNode(t, ca, func(ctx context.Context, attempt int) error {
-		if attempt > 1 {
-			<-ctx.Done()
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		follower := newVirtualNode(t, ca, func(ctx context.Context, attempt int) error {
+			if attempt > 1 {
+				<-ctx.Done()
+			}
+			return notLeader("")
+		})
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = 300 * time.Millisecond }, follower)
+		if err := whoAmI(t, c); !client.IsReason(err, hizov1.ReasonNotLeader) || !strings.Contains(err.Error(), "no leader that can be reached") {
+			t.Errorf("%v", err)
 		}
-		return notLeader("")
 	})
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = 300 * time.Millisecond }, follower)
-	if err := whoAmI(t, c); !client.IsReason(err, hizov1.ReasonNotLeader) || !strings.Contains(err.Error(), "no leader that can be reached") {
-		t.Errorf("%v", err)
-	}
 }
 
 // A client that saw the leader fail tells the followers, so that they hold the call until the
 // election instead of redirecting it to the old leader.
 func TestNodesAreToldWhoIsGone(t *testing.T) {
-	ca, w := newAuthority(t), newNetwork()
-	dying := newNode(t, ca, ok)
-	follower := newNode(t, ca, ok)
-	w.name("n1.hizo.example", "10.0.0.1")
-	w.set("10.0.0.1:7902", dying)
-	w.set("10.0.0.2:7902", follower)
-	c := w.client(t, ca, "n1.hizo.example:7902", "10.0.0.2:7902")
-	if err := whoAmI(t, c); err != nil {
-		t.Fatal(err)
-	}
-	dying.server.Stop()
-	w.mu.Lock()
-	delete(w.nodes, "10.0.0.1:7902")
-	w.mu.Unlock()
-	follower.answer = func(_ context.Context, attempt int) error {
-		if attempt == 1 {
-			return notLeader("n1.hizo.example:7902")
+	synctest.Test(t, func(t *testing.T) {
+		ca, w := newAuthority(t), newNetwork()
+		dying := newVirtualNode(t, ca, ok)
+		follower := newVirtualNode(t, ca, ok)
+		w.name("n1.hizo.example", "10.0.0.1")
+		w.set("10.0.0.1:7902", dying)
+		w.set("10.0.0.2:7902", follower)
+		c := w.client(t, ca, "n1.hizo.example:7902", "10.0.0.2:7902")
+		if err := whoAmI(t, c); err != nil {
+			t.Fatal(err)
 		}
-		return nil
-	}
-	if err := whoAmI(t, c); err != nil {
-		t.Fatal(err)
-	}
-	if got := follower.gone; !slices.Equal(got, []string{"n1.hizo.example:7902"}) {
-		t.Errorf("told of %v", got)
-	}
-	// It has responded since, so it is no longer reported as gone.
-	if err := whoAmI(t, c); err != nil || len(follower.gone) != 0 {
-		t.Errorf("told of %v, %v", follower.gone, err)
-	}
+		dying.server.Stop()
+		w.mu.Lock()
+		delete(w.nodes, "10.0.0.1:7902")
+		w.mu.Unlock()
+		follower.answer = func(_ context.Context, attempt int) error {
+			if attempt == 1 {
+				return notLeader("n1.hizo.example:7902")
+			}
+			return nil
+		}
+		if err := whoAmI(t, c); err != nil {
+			t.Fatal(err)
+		}
+		if got := follower.gone; !slices.Equal(got, []string{"n1.hizo.example:7902"}) {
+			t.Errorf("told of %v", got)
+		}
+		// It has responded since, so it is no longer reported as gone.
+		if err := whoAmI(t, c); err != nil || len(follower.gone) != 0 {
+			t.Errorf("told of %v, %v", follower.gone, err)
+		}
+	})
 }
 
 // A node may become the leader between two attempts: it names itself, and is asked again at once.
 func TestNodeThatNamesItself(t *testing.T) {
-	ca := newAuthority(t)
-	var self *node
-	self = newNode(t, ca, func(_ context.Context, attempt int) error {
-		if attempt == 1 {
-			return notLeader(self.addr)
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		var self *node
+		self = newVirtualNode(t, ca, func(_ context.Context, attempt int) error {
+			if attempt == 1 {
+				return notLeader(self.addr)
+			}
+			return nil
+		})
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, self)
+		if err := whoAmI(t, c); err != nil {
+			t.Fatal(err)
 		}
-		return nil
+		// A node that keeps naming itself is retried with backoff.
+		always := newVirtualNode(t, ca, nil)
+		always.answer = func(context.Context, int) error { return notLeader(always.addr) }
+		c = newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, always)
+		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		defer cancel()
+		_, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{})
+		if !client.IsReason(err, hizov1.ReasonNotLeader) || len(always.calls()) != 2 {
+			t.Errorf("%d attempts, %v", len(always.calls()), err)
+		}
 	})
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, self)
-	if err := whoAmI(t, c); err != nil {
-		t.Fatal(err)
-	}
-	// A node that keeps naming itself is retried with backoff.
-	always := newNode(t, ca, nil)
-	always.answer = func(context.Context, int) error { return notLeader(always.addr) }
-	c = newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, always)
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
-	_, err := c.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{})
-	if !client.IsReason(err, hizov1.ReasonNotLeader) || len(always.calls()) != 2 {
-		t.Errorf("%d attempts, %v", len(always.calls()), err)
-	}
 }
 
 // A watch on a node that stops resumes from its cursor at another one, and returns when the first
 // is ready again.
 func TestWatchComesHome(t *testing.T) {
-	ca := newAuthority(t)
-	var nodes [3]*node
-	var down [3]atomic.Bool
-	for i := range nodes {
-		nodes[i] = newNode(t, ca, ok)
-		nodes[i].watch = func(int) error {
-			if down[i].Load() {
-				return status.Error(codes.Unavailable, "down")
+	synctest.Test(t, func(t *testing.T) {
+		ca, w := newAuthority(t), newNetwork()
+		addrs := []string{"10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"}
+		var nodes [3]*node
+		var down [3]atomic.Bool
+		start := func(i int) {
+			nodes[i] = newVirtualNode(t, ca, ok)
+			nodes[i].watch = func(int) error {
+				if down[i].Load() {
+					return status.Error(codes.Unavailable, "down")
+				}
+				return nil
 			}
-			return nil
+			nodes[i].health = func(service string) bool { return service == hizov1.HealthReady && !down[i].Load() }
+			w.set(addrs[i], nodes[i])
 		}
-		nodes[i].health = func(service string) bool { return service == hizov1.HealthReady && !down[i].Load() }
-	}
-	number := func(addr string) int {
-		return slices.IndexFunc(nodes[:], func(n *node) bool { return n.addr == addr })
-	}
-	retried := 0
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.ReturnEvery = 20 * time.Millisecond }, nodes[:]...)
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
-	var went []int
-	for change, err := range c.Watch(ctx, client.WatchConfig{Prefixes: []string{"ml/"}, Retry: func(error) { retried++ }}) {
-		if err != nil {
-			t.Fatal(err)
+		for i := range nodes {
+			start(i)
 		}
-		at := number(change.Vault)
-		went = append(went, at)
-		switch len(went) {
-		case 1: // the home dies
-			down[at].Store(true)
-			nodes[at].server.Stop()
-			nodes[at].serve(t, ca, hizov1.ServerName, nodes[at].addr) // it listens again, and is not ready yet
-		case 2:
-			if at == went[0] {
-				t.Fatal("the watch is at a node that is down")
+		number := func(addr string) int {
+			return slices.IndexFunc(nodes[:], func(n *node) bool { return n.addr == addr })
+		}
+		retried := 0
+		c := newClient(t, ca, func(cfg *client.Config) {
+			cfg.Addrs, cfg.Dial, cfg.ReturnEvery = addrs, w.dial, 20*time.Millisecond
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		var went []int
+		for change, err := range c.Watch(ctx, client.WatchConfig{Prefixes: []string{"ml/"}, Retry: func(error) { retried++ }}) {
+			if err != nil {
+				t.Fatal(err)
 			}
-			down[went[0]].Store(false)
-		case 3:
-			if at != went[0] {
-				t.Errorf("it went to %v", went)
+			at := number(change.Vault)
+			went = append(went, at)
+			switch len(went) {
+			case 1: // the home dies
+				down[at].Store(true)
+				nodes[at].server.Stop()
+				start(at) // it listens again, and is not ready yet
+			case 2:
+				if at == went[0] {
+					t.Fatal("the watch is at a node that is down")
+				}
+				down[went[0]].Store(false)
+			case 3:
+				if at != went[0] {
+					t.Errorf("it went to %v", went)
+				}
+				cancel()
 			}
-			cancel()
+			if len(went) == 3 {
+				break
+			}
 		}
-		if len(went) == 3 {
-			break
+		if len(went) != 3 || retried != 1 {
+			t.Errorf("it went to %v; %d failures were told, want the one", went, retried)
 		}
-	}
-	if len(went) != 3 || retried != 1 {
-		t.Errorf("it went to %v; %d failures were told, want the one", went, retried)
-	}
+	})
 }
 
 // Resolvers sort addresses: without a shuffle all clients would begin at one node.
@@ -439,28 +461,30 @@ func TestNewClientsBeginAtDifferentNodes(t *testing.T) {
 
 // A long-lived client opens spare connections before it needs them.
 func TestConnectionsInReserve(t *testing.T) {
-	ca, w := newAuthority(t), newNetwork()
-	follower := newNode(t, ca, func(context.Context, int) error { return notLeader("") })
-	w.set("10.0.0.1:1", newNode(t, ca, ok))
-	w.set("10.0.0.2:1", follower)
-	c := w.client(t, ca, "10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1")
-	if err := whoAmI(t, c); err != nil {
-		t.Fatal(err)
-	}
-	if w.dials("10.0.0.2:1") != 0 {
-		t.Error("a client that makes one call connects to other nodes")
-	}
-	for end := time.Now().Add(20 * time.Second); w.dials("10.0.0.2:1") == 0 || w.dials("10.0.0.3:1") == 0; {
+	synctest.Test(t, func(t *testing.T) {
+		ca, w := newAuthority(t), newNetwork()
+		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader("") })
+		w.set("10.0.0.1:1", newVirtualNode(t, ca, ok))
+		w.set("10.0.0.2:1", follower)
+		c := w.client(t, ca, "10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1")
 		if err := whoAmI(t, c); err != nil {
 			t.Fatal(err)
 		}
-		if time.Now().After(end) {
-			t.Fatal("no connection in reserve")
+		if w.dials("10.0.0.2:1") != 0 {
+			t.Error("a client that makes one call connects to other nodes")
 		}
-	}
-	if len(follower.calls()) != 0 {
-		t.Error("a call went to a follower")
-	}
+		for end := time.Now().Add(20 * time.Second); w.dials("10.0.0.2:1") == 0 || w.dials("10.0.0.3:1") == 0; {
+			if err := whoAmI(t, c); err != nil {
+				t.Fatal(err)
+			}
+			if time.Now().After(end) {
+				t.Fatal("no connection in reserve")
+			}
+		}
+		if len(follower.calls()) != 0 {
+			t.Error("a call went to a follower")
+		}
+	})
 }
 
 // Only one address can be reached, and its node has transferred leadership. A new connection is

@@ -87,6 +87,7 @@ type node struct {
 	addr   string
 	pin    [32]byte
 	server *grpc.Server
+	dial   func(context.Context) (net.Conn, error) // nil: TCP
 
 	mu     sync.Mutex
 	ids    []string // request ids seen, in order
@@ -110,7 +111,7 @@ func newNodeNamed(t *testing.T, ca *authority, name string, answer func(ctx cont
 	return n
 }
 
-// serve starts the node's server, also again after it was stopped.
+// serve starts the node's server.
 func (n *node) serve(t *testing.T, ca *authority, name, addr string) {
 	t.Helper()
 	lis, err := net.Listen("tcp", addr)

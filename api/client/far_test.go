@@ -2,8 +2,10 @@ package client_test
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -47,6 +49,16 @@ func newFar(t *testing.T, ca *authority, name string, trip time.Duration, answer
 	return f
 }
 
+var virtualNodes atomic.Int64
+
+// newVirtualNode starts a node for a test in a synctest bubble. Use it if the result depends on a
+// timer of the client: a short deadline, or the delay after which it also dials the next node.
+func newVirtualNode(t *testing.T, ca *authority, answer func(context.Context, int) error) *node {
+	f := newFar(t, ca, fmt.Sprintf("192.0.2.1:%d", virtualNodes.Add(1)), 2*time.Millisecond, answer)
+	f.node.dial = f.dial
+	return f.node
+}
+
 // dial takes one round trip, as TCP does.
 func (f *far) dial(ctx context.Context) (net.Conn, error) {
 	select {
@@ -62,6 +74,7 @@ func (f *far) dial(ctx context.Context) (net.Conn, error) {
 	case f.conns <- server:
 		return client, nil
 	case <-f.done:
+		_, _ = client.Close(), server.Close()
 		return nil, net.ErrClosed
 	}
 }

@@ -158,6 +158,7 @@ func TestHangingStateIsNotAlive(t *testing.T) {
 		}
 		cancel()
 	}
+	c.Await("the question", func() bool { return len(node.asked) > 0 })
 	if n := len(node.asked); n != 1 {
 		t.Errorf("%d questions at once", n)
 	}

@@ -201,8 +201,9 @@ func TestWriteDeadline(t *testing.T) {
 	for name, write := range writes {
 		t.Run(name, func(t *testing.T) {
 			exited := make(chan error, 4)
-			s, f := openFaulty(t, path(t), Config{Exit: func(err error) { exited <- err }, WriteDeadline: 50 * time.Millisecond})
+			s, f := openFaulty(t, path(t), Config{Exit: func(err error) { exited <- err }, WriteDeadline: time.Minute})
 			must(t, s.StoreLogs(entries(1, 3, 1)))
+			s.deadline = 50 * time.Millisecond // only for the write that stalls
 			release := make(chan struct{})
 			f.mu.Lock()
 			f.stall = release

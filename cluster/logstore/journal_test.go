@@ -164,12 +164,13 @@ func TestJournalEndsTheProcess(t *testing.T) {
 		t.Run(says, func(t *testing.T) {
 			t.Parallel()
 			exited := make(chan error, 4)
-			s, f := openJournal(t, Config{Exit: func(err error) { exited <- err }, WriteDeadline: deadline})
+			s, f := openJournal(t, Config{Exit: func(err error) { exited <- err }, WriteDeadline: time.Minute})
 			if says == "move the journal" {
 				appendEach(t, s, 1, 4)
 			} else {
 				s.journal.file = faultyFile{s.journal.file, f}
 			}
+			s.deadline = deadline // not for the writes that prepare the store
 			if says == "cannot be undone" {
 				f.set(true, "journal", "set")
 			} else {

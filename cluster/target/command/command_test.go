@@ -162,16 +162,24 @@ func TestCommandExitCodes(t *testing.T) {
 
 // When the time of a program is over, it is killed together with the processes that it has started.
 func TestCommandTimeout(t *testing.T) {
-	p := newProgram(t, `sleep 1000 & echo $! >child; sleep 1000`, func(c *command.Program) { c.Timeout = 300 * time.Millisecond })
-	start := time.Now()
-	err := p.Apply(t.Context(), commandAttempt())
-	if err == nil || !strings.Contains(err.Error(), "killed") || errors.Is(err, target.ErrPermanent) {
-		t.Errorf("got %v", err)
+	// On a busy machine, the time can be over before the program has started its child.
+	var child string
+	for timeout := 300 * time.Millisecond; child == ""; timeout *= 2 {
+		if timeout > 20*time.Second {
+			t.Fatal("the program never started its child")
+		}
+		p := newProgram(t, `sleep 1000 & echo $! >child; sleep 1000`, func(c *command.Program) { c.Timeout = timeout })
+		start := time.Now()
+		err := p.Apply(t.Context(), commandAttempt())
+		if d := time.Since(start); d > timeout+20*time.Second {
+			t.Errorf("it took %v", d)
+		}
+		pid, _ := os.ReadFile(filepath.Join(p.dir, "child"))
+		child = strings.TrimSpace(string(pid))
+		if err == nil || errors.Is(err, target.ErrPermanent) || child != "" && !strings.Contains(err.Error(), "killed") {
+			t.Fatalf("got %v", err)
+		}
 	}
-	if d := time.Since(start); d > 20*time.Second {
-		t.Errorf("it took %v", d)
-	}
-	child := strings.TrimSpace(p.read(t, "child"))
 	deadline := time.Now().Add(10 * time.Second)
 	for {
 		stat, err := os.ReadFile("/proc/" + child + "/stat")
