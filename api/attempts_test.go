@@ -137,7 +137,9 @@ func TestSelfServiceHasALowRate(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c.Await("the count", func() bool { return counted(t, c, "user/bob", "whoami", fsm.Failed) == 15 })
+	c.Await("the counts", func() bool {
+		return counted(t, c, "user/bob", "whoami", fsm.Failed) == 15 && counted(t, c, "user/bob", "policy.explain", fsm.Failed) == 1
+	})
 	found, err := c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Principal: "user/bob", Action: "policy.explain", Decision: "failed"})
 	if err != nil || len(found.GetRecords()) != 1 {
 		t.Fatalf("%v, %v", found, err)
