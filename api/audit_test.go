@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -227,6 +228,8 @@ func TestTailFollowsAndIsCut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// The leader's duties write at any time.
+	ofNode := func(rec *hizov1.AuditRecord) bool { return strings.HasPrefix(rec.GetPrincipal(), "node/") }
 	var last *hizov1.AuditRecord
 	for n := uint64(0); ; n++ {
 		rec, err := old.Recv()
@@ -239,7 +242,9 @@ func TestTailFollowsAndIsCut(t *testing.T) {
 		if rec.GetSequence() != n {
 			t.Fatalf("record %d where %d belongs", rec.GetSequence(), n)
 		}
-		last = proto.CloneOf(rec)
+		if !ofNode(rec) {
+			last = proto.CloneOf(rec)
+		}
 	}
 	if last.GetAction() != "audit.read" || last.GetPrincipal() != "user/anna" {
 		t.Errorf("the last record is not the tail itself: %v", last)
@@ -249,18 +254,25 @@ func TestTailFollowsAndIsCut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if rec, err := stream.Recv(); err != nil || rec.GetAction() != "audit.read" {
+	next := func() (*hizov1.AuditRecord, error) {
+		for {
+			if rec, err := stream.Recv(); !ofNode(rec) {
+				return rec, err
+			}
+		}
+	}
+	if rec, err := stream.Recv(); err != nil || rec.GetAction() != "audit.read" && !ofNode(rec) {
 		t.Fatalf("the newest record: %v, %v", rec, err)
 	}
 	c.Vault("ml")
-	if rec, err := stream.Recv(); err != nil || rec.GetAction() != "vault.create" || rec.GetResource() != "ml" || rec.GetRequestId() == "" {
+	if rec, err := next(); err != nil || rec.GetAction() != "vault.create" || rec.GetResource() != "ml" || rec.GetRequestId() == "" {
 		t.Fatalf("what happened next: %v, %v", rec, err)
 	}
 	// The role goes: the stream ends, without a record of what came after.
 	if _, err := c.Engineer.Identities().RevokeRole(ctx, &hizov1.RoleRequest{Role: "Auditor", Name: "anna"}); err != nil {
 		t.Fatal(err)
 	}
-	rec, err := stream.Recv()
+	rec, err := next()
 	if err == nil {
 		t.Errorf("the stream went on behind the revocation: %v", rec)
 	}

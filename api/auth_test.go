@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"bytes"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -8,6 +9,7 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"math/big"
+	"runtime/debug"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -293,6 +295,7 @@ func TestOneWrongClockEndsNoLogin(t *testing.T) {
 	c.Put("ml", "db", "f", "1")
 	leader, others := followers(c)
 	wrong := others[0]
+	caughtUp(c) // a follower that lags would also report the first put
 	stream, _, err := opened(t, at(t, c, c.Engineer, wrong.ID), secretFilter("db"))
 	if err != nil {
 		t.Fatal(err)
@@ -365,7 +368,8 @@ func TestRolesAreThoseOfTheDecision(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Configure: func(conf *api.Config) {
 		clock := conf.Clock
 		conf.Clock = func() time.Time {
-			if f := between.Load(); f != nil {
+			// Periodic tasks read the clock too. Only the readings of gRPC calls count.
+			if f := between.Load(); f != nil && bytes.Contains(debug.Stack(), []byte("google.golang.org/grpc")) {
 				(*f)()
 			}
 			return clock()

@@ -216,15 +216,18 @@ func TestMembershipAtTheDoor(t *testing.T) {
 	if _, err := op.Cluster().CreateJoinToken(ctx, &hizov1.JoinTokenRequest{Node: "n2", KeyFingerprint: hex.EncodeToString(key[:])}); apitest.Reason(err) != hizov1.ReasonConflict || !strings.Contains(err.Error(), "hizo cluster remove n2") {
 		t.Errorf("a join token for a member's name: %v", err)
 	}
-	members, err := op.Cluster().Members(ctx, &hizov1.MembersRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, m := range members.GetMembers() {
-		if m.GetAppliedIndex() == 0 || m.GetSilentMs() != 0 {
-			t.Errorf("a member that answers: %+v", m)
+	c.Await("all members to be shown as answering", func() bool { // the leader asks them periodically
+		members, err := op.Cluster().Members(ctx, &hizov1.MembersRequest{})
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
+		for _, m := range members.GetMembers() {
+			if m.GetAppliedIndex() == 0 || m.GetSilentMs() != 0 {
+				return false
+			}
+		}
+		return true
+	})
 }
 
 func TestAHandOverTakesEffectOnce(t *testing.T) {

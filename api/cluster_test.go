@@ -260,6 +260,7 @@ func TestFollowersSendToTheLeader(t *testing.T) {
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2")
 	leader := c.Leader()
+	caughtUp(c) // a node shows its full status only for a token that it knows
 	for _, n := range c.Nodes {
 		conn := dial(t, c, n.ID)
 		out, err := hizov1.NewSecretServiceClient(conn).Reveal(bearer(ctx, c.Engineer.Token), &hizov1.RevealRequest{Vault: "ml", Path: "db/main"})

@@ -27,6 +27,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -376,13 +377,16 @@ func TestRunningCeremonyIsNotPushedOut(t *testing.T) {
 
 func TestExpiredTokenMakesNoNetworkKnown(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, alone(api.Limits{}))
+	opts := alone(api.Limits{})
+	opts.Clock = &clustertest.Clock{}
+	c := apitest.Start(t, opts)
 	ctx, leader := t.Context(), c.Leader().ID
 	home := hizov1.NewAuthServiceClient(dial(t, c, leader))
-	login, err := home.Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password), TtlSeconds: 2})
+	login, err := home.Login(ctx, &hizov1.LoginRequest{User: "alice", Password: []byte(apitest.Password), TtlSeconds: 60})
 	if err != nil {
 		t.Fatal(err)
 	}
+	opts.Clock.Advance(61 * time.Second)
 	c.Await("the end of the token", func() bool {
 		_, err := home.WhoAmI(bearer(ctx, login.GetToken()), &hizov1.WhoAmIRequest{})
 		return reasonOf(err) == hizov1.ReasonUnauthenticated

@@ -359,7 +359,7 @@ func TestOperatorSharesRotation(t *testing.T) {
 	}
 	c.Await("the new shares and a new root", func() bool {
 		now, _ := n.Store().Cluster()
-		return !bytes.Equal(now.OperatorDeal, was.OperatorDeal) && now.RootGeneration == was.RootGeneration+1
+		return !bytes.Equal(now.OperatorDeal, was.OperatorDeal) && now.RootGeneration == was.RootGeneration+1 && !n.Status().Sealed
 	})
 	if err := unseal(c.Shares[0]); !errors.Is(err, shares.ErrOtherDeal) {
 		t.Errorf("an old share: %v", err)

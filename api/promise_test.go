@@ -405,15 +405,16 @@ func TestRetriesOfWhatIsDone(t *testing.T) {
 	}
 	for _, c := range []struct {
 		what string
+		by   *apitest.Session
 		call func(ctx context.Context) error
 	}{
-		{"a variable is removed", func(ctx context.Context) error {
+		{"a variable is removed", p.owner, func(ctx context.Context) error {
 			return errorOf(p.owner.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Unset: []string{"A"}}))
 		}},
-		{"new operators' shares", func(ctx context.Context) error {
+		{"new operators' shares", p.Engineer, func(ctx context.Context) error {
 			return errorOf(p.Engineer.Keys().Rotate(ctx, &hizov1.RotateRequest{Subject: "operator-shares", Operators: recipients, Threshold: 2}))
 		}},
-		{"and none", func(ctx context.Context) error {
+		{"and none", p.Engineer, func(ctx context.Context) error {
 			return errorOf(p.Engineer.Keys().AbortOperatorShares(ctx, &hizov1.AbortOperatorSharesRequest{}))
 		}},
 	} {
@@ -423,7 +424,7 @@ func TestRetriesOfWhatIsDone(t *testing.T) {
 				t.Errorf("%s, %s: %v", c.what, try, err)
 			}
 		}
-		if r := p.newest("", 2)[1]; r.GetDecision() != "allowed" || !strings.HasSuffix(r.GetDetail(), "duplicate") {
+		if r := p.newest(c.by.Principal, 1)[0]; r.GetDecision() != "allowed" || !strings.HasSuffix(r.GetDetail(), "duplicate") {
 			t.Errorf("%s: the retry is on record as %v", c.what, r)
 		}
 		if err := c.call(t.Context()); err == nil {

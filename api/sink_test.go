@@ -266,7 +266,11 @@ func TestSinkPacesItself(t *testing.T) {
 	put.Sink.Private = true
 	own := store.AuditSize()
 	l.ends("")(l.Engineer.Sinks().PutSink(t.Context(), put))
-	if l.missing(); !l.copies(own)[0].Part.Addr.IsValid() {
+	l.missing()
+	for l.copies(own)[0].Principal != l.Engineer.Principal { // the leader's duties write at any time
+		own++
+	}
+	if !l.copies(own)[0].Part.Addr.IsValid() {
 		t.Error("the sink got no private part")
 	}
 	start, cursors := time.Now(), make(map[uint64]bool)

@@ -34,6 +34,15 @@ func at(t *testing.T, c *apitest.Cluster, s *apitest.Session, node string) *clie
 	return n
 }
 
+// caughtUp waits until every node has applied what the leader has applied now.
+func caughtUp(c *apitest.Cluster) {
+	c.T.Helper()
+	index := c.Leader().Store().Position().Index
+	for _, n := range c.Running() {
+		c.Await(n.ID+" to catch up", func() bool { return n.Store().Position().Index >= index })
+	}
+}
+
 // opened opens a stream at one node and takes its first message.
 func opened(t *testing.T, cl *client.Client, req *hizov1.WatchRequest) (hizov1.WatchService_WatchClient, *hizov1.WatchResponse, error) {
 	t.Helper()
@@ -93,6 +102,7 @@ func TestWatch_Slow(t *testing.T) {
 
 	t.Run("every node tells everything in order", func(t *testing.T) {
 		want := []string{"put ml/db@2", "put ml/train/x@1", "deleted ml/db@1", "undeleted ml/db@1", "destroyed ml/db@1"}
+		caughtUp(c) // a follower that lags would also report the first put
 		var streams []hizov1.WatchService_WatchClient
 		for _, n := range c.Nodes {
 			stream, first, err := opened(t, at(t, c, c.Engineer, n.ID), vaultFilter(""))
@@ -284,6 +294,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			want = append(want, fmt.Sprintf("put ml/cursor/x@%d", v+1))
 		}
 		// From any node, from any place.
+		caughtUp(c)
 		cursor, got := first.GetCursor(), []string(nil)
 		for i := 0; len(got) < len(want); i++ {
 			req := vaultFilter("cursor/")
@@ -340,6 +351,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 
 	t.Run("streams are bounded", func(t *testing.T) {
 		eve := c.Workload("eve", fmt.Sprintf(mayInject, "eve", "db"))
+		caughtUp(c)                                                          // a follower waits only a second for a new token
 		watches := hizov1.NewWatchServiceClient(raw(t, c.Addr(follower.ID))) // which does not wait for a place
 		open := func(ctx context.Context) error {
 			ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, "Bearer "+eve.Token)
@@ -396,7 +408,16 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			t.Fatal(err)
 		}
 		more := texts(m.GetEvents())
-		more = append(more, take(t, rest, len(want)-got-len(more))...)
+		for len(more) < len(want)-got {
+			req.Cursor = m.GetCursor()
+			if m, err = rest.Recv(); why(err) == hizov1.ReasonOverloaded { // on a busy machine this reader is slow too
+				rest, m, err = opened(t, at(t, c, c.Engineer, leader.ID), req)
+			}
+			if err != nil {
+				t.Fatalf("after %d more events: %v", len(more), err)
+			}
+			more = append(more, texts(m.GetEvents())...)
+		}
 		if !slices.Equal(more, want[got:]) {
 			t.Errorf("after %d of %d events: %d more", got, len(want), len(more))
 		}
@@ -725,7 +746,7 @@ func TestConsumers(t *testing.T) {
 // TestHeartbeatsAreOneRecord: many consumers that live cost one record for all of them, and go stale without.
 func TestHeartbeatsAreOneRecord(t *testing.T) {
 	t.Parallel()
-	clock := &clustertest.Clock{}
+	clock, began := &clustertest.Clock{}, time.Now()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock}})
 	ctx := t.Context()
 	c.Vault("ml")
@@ -740,7 +761,7 @@ func TestHeartbeatsAreOneRecord(t *testing.T) {
 		}
 	}
 	store := c.Leader().Store()
-	beat := func(n int) uint64 {
+	beat := func(n int, due uint32) uint64 {
 		t.Helper()
 		before := store.AuditSize()
 		for i := range n {
@@ -749,25 +770,32 @@ func TestHeartbeatsAreOneRecord(t *testing.T) {
 			}
 		}
 		c.Server("n1").FlushBeats(ctx)
+		c.Await("the beats on record", func() bool { return counted(t, c, "node/n1", "consume", fsm.Allowed) >= due })
 		var consume uint64
+		var beats uint32
 		for rec, err := range store.AuditRecords(before, store.AuditSize()) {
 			if err != nil {
 				t.Fatal(err)
 			}
 			if rec.Action == "consume" {
 				consume++
-				if rec.Count != many-1 || rec.Principal != "node/n1" {
+				beats += rec.Count
+				if rec.Principal != "node/n1" {
 					t.Errorf("%+v", rec)
 				}
 			}
 		}
+		if beats != due {
+			t.Errorf("%d beats are on record, want %d", beats, due)
+		}
 		return consume
 	}
-	if n := beat(many - 1); n != 0 {
+	if n := beat(many-1, 0); n != 0 {
 		t.Errorf("%d records of beats that came too early to tell anything", n)
 	}
 	clock.Advance(4 * time.Minute)
-	if n := beat(many - 1); n != 1 {
+	// The server also flushes every ten seconds, and each such flush may split the beats.
+	if n := beat(many-1, many-1); n > 1+uint64(time.Since(began)/(10*time.Second)) {
 		t.Errorf("%d records of %d beats", n, many-1)
 	}
 	for range 2 { // in steps that cluster time allows without a ceremony
