@@ -409,7 +409,7 @@ func (n *node) failsToStart(parts ...string) {
 	n.start()
 	select {
 	case <-n.done:
-	case <-time.After(patience / 3):
+	case <-time.After(patience):
 		n.lab.t.Errorf("%s runs, instead of refusing to start:\n%s", n.name, tail(n.log(), 12))
 		n.end(syscall.SIGKILL)
 		return

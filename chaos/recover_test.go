@@ -54,7 +54,9 @@ func TestRecover_Slow(t *testing.T) {
 	}
 	t.Logf("%s\n%s\n%s", look.out, plan.out, done.out)
 
+	before := len(left.log())
 	left.start()
+	l.await(left.name+" has replayed its log", func() error { return within(left.log()[before:], "msg=leads ") })
 	l.await(left.name+" leads, sealed", func() error { return left.isSealed() })
 	for i := range 2 {
 		if r := l.enter(left, l.share(i+1)); r.code != 0 {

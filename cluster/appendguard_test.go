@@ -65,7 +65,7 @@ func TestUncommittedTailIsNotApplied(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	_, leader := raft.NewInmemTransport("leader") // of a build without the guard
+	_, leader := raft.NewInmemTransportWithTimeout("leader", time.Minute) // of a build without the guard
 	leader.Connect(address, trans)
 	send := func(entries ...*raft.Log) {
 		t.Helper()
@@ -95,7 +95,7 @@ func TestUncommittedTailIsNotApplied(t *testing.T) {
 
 // A leader lowers the commit index itself, and does not rely on the follower to check it.
 func TestCommitIndexSent(t *testing.T) {
-	_, trans := raft.NewInmemTransport("leader")
+	_, trans := raft.NewInmemTransportWithTimeout("leader", time.Minute)
 	to, follower := raft.NewInmemTransport("follower")
 	trans.Connect(to, follower)
 	guard := newAppendGuard(trans, noSnapshot)

@@ -24,17 +24,32 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
+// awaitCheckpoint waits until the newest checkpoint at a node is as wanted. A member that is slow to answer misses a checkpoint,
+// and the leader makes the next one only for new records. So awaitCheckpoint commits a record in that case.
+func awaitCheckpoint(c *clustertest.Cluster, n *clustertest.Node, what string, wanted func(fsm.Checkpoint) bool) (cp fsm.Checkpoint) {
+	c.T.Helper()
+	c.Await(what, func() bool {
+		size := c.Leader().Store().AuditSize()
+		var ok bool
+		if cp, ok = n.Store().LatestCheckpoint(); ok && wanted(cp) {
+			return true
+		}
+		if ok && cp.Size >= size {
+			c.Must(record("more"))
+		}
+		return false
+	})
+	return cp
+}
+
 // All nodes sign checkpoints as the audit log grows, and the signatures verify with the pinned keys.
 func TestCheckpoints(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{CheckpointEvery: 50 * time.Millisecond})
 	leader := c.Leader()
 	last := c.Must(record("list"))
-	var cp fsm.Checkpoint
-	c.Await("a checkpoint by all three that covers the record", func() bool {
-		var ok bool
-		cp, ok = leader.Store().LatestCheckpoint()
-		return ok && cp.Size > last.Audit && len(cp.Signatures) == 3
+	cp := awaitCheckpoint(c, leader, "a checkpoint by all three that covers the record", func(cp fsm.Checkpoint) bool {
+		return cp.Size > last.Audit && len(cp.Signatures) == 3
 	})
 	if cp.Origin != cluster.OriginOf(fsm.Cluster{ID: c.ID}) {
 		t.Errorf("origin %q", cp.Origin)
@@ -120,12 +135,7 @@ func TestCheckpointsRefused(t *testing.T) {
 func TestOldSignersVouchForNewOnes_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{CheckpointEvery: 50 * time.Millisecond})
-	var size uint64
-	c.Await("a checkpoint by all three", func() bool {
-		cp, ok := c.Leader().Store().LatestCheckpoint()
-		size = cp.Size
-		return ok && len(cp.Signatures) == 3
-	})
+	size := awaitCheckpoint(c, c.Leader(), "a checkpoint by all three", func(cp fsm.Checkpoint) bool { return len(cp.Signatures) == 3 }).Size
 	// Two of the three can sign no more, and go on otherwise.
 	heads := make(map[string][]byte)
 	for _, n := range c.Nodes[1:3] {
@@ -201,13 +211,9 @@ func TestForgottenHead(t *testing.T) {
 	path := filepath.Join(n.Dir, "data", "head")
 	signed := func(above uint64) fsm.Checkpoint {
 		t.Helper()
-		var cp fsm.Checkpoint
-		c.Await("a checkpoint that it signed", func() bool {
-			var ok bool
-			cp, ok = n.Store().LatestCheckpoint()
-			return ok && cp.Size > above && slices.ContainsFunc(cp.Signatures, func(s fsm.Signature) bool { return s.Node == n.ID })
+		return awaitCheckpoint(c, n, "a checkpoint that it signed", func(cp fsm.Checkpoint) bool {
+			return cp.Size > above && slices.ContainsFunc(cp.Signatures, func(s fsm.Signature) bool { return s.Node == n.ID })
 		})
-		return cp
 	}
 	first := signed(0)
 	old, err := os.ReadFile(path)

@@ -119,6 +119,7 @@ func TestCorrectTime(t *testing.T) {
 		t.Errorf("cluster time is %v, the clocks show %v: %+v", time.UnixMilli(at), now, result)
 	}
 	before := c.Leader().Store().Time()
+	c.Await("the next millisecond", func() bool { return clock.Now().UnixMilli() > before })
 	c.Must(fsm.Command{Principal: "user/test", Audits: []fsm.Audit{{Action: "test", Resource: "x", Decision: fsm.Allowed}}})
 	if after := c.Leader().Store().Time(); after <= before || after > clock.Now().Add(time.Minute).UnixMilli() {
 		t.Errorf("cluster time went from %v to %v", before, after)

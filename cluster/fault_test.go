@@ -114,6 +114,7 @@ func TestCutLeader(t *testing.T) {
 	c.Restart(old)
 	c.AwaitReady()
 	for _, n := range c.Nodes {
+		c.Await(n.ID+" to apply", func() bool { return n.Store().Position().Index >= second.Index })
 		if v, ok := n.Store().Vault("cut"); !ok || v.Changed != first.Index {
 			t.Errorf("%s has the vault of %d, want of %d", n.ID, v.Changed, first.Index)
 		}

@@ -39,10 +39,10 @@ func TestUnfinishedDealIsAborted(t *testing.T) {
 		}
 		return !slices.Contains(held, number)
 	})
-	keys, err := leader.Seal.Keys(t.Context())
-	if err != nil || len(keys) != 2 { // local, and one share
-		t.Errorf("HSM keys %v, %v", keys, err)
-	}
+	c.Await("its HSM key to be destroyed", func() bool {
+		keys, err := leader.Seal.Keys(t.Context())
+		return err == nil && len(keys) == 2 // local, and one share
+	})
 }
 
 // When a voter is added, all members get new shares and the old ones are destroyed. A node that was down gets its share when it

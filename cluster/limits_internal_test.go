@@ -4,10 +4,15 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 )
 
 // If a member sends too many records, it is refused, and the other members are not.
 func TestLimitsAreEachMembersOwn(t *testing.T) {
+	synctest.Test(t, testLimitsAreEachMembersOwn) // no time passes, so the buckets are not refilled
+}
+
+func testLimitsAreEachMembersOwn(t *testing.T) {
 	s := &peerServer{}
 	for range recordBurst {
 		if err := s.throttle("n1"); err != nil {

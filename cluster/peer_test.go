@@ -127,7 +127,8 @@ func TestHandOver(t *testing.T) {
 	unseal := func() {
 		t.Helper()
 		c.Restart(first)
-		c.Leader() // either: shares are taken anywhere
+		applied := c.Leader().Store().Position().Index // either may lead: shares are taken anywhere
+		c.Await("the first node to replay its log", func() bool { return first.Store().Position().Index >= applied })
 		for _, s := range c.Shares[:2] {
 			if _, err := first.Keys().SubmitShare(t.Context(), text(t, s)); err != nil {
 				t.Fatal(err)
@@ -262,7 +263,7 @@ func TestForwardRecordNeedsStanding(t *testing.T) {
 	c.Restart(member)
 	c.Await("the unsealed node to lead", func() bool {
 		l, _ := member.Node.Leader()
-		return leader.Leading() && l.ID == leader.ID
+		return leader.Leading() && l.ID == leader.ID && member.Store().Position().Index >= leader.Store().Position().Index
 	})
 	denial := fsm.Command{Principal: "user/alice", Audits: []fsm.Audit{{
 		Action: "reveal", Resource: "ml/db", Decision: fsm.Denied, Private: rnd(t)}}}

@@ -179,7 +179,10 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 
 	c.Nodes = []*clustertest.Node{newest, other}
 	c.Restart(newest)
-	c.Await("the given up to be removed", func() bool { return newest.IsLeader() && len(newest.Store().Members()) == 2 })
+	c.Await("the given up to be removed", func() bool {
+		_, ok := newest.Store().Recovery() // while the log is replayed, there are two members once before
+		return ok && newest.IsLeader() && len(newest.Store().Members()) == 2
+	})
 	if r, ok := newest.Store().Recovery(); !ok || r.Recovered.By != "alice" || r.Recovered.LastIndex != end.LastIndex || r.Recovered.LastTerm != end.LastTerm {
 		t.Errorf("the recovery in the state: %+v", r)
 	}

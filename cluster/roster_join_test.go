@@ -268,6 +268,7 @@ func TestShrinkToOneRotatesTheRoot(t *testing.T) {
 	c.Must(record("list"))
 	c.Kill(last)
 	c.Restart(last)
+	c.Leader() // it has replayed its log
 	for _, share := range c.Shares[:2] {
 		if _, err := last.Keys().SubmitShare(t.Context(), text(t, share)); err != nil {
 			t.Fatal(err)

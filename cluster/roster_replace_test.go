@@ -67,9 +67,8 @@ func TestReplace_Slow(t *testing.T) {
 			}
 			// It votes, signs and opens like the others: it and one more are enough.
 			size := c.Leader().Store().AuditSize()
-			c.Await("it to sign a checkpoint", func() bool {
-				cp, ok := c.Leader().Store().LatestCheckpoint()
-				return ok && cp.Size >= size && slices.ContainsFunc(cp.Signatures, func(s fsm.Signature) bool { return s.Node == n.ID })
+			awaitCheckpoint(c, c.Leader(), "it to sign a checkpoint", func(cp fsm.Checkpoint) bool {
+				return cp.Size >= size && slices.ContainsFunc(cp.Signatures, func(s fsm.Signature) bool { return s.Node == n.ID })
 			})
 			for _, n := range c.Nodes {
 				c.Kill(n)

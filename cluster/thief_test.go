@@ -243,6 +243,10 @@ func TestNoShareOnALeadersWord_Slow(t *testing.T) {
 	// An index that the victims reach by themselves: their clocks and checkpoints go on when the thief pauses.
 	th.lead(ctx, term+100, func() uint64 { return leader.Store().Position().Index + 1 }, victims)
 	got := th.steal(ctx, victims)
+	for _, v := range victims { // either may lead by now, and have records that the other has not applied yet
+		size := v.Store().AuditSize()
+		c.Await("the records of "+v.ID, func() bool { return leader.Store().AuditSize() >= size })
+	}
 	released := 0
 	for r, err := range leader.Store().AuditRecords(before, leader.Store().AuditSize()) {
 		if err == nil && r.Action == "share.release" && r.Outcome == fsm.CodeOK {

@@ -31,7 +31,7 @@ func TestServerThatHangs(t *testing.T) {
 	w := start(t, 1)
 	w.role("other", "stub two")
 	hanging := map[string]bool{}
-	expires := w.now() + time.Minute.Milliseconds()
+	expires := w.now() + (10 * time.Minute).Milliseconds() // opening the leases takes 1,200 commits
 	const n = 300
 	for range n {
 		hanging[w.open("db", expires).Username] = true
@@ -49,7 +49,7 @@ func TestServerThatHangs(t *testing.T) {
 		return nil
 	}
 	w.server.response.Store(&response)
-	w.pass(2 * time.Minute)
+	w.pass(11 * time.Minute)
 	w.Await("the other server's users to go", func() bool { return w.server.dropped.Load() == n })
 	w.Await("the tries to be on record", func() bool {
 		tried := 0

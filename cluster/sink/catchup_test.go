@@ -3,6 +3,7 @@ package sink_test
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -55,6 +56,12 @@ func TestReceiversCatchUp(t *testing.T) {
 	size := c.Leader().Store().AuditSize()
 	for _, r := range receivers {
 		c.Await(r.kind+" has caught up", func() bool { return c.Leader().Store().SinkCursor(r.kind).Next >= size })
+		c.Await(r.kind+" has stored the last record", func() bool { // a receiver takes lines before it writes them
+			return slices.ContainsFunc(r.Lines(t), func(line string) bool {
+				var record struct{ Seq uint64 }
+				return json.Unmarshal([]byte(line[max(0, strings.Index(line, "{")):]), &record) == nil && record.Seq >= size-1
+			})
+		})
 		stored, duplicates := map[uint64]string{}, 0
 		for _, line := range r.Lines(t) {
 			var record struct{ Seq *uint64 }

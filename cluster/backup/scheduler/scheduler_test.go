@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -169,12 +170,19 @@ func TestFailedBackupIsTriedAgain(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	b := broken{commit: errors.New("bucket gone")}
-	k, _ := open(t, func(c *scheduler.Config) {
+	// The scheduler counts a failure, and then reads the clock to begin its pause. The clock must not move in between.
+	var k *scheduler.Scheduler
+	var pausing atomic.Bool
+	now := func() time.Time {
+		defer pausing.Store(k.Failed.Load() > 0)
+		return clock.Now()
+	}
+	k, _ = open(t, func(c *scheduler.Config) {
 		b.Dir = c.Destination.(backup.Dir)
-		c.Destination, c.Schedule, c.Clock = b, schedule.Spec{Every: 24 * time.Hour}, clock.Now
+		c.Destination, c.Schedule, c.Clock = b, schedule.Spec{Every: 24 * time.Hour}, now
 	})
 	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Clock: clock, Duties: func(string) []cluster.Duty { return []cluster.Duty{k.RunLeaderTask} }})
-	c.Await("a failure", func() bool { return k.Failed.Load() == 1 })
+	c.Await("a failure", pausing.Load)
 	if b, ok := c.Nodes[0].Store().LastBackup(); !ok || b.Kept != 0 {
 		t.Errorf("this test is about one that is on record and not kept: %+v", b)
 	}
