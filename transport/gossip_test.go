@@ -41,8 +41,8 @@ func gossip(t testing.TB, cfg GossipConfig) *Gossip {
 	cfg.tune = func(mc *memberlist.Config) {
 		mc.ProbeInterval, mc.ProbeTimeout = 100*time.Millisecond, 50*time.Millisecond
 		mc.GossipInterval, mc.PushPullInterval = 20*time.Millisecond, 300*time.Millisecond
-		mc.SuspicionMult, mc.TCPTimeout = 2, 2*time.Second
-		mc.GossipToTheDeadTime = time.Minute // until then a dead node keeps its name
+		mc.SuspicionMult, mc.TCPTimeout = 600, 20*time.Second // a node that stalls is not declared dead
+		mc.GossipToTheDeadTime = time.Minute                  // until then a dead node keeps its name
 		if tune != nil {
 			tune(mc)
 		}
@@ -54,6 +54,9 @@ func gossip(t testing.TB, cfg GossipConfig) *Gossip {
 	t.Cleanup(func() { _ = g.Close() })
 	return g
 }
+
+// quickDeath makes a node declare a silent one dead after two probe intervals.
+func quickDeath(mc *memberlist.Config) { mc.SuspicionMult = 2 }
 
 // eventually waits until a condition holds.
 func eventually(t testing.TB, what string, cond func() bool) {
@@ -91,19 +94,16 @@ func (g *Gossip) knows(id string) bool {
 
 func TestGossipShowsAddresses(t *testing.T) {
 	a := gossip(t, GossipConfig{ID: "a", PeerAddr: "10.0.0.1:1"})
-	b := gossip(t, GossipConfig{ID: "b"})
-	c := gossip(t, GossipConfig{ID: "c"})
+	b := gossip(t, GossipConfig{ID: "b", tune: quickDeath})
+	c := gossip(t, GossipConfig{ID: "c", tune: quickDeath})
 	join(t, b, a)
 	join(t, c, a)
 	eventually(t, "everybody knows the others", func() bool {
 		return len(a.PeerAddrs()) == 2 && len(b.PeerAddrs()) == 2 && len(c.PeerAddrs()) == 2
 	})
-	if c.said("a") != "10.0.0.1:1" {
-		t.Errorf("c knows a at %q", c.said("a"))
-	}
-	if !a.knows("b") || !a.knows("c") {
-		t.Errorf("a knows %v", a.PeerAddrs())
-	}
+	// A node that stalls counts as dead until it objects.
+	eventually(t, "c knows the address of a", func() bool { return c.said("a") == "10.0.0.1:1" })
+	eventually(t, "a knows b and c", func() bool { return a.knows("b") && a.knows("c") })
 
 	a.say(t, "10.0.0.9:1")
 	eventually(t, "news spreads", func() bool { return c.said("a") == "10.0.0.9:1" })
@@ -235,7 +235,10 @@ func TestGossipKeyRotation(t *testing.T) {
 
 // A node that has been unreachable for long enough can come back with another address.
 func TestGossipReclaimsADeadNode(t *testing.T) {
-	a := gossip(t, GossipConfig{ID: "a", tune: func(mc *memberlist.Config) { mc.DeadNodeReclaimTime = 10 * time.Millisecond }})
+	a := gossip(t, GossipConfig{ID: "a", tune: func(mc *memberlist.Config) {
+		quickDeath(mc)
+		mc.DeadNodeReclaimTime = 10 * time.Millisecond
+	}})
 	b := gossip(t, GossipConfig{ID: "b"})
 	join(t, b, a)
 	eventually(t, "a knows b", func() bool { return a.knows("b") })

@@ -110,8 +110,8 @@ func TestReadyTellsWhyNot(t *testing.T) {
 	await(t, s, "")
 
 	// Sealed on purpose.
-	cl, _ := first.Store().Cluster()
 	leader := c.Leader()
+	cl, _ := leader.Store().Cluster()
 	cmd := fsm.Command{
 		Principal: "user/dana", Reads: []fsm.Read{{Object: fsm.ObjCluster, Index: cl.Changed}},
 		Audits: []fsm.Audit{{Decision: fsm.Allowed, Action: "cluster.seal", Resource: "system"}},

@@ -93,6 +93,10 @@ func TestMetricsOfACluster(t *testing.T) {
 		t.Fatal("a wrong password logged in")
 	}
 	leader := c.Leader()
+	c.Await("the first answer of the seal", func() bool {
+		families, _ := scrape(t, watch[leader.ID])
+		return families["hizo_seal_healthy"] != nil
+	})
 	families, body := scrape(t, watch[leader.ID])
 
 	for _, tt := range []struct {

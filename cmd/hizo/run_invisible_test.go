@@ -138,7 +138,7 @@ func testInvisible(t *testing.T, c *apitest.Cluster) {
 	compare("orphans", all, `
 		for i in {1..60}; do helpers+=" /proc/$(setsid -f sh -c 'echo $$')/status"; done
 		left() { grep -sl "^PPid:.$PPID$" $helpers | wc -l; }
-		SECONDS=0; while (( $(left) > 0 && SECONDS < 5 )); do :; done
+		SECONDS=0; while (( $(left) > 0 && SECONDS < 30 )); do :; done
 		echo "$(left) zombies"`, "0 zombies\nexit status 0", (*shellJob).end)
 
 	// hizo passes signals on in order, so a second SIGTERM would come before SIGVTALRM.

@@ -235,7 +235,7 @@ files:
   - path: other
     template: '{{variable "OTHER" | json}}'
     reload:
-      command: [/bin/sh, -c, 'echo reloaded >>`+dir+`/log; test ! -e `+dir+`/refuse']
+      command: [/bin/sh, -c, 'test ! -e `+dir+`/refuse; code=$?; echo reloaded >>`+dir+`/log; exit $code']
 `)
 	if err := os.WriteFile(filepath.Join(dir, "other"), []byte(`"a"`), 0o400); err != nil { // as it should be
 		t.Fatal(err)
@@ -418,6 +418,13 @@ func ask(t *testing.T, path, url string) (int, valueResponse) {
 	return r.StatusCode, a
 }
 
+// awaitValues waits until a socket has its first values. The agent listens before that.
+func awaitValues(t *testing.T, path string) {
+	t.Helper()
+	await(t, "the socket", func() bool { c, err := net.Dial("unix", path); return err == nil && c.Close() == nil })
+	await(t, "the first values", func() bool { _, a := ask(t, path, "/v1/values"); return a.Generation > 0 })
+}
+
 func TestSocket(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "s")
@@ -426,7 +433,7 @@ func TestSocket(t *testing.T) {
 		variables, strconv.Itoa(os.Getuid()), strconv.Itoa(otherUser)))
 	src := newSource(set(1, "one", "a"), nil)
 	r := run(t, cfg, src)
-	await(t, "the socket", func() bool { c, err := net.Dial("unix", path); _ = err == nil && c.Close() == nil; return err == nil })
+	awaitValues(t, path)
 	code, a := ask(t, path, "/v1/values/PW")
 	if code != 200 || a.Value == nil || *a.Value != "one" || a.Encoding != "utf-8" || a.Version != 1 || a.Secret != "ml/db" || a.Generation != 1 {
 		t.Errorf("%d, %+v", code, a)
@@ -574,7 +581,7 @@ func TestStarGivesAllVariables(t *testing.T) {
 	path := filepath.Join(dir, "s")
 	cfg := configure(t, dir, fmt.Sprintf("%s\nsocket: {path: s, allow: [{user: '%d', variables: ['*']}]}\n", variables, os.Getuid()))
 	run(t, cfg, newSource(set(1, "one", "a"), nil))
-	await(t, "the socket", func() bool { c, err := net.Dial("unix", path); return err == nil && c.Close() == nil })
+	awaitValues(t, path)
 	for variable, want := range map[string]int{"PW": 200, "OTHER": 200, "MISSING": 404, "hizo:%2F%2Fml%2Fdb%23user": 404} {
 		if code, _ := ask(t, path, "/v1/values/"+variable); code != want {
 			t.Errorf("%s: code %d, want %d", variable, code, want)

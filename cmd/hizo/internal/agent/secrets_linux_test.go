@@ -171,8 +171,11 @@ func testFleet(s *site) {
 func testDead(s *site) {
 	h := s.host(s.workload.Client, "")
 	end := h.fork(1, "follow")
-	s.put("db", "two")
 	s.shows(1, "")
+	s.put("db", "two")
+	if all := s.consumers(); len(all) != 1 || all[0].GetVersion() != 1 { // with or without a note, which comes after noteAfter
+		s.t.Fatalf("consumers: %v, want one of version 1", all)
+	}
 	end()
 	s.shows(2, "")
 	h.fork(1, "orphan")

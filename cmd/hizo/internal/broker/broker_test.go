@@ -89,10 +89,14 @@ func testDrain(s *stage) {
 func testFresh(s *stage) {
 	s.field("url")
 	s.alter("password-2")
+	s.calls.Lock() // otherwise a slow store loses against the next confirmation of the old password
+	resume := sync.OnceFunc(s.calls.Unlock)
+	defer resume()
 	tried := make(chan error)
 	go func() { tried <- s.try() }()
 	s.c.Await("a refused login", func() bool { return strings.Contains(s.pg.Log(s), `failed for user "fresh"`) })
 	s.store("password-2")
+	resume()
 	s.equal(<-tried, nil)
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -33,6 +34,7 @@ type stage struct {
 	name  string
 	put   *hizov1.PutUpstreamRequest
 	token atomic.Value // string
+	calls sync.RWMutex // while it is locked, new calls of the broker wait
 }
 
 func newStage(t *testing.T, c *apitest.Cluster, pg *servertest.Postgres, n string) *stage {
@@ -43,7 +45,11 @@ func newStage(t *testing.T, c *apitest.Cluster, pg *servertest.Postgres, n strin
 	s.putUpstream()
 	s.token.Store(c.Workload(n, "").Token)
 	s.grant()
-	cl := must(client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Token: func(context.Context) (string, error) { return s.token.Load().(string), nil }}))
+	cl := must(client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Token: func(context.Context) (string, error) {
+		s.calls.RLock()
+		defer s.calls.RUnlock()
+		return s.token.Load().(string), nil
+	}}))
 	dir := t.TempDir()
 	s.Broker = New(Config{Cluster: cl, Execution: "test", Note: t.Logf, Dir: func() (string, error) { return dir, nil }})
 	t.Cleanup(func() {
