@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/crypto/shares"
 )
 
-// byDesign are the files of a lab in which secrets lie in the clear, each with the reason. All belong to the people
+// byDesign are the files of a testbed in which secrets lie in the clear, each with the reason. All belong to the people
 // of the cluster or to its HSMs, none to the server: `hizod dev` only keeps them together.
 var byDesign = map[string]string{
 	"operators":      "the operators' keys and encrypted shares, which each of them would keep elsewhere",
@@ -40,7 +40,7 @@ func allowed(rel string) bool {
 
 // canary collects what must not be found.
 type canary struct {
-	*lab
+	*testbed
 	needles []check.Needle
 }
 
@@ -85,7 +85,7 @@ func (c *canary) say(err error) {
 func TestCanary(t *testing.T) {
 	t.Parallel()
 	own := t.TempDir() // files of the users', not of the cluster's
-	c := &canary{lab: newLab(t, 3, snapshotsSoon, func(n *node) {
+	c := &canary{testbed: newTestbed(t, 3, snapshotsSoon, func(n *node) {
 		n.configure("log: {}", "log: {level: debug}")
 		n.env = append(n.env, "GOTRACEBACK=all")
 	})}

@@ -17,7 +17,7 @@ import (
 // on it; the other two go on meanwhile; with the file as it was, or by the way that the message names, it is back.
 func TestDamage_Slow(t *testing.T) {
 	t.Parallel()
-	l := newLab(t, 3, snapshotsSoon)
+	l := newTestbed(t, 3, snapshotsSoon)
 	l.must("", "vault", "create", "ml")
 	l.must("the value", "secret", "put", "ml/kept", "f=-")
 	l.fillUntilSnapshot()
@@ -58,7 +58,7 @@ func TestDamage_Slow(t *testing.T) {
 		{"bit of a snapshot's description", meta, middle, []string{snapshot, "damaged", "restore this node from its peers"}},
 		{"snapshot's description cut in half", meta, half, []string{snapshot, "damaged"}},
 	} {
-		l.sub(c.name, func(l *lab) {
+		l.sub(c.name, func(l *testbed) {
 			file := c.file()
 			whole := []byte(read(l.t, file))
 			write(l.t, file, string(c.damage(bytes.Clone(whole))), 0o600)
@@ -67,7 +67,7 @@ func TestDamage_Slow(t *testing.T) {
 			l.must("meanwhile", "secret", "put", "ml/meanwhile", "f=-")
 		})
 	}
-	l.sub("bits of all the state's tables", func(l *lab) { // of one, the node may read the place only later
+	l.sub("bits of all the state's tables", func(l *testbed) { // of one, the node may read the place only later
 		tables, err := filepath.Glob(n.path("data", "state", state, "*.sst"))
 		if err != nil || len(tables) == 0 {
 			l.t.Fatal(tables, err)
@@ -86,13 +86,13 @@ func TestDamage_Slow(t *testing.T) {
 	n.start()
 	l.awaitUnsealed(n)
 
-	l.sub("no state", func(l *lab) { // the snapshot and the log have it all
+	l.sub("no state", func(l *testbed) { // the snapshot and the log have it all
 		n.end(syscall.SIGKILL)
 		remove(l.t, n.path("data", "state"))
 		n.start()
 		l.awaitUnsealed(n)
 	})
-	l.sub("share unreadable", func(l *lab) { // the other two unseal it
+	l.sub("share unreadable", func(l *testbed) { // the other two unseal it
 		n.end(syscall.SIGKILL)
 		share := n.newest("data", "shares", "*")
 		write(l.t, share, string(middle([]byte(read(l.t, share)))), 0o600)
@@ -102,7 +102,7 @@ func TestDamage_Slow(t *testing.T) {
 			l.t.Error(err)
 		}
 	})
-	l.sub("everything gone", func(l *lab) {
+	l.sub("everything gone", func(l *testbed) {
 		n.end(syscall.SIGKILL)
 		entries, err := os.ReadDir(n.path("data"))
 		if err != nil {
@@ -158,17 +158,17 @@ func snapshotsSoon(n *node) { n.configure("raft: {}", "raft: {snapshot_mib: 1}")
 
 // configure changes the node's configuration.
 func (n *node) configure(from, to string) {
-	n.lab.t.Helper()
-	old := read(n.lab.t, n.path("config.yaml"))
+	n.testbed.t.Helper()
+	old := read(n.testbed.t, n.path("config.yaml"))
 	changed := strings.Replace(old, from, to, 1)
 	if changed == old {
-		n.lab.t.Fatalf("no %q in\n%s", from, old)
+		n.testbed.t.Fatalf("no %q in\n%s", from, old)
 	}
-	write(n.lab.t, n.path("config.yaml"), changed, 0o600)
+	write(n.testbed.t, n.path("config.yaml"), changed, 0o600)
 }
 
 // fillUntilSnapshot writes until every node has taken a snapshot.
-func (l *lab) fillUntilSnapshot() {
+func (l *testbed) fillUntilSnapshot() {
 	l.t.Helper()
 	value := bytes.Repeat([]byte("0123456789abcdef"), maxValue/16-1)
 	for range 3 {
@@ -188,20 +188,20 @@ func (l *lab) fillUntilSnapshot() {
 }
 
 func (n *node) snapshots() []string {
-	n.lab.t.Helper()
+	n.testbed.t.Helper()
 	found, err := filepath.Glob(n.path("data", "snapshots", "*"))
 	if err != nil {
-		n.lab.t.Fatal(err)
+		n.testbed.t.Fatal(err)
 	}
 	return slices.DeleteFunc(found, func(s string) bool { return strings.HasSuffix(s, ".tmp") })
 }
 
 // newest is the last of the files by name.
 func (n *node) newest(pattern ...string) string {
-	n.lab.t.Helper()
+	n.testbed.t.Helper()
 	found, err := filepath.Glob(n.path(pattern...))
 	if err != nil || len(found) == 0 {
-		n.lab.t.Fatalf("%v of %s: %v, %v", pattern, n.name, found, err)
+		n.testbed.t.Fatalf("%v of %s: %v, %v", pattern, n.name, found, err)
 	}
 	return slices.Max(found)
 }
@@ -216,7 +216,7 @@ func remove(t *testing.T, path string) {
 // TestDamagedExport_Slow changes one byte of an export, everywhere, and cuts it: verification says no, and where.
 func TestDamagedExport_Slow(t *testing.T) {
 	t.Parallel()
-	l := newLab(t, 1)
+	l := newTestbed(t, 1)
 	l.must("", "vault", "create", "ml")
 	l.must("the value", "secret", "put", "ml/a", "f=-")
 	file := filepath.Join(t.TempDir(), "export")

@@ -14,11 +14,11 @@ import (
 func TestHSM_Slow(t *testing.T) {
 	t.Parallel()
 	needSoftHSM(t)
-	l := newLab(t, 3)
+	l := newTestbed(t, 3)
 	l.must("", "vault", "create", "ml")
 	l.must("the value", "secret", "put", "ml/kept", "f=-")
 
-	l.sub("does not start", func(l *lab) {
+	l.sub("does not start", func(l *testbed) {
 		_, others := l.leader()
 		n := others[0]
 		n.end(syscall.SIGTERM)
@@ -36,7 +36,7 @@ func TestHSM_Slow(t *testing.T) {
 			{"no HSM", func() { n.loseHSM() }, func() { n.findHSM() }, []string{"the HSM does not answer"}},
 			{"no token", func() { n.loseToken() }, func() { n.findToken() }, []string{"no token with this label"}},
 		} {
-			l.sub(c.name, func(l *lab) {
+			l.sub(c.name, func(l *testbed) {
 				c.break_()
 				defer c.fix()
 				before := len(n.log())
@@ -53,11 +53,11 @@ func TestHSM_Slow(t *testing.T) {
 		l.awaitUnsealed(n)
 	})
 
-	l.sub("follower loses it", func(l *lab) {
+	l.sub("follower loses it", func(l *testbed) {
 		_, others := l.leader()
 		l.loseAndFind(others[0])
 	})
-	l.sub("leader loses it", func(l *lab) {
+	l.sub("leader loses it", func(l *testbed) {
 		leader, _ := l.leader()
 		l.loseAndFind(leader)
 	})
@@ -66,7 +66,7 @@ func TestHSM_Slow(t *testing.T) {
 
 // loseAndFind: whatever needs the node's key fails while the token is away: new streams of other nodes, to begin
 // with. The cluster does not need this node.
-func (l *lab) loseAndFind(n *node) {
+func (l *testbed) loseAndFind(n *node) {
 	l.t.Helper()
 	path := "ml/without-" + n.name
 	n.loseHSM()
@@ -90,24 +90,24 @@ func (l *lab) loseAndFind(n *node) {
 	l.awaitUnsealed(n)
 }
 
-func (n *node) loseHSM() { move(n.lab.t, n.path("hsm", "tokens"), n.path("hsm", "tokens.away")) }
-func (n *node) findHSM() { move(n.lab.t, n.path("hsm", "tokens.away"), n.path("hsm", "tokens")) }
+func (n *node) loseHSM() { move(n.testbed.t, n.path("hsm", "tokens"), n.path("hsm", "tokens.away")) }
+func (n *node) findHSM() { move(n.testbed.t, n.path("hsm", "tokens.away"), n.path("hsm", "tokens")) }
 
 // One token is away, the HSM is there.
 func (n *node) loseToken() {
 	tokens, err := filepath.Glob(n.path("hsm", "tokens", "*"))
 	if err != nil || len(tokens) != 1 {
-		n.lab.t.Fatalf("tokens of %s: %v, %v", n.name, tokens, err)
+		n.testbed.t.Fatalf("tokens of %s: %v, %v", n.name, tokens, err)
 	}
-	move(n.lab.t, tokens[0], n.path("hsm", filepath.Base(tokens[0])))
+	move(n.testbed.t, tokens[0], n.path("hsm", filepath.Base(tokens[0])))
 }
 
 func (n *node) findToken() {
 	away, err := filepath.Glob(n.path("hsm", "*-*-*-*-*"))
 	if err != nil || len(away) != 1 {
-		n.lab.t.Fatalf("token of %s: %v, %v", n.name, away, err)
+		n.testbed.t.Fatalf("token of %s: %v, %v", n.name, away, err)
 	}
-	move(n.lab.t, away[0], n.path("hsm", "tokens", filepath.Base(away[0])))
+	move(n.testbed.t, away[0], n.path("hsm", "tokens", filepath.Base(away[0])))
 }
 
 func read(t *testing.T, path string) string {

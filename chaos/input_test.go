@@ -17,15 +17,15 @@ import (
 // on unharmed.
 func TestBadInput_Slow(t *testing.T) {
 	t.Parallel()
-	l := newLab(t, 3)
+	l := newTestbed(t, 3)
 	l.must("", "vault", "create", "ml")
 	l.must("the value", "secret", "put", "ml/kept", "f=-")
 
-	l.sub("configuration", (*lab).configurationTypo)
-	l.sub("paths", (*lab).pathsNotCanonical)
-	l.sub("value above the limit", (*lab).valueTooLarge)
-	l.sub("cas", (*lab).casConflict)
-	l.sub("follower", (*lab).followerAsked)
+	l.sub("configuration", (*testbed).configurationTypo)
+	l.sub("paths", (*testbed).pathsNotCanonical)
+	l.sub("value above the limit", (*testbed).valueTooLarge)
+	l.sub("cas", (*testbed).casConflict)
+	l.sub("follower", (*testbed).followerAsked)
 
 	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
 		t.Errorf("what was stored before is now %q", got)
@@ -34,7 +34,7 @@ func TestBadInput_Slow(t *testing.T) {
 }
 
 // configurationTypo: the line and column of the key that nobody knows, and the node does not start.
-func (l *lab) configurationTypo() {
+func (l *testbed) configurationTypo() {
 	good, err := os.ReadFile(l.nodes[0].path("config.yaml"))
 	if err != nil {
 		l.t.Fatal(err)
@@ -94,7 +94,7 @@ var notCanonical = map[string]string{
 
 // pathsNotCanonical: refused by the client program and, for clients that do not check, by every service that takes
 // a path; nothing of it is stored.
-func (l *lab) pathsNotCanonical() {
+func (l *testbed) pathsNotCanonical() {
 	for name, path := range notCanonical {
 		l.t.Run(name, func(t *testing.T) {
 			r := l.hizo("v", "secret", "put", "ml/"+path, "f=-")
@@ -139,7 +139,7 @@ func (l *lab) pathsNotCanonical() {
 // maxValue is what docs promise: names and values of one version's fields.
 const maxValue = 512 << 10
 
-func (l *lab) valueTooLarge() {
+func (l *testbed) valueTooLarge() {
 	big := bytes.Repeat([]byte("x"), maxValue-len("f"))
 	file := filepath.Join(l.t.TempDir(), "big")
 	if err := os.WriteFile(file, append(big, 'x'), 0o600); err != nil {
@@ -162,7 +162,7 @@ func (l *lab) valueTooLarge() {
 	}
 }
 
-func (l *lab) casConflict() {
+func (l *testbed) casConflict() {
 	l.must("one", "secret", "put", "ml/cas", "f=-", "--cas", "0")
 	l.refused(l.hizo("never", "secret", "put", "ml/cas", "f=-", "--cas", "0"), 2, "current version is 1", "decide again")
 	l.must("two", "secret", "put", "ml/cas", "f=-", "--cas", "1")
@@ -174,7 +174,7 @@ func (l *lab) casConflict() {
 }
 
 // followerAsked: a follower names the leader, and the client goes there.
-func (l *lab) followerAsked() {
+func (l *testbed) followerAsked() {
 	leader, others := l.leader()
 	one, err := l.Node(others[0].addr)
 	if err != nil {

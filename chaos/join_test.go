@@ -18,14 +18,14 @@ import (
 
 // joiner is a node that is not a member: a configuration and a key file, so that every machine can run it. All of
 // its identity is in key; without its data directory it is a new node with an old key.
-func (l *lab) joiner(name string) *node {
+func (l *testbed) joiner(name string) *node {
 	l.t.Helper()
 	dir := l.path("joiners", name)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		l.t.Fatal(err)
 	}
 	ports := freePorts(l.t, 2)
-	n := &node{lab: l, name: name, dir: dir, addr: "127.0.0.1:" + ports[0]}
+	n := &node{testbed: l, name: name, dir: dir, addr: "127.0.0.1:" + ports[0]}
 	config := fmt.Sprintf(`node: %s
 data_dir: %s
 clients: {listen: %s}
@@ -62,22 +62,22 @@ func freePorts(t *testing.T, n int) (ports []string) {
 
 // identity is the fingerprint of a node's key, made if there is none.
 func (n *node) identity() string {
-	n.lab.t.Helper()
+	n.testbed.t.Helper()
 	r := n.hizod("identity")
 	if r.code != 0 {
-		n.lab.t.Fatalf("hizod identity: %s", r.err)
+		n.testbed.t.Fatalf("hizod identity: %s", r.err)
 	}
 	return strings.TrimSpace(r.out)
 }
 
 func (n *node) giveToken(text string) {
-	n.lab.t.Helper()
+	n.testbed.t.Helper()
 	if err := os.WriteFile(n.path("join-token"), []byte(text+"\n"), 0o600); err != nil {
-		n.lab.t.Fatal(err)
+		n.testbed.t.Fatal(err)
 	}
 }
 
-func (l *lab) joinToken(name, fingerprint string, more ...string) string {
+func (l *testbed) joinToken(name, fingerprint string, more ...string) string {
 	l.t.Helper()
 	return strings.TrimSpace(l.must("", append([]string{"cluster", "join-token", "--node", name, "--fingerprint", fingerprint}, more...)...))
 }
@@ -103,10 +103,10 @@ func withSecretOf(t *testing.T, token, other string) string {
 // TestJoinTokens_Slow: a token admits one key under one name, once, for a while, to one cluster.
 func TestJoinTokens_Slow(t *testing.T) {
 	t.Parallel()
-	l := newLab(t, 3)
+	l := newTestbed(t, 3)
 	l.must("", "vault", "create", "ml")
 	l.must("the value", "secret", "put", "ml/kept", "f=-")
-	foreign := newLab(t, 1)
+	foreign := newTestbed(t, 1)
 
 	n4 := l.joiner("n4")
 	key := n4.identity()
@@ -116,19 +116,19 @@ func TestJoinTokens_Slow(t *testing.T) {
 	alien := withSecretOf(t, good, foreign.joinToken("n4", key))
 	foreign.nodes[0].end(syscall.SIGKILL)
 
-	l.sub("another cluster's", func(l *lab) {
+	l.sub("another cluster's", func(l *testbed) {
 		n4.giveToken(alien)
 		n4.failsToStart("unknown token", "ask for a new one")
 	})
-	l.sub("another key", func(l *lab) {
+	l.sub("another key", func(l *testbed) {
 		n4.giveToken(l.joinToken("n4", strings.Repeat("ab", 32)))
 		n4.failsToStart("token of another key")
 	})
-	l.sub("another name", func(l *lab) {
+	l.sub("another name", func(l *testbed) {
 		n4.giveToken(l.joinToken("n5", key))
 		n4.failsToStart("token of another node")
 	})
-	l.sub("expired", func(l *lab) {
+	l.sub("expired", func(l *testbed) {
 		l.await("the token has expired", func() error {
 			if age := time.Since(madeShort); age < 1100*time.Millisecond {
 				return fmt.Errorf("it is %v old", age)
@@ -138,14 +138,14 @@ func TestJoinTokens_Slow(t *testing.T) {
 		n4.giveToken(short)
 		n4.failsToStart("token has expired")
 	})
-	l.sub("mistyped", func(l *lab) {
+	l.sub("mistyped", func(l *testbed) {
 		n4.giveToken(good[:40] + swap(good[40]) + good[41:])
 		before := len(n4.log())
 		n4.start() // it stays, as the file may be corrected
 		l.await("the node says what is wrong", func() error { return within(n4.log()[before:], "mistyped or cut short") })
 		n4.end(syscall.SIGTERM)
 	})
-	l.sub("used", func(l *lab) {
+	l.sub("used", func(l *testbed) {
 		n4.giveToken(good)
 		n4.start()
 		l.await("n4 has joined", func() error { return within(l.must("", "cluster", "members"), "n4") })
@@ -166,7 +166,7 @@ func TestJoinTokens_Slow(t *testing.T) {
 	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
 		t.Errorf("the value is %q", got)
 	}
-	l.sub("used, with a new token", func(l *lab) { // what the message says to do
+	l.sub("used, with a new token", func(l *testbed) { // what the message says to do
 		n4.giveToken(l.joinToken("n4", key))
 		n4.start()
 		l.await("n4 has joined again", func() error { return within(l.must("", "cluster", "members"), "n4") })
@@ -179,7 +179,7 @@ func TestJoinTokens_Slow(t *testing.T) {
 // listen to now.
 func TestJoinWithoutFounder_Slow(t *testing.T) {
 	t.Parallel()
-	l := newLab(t, 3)
+	l := newTestbed(t, 3)
 	founder := l.nodes[0]
 	founder.end(syscall.SIGKILL)
 	l.leader() // one of the others

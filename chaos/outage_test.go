@@ -20,13 +20,13 @@ import (
 // and after the others' return all that was acknowledged before is there.
 func TestMinority_Slow(t *testing.T) {
 	t.Parallel()
-	l := newLab(t, 3)
+	l := newTestbed(t, 3)
 	l.must("", "vault", "create", "ml")
 	for i := range 5 {
 		l.must(fmt.Sprint("value ", i), "secret", "put", "ml/kept", "f=-", "--cas", fmt.Sprint(i))
 	}
 	for _, who := range []string{"leader", "follower"} {
-		l.sub("the "+who+" is left", func(l *lab) {
+		l.sub("the "+who+" is left", func(l *testbed) {
 			left, gone := l.leader()
 			if who == "follower" {
 				left, gone[0] = gone[0], left
@@ -79,7 +79,7 @@ func TestMinority_Slow(t *testing.T) {
 // attempts, whoever makes them. In the end every acknowledged write is there, once.
 func TestKilledLeader_Slow(t *testing.T) {
 	t.Parallel()
-	l := newLab(t, 3)
+	l := newTestbed(t, 3)
 	l.must("", "vault", "create", "ml")
 
 	const writers, kills, perPath = 4, 3, 40 // a secret keeps 100 versions
@@ -177,7 +177,7 @@ func TestKilledLeader_Slow(t *testing.T) {
 }
 
 // putUntilKnown puts a value, and as long as the client does not know the outcome, again under the same request id.
-func (l *lab) putUntilKnown(ctx context.Context, path, value string, attempts *atomic.Int64) (uint32, error) {
+func (l *testbed) putUntilKnown(ctx context.Context, path, value string, attempts *atomic.Int64) (uint32, error) {
 	for {
 		attempts.Add(1)
 		one, cancel := context.WithTimeout(ctx, time.Second) // shorter than an election takes: outcomes are unknown often

@@ -13,7 +13,7 @@ import (
 // given up, the plan changes nothing, and one that comes back with its old disk gets nothing.
 func TestRecover_Slow(t *testing.T) {
 	t.Parallel()
-	l := newLab(t, 3)
+	l := newTestbed(t, 3)
 	l.must("", "vault", "create", "ml")
 	l.must("the value", "secret", "put", "ml/kept", "f=-")
 	left, lost := l.leader()

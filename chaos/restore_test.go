@@ -16,7 +16,7 @@ import (
 // checkpoint kept outside says to be missing has to be waived aloud, and a node that is in a cluster is not overwritten.
 func TestRestore_Slow(t *testing.T) {
 	t.Parallel()
-	l := newLab(t, 3)
+	l := newTestbed(t, 3)
 	l.must("", "vault", "create", "ml")
 	l.must("the value", "secret", "put", "ml/kept", "f=-")
 	l.must("", "backup", "create")

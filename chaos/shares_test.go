@@ -17,7 +17,7 @@ import (
 )
 
 // share decrypts operator i's share, 1 to 3, with the operator's own key.
-func (l *lab) share(i int) string {
+func (l *testbed) share(i int) string {
 	l.t.Helper()
 	key, err := os.ReadFile(l.path("operators", strconv.Itoa(i)+".key"))
 	if err != nil {
@@ -43,7 +43,7 @@ func (l *lab) share(i int) string {
 }
 
 // enter enters a share as text at one node.
-func (l *lab) enter(at *node, text string) result {
+func (l *testbed) enter(at *node, text string) result {
 	l.t.Helper()
 	return l.hizo(text, "--addrs", at.addr, "cluster", "unseal")
 }
@@ -52,10 +52,10 @@ func (l *lab) enter(at *node, text string) result {
 // takes nothing from what is there: the second right share unseals.
 func TestWrongShares_Slow(t *testing.T) {
 	t.Parallel()
-	l := newLab(t, 3)
+	l := newTestbed(t, 3)
 	l.must("", "vault", "create", "ml")
 	l.must("the value", "secret", "put", "ml/kept", "f=-")
-	foreign := newLab(t, 1)
+	foreign := newTestbed(t, 1)
 	alien := foreign.share(1)
 	foreign.nodes[0].end(syscall.SIGKILL)
 
@@ -97,7 +97,7 @@ func TestWrongShares_Slow(t *testing.T) {
 		{"cut short", second[:40], []string{"checksum", "40 characters"}},
 		{"something else", "hunter2", []string{"not a share"}},
 	} {
-		l.sub(c.name, func(l *lab) {
+		l.sub(c.name, func(l *testbed) {
 			r := l.enter(at, c.text)
 			l.refused(r, 2, c.parts...)
 			if strings.Contains(r.err, c.text) {

@@ -51,7 +51,7 @@ var nextLevel = []overlay.Edit{
 // any more once the last node was upgraded. A node with a key of the new signature algorithm gets in only then.
 func TestRollingUpgrade_Slow(t *testing.T) {
 	t.Parallel()
-	l := newLab(t, 3)
+	l := newTestbed(t, 3)
 	next := filepath.Join(t.TempDir(), "hizod-next")
 	dir := filepath.Dir(next)
 	file, err := overlay.Write("..", dir, nextLevel)
@@ -179,7 +179,7 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 }
 
 // signsWithNewAlgorithm has a node join, get the cluster's keys and sign a checkpoint, which only the next client can verify.
-func (l *lab) signsWithNewAlgorithm(n *node, nextClient string) {
+func (l *testbed) signsWithNewAlgorithm(n *node, nextClient string) {
 	l.t.Helper()
 	n.start()
 	l.await("the key of the new algorithm has joined", func() error { return within(l.must("", "cluster", "members"), n.name) })

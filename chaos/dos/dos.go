@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // Origin says which source addresses an Attacker uses.
@@ -65,9 +65,9 @@ const batches = 20
 // endpoints returns the source and destination of connection number i.
 func (c *Attacker) endpoints(i int) (from netip.Addr, to netip.AddrPort) {
 	node, i := c.Nodes[i%len(c.Nodes)], i/len(c.Nodes)
-	from, host := lab.ExternalAddr(c.Number, byte(1+i%4)), lab.Addr(node)
+	from, host := testbed.ExternalAddr(c.Number, byte(1+i%4)), testbed.Addr(node)
 	if c.Origin == OneNetwork {
-		from, host = lab.ExternalAddr6(c.Number, uint16(i*259)), lab.Addr6(node)
+		from, host = testbed.ExternalAddr6(c.Number, uint16(i*259)), testbed.Addr6(node)
 	}
 	return from, netip.AddrPortFrom(netip.MustParseAddr(host), uint16(c.Port))
 }
@@ -75,7 +75,7 @@ func (c *Attacker) endpoints(i int) (from netip.Addr, to netip.AddrPort) {
 func (c *Attacker) connect(ctx context.Context, from netip.Addr, to netip.AddrPort, hello, frames []byte) {
 	ctx, cancel := context.WithTimeout(ctx, hold)
 	defer cancel()
-	conn, err := lab.DialFrom(from)(ctx, to.String())
+	conn, err := testbed.DialFrom(from)(ctx, to.String())
 	if err != nil {
 		return
 	}

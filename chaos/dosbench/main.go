@@ -16,7 +16,7 @@ import (
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/chaos/dos"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // The limits.
@@ -28,14 +28,14 @@ const (
 )
 
 type options struct {
-	lab.Config
+	testbed.Config
 	rounds int
 	each   bool
 	growth time.Duration
 }
 
 func main() {
-	o := options{Config: lab.Config{Nodes: 3, HSM: "softhsm", SnapshotMiB: 64}}
+	o := options{Config: testbed.Config{Nodes: 3, HSM: "softhsm", SnapshotMiB: 64}}
 	flag.StringVar(&o.Hizod, "hizod", "bin/hizod", "path of hizod")
 	flag.StringVar(&o.Dir, "dir", "build/dos", "working directory; the folder cluster in it is deleted first")
 	flag.BoolVar(&o.Splice, "splice", false, "followers pass their clients on to the leader")
@@ -49,10 +49,10 @@ func main() {
 	var err error
 	if *role != "" {
 		err = runRole(ctx, *role)
-	} else if err = lab.Isolate(); err == nil {
+	} else if err = testbed.Isolate(); err == nil {
 		err = run(ctx, o)
 	}
-	if _, missing := errors.AsType[*lab.MissingError](err); missing {
+	if _, missing := errors.AsType[*testbed.MissingError](err); missing {
 		fmt.Println("dosbench: skipped:", err)
 	} else if err != nil {
 		fmt.Fprintln(os.Stderr, "dosbench:", err)
@@ -67,7 +67,7 @@ func run(ctx context.Context, o options) (err error) {
 	if err := os.RemoveAll(o.Dir); err != nil {
 		return err
 	}
-	c, err := lab.New(o.Config)
+	c, err := testbed.New(o.Config)
 	if err != nil {
 		return err
 	}
@@ -76,7 +76,7 @@ func run(ctx context.Context, o options) (err error) {
 		return err
 	}
 	for _, n := range c.Nodes {
-		dummy, err := start(role{Dummy: true}, n.Within()...)
+		dummy, err := start(role{Dummy: true}, n.NetnsPrefix()...)
 		if err != nil {
 			return err
 		}
@@ -92,10 +92,10 @@ func run(ctx context.Context, o options) (err error) {
 	return errors.Join(failures...)
 }
 
-func setUp(ctx context.Context, c *lab.Cluster) error {
+func setUp(ctx context.Context, c *testbed.Cluster) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	if err := c.Up(ctx); err != nil {
+	if err := c.Bootstrap(ctx); err != nil {
 		return err
 	}
 	if _, err := c.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"}); err != nil {
@@ -105,7 +105,7 @@ func setUp(ctx context.Context, c *lab.Cluster) error {
 	return err
 }
 
-func table(ctx context.Context, c *lab.Cluster, o options) error {
+func table(ctx context.Context, c *testbed.Cluster, o options) error {
 	attacks := []string{allAttacks}
 	if o.each {
 		for _, a := range dos.Attacks() {

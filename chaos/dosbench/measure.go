@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 const (
@@ -20,7 +20,7 @@ const (
 )
 
 // measureAttack measures one attack and prints its line of the table.
-func measureAttack(ctx context.Context, c *lab.Cluster, r role, rounds int) error {
+func measureAttack(ctx context.Context, c *testbed.Cluster, r role, rounds int) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute+time.Duration(rounds)*2*window)
 	defer cancel()
 	if err := restart(ctx, c); err != nil {
@@ -28,7 +28,7 @@ func measureAttack(ctx context.Context, c *lab.Cluster, r role, rounds int) erro
 	}
 	var failures []error
 	var attackers [2]*process // the first attacks the dummy, the second attacks the nodes
-	for i, port := range []int{dummyPort, lab.ClientPort} {
+	for i, port := range []int{dummyPort, testbed.ClientPort} {
 		r.Port = port
 		p, err := start(r)
 		if err != nil {
@@ -88,17 +88,17 @@ func quantile[T cmp.Ordered](list []T, q float64) T {
 }
 
 // restart restarts all nodes, so that they have forgotten earlier attackers.
-func restart(ctx context.Context, c *lab.Cluster) error {
+func restart(ctx context.Context, c *testbed.Cluster) error {
 	for _, n := range c.Nodes {
-		if err := errors.Join(n.End(syscall.SIGKILL), n.Start()); err != nil {
+		if err := errors.Join(n.Stop(syscall.SIGKILL), n.Start()); err != nil {
 			return err
 		}
 	}
-	return c.AwaitWhole(ctx)
+	return c.AwaitHealthy(ctx)
 }
 
 // reveal reveals a value for one window, as often as it can, and returns the time of each call.
-func reveal(ctx context.Context, c *lab.Cluster) ([]time.Duration, error) {
+func reveal(ctx context.Context, c *testbed.Cluster) ([]time.Duration, error) {
 	var wg sync.WaitGroup
 	var took [callers][]time.Duration
 	var errs [callers]error
@@ -116,8 +116,8 @@ func reveal(ctx context.Context, c *lab.Cluster) ([]time.Duration, error) {
 }
 
 // logIn logs in from a new address, to the account whose password the attacker is guessing.
-func logIn(ctx context.Context, c *lab.Cluster) error {
-	newcomer, err := c.Newcomer()
+func logIn(ctx context.Context, c *testbed.Cluster) error {
+	newcomer, err := c.NewExternalClient()
 	if err != nil {
 		return err
 	}
@@ -129,11 +129,11 @@ func logIn(ctx context.Context, c *lab.Cluster) error {
 }
 
 // sealAndUnseal seals the cluster. Then operators enter their shares, each from a new address.
-func sealAndUnseal(ctx context.Context, c *lab.Cluster) error {
+func sealAndUnseal(ctx context.Context, c *testbed.Cluster) error {
 	if _, err := c.Admin.Cluster().Seal(ctx, &hizov1.SealRequest{}); err != nil {
 		return err
 	}
-	if err := lab.Await(ctx, "all nodes are sealed", func(ctx context.Context) error {
+	if err := testbed.Await(ctx, "all nodes are sealed", func(ctx context.Context) error {
 		for _, n := range c.Nodes {
 			if st, err := c.Status(ctx, n); !st.GetSealed() {
 				return cmp.Or(err, errors.New(n.Name+" is not"))
@@ -143,8 +143,8 @@ func sealAndUnseal(ctx context.Context, c *lab.Cluster) error {
 	}); err != nil {
 		return err
 	}
-	for _, share := range c.Shares[:lab.Threshold] {
-		operator, err := c.Newcomer()
+	for _, share := range c.Shares[:testbed.Threshold] {
+		operator, err := c.NewExternalClient()
 		if err != nil {
 			return err
 		}
@@ -158,12 +158,12 @@ func sealAndUnseal(ctx context.Context, c *lab.Cluster) error {
 			return fmt.Errorf("unseal: %w", err)
 		}
 	}
-	return c.AwaitWhole(ctx)
+	return c.AwaitHealthy(ctx)
 }
 
 // growth measures how much the audit log grows while each origin attacks for half of the time, and nobody else calls. It counts the bytes
 // of an export, which has every record and every checkpoint as text, and is larger than what a node stores.
-func growth(ctx context.Context, c *lab.Cluster, d time.Duration) error {
+func growth(ctx context.Context, c *testbed.Cluster, d time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, d+2*time.Minute)
 	defer cancel()
 	if err := restart(ctx, c); err != nil {
@@ -177,7 +177,7 @@ func growth(ctx context.Context, c *lab.Cluster, d time.Duration) error {
 		// Handshakes leave the other attacks few connections. False logins alone cause more kinds of records.
 		for _, attack := range []string{"false-logins", allAttacks} {
 			part, cancel := context.WithTimeout(ctx, d/4)
-			role{Origin: origin, Attack: attack, Port: lab.ClientPort}.attacker().Run(part)
+			role{Origin: origin, Attack: attack, Port: testbed.ClientPort}.attacker().Run(part)
 			cancel()
 		}
 	}
@@ -198,7 +198,7 @@ func growth(ctx context.Context, c *lab.Cluster, d time.Duration) error {
 }
 
 // signAuditLog has the members sign all records, which they do for a backup, and returns their number.
-func signAuditLog(ctx context.Context, c *lab.Cluster) (uint64, error) {
+func signAuditLog(ctx context.Context, c *testbed.Cluster) (uint64, error) {
 	if _, err := c.Admin.Backups().CreateBackup(ctx, &hizov1.CreateBackupRequest{}); err != nil {
 		return 0, err
 	}

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/chaos/dos"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // role is the task of another process of this program: a dummy server, or an attacker.
@@ -43,7 +43,7 @@ func runRole(ctx context.Context, text string) error {
 	}
 	c := r.attacker()
 	c.Run(ctx)
-	if c.Connected.Load() == 0 || r.Port == lab.ClientPort && c.Responded.Load() == 0 {
+	if c.Connected.Load() == 0 || r.Port == testbed.ClientPort && c.Responded.Load() == 0 {
 		return fmt.Errorf("the attacker has not reached port %d", r.Port)
 	}
 	return nil

@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // absentNode keeps a node away until it needs a snapshot. Then it holds the node inside the installation while the leader takes more
@@ -17,7 +17,7 @@ func absentNode(ctx context.Context, s *Scene) (Lift, error) {
 	defer cancel()
 	ready, stop := context.WithTimeout(ctx, 15*time.Second)
 	defer stop()
-	if s.C.AwaitWhole(ready) != nil {
+	if s.C.AwaitHealthy(ready) != nil {
 		return nil, nil // an earlier fault has not healed yet
 	}
 	leader, away := s.leader(ctx), s.follower(ctx)
@@ -27,12 +27,12 @@ func absentNode(ctx context.Context, s *Scene) (Lift, error) {
 	}
 	snapshots := func() {
 		for want := leader.Control.Hits(published) + 2; leader.Control.Hits(published) < want && sleep(ctx, 100*time.Millisecond); {
-			_ = s.C.Ballast(ctx, 128<<10)
+			_ = s.C.GrowLog(ctx, 128<<10)
 		}
 	}
 	began, before := term(), away.Control.Hits(installing)
 	installations := func() uint64 { return away.Control.Hits(installing) - before }
-	if err := away.End(syscall.SIGKILL); err != nil {
+	if err := away.Stop(syscall.SIGKILL); err != nil {
 		return nil, err
 	}
 	snapshots()
@@ -41,7 +41,7 @@ func absentNode(ctx context.Context, s *Scene) (Lift, error) {
 	if err := away.Start(); err != nil {
 		return nil, err
 	}
-	if lab.Await(ctx, "the installation", func(ctx context.Context) error {
+	if testbed.Await(ctx, "the installation", func(ctx context.Context) error {
 		if st, err := s.C.Status(ctx, away); installations() == 0 && (err != nil || st.GetSealed()) {
 			return errors.New("it has not begun")
 		}
@@ -51,7 +51,7 @@ func absentNode(ctx context.Context, s *Scene) (Lift, error) {
 	}
 	snapshots()
 	away.Control.Hold("")
-	err := s.C.AwaitWhole(ctx)
+	err := s.C.AwaitHealthy(ctx)
 	switch {
 	case term() != began: // a new leader begins an unfinished installation again
 	case err != nil || installations() != 1:

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // cables returns the faults of the network between nodes.
@@ -24,9 +24,9 @@ func cables() []Fault {
 }
 
 // cut drops packets until the fault ends. It counts as effective when it has dropped a packet.
-func (s *Scene) cut(rules []lab.Rule) (Lift, error) { return s.cutFor(rules, s.Took) }
+func (s *Scene) cut(rules []testbed.Rule) (Lift, error) { return s.cutFor(rules, s.Took) }
 
-func (s *Scene) cutFor(rules []lab.Rule, note func(n int, what string)) (Lift, error) {
+func (s *Scene) cutFor(rules []testbed.Rule, note func(n int, what string)) (Lift, error) {
 	before := s.C.Net.Dropped(s.name)
 	return func(context.Context) error {
 		err := s.C.Net.Set(s.name)
@@ -36,14 +36,14 @@ func (s *Scene) cutFor(rules []lab.Rule, note func(n int, what string)) (Lift, e
 }
 
 // without returns the rules that cut one node off.
-func (s *Scene) without(n *lab.Node) []lab.Rule {
+func (s *Scene) without(n *testbed.Node) []testbed.Rule {
 	var others []int
 	for _, o := range s.C.Nodes {
 		if o != n {
 			others = append(others, o.Number)
 		}
 	}
-	return lab.Between([]int{n.Number}, others)
+	return testbed.Between([]int{n.Number}, others)
 }
 
 func isolateLeader(ctx context.Context, s *Scene) (Lift, error) {
@@ -53,41 +53,41 @@ func isolateLeader(ctx context.Context, s *Scene) (Lift, error) {
 func isolateMinority(_ context.Context, s *Scene) (Lift, error) {
 	list := s.shuffled()
 	few := 1 + s.Rand.IntN((len(list)-1)/2)
-	return s.cut(lab.Between(list[:few], list[few:]))
+	return s.cut(testbed.Between(list[:few], list[few:]))
 }
 
 func halves(_ context.Context, s *Scene) (Lift, error) {
 	list := s.shuffled()
-	return s.cut(lab.Between(list[:len(list)/2], list[len(list)/2:]))
+	return s.cut(testbed.Between(list[:len(list)/2], list[len(list)/2:]))
 }
 
 func oneDirection(_ context.Context, s *Scene) (Lift, error) {
 	list := s.shuffled()
-	var rules []lab.Rule
+	var rules []testbed.Rule
 	for _, to := range list[1:] {
-		rules = append(rules, lab.Rule{From: list[0], To: to})
+		rules = append(rules, testbed.Rule{From: list[0], To: to})
 	}
 	return s.cut(rules)
 }
 
 func onePair(_ context.Context, s *Scene) (Lift, error) {
 	list := s.shuffled()
-	return s.cut(lab.Between(list[:1], list[1:2]))
+	return s.cut(testbed.Between(list[:1], list[1:2]))
 }
 
 func gossipOnly(_ context.Context, s *Scene) (Lift, error) {
-	var rules []lab.Rule
+	var rules []testbed.Rule
 	for _, n := range s.C.Nodes {
-		rules = append(rules, lab.Rule{To: n.Number, Port: lab.GossipPort, UDP: true})
+		rules = append(rules, testbed.Rule{To: n.Number, Port: testbed.GossipPort, UDP: true})
 	}
 	return s.cut(rules)
 }
 
 func loss(_ context.Context, s *Scene) (Lift, error) {
-	var rules []lab.Rule
+	var rules []testbed.Rule
 	percent := 5 + s.Rand.IntN(25)
 	for _, n := range s.C.Nodes {
-		rules = append(rules, lab.Rule{To: n.Number, Percent: percent})
+		rules = append(rules, testbed.Rule{To: n.Number, Percent: percent})
 	}
 	return s.cut(rules)
 }
@@ -95,7 +95,7 @@ func loss(_ context.Context, s *Scene) (Lift, error) {
 // flapping cuts one node off and connects it again, several times.
 func flapping(ctx context.Context, s *Scene) (Lift, error) {
 	list := s.shuffled()
-	rules := lab.Between(list[:1], list[1:])
+	rules := testbed.Between(list[:1], list[1:])
 	before := s.C.Net.Dropped(s.name)
 	stop := background(ctx, func(ctx context.Context) error {
 		for on := true; ; on = !on {
@@ -122,12 +122,12 @@ func flapping(ctx context.Context, s *Scene) (Lift, error) {
 func delayed(_ context.Context, s *Scene) (Lift, error) {
 	nodes := s.C.Nodes
 	if s.Rand.IntN(2) == 0 {
-		nodes = []*lab.Node{s.any()}
+		nodes = []*testbed.Node{s.any()}
 	}
 	least := s.between(time.Millisecond, 60*time.Millisecond)
 	most := least + s.between(time.Millisecond, 90*time.Millisecond)
 	s.Log("%d wires, %v to %v each way", len(nodes), least, most)
-	var wires []*lab.Delay
+	var wires []*testbed.Delay
 	lift := func(context.Context) error {
 		var errs []error
 		for _, w := range wires {
@@ -137,7 +137,7 @@ func delayed(_ context.Context, s *Scene) (Lift, error) {
 		return errors.Join(errs...)
 	}
 	for _, n := range nodes {
-		w, err := lab.NewDelay(n.Number, least, most)
+		w, err := testbed.NewDelay(n.Number, least, most)
 		if err != nil {
 			return lift, err
 		}

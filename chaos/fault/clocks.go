@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // clocks returns the faults that change nodes' clocks for a while.
@@ -36,7 +36,7 @@ func wrongMinority(ctx context.Context, s *Scene) (Lift, error) {
 
 	// Together with another fault, these nodes may be part of a majority of the voters.
 	before, all := timeAhead(ctx, s.C, nodes)
-	judge := all && s.alone && len(s.C.Wrecked()) == 0
+	judge := all && s.alone && len(s.C.Destroyed()) == 0
 	start, endErr := s.end(syscall.SIGKILL, nodes[wrong:minority]...)
 	reset, stepErr := stepClock(s, s.steps()[s.Rand.IntN(6)], nodes[:wrong]...)
 	return func(ctx context.Context) error {
@@ -51,7 +51,7 @@ func wrongMinority(ctx context.Context, s *Scene) (Lift, error) {
 }
 
 // timeAhead returns how far cluster time is ahead of the machine's clock at these nodes, at least 0, and whether all have answered.
-func timeAhead(ctx context.Context, c *lab.Cluster, nodes []*lab.Node) (ahead time.Duration, all bool) {
+func timeAhead(ctx context.Context, c *testbed.Cluster, nodes []*testbed.Node) (ahead time.Duration, all bool) {
 	all = true
 	for _, n := range nodes {
 		st, err := c.Status(ctx, n)
@@ -71,9 +71,9 @@ func (s *Scene) steps() []time.Duration {
 	return []time.Duration{small, -small, middle, -middle, s.between(10*time.Minute, 100*time.Hour), -s.between(10*time.Minute, 10000*time.Hour)}
 }
 
-func stepClock(s *Scene, by time.Duration, nodes ...*lab.Node) (Lift, error) {
+func stepClock(s *Scene, by time.Duration, nodes ...*testbed.Node) (Lift, error) {
 	s.Log("%d clocks by %v", len(nodes), by)
-	before := map[*lab.Node]uint64{}
+	before := map[*testbed.Node]uint64{}
 	for _, n := range nodes {
 		before[n] = n.Control.Skewed()
 		n.Control.SetClock(by)
@@ -92,7 +92,7 @@ func stepClock(s *Scene, by time.Duration, nodes ...*lab.Node) (Lift, error) {
 
 // rightClocks sets all clocks to cluster time. A wrong clock may have moved cluster time ahead, and cluster time never goes back. Without
 // this, the run would have to wait until the machine's clock catches up.
-func rightClocks(ctx context.Context, c *lab.Cluster) {
+func rightClocks(ctx context.Context, c *testbed.Cluster) {
 	if c.Nodes[0].Control == nil {
 		return
 	}

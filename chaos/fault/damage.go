@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // damage returns the faults that damage stored data, or take an HSM away.
@@ -30,10 +30,10 @@ func flipped(ctx context.Context, s *Scene, part string) (Lift, error) {
 	if part == "snapshot" {
 		s.awaitSnapshot(ctx, n)
 	}
-	if !s.C.Wreck(n, "bits flipped") {
+	if !s.C.MarkDestroyed(n, "bits flipped") {
 		return nil, nil
 	}
-	if err := n.End(syscall.SIGKILL); err != nil {
+	if err := n.Stop(syscall.SIGKILL); err != nil {
 		return nil, err
 	}
 	files, err := filesOf(n, part)
@@ -48,13 +48,13 @@ func flipped(ctx context.Context, s *Scene, part string) (Lift, error) {
 		s.Log("%s: %d bits of %s", n.Name, bits, strings.TrimPrefix(file, n.Data()))
 		s.Took(bits, "bits flipped")
 	}
-	if err := n.Changed(); err != nil {
+	if err := n.InvalidateCache(); err != nil {
 		return nil, err
 	}
-	n.MayEnd(true)
-	from, ended := len(n.LogText()), n.Excused()
+	n.AllowExit(true)
+	from, ended := len(n.LogText()), n.AllowedExits()
 	return func(ctx context.Context) error {
-		if !n.Running() && n.Excused() > ended {
+		if !n.Running() && n.AllowedExits() > ended {
 			s.Also(1, "the node refused")
 			s.saysWhy(n, from)
 		} else if len(files) > 0 {
@@ -65,7 +65,7 @@ func flipped(ctx context.Context, s *Scene, part string) (Lift, error) {
 }
 
 // awaitSnapshot writes values until a node has a snapshot.
-func (s *Scene) awaitSnapshot(ctx context.Context, n *lab.Node) {
+func (s *Scene) awaitSnapshot(ctx context.Context, n *testbed.Node) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	for ctx.Err() == nil {
@@ -77,7 +77,7 @@ func (s *Scene) awaitSnapshot(ctx context.Context, n *lab.Node) {
 }
 
 // filesOf returns the files of a part of the node's data in which bits are flipped: all files of the state, or one file of the other parts.
-func filesOf(n *lab.Node, part string) ([]string, error) {
+func filesOf(n *testbed.Node, part string) ([]string, error) {
 	patterns := map[string][]string{
 		"log":      {"raft.db"},
 		"journal":  {"raft.journal"},
@@ -129,13 +129,13 @@ func hsmGone(ctx context.Context, s *Scene) (Lift, error) {
 	if err := os.Rename(here, away); err != nil {
 		return nil, fmt.Errorf("take the token away: %w", err)
 	}
-	n.MayEnd(true)
-	from, ended := len(n.LogText()), n.Excused()
+	n.AllowExit(true)
+	from, ended := len(n.LogText()), n.AllowedExits()
 	return func(ctx context.Context) error {
 		// Clients do not need the token. The node misses it at the next clock reading, within ten seconds.
 		wait, cancel := context.WithTimeout(ctx, 12*time.Second)
 		defer cancel()
-		if lab.Await(wait, "the node misses its token", func(context.Context) error {
+		if testbed.Await(wait, "the node misses its token", func(context.Context) error {
 			text := n.LogText()
 			if said := string(text[min(from, len(text)):]); !strings.Contains(said, "HSM does not") && !strings.Contains(said, "seal does not answer") {
 				return errors.New("its log does not say so")
@@ -147,7 +147,7 @@ func hsmGone(ctx context.Context, s *Scene) (Lift, error) {
 		if err := os.Rename(away, here); err != nil {
 			return err
 		}
-		if n.Excused() == ended {
+		if n.AllowedExits() == ended {
 			s.Also(1, "the node stayed up")
 		}
 		return s.over(n, from, ended)

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/chaos/disk"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // disks returns the faults of disks.
@@ -29,7 +29,7 @@ func disks() []Fault {
 }
 
 // victim returns the leader or a follower, each with the same probability.
-func (s *Scene) victim(ctx context.Context) *lab.Node {
+func (s *Scene) victim(ctx context.Context) *testbed.Node {
 	if s.Rand.IntN(2) == 0 {
 		return s.leader(ctx)
 	}
@@ -38,10 +38,10 @@ func (s *Scene) victim(ctx context.Context) *lab.Node {
 
 // badDisk makes one node's disk fail for a while. The node may end with an error message that says why. It is started again when the disk
 // works.
-func badDisk(s *Scene, n *lab.Node, t disk.Trouble) (Lift, error) {
+func badDisk(s *Scene, n *testbed.Node, t disk.Trouble) (Lift, error) {
 	s.Log("%s: %+v", n.Name, t)
-	n.MayEnd(true)
-	from, ended := len(n.LogText()), n.Excused()
+	n.AllowExit(true)
+	from, ended := len(n.LogText()), n.AllowedExits()
 	count := countsOf(n.Disk)
 	n.Disk.Set(t)
 	return func(context.Context) error {
@@ -57,22 +57,22 @@ func badDisk(s *Scene, n *lab.Node, t disk.Trouble) (Lift, error) {
 func diskReadErrors(ctx context.Context, s *Scene) (Lift, error) {
 	n := s.victim(ctx)
 	lift, err := badDisk(s, n, disk.Trouble{FailRead: 0.02 + 0.3*s.Rand.Float64()})
-	return lift, errors.Join(err, n.End(syscall.SIGKILL), n.Start())
+	return lift, errors.Join(err, n.Stop(syscall.SIGKILL), n.Start())
 }
 
 // over ends the time during which a node may end by itself. If the node did so, its log must end with an error message.
-func (s *Scene) over(n *lab.Node, from, ended int) error {
+func (s *Scene) over(n *testbed.Node, from, ended int) error {
 	sleep(context.Background(), 500*time.Millisecond) // the node may be about to end
-	if n.Excused() > ended {
-		s.Also(n.Excused()-ended, "the node stopped")
+	if n.AllowedExits() > ended {
+		s.Also(n.AllowedExits()-ended, "the node stopped")
 		s.saysWhy(n, from)
 	}
-	n.MayEnd(false)
+	n.AllowExit(false)
 	return n.Start()
 }
 
 // saysWhy checks that a node's log says why the node ended. A stack trace is not enough.
-func (s *Scene) saysWhy(n *lab.Node, from int) {
+func (s *Scene) saysWhy(n *testbed.Node, from int) {
 	said := n.LogText()
 	if said = said[min(from, len(said)):]; !bytes.Contains(said, []byte("level=ERROR")) && !bytes.Contains(said, []byte("hizod: ")) {
 		s.wrong("%s ended without saying why", n.Name)
@@ -102,10 +102,10 @@ func diskStall(ctx context.Context, s *Scene) (Lift, error) {
 
 // powerLoss kills nodes and undoes a random part of their unsynced writes. The nodes must start again with everything that they have
 // acknowledged.
-func powerLoss(s *Scene, nodes ...*lab.Node) (Lift, error) {
+func powerLoss(s *Scene, nodes ...*testbed.Node) (Lift, error) {
 	var errs []error
 	for _, n := range nodes {
-		errs = append(errs, n.End(syscall.SIGKILL))
+		errs = append(errs, n.Stop(syscall.SIGKILL))
 	}
 	for _, n := range nodes {
 		pages, names, err := n.Disk.PowerLoss(s.Rand)

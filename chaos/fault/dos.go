@@ -4,15 +4,15 @@ import (
 	"context"
 
 	"github.com/hizo/hizo/chaos/dos"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // dosFaults returns the faults in which unauthenticated clients attack all nodes.
 func dosFaults() []Fault {
 	all := dos.Attacks()
-	faults := []Fault{dosFault("dos-at-peers", lab.PeerPort, all...)}
+	faults := []Fault{dosFault("dos-at-peers", testbed.PeerPort, all...)}
 	for _, a := range all {
-		faults = append(faults, dosFault("dos-"+a.Name, lab.ClientPort, a))
+		faults = append(faults, dosFault("dos-"+a.Name, testbed.ClientPort, a))
 	}
 	return faults
 }

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/chaos/lab"
 	"github.com/hizo/hizo/chaos/probe"
+	"github.com/hizo/hizo/chaos/testbed"
 	"github.com/hizo/hizo/chaos/workload"
 )
 
@@ -43,10 +43,10 @@ func failpoint(ctx context.Context, s *Scene, part string) (Lift, error) {
 		pass = s.Rand.IntN(200)
 	}
 	s.Log("%s, after %d", point, pass)
-	before, killed := make(map[*lab.Node]uint64), make(map[*lab.Node]int)
+	before, killed := make(map[*testbed.Node]uint64), make(map[*testbed.Node]int)
 	for _, n := range s.C.Nodes {
-		n.MayDie(true)
-		before[n], killed[n] = n.Control.Fired(), n.Killed()
+		n.AllowSelfKill(true)
+		before[n], killed[n] = n.Control.Fired(), n.SelfKills()
 		n.Control.Arm(point, pass)
 	}
 	watch := background(ctx, func(ctx context.Context) error {
@@ -63,7 +63,7 @@ func failpoint(ctx context.Context, s *Scene, part string) (Lift, error) {
 	})
 	provoke := background(ctx, func(ctx context.Context) error { return s.provoke(ctx, part) })
 	fired := func() bool {
-		return slices.ContainsFunc(s.C.Nodes, func(n *lab.Node) bool { return n.Control.Fired() > before[n] })
+		return slices.ContainsFunc(s.C.Nodes, func(n *testbed.Node) bool { return n.Control.Fired() > before[n] })
 	}
 	return func(ctx context.Context) error {
 		for limit := time.Now().Add(6 * time.Second); !fired() && time.Now().Before(limit); {
@@ -83,12 +83,12 @@ func failpoint(ctx context.Context, s *Scene, part string) (Lift, error) {
 			s.Took(fired, "killed at "+point)
 			// Wait until the end of the process was noticed. That never happens if another fault stopped the process at the same
 			// time, because then that fault counts as the cause.
-			for limit := time.Now().Add(2 * time.Second); fired > n.Killed()-killed[n] && time.Now().Before(limit) && sleep(ctx, 10*time.Millisecond); {
+			for limit := time.Now().Add(2 * time.Second); fired > n.SelfKills()-killed[n] && time.Now().Before(limit) && sleep(ctx, 10*time.Millisecond); {
 			}
-			if times := n.Killed() - killed[n]; times > fired {
+			if times := n.SelfKills() - killed[n]; times > fired {
 				s.wrong("%s died of SIGKILL %d times, and was killed %d times", n.Name, times, fired)
 			}
-			n.MayDie(false)
+			n.AllowSelfKill(false)
 			if err == nil {
 				err = n.Start()
 			}
@@ -111,13 +111,13 @@ func (s *Scene) provoke(ctx context.Context, part string) error {
 		// Delete a node's share. All nodes then get new shares. The node counts as wrecked, so that no second share is lost
 		// meanwhile.
 		n := s.follower(ctx)
-		if !s.C.Wreck(n, "share gone") {
+		if !s.C.MarkDestroyed(n, "share gone") {
 			return nil
 		}
-		if err := n.End(syscall.SIGKILL); err != nil {
+		if err := n.Stop(syscall.SIGKILL); err != nil {
 			return err
 		}
-		if err := errors.Join(os.RemoveAll(filepath.Join(n.Data(), "shares")), n.Changed()); err != nil {
+		if err := errors.Join(os.RemoveAll(filepath.Join(n.Data(), "shares")), n.InvalidateCache()); err != nil {
 			return err
 		}
 		s.Also(1, "shares lost")

@@ -12,13 +12,13 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/chaos/disk"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // Fault breaks something.
 type Fault struct {
 	Name string
-	// Needs says what the lab must have for this fault.
+	// Needs says what the testbed must have for this fault.
 	Needs Need
 	// Patient means that the fault waits for the cluster when it is lifted. Patient faults are lifted after the others, and all at the
 	// same time, because one may wait for the end of another.
@@ -32,7 +32,7 @@ type Fault struct {
 // Lift ends a fault. Its context is still valid after the phase with faults.
 type Lift func(ctx context.Context) error
 
-// Need is a set of features of a lab.
+// Need is a set of features of a testbed.
 type Need uint8
 
 // The features.
@@ -42,9 +42,9 @@ const (
 	Tokens                  // each node has an HSM token
 )
 
-// Scene is the lab as a fault sees it.
+// Scene is the testbed as a fault sees it.
 type Scene struct {
-	C    *lab.Cluster
+	C    *testbed.Cluster
 	Rand *rand.Rand
 
 	plan  *Plan
@@ -90,15 +90,15 @@ func All() []Fault {
 	return slices.Concat(cables(), processes(), failpoints(), members(), disks(), damage(), clocks(), dosFaults())
 }
 
-// Can returns the faults that are possible in a lab with these features.
+// Can returns the faults that are possible in a testbed with these features.
 func Can(faults []Fault, has Need) []Fault {
 	return slices.DeleteFunc(slices.Clone(faults), func(f Fault) bool { return f.Needs&^has != 0 })
 }
 
-func (s *Scene) any() *lab.Node { return s.C.Nodes[s.Rand.IntN(len(s.C.Nodes))] }
+func (s *Scene) any() *testbed.Node { return s.C.Nodes[s.Rand.IntN(len(s.C.Nodes))] }
 
 // leader returns the leader, or any node if there is no leader.
-func (s *Scene) leader(ctx context.Context) *lab.Node {
+func (s *Scene) leader(ctx context.Context) *testbed.Node {
 	if n := s.C.Leader(ctx); n != nil {
 		return n
 	}
@@ -106,9 +106,9 @@ func (s *Scene) leader(ctx context.Context) *lab.Node {
 }
 
 // follower returns a node that is probably not the leader.
-func (s *Scene) follower(ctx context.Context) *lab.Node {
+func (s *Scene) follower(ctx context.Context) *testbed.Node {
 	leader := s.leader(ctx)
-	others := slices.DeleteFunc(slices.Clone(s.C.Nodes), func(n *lab.Node) bool { return n == leader })
+	others := slices.DeleteFunc(slices.Clone(s.C.Nodes), func(n *testbed.Node) bool { return n == leader })
 	return others[s.Rand.IntN(len(others))]
 }
 
@@ -201,7 +201,7 @@ const (
 
 // Run sets one or two faults at a time, each for some seconds. When ctx ends, it lifts all faults. After each fault it tries to replace nodes
 // whose disk was destroyed.
-func (p *Plan) Run(ctx context.Context, c *lab.Cluster) error {
+func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 	for ctx.Err() == nil {
 		var set []string
 		var lifts, patient []Lift
@@ -233,9 +233,9 @@ func (p *Plan) Run(ctx context.Context, c *lab.Cluster) error {
 		if err != nil {
 			return err
 		}
-		if len(c.Wrecked()) > 0 {
+		if len(c.Destroyed()) > 0 {
 			mending, cancel := context.WithTimeout(context.WithoutCancel(ctx), mendLimit)
-			if err := c.Mend(mending); err != nil {
+			if err := c.ReplaceDestroyed(mending); err != nil {
 				p.Log("not mended yet: %v", err)
 			}
 			cancel()
@@ -280,7 +280,7 @@ func (p *Plan) count(set []string) {
 
 // Freeze repairs everything that faults may have left behind. It connects all nodes, starts all processes, replaces nodes whose disk was
 // destroyed, and sets all clocks to one time.
-func Freeze(ctx context.Context, c *lab.Cluster) error {
+func Freeze(ctx context.Context, c *testbed.Cluster) error {
 	errs := []error{c.Net.Heal()}
 	for _, n := range c.Nodes {
 		if n.Disk != nil {
@@ -289,5 +289,5 @@ func Freeze(ctx context.Context, c *lab.Cluster) error {
 		errs = append(errs, n.Pause(false), n.Start())
 	}
 	rightClocks(ctx, c)
-	return errors.Join(append(errs, c.Mend(ctx))...)
+	return errors.Join(append(errs, c.ReplaceDestroyed(ctx))...)
 }

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // A fault that was set and did nothing is told from one that took effect, and every one is lifted.
@@ -26,7 +26,7 @@ func TestPlanCountsEffects(t *testing.T) {
 		p := NewPlan(1, []Fault{one("works", 3), one("idle", 0)})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if err := p.Run(ctx, &lab.Cluster{}); err != nil {
+		if err := p.Run(ctx, &testbed.Cluster{}); err != nil {
 			t.Fatal(err)
 		}
 		works, idle := p.Set["works"], p.Set["idle"]
@@ -52,7 +52,7 @@ func TestPlanRepeats(t *testing.T) {
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 			defer cancel()
-			if err := NewPlan(seed, list).Run(ctx, &lab.Cluster{}); err != nil {
+			if err := NewPlan(seed, list).Run(ctx, &testbed.Cluster{}); err != nil {
 				t.Fatal(err)
 			}
 		})
@@ -72,7 +72,7 @@ func TestPlanRepeats(t *testing.T) {
 	}
 }
 
-// Each fault has a name of its own, and none is left out where a lab has everything.
+// Each fault has a name of its own, and none is left out where a testbed has everything.
 func TestNeeds(t *testing.T) {
 	names := map[string]bool{}
 	for _, f := range All() {

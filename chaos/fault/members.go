@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // members returns the faults that change the members of the cluster.
@@ -29,17 +29,17 @@ func members() []Fault {
 // not even with its old join token. Mend replaces it later.
 func wipedNode(ctx context.Context, s *Scene) (Lift, error) {
 	n := s.any()
-	if !s.C.Wreck(n, "wiped") {
+	if !s.C.MarkDestroyed(n, "wiped") {
 		return nil, nil
 	}
-	if err := n.End(syscall.SIGKILL); err != nil {
+	if err := n.Stop(syscall.SIGKILL); err != nil {
 		return nil, err
 	}
 	if err := s.C.Wipe(n, s.Rand.IntN(2) == 0); err != nil {
 		return nil, err
 	}
 	s.Took(1, "disks emptied")
-	n.MayEnd(true)
+	n.AllowExit(true)
 	from := len(n.LogText())
 	if err := n.Start(); err != nil {
 		return nil, err
@@ -62,14 +62,14 @@ func wipedNode(ctx context.Context, s *Scene) (Lift, error) {
 // again later.
 func removeInPartition(ctx context.Context, s *Scene) (Lift, error) {
 	n := s.follower(ctx)
-	if !s.C.Wreck(n, "removed") {
+	if !s.C.MarkDestroyed(n, "removed") {
 		return nil, nil
 	}
 	lift, err := s.someCut(ctx, n)
 	if err != nil {
 		return lift, err
 	}
-	n.MayEnd(true) // a node may end when it learns that it was removed
+	n.AllowExit(true) // a node may end when it learns that it was removed
 	stop := background(ctx, func(ctx context.Context) error {
 		if err := s.C.Remove(ctx, n); err == nil {
 			s.Took(1, "nodes removed")
@@ -105,14 +105,14 @@ func (s *Scene) calls(ctx context.Context, what string, call func(ctx context.Co
 }
 
 // someCut cuts off the node n, the leader, or any node.
-func (s *Scene) someCut(ctx context.Context, n *lab.Node) (Lift, error) {
-	return s.cutFor(s.without([]*lab.Node{n, s.leader(ctx), s.any()}[s.Rand.IntN(3)]), s.Also)
+func (s *Scene) someCut(ctx context.Context, n *testbed.Node) (Lift, error) {
+	return s.cutFor(s.without([]*testbed.Node{n, s.leader(ctx), s.any()}[s.Rand.IntN(3)]), s.Also)
 }
 
 // demoteInPartition takes a node's vote away while some node is cut off, and gives it back later.
 func demoteInPartition(ctx context.Context, s *Scene) (Lift, error) {
 	n := s.any()
-	if !s.C.Wreck(n, "demoted") { // the cluster can do without one voter only
+	if !s.C.MarkDestroyed(n, "demoted") { // the cluster can do without one voter only
 		return nil, nil
 	}
 	lift, err := s.someCut(ctx, n)
@@ -136,7 +136,7 @@ func demoteInPartition(ctx context.Context, s *Scene) (Lift, error) {
 			s.Log("%v", err) // Mend will replace the node
 			return nil
 		}
-		s.C.Spare(n)
+		s.C.UnmarkDestroyed(n)
 		return nil
 	}, nil
 }
@@ -145,18 +145,18 @@ func demoteInPartition(ctx context.Context, s *Scene) (Lift, error) {
 // removed. Another fault may have silenced other nodes, and these may be removed too. All of them join again later.
 func silentMember(ctx context.Context, s *Scene) (Lift, error) {
 	n := s.follower(ctx)
-	if !s.C.Wreck(n, "silent") {
+	if !s.C.MarkDestroyed(n, "silent") {
 		return nil, nil
 	}
 	for _, o := range s.C.Nodes {
-		o.MayEnd(true) // a node may end when it learns that it was removed
+		o.AllowExit(true) // a node may end when it learns that it was removed
 	}
-	if err := n.End(syscall.SIGKILL); err != nil {
+	if err := n.Stop(syscall.SIGKILL); err != nil {
 		return nil, err
 	}
 	const after = 1500 * time.Millisecond
 	stop := background(ctx, func(ctx context.Context) error {
-		if s.C.CleanUp(ctx, after) != nil {
+		if s.C.SetMemberCleanup(ctx, after) != nil {
 			return nil
 		}
 		for end := time.Now().Add(2 * after); sleep(ctx, 50*time.Millisecond); {
@@ -178,10 +178,10 @@ func silentMember(ctx context.Context, s *Scene) (Lift, error) {
 	})
 	return func(ctx context.Context) error {
 		s.awaitEffect(ctx, 8*time.Second)
-		err := errors.Join(stop(ctx), s.C.CleanUp(ctx, 0), s.C.Missing(ctx))
+		err := errors.Join(stop(ctx), s.C.SetMemberCleanup(ctx, 0), s.C.MarkNonMembers(ctx))
 		for _, o := range s.C.Nodes {
-			if !slices.Contains(s.C.Wrecked(), o) { // Mend starts the others
-				o.MayEnd(false)
+			if !slices.Contains(s.C.Destroyed(), o) { // Mend starts the others
+				o.AllowExit(false)
 			}
 		}
 		return err
@@ -212,7 +212,7 @@ func transferLeader(ctx context.Context, s *Scene) (Lift, error) {
 // quarantine quarantines a node and restarts it. The other nodes must refuse it their shares, so it must stay sealed until the quarantine ends.
 func quarantine(ctx context.Context, s *Scene) (Lift, error) {
 	n := s.follower(ctx)
-	if !s.C.Wreck(n, "quarantined") {
+	if !s.C.MarkDestroyed(n, "quarantined") {
 		return nil, nil
 	}
 	var from atomic.Int64 // position in the node's log at its restart
@@ -229,7 +229,7 @@ func quarantine(ctx context.Context, s *Scene) (Lift, error) {
 			}
 		}
 		s.Took(1, "nodes quarantined")
-		if err := n.End(syscall.SIGKILL); err != nil {
+		if err := n.Stop(syscall.SIGKILL); err != nil {
 			return err
 		}
 		from.Store(int64(len(n.LogText())))
@@ -247,11 +247,11 @@ func quarantine(ctx context.Context, s *Scene) (Lift, error) {
 				s.Took(1, "nodes that stayed sealed")
 			}
 		}
-		if err := s.C.Release(ctx, n); err != nil {
+		if err := s.C.LiftQuarantine(ctx, n); err != nil {
 			s.Log("%v", err)
 			return nil
 		}
-		s.C.Spare(n)
+		s.C.UnmarkDestroyed(n)
 		return nil
 	}, nil
 }

@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // processes returns the faults that kill or pause processes.
@@ -23,9 +23,9 @@ func processes() []Fault {
 }
 
 // kill ends a process. It counts an effect if the process was running.
-func (s *Scene) kill(sig syscall.Signal, n *lab.Node) error {
+func (s *Scene) kill(sig syscall.Signal, n *testbed.Node) error {
 	ran := n.Running()
-	err := n.End(sig)
+	err := n.Stop(sig)
 	if ran && err == nil {
 		s.Took(1, "processes ended")
 	}
@@ -33,7 +33,7 @@ func (s *Scene) kill(sig syscall.Signal, n *lab.Node) error {
 }
 
 // end ends processes. They are started again when the fault is lifted.
-func (s *Scene) end(sig syscall.Signal, nodes ...*lab.Node) (Lift, error) {
+func (s *Scene) end(sig syscall.Signal, nodes ...*testbed.Node) (Lift, error) {
 	var errs []error
 	for _, n := range nodes {
 		errs = append(errs, s.kill(sig, n))
@@ -51,7 +51,7 @@ func (s *Scene) end(sig syscall.Signal, nodes ...*lab.Node) (Lift, error) {
 func pauseLeader(ctx context.Context, s *Scene) (Lift, error) {
 	n := s.leader(ctx)
 	return func(ctx context.Context) error {
-		for end := time.Now().Add(4 * time.Second); n.Stopped() && time.Now().Before(end) && sleep(ctx, 50*time.Millisecond); {
+		for end := time.Now().Add(4 * time.Second); n.Paused() && time.Now().Before(end) && sleep(ctx, 50*time.Millisecond); {
 			if next := s.C.Leader(ctx); next != nil && next != n {
 				s.Took(1, "leaders replaced while they stood still")
 				break

@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -24,7 +24,7 @@ const secrets = 20_000
 // age makes a real cluster with secrets and stops it. Then it applies reveals to the leader's state until the log has its size, and
 // starts all nodes from a snapshot of that.
 func (b *bench) age(ctx context.Context) error {
-	if err := b.Up(ctx); err != nil {
+	if err := b.Bootstrap(ctx); err != nil {
 		return err
 	}
 	if _, err := b.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"}); err != nil {
@@ -41,10 +41,10 @@ func (b *bench) age(ctx context.Context) error {
 	for _, n := range b.Nodes {
 		voters.Servers = append(voters.Servers, raft.Server{ID: raft.ServerID(n.Name), Address: raft.ServerAddress(n.Name)})
 		if n != leader { // the leader stops last, so no node has signed more than the leader has applied
-			err = errors.Join(err, n.End(syscall.SIGKILL))
+			err = errors.Join(err, n.Stop(syscall.SIGKILL))
 		}
 	}
-	if err := errors.Join(err, leader.End(syscall.SIGTERM), b.fill(ctx, leader, voters)); err != nil {
+	if err := errors.Join(err, leader.Stop(syscall.SIGTERM), b.fill(ctx, leader, voters)); err != nil {
 		return err
 	}
 	for _, n := range b.Nodes {
@@ -62,7 +62,7 @@ func (b *bench) age(ctx context.Context) error {
 	return err
 }
 
-func (b *bench) fill(ctx context.Context, n *lab.Node, voters raft.Configuration) (err error) {
+func (b *bench) fill(ctx context.Context, n *testbed.Node, voters raft.Configuration) (err error) {
 	store, err := fsm.Open(fsm.Options{Dir: n.Path("data", "state"), Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return err

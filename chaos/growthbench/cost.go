@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // call is a request with a number.
@@ -72,15 +72,15 @@ func (b *bench) round(ctx context.Context, c *costs, n, atOnce int, do call) err
 		return err
 	}
 	follower := b.Nodes[leader.Number%len(b.Nodes)]
-	beside, err5 := follower.ProcessorTime()
-	spent, err1 := leader.ProcessorTime()
+	beside, err5 := follower.CPUTime()
+	spent, err1 := leader.CPUTime()
 	read, err2 := leader.Proc("io", "rchar")
 	begun := time.Now()
 	err = times(ctx, n, atOnce, do)
 	c.perSecond = append(c.perSecond, float64(n)/time.Since(begun).Seconds())
-	spentAfter, err3 := leader.ProcessorTime()
+	spentAfter, err3 := leader.CPUTime()
 	readAfter, err4 := leader.Proc("io", "rchar")
-	besideAfter, err6 := follower.ProcessorTime()
+	besideAfter, err6 := follower.CPUTime()
 	c.relative = append(c.relative, float64(spentAfter-spent)/float64(besideAfter-beside))
 	c.micros = append(c.micros, float64((spentAfter-spent).Microseconds())/float64(n))
 	c.kib = append(c.kib, float64(readAfter-read)/1024/float64(n))
@@ -106,8 +106,8 @@ func quantile(list []float64, q float64) float64 {
 	return slices.Sorted(slices.Values(list))[int(q*float64(len(list)))]
 }
 
-func (b *bench) leader(ctx context.Context) (leader *lab.Node, err error) {
-	err = lab.Await(ctx, "there is a leader", func(ctx context.Context) error {
+func (b *bench) leader(ctx context.Context) (leader *testbed.Node, err error) {
+	err = testbed.Await(ctx, "there is a leader", func(ctx context.Context) error {
 		if leader = b.Leader(ctx); leader == nil {
 			return errors.New("there is none")
 		}
@@ -119,7 +119,7 @@ func (b *bench) leader(ctx context.Context) (leader *lab.Node, err error) {
 // restart kills all nodes. It returns the time from their start until all are unsealed.
 func (b *bench) restart(ctx context.Context) (took time.Duration, err error) {
 	for _, n := range b.Nodes {
-		err = errors.Join(err, n.End(syscall.SIGKILL))
+		err = errors.Join(err, n.Stop(syscall.SIGKILL))
 	}
 	begun := time.Now()
 	for _, n := range b.Nodes {
@@ -127,6 +127,6 @@ func (b *bench) restart(ctx context.Context) (took time.Duration, err error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-	err = errors.Join(err, b.AwaitWhole(ctx))
+	err = errors.Join(err, b.AwaitHealthy(ctx))
 	return time.Since(begun), err
 }

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 type options struct {
@@ -34,7 +34,7 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	err := lab.Isolate()
+	err := testbed.Isolate()
 	if err == nil {
 		err = compare(ctx, o)
 	}
@@ -92,7 +92,7 @@ func (f figure) String() string {
 
 // bench is a cluster that is being measured.
 type bench struct {
-	*lab.Cluster
+	*testbed.Cluster
 	records int
 	early   int64 // time of a record in the first tenth of the log, in Unix milliseconds
 	figures []figure
@@ -113,8 +113,8 @@ func measure(ctx context.Context, o options, hizod string, records int) ([]figur
 	if err := os.RemoveAll(dir); err != nil {
 		return nil, err
 	}
-	defer lab.Sweep(3)
-	c, err := lab.New(lab.Config{Dir: dir, Hizod: hizod, Nodes: 3, HSM: "softhsm", SnapshotMiB: 64})
+	defer testbed.RemoveNetwork(3)
+	c, err := testbed.New(testbed.Config{Dir: dir, Hizod: hizod, Nodes: 3, HSM: "softhsm", SnapshotMiB: 64})
 	if err != nil {
 		return nil, err
 	}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 func (b *bench) start(ctx context.Context) error {
@@ -121,7 +121,7 @@ func (b *bench) audit(ctx context.Context) error {
 // signed waits for the next checkpoint, and returns its size.
 func (b *bench) signed(ctx context.Context) (size uint64, err error) {
 	first, _ := b.Admin.Audit().LatestCheckpoint(ctx, &hizov1.CheckpointRequest{})
-	err = lab.Await(ctx, "the next checkpoint", func(ctx context.Context) error {
+	err = testbed.Await(ctx, "the next checkpoint", func(ctx context.Context) error {
 		now, err := b.Admin.Audit().LatestCheckpoint(ctx, &hizov1.CheckpointRequest{})
 		if size = now.GetSize(); err == nil && size == first.GetSize() {
 			return errors.New("there is none")
@@ -165,23 +165,23 @@ func (b *bench) absent(ctx context.Context) error {
 	away := b.Nodes[leader.Number%len(b.Nodes)]
 	installations := func() int { return bytes.Count(away.LogText(), []byte("state restored from a snapshot")) }
 	snapshots := func() int { return bytes.Count(leader.LogText(), []byte("snapshot complete up to")) }
-	ballast := func(ctx context.Context, _ int) error { return b.Ballast(ctx, 500_000) }
-	err = away.End(syscall.SIGKILL)
+	ballast := func(ctx context.Context, _ int) error { return b.GrowLog(ctx, 500_000) }
+	err = away.Stop(syscall.SIGKILL)
 	for want := snapshots() + 2; snapshots() < want && err == nil; {
 		err = ballast(ctx, 0)
 	}
-	received, err1 := away.Received()
+	received, err1 := away.BytesReceived()
 	installed, taken, begun := installations(), snapshots(), time.Now()
 	if err := errors.Join(err, err1, away.Start()); err != nil {
 		return err
 	}
-	if _, err := beside(ctx, 500*time.Millisecond, ballast, func() error { return b.AwaitWhole(ctx) }); err != nil {
+	if _, err := beside(ctx, 500*time.Millisecond, ballast, func() error { return b.AwaitHealthy(ctx) }); err != nil {
 		return err
 	}
 	if installations() == installed {
 		return errors.New("the node has not needed a snapshot")
 	}
-	receivedAfter, err1 := away.Received()
+	receivedAfter, err1 := away.BytesReceived()
 	written, err2 := away.Proc("io", "wchar")
 	b.add(figure{name: "return of a node: installations", value: float64(installations() - installed), most: 1})
 	b.add(figure{name: "return of a node: bytes sent to it", unit: "MB", value: float64(receivedAfter-received) / 1e6})

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // region is A, B or C, which have the nodes n1 to n3, or D, which has only clients.
@@ -37,13 +37,13 @@ func trip(a, b region) time.Duration {
 }
 
 // clientAddr returns the address from which the Go clients of a region connect. Its last byte is that of the region's node.
-func (r region) clientAddr() netip.Addr { return lab.ExternalAddr(1, byte(r+1)) }
+func (r region) clientAddr() netip.Addr { return testbed.ExternalAddr(1, byte(r+1)) }
 
-// regionOf returns the region of a node or a client. The lab's own address is in D.
+// regionOf returns the region of a node or a client. The testbed's own address is in D.
 func regionOf(addr netip.Addr) region { return min(region(addr.As4()[3]-1), regionD) }
 
 type bench struct {
-	*lab.Cluster
+	*testbed.Cluster
 	hizo      string
 	samples   int
 	load      time.Duration
@@ -52,7 +52,7 @@ type bench struct {
 
 func main() {
 	var b bench
-	cfg := lab.Config{Nodes: 3, HSM: "software", SnapshotMiB: 64, WAN: true}
+	cfg := testbed.Config{Nodes: 3, HSM: "software", SnapshotMiB: 64, WAN: true}
 	flag.StringVar(&cfg.Hizod, "hizod", "bin/hizod", "path of hizod")
 	flag.StringVar(&b.hizo, "hizo", "bin/hizo", "path of hizo")
 	flag.StringVar(&cfg.Dir, "dir", "build/regions", "working directory; the folder cluster in it is deleted first")
@@ -65,7 +65,7 @@ func main() {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	err := lab.Isolate()
+	err := testbed.Isolate()
 	if err == nil {
 		err = b.run(ctx, cfg)
 	}
@@ -75,7 +75,7 @@ func main() {
 	}
 }
 
-func (b *bench) run(ctx context.Context, cfg lab.Config) (err error) {
+func (b *bench) run(ctx context.Context, cfg testbed.Config) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Minute)
 	defer cancel()
 	if cfg.Dir, err = filepath.Abs(filepath.Join(cfg.Dir, "cluster")); err != nil {
@@ -84,7 +84,7 @@ func (b *bench) run(ctx context.Context, cfg lab.Config) (err error) {
 	if err := os.RemoveAll(cfg.Dir); err != nil {
 		return err
 	}
-	if b.Cluster, err = lab.New(cfg); err != nil {
+	if b.Cluster, err = testbed.New(cfg); err != nil {
 		return err
 	}
 	defer b.Close()
@@ -93,10 +93,10 @@ func (b *bench) run(ctx context.Context, cfg lab.Config) (err error) {
 	}
 	nodes := map[netip.Addr]int{}
 	for _, n := range b.Nodes {
-		nodes[netip.MustParseAddr(lab.Addr(n.Number))] = n.Number
+		nodes[netip.MustParseAddr(testbed.Addr(n.Number))] = n.Number
 	}
 	for _, n := range b.Nodes {
-		wire, err := lab.NewDistance(n.Number, func(from, to netip.Addr) time.Duration {
+		wire, err := testbed.NewLatency(n.Number, func(from, to netip.Addr) time.Duration {
 			if receiver, ok := nodes[to]; ok && receiver != n.Number {
 				return 0 // the receiver's wire delays it
 			}
@@ -118,7 +118,7 @@ func (b *bench) path(name string) string { return filepath.Join(b.Dir, name) }
 
 // fill makes the cluster, with a secret that all workloads may have injected, and the files for hizo.
 func (b *bench) fill(ctx context.Context) error {
-	if err := b.Up(ctx); err != nil {
+	if err := b.Bootstrap(ctx); err != nil {
 		return err
 	}
 	if err := b.Admin.Close(); err != nil {
@@ -141,7 +141,7 @@ func (b *bench) failOver(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
 	home := b.Nodes[regionA]
-	if err := home.End(syscall.SIGKILL); err != nil {
+	if err := home.Stop(syscall.SIGKILL); err != nil {
 		return err
 	}
 	pause, err := reveal(ctx, b.Admin)

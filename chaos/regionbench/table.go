@@ -14,7 +14,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 const (
@@ -115,7 +115,7 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 }
 
 func (b *bench) client(r region, addrs []string) (*client.Client, error) {
-	return client.New(client.Config{Addrs: addrs, CA: b.CA, Token: client.Token(b.Token()), Dial: lab.DialFrom(r.clientAddr())})
+	return client.New(client.Config{Addrs: addrs, CA: b.CA, Token: client.Token(b.Token()), Dial: testbed.DialFrom(r.clientAddr())})
 }
 
 func reveal(ctx context.Context, cl *client.Client) (time.Duration, error) {
@@ -135,11 +135,11 @@ func (b *bench) newConnection(ctx context.Context, r region, addrs []string) sam
 	}
 }
 
-// command runs hizo in the network namespace of the region's node, or for D in the lab's own.
+// command runs hizo in the network namespace of the region's node, or for D in the testbed's own.
 func (b *bench) command(ctx context.Context, r region, tokenFile string, args ...string) sample {
 	args = append([]string{b.hizo}, args...)
 	if r != regionD {
-		args = append(b.Nodes[r].Within(), args...)
+		args = append(b.Nodes[r].NetnsPrefix(), args...)
 	}
 	return func() (time.Duration, error) {
 		cmd := exec.CommandContext(ctx, args[0], args[1:]...)

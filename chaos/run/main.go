@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/chaos/disk"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
@@ -50,7 +50,7 @@ func main() {
 	sum := flag.String("sum", "", "run nothing, but add up the results in this file from -results")
 	flag.StringVar(&o.faults, "faults", "", "only these faults, separated by commas")
 	flag.BoolVar(&o.keep, "keep", false, "keep the directories of runs that passed")
-	flag.BoolVar(&o.require, "require", false, "fail if the machine can't run the lab, instead of skipping")
+	flag.BoolVar(&o.require, "require", false, "fail if the machine can't run the testbed, instead of skipping")
 	flag.Parse()
 	if *sum != "" {
 		if err := addUp(*sum, os.Stdout); err != nil {
@@ -64,8 +64,8 @@ func main() {
 
 // program returns the exit code. It is 1 after a violation, or if a run was not possible.
 func program(o options) int {
-	var missing *lab.MissingError
-	if err := lab.Isolate(); errors.As(err, &missing) && !o.require {
+	var missing *testbed.MissingError
+	if err := testbed.Isolate(); errors.As(err, &missing) && !o.require {
 		fmt.Println("chaos: skipped:", err)
 		return 0
 	} else if err != nil {

@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/chaos/check"
 	"github.com/hizo/hizo/chaos/fault"
 	"github.com/hizo/hizo/chaos/history"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 	"github.com/hizo/hizo/chaos/workload"
 )
 
@@ -89,18 +89,18 @@ func oneRun(ctx context.Context, o options, seed uint64) (_ *result, err error) 
 		return nil, err
 	}
 	in := o.world(seed)
-	defer lab.Sweep(in.Nodes)
-	c, err := lab.New(in.config(o, dir))
+	defer testbed.RemoveNetwork(in.Nodes)
+	c, err := testbed.New(in.config(o, dir))
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
 	up, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	if err := c.Up(up); err != nil {
+	if err := c.Bootstrap(up); err != nil {
 		return nil, fmt.Errorf("set-up: %w", err)
 	}
-	capture, err := lab.NewCapture(filepath.Join(dir, "wire"))
+	capture, err := testbed.NewCapture(filepath.Join(dir, "wire"))
 	if err != nil {
 		return nil, err
 	}
@@ -109,8 +109,8 @@ func oneRun(ctx context.Context, o options, seed uint64) (_ *result, err error) 
 		return nil, err
 	}
 	w := &workload.Workload{Record: rec, Connect: c.Client, Admin: c.Token(), Keys: 6}
-	var missing *lab.MissingError
-	if w.Redis, err = lab.StartRedis(up, filepath.Join(dir, "redis")); err == nil {
+	var missing *testbed.MissingError
+	if w.Redis, err = testbed.StartRedis(up, filepath.Join(dir, "redis")); err == nil {
 		defer w.Redis.Close()
 	} else if !errors.As(err, &missing) {
 		return nil, err
@@ -161,7 +161,7 @@ func oneRun(ctx context.Context, o options, seed uint64) (_ *result, err error) 
 	if err := fault.Freeze(whole, c); err != nil {
 		r.Violations = append(r.Violations, fmt.Sprintf("liveness: the nodes could not be repaired after the faults: %v", err))
 	}
-	if err := c.AwaitWhole(whole); err != nil {
+	if err := c.AwaitHealthy(whole); err != nil {
 		r.Violations = append(r.Violations, fmt.Sprintf("liveness: a minute after the last fault, some nodes don't work: %v", err))
 	}
 	r.Recovered = time.Since(begun).Seconds()
@@ -200,7 +200,7 @@ func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
 	begun := rec.Now()
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	return lab.Await(ctx, "calls of every kind succeed again", func(context.Context) error {
+	return testbed.Await(ctx, "calls of every kind succeed again", func(context.Context) error {
 		left := slices.DeleteFunc(slices.Clone(kinds), func(kind string) bool { return rec.Succeeded(kind, begun) })
 		if len(left) > 0 {
 			return fmt.Errorf("no call of these kinds has succeeded: %s", strings.Join(left, ", "))
@@ -209,7 +209,7 @@ func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
 	})
 }
 
-// chosen returns the faults with these names that are possible in this lab. Without names it returns all.
+// chosen returns the faults with these names that are possible in this testbed. Without names it returns all.
 func chosen(names string, has fault.Need) []fault.Fault {
 	all := fault.Can(fault.All(), has)
 	if names == "" {
@@ -219,7 +219,7 @@ func chosen(names string, has fault.Need) []fault.Fault {
 }
 
 // examine runs all checkers.
-func (r *result) examine(ctx context.Context, c *lab.Cluster, w *workload.Workload, events []history.Event, dir string, capture *lab.Capture, log func(string, ...any)) {
+func (r *result) examine(ctx context.Context, c *testbed.Cluster, w *workload.Workload, events []history.Event, dir string, capture *testbed.Capture, log func(string, ...any)) {
 	bad := func(violations ...string) { r.Violations = append(r.Violations, violations...) }
 	for _, e := range events {
 		r.Calls[e.Kind+"/"+string(e.Outcome)]++
@@ -265,13 +265,13 @@ func (r *result) examine(ctx context.Context, c *lab.Cluster, w *workload.Worklo
 	}
 	log("the audit log is checked")
 	for _, n := range c.Nodes {
-		if times := n.Ended(); times > 0 {
+		if times := n.Crashes(); times > 0 {
 			bad(fmt.Sprintf("process: %s ended %d times by itself", n.Name, times))
 		}
 		if m := crashed.Find(n.LogText()); m != nil {
 			bad(fmt.Sprintf("process: %s crashed: %s", n.Name, m))
 		}
-		if err := n.End(syscall.SIGKILL); err != nil {
+		if err := n.Stop(syscall.SIGKILL); err != nil {
 			bad(fmt.Sprintf("process: %v", err))
 		}
 	}
@@ -295,11 +295,11 @@ var crashed = regexp.MustCompile(`(?m)^(panic: .*|fatal error: .*|goroutine \d+ 
 
 // exportAudit exports the audit log up to at least the record last. An export ends at the newest checkpoint, so exportAudit first makes a
 // backup, for which the members sign a new checkpoint.
-func exportAudit(ctx context.Context, c *lab.Cluster, last uint64) ([]byte, error) {
+func exportAudit(ctx context.Context, c *testbed.Cluster, last uint64) ([]byte, error) {
 	var out bytes.Buffer
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	err := lab.Await(ctx, "the audit log is exported", func(try context.Context) error {
+	err := testbed.Await(ctx, "the audit log is exported", func(try context.Context) error {
 		if _, err := c.Admin.Backups().CreateBackup(try, &hizov1.CreateBackupRequest{}); err != nil {
 			return err
 		}
@@ -332,7 +332,7 @@ func exportAudit(ctx context.Context, c *lab.Cluster, last uint64) ([]byte, erro
 }
 
 // leaks searches disks, logs and the network traffic for values. In the network traffic it also searches for names, which disks may have.
-func leaks(values []string, c *lab.Cluster, wire string) []string {
+func leaks(values []string, c *testbed.Cluster, wire string) []string {
 	var needles []check.Needle
 	for i, v := range values {
 		needles = append(needles, check.Needle{Name: fmt.Sprintf("value %d", i), Value: []byte(v)})

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 
 	"github.com/hizo/hizo/chaos/fault"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // world describes the cluster of a seed.
@@ -32,8 +32,8 @@ func (o options) world(seed uint64) world {
 	return w
 }
 
-func (w world) config(o options, dir string) lab.Config {
-	c := lab.Config{Dir: dir, Hizod: o.hizod, Nodes: w.Nodes, HSM: w.HSM, Probed: w.Probed, Disks: w.Disks}
+func (w world) config(o options, dir string) testbed.Config {
+	c := testbed.Config{Dir: dir, Hizod: o.hizod, Nodes: w.Nodes, HSM: w.HSM, Probed: w.Probed, Disks: w.Disks}
 	if w.Probed {
 		c.Hizod = o.probed
 	}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 	"github.com/hizo/hizo/crypto/hybrid"
 )
 
@@ -24,7 +24,7 @@ const (
 func path(i int) string { return fmt.Sprintf("models/%04d", i%secrets) }
 
 // newLoad creates the secrets, a workload, and a user in Redis.
-func newLoad(ctx context.Context, c *lab.Cluster, redis *lab.Redis) (l *load, err error) {
+func newLoad(ctx context.Context, c *testbed.Cluster, redis *testbed.Redis) (l *load, err error) {
 	l = &load{cluster: c}
 	l.token.Store(c.Token())
 	if l.admin, err = l.connect(func(context.Context) (string, error) { return l.token.Load().(string), nil }); err != nil {
@@ -44,7 +44,7 @@ func newLoad(ctx context.Context, c *lab.Cluster, redis *lab.Redis) (l *load, er
 		step(l.admin.Secrets().Put(ctx, &hizov1.PutRequest{Vault: vault, Path: user, Fields: map[string][]byte{"username": []byte(user), "password": []byte(password)}}))
 	}
 	step(l.admin.Rotations().Set(ctx, &hizov1.SetRotationRequest{Vault: vault, Path: rotated, Target: "redis", EverySeconds: 24 * 3600,
-		Options: map[string]string{"host": lab.RedisHost, "port": lab.RedisPort, "tls": "disable", "admin": vault + "/admin"}}))
+		Options: map[string]string{"host": testbed.RedisHost, "port": testbed.RedisPort, "tls": "disable", "admin": vault + "/admin"}}))
 	const writers = 16
 	return l, errors.Join(err, together(writers, func(i int) (err error) {
 		for ; i < secrets && err == nil; i += writers {

@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/client"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // load is all clients of the cluster.
 type load struct {
-	cluster          *lab.Cluster
+	cluster          *testbed.Cluster
 	admin, anonymous *client.Client
 	token            atomic.Value // string: the newest token of admin
 	activities       []*activity

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 type options struct {
@@ -44,7 +44,7 @@ func main() {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	err := lab.Isolate()
+	err := testbed.Isolate()
 	if err == nil {
 		err = run(ctx, o)
 	}
@@ -70,18 +70,18 @@ func run(ctx context.Context, o options) error {
 		return err
 	}
 	fmt.Println("starting three nodes in", dir)
-	defer lab.Sweep(nodes)
-	c, err := lab.New(lab.Config{Dir: dir, Hizod: hizod, Nodes: nodes, HSM: "softhsm", SnapshotMiB: 64, Preferred: 1, Metrics: true})
+	defer testbed.RemoveNetwork(nodes)
+	c, err := testbed.New(testbed.Config{Dir: dir, Hizod: hizod, Nodes: nodes, HSM: "softhsm", SnapshotMiB: 64, Preferred: 1, Metrics: true})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	setup, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
-	if err := c.Up(setup); err != nil {
+	if err := c.Bootstrap(setup); err != nil {
 		return err
 	}
-	redis, err := lab.StartRedis(setup, filepath.Join(dir, "redis"))
+	redis, err := testbed.StartRedis(setup, filepath.Join(dir, "redis"))
 	if err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func soak(ctx context.Context, o options, l *load) error {
 		for _, finding := range judge(samples[i]) {
 			failures = append(failures, fmt.Errorf("%s: %s", n.Name, finding))
 		}
-		if n.Ended() > 0 {
+		if n.Crashes() > 0 {
 			failures = append(failures, fmt.Errorf("%s ended by itself; see %s", n.Name, n.Path("log")))
 		}
 	}
@@ -129,11 +129,11 @@ func soak(ctx context.Context, o options, l *load) error {
 }
 
 // restart kills a node and starts it again, several times. It is always the same node, so that the others grow old.
-func restart(ctx context.Context, n *lab.Node, every time.Duration) error {
+func restart(ctx context.Context, n *testbed.Node, every time.Duration) error {
 	tick := time.Tick(every)
 	for i := 0; i < restarts && wait(ctx, tick); i++ {
 		fmt.Println(n.Name, "restarts")
-		if err := errors.Join(n.End(syscall.SIGKILL), n.Start()); err != nil {
+		if err := errors.Join(n.Stop(syscall.SIGKILL), n.Start()); err != nil {
 			return err
 		}
 	}

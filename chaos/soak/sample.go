@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // sample is one node in one period. Sizes are in MB of 1,000,000 bytes, times in milliseconds.
@@ -62,7 +62,7 @@ func (r *readings) take() (list []float64) {
 }
 
 // observe takes and prints a sample in each period, until ctx ends.
-func observe(ctx context.Context, n *lab.Node, l *load, period time.Duration) (samples []sample, err error) {
+func observe(ctx context.Context, n *testbed.Node, l *load, period time.Duration) (samples []sample, err error) {
 	one, err := l.admin.Node(n.ClientAddr())
 	if err != nil {
 		return nil, err
@@ -108,7 +108,7 @@ func observe(ctx context.Context, n *lab.Node, l *load, period time.Duration) (s
 }
 
 // read fills in the figures that hold for this moment.
-func (s *sample) read(n *lab.Node) (leads bool, err error) {
+func (s *sample) read(n *testbed.Node) (leads bool, err error) {
 	answer, err := (&http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DisableCompression: true}}).Get(n.MetricsURL())
 	if err != nil {
 		return false, err

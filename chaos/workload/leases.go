@@ -15,7 +15,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/chaos/history"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 const (
@@ -31,7 +31,7 @@ func (w *Workload) setupLeases(ctx context.Context, c *client.Client) error {
 	_, err := c.Leases().PutRole(ctx, &hizov1.PutLeaseRoleRequest{
 		Vault: Vault, Name: leaseRole, Kind: "redis", Admin: Vault + "/" + rotator,
 		TtlSeconds: int64(leaseTTL / time.Second), MaxTtlSeconds: 3 * int64(leaseTTL/time.Second),
-		Config: map[string]string{"host": lab.RedisHost, "port": lab.RedisPort, "tls": "disable", "rules": "+ping"},
+		Config: map[string]string{"host": testbed.RedisHost, "port": testbed.RedisPort, "tls": "disable", "rules": "+ping"},
 	})
 	if err != nil {
 		return err
@@ -157,7 +157,7 @@ func (w *Workload) Leased(ctx context.Context, events []history.Event) (issued i
 	// If the leader died while it created a user, the cluster gives that lease up after a minute (fsm.LeaseDeadline).
 	ctx, cancel := context.WithTimeout(ctx, 100*time.Second)
 	defer cancel()
-	err = lab.Await(ctx, "all leases are over", func(ctx context.Context) error {
+	err = testbed.Await(ctx, "all leases are over", func(ctx context.Context) error {
 		list, err := c.Leases().List(ctx, &hizov1.ListLeasesRequest{})
 		for page := list; err == nil && page.GetNext() != ""; {
 			page, err = c.Leases().List(ctx, &hizov1.ListLeasesRequest{After: page.GetNext()})

@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/chaos/history"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 const (
@@ -42,7 +42,7 @@ func (w *Workload) setupRotation(ctx context.Context, c *client.Client) error {
 	}
 	_, err := c.Rotations().Set(ctx, &hizov1.SetRotationRequest{
 		Vault: Vault, Path: rotated, Target: "redis", EverySeconds: 24 * 3600,
-		Options: map[string]string{"host": lab.RedisHost, "port": lab.RedisPort, "tls": "disable", "admin": Vault + "/" + rotator},
+		Options: map[string]string{"host": testbed.RedisHost, "port": testbed.RedisPort, "tls": "disable", "admin": Vault + "/" + rotator},
 	})
 	return err
 }

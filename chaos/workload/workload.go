@@ -17,7 +17,7 @@ import (
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/chaos/check"
 	"github.com/hizo/hizo/chaos/history"
-	"github.com/hizo/hizo/chaos/lab"
+	"github.com/hizo/hizo/chaos/testbed"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/fsm"
@@ -47,7 +47,7 @@ type Workload struct {
 	Connect func(token string) (*client.Client, error)
 	Admin   string // token of a SecurityEngineer
 	Keys    int
-	Redis   *lab.Redis // nil: no rotations and leases
+	Redis   *testbed.Redis // nil: no rotations and leases
 
 	mark string // first part of all written values
 

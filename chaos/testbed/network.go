@@ -1,4 +1,4 @@
-package lab
+package testbed
 
 import (
 	"fmt"
@@ -74,7 +74,7 @@ func (n *Network) Set(fault string, rules ...Rule) error {
 		n.rules[fault] = rules
 	}
 	for i := 1; i <= n.nodes; i++ {
-		if err := n.lay(i); err != nil {
+		if err := n.applyRules(i); err != nil {
 			return err
 		}
 	}
@@ -99,23 +99,23 @@ func (n *Network) Dropped(fault string) int {
 // counterName returns the name of a fault's counter in nftables.
 func counterName(fault string) string { return "of_" + strings.ReplaceAll(fault, "-", "_") }
 
-var counted = regexp.MustCompile(`counter (of_\w+) \{\s*packets (\d+) `)
+var counterPattern = regexp.MustCompile(`counter (of_\w+) \{\s*packets (\d+) `)
 
-// count adds up the counters of a node's rules. It is called before the rules are replaced.
-func (n *Network) count(node int) {
+// collectCounters adds up the counters of a node's rules. It is called before the rules are replaced.
+func (n *Network) collectCounters(node int) {
 	out, err := exec.Command("ip", "netns", "exec", namespace(node), "nft", "list", "counters", "table", "inet", "chaos").Output()
 	if err != nil {
 		return // no table yet
 	}
-	for _, m := range counted.FindAllStringSubmatch(string(out), -1) {
+	for _, m := range counterPattern.FindAllStringSubmatch(string(out), -1) {
 		packets, _ := strconv.Atoi(m[2])
 		n.dropped[strings.ReplaceAll(strings.TrimPrefix(m[1], "of_"), "_", "-")] += packets
 	}
 }
 
-// lay replaces the rules in one node's namespace in one transaction.
-func (n *Network) lay(node int) error {
-	n.count(node)
+// applyRules replaces the rules in one node's namespace in one transaction.
+func (n *Network) applyRules(node int) error {
+	n.collectCounters(node)
 	var b strings.Builder
 	b.WriteString("table inet chaos {}\ndelete table inet chaos\ntable inet chaos {\n")
 	for fault := range n.rules {
@@ -177,8 +177,8 @@ func Between(a, b []int) []Rule {
 	return rules
 }
 
-// Sweep removes everything that NewNetwork created.
-func Sweep(nodes int) {
+// RemoveNetwork removes everything that NewNetwork created.
+func RemoveNetwork(nodes int) {
 	for i := 1; i <= nodes; i++ {
 		_ = run("ip", "netns", "del", namespace(i))
 		_ = run("ip", "link", "del", fmt.Sprintf("veth%d", i)) // the kernel deletes it with the namespace, but later

@@ -1,4 +1,4 @@
-// Package lab runs a cluster of `hizod server` processes, for chaos runs. Each process has its own network namespace. The lab can
+// Package testbed runs a cluster of `hizod server` processes, for chaos runs. Each process has its own network namespace. The testbed can
 // cut connections with nftables, and kill, pause and restart processes. It changes nothing outside of its own user, network and
 // mount namespaces.
 //
@@ -6,7 +6,7 @@
 //	  n1 … nN             a network namespace for each node: eth0 10.77.0.1 … N, connected to the bridge by a veth pair
 //
 // All packets between nodes cross the bridge, where Capture records them.
-package lab
+package testbed
 
 // Ports of every node. Each node has its own network namespace, so all use the same ones.
 const (

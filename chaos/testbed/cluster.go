@@ -1,4 +1,4 @@
-package lab
+package testbed
 
 import (
 	"bytes"
@@ -52,7 +52,7 @@ type Config struct {
 // Threshold is how many of the three operators unseal the cluster.
 const Threshold = 2
 
-// Cluster is a cluster in the lab.
+// Cluster is a cluster in the testbed.
 type Cluster struct {
 	Config
 	Net   *Network
@@ -66,10 +66,10 @@ type Cluster struct {
 	Password string   // of the user admin
 	Shares   []string // of the operators
 
-	newcomers atomic.Int32
+	externalClients atomic.Int32
 
-	mu      sync.Mutex
-	wrecked map[*Node]string // nodes whose disk was destroyed, with the fault; see member.go
+	mu        sync.Mutex
+	destroyed map[*Node]string // nodes whose disk was destroyed, with the fault; see member.go
 }
 
 var nodeConfig = template.Must(template.New("config").Parse(`node: {{.Name}}
@@ -94,7 +94,7 @@ func New(cfg Config) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Cluster{Config: cfg, Net: net, Password: rand.Text(), wrecked: map[*Node]string{}}
+	c := &Cluster{Config: cfg, Net: net, Password: rand.Text(), destroyed: map[*Node]string{}}
 	if err := os.MkdirAll(c.Backups(), 0o700); err != nil {
 		return nil, err
 	}
@@ -186,9 +186,9 @@ func Await(ctx context.Context, what string, check func(ctx context.Context) err
 	}
 }
 
-// Up initialises the cluster on n1 and creates the administrator. Then the other nodes join. Up returns when all nodes are voters
+// Bootstrap initialises the cluster on n1 and creates the administrator. Then the other nodes join. Up returns when all nodes are voters
 // with a share.
-func (c *Cluster) Up(ctx context.Context) error {
+func (c *Cluster) Bootstrap(ctx context.Context) error {
 	first := c.Nodes[0]
 	var file bootstrap.File
 	if err := Await(ctx, "n1 can be initialised", func(context.Context) (err error) {
@@ -263,15 +263,15 @@ func (c *Cluster) Up(ctx context.Context) error {
 		return err
 	}
 	for _, n := range c.Nodes[1:] {
-		if err := c.letIn(ctx, n); err != nil {
+		if err := c.admit(ctx, n); err != nil {
 			return err
 		}
 	}
-	return c.AwaitWhole(ctx)
+	return c.AwaitHealthy(ctx)
 }
 
-// AwaitWhole waits until every node is an unsealed voter with a share, and all have the same leader.
-func (c *Cluster) AwaitWhole(ctx context.Context) error {
+// AwaitHealthy waits until every node is an unsealed voter with a share, and all have the same leader.
+func (c *Cluster) AwaitHealthy(ctx context.Context) error {
 	return Await(ctx, "the cluster is whole", func(ctx context.Context) error {
 		leader := ""
 		for _, n := range c.Nodes {
@@ -330,8 +330,8 @@ func (c *Cluster) Leader(ctx context.Context) *Node {
 	return nil
 }
 
-// Ballast makes the log grow by a value of this many bytes, in a vault of its own.
-func (c *Cluster) Ballast(ctx context.Context, size int) error {
+// GrowLog makes the log grow by a value of this many bytes, in a vault of its own.
+func (c *Cluster) GrowLog(ctx context.Context, size int) error {
 	_, err := c.Admin.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ballast", Path: "zeros", Fields: map[string][]byte{"f": make([]byte, size)}})
 	return err
 }
@@ -361,7 +361,7 @@ func (c *Cluster) Close() error {
 		c.Admin = nil
 	}
 	for _, n := range c.Nodes {
-		errs = append(errs, n.End(syscall.SIGKILL))
+		errs = append(errs, n.Stop(syscall.SIGKILL))
 		if n.Disk != nil {
 			errs = append(errs, n.Disk.Close())
 			n.Disk = nil

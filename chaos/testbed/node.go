@@ -1,4 +1,4 @@
-package lab
+package testbed
 
 import (
 	"bytes"
@@ -28,18 +28,18 @@ type Node struct {
 	hizod string
 	env   []string
 
-	mu      sync.Mutex
-	cmd     *exec.Cmd
-	done    chan struct{}
-	stopped bool // by SIGSTOP
-	// ended counts unexpected ends of the process. excused and killed count those that a fault allowed: the process ended by its own
+	mu     sync.Mutex
+	cmd    *exec.Cmd
+	done   chan struct{}
+	paused bool // by SIGSTOP
+	// crashes counts unexpected ends of the process. excused and killed count those that a fault allowed: the process ended by its own
 	// decision, or it killed itself.
-	ended   int
-	excused int
-	killed  int
-	may     int  // number of faults that allow it to end by its own decision
-	die     int  // number of faults that make it kill itself
-	asked   bool // the run has asked it to end
+	crashes      int
+	allowedExits int
+	selfKills    int
+	exitFaults   int  // number of faults that allow it to end by its own decision
+	killFaults   int  // number of faults that make it kill itself
+	stopping     bool // the run has asked it to end
 	// Control controls the probes. It is nil if the program has none.
 	Control *probe.Control
 	// Disk is the simulated disk with the data directory, or nil.
@@ -66,8 +66,8 @@ func (n *Node) Data() string {
 	return n.Path("data")
 }
 
-// Changed must be called after files in Data were changed, so that the process sees the changes.
-func (n *Node) Changed() error {
+// InvalidateCache must be called after files in Data were changed, so that the process sees the changes.
+func (n *Node) InvalidateCache() error {
 	if n.Disk == nil {
 		return nil
 	}
@@ -81,7 +81,7 @@ func (n *Node) Path(elem ...string) string { return filepath.Join(append([]strin
 func (n *Node) Start(extra ...string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.runs() {
+	if n.running() {
 		return nil
 	}
 	log, err := os.OpenFile(n.Path("log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -90,7 +90,7 @@ func (n *Node) Start(extra ...string) error {
 	}
 	defer log.Close()
 	// The program ip replaces itself with hizod, so cmd.Process is hizod.
-	args := append(n.Within(), n.hizod, "server", "--config", n.Path("config.yaml"))
+	args := append(n.NetnsPrefix(), n.hizod, "server", "--config", n.Path("config.yaml"))
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = append(append([]string{"PATH=" + os.Getenv("PATH")}, n.env...), extra...)
 	cmd.Stdout, cmd.Stderr = log, log
@@ -99,20 +99,20 @@ func (n *Node) Start(extra ...string) error {
 		return fmt.Errorf("start %s: %w", n.Name, err)
 	}
 	done := make(chan struct{})
-	n.cmd, n.done, n.stopped, n.asked = cmd, done, false, false
+	n.cmd, n.done, n.paused, n.stopping = cmd, done, false, false
 	go func() {
 		_ = cmd.Wait() // ProcessState has the result
 		n.mu.Lock()
 		status, _ := cmd.ProcessState.Sys().(syscall.WaitStatus)
-		shot := status.Signaled() && status.Signal() == syscall.SIGKILL
+		killed := status.Signaled() && status.Signal() == syscall.SIGKILL
 		switch {
-		case n.cmd != cmd || n.asked:
-		case shot && n.die > 0:
-			n.killed++
-		case !shot && n.may > 0:
-			n.excused++
+		case n.cmd != cmd || n.stopping:
+		case killed && n.killFaults > 0:
+			n.selfKills++
+		case !killed && n.exitFaults > 0:
+			n.allowedExits++
 		default:
-			n.ended++
+			n.crashes++
 		}
 		n.mu.Unlock()
 		close(done)
@@ -120,8 +120,8 @@ func (n *Node) Start(extra ...string) error {
 	return nil
 }
 
-// Within returns the start of a command line that runs a program in the node's network namespace.
-func (n *Node) Within() []string { return []string{"ip", "netns", "exec", namespace(n.Number)} }
+// NetnsPrefix returns the start of a command line that runs a program in the node's network namespace.
+func (n *Node) NetnsPrefix() []string { return []string{"ip", "netns", "exec", namespace(n.Number)} }
 
 // Proc returns a number from a file about the running process (proc(5)), such as VmHWM from status.
 func (n *Node) Proc(file, key string) (value int64, err error) {
@@ -136,8 +136,8 @@ func (n *Node) Proc(file, key string) (value int64, err error) {
 	return value, err
 }
 
-// ProcessorTime returns how much processor time the running process has used (clock_getcpuclockid(3)).
-func (n *Node) ProcessorTime() (time.Duration, error) {
+// CPUTime returns how much processor time the running process has used (clock_getcpuclockid(3)).
+func (n *Node) CPUTime() (time.Duration, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	var t unix.Timespec
@@ -145,8 +145,8 @@ func (n *Node) ProcessorTime() (time.Duration, error) {
 	return time.Duration(t.Nano()), err
 }
 
-// Received returns how many bytes the network has brought to this node.
-func (n *Node) Received() (int64, error) {
+// BytesReceived returns how many bytes the network has brought to this node.
+func (n *Node) BytesReceived() (int64, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/sys/class/net/veth%d/statistics/tx_bytes", n.Number))
 	if err != nil {
 		return 0, err
@@ -154,7 +154,7 @@ func (n *Node) Received() (int64, error) {
 	return strconv.ParseInt(string(bytes.TrimSpace(text)), 10, 64)
 }
 
-func (n *Node) runs() bool {
+func (n *Node) running() bool {
 	if n.done == nil {
 		return false
 	}
@@ -170,23 +170,23 @@ func (n *Node) runs() bool {
 func (n *Node) Running() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.runs()
+	return n.running()
 }
 
-// Ended returns how often the process ended unexpectedly.
-func (n *Node) Ended() int {
+// Crashes returns how often the process ended unexpectedly.
+func (n *Node) Crashes() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.ended
+	return n.crashes
 }
 
-// MayEnd is called with true when a fault begins that may make the process end by its own decision, and with false after the fault.
-func (n *Node) MayEnd(may bool) { n.allow(&n.may, may) }
+// AllowExit is called with true when a fault begins that may make the process end by its own decision, and with false after the fault.
+func (n *Node) AllowExit(may bool) { n.countFault(&n.exitFaults, may) }
 
-// MayDie is called with true when a fault begins that makes the process kill itself (SIGKILL), and with false after the fault.
-func (n *Node) MayDie(may bool) { n.allow(&n.die, may) }
+// AllowSelfKill is called with true when a fault begins that makes the process kill itself (SIGKILL), and with false after the fault.
+func (n *Node) AllowSelfKill(may bool) { n.countFault(&n.killFaults, may) }
 
-func (n *Node) allow(faults *int, may bool) {
+func (n *Node) countFault(faults *int, may bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if may {
@@ -196,50 +196,50 @@ func (n *Node) allow(faults *int, may bool) {
 	}
 }
 
-// MustRun ends the effect of all calls of MayEnd.
-func (n *Node) MustRun() {
+// ForbidExit ends the effect of all calls of MayEnd.
+func (n *Node) ForbidExit() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.may = 0
+	n.exitFaults = 0
 }
 
-// Excused returns how often the process ended by its own decision during a fault that allows it.
-func (n *Node) Excused() int {
+// AllowedExits returns how often the process ended by its own decision during a fault that allows it.
+func (n *Node) AllowedExits() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.excused
+	return n.allowedExits
 }
 
-// Killed returns how often the process killed itself during a fault that makes it do so.
-func (n *Node) Killed() int {
+// SelfKills returns how often the process killed itself during a fault that makes it do so.
+func (n *Node) SelfKills() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.killed
+	return n.selfKills
 }
 
-// Stopped reports whether the process is paused (proc(5), state T).
-func (n *Node) Stopped() bool {
+// Paused reports whether the process is paused (proc(5), state T).
+func (n *Node) Paused() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.runs() {
+	if !n.running() {
 		return false
 	}
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", n.cmd.Process.Pid))
 	return err == nil && bytes.Contains(stat, []byte(") T "))
 }
 
-// End sends SIGKILL or SIGTERM and waits for the end of the process.
-func (n *Node) End(sig syscall.Signal) error {
+// Stop sends SIGKILL or SIGTERM and waits for the end of the process.
+func (n *Node) Stop(sig syscall.Signal) error {
 	n.mu.Lock()
-	if !n.runs() {
+	if !n.running() {
 		n.mu.Unlock()
 		return nil
 	}
-	n.asked = true
+	n.stopping = true
 	cmd, done := n.cmd, n.done
-	if n.stopped {
+	if n.paused {
 		_ = cmd.Process.Signal(syscall.SIGCONT)
-		n.stopped = false
+		n.paused = false
 	}
 	err := cmd.Process.Signal(sig)
 	n.mu.Unlock()
@@ -260,7 +260,7 @@ func (n *Node) End(sig syscall.Signal) error {
 func (n *Node) Pause(on bool) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.runs() || n.stopped == on {
+	if !n.running() || n.paused == on {
 		return nil
 	}
 	sig := syscall.SIGCONT
@@ -270,7 +270,7 @@ func (n *Node) Pause(on bool) error {
 	if err := n.cmd.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
-	n.stopped = on
+	n.paused = on
 	return nil
 }
 

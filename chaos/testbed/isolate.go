@@ -1,4 +1,4 @@
-package lab
+package testbed
 
 import (
 	"errors"
@@ -16,10 +16,10 @@ import (
 // isolatedEnv is set in the environment of a process that already has its own namespaces.
 const isolatedEnv = "HIZO_CHAOS_ISOLATED"
 
-// MissingError means that this machine lacks something that the lab needs.
+// MissingError means that this machine lacks something that the testbed needs.
 type MissingError struct{ What string }
 
-func (e *MissingError) Error() string { return "a chaos lab needs " + e.What }
+func (e *MissingError) Error() string { return "a chaos testbed needs " + e.What }
 
 // Isolate runs this program a second time in new network and mount namespaces, and exits with its exit code. Without root it also
 // makes a new user namespace. In the second process, Isolate returns nil. That process has its own file system at /run, because the
@@ -31,7 +31,7 @@ func Isolate() error {
 		}
 	}
 	if os.Getenv(isolatedEnv) == "" {
-		return again()
+		return reexec()
 	}
 	for _, m := range []struct{ dir, kind string }{{"/run", "tmpfs"}, {"/sys", "sysfs"}} {
 		if err := unix.Mount(m.kind, m.dir, m.kind, 0, ""); err != nil && m.kind == "tmpfs" {
@@ -41,7 +41,7 @@ func Isolate() error {
 	return run("ip", "link", "set", "lo", "up")
 }
 
-func again() error {
+func reexec() error {
 	self, err := os.Executable()
 	if err != nil {
 		return err

@@ -25,9 +25,9 @@ import (
 // patience bounds every wait. The machine may be busy with other packages' tests.
 const patience = 30 * time.Second
 
-// lab is a cluster of `hizod server` processes that `hizod dev` has set up. The test owns the processes, so it can
+// testbed is a cluster of `hizod server` processes that `hizod dev` has set up. The test owns the processes, so it can
 // kill, change and restart each; everything of it lies in dir.
-type lab struct {
+type testbed struct {
 	t     *testing.T // of the running sub-test
 	whole *testing.T // what processes live as long as
 	dir   string
@@ -39,20 +39,20 @@ type lab struct {
 	said bytes.Buffer // all that the programs printed
 }
 
-// newLab sets a cluster up and starts its nodes. Every start of a lab is also a cold restart: all nodes of it have
+// newTestbed sets a cluster up and starts its nodes. Every start of a testbed is also a cold restart: all nodes of it have
 // stopped and unseal each other.
-func newLab(t *testing.T, nodes int, prepare ...func(*node)) *lab {
+func newTestbed(t *testing.T, nodes int, prepare ...func(*node)) *testbed {
 	t.Helper()
-	return newLabOf(t, filepath.Join(bin, "hizod"), nodes, prepare...)
+	return newTestbedOf(t, filepath.Join(bin, "hizod"), nodes, prepare...)
 }
 
-// newLabOf is newLab for a cluster that the given hizod initialises.
-func newLabOf(t *testing.T, hizod string, nodes int, prepare ...func(*node)) *lab {
+// newTestbedOf is newTestbed for a cluster that the given hizod initialises.
+func newTestbedOf(t *testing.T, hizod string, nodes int, prepare ...func(*node)) *testbed {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("starts processes; not with -short")
 	}
-	l := &lab{t: t, whole: t, dir: filepath.Join(t.TempDir(), "lab")}
+	l := &testbed{t: t, whole: t, dir: filepath.Join(t.TempDir(), "testbed")}
 	out := l.run(exec.Command(hizod, "dev", "--nodes", strconv.Itoa(nodes), "--dir", l.dir,
 		"--hsm", sealKind(), "--exec", `echo "$HIZO_ADDRS"`))
 	if out.code != 0 {
@@ -75,7 +75,7 @@ func newLabOf(t *testing.T, hizod string, nodes int, prepare ...func(*node)) *la
 	}
 	t.Cleanup(func() { l.Close() })
 	for i, addr := range addrs {
-		n := &node{lab: l, name: fmt.Sprintf("n%d", i+1), dir: l.path("nodes", strconv.Itoa(i+1)), addr: addr}
+		n := &node{testbed: l, name: fmt.Sprintf("n%d", i+1), dir: l.path("nodes", strconv.Itoa(i+1)), addr: addr}
 		if sealKind() == "softhsm" {
 			n.env = []string{softhsm.ConfEnv + "=" + filepath.Join(n.dir, "hsm", "softhsm2.conf")}
 		}
@@ -105,7 +105,9 @@ func needSoftHSM(t *testing.T) {
 	}
 }
 
-func (l *lab) path(elem ...string) string { return filepath.Join(append([]string{l.dir}, elem...)...) }
+func (l *testbed) path(elem ...string) string {
+	return filepath.Join(append([]string{l.dir}, elem...)...)
+}
 
 // result is how a program ended.
 type result struct {
@@ -114,7 +116,7 @@ type result struct {
 }
 
 // run runs a program to its end and keeps what it printed.
-func (l *lab) run(cmd *exec.Cmd) result {
+func (l *testbed) run(cmd *exec.Cmd) result {
 	l.t.Helper()
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errs
@@ -138,12 +140,12 @@ func (l *lab) run(cmd *exec.Cmd) result {
 }
 
 // hizo runs the client with stdin and the cluster's environment.
-func (l *lab) hizo(stdin string, args ...string) result {
+func (l *testbed) hizo(stdin string, args ...string) result {
 	l.t.Helper()
 	return l.hizoWith(l.env, stdin, args...)
 }
 
-func (l *lab) hizoWith(env []string, stdin string, args ...string) result {
+func (l *testbed) hizoWith(env []string, stdin string, args ...string) result {
 	l.t.Helper()
 	cmd := exec.Command(filepath.Join(bin, "hizo"), args...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + l.dir}, env...)
@@ -152,21 +154,21 @@ func (l *lab) hizoWith(env []string, stdin string, args ...string) result {
 }
 
 // hizod runs the server's program to its end.
-func (l *lab) hizod(args ...string) result {
+func (l *testbed) hizod(args ...string) result {
 	l.t.Helper()
 	return l.run(exec.Command(filepath.Join(bin, "hizod"), args...))
 }
 
 // hizod runs it for this node, with the node's token.
 func (n *node) hizod(args ...string) result {
-	n.lab.t.Helper()
+	n.testbed.t.Helper()
 	cmd := exec.Command(n.executable(), slices.Concat(args, []string{"--config", n.path("config.yaml")})...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH")}, n.env...)
-	return n.lab.run(cmd)
+	return n.testbed.run(cmd)
 }
 
 // must is hizo where nothing else than success will do; it returns standard output.
-func (l *lab) must(stdin string, args ...string) string {
+func (l *testbed) must(stdin string, args ...string) string {
 	l.t.Helper()
 	r := l.hizo(stdin, args...)
 	if r.code != 0 {
@@ -176,7 +178,7 @@ func (l *lab) must(stdin string, args ...string) string {
 }
 
 // errors are what the nodes logged as such, but for Raft's, who calls it an error when a node is down.
-func (l *lab) errors() string {
+func (l *testbed) errors() string {
 	var b strings.Builder
 	for _, n := range l.nodes {
 		for line := range strings.Lines(n.log()) {
@@ -189,7 +191,7 @@ func (l *lab) errors() string {
 }
 
 // refused fails unless r ended with this code and a message that holds every part.
-func (l *lab) refused(r result, code int, parts ...string) {
+func (l *testbed) refused(r result, code int, parts ...string) {
 	l.t.Helper()
 	if r.code != code {
 		l.t.Errorf("exit code %d, want %d\n%s%s", r.code, code, r.out, r.err)
@@ -201,8 +203,8 @@ func (l *lab) refused(r result, code int, parts ...string) {
 	}
 }
 
-// sub is the same lab for a sub-test, so that failures are the sub-test's.
-func (l *lab) sub(name string, f func(*lab)) {
+// sub is the same testbed for a sub-test, so that failures are the sub-test's.
+func (l *testbed) sub(name string, f func(*testbed)) {
 	l.t.Run(name, func(t *testing.T) {
 		outer := l.t
 		l.t = t
@@ -212,7 +214,7 @@ func (l *lab) sub(name string, f func(*lab)) {
 }
 
 // await polls until check is content; its last complaint is the failure.
-func (l *lab) await(what string, check func() error) {
+func (l *testbed) await(what string, check func() error) {
 	l.t.Helper()
 	deadline := time.Now().Add(patience)
 	for {
@@ -227,7 +229,7 @@ func (l *lab) await(what string, check func() error) {
 	}
 }
 
-func (l *lab) logs() string {
+func (l *testbed) logs() string {
 	var b strings.Builder
 	for _, n := range l.nodes {
 		fmt.Fprintf(&b, "--- the end of %s's log\n%s\n", n.name, tail(n.log(), 12))
@@ -242,7 +244,7 @@ func tail(text string, lines int) string {
 
 // status of one node, which need not answer.
 func (n *node) status() (*hizov1.StatusResponse, error) {
-	one, err := n.lab.Node(n.addr)
+	one, err := n.testbed.Node(n.addr)
 	if err != nil {
 		return nil, err
 	}
@@ -270,7 +272,7 @@ func within(text, part string) error {
 }
 
 // awaitUnsealed waits until each of these nodes holds its keys and knows the same leader.
-func (l *lab) awaitUnsealed(nodes ...*node) {
+func (l *testbed) awaitUnsealed(nodes ...*node) {
 	l.t.Helper()
 	for _, n := range nodes {
 		l.await(n.name+" is unsealed and follows a leader", func() error {
@@ -290,7 +292,7 @@ func (l *lab) awaitUnsealed(nodes ...*node) {
 }
 
 // leader waits for one and returns it first, then the others that run.
-func (l *lab) leader() (leader *node, others []*node) {
+func (l *testbed) leader() (leader *node, others []*node) {
 	l.t.Helper()
 	l.await("there is a leader", func() error {
 		leader, others = nil, nil
@@ -313,7 +315,7 @@ func (l *lab) leader() (leader *node, others []*node) {
 }
 
 // context for calls by the Go client.
-func (l *lab) ctx() context.Context {
+func (l *testbed) ctx() context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	l.t.Cleanup(cancel)
 	return ctx
@@ -321,11 +323,11 @@ func (l *lab) ctx() context.Context {
 
 // node is one `hizod server` process.
 type node struct {
-	lab  *lab
-	name string // n1 …
-	dir  string // config.yaml, data, hsm, log
-	addr string // for clients
-	env  []string
+	testbed *testbed
+	name    string // n1 …
+	dir     string // config.yaml, data, hsm, log
+	addr    string // for clients
+	env     []string
 	// program is another build of hizod; empty for the one under test.
 	program string
 
@@ -339,10 +341,10 @@ func (n *node) executable() string { return cmp.Or(n.program, filepath.Join(bin,
 
 // start starts the process; its log goes on where it was.
 func (n *node) start() {
-	n.lab.t.Helper()
+	n.testbed.t.Helper()
 	log, err := os.OpenFile(n.path("log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
-		n.lab.t.Fatal(err)
+		n.testbed.t.Fatal(err)
 	}
 	defer log.Close()
 	cmd := exec.Command(n.executable(), "server", "--config", n.path("config.yaml"))
@@ -350,7 +352,7 @@ func (n *node) start() {
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
-		n.lab.t.Fatal(err)
+		n.testbed.t.Fatal(err)
 	}
 	done := make(chan struct{})
 	n.cmd, n.done = cmd, done
@@ -358,7 +360,7 @@ func (n *node) start() {
 		_ = cmd.Wait() // how it ended is in cmd.ProcessState
 		close(done)
 	}()
-	n.lab.whole.Cleanup(func() {
+	n.testbed.whole.Cleanup(func() {
 		_ = cmd.Process.Kill() // only this very process; it may have ended
 		<-done
 	})
@@ -375,20 +377,20 @@ func (n *node) running() bool {
 
 // end sends a signal and waits for the end of the process.
 func (n *node) end(sig syscall.Signal) {
-	n.lab.t.Helper()
+	n.testbed.t.Helper()
 	if err := n.cmd.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		n.lab.t.Fatal(err)
+		n.testbed.t.Fatal(err)
 	}
 	n.wait()
 }
 
 // wait waits for the end of the process and returns its exit code, -1 for a signal.
 func (n *node) wait() int {
-	n.lab.t.Helper()
+	n.testbed.t.Helper()
 	select {
 	case <-n.done:
 	case <-time.After(patience):
-		n.lab.t.Fatalf("%s does not end:\n%s", n.name, tail(n.log(), 12))
+		n.testbed.t.Fatalf("%s does not end:\n%s", n.name, tail(n.log(), 12))
 	}
 	return n.cmd.ProcessState.ExitCode()
 }
@@ -404,28 +406,28 @@ func (n *node) log() string {
 
 // failsToStart starts the node and fails unless it ends with code 1 and a last word that holds every part.
 func (n *node) failsToStart(parts ...string) {
-	n.lab.t.Helper()
+	n.testbed.t.Helper()
 	before := len(n.log())
 	n.start()
 	select {
 	case <-n.done:
 	case <-time.After(patience):
-		n.lab.t.Errorf("%s runs, instead of refusing to start:\n%s", n.name, tail(n.log(), 12))
+		n.testbed.t.Errorf("%s runs, instead of refusing to start:\n%s", n.name, tail(n.log(), 12))
 		n.end(syscall.SIGKILL)
 		return
 	}
 	code := n.wait()
 	said := n.log()[before:]
 	if code != 1 {
-		n.lab.t.Errorf("%s ended with code %d, want 1:\n%s", n.name, code, tail(said, 12))
+		n.testbed.t.Errorf("%s ended with code %d, want 1:\n%s", n.name, code, tail(said, 12))
 	}
 	if strings.Contains(said, "goroutine ") {
-		n.lab.t.Errorf("%s panicked instead of refusing:\n%s", n.name, tail(said, 40))
+		n.testbed.t.Errorf("%s panicked instead of refusing:\n%s", n.name, tail(said, 40))
 	}
-	n.lab.t.Logf("%s", tail(said, 2))
+	n.testbed.t.Logf("%s", tail(said, 2))
 	for _, part := range parts {
 		if !strings.Contains(said, part) {
-			n.lab.t.Errorf("%s does not say %q when it refuses to start:\n%s", n.name, part, tail(said, 12))
+			n.testbed.t.Errorf("%s does not say %q when it refuses to start:\n%s", n.name, part, tail(said, 12))
 		}
 	}
 }

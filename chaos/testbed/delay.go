@@ -1,4 +1,4 @@
-package lab
+package testbed
 
 import (
 	"encoding/binary"
@@ -31,9 +31,9 @@ func NewDelay(node int, least, most time.Duration) (*Delay, error) {
 	return newDelay(node, func([]byte) span { return span{least, most} })
 }
 
-// NewDistance delays the IPv4 packets from and to a node by what oneWay says for their addresses, give or take a tenth. A packet
+// NewLatency delays the IPv4 packets from and to a node by what oneWay says for their addresses, give or take a tenth. A packet
 // between two nodes passes the Delay of both.
-func NewDistance(node int, oneWay func(from, to netip.Addr) time.Duration) (*Delay, error) {
+func NewLatency(node int, oneWay func(from, to netip.Addr) time.Duration) (*Delay, error) {
 	const ip = 10 + 14 // bytes of the virtio and Ethernet headers
 	return newDelay(node, func(data []byte) span {
 		if len(data) < ip+20 || binary.BigEndian.Uint16(data[ip-2:]) != unix.ETH_P_IP {
@@ -59,7 +59,7 @@ func newDelay(node int, spanOf func(frame []byte) span) (_ *Delay, err error) {
 		{"link", "add", wire, "type", "veth", "peer", "name", end},
 		{"link", "set", wire, "arp", "off", "up"},
 		{"link", "set", end, "master", "br0", "up"},
-		{"link", "set", veth, "arp", "off", "nomaster"}, // or it answers for the lab's address, and frames for clients skip the delay
+		{"link", "set", veth, "arp", "off", "nomaster"}, // or it answers for the testbed's address, and frames for clients skip the delay
 	} {
 		if err := run("ip", args...); err != nil {
 			return d, err

@@ -1,4 +1,4 @@
-package lab
+package testbed
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 )
 
-// The lab's own network namespace has all addresses of these networks, so its clients can come from any of them.
+// The testbed's own network namespace has all addresses of these networks, so its clients can come from any of them.
 const (
 	externalNet  = "10.78.0.0/16"
 	externalNet6 = "fd78::/32"
@@ -40,8 +40,8 @@ func DialFrom(from netip.Addr) func(ctx context.Context, to string) (net.Conn, e
 	return func(ctx context.Context, to string) (net.Conn, error) { return d.DialContext(ctx, "tcp", to) }
 }
 
-// Newcomer returns a client without a login, at an address that no node has seen yet.
-func (c *Cluster) Newcomer() (*client.Client, error) {
-	n := c.newcomers.Add(1)
+// NewExternalClient returns a client without a login, at an address that no node has seen yet.
+func (c *Cluster) NewExternalClient() (*client.Client, error) {
+	n := c.externalClients.Add(1)
 	return client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Dial: DialFrom(ExternalAddr(byte(200+n/250), byte(1+n%250)))})
 }

@@ -1,4 +1,4 @@
-package lab
+package testbed
 
 import (
 	"bufio"
@@ -48,8 +48,8 @@ func NewCapture(path string) (*Capture, error) {
 
 func htons(v uint16) uint16 { return v<<8 | v>>8 }
 
-// ofRedis reports whether a frame belongs to a connection with Redis.
-func ofRedis(frame []byte) bool {
+// isRedisFrame reports whether a frame belongs to a connection with Redis.
+func isRedisFrame(frame []byte) bool {
 	const ethernet, tcp = 14, 6
 	if len(frame) < ethernet+20 || frame[12] != 8 || frame[13] != 0 || frame[ethernet+9] != tcp {
 		return false
@@ -79,7 +79,7 @@ func (c *Capture) read() error {
 			return fmt.Errorf("capture: %w", err)
 		}
 		// Skip the traffic with Redis. It has no TLS here, so it contains passwords in plain text.
-		if ll, ok := from.(*unix.SockaddrLinklayer); ok && ll.Hatype == unix.ARPHRD_LOOPBACK || ofRedis(buf[:n]) {
+		if ll, ok := from.(*unix.SockaddrLinklayer); ok && ll.Hatype == unix.ARPHRD_LOOPBACK || isRedisFrame(buf[:n]) {
 			continue
 		}
 		if written += int64(n); written > maxCapture {

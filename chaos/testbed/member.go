@@ -1,4 +1,4 @@
-package lab
+package testbed
 
 import (
 	"bytes"
@@ -16,45 +16,45 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// Wreck is called before a fault destroys a node's disk. It returns false if the cluster does not promise to survive the loss of
+// MarkDestroyed is called before a fault destroys a node's disk. It returns false if the cluster does not promise to survive the loss of
 // that many disks. The fault must then destroy nothing.
-func (c *Cluster) Wreck(n *Node, how string) bool {
+func (c *Cluster) MarkDestroyed(n *Node, how string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.wrecked[n] == "" && len(c.wrecked) >= (len(c.Nodes)-1)/2 {
+	if c.destroyed[n] == "" && len(c.destroyed) >= (len(c.Nodes)-1)/2 {
 		return false
 	}
-	c.wrecked[n] = how
+	c.destroyed[n] = how
 	return true
 }
 
-// Spare undoes Wreck, when the disk was not destroyed after all.
-func (c *Cluster) Spare(n *Node) {
+// UnmarkDestroyed undoes Wreck, when the disk was not destroyed after all.
+func (c *Cluster) UnmarkDestroyed(n *Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.wrecked, n)
+	delete(c.destroyed, n)
 }
 
-// Wrecked returns the nodes that Mend has to replace.
-func (c *Cluster) Wrecked() []*Node {
+// Destroyed returns the nodes that Mend has to replace.
+func (c *Cluster) Destroyed() []*Node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var list []*Node
 	for _, n := range c.Nodes {
-		if c.wrecked[n] != "" {
+		if c.destroyed[n] != "" {
 			list = append(list, n)
 		}
 	}
 	return list
 }
 
-// Mend replaces every node with a destroyed disk. The new node starts without data and joins under the same name.
-func (c *Cluster) Mend(ctx context.Context) error {
-	for _, n := range c.Wrecked() {
+// ReplaceDestroyed replaces every node with a destroyed disk. The new node starts without data and joins under the same name.
+func (c *Cluster) ReplaceDestroyed(ctx context.Context) error {
+	for _, n := range c.Destroyed() {
 		if err := c.Replace(ctx, n, false); err != nil {
-			return fmt.Errorf("replace %s (%s): %w", n.Name, c.wrecked[n], err)
+			return fmt.Errorf("replace %s (%s): %w", n.Name, c.destroyed[n], err)
 		}
-		c.Spare(n)
+		c.UnmarkDestroyed(n)
 	}
 	return nil
 }
@@ -62,7 +62,7 @@ func (c *Cluster) Mend(ctx context.Context) error {
 // Replace replaces a node with a destroyed disk as documented: the node is removed and joins again under its old name. With newKey
 // it has a new identity key. Replace can be called again after it failed.
 func (c *Cluster) Replace(ctx context.Context, n *Node, newKey bool) error {
-	if err := n.End(syscall.SIGKILL); err != nil {
+	if err := n.Stop(syscall.SIGKILL); err != nil {
 		return err
 	}
 	if err := c.Remove(ctx, n); err != nil {
@@ -71,11 +71,11 @@ func (c *Cluster) Replace(ctx context.Context, n *Node, newKey bool) error {
 	if err := errors.Join(c.Wipe(n, newKey), os.RemoveAll(n.Path("join-token"))); err != nil {
 		return err
 	}
-	n.MustRun()
+	n.ForbidExit()
 	if err := n.Start(); err != nil {
 		return err
 	}
-	if err := c.letIn(ctx, n); err != nil {
+	if err := c.admit(ctx, n); err != nil {
 		return err
 	}
 	return c.awaitVoter(ctx, n)
@@ -107,8 +107,8 @@ func (c *Cluster) Promote(ctx context.Context, n *Node) error {
 	return c.awaitVoter(ctx, n)
 }
 
-// Release ends a node's quarantine.
-func (c *Cluster) Release(ctx context.Context, n *Node) error {
+// LiftQuarantine ends a node's quarantine.
+func (c *Cluster) LiftQuarantine(ctx context.Context, n *Node) error {
 	err := Await(ctx, n.Name+" is out of quarantine", func(ctx context.Context) error {
 		m, err := c.Member(ctx, n)
 		if err != nil || !m.GetQuarantined() {
@@ -134,16 +134,16 @@ func (c *Cluster) Remove(ctx context.Context, n *Node) error {
 	})
 }
 
-// CleanUp makes the cluster remove members that were silent for that long. 0 switches this off.
-func (c *Cluster) CleanUp(ctx context.Context, after time.Duration) error {
+// SetMemberCleanup makes the cluster remove members that were silent for that long. 0 switches this off.
+func (c *Cluster) SetMemberCleanup(ctx context.Context, after time.Duration) error {
 	return Await(ctx, "clean-up is set", func(ctx context.Context) error {
 		_, err := c.Admin.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{CleanUpAfterMs: new(after.Milliseconds())})
 		return err
 	})
 }
 
-// Missing finds the nodes that are not members any more. Mend will replace them.
-func (c *Cluster) Missing(ctx context.Context) error {
+// MarkNonMembers finds the nodes that are not members any more. Mend will replace them.
+func (c *Cluster) MarkNonMembers(ctx context.Context) error {
 	return Await(ctx, "the members are known", func(ctx context.Context) error {
 		list, err := c.Admin.Cluster().Members(ctx, &hizov1.MembersRequest{})
 		if err != nil {
@@ -153,7 +153,7 @@ func (c *Cluster) Missing(ctx context.Context) error {
 		defer c.mu.Unlock()
 		for _, n := range c.Nodes {
 			if !slices.ContainsFunc(list.GetMembers(), func(m *hizov1.Member) bool { return m.GetId() == n.Name }) {
-				c.wrecked[n] = "no member"
+				c.destroyed[n] = "no member"
 			}
 		}
 		return nil
@@ -186,7 +186,7 @@ func (c *Cluster) Wipe(n *Node, newKey bool) error {
 			return err
 		}
 	}
-	if err := n.Changed(); err != nil {
+	if err := n.InvalidateCache(); err != nil {
 		return err
 	}
 	if newKey && c.HSM == "softhsm" {
@@ -204,8 +204,8 @@ func (c *Cluster) Wipe(n *Node, newKey bool) error {
 	return os.WriteFile(n.Path("config.yaml"), append(config, "join: {token_file: \""+n.Path("join-token")+"\"}\n"...), 0o600)
 }
 
-// letIn gives a waiting node its join token and approves it.
-func (c *Cluster) letIn(ctx context.Context, n *Node) error {
+// admit gives a waiting node its join token and approves it.
+func (c *Cluster) admit(ctx context.Context, n *Node) error {
 	given := false
 	return Await(ctx, n.Name+" is approved", func(ctx context.Context) error {
 		identity, err := os.ReadFile(n.Path("data", "identity"))
