@@ -150,7 +150,7 @@ func TestExportVerifiesAfterChangesOfMembers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := fourth.Roster().Join(t.Context(), token.GetToken()); err != nil {
+	if err := fourth.Membership().Join(t.Context(), token.GetToken()); err != nil {
 		t.Fatal(err)
 	}
 	approve := &hizov1.ApproveRequest{Node: fourth.ID, KeyFingerprint: hex.EncodeToString(key[:])}

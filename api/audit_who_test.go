@@ -32,7 +32,7 @@ import (
 func startRotating(t *testing.T, nodes int) *apitest.Cluster {
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
 	c := apitest.Start(t, apitest.Options{
-		Options:   clustertest.Options{Nodes: nodes, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.RunLeaderTask} }},
+		Options:   clustertest.Options{Nodes: nodes, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} }},
 		Configure: func(conf *api.Config) { conf.Rotations = rotations },
 		Leases: func(string) *lease.Engine {
 			return lease.New(lease.Config{Users: map[string]target.Users{"postgresql": postgres.NewUsers()}})

@@ -35,7 +35,7 @@ func backedUp(t *testing.T, c *clustertest.Cluster) (file []byte, trust audit.Tr
 		if err == nil {
 			break
 		}
-		if notLeader := (*cluster.NotLeaderError)(nil); !errors.As(err, &notLeader) && !errors.Is(err, cluster.ErrRootMoved) {
+		if notLeader := (*cluster.NotLeaderError)(nil); !errors.As(err, &notLeader) && !errors.Is(err, cluster.ErrRootKeyRotated) {
 			t.Fatal(err)
 		}
 		b.Reset()

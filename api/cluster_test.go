@@ -315,7 +315,7 @@ func TestMembership(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := fourth.Roster().Join(ctx, token.GetToken()); err != nil {
+	if err := fourth.Membership().Join(ctx, token.GetToken()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := operator.Cluster().Approve(ctx, &hizov1.ApproveRequest{Node: fourth.ID, KeyFingerprint: ask.GetKeyFingerprint()}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {

@@ -90,7 +90,7 @@ func TestRetirementWaits(t *testing.T) {
 	clock := &clustertest.Clock{}
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
 	c := apitest.Start(t, apitest.Options{
-		Options:   clustertest.Options{Clock: clock, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.RunLeaderTask} }},
+		Options:   clustertest.Options{Clock: clock, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} }},
 		Configure: func(conf *api.Config) { conf.Rotations = rotations },
 	})
 	ctx, cancel := context.WithCancel(t.Context())

@@ -72,9 +72,9 @@ func newSinkLab(t *testing.T, opts clustertest.Options) *sinkLab {
 		},
 	}
 	engines := make(map[string]*sink.Engine)
-	opts.Duties = func(id string) []cluster.Duty {
+	opts.LeaderTasks = func(id string) []cluster.LeaderTask {
 		engines[id] = sink.New(sink.Config{Kinds: kinds, Second: sinkSecond, OpenPrivate: gate.OpenPrivate})
-		return []cluster.Duty{engines[id].RunLeaderTask}
+		return []cluster.LeaderTask{engines[id].RunLeaderTask}
 	}
 	l.Cluster = apitest.Start(t, apitest.Options{Options: opts, Configure: func(c *api.Config) { c.Sinks = engines[c.Node.ID()] }})
 	return l

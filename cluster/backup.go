@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// ErrRootMoved says that a backup failed, because the root key was renewed meanwhile.
-var ErrRootMoved = errors.New("the root key or the operators' shares were renewed while the backup was made: repeat the backup")
+// ErrRootKeyRotated says that a backup failed, because the root key was renewed meanwhile.
+var ErrRootKeyRotated = errors.New("the root key or the operators' shares were renewed while the backup was made: repeat the backup")
 
 // Backup writes the state to w as a backup file (package backup). Only the leader can do that. The file is complete when its
 // audit record is committed, and a majority of the members has signed a checkpoint that covers this record. After an error, the

@@ -15,8 +15,8 @@ import (
 // backupCheckpoint is how long a backup waits for the signatures that vouch for it.
 const backupCheckpoint = 30 * time.Second
 
-// ErrUnvouched says that a backup could not be proven.
-var ErrUnvouched = errors.New("no majority of the members signed a checkpoint over the record of the backup in time, and without that nobody could verify it")
+// ErrBackupUnsigned says that a backup could not be proven.
+var ErrBackupUnsigned = errors.New("no majority of the members signed a checkpoint over the record of the backup in time, and without that nobody could verify it")
 
 // prove waits for the first checkpoint over a backup's record, and makes the proof that leads from the first record of the log
 // to that checkpoint.
@@ -56,7 +56,7 @@ func (c *checkpoints) await(ctx context.Context, seq uint64) (fsm.Checkpoint, er
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fsm.Checkpoint{}, fmt.Errorf("record %d: %w (%w)", seq, ErrUnvouched, context.Cause(ctx))
+			return fsm.Checkpoint{}, fmt.Errorf("record %d: %w (%w)", seq, ErrBackupUnsigned, context.Cause(ctx))
 		}
 	}
 }

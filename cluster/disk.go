@@ -53,8 +53,8 @@ type DiskStatus struct {
 	Full    bool   // almost nothing is free: this node appends no commands to its log
 }
 
-// Say describes the status for operators.
-func (d DiskStatus) Say() string {
+// Describe describes the status for operators.
+func (d DiskStatus) Describe() string {
 	return fmt.Sprintf("%d MiB are free in the file system of data_dir, and %d MiB are reserved: free some space there. This node then goes on by itself",
 		d.Free>>20, d.Reserve>>20)
 }
@@ -177,7 +177,7 @@ func (d *disk) take(size int) error {
 		d.look()
 	}
 	if d.Status().Full {
-		return fmt.Errorf("the log accepts no entries: %s", d.Status().Say())
+		return fmt.Errorf("the log accepts no entries: %s", d.Status().Describe())
 	}
 	return nil
 }
@@ -188,7 +188,7 @@ func (d *disk) fits(size int64) error {
 		return nil
 	}
 	if s := d.look(); uint64(max(size, 0)) > s.Free-min(s.Free, d.reserve/2) {
-		return fmt.Errorf("there is no space for %d MiB more: %s", size>>20, s.Say())
+		return fmt.Errorf("there is no space for %d MiB more: %s", size>>20, s.Describe())
 	}
 	return nil
 }

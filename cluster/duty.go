@@ -11,13 +11,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Duty is work that the leader does in each of its terms. The node calls it when it has applied all entries of earlier terms
+// LeaderTask is work that the leader does in each of its terms. The node calls it when it has applied all entries of earlier terms
 // and its clock is confirmed. The node may be sealed. A duty returns when ctx ends.
-type Duty func(ctx context.Context, n *Node, t *Term)
+type LeaderTask func(ctx context.Context, n *Node, t *Term)
 
 // oneAtATime has a duty of the next term wait for that of the last. The next term itself does not wait: a backup may hang in a
 // write to a file server, which no context ends, and until then nobody could write to the cluster.
-func oneAtATime(duty Duty) Duty {
+func oneAtATime(duty LeaderTask) LeaderTask {
 	turn := make(chan struct{}, 1)
 	return func(ctx context.Context, n *Node, t *Term) {
 		select {
@@ -129,9 +129,9 @@ func WipeReleased(list []Released) {
 	}
 }
 
-// Genuine checks the MAC of a record of the state. If the error is keyring.ErrMAC, somebody changed the record outside the
+// VerifyMAC checks the MAC of a record of the state. If the error is keyring.ErrMAC, somebody changed the record outside the
 // cluster, on a disk: it must not decide where values are sent or whose access ends.
-func (t *Term) Genuine(record fsm.MACed, mac []byte) error {
+func (t *Term) VerifyMAC(record fsm.MACed, mac []byte) error {
 	keys, err := t.Keyring()
 	if err != nil {
 		return err

@@ -15,11 +15,11 @@ func TestHangingDutyHoldsUpNoTerm(t *testing.T) {
 	t.Parallel()
 	release := make(chan struct{})
 	var begun, running, most atomic.Int32
-	c := clustertest.Start(t, clustertest.Options{Duties: func(id string) []cluster.Duty {
+	c := clustertest.Start(t, clustertest.Options{LeaderTasks: func(id string) []cluster.LeaderTask {
 		if id != "n1" {
 			return nil
 		}
-		return []cluster.Duty{func(context.Context, *cluster.Node, *cluster.Term) {
+		return []cluster.LeaderTask{func(context.Context, *cluster.Node, *cluster.Term) {
 			most.Store(max(most.Load(), running.Add(1)))
 			defer running.Add(-1)
 			begun.Add(1)

@@ -32,8 +32,8 @@ var (
 	ErrJoinToken = errors.New("the join token does not admit this node: ask for a new one (hizo cluster join-token)")
 	// ErrUnknownMember says that there is no such member.
 	ErrUnknownMember = errors.New("no such member: see hizo cluster members")
-	// ErrNoNodeSet says that nodes cannot unseal each other yet, because no shares were dealt to them.
-	ErrNoNodeSet = errors.New("nodes cannot unseal each other yet, which takes three voters: operators have to unseal")
+	// ErrNoNodeShares says that nodes cannot unseal each other yet, because no shares were dealt to them.
+	ErrNoNodeShares = errors.New("nodes cannot unseal each other yet, which takes three voters: operators have to unseal")
 	// ErrCheckpoint says that this node refuses to sign a checkpoint.
 	ErrCheckpoint = errors.New("checkpoint refused")
 )

@@ -29,7 +29,7 @@ func (n *Node) AskForShare(ctx context.Context, holder string) error {
 	cl, _ := n.store.Cluster()
 	stored, ok := n.store.Deal(cl.Deal)
 	if !ok {
-		return ErrNoNodeSet
+		return ErrNoNodeShares
 	}
 	var deal shares.Deal
 	if err := deal.UnmarshalBinary(stored.Body); err != nil {

@@ -38,7 +38,7 @@ const (
 // gossiper gossips for a node. Its own goroutine owns all fields but hints.
 type gossiper struct {
 	*common
-	keys    *Custody
+	keys    *KeyManager
 	running Gossip             // nil: there was no key yet
 	using   [][]byte           // keys of running
 	file    sealFile[[][]byte] // the keys, for when this node is sealed

@@ -24,13 +24,13 @@ import (
 // A crash in the middle is the crash of a leader. After a transfer that failed, this node leads on and proposes what has
 // waited.
 
-// ErrHandOver says that leadership did not go to the node that was named. The message says why.
-var ErrHandOver = errors.New("leadership was not handed over")
+// ErrLeadershipTransfer says that leadership did not go to the node that was named. The message says why.
+var ErrLeadershipTransfer = errors.New("leadership was not handed over")
 
 // handover hands leadership over, one at a time.
 type handover struct {
 	*common
-	keys     *Custody
+	keys     *KeyManager
 	proposer *proposer
 	leaders  *leaderWatch
 
@@ -105,19 +105,19 @@ func (h *handover) successors(ctx context.Context, to string, evenSealed bool) (
 	voters := h.voters()
 	if to != "" {
 		if to == h.cfg.ID {
-			return nil, fmt.Errorf("%w: %s leads already", ErrHandOver, to)
+			return nil, fmt.Errorf("%w: %s leads already", ErrLeadershipTransfer, to)
 		}
 		if _, ok := h.store.Member(to); !ok {
 			return nil, fmt.Errorf("%s: %w", to, ErrUnknownMember)
 		}
 		if !slices.Contains(voters, to) {
-			return nil, fmt.Errorf("%w: %s has no vote (hizo cluster members shows who has)", ErrHandOver, to)
+			return nil, fmt.Errorf("%w: %s has no vote (hizo cluster members shows who has)", ErrLeadershipTransfer, to)
 		}
 		return []string{to}, h.awaitFit(ctx, to, evenSealed)
 	}
 	found := h.candidates(ctx)
 	if len(found) == 0 {
-		return nil, fmt.Errorf("%w: no other voter with enough disk space answers", ErrHandOver)
+		return nil, fmt.Errorf("%w: no other voter with enough disk space answers", ErrLeadershipTransfer)
 	}
 	ids := make([]string, 0, len(found))
 	for _, c := range found {
@@ -173,7 +173,7 @@ func (h *handover) candidates(ctx context.Context) []candidate {
 // to catch up, while all requests wait, that Raft gives the transfer up. evenSealed is for a leader that can't serve either.
 func (h *handover) awaitFit(ctx context.Context, id string, evenSealed bool) error {
 	if m, ok := h.store.Member(id); !ok || !trusted(m) {
-		return fmt.Errorf("%w: %s is not approved, or quarantined", ErrHandOver, id)
+		return fmt.Errorf("%w: %s is not approved, or quarantined", ErrLeadershipTransfer, id)
 	}
 	ctx, cancel := context.WithTimeout(ctx, awaitCatchUp)
 	defer cancel()
@@ -183,13 +183,13 @@ func (h *handover) awaitFit(ctx context.Context, id string, evenSealed bool) err
 		status, err := h.peers.of(id).Status(ctx, &peerpb.StatusRequest{})
 		switch {
 		case err != nil:
-			err = fmt.Errorf("%w: %s does not answer: %v", ErrHandOver, id, peerError(err))
+			err = fmt.Errorf("%w: %s does not answer: %v", ErrLeadershipTransfer, id, peerError(err))
 		case status.Sealed && !evenSealed:
-			err = fmt.Errorf("%w: %s is sealed", ErrHandOver, id)
+			err = fmt.Errorf("%w: %s is sealed", ErrLeadershipTransfer, id)
 		case status.DiskLow:
-			err = fmt.Errorf("%w: the disk of %s is nearly full", ErrHandOver, id)
+			err = fmt.Errorf("%w: the disk of %s is nearly full", ErrLeadershipTransfer, id)
 		case status.Applied+catchUpSlack < h.store.Position().Index:
-			err = fmt.Errorf("%w: %s is %d entries behind: try again when it has caught up", ErrHandOver, id, h.store.Position().Index-status.Applied)
+			err = fmt.Errorf("%w: %s is %d entries behind: try again when it has caught up", ErrLeadershipTransfer, id, h.store.Position().Index-status.Applied)
 		default:
 			return nil
 		}
@@ -208,14 +208,14 @@ func (h *handover) transfer(ctx context.Context, to string) error {
 	draining, cancel := context.WithTimeout(ctx, awaitDrain)
 	defer cancel()
 	if err := h.proposer.drain(draining); err != nil {
-		return fmt.Errorf("%w: the last entry was not committed in time: %v", ErrHandOver, err)
+		return fmt.Errorf("%w: the last entry was not committed in time: %v", ErrLeadershipTransfer, err)
 	}
 	if err := await(h.ctx, h.raft.LeadershipTransferToServer(raft.ServerID(to), raft.ServerAddress(to))); err != nil {
 		if h.ctx.Err() != nil {
 			return ErrShutdown
 		}
 		h.awaitRefusals()
-		return fmt.Errorf("%w: %v", ErrHandOver, err)
+		return fmt.Errorf("%w: %v", ErrLeadershipTransfer, err)
 	}
 	return h.awaitSuccessor(to)
 }
@@ -232,13 +232,13 @@ func (h *handover) awaitSuccessor(to string) error {
 		case "":
 		default:
 			if leader != h.cfg.ID || h.IsLeader() {
-				return fmt.Errorf("%w: %s leads instead", ErrHandOver, leader)
+				return fmt.Errorf("%w: %s leads instead", ErrLeadershipTransfer, leader)
 			}
 		}
 		select {
 		case <-changed:
 		case <-limit.C:
-			return fmt.Errorf("%w: no node leads yet", ErrHandOver)
+			return fmt.Errorf("%w: no node leads yet", ErrLeadershipTransfer)
 		case <-h.ctx.Done():
 			return ErrShutdown
 		}

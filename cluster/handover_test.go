@@ -101,7 +101,7 @@ func TestTransferToANamedNode(t *testing.T) {
 		t.Errorf("a follower's transfer: %v", err)
 	}
 	c.Await("the new leader to take records", to.Leading)
-	for target, want := range map[string]error{to.ID: cluster.ErrHandOver, "n9": cluster.ErrUnknownMember} {
+	for target, want := range map[string]error{to.ID: cluster.ErrLeadershipTransfer, "n9": cluster.ErrUnknownMember} {
 		if err := to.TransferLeadership(t.Context(), target); !errors.Is(err, want) {
 			t.Errorf("to %s: %v", target, err)
 		}
@@ -110,7 +110,7 @@ func TestTransferToANamedNode(t *testing.T) {
 	c.Kill(other)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	if err := to.TransferLeadership(ctx, other.ID); !errors.Is(err, cluster.ErrHandOver) {
+	if err := to.TransferLeadership(ctx, other.ID); !errors.Is(err, cluster.ErrLeadershipTransfer) {
 		t.Errorf("to a dead node: %v", err)
 	}
 	if _, err := to.Propose(t.Context(), record("still")); err != nil {

@@ -132,7 +132,7 @@ func TestSealDoesNotWaitForHSM(t *testing.T) {
 	mu.Unlock()
 	hsm.hangs.Store(true)
 	defer close(hsm.resume)
-	body, err := leader.Roster().QuarantineBody(away.ID, true) // which every node writes down, by its HSM
+	body, err := leader.Membership().QuarantineBody(away.ID, true) // which every node writes down, by its HSM
 	if err != nil {
 		t.Fatal(err)
 	}

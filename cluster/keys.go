@@ -12,7 +12,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Custody gets the cluster's keys, keeps them, and gives them to other members:
+// KeyManager gets the cluster's keys, keeps them, and gives them to other members:
 //
 //	keys.go                  the keys in memory, and MACs of stored records
 //	keys_unseal.go           a sealed node collects shares from other nodes
@@ -24,7 +24,7 @@ import (
 //	keys_renew.go            schedules, vault keys; keys_renew_root.go, keys_renew_operators.go: root key, operators' shares
 //	keys_certificate.go      the cluster's certificate authority, whose key is one of these
 //	keys_serving.go          the keys in memory with which this node answers clients
-type Custody struct {
+type KeyManager struct {
 	*common
 	heldKeys
 
@@ -104,14 +104,14 @@ func (k *heldKeys) withRoot(f func(root keyring.Root, generation uint32) error) 
 }
 
 // close drops everything that is secret.
-func (c *Custody) close() {
+func (c *KeyManager) close() {
 	c.seal()
 	c.operator.clear()
 	c.calls.clear()
 }
 
 // Keyring returns the keys, or ErrSealed.
-func (c *Custody) Keyring() (*keyring.Keyring, error) {
+func (c *KeyManager) Keyring() (*keyring.Keyring, error) {
 	if ring := c.ring.Load(); ring != nil {
 		return ring, nil
 	}
@@ -180,7 +180,7 @@ func checkCluster(ring *keyring.Keyring, cl fsm.Cluster) error {
 }
 
 // checkMember verifies a member's MAC. A sealed node cannot, and lets every member pass.
-func (c *Custody) checkMember(m fsm.Member) error {
+func (c *KeyManager) checkMember(m fsm.Member) error {
 	ring := c.ring.Load()
 	if ring == nil {
 		return nil
@@ -193,7 +193,7 @@ func (c *Custody) checkMember(m fsm.Member) error {
 }
 
 // mac makes the MAC of a record that is about to be proposed.
-func (c *Custody) mac(record fsm.MACed) ([]byte, error) {
+func (c *KeyManager) mac(record fsm.MACed) ([]byte, error) {
 	ring, err := c.Keyring()
 	if err != nil {
 		return nil, err

@@ -10,7 +10,7 @@ import (
 
 // backupKeys returns the cluster record after checking its MAC. The record names the key to which backups are encrypted, and
 // the deal of the operators' shares that open it.
-func (c *Custody) backupKeys() (cl fsm.Cluster, deal shares.Deal, err error) {
+func (c *KeyManager) backupKeys() (cl fsm.Cluster, deal shares.Deal, err error) {
 	cl, ok := c.store.Cluster()
 	if !ok {
 		return cl, deal, ErrNotInitialised
@@ -27,15 +27,15 @@ func (c *Custody) backupKeys() (cl fsm.Cluster, deal shares.Deal, err error) {
 }
 
 // backupMAC makes the MAC of a backup under the root key that the exported state names. cl is the cluster record from before
-// the export: if the root key or the operators' shares were renewed since, the error is ErrRootMoved.
-func (c *Custody) backupMAC(cl fsm.Cluster, digest []byte) (mac []byte, err error) {
+// the export: if the root key or the operators' shares were renewed since, the error is ErrRootKeyRotated.
+func (c *KeyManager) backupMAC(cl fsm.Cluster, digest []byte) (mac []byte, err error) {
 	now, _ := c.store.Cluster()
 	if now.RootGeneration != cl.RootGeneration || !bytes.Equal(now.OperatorDeal, cl.OperatorDeal) {
-		return nil, ErrRootMoved
+		return nil, ErrRootKeyRotated
 	}
 	err = c.withRoot(func(root keyring.Root, generation uint32) error {
 		if generation != cl.RootGeneration {
-			return ErrRootMoved
+			return ErrRootKeyRotated
 		}
 		mac, err = keyring.BackupMAC(root, cl.ID, digest)
 		return err

@@ -96,7 +96,7 @@ func parseCertificate(pemBytes []byte) (*x509.Certificate, error) {
 }
 
 // issue signs a certificate by the cluster's CA.
-func (c *Custody) issue(template *x509.Certificate, public crypto.PublicKey) ([]byte, error) {
+func (c *KeyManager) issue(template *x509.Certificate, public crypto.PublicKey) ([]byte, error) {
 	ring, err := c.Keyring()
 	if err != nil {
 		return nil, err
@@ -129,7 +129,7 @@ func signByCA(ring *keyring.Keyring, ca []byte, template *x509.Certificate, publ
 
 // SignByCA signs a statement with the CA's key, by ECDSA over its SHA-256. The signature is deterministic (RFC 6979), so that
 // a statement has one signed form. A statement begins with a zero byte, so that it can never pass for a certificate.
-func (c *Custody) SignByCA(statement []byte) ([]byte, error) {
+func (c *KeyManager) SignByCA(statement []byte) ([]byte, error) {
 	if len(statement) == 0 || statement[0] != 0 {
 		return nil, errors.New("the CA signs certificates and tuples only")
 	}
@@ -151,7 +151,7 @@ var ErrCSR = errors.New("not a usable certificate request")
 // IssueClientCertificate signs a client's key, given as PEM or DER of a PKCS#10 request. It takes only the key from the
 // request, not the names, dates and uses. The certificate admits nobody before the returned record has committed, which the
 // caller authorises and proposes.
-func (c *Custody) IssueClientCertificate(principal string, request []byte, ttl time.Duration) ([]byte, fsm.Certificate, error) {
+func (c *KeyManager) IssueClientCertificate(principal string, request []byte, ttl time.Duration) ([]byte, fsm.Certificate, error) {
 	der := request
 	if block, _ := pem.Decode(request); block != nil {
 		der = block.Bytes
@@ -188,7 +188,7 @@ func (c *Custody) IssueClientCertificate(principal string, request []byte, ttl t
 }
 
 // issueNodeCertificates makes a member's certificates for the clients' port.
-func (c *Custody) issueNodeCertificates(m fsm.Member, serving []byte) ([]byte, error) {
+func (c *KeyManager) issueNodeCertificates(m fsm.Member, serving []byte) ([]byte, error) {
 	ring, err := c.Keyring()
 	if err != nil {
 		return nil, err
@@ -260,7 +260,7 @@ func dnsName(s string) bool {
 }
 
 // needsCertificate says whether a member's certificate is missing or half over.
-func (c *Custody) needsCertificate(m fsm.Member, now time.Time) bool {
+func (c *KeyManager) needsCertificate(m fsm.Member, now time.Time) bool {
 	cert, err := parseCertificate(m.ClientCert)
 	if err != nil {
 		return true

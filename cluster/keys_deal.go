@@ -62,7 +62,7 @@ type dealPlan struct {
 
 // planDeal compares the deal in force with the voters. The threshold is n/2+1, Raft's quorum: where Raft has a quorum there
 // are enough shares, and fewer nodes than Raft's majority open nothing.
-func (c *Custody) planDeal(cl fsm.Cluster, members []fsm.Member) (p dealPlan) {
+func (c *KeyManager) planDeal(cl fsm.Cluster, members []fsm.Member) (p dealPlan) {
 	voters := c.voters()
 	for _, m := range members {
 		if m.NonVoter { // it loses its vote once the others hold shares without it
@@ -97,7 +97,7 @@ func sorted(ids []string) []string {
 
 // dealer deals during one term of this leader.
 type dealer struct {
-	*Custody
+	*KeyManager
 	term *Term
 
 	tried time.Time     // when the last deal ended
@@ -106,8 +106,8 @@ type dealer struct {
 	told  string // why older shares stay, as it was logged last
 }
 
-func (c *Custody) dealDuty(ctx context.Context, t *Term) {
-	d := &dealer{Custody: c, term: t}
+func (c *KeyManager) dealDuty(ctx context.Context, t *Term) {
+	d := &dealer{KeyManager: c, term: t}
 	d.reconcile(ctx, func() error { return d.step(ctx) })
 }
 

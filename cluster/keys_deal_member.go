@@ -15,7 +15,7 @@ import (
 )
 
 // heldShares lists the deals of which this node can open its share.
-func (c *Custody) heldShares(ctx context.Context) ([]uint64, error) {
+func (c *KeyManager) heldShares(ctx context.Context) ([]uint64, error) {
 	numbers, err := c.files.deals()
 	if err != nil {
 		return nil, err
@@ -32,7 +32,7 @@ func (c *Custody) heldShares(ctx context.Context) ([]uint64, error) {
 
 // storeShare stores this node's share of a deal and proves that it can open it. The share has to match the deal that was
 // proposed in the log, whoever sends it.
-func (c *Custody) storeShare(ctx context.Context, from fsm.Member, req *peerpb.StoreShareRequest) ([]byte, error) {
+func (c *KeyManager) storeShare(ctx context.Context, from fsm.Member, req *peerpb.StoreShareRequest) ([]byte, error) {
 	if from.ID != c.leaderInfo().ID || !trusted(from) {
 		return nil, fmt.Errorf("%s does not lead: %w", from.ID, ErrNotAllowed)
 	}
@@ -111,7 +111,7 @@ func parseDealt(b []byte) (share shares.Share, known []knownMember, err error) {
 
 // retireShares destroys this node's shares of deals that were aborted or retired. A share stays while its deal is in force, is
 // being dealt, was in force and is not retired, or is not known here yet.
-func (c *Custody) retireShares() {
+func (c *KeyManager) retireShares() {
 	cl, ok := c.store.Cluster()
 	if !ok {
 		return
@@ -140,7 +140,7 @@ func (c *Custody) retireShares() {
 
 // sweepShares destroys HSM keys without a share file. It does so once for each deal, when that deal has replaced all before it
 // and this node can open its share of it. Until then the share folder may be lost, or a disk that is not mounted.
-func (c *Custody) sweepShares(cl fsm.Cluster) {
+func (c *KeyManager) sweepShares(cl fsm.Cluster) {
 	if cl.Deal == 0 || cl.PendingDeal != 0 || cl.RetiredBelow != cl.Deal || c.files.swept == cl.Deal {
 		return
 	}

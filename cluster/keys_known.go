@@ -79,7 +79,7 @@ func (k *knownMembers) dealt(ctx context.Context, cl fsm.Cluster, deal uint64, l
 }
 
 // rememberMembers writes the members whose MACs are right into the file. It needs the keys.
-func (c *Custody) rememberMembers(ctx context.Context) error {
+func (c *KeyManager) rememberMembers(ctx context.Context) error {
 	k := c.known
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -101,7 +101,7 @@ func (c *Custody) rememberMembers(ctx context.Context) error {
 	return k.file.store(ctx, knownFile{Cluster: cl.ID[:], Members: list})
 }
 
-func (c *Custody) verifiedMembers(cl fsm.Cluster) ([]knownMember, error) {
+func (c *KeyManager) verifiedMembers(cl fsm.Cluster) ([]knownMember, error) {
 	ring, err := c.Keyring()
 	if err != nil {
 		return nil, err
@@ -121,7 +121,7 @@ func (c *Custody) verifiedMembers(cl fsm.Cluster) ([]knownMember, error) {
 }
 
 // keepMembers calls rememberMembers in the background of a change. If it fails, the next change and the next deal try again.
-func (c *Custody) keepMembers() {
+func (c *KeyManager) keepMembers() {
 	if err := c.rememberMembers(c.ctx); err != nil && !errors.Is(err, ErrSealed) && !errors.Is(err, ErrNotInitialised) && c.ctx.Err() == nil {
 		c.log.Error("the verified members were not written: while sealed this node may refuse shares to new ones", "error", err)
 	}

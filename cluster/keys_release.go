@@ -20,7 +20,7 @@ const releaseNonce = 16
 // The share leaves only after the record of its release has committed and this node has found that record in its own log: a
 // leader's word is not enough. Apply checks the record too, as of the log: it refuses members that are unknown, not approved or
 // quarantined, and all while the cluster is sealed. This node checks the member itself before and after.
-func (c *Custody) releaseShare(ctx context.Context, to fsm.Member, number uint64, public []byte) ([]byte, error) {
+func (c *KeyManager) releaseShare(ctx context.Context, to fsm.Member, number uint64, public []byte) ([]byte, error) {
 	if err := hybrid.CheckPublic(public); err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func (c *Custody) releaseShare(ctx context.Context, to fsm.Member, number uint64
 
 // currentDeal waits up to two seconds for a deal to be in force here: the member that asks may have applied its commit before
 // this node.
-func (c *Custody) currentDeal(ctx context.Context, number uint64) (fsm.Deal, error) {
+func (c *KeyManager) currentDeal(ctx context.Context, number uint64) (fsm.Deal, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	for {
@@ -92,7 +92,7 @@ func dealOver(number uint64, cl fsm.Cluster) error {
 
 // mayHaveShare decides by what this node itself knows: its own state, and the MACs that it checks now or has checked while it
 // was unsealed.
-func (c *Custody) mayHaveShare(ctx context.Context, to fsm.Member, number uint64) error {
+func (c *KeyManager) mayHaveShare(ctx context.Context, to fsm.Member, number uint64) error {
 	cl, _ := c.store.Cluster()
 	m, ok := c.store.Member(to.ID)
 	switch {

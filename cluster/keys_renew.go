@@ -33,7 +33,7 @@ const (
 //
 // The state says what is due. What stands here only saves work, and a new leader begins without it.
 type renewal struct {
-	*Custody
+	*KeyManager
 	term *Term
 
 	at    map[string]string    // by vault: how far the present pass over its data keys has come
@@ -47,8 +47,8 @@ type stuckPass struct {
 	at time.Time
 }
 
-func (c *Custody) renewDuty(ctx context.Context, t *Term) {
-	r := renewal{Custody: c, term: t, at: make(map[string]string), idle: make(map[string]time.Time), stuck: make(map[string]stuckPass)}
+func (c *KeyManager) renewDuty(ctx context.Context, t *Term) {
+	r := renewal{KeyManager: c, term: t, at: make(map[string]string), idle: make(map[string]time.Time), stuck: make(map[string]stuckPass)}
 	var looked time.Time
 	c.reconcile(ctx, func() error {
 		if c.sealed() || !c.Initialised() || !r.busy && time.Since(looked) < keysEvery {
@@ -67,8 +67,8 @@ func (c *Custody) renewDuty(ctx context.Context, t *Term) {
 	})
 }
 
-// NextRenewal returns when the schedule renews a key next, in Unix milliseconds, or 0 without a schedule.
-func NextRenewal(k fsm.KeyRenewal, after time.Time) (int64, error) {
+// NextKeyRotation returns when the schedule renews a key next, in Unix milliseconds, or 0 without a schedule.
+func NextKeyRotation(k fsm.KeyRenewal, after time.Time) (int64, error) {
 	if k.Every == 0 && k.Cron == "" {
 		return 0, nil
 	}
@@ -83,14 +83,14 @@ func NextRenewal(k fsm.KeyRenewal, after time.Time) (int64, error) {
 	return next.UnixMilli(), nil
 }
 
-// Renewable returns nil if the keys that subject names can be renewed now, and the reason otherwise. Apply decides the same.
-func (c *Custody) Renewable(subject string) error {
+// CheckRotatable returns nil if the keys that subject names can be renewed now, and the reason otherwise. Apply decides the same.
+func (c *KeyManager) CheckRotatable(subject string) error {
 	cl, ok := c.store.Cluster()
 	if !ok {
 		return ErrNotInitialised
 	}
 	if cl.Deal == 0 && (subject == fsm.RenewNodeShares || subject == fsm.RenewRoot && len(c.store.Members()) > 1) {
-		return ErrNoNodeSet
+		return ErrNoNodeShares
 	}
 	return nil
 }
@@ -98,7 +98,7 @@ func (c *Custody) Renewable(subject string) error {
 // step begins a renewal that a schedule has made due, or takes one that has begun further.
 func (r *renewal) step(ctx context.Context, k fsm.KeyRenewal, now time.Time) error {
 	if k.Next != 0 && k.Next <= now.UnixMilli() {
-		next, err := NextRenewal(k, now)
+		next, err := NextKeyRotation(k, now)
 		if err != nil {
 			return err
 		}
@@ -152,7 +152,7 @@ func (r *renewal) begin(ctx context.Context, k fsm.KeyRenewal, next int64) error
 		body.Skip = true
 		return r.note(ctx, body, "skipped")
 	}
-	if err := r.Renewable(k.Name); err != nil {
+	if err := r.CheckRotatable(k.Name); err != nil {
 		r.log.Error("a scheduled renewal was left out", "subject", k.Name, "error", err)
 		body.Skip = true
 		return r.note(ctx, body, "skipped")
@@ -188,7 +188,7 @@ func (r *renewal) renewVault(ctx context.Context, v fsm.Vault, due int64) error 
 
 // VaultKeyBody makes the next generation of a vault's key. The caller authorises and proposes it. Afterwards the leader moves
 // the data keys to it.
-func (c *Custody) VaultKeyBody(vault string) (fsm.KeyAdd, error) {
+func (c *KeyManager) VaultKeyBody(vault string) (fsm.KeyAdd, error) {
 	ring, err := c.Keyring()
 	if err != nil {
 		return fsm.KeyAdd{}, err

@@ -22,7 +22,7 @@ var ErrNoRecipients = errors.New("the cluster does not know its operators' age r
 
 // OperatorsBody makes new operators' shares and the record that stores them. Without recipients, the present operators get new
 // shares. Threshold 0 keeps the present threshold. The caller authorises and proposes the record.
-func (c *Custody) OperatorsBody(recipients []string, threshold int) (body fsm.OperatorsPropose, err error) {
+func (c *KeyManager) OperatorsBody(recipients []string, threshold int) (body fsm.OperatorsPropose, err error) {
 	cl, ok := c.store.Cluster()
 	if !ok {
 		return body, ErrNotInitialised

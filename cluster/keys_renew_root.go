@@ -36,7 +36,7 @@ type nextRoot struct {
 
 // rootDue says whether the root key has to be renewed: somebody asked for it, a former member holds a share of the deal in
 // force, or the next deal has a higher threshold than that.
-func (c *Custody) rootDue(cl fsm.Cluster, members []fsm.Member, threshold int) bool {
+func (c *KeyManager) rootDue(cl fsm.Cluster, members []fsm.Member, threshold int) bool {
 	if c.asked(fsm.RenewRoot) && (cl.Deal != 0 || len(members) == 1) {
 		return true
 	}
@@ -60,7 +60,7 @@ func (c *Custody) rootDue(cl fsm.Cluster, members []fsm.Member, threshold int) b
 }
 
 // asked says whether somebody, or a schedule, has asked for a renewal that is not done yet.
-func (c *Custody) asked(subject string) bool {
+func (c *KeyManager) asked(subject string) bool {
 	k, ok := c.store.KeyRenewal(subject)
 	return ok && k.Due != 0
 }
@@ -200,7 +200,7 @@ func (x *nextRoot) set(root keyring.Root) {
 
 // rootRenewed has an unsealed node follow a new root key. The leader that made it has it. Every other node drops its keys, and
 // gets the new root key from the shares that were dealt with it.
-func (c *Custody) rootRenewed(cl fsm.Cluster) {
+func (c *KeyManager) rootRenewed(cl fsm.Cluster) {
 	ring := c.ring.Load()
 	if ring == nil || ring.RootGeneration() == cl.RootGeneration {
 		return

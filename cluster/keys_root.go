@@ -15,7 +15,7 @@ import (
 
 // handRootOver gives the root key to every approved member that is sealed, after operators have entered their shares at
 // this node. It never happens because a member asks: one node's word would then be as good as a quorum of shares.
-func (c *Custody) handRootOver(ctx context.Context) {
+func (c *KeyManager) handRootOver(ctx context.Context) {
 	cl, _ := c.store.Cluster()
 	var wg sync.WaitGroup
 	for _, m := range c.store.Members() {
@@ -35,7 +35,7 @@ func (c *Custody) handRootOver(ctx context.Context) {
 
 var errNotSealed = errors.New("this member is not sealed")
 
-func (c *Custody) handRootTo(ctx context.Context, m fsm.Member, cl fsm.Cluster) error {
+func (c *KeyManager) handRootTo(ctx context.Context, m fsm.Member, cl fsm.Cluster) error {
 	if err := c.checkMember(m); err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (c *Custody) handRootTo(ctx context.Context, m fsm.Member, cl fsm.Cluster) 
 
 // takeRoot takes the root key from a member. Whether it is the cluster's is decided by the fingerprint in the replicated
 // state, and by MACs under keys that only the right root key opens.
-func (c *Custody) takeRoot(ctx context.Context, from fsm.Member, req *peerpb.TakeRootRequest) error {
+func (c *KeyManager) takeRoot(ctx context.Context, from fsm.Member, req *peerpb.TakeRootRequest) error {
 	if err := c.store.WaitApplied(ctx, req.Index); err != nil {
 		return err
 	}

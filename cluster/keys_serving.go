@@ -148,7 +148,7 @@ func (s *servingKeys) first(ctx context.Context) ([]byte, error) {
 }
 
 // servingLoop saves this node's serving key once the node is a member, and makes a new one when its certificate is due.
-func (c *Custody) servingLoop() {
+func (c *KeyManager) servingLoop() {
 	identity := publicOf(c.cfg.Seal.Identity())
 	var renewed time.Time
 	c.reconcile(c.ctx, func() error {
@@ -179,14 +179,14 @@ func certifies(m fsm.Member, key []byte) bool {
 
 // ServingKey returns the SHA-256 of the PKIX key that clients pin to initialise a cluster at this node. Until then, each start of
 // the node makes another key.
-func (c *Custody) ServingKey() [32]byte {
+func (c *KeyManager) ServingKey() [32]byte {
 	key, _ := c.serving.newest()
 	return sha256.Sum256(publicOf(key))
 }
 
 // ClientCertificate returns the certificate that this node shows to clients now: the first of its certificates whose key it has.
 // Until the CA has signed one, the certificate is self-signed, and the bootstrap file pins it. It does not call the HSM.
-func (c *Custody) ClientCertificate() (*tls.Certificate, error) {
+func (c *KeyManager) ClientCertificate() (*tls.Certificate, error) {
 	m, _ := c.store.Member(c.cfg.ID)
 	s := c.serving
 	s.mu.Lock()

@@ -21,7 +21,7 @@ const (
 )
 
 // unsealLoop unseals this node by shares of other nodes whenever it is sealed and that is possible.
-func (c *Custody) unsealLoop() {
+func (c *KeyManager) unsealLoop() {
 	const first, slowest = 100 * time.Millisecond, 5 * time.Second
 	pause := first
 	for c.ctx.Err() == nil {
@@ -76,14 +76,14 @@ func (c *Custody) unsealLoop() {
 type unsealProspect struct{ member, deal uint64 }
 
 // unsealProspect also says whether this node may ask for shares at all.
-func (c *Custody) unsealProspect() (unsealProspect, bool) {
+func (c *KeyManager) unsealProspect() (unsealProspect, bool) {
 	cl, ok := c.store.Cluster()
 	m, member := c.store.Member(c.cfg.ID)
 	return unsealProspect{m.Changed, cl.Deal}, ok && member && trusted(m) && !cl.Sealed && cl.Deal != 0
 }
 
 // pauseUnseal waits. It returns true after the whole pause, and false as soon as the prospect changes.
-func (c *Custody) pauseUnseal(pause time.Duration, was unsealProspect) bool {
+func (c *KeyManager) pauseUnseal(pause time.Duration, was unsealProspect) bool {
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
 	for {
@@ -102,10 +102,10 @@ func (c *Custody) pauseUnseal(pause time.Duration, was unsealProspect) bool {
 }
 
 // unsealByQuorum collects shares of the deal in force, this node's own first.
-func (c *Custody) unsealByQuorum(ctx context.Context) error {
+func (c *KeyManager) unsealByQuorum(ctx context.Context) error {
 	cl, _ := c.store.Cluster()
 	if cl.Deal == 0 {
-		return ErrNoNodeSet
+		return ErrNoNodeShares
 	}
 	stored, ok := c.store.Deal(cl.Deal)
 	if !ok {
@@ -155,7 +155,7 @@ func wipeShares(list []shares.Share) {
 
 // collectShares asks the deal's members for shares and checks each. At first it asks as many members as it needs, then one
 // more for each that fails, because every share that leaves a node is an audit record.
-func (c *Custody) collectShares(ctx context.Context, stored fsm.Deal, deal shares.Deal, need int) ([]shares.Share, error) {
+func (c *KeyManager) collectShares(ctx context.Context, stored fsm.Deal, deal shares.Deal, need int) ([]shares.Share, error) {
 	var ask []string
 	for _, id := range stored.Members {
 		if _, member := c.store.Member(id); member && id != c.cfg.ID {
@@ -199,7 +199,7 @@ func (c *Custody) collectShares(ctx context.Context, stored fsm.Deal, deal share
 }
 
 // askShare asks one member for its share, encrypted to a key made for this call.
-func (c *Custody) askShare(ctx context.Context, holder string, number uint64, deal shares.Deal) (share shares.Share, err error) {
+func (c *KeyManager) askShare(ctx context.Context, holder string, number uint64, deal shares.Deal) (share shares.Share, err error) {
 	defer func() {
 		if err != nil {
 			share.Wipe()
@@ -228,7 +228,7 @@ func (c *Custody) askShare(ctx context.Context, holder string, number uint64, de
 }
 
 // unsealWith commits the record of this node's unsealing, then takes the keys into use. It owns root.
-func (c *Custody) unsealWith(ctx context.Context, root keyring.Root, cl fsm.Cluster, method string) error {
+func (c *KeyManager) unsealWith(ctx context.Context, root keyring.Root, cl fsm.Cluster, method string) error {
 	ring, err := openRing(root, cl, storedKeys(c.store))
 	if err != nil {
 		root.Wipe()
@@ -245,7 +245,7 @@ func (c *Custody) unsealWith(ctx context.Context, root keyring.Root, cl fsm.Clus
 
 // takeKeys installs keys once this node's state has the record of the unsealing, unless the cluster was sealed or its root
 // key renewed in between.
-func (c *Custody) takeKeys(ctx context.Context, ring *keyring.Keyring, root keyring.Root, cl fsm.Cluster, index uint64) error {
+func (c *KeyManager) takeKeys(ctx context.Context, ring *keyring.Keyring, root keyring.Root, cl fsm.Cluster, index uint64) error {
 	if err := c.store.WaitApplied(ctx, index); err != nil {
 		ring.Close()
 		root.Wipe()
@@ -272,7 +272,7 @@ func unsealAudit(node, method string) fsm.Audit {
 }
 
 // clusterChanged follows the cluster record: `hizo cluster seal` drops the keys, and a new root key replaces the old one.
-func (c *Custody) clusterChanged() {
+func (c *KeyManager) clusterChanged() {
 	cl, ok := c.store.Cluster()
 	if !ok {
 		return

@@ -41,7 +41,7 @@ type UnsealProgress struct {
 }
 
 // Progress returns how far an unsealing by operators at this node is.
-func (c *Custody) Progress() UnsealProgress {
+func (c *KeyManager) Progress() UnsealProgress {
 	p := UnsealProgress{Done: !c.sealed()}
 	if cl, ok := c.store.Cluster(); ok {
 		if deal, err := operatorDeal(cl); err == nil {
@@ -83,7 +83,7 @@ type ShareHolder struct {
 }
 
 // CheckShare tells whose share this is, and forgets the share. One share opens nothing.
-func (c *Custody) CheckShare(text string) (ShareHolder, error) {
+func (c *KeyManager) CheckShare(text string) (ShareHolder, error) {
 	cl, ok := c.store.Cluster()
 	if !ok {
 		return ShareHolder{}, ErrNotInitialised
@@ -101,7 +101,7 @@ func (c *Custody) CheckShare(text string) (ShareHolder, error) {
 //
 // The last share that is needed unseals this node, after the record of the unsealing is committed. Then this node gives the
 // root key to the other members. If the commit fails, the shares stay, and entering any of them again repeats it.
-func (c *Custody) SubmitShare(ctx context.Context, text string) (UnsealProgress, error) {
+func (c *KeyManager) SubmitShare(ctx context.Context, text string) (UnsealProgress, error) {
 	cl, ok := c.store.Cluster()
 	if !ok {
 		return UnsealProgress{}, ErrNotInitialised
@@ -147,7 +147,7 @@ func (c *Custody) SubmitShare(ctx context.Context, text string) (UnsealProgress,
 	return UnsealProgress{Have: need, Need: need, Done: true}, nil
 }
 
-func (c *Custody) unsealByOperators(ctx context.Context, cl fsm.Cluster, deal shares.Deal, list []shares.Share) error {
+func (c *KeyManager) unsealByOperators(ctx context.Context, cl fsm.Cluster, deal shares.Deal, list []shares.Share) error {
 	seed, err := deal.Combine(list)
 	if err != nil {
 		return err

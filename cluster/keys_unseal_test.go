@@ -190,7 +190,7 @@ func TestQuarantinedNodeGetsNoShare(t *testing.T) {
 		victim = c.Nodes[1]
 	}
 	c.Stop(victim)
-	body, err := c.Leader().Roster().QuarantineBody(victim.ID, true)
+	body, err := c.Leader().Membership().QuarantineBody(victim.ID, true)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -224,7 +224,7 @@ func TestQuarantinedNodeGetsNoShare(t *testing.T) {
 	if !victim.Status().Sealed {
 		t.Fatal("a quarantined node unsealed")
 	}
-	if body, err = c.Leader().Roster().QuarantineBody(victim.ID, false); err != nil {
+	if body, err = c.Leader().Membership().QuarantineBody(victim.ID, false); err != nil {
 		t.Fatal(err)
 	}
 	c.Must(fsm.Command{
@@ -254,7 +254,7 @@ func TestSealedLeaderHandsOver(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if err := c.Nodes[0].TransferLeadership(ctx, sealed.ID); !errors.Is(err, cluster.ErrHandOver) {
+	if err := c.Nodes[0].TransferLeadership(ctx, sealed.ID); !errors.Is(err, cluster.ErrLeadershipTransfer) {
 		t.Errorf("leadership for a sealed node: %v", err)
 	}
 	c.Await("the sealed node to lead", func() bool {

@@ -125,8 +125,8 @@ func (n *Node) Leading() bool { return n.IsLeader() && n.proposer.accepts() }
 // that its state may lack a token that was just given out. LeaderChanged signals this too.
 func (n *Node) TermBegun() bool { return n.IsLeader() && n.begun.Load() == n.raft.CurrentTerm() }
 
-// ConfirmLead asks a majority whether this node still leads, and returns a *NotLeaderError if not. It takes a heartbeat.
-func (n *Node) ConfirmLead(ctx context.Context) error {
+// VerifyLeader asks a majority whether this node still leads, and returns a *NotLeaderError if not. It takes a heartbeat.
+func (n *Node) VerifyLeader(ctx context.Context) error {
 	err := await(ctx, n.raft.VerifyLeader())
 	if err == nil || ctx.Err() != nil {
 		return err
@@ -144,10 +144,10 @@ func (n *Node) Leader() (LeaderInfo, bool) {
 	return info, info.ID != ""
 }
 
-// ClientsGoTo says to which node a follower may pass on the connections of its clients: the leader, or "" if there is none beside
+// ProxyTarget says to which node a follower may pass on the connections of its clients: the leader, or "" if there is none beside
 // this node. port is the leader's address for clients. It is set if the leader does not take them at its peer port, because this
 // node is not approved.
-func (n *Node) ClientsGoTo() (leader, port string) {
+func (n *Node) ProxyTarget() (leader, port string) {
 	info := n.leaderInfo()
 	if info.ID == n.cfg.ID {
 		return "", ""

@@ -69,13 +69,13 @@ func TestRollingUpgradeRaisesTheLevel(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), clustertest.Patience)
 	defer cancel()
 	token := c.Token(newcomer, time.Hour)
-	if err := newcomer.Roster().Join(ctx, token); !errors.Is(err, cluster.ErrTooOld) {
+	if err := newcomer.Membership().Join(ctx, token); !errors.Is(err, cluster.ErrTooOld) {
 		t.Errorf("a node of the old build joins: %v", err)
 	}
 	levels[newcomer.ID] = 2
 	c.Stop(newcomer)
 	c.Restart(newcomer)
-	if err := newcomer.Roster().Join(ctx, token); err != nil {
+	if err := newcomer.Membership().Join(ctx, token); err != nil {
 		t.Errorf("with the new build and the same token it does not join: %v", err)
 	}
 }

@@ -103,8 +103,8 @@ type Config struct {
 	// DiskReserve is how many bytes of disk space are kept for this node, but at most a twentieth of the file system. 0: none.
 	DiskReserve uint64
 
-	// Duties are leader duties of other packages, such as rotating secrets.
-	Duties []Duty
+	// LeaderTasks are leader duties of other packages, such as rotating secrets.
+	LeaderTasks []LeaderTask
 
 	// Exit ends the process when data could be lost or differ between nodes if it went on; default: log, then os.Exit.
 	Exit func(code int, why error)
@@ -168,8 +168,8 @@ func (cfg *Config) halt(err error) { cfg.Exit(1, err) }
 type Node struct {
 	*common
 
-	keys        *Custody
-	roster      *Roster
+	keys        *KeyManager
+	roster      *MembershipManager
 	checkpoints *checkpoints
 	proposer    *proposer
 	handover    *handover
@@ -190,7 +190,7 @@ type Node struct {
 	cancel    context.CancelCauseFunc // of ctx
 	closed    atomic.Bool
 	leaders   leaderWatch
-	duties    []Duty        // cfg.Duties; each runs once at a time
+	duties    []LeaderTask  // cfg.LeaderTasks; each runs once at a time
 	begun     atomic.Uint64 // the last term in which this node led and had applied all earlier entries
 	unhealthy time.Time     // when this node last handed leadership over because its seal did not answer; used by healthDuty only
 	recovery  sealFile[recoveryFile]
@@ -203,7 +203,7 @@ func Open(cfg Config) (_ *Node, err error) {
 		return nil, err
 	}
 	n := &Node{common: &common{cfg: cfg, log: cfg.Logger.With("component", "cluster")}, notify: make(chan bool, 16), meter: newNodeMeter()}
-	for _, duty := range cfg.Duties {
+	for _, duty := range cfg.LeaderTasks {
 		n.duties = append(n.duties, oneAtATime(duty))
 	}
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
@@ -285,11 +285,11 @@ func (n *Node) makeParts() error {
 	n.clock = newClocks(n.common)
 	n.recovery = newSealFile[recoveryFile](n.common, recoveryName, recoveryName)
 	n.checkpoints = &checkpoints{common: n.common, head: newSealFile[head](n.common, headFile, headName)}
-	n.keys = &Custody{common: n.common, node: n, known: &knownMembers{file: newSealFile[knownFile](n.common, knownName, knownName)}}
+	n.keys = &KeyManager{common: n.common, node: n, known: &knownMembers{file: newSealFile[knownFile](n.common, knownName, knownName)}}
 	n.keys.dropped = make(chan struct{}, 1)
 	n.gossip = &gossiper{common: n.common, keys: n.keys, file: newSealFile[[][]byte](n.common, gossipFile, gossipFile)}
 	n.handover = &handover{common: n.common, keys: n.keys, leaders: &n.leaders}
-	n.roster = &Roster{common: n.common, leader: n, handover: n.handover, keys: n.keys, gossip: n.gossip, seed: newSealFile[seedFile](n.common, seedName, seedName)}
+	n.roster = &MembershipManager{common: n.common, leader: n, handover: n.handover, keys: n.keys, gossip: n.gossip, seed: newSealFile[seedFile](n.common, seedName, seedName)}
 	n.roster.census = &census{probe: n.roster.askApplied}
 	n.catchUp = &catchUp{common: n.common, disk: n.disk, needs: map[string]uint64{}}
 	n.keys.caughtUp = n.catchUp.caughtUp
@@ -324,10 +324,10 @@ func (n *Node) Close(ctx context.Context) error {
 }
 
 // Keys returns the part of the node that keeps the cluster's keys.
-func (n *Node) Keys() *Custody { return n.keys }
+func (n *Node) Keys() *KeyManager { return n.keys }
 
 // Roster returns the part of the node that keeps the membership.
-func (n *Node) Roster() *Roster { return n.roster }
+func (n *Node) Membership() *MembershipManager { return n.roster }
 
 // Keyring returns the keys, or ErrSealed.
 func (n *Node) Keyring() (*keyring.Keyring, error) { return n.keys.Keyring() }

@@ -7,7 +7,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Roster keeps the members of the cluster, their addresses and their votes:
+// MembershipManager keeps the members of the cluster, their addresses and their votes:
 //
 //	roster_records.go    records by which people approve, quarantine and demote members
 //	roster_admit.go      the leader admits a new node; roster_join.go is that node, roster_token.go the join token
@@ -17,11 +17,11 @@ import (
 //	roster_duty.go       the leader has Raft's configuration follow the members, and renews their certificates
 //	roster_voters.go     who should vote (a pure decision), and whether a vote may be taken away
 //	roster_census.go     which members answer the leader, and how far each has come
-type Roster struct {
+type MembershipManager struct {
 	*common
 	leader   Leader // this node, where it leads
 	handover *handover
-	keys     *Custody
+	keys     *KeyManager
 	census   *census
 	gossip   *gossiper
 

@@ -25,7 +25,7 @@ import (
 // own. The others are counted.
 type joinServer struct {
 	peerpb.UnimplementedJoiningServer
-	r         *Roster
+	r         *MembershipManager
 	forward   func(ctx context.Context, cmd fsm.Command) (fsm.Result, error) // records by way of the leader
 	attempts  *limit.Limiter
 	records   *limit.Limiter // refusals with a record of their own
@@ -48,7 +48,7 @@ const (
 	joinRecordTime = 10 * time.Second // for a record, also if the node has hung up
 )
 
-func newJoinServer(r *Roster, forward func(context.Context, fsm.Command) (fsm.Result, error)) *joinServer {
+func newJoinServer(r *MembershipManager, forward func(context.Context, fsm.Command) (fsm.Result, error)) *joinServer {
 	nobody := limit.NewKnownNetworks(nil) // members don't join
 	return &joinServer{
 		r: r, forward: forward, lines: limit.LogLines(),
@@ -159,7 +159,7 @@ func (s *joinServer) countLoop(ctx context.Context) {
 }
 
 // admit lets the node with this key in, if it has the secret of a token that names it.
-func (r *Roster) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
+func (r *MembershipManager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
 	cl, ok := r.store.Cluster()
 	if !ok {
 		return nil, ErrNotInitialised
@@ -256,7 +256,7 @@ func sameKey(m fsm.Member, key []byte) string {
 }
 
 // joined is the answer to a node that was admitted. It names the members that will open Raft streams to it.
-func (r *Roster) joined(cl fsm.Cluster) *peerpb.JoinReply {
+func (r *MembershipManager) joined(cl fsm.Cluster) *peerpb.JoinReply {
 	reply := &peerpb.JoinReply{Cluster: cl.ID[:]}
 	for _, p := range peersOf(r.store.Members(), r.mayVote) {
 		if p.Raft {

@@ -97,7 +97,7 @@ func TestExpiredJoinTokenWritesFewRecords(t *testing.T) {
 	token := c.Token(c.Nodes[1], time.Minute)
 	clock.Advance(2 * time.Minute)
 	for range 10 {
-		if err := c.Nodes[1].Roster().Join(t.Context(), token); !errors.Is(err, cluster.ErrJoinToken) {
+		if err := c.Nodes[1].Membership().Join(t.Context(), token); !errors.Is(err, cluster.ErrJoinToken) {
 			t.Fatal(err)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 
 // announceLoop tells the leader this node's addresses and feature level when the state has others. It keeps connections to
 // the other members ready, so that an election does not begin with handshakes. A node that was removed drops its keys.
-func (r *Roster) announceLoop() {
+func (r *MembershipManager) announceLoop() {
 	told := false
 	for range Every(r.ctx, time.Second) {
 		m, ok := r.store.Member(r.cfg.ID)
@@ -37,11 +37,11 @@ func (r *Roster) announceLoop() {
 }
 
 // announcement is what this node says of itself.
-func (r *Roster) announcement() *peerpb.AnnounceRequest {
+func (r *MembershipManager) announcement() *peerpb.AnnounceRequest {
 	return &peerpb.AnnounceRequest{PeerAddr: r.cfg.AdvertisePeer, ClientAddr: r.cfg.AdvertiseClient, Level: r.store.HighestLevel()}
 }
 
-func (r *Roster) announce(ctx context.Context, m fsm.Member) {
+func (r *MembershipManager) announce(ctx context.Context, m fsm.Member) {
 	var err error
 	if leader := r.leaderInfo().ID; leader == r.cfg.ID {
 		err = r.takeAnnouncement(ctx, m, r.announcement())
@@ -55,7 +55,7 @@ func (r *Roster) announce(ctx context.Context, m fsm.Member) {
 
 // takeAnnouncement records what a member says of itself, if this node leads. The member's MAC covers neither addresses nor
 // the level, because they grant nothing: the member's key does.
-func (r *Roster) takeAnnouncement(ctx context.Context, m fsm.Member, a *peerpb.AnnounceRequest) error {
+func (r *MembershipManager) takeAnnouncement(ctx context.Context, m fsm.Member, a *peerpb.AnnounceRequest) error {
 	if len(a.PeerAddr) > 255 || len(a.ClientAddr) > 255 || a.PeerAddr == "" {
 		return fmt.Errorf("address: %w", ErrNotAllowed)
 	}

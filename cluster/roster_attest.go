@@ -21,7 +21,7 @@ const attestWithin = time.Minute
 
 // Attest has a member prove that its keys live in a TPM whose certificate one of roots has issued. The member need not be
 // approved. Errors are those of attest.Verify.
-func (r *Roster) Attest(ctx context.Context, m fsm.Member, roots *x509.CertPool) (attest.Result, error) {
+func (r *MembershipManager) Attest(ctx context.Context, m fsm.Member, roots *x509.CertPool) (attest.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, attestWithin)
 	defer cancel()
 	public, _, err := identity.Parse(m.Key)
@@ -36,7 +36,7 @@ func (r *Roster) Attest(ctx context.Context, m fsm.Member, roots *x509.CertPool)
 }
 
 // prover returns the TPM of a member, which may be this node.
-func (r *Roster) prover(id string) (attest.Prover, error) {
+func (r *MembershipManager) prover(id string) (attest.Prover, error) {
 	if id != r.cfg.ID {
 		return peerProver{r.peers.of(id)}, nil
 	}

@@ -77,7 +77,7 @@ func (c *census) round(ctx context.Context, ids []string, target uint64) {
 			s.lag = new(Lag)
 		}
 		if a.err == nil {
-			s.lag.Note(began, target, a.applied)
+			s.lag.Record(began, target, a.applied)
 		}
 		switch {
 		case a.err != nil:
@@ -138,7 +138,7 @@ func (c *census) behind(id string, now time.Time) time.Duration {
 }
 
 // censusDuty asks the members while this node leads.
-func (r *Roster) censusDuty(ctx context.Context) {
+func (r *MembershipManager) censusDuty(ctx context.Context) {
 	r.census.begin()
 	for range Every(ctx, censusEvery) {
 		var ids []string
@@ -151,7 +151,7 @@ func (r *Roster) censusDuty(ctx context.Context) {
 	}
 }
 
-func (r *Roster) askApplied(ctx context.Context, id string) (uint64, error) {
+func (r *MembershipManager) askApplied(ctx context.Context, id string) (uint64, error) {
 	m, _ := r.store.Member(id)
 	status, err := r.peers.of(id).Status(ctx, &peerpb.StatusRequest{})
 	if err != nil {

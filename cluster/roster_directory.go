@@ -103,7 +103,7 @@ func peersOf(members []fsm.Member, votes func(fsm.Member) bool) []Peer {
 }
 
 // seeded says whether the answer to this node's join is newer than its state.
-func (r *Roster) seeded() bool {
+func (r *MembershipManager) seeded() bool {
 	seeds := r.seeds.Load()
 	return seeds != nil && r.store.Position().Index < seeds.Index
 }
@@ -111,7 +111,7 @@ func (r *Roster) seeded() bool {
 // refreshDirectory fills the directory from the state, or from the answer to this node's join while that is newer, and cuts the
 // streams of members that are gone: the directory first, the streams second. Reading the state and setting the directory are
 // one step under a lock, because a slower caller could bring a removed key back.
-func (r *Roster) refreshDirectory() {
+func (r *MembershipManager) refreshDirectory() {
 	r.refreshing.Lock()
 	defer r.refreshing.Unlock()
 	peers := peersOf(r.store.Members(), r.mayVote)
@@ -127,6 +127,6 @@ func (r *Roster) refreshDirectory() {
 }
 
 // mayVote says whether a member is to vote, or still does because its share is needed.
-func (r *Roster) mayVote(m fsm.Member) bool {
+func (r *MembershipManager) mayVote(m fsm.Member) bool {
 	return !m.NonVoter || r.raft != nil && slices.Contains(r.voters(), m.ID)
 }

@@ -14,7 +14,7 @@ import (
 // memberDuty has Raft's configuration follow the members of the state, one step at a time: a member that has joined becomes
 // a non-voter, and a voter once it is approved and keeps up; a demoted member loses its vote; a removed one leaves. It also
 // renews the members' certificates for clients.
-func (r *Roster) memberDuty(ctx context.Context, t *Term) {
+func (r *MembershipManager) memberDuty(ctx context.Context, t *Term) {
 	r.offers.Clear() // of an earlier term
 	r.reconcile(ctx, func() error {
 		if !r.Initialised() {
@@ -42,7 +42,7 @@ const maxOffer = 4 << 10
 
 // certify gives a member new certificates if they are due. They are due when the member offers another
 // key, or the names have changed. The key never comes from the state, because no MAC covers certificates there.
-func (r *Roster) certify(ctx context.Context, t *Term, m fsm.Member) (err error) {
+func (r *MembershipManager) certify(ctx context.Context, t *Term, m fsm.Member) (err error) {
 	var serving []byte
 	if m.ID == r.cfg.ID {
 		serving = r.keys.serving.offer()
@@ -73,7 +73,7 @@ func updateMember(ctx context.Context, t *Term, m fsm.Member) error {
 const confChange = 5 * time.Second
 
 // electorate is what this node knows about votes now.
-func (r *Roster) electorate(servers []raft.Server) *electorate {
+func (r *MembershipManager) electorate(servers []raft.Server) *electorate {
 	e := &electorate{
 		self: r.cfg.ID, members: r.store.Members(), servers: make(map[string]raft.ServerSuffrage, len(servers)),
 		settings: r.settings(), wait: r.cfg.Stabilise, census: r.census, now: time.Now(),
@@ -91,7 +91,7 @@ func (r *Roster) electorate(servers []raft.Server) *electorate {
 }
 
 // settings are the membership's settings, if their MAC is right. A sealed node cannot check it and takes the defaults.
-func (r *Roster) settings() fsm.Membership {
+func (r *MembershipManager) settings() fsm.Membership {
 	settings, ok := r.store.Membership()
 	ring := r.keys.ring.Load()
 	if !ok || ring == nil {
@@ -108,7 +108,7 @@ func (r *Roster) settings() fsm.Membership {
 // reconcileServers takes one step. It does not tell Raft at which configuration the step was decided, because raft 1.7.3 does
 // not say that (GetConfiguration().Index() is always 0). That is safe: only this duty changes the configuration, one change
 // after the other, and Raft takes none before the last has committed in this term.
-func (r *Roster) reconcileServers(ctx context.Context, t *Term) error {
+func (r *MembershipManager) reconcileServers(ctx context.Context, t *Term) error {
 	e := r.electorate(r.raft.GetConfiguration().Configuration().Servers)
 	c := e.next()
 	id, addr := raft.ServerID(c.id), raft.ServerAddress(c.id)
@@ -143,7 +143,7 @@ func (r *Roster) reconcileServers(ctx context.Context, t *Term) error {
 // cleanUp removes a member that has been silent for too long. A record before the removal says why. Apply refuses both if
 // the settings or a voter have changed since the decision: somebody may have switched clean-up off, or removed a voter that
 // the decision counts on.
-func (r *Roster) cleanUp(ctx context.Context, t *Term, id string, e *electorate) error {
+func (r *MembershipManager) cleanUp(ctx context.Context, t *Term, id string, e *electorate) error {
 	silent := r.census.silentFor(id, time.Now()).Round(time.Second)
 	reads := []fsm.Read{{Object: fsm.ObjMembership, Index: e.settings.Changed}}
 	for _, m := range e.members {

@@ -39,7 +39,7 @@ func (s *seedFile) peers() []Peer {
 
 const seedName = "seeds"
 
-func (r *Roster) loadSeeds() error {
+func (r *MembershipManager) loadSeeds() error {
 	seeds, exists, err := r.seed.load(r.ctx)
 	switch {
 	case err != nil && r.Initialised():
@@ -54,7 +54,7 @@ func (r *Roster) loadSeeds() error {
 
 // Join makes this node a member without a vote of the cluster that made the token, and waits until the cluster's state has
 // arrived. After a failure or a crash it may be called again with the same token.
-func (r *Roster) Join(ctx context.Context, text string) error {
+func (r *MembershipManager) Join(ctx context.Context, text string) error {
 	r.joining.Lock()
 	defer r.joining.Unlock()
 	if r.Initialised() {
@@ -97,7 +97,7 @@ func (r *Roster) Join(ctx context.Context, text string) error {
 }
 
 // admitted asks to join, and stores the answer.
-func (r *Roster) admitted(ctx context.Context, token joinToken) error {
+func (r *MembershipManager) admitted(ctx context.Context, token joinToken) error {
 	seeds, err := r.askToJoin(ctx, token)
 	if r.Initialised() { // after an earlier answer
 		return nil
@@ -115,12 +115,12 @@ func (r *Roster) admitted(ctx context.Context, token joinToken) error {
 // reachWithin is how long the leader has to reach a node that was admitted.
 const reachWithin = 20 * time.Second
 
-func (r *Roster) unreached() error {
+func (r *MembershipManager) unreached() error {
 	return fmt.Errorf("this node was admitted, but the leader cannot reach it at %s: check that address (peers.advertise) and the firewalls", r.cfg.AdvertisePeer)
 }
 
 // askToJoin asks the members that the token names, and the leader that they name, until one admits this node.
-func (r *Roster) askToJoin(ctx context.Context, token joinToken) (*seedFile, error) {
+func (r *MembershipManager) askToJoin(ctx context.Context, token joinToken) (*seedFile, error) {
 	public, err := x509.MarshalPKIXPublicKey(r.cfg.Seal.Identity().Public())
 	if err != nil {
 		return nil, fmt.Errorf("this node's identity key: %w", err)
@@ -169,7 +169,7 @@ func (r *Roster) askToJoin(ctx context.Context, token joinToken) (*seedFile, err
 	}
 }
 
-func (r *Roster) join(ctx context.Context, to Peer, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
+func (r *MembershipManager) join(ctx context.Context, to Peer, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	conn, err := grpc.NewClient("passthrough:///join", dialOptions(r.cfg.Transport, func(ctx context.Context, _ string) (net.Conn, error) {

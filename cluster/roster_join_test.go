@@ -25,7 +25,7 @@ func TestJoinTokens(t *testing.T) {
 	join := func(n *clustertest.Node, token string) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
-		return n.Roster().Join(ctx, token)
+		return n.Membership().Join(ctx, token)
 	}
 	other := clustertest.New(t, clustertest.Options{Nodes: 1, Clock: clock})
 	other.Init()
@@ -103,7 +103,7 @@ func TestJoinFromAWrongAddress(t *testing.T) {
 			token := c.Token(n, time.Hour)
 			given, giveUp := context.WithCancel(t.Context())
 			joined := make(chan error, 1)
-			go func() { joined <- n.Roster().Join(given, token) }()
+			go func() { joined <- n.Membership().Join(given, token) }()
 			c.Await("it to be admitted", func() bool {
 				_, err := os.Stat(filepath.Join(n.Dir, "data", "seeds"))
 				return err == nil
@@ -123,7 +123,7 @@ func TestJoinFromAWrongAddress(t *testing.T) {
 			c.Restart(n)
 			ctx, cancel := context.WithTimeout(t.Context(), clustertest.Patience)
 			defer cancel()
-			if err := n.Roster().Join(ctx, token); err != nil {
+			if err := n.Membership().Join(ctx, token); err != nil {
 				t.Error(err)
 			}
 		})

@@ -20,14 +20,14 @@ const (
 	locateCall  = time.Second
 )
 
-func (r *Roster) locateLoop() {
+func (r *MembershipManager) locateLoop() {
 	for range Every(r.ctx, locateEvery) {
 		r.locate(r.ctx)
 	}
 }
 
 // missing lists the members to search for.
-func (r *Roster) missing() (ids []string) {
+func (r *MembershipManager) missing() (ids []string) {
 	leader := r.leaderInfo().ID
 	for _, id := range r.cfg.Directory.IDs() {
 		switch {
@@ -39,7 +39,7 @@ func (r *Roster) missing() (ids []string) {
 	return ids
 }
 
-func (r *Roster) locate(ctx context.Context) {
+func (r *MembershipManager) locate(ctx context.Context) {
 	if !r.Initialised() {
 		return
 	}
@@ -62,7 +62,7 @@ func (r *Roster) locate(ctx context.Context) {
 }
 
 // seedAddrs resolves the configured seeds. A name may stand for several addresses.
-func (r *Roster) seedAddrs(ctx context.Context) (list []string) {
+func (r *MembershipManager) seedAddrs(ctx context.Context) (list []string) {
 	if r.cfg.Seeds == nil {
 		return nil
 	}
@@ -86,7 +86,7 @@ func (r *Roster) seedAddrs(ctx context.Context) (list []string) {
 }
 
 // isAt says whether the member's key answers at an address.
-func (r *Roster) isAt(ctx context.Context, p Peer, addr string) bool {
+func (r *MembershipManager) isAt(ctx context.Context, p Peer, addr string) bool {
 	ctx, cancel := context.WithTimeout(ctx, locateCall)
 	defer cancel()
 	conn, err := r.cfg.Transport.DialJoin(ctx, addr, p.Key)
@@ -97,7 +97,7 @@ func (r *Roster) isAt(ctx context.Context, p Peer, addr string) bool {
 	return true
 }
 
-func (r *Roster) findElsewhere(ctx context.Context, p Peer, seeds []string) bool {
+func (r *MembershipManager) findElsewhere(ctx context.Context, p Peer, seeds []string) bool {
 	candidates := slices.Clone(seeds)
 	if m, ok := r.store.Member(p.ID); ok {
 		candidates = append(candidates, m.PeerAddr)
@@ -129,7 +129,7 @@ func (r *Roster) findElsewhere(ctx context.Context, p Peer, seeds []string) bool
 }
 
 // moved notes the address of a member that is not where the state says.
-func (r *Roster) moved(id, addr, how string) {
+func (r *MembershipManager) moved(id, addr, how string) {
 	if r.cfg.Directory.move(id, addr) {
 		r.log.Info("a member is at another address than the state says", "member", id, "address", addr, "how", how)
 		r.peers.drop(id) // gRPC would go on dialling the old address
@@ -138,7 +138,7 @@ func (r *Roster) moved(id, addr, how string) {
 
 // introduce tells a member where this node is. The member may know the leader, which this node does not. The leader then gets
 // the same message, and can reach this node.
-func (r *Roster) introduce(ctx context.Context, id string) {
+func (r *MembershipManager) introduce(ctx context.Context, id string) {
 	me, ok := r.store.Member(r.cfg.ID)
 	if !ok || me.PeerAddr == r.cfg.AdvertisePeer && r.leaderInfo().ID != "" {
 		return

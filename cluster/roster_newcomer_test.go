@@ -51,7 +51,7 @@ func TestJoinLedByALaterMember(t *testing.T) {
 
 func quarantine(t *testing.T, c *clustertest.Cluster, id string, on bool) {
 	t.Helper()
-	body, err := c.Leader().Roster().QuarantineBody(id, on)
+	body, err := c.Leader().Membership().QuarantineBody(id, on)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,7 @@ import (
 
 // ApproveBody approves a member, which may then hold a share. key is the PKIX key that a person has compared: it has to be
 // the member's.
-func (r *Roster) ApproveBody(id string, key []byte) (fsm.MemberApprove, error) {
+func (r *MembershipManager) ApproveBody(id string, key []byte) (fsm.MemberApprove, error) {
 	m, err := r.genuineMember(id)
 	if err != nil {
 		return fsm.MemberApprove{}, err
@@ -27,7 +27,7 @@ func (r *Roster) ApproveBody(id string, key []byte) (fsm.MemberApprove, error) {
 }
 
 // QuarantineBody cuts a member off from the cluster's keys and Raft, or lets it in again.
-func (r *Roster) QuarantineBody(id string, on bool) (fsm.Quarantine, error) {
+func (r *MembershipManager) QuarantineBody(id string, on bool) (fsm.Quarantine, error) {
 	m, err := r.genuineMember(id)
 	if on && errors.Is(err, keyring.ErrMAC) {
 		return fsm.Quarantine{ID: id, On: true, MAC: m.MAC}, nil // the old MAC: the record stays invalid
@@ -41,7 +41,7 @@ func (r *Roster) QuarantineBody(id string, on bool) (fsm.Quarantine, error) {
 }
 
 // VoteBody lets a member vote, or takes its vote until somebody gives it back.
-func (r *Roster) VoteBody(id string, voter bool) (fsm.MemberVote, error) {
+func (r *MembershipManager) VoteBody(id string, voter bool) (fsm.MemberVote, error) {
 	m, err := r.genuineMember(id)
 	if err != nil {
 		return fsm.MemberVote{}, err
@@ -52,14 +52,14 @@ func (r *Roster) VoteBody(id string, voter bool) (fsm.MemberVote, error) {
 }
 
 // MembershipBody changes the settings of the membership.
-func (r *Roster) MembershipBody(m fsm.Membership) (_ fsm.MembershipSet, err error) {
+func (r *MembershipManager) MembershipBody(m fsm.Membership) (_ fsm.MembershipSet, err error) {
 	m.MAC, err = r.keys.mac(m)
 	return fsm.MembershipSet{Membership: m}, err
 }
 
 // genuineMember returns a member whose record is about to get a new MAC, and an error if the present one is wrong. The new
 // MAC covers every field, so it would make an edit on a disk official.
-func (r *Roster) genuineMember(id string) (fsm.Member, error) {
+func (r *MembershipManager) genuineMember(id string) (fsm.Member, error) {
 	m, ok := r.store.Member(id)
 	if !ok {
 		return m, ErrUnknownMember

@@ -48,7 +48,7 @@ func TestReplace_Slow(t *testing.T) {
 			if !keepsKey {
 				token = c.Token(n, time.Hour)
 			}
-			if err := n.Roster().Join(ctx, token); !errors.Is(err, cluster.ErrJoinToken) || !strings.Contains(err.Error(), "hizo cluster remove n3") {
+			if err := n.Membership().Join(ctx, token); !errors.Is(err, cluster.ErrJoinToken) || !strings.Contains(err.Error(), "hizo cluster remove n3") {
 				t.Fatalf("before it was removed: %v", err)
 			}
 			c.Must(fsm.Command{

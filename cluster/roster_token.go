@@ -97,7 +97,7 @@ func joinHash(cluster [16]byte, secret []byte) []byte {
 
 // NewJoinToken makes a token for the node with this id and key fingerprint, and the record that makes the token valid, which
 // the caller authorises and proposes. With nonVoter the node gets no vote until somebody gives it one.
-func (r *Roster) NewJoinToken(node string, fingerprint [32]byte, ttl time.Duration, nonVoter bool) (string, fsm.JoinTokenPut, error) {
+func (r *MembershipManager) NewJoinToken(node string, fingerprint [32]byte, ttl time.Duration, nonVoter bool) (string, fsm.JoinTokenPut, error) {
 	if !nodeName(node) {
 		return "", fsm.JoinTokenPut{}, errNodeName
 	}

@@ -157,33 +157,33 @@ func (e *electorate) cleanUp(voters []string) voterChange {
 
 // QuorumError refuses a change of the voters, because too few voters that answer would be left.
 type QuorumError struct {
-	Silent         []string // voters that would stay and do not answer
-	Leaving        []string // voters that answer, but are about to lose their vote
-	Answer, Needed int      // voters that would stay: how many answer, and how many have to
-	DemoteFirst    bool     // enough answer for a demotion, which can come before the removal
+	Unreachable       []string // voters that would stay and do not answer
+	Leaving           []string // voters that answer, but are about to lose their vote
+	Reachable, Needed int      // voters that would stay: how many answer, and how many have to
+	DemoteFirst       bool     // enough answer for a demotion, which can come before the removal
 }
 
 func (e *QuorumError) Error() string {
 	switch {
-	case e.Answer+len(e.Leaving) >= e.Needed:
+	case e.Reachable+len(e.Leaving) >= e.Needed:
 		return fmt.Sprintf("other voters that answer and keep their vote: %d, and it takes %d: try again once %s has lost its own, or let it have it (hizo cluster promote)",
-			e.Answer, e.Needed, strings.Join(e.Leaving, ", "))
+			e.Reachable, e.Needed, strings.Join(e.Leaving, ", "))
 	case e.DemoteFirst:
 		return fmt.Sprintf("other voters that answer: %d, and as long as it counts deciding takes %d (silent: %s): demote it first (hizo cluster demote)",
-			e.Answer, e.Needed, strings.Join(e.Silent, ", "))
-	case len(e.Silent) > 0:
+			e.Reachable, e.Needed, strings.Join(e.Unreachable, ", "))
+	case len(e.Unreachable) > 0:
 		return fmt.Sprintf("other voters that answer: %d, and it takes %d (silent: %s): bring them back first, or remove those that are gone for good",
-			e.Answer, e.Needed, strings.Join(e.Silent, ", "))
+			e.Reachable, e.Needed, strings.Join(e.Unreachable, ", "))
 	}
-	return fmt.Sprintf("other voters: %d, and it takes %d: give another member a vote first (hizo cluster promote, hizo cluster join-token)", e.Answer, e.Needed)
+	return fmt.Sprintf("other voters: %d, and it takes %d: give another member a vote first (hizo cluster promote, hizo cluster join-token)", e.Reachable, e.Needed)
 }
 
-// LoseVote returns a *QuorumError if the cluster would stop when a member stops voting. It asks which other voters answer. They
+// CheckQuorumWithout returns a *QuorumError if the cluster would stop when a member stops voting. It asks which other voters answer. They
 // must be a majority of the next voters, and enough for the deal of new shares before that. A removed member is cut off at once. So for a removal, the voters that answer must also be a majority of the present voters.
 //
 // Put VoteReads into the read set of the record. Otherwise two voters could be removed at the same moment, each because the
 // other one still answers.
-func (r *Roster) LoseVote(ctx context.Context, id string, removed bool) error {
+func (r *MembershipManager) CheckQuorumWithout(ctx context.Context, id string, removed bool) error {
 	// Raft's configuration takes a moment to follow earlier decisions.
 	leaving := func(m fsm.Member, member bool) bool { return !member || removed && m.NonVoter && m.ID != id }
 	voters := r.settledVoters(ctx, leaving)
@@ -203,36 +203,36 @@ func (r *Roster) LoseVote(ctx context.Context, id string, removed bool) error {
 	for _, other := range rest {
 		switch {
 		case !answers[other]:
-			e.Silent = append(e.Silent, other)
+			e.Unreachable = append(e.Unreachable, other)
 		case answers[id] && leaving(r.store.Member(other)):
 			// The demotion of the other may have been decided with the present member counted among those that stay.
 			e.Leaving = append(e.Leaving, other)
 		default:
-			e.Answer++
+			e.Reachable++
 		}
 	}
 	if removed {
-		e.DemoteFirst = e.Answer >= e.Needed
+		e.DemoteFirst = e.Reachable >= e.Needed
 		e.Needed = max(e.Needed, quorum(len(voters)))
 	} else if cl, _ := r.store.Cluster(); cl.Deal != 0 && len(rest) > 1 {
 		e.Needed = max(e.Needed, provesNeeded(len(rest), quorum(len(rest))))
 	}
-	if e.Answer >= e.Needed {
+	if e.Reachable >= e.Needed {
 		return nil
 	}
 	return e
 }
 
-// OnlyTrusted says whether a member is the last voter that may serve clients: all others are quarantined, or not approved.
-func (r *Roster) OnlyTrusted(id string) bool {
+// IsLastTrustedVoter says whether a member is the last voter that may serve clients: all others are quarantined, or not approved.
+func (r *MembershipManager) IsLastTrustedVoter(id string) bool {
 	voters := r.voters()
 	return !slices.ContainsFunc(r.store.Members(), func(m fsm.Member) bool {
 		return m.ID != id && trusted(m) && !m.NonVoter && slices.Contains(voters, m.ID)
 	})
 }
 
-// VoteReads names the objects that LoseVote and OnlyTrusted depend on.
-func (r *Roster) VoteReads() (objects []string) {
+// VoterReadSet names the objects that LoseVote and OnlyTrusted depend on.
+func (r *MembershipManager) VoterReadSet() (objects []string) {
 	for _, id := range r.voters() {
 		objects = append(objects, fsm.ObjMember(id))
 	}
@@ -240,7 +240,7 @@ func (r *Roster) VoteReads() (objects []string) {
 }
 
 // answers says whether a member answers within two seconds. A former member is cut off and does not.
-func (r *Roster) answers(ctx context.Context, id string) bool {
+func (r *MembershipManager) answers(ctx context.Context, id string) bool {
 	if _, member := r.store.Member(id); !member {
 		return false
 	}
@@ -251,7 +251,7 @@ func (r *Roster) answers(ctx context.Context, id string) bool {
 }
 
 // settledVoters waits up to a second until no voter is leaving, and returns the voters.
-func (r *Roster) settledVoters(ctx context.Context, leaving func(m fsm.Member, member bool) bool) []string {
+func (r *MembershipManager) settledVoters(ctx context.Context, leaving func(m fsm.Member, member bool) bool) []string {
 	ctx, cancel := context.WithTimeout(ctx, censusCall)
 	defer cancel()
 	tick := time.NewTicker(10 * time.Millisecond) // Raft does not tell of changes of its configuration
@@ -272,4 +272,4 @@ func (r *Roster) settledVoters(ctx context.Context, leaving func(m fsm.Member, m
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
 // Stabilise returns how long a member has to keep up before it becomes a voter, if the settings say nothing else.
-func (r *Roster) Stabilise() time.Duration { return r.cfg.Stabilise }
+func (r *MembershipManager) Stabilise() time.Duration { return r.cfg.Stabilise }

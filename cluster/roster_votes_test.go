@@ -21,7 +21,7 @@ func vote(t *testing.T, c *clustertest.Cluster, id string, voter bool) {
 	var body fsm.MemberVote
 	var err error
 	c.Await("a leader with keys", func() bool { // a deal may just have renewed the root key
-		body, err = c.Leader().Roster().VoteBody(id, voter)
+		body, err = c.Leader().Membership().VoteBody(id, voter)
 		return !errors.Is(err, cluster.ErrSealed)
 	})
 	if err != nil {
@@ -35,7 +35,7 @@ func vote(t *testing.T, c *clustertest.Cluster, id string, voter bool) {
 
 func membership(t *testing.T, c *clustertest.Cluster, settings fsm.Membership) {
 	t.Helper()
-	body, err := c.Leader().Roster().MembershipBody(settings)
+	body, err := c.Leader().Membership().MembershipBody(settings)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -153,7 +153,7 @@ func TestDemoteToOne(t *testing.T) {
 		}
 	}
 	c.Must(record("list"))
-	if err := last.Roster().LoseVote(t.Context(), last.ID, false); err == nil {
+	if err := last.Membership().CheckQuorumWithout(t.Context(), last.ID, false); err == nil {
 		t.Error("the last voter may be demoted")
 	}
 }
@@ -171,7 +171,7 @@ func TestLoseVote(t *testing.T) {
 	}
 	down, up := others[0], others[1]
 	for _, removed := range []bool{true, false} {
-		if err := leader.Roster().LoseVote(t.Context(), up.ID, removed); err != nil {
+		if err := leader.Membership().CheckQuorumWithout(t.Context(), up.ID, removed); err != nil {
 			t.Errorf("everybody answers: %v", err)
 		}
 	}
@@ -182,17 +182,17 @@ func TestLoseVote(t *testing.T) {
 		want    *cluster.QuorumError
 	}{
 		"the dead one is removed":     {down.ID, true, nil},
-		"a live one is removed":       {up.ID, true, &cluster.QuorumError{Silent: []string{down.ID}, Answer: 2, Needed: 3, DemoteFirst: true}},
+		"a live one is removed":       {up.ID, true, &cluster.QuorumError{Unreachable: []string{down.ID}, Reachable: 2, Needed: 3, DemoteFirst: true}},
 		"the dead one is demoted":     {down.ID, false, nil},
-		"a live one is demoted":       {up.ID, false, &cluster.QuorumError{Silent: []string{down.ID}, Answer: 2, Needed: 3}}, // three shares to be proven
+		"a live one is demoted":       {up.ID, false, &cluster.QuorumError{Unreachable: []string{down.ID}, Reachable: 2, Needed: 3}}, // three shares to be proven
 		"somebody who has no vote is": {"n9", true, nil},
 	} {
-		err := leader.Roster().LoseVote(t.Context(), tc.id, tc.removed)
+		err := leader.Membership().CheckQuorumWithout(t.Context(), tc.id, tc.removed)
 		var few *cluster.QuorumError
 		if tc.want == nil && err == nil {
 			continue
 		}
-		if !errors.As(err, &few) || tc.want == nil || !slices.Equal(few.Silent, tc.want.Silent) || few.Answer != tc.want.Answer ||
+		if !errors.As(err, &few) || tc.want == nil || !slices.Equal(few.Unreachable, tc.want.Unreachable) || few.Reachable != tc.want.Reachable ||
 			few.Needed != tc.want.Needed || few.DemoteFirst != tc.want.DemoteFirst {
 			t.Errorf("%s: %+v, want %+v", name, err, tc.want)
 		}
@@ -210,10 +210,10 @@ func TestLoseVoteDuringDemotion_Slow(t *testing.T) {
 	c.Kill(others[0]) // so the shares are not dealt anew, and the demotion waits
 	vote(t, c, leaving, false)
 	var few *cluster.QuorumError
-	if err := leader.Roster().LoseVote(t.Context(), live, true); !errors.As(err, &few) || !slices.Equal(few.Leaving, []string{leaving}) || few.Answer != 2 || few.Needed != 3 {
+	if err := leader.Membership().CheckQuorumWithout(t.Context(), live, true); !errors.As(err, &few) || !slices.Equal(few.Leaving, []string{leaving}) || few.Reachable != 2 || few.Needed != 3 {
 		t.Errorf("the removal of a live one: %+v", err)
 	}
-	if err := leader.Roster().LoseVote(t.Context(), dead, true); err != nil {
+	if err := leader.Membership().CheckQuorumWithout(t.Context(), dead, true); err != nil {
 		t.Errorf("nobody counts on a dead one: %v", err)
 	}
 }
@@ -233,7 +233,7 @@ func TestCleanUp_Slow(t *testing.T) {
 		c.Kill(n)
 	}
 	c.Await("the leader to notice", func() bool {
-		return memberOf(leader.Status(), dead[0].ID).Silent > time.Second && memberOf(leader.Status(), dead[1].ID).Silent > time.Second
+		return memberOf(leader.Status(), dead[0].ID).UnreachableFor > time.Second && memberOf(leader.Status(), dead[1].ID).UnreachableFor > time.Second
 	})
 	if len(leader.Store().Members()) != 5 {
 		t.Fatal("members were removed although clean-up is off")
@@ -261,7 +261,7 @@ func TestCleanUp_Slow(t *testing.T) {
 		}
 	}
 	c.Await("the leader to notice", func() bool {
-		return slices.ContainsFunc(c.Leader().Status().Members, func(m cluster.MemberStatus) bool { return m.Silent > time.Second })
+		return slices.ContainsFunc(c.Leader().Status().Members, func(m cluster.MemberStatus) bool { return m.UnreachableFor > time.Second })
 	})
 	if got := len(c.Leader().Store().Members()); got != 3 {
 		t.Errorf("%d members are left", got)
@@ -273,7 +273,7 @@ func TestForgedSettings(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 4})
 	leader := c.Leader()
-	body, err := leader.Roster().MembershipBody(fsm.Membership{Stabilise: 1})
+	body, err := leader.Membership().MembershipBody(fsm.Membership{Stabilise: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -287,7 +287,7 @@ func TestForgedSettings(t *testing.T) {
 		gone = c.Nodes[1]
 	}
 	c.Kill(gone)
-	c.Await("the leader to notice", func() bool { return memberOf(c.Leader().Status(), gone.ID).Silent > time.Second })
+	c.Await("the leader to notice", func() bool { return memberOf(c.Leader().Status(), gone.ID).UnreachableFor > time.Second })
 	if got := len(c.Leader().Store().Members()); got != 4 {
 		t.Errorf("%d members are left", got)
 	}
@@ -307,16 +307,16 @@ func TestForgedMember(t *testing.T) {
 		Audits:    []fsm.Audit{{Action: "approve", Resource: "node/" + n.ID, Decision: fsm.Allowed}},
 	})
 	leader := c.Leader()
-	if _, err := leader.Roster().VoteBody(n.ID, true); !errors.Is(err, keyring.ErrMAC) {
+	if _, err := leader.Membership().VoteBody(n.ID, true); !errors.Is(err, keyring.ErrMAC) {
 		t.Errorf("a promotion: %v", err)
 	}
-	if _, err := leader.Roster().ApproveBody(n.ID, m.Key); !errors.Is(err, keyring.ErrMAC) {
+	if _, err := leader.Membership().ApproveBody(n.ID, m.Key); !errors.Is(err, keyring.ErrMAC) {
 		t.Errorf("an approval: %v", err)
 	}
-	if _, err := leader.Roster().QuarantineBody(n.ID, false); !errors.Is(err, keyring.ErrMAC) {
+	if _, err := leader.Membership().QuarantineBody(n.ID, false); !errors.Is(err, keyring.ErrMAC) {
 		t.Errorf("a quarantine that is lifted: %v", err)
 	}
-	body, err := leader.Roster().QuarantineBody(n.ID, true) // that is stopped all the same
+	body, err := leader.Membership().QuarantineBody(n.ID, true) // that is stopped all the same
 	if err != nil || !bytes.Equal(body.MAC, m.MAC) {
 		t.Errorf("a quarantine: %v", err)
 	}

@@ -82,12 +82,12 @@ func TestSealThatCannotWrap(t *testing.T) {
 	c.Init()
 	token := c.Token(second, time.Hour)
 	faults.noWrap.Store(true)
-	stops("join", second.Roster().Join(t.Context(), token))
+	stops("join", second.Membership().Join(t.Context(), token))
 	if _, ok := first.Store().Member(second.ID); ok {
 		t.Error("the node has become a member")
 	}
 	faults.noWrap.Store(false)
-	if err := second.Roster().Join(t.Context(), token); err != nil {
+	if err := second.Membership().Join(t.Context(), token); err != nil {
 		t.Errorf("the join token was used up: %v", err)
 	}
 }

@@ -15,7 +15,7 @@ func TestWhereClientsGo(t *testing.T) {
 	is := func(n *clustertest.Node, id, port string) {
 		t.Helper()
 		c.Await(n.ID+" to pass clients on to "+id+port, func() bool {
-			gotID, gotPort := n.ClientsGoTo()
+			gotID, gotPort := n.ProxyTarget()
 			return gotID == id && gotPort == port
 		})
 	}

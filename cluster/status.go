@@ -35,14 +35,14 @@ type Status struct {
 // MemberStatus is a member in the replicated state, and what this node knows about it.
 type MemberStatus struct {
 	fsm.Member
-	Voter    bool
-	HasShare bool // has proven its share of the current deal
-	Unseen   bool // gossip runs, and does not show the member as alive
+	Voter             bool
+	HasShare          bool // has proven its share of the current deal
+	MissingFromGossip bool // gossip runs, and does not show the member as alive
 
 	// Known only to the leader:
-	Silent       time.Duration // how long the member has not answered; 0: it answers, or was not asked yet
-	AppliedIndex uint64        // of its last answer
-	Behind       time.Duration // how long ago the leader reached the first state that the member has not reached; 0: it keeps up
+	UnreachableFor time.Duration // how long the member has not answered; 0: it answers, or was not asked yet
+	AppliedIndex   uint64        // of its last answer
+	Behind         time.Duration // how long ago the leader reached the first state that the member has not reached; 0: it keeps up
 }
 
 // Status returns what this node knows. It makes no calls to other nodes.
@@ -72,13 +72,13 @@ func (n *Node) Status() Status {
 	for _, m := range n.store.Members() {
 		one := MemberStatus{Member: m, Voter: voters[m.ID], HasShare: provers[m.ID]}
 		if alive := n.gossip.hints.Load(); alive != nil && m.ID != n.cfg.ID {
-			one.Unseen = (*alive)[m.ID] == ""
+			one.MissingFromGossip = (*alive)[m.ID] == ""
 		}
 		if m.ID == n.cfg.ID {
 			one.AppliedIndex = s.Applied
 		} else if seen, ok := n.roster.census.of(m.ID); ok && s.IsLeader {
 			now := time.Now()
-			one.AppliedIndex, one.Silent, one.Behind = seen.applied, n.roster.census.silentFor(m.ID, now), n.roster.census.behind(m.ID, now)
+			one.AppliedIndex, one.UnreachableFor, one.Behind = seen.applied, n.roster.census.silentFor(m.ID, now), n.roster.census.behind(m.ID, now)
 		}
 		s.Members = append(s.Members, one)
 	}

@@ -192,11 +192,11 @@ var reasons = map[string]reason{
 	},
 	hizov1.ReasonBackup: {
 		code: codes.FailedPrecondition, next: "no backup was made: see why, then try again", speaks: true,
-		errs: []error{cluster.ErrRootMoved, cluster.ErrUnvouched, scheduler.ErrBusy},
+		errs: []error{cluster.ErrRootKeyRotated, cluster.ErrBackupUnsigned, scheduler.ErrBusy},
 	},
 	hizov1.ReasonHandOver: {
 		code: codes.FailedPrecondition, next: "leadership was not handed over: see why, then try again", speaks: true,
-		errs: []error{cluster.ErrHandOver},
+		errs: []error{cluster.ErrLeadershipTransfer},
 	},
 	hizov1.ReasonDiskFull: {
 		code: codes.Unavailable, next: "the disk of the node that leads is nearly full, and no other voter has room: free some space where its data_dir lies, then retry",

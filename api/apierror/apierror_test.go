@@ -96,10 +96,10 @@ func TestEveryReasonIsInTheTable(t *testing.T) {
 var internal = map[string][]string{
 	"../../cluster": {
 		"ErrCommand", "ErrCheckpoint", "ErrTooOld", "ErrOldFormat",
-		"ErrInitSeal",                                                         // Init words it itself
-		"ErrInterrupted", "ErrNotThisBackup", "ErrRolledBack", "ErrRootMoved", // of backups and hizod restore
+		"ErrInitSeal",                                                              // Init words it itself
+		"ErrInterrupted", "ErrNotThisBackup", "ErrRolledBack", "ErrRootKeyRotated", // of backups and hizod restore
 		"ErrRecoveryBegun", "ErrQuorumThere", "ErrNotNewest", "ErrReport", "ErrRecoveryPlan", "ErrRecoveredHere", // of hizod recover
-		"ErrNoNodeSet", "ErrRootRotation", // of duties and node-to-node calls
+		"ErrNoNodeShares", "ErrRootRotation", // of duties and node-to-node calls
 		"ErrNotThisBackup", "ErrRolledBack", "ErrInterrupted", "ErrRestoreTime", // of hizod restore
 	},
 	"../auth":              {"ErrPasswordHash"},
@@ -127,7 +127,7 @@ func TestEverySentinelIsInTheTable(t *testing.T) {
 		"../../cluster": {
 			cluster.ErrSealed, cluster.ErrNotInitialised, cluster.ErrAlreadyInitialised, cluster.ErrOverloaded, cluster.ErrTooLarge,
 			cluster.ErrClockSkew, cluster.ErrShutdown, cluster.ErrNotAllowed, cluster.ErrJoinToken, cluster.ErrUnknownMember, cluster.ErrCSR,
-			cluster.ErrNoRecipients, cluster.ErrHandOver, cluster.ErrRootMoved, cluster.ErrUnvouched,
+			cluster.ErrNoRecipients, cluster.ErrLeadershipTransfer, cluster.ErrRootKeyRotated, cluster.ErrBackupUnsigned,
 		},
 		"../auth":              {auth.ErrMalformedToken, auth.ErrWeakPassword, auth.ErrBusy},
 		"../name":              {name.ErrNotCanonical},

@@ -98,8 +98,8 @@ func Start(t testing.TB, opts Options) *Cluster {
 		opts: opts, addrs: make(map[string]string), servers: make(map[string]*Server), engines: make(map[string]*lease.Engine),
 	}
 	if opts.Leases != nil {
-		duties := opts.Duties
-		c.opts.Duties = func(id string) (list []cluster.Duty) {
+		duties := opts.LeaderTasks
+		c.opts.LeaderTasks = func(id string) (list []cluster.LeaderTask) {
 			if duties != nil {
 				list = duties(id)
 			}
@@ -206,7 +206,7 @@ func (c *Cluster) serve(n *clustertest.Node, l net.Listener) {
 		c.T.Fatal(err)
 	}
 	if c.opts.Splice {
-		l = transport.NewSplicer(l, transport.SpliceConfig{Mux: n.Mux, Leader: n.ClientsGoTo, Changed: n.LeaderChanged, Logger: c.opts.Logger})
+		l = transport.NewSplicer(l, transport.SpliceConfig{Mux: n.Mux, Leader: n.ProxyTarget, Changed: n.LeaderChanged, Logger: c.opts.Logger})
 	}
 	server := &Server{Server: s, Addr: c.addrs[n.ID], done: make(chan struct{})}
 	go func() {

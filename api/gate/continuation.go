@@ -38,7 +38,7 @@ func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, cont
 	if err != nil || !c.Unrecorded {
 		return res, err
 	}
-	if err := g.node.ConfirmLead(ctx); err != nil { // another leader may have revoked the right
+	if err := g.node.VerifyLeader(ctx); err != nil { // another leader may have revoked the right
 		return nil, err
 	}
 	return res, nil

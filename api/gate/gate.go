@@ -42,7 +42,7 @@ type Node interface {
 	Initialised() bool
 	IsLeader() bool
 	TermBegun() bool
-	ConfirmLead(ctx context.Context) error
+	VerifyLeader(ctx context.Context) error
 	Leader() (cluster.LeaderInfo, bool)
 	Keyring() (*keyring.Keyring, error)
 	Store() *fsm.Store
@@ -513,7 +513,7 @@ func (g *Gate) confirmLead(ctx context.Context) error {
 	if !g.node.IsLeader() {
 		return nil
 	}
-	return g.node.ConfirmLead(ctx)
+	return g.node.VerifyLeader(ctx)
 }
 
 // named adds the resource's name to an error that lacks it. The caller asked for that name and was allowed to.

@@ -99,5 +99,5 @@ func (l *Live) Confirm(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, confirmWait)
 	defer cancel()
-	return res.gate.node.ConfirmLead(ctx)
+	return res.gate.node.VerifyLeader(ctx)
 }

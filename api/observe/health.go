@@ -69,7 +69,7 @@ func readiness(st cluster.Status, late, silent time.Duration) Readiness {
 		no(Behind, "%s has not told for %s how far it is: this node may be cut off from it", st.Leader.ID, silent.Round(time.Second))
 	}
 	if d := st.Disk; d.Low {
-		no(DiskFull, "%s", d.Say())
+		no(DiskFull, "%s", d.Describe())
 	}
 	r.Ready = len(r.Reasons) == 0
 	return r

@@ -75,7 +75,7 @@ func (l *lag) note(at time.Time, index, applied uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.asked = at
-	l.lag.Note(at, index, applied)
+	l.lag.Record(at, index, applied)
 }
 
 // behind returns how old the oldest position is that this node has not reached, and how long ago the leader has answered. The

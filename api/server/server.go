@@ -32,7 +32,7 @@ import (
 type Node interface {
 	gate.Node
 	LeaderChanged() <-chan struct{}
-	Keys() *cluster.Custody
+	Keys() *cluster.KeyManager
 }
 
 // Config of a Server.

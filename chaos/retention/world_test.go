@@ -46,7 +46,7 @@ func start(t *testing.T, nodes int) *world {
 	w.Cluster = apitest.Start(t, apitest.Options{
 		Options: clustertest.Options{
 			Nodes: nodes, Clock: w.clock, Development: true, CheckpointEvery: time.Millisecond,
-			Duties: func(id string) []cluster.Duty { return []cluster.Duty{engine(id).RunLeaderTask} },
+			LeaderTasks: func(id string) []cluster.LeaderTask { return []cluster.LeaderTask{engine(id).RunLeaderTask} },
 		},
 		Configure: func(c *api.Config) { c.Sinks, c.Development = engine(c.Node.(*cluster.Node).ID()), true },
 	})

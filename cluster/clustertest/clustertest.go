@@ -70,8 +70,8 @@ type Options struct {
 	Loopback        string                 // address at which nodes listen; default: a new one from Loopback
 	// Levels holds the highest feature level that the build of a node knows. It is read at each start of the node.
 	Levels map[string]uint32
-	// Duties returns more leader duties for a node. It is called at each start of the node.
-	Duties func(id string) []cluster.Duty
+	// LeaderTasks returns more leader duties for a node. It is called at each start of the node.
+	LeaderTasks func(id string) []cluster.LeaderTask
 }
 
 // Clock is a clock that tests can set.
@@ -213,7 +213,7 @@ func (c *Cluster) Init() {
 // Token makes and commits a join token for a node.
 func (c *Cluster) Token(n *Node, ttl time.Duration) string {
 	c.T.Helper()
-	text, body, err := c.Leader().Roster().NewJoinToken(n.ID, n.Key(), ttl, n.NonVoter)
+	text, body, err := c.Leader().Membership().NewJoinToken(n.ID, n.Key(), ttl, n.NonVoter)
 	if err != nil {
 		c.T.Fatalf("join token: %v", err)
 	}
@@ -229,7 +229,7 @@ func (c *Cluster) Join(n *Node) {
 	c.T.Helper()
 	ctx, cancel := c.context()
 	defer cancel()
-	if err := n.Roster().Join(ctx, c.Token(n, time.Hour)); err != nil {
+	if err := n.Membership().Join(ctx, c.Token(n, time.Hour)); err != nil {
 		c.T.Fatalf("join %s: %v", n.ID, err)
 	}
 }
@@ -242,9 +242,9 @@ func (c *Cluster) Approve(id string) {
 	if !ok {
 		c.T.Fatalf("approve: no member %s", id)
 	}
-	body, err := leader.Roster().ApproveBody(id, m.Key)
+	body, err := leader.Membership().ApproveBody(id, m.Key)
 	for errors.Is(err, cluster.ErrSealed) { // the leader was elected before it was unsealed
-		body, err = c.unsealedLeader().Roster().ApproveBody(id, m.Key)
+		body, err = c.unsealedLeader().Membership().ApproveBody(id, m.Key)
 	}
 	if err != nil {
 		c.T.Fatalf("approve %s: %v", id, err)
@@ -466,9 +466,9 @@ func (c *Cluster) TryRestart(n *Node) error {
 	if c.opts.ClientAddr != nil {
 		client = c.opts.ClientAddr(n.ID)
 	}
-	var duties []cluster.Duty
-	if c.opts.Duties != nil {
-		duties = c.opts.Duties(n.ID)
+	var duties []cluster.LeaderTask
+	if c.opts.LeaderTasks != nil {
+		duties = c.opts.LeaderTasks(n.ID)
 	}
 	var seeds func() []string
 	if c.opts.Seeds {
@@ -480,7 +480,7 @@ func (c *Cluster) TryRestart(n *Node) error {
 		Seal: n.Seal, Directory: directory, Transport: n.Mux, Gossip: c.opts.Gossip,
 		Profile: c.opts.Profile, Development: c.opts.Development, Clock: clock.Now, Logger: log,
 		Stabilise: c.opts.Stabilise, DiskReserve: c.opts.DiskReserve, CheckpointEvery: c.opts.CheckpointEvery,
-		CatchUpBytes: c.opts.CatchUpBytes, SnapshotBytes: c.opts.SnapshotBytes, Duties: duties, Level: c.opts.Levels[n.ID],
+		CatchUpBytes: c.opts.CatchUpBytes, SnapshotBytes: c.opts.SnapshotBytes, LeaderTasks: duties, Level: c.opts.Levels[n.ID],
 		PreferredLeader: c.opts.Preferred[n.ID], ReturnAfter: c.opts.ReturnAfter,
 		Exit: func(_ int, why error) { panic(fmt.Sprintf("%s: %v", n.ID, why)) },
 	})

@@ -50,7 +50,7 @@ func start(t testing.TB, nodes int) *fixture {
 	w := &fixture{t: t, clock: &clustertest.Clock{}, server: &server{}}
 	engine := lease.New(lease.Config{Users: map[string]target.Users{"stub": w.server}, Pause: 10 * time.Millisecond, Timeout: time.Second})
 	w.Cluster = clustertest.Start(t, clustertest.Options{
-		Nodes: nodes, Clock: w.clock, SnapshotBytes: 4 << 20, Duties: func(string) []cluster.Duty { return []cluster.Duty{engine.RunLeaderTask} },
+		Nodes: nodes, Clock: w.clock, SnapshotBytes: 4 << 20, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{engine.RunLeaderTask} },
 	})
 	w.secret()
 	w.role("db", "stub one")

@@ -276,7 +276,7 @@ func (e *Engine) group(ctx context.Context, t *cluster.Term, l fsm.Lease) *group
 // verifyMAC checks the MAC of a lease or of its role. They say which user is dropped, and where the administrator's login is
 // sent.
 func verifyMAC(t *cluster.Term, record fsm.MACed, mac []byte) error {
-	err := t.Genuine(record, mac)
+	err := t.VerifyMAC(record, mac)
 	if errors.Is(err, keyring.ErrMAC) {
 		return fmt.Errorf("%w: %w", errChanged, err)
 	}

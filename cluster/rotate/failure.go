@@ -187,7 +187,7 @@ func (t *runner) awaitsServer(ctx context.Context, e *entry) bool {
 	r := &e.r
 	to, ok := t.cfg.Targets[r.Target].(target.Prober)
 	asked := r.RetryAt == 0 // by `hizo rotation run`
-	if !ok || asked || r.Attempt.State != fsm.RotationGivingUp || !t.holdsOne(r) || r.Tries < eagerTries || t.Genuine(r, r.MAC) != nil {
+	if !ok || asked || r.Attempt.State != fsm.RotationGivingUp || !t.holdsOne(r) || r.Tries < eagerTries || t.VerifyMAC(r, r.MAC) != nil {
 		e.up = 0
 		return false
 	}

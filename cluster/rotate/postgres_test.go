@@ -110,7 +110,7 @@ func TestLeaderKilledInEveryGap_Slow(t *testing.T) {
 	died := make(chan death, 1)
 	var at atomic.Pointer[string]
 	c := clustertest.Start(t, clustertest.Options{
-		Duties: func(id string) []cluster.Duty {
+		LeaderTasks: func(id string) []cluster.LeaderTask {
 			e := rotate.New(rotate.Config{Targets: postgresTargets})
 			e.SetHook(func(point string) {
 				if p := at.Load(); p != nil && *p == point && at.CompareAndSwap(p, nil) {
@@ -118,7 +118,7 @@ func TestLeaderKilledInEveryGap_Slow(t *testing.T) {
 					runtime.Goexit()
 				}
 			})
-			return []cluster.Duty{e.RunLeaderTask}
+			return []cluster.LeaderTask{e.RunLeaderTask}
 		},
 	})
 	w := inCluster(t, c)

@@ -28,7 +28,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	pg := servertest.StartPostgres(t)
 	var stopped atomic.Bool
 	reached := make(chan struct{})
-	old := clustertest.Start(t, clustertest.Options{Nodes: 1, Operators: 3, Threshold: 2, Duties: func(string) []cluster.Duty {
+	old := clustertest.Start(t, clustertest.Options{Nodes: 1, Operators: 3, Threshold: 2, LeaderTasks: func(string) []cluster.LeaderTask {
 		e := rotate.New(rotate.Config{Targets: postgresTargets})
 		e.SetHook(func(point string) {
 			if point == "called apply" && stopped.CompareAndSwap(false, true) {
@@ -38,7 +38,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 				runtime.Goexit()
 			}
 		})
-		return []cluster.Duty{e.RunLeaderTask}
+		return []cluster.LeaderTask{e.RunLeaderTask}
 	}})
 	w := inCluster(t, old)
 	w.must(w.sealed("admin", 1, target.Value{
@@ -63,7 +63,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	}
 	var file bytes.Buffer
 	made, err := old.Leader().Backup(t.Context(), "b", "test", &file)
-	for errors.Is(err, cluster.ErrRootMoved) { // shares were dealt meanwhile
+	for errors.Is(err, cluster.ErrRootKeyRotated) { // shares were dealt meanwhile
 		file.Reset()
 		made, err = old.Leader().Backup(t.Context(), "b", "test", &file)
 	}
@@ -74,8 +74,8 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	pg.Exec(t, "ALTER ROLE middle PASSWORD 'later'")
 	old.Kill(old.Nodes[0])
 
-	fresh := clustertest.New(t, clustertest.Options{Nodes: 1, Duties: func(string) []cluster.Duty {
-		return []cluster.Duty{rotate.New(rotate.Config{Targets: postgresTargets}).RunLeaderTask}
+	fresh := clustertest.New(t, clustertest.Options{Nodes: 1, LeaderTasks: func(string) []cluster.LeaderTask {
+		return []cluster.LeaderTask{rotate.New(rotate.Config{Targets: postgresTargets}).RunLeaderTask}
 	}})
 	n := fresh.Nodes[0]
 	fresh.Stop(n)

@@ -94,7 +94,7 @@ func retire(to target.Target, ctx context.Context, a target.Attempt) error {
 
 // verifyMAC checks that the cluster made the schedule, because it says to which server values are sent.
 func (t *runner) verifyMAC(r *fsm.Rotation) error {
-	err := t.Genuine(r, r.MAC)
+	err := t.VerifyMAC(r, r.MAC)
 	if errors.Is(err, keyring.ErrMAC) {
 		t.log.Error("a rotation was changed outside the cluster", "secret", r.Vault+"/"+r.Path, "error", err)
 		return &failure{message: "the schedule was changed outside the cluster: set it again with `hizo rotation set`"}

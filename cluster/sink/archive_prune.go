@@ -88,7 +88,7 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 	if written, err := store.AuditWritten(first, oldest.UnixMilli()); err != nil || written > limit {
 		return false, err
 	}
-	if err := a.term.Genuine(retention, retention.MAC); err != nil {
+	if err := a.term.VerifyMAC(retention, retention.MAC); err != nil {
 		return false, fmt.Errorf("the retention: %w", err)
 	}
 	again := fmt.Sprintf("`hizo audit sink resend %s --from %d", a.sink.Name, first)

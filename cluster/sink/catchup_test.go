@@ -17,9 +17,9 @@ import (
 // Each receiver is stopped while records flow. The cluster works on and loses its leader, and then the receivers come back.
 func TestReceiversCatchUp(t *testing.T) {
 	engines := map[string]*sink.Engine{}
-	c := clustertest.Start(t, clustertest.Options{Development: true, CheckpointEvery: 200 * time.Millisecond, Duties: func(id string) []cluster.Duty {
+	c := clustertest.Start(t, clustertest.Options{Development: true, CheckpointEvery: 200 * time.Millisecond, LeaderTasks: func(id string) []cluster.LeaderTask {
 		engines[id] = sink.New(sink.Config{Kinds: sink.Kinds(), Second: 40 * time.Millisecond})
-		return []cluster.Duty{engines[id].RunLeaderTask}
+		return []cluster.LeaderTask{engines[id].RunLeaderTask}
 	}})
 	var receivers []liveReceiver
 	for _, kind := range networkKinds {

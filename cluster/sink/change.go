@@ -21,7 +21,7 @@ func enactIfDue(ctx context.Context, t *cluster.Term, c fsm.SinkChange) error {
 	if !c.Confirmed() || t.Store().Time() < c.Confirmation.Due {
 		return nil
 	}
-	if err := errors.Join(t.Genuine(c, c.MAC), t.Genuine(c.Confirmation, c.Confirmation.MAC)); err != nil {
+	if err := errors.Join(t.VerifyMAC(c, c.MAC), t.VerifyMAC(c.Confirmation, c.Confirmation.MAC)); err != nil {
 		return err
 	}
 	keys, err := t.Keyring()
@@ -100,7 +100,7 @@ func SealCredential(keys *keyring.Keyring, generation uint32, s fsm.Sink, creden
 
 // OpenCredential checks the MAC of a sink, and decrypts its credential after an audit record of that. The caller wipes it.
 func OpenCredential(ctx context.Context, t *cluster.Term, s fsm.Sink) (none secret.Bytes, err error) {
-	if err := t.Genuine(s, s.MAC); err != nil || len(s.Credential) == 0 {
+	if err := t.VerifyMAC(s, s.MAC); err != nil || len(s.Credential) == 0 {
 		return none, err
 	}
 	if _, err := t.Propose(ctx, nil, fsm.Audit{Action: ActionOpen, Resource: fsm.ObjSink(s.Name), Decision: fsm.Allowed}); err != nil {

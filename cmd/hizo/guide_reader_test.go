@@ -67,7 +67,7 @@ func newReader(t *testing.T, page string) *reader {
 	}
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"postgresql": postgres.New()}})
 	c := apitest.Start(t, apitest.Options{
-		Options: clustertest.Options{Nodes: nodes, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.RunLeaderTask} }},
+		Options: clustertest.Options{Nodes: nodes, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} }},
 		Configure: func(conf *api.Config) {
 			conf.Rotations = rotations
 			keepBackups(t, backups, conf)

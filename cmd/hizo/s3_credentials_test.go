@@ -93,7 +93,7 @@ func TestS3ClientChangesOver(t *testing.T) {
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"s3": s3target.New(loopback)}})
 	nodes := &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{
-		Options:   clustertest.Options{Clock: nodes, Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.RunLeaderTask} }},
+		Options:   clustertest.Options{Clock: nodes, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} }},
 		Configure: func(conf *api.Config) { conf.Rotations = rotations },
 	})
 	ctx, dir := t.Context(), t.TempDir()

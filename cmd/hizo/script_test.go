@@ -80,7 +80,7 @@ func TestClusterScripts(t *testing.T) {
 	backups := t.TempDir()
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New(), "postgresql": postgres.New()}})
 	c := apitest.Start(t, apitest.Options{
-		Options: clustertest.Options{Duties: func(string) []cluster.Duty { return []cluster.Duty{rotations.RunLeaderTask} }},
+		Options: clustertest.Options{LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} }},
 		Configure: func(conf *api.Config) {
 			conf.Rotations = rotations
 			keepBackups(t, backups, conf)

@@ -96,7 +96,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 		return err
 	}
 	go markSinkDirectories(cfg.Audit, cfg.Node, log) // a file server that hangs must not keep the node from starting
-	tasks := []cluster.Duty{rotations.RunLeaderTask, leases.RunLeaderTask, sinks.RunLeaderTask}
+	tasks := []cluster.LeaderTask{rotations.RunLeaderTask, leases.RunLeaderTask, sinks.RunLeaderTask}
 	if backups != nil {
 		tasks = append(tasks, backups.RunLeaderTask)
 	}
@@ -202,7 +202,7 @@ func listenClients(cfg *config.Config, log *slog.Logger, node *cluster.Node, mux
 
 // forwardToLeader passes the connections of a listener on to the leader while this node follows.
 func forwardToLeader(l net.Listener, log *slog.Logger, node *cluster.Node, mux *transport.Mux) net.Listener {
-	return transport.NewSplicer(l, transport.SpliceConfig{Mux: mux, Leader: node.ClientsGoTo, Changed: node.LeaderChanged, Logger: log})
+	return transport.NewSplicer(l, transport.SpliceConfig{Mux: mux, Leader: node.ProxyTarget, Changed: node.LeaderChanged, Logger: log})
 }
 
 // joinCluster waits for the file with the join token and tries to join until this node is a member.
@@ -223,7 +223,7 @@ func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node
 		case err != nil:
 			return fmt.Errorf("join.token_file: %w", err)
 		default:
-			err := node.Roster().Join(ctx, strings.TrimSpace(string(token.Reveal())))
+			err := node.Membership().Join(ctx, strings.TrimSpace(string(token.Reveal())))
 			tried := sha256.Sum256(token.Reveal())
 			token.Wipe()
 			if err == nil {

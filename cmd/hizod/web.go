@@ -53,7 +53,7 @@ func serveWeb(cfg *config.Web, log *slog.Logger, node *cluster.Node, mux *transp
 		return fmt.Errorf("web.listen: %w", err)
 	}
 	leader := func() (id, port string) {
-		id, port = node.ClientsGoTo()
+		id, port = node.ProxyTarget()
 		if _, sealed := node.Keyring(); sealed != nil || port != "" {
 			return "", "" // the page says what this node waits for
 		}

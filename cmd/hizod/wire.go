@@ -172,7 +172,7 @@ func newLeases(log *slog.Logger) *lease.Engine {
 }
 
 // openNode starts the node.
-func openNode(cfg *config.Config, log *slog.Logger, s seal.Seal, dir *cluster.Directory, mux *transport.Mux, tasks ...cluster.Duty) (*cluster.Node, error) {
+func openNode(cfg *config.Config, log *slog.Logger, s seal.Seal, dir *cluster.Directory, mux *transport.Mux, tasks ...cluster.LeaderTask) (*cluster.Node, error) {
 	conf := cluster.Config{
 		ID: cfg.Node, DataDir: cfg.DataDir,
 		AdvertisePeer: cfg.Peers.Advertise, AdvertiseClient: cfg.Clients.Advertise, ClientNames: cfg.Clients.Names,
@@ -180,7 +180,7 @@ func openNode(cfg *config.Config, log *slog.Logger, s seal.Seal, dir *cluster.Di
 		PreferredLeader: cfg.Raft.PreferredLeader,
 		Profile:         cluster.Profile(cfg.Raft.Profile), SnapshotBytes: int64(cfg.Raft.SnapshotMiB) << 20, CatchUpBytes: int64(cfg.Raft.CatchUpMiB) << 20,
 		Development: cfg.Development, Clock: cfg.Clock, Logger: log,
-		DiskReserve: uint64(*cfg.Disk.ReserveMiB) << 20, Duties: tasks, Seeds: func() []string { return cfg.Peers.Seeds },
+		DiskReserve: uint64(*cfg.Disk.ReserveMiB) << 20, LeaderTasks: tasks, Seeds: func() []string { return cfg.Peers.Seeds },
 	}
 	if cfg.Gossip.Listen != "" {
 		start, err := gossipStarter(cfg.Gossip, log)

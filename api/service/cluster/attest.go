@@ -48,7 +48,7 @@ func (s *Service) verifyAttestation(ctx context.Context, a *gate.Attempt, req *h
 	if !ok {
 		return nil, apierror.NotFound("%s has not asked to join: start it with its join token first", req.GetNode())
 	}
-	result, err := s.node.Roster().Attest(ctx, m, roots)
+	result, err := s.node.Membership().Attest(ctx, m, roots)
 	if err != nil {
 		return nil, apierror.Conflict("%s has not proven that its keys live in a TPM: %v. docs/attestation.md says what to do", m.ID, err)
 	}

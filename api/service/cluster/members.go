@@ -47,7 +47,7 @@ func memberOut(st cluster.Status, m cluster.MemberStatus) *hizov1.Member {
 		Id: m.ID, PeerAddr: m.PeerAddr, ClientAddr: m.ClientAddr, KeyFingerprint: keyFingerprint(m.Key),
 		SealKind: m.SealKind, Approved: m.Approved, Quarantined: m.Quarantined, Voter: m.Voter,
 		Leader: m.ID == st.Leader.ID, HoldsShare: m.HasShare, NonVoter: m.NonVoter, Level: m.Level,
-		SilentMs: m.Silent.Milliseconds(), AppliedIndex: m.AppliedIndex, BehindMs: m.Behind.Milliseconds(),
+		SilentMs: m.UnreachableFor.Milliseconds(), AppliedIndex: m.AppliedIndex, BehindMs: m.Behind.Milliseconds(),
 	}
 }
 
@@ -100,7 +100,7 @@ func (s *Service) CreateJoinToken(ctx context.Context, req *hizov1.JoinTokenRequ
 				return nil, apierror.Conflict("%s is a member: if it is to be replaced, because its disk or its HSM is gone, `hizo cluster remove %s` first", req.GetNode(), req.GetNode())
 			}
 			var err error
-			text, body, err = s.node.Roster().NewJoinToken(req.GetNode(), fingerprint, ttl, req.GetNonVoter())
+			text, body, err = s.node.Membership().NewJoinToken(req.GetNode(), fingerprint, ttl, req.GetNonVoter())
 			return &body, err
 		},
 	})
@@ -135,7 +135,7 @@ func (s *Service) Approve(ctx context.Context, req *hizov1.ApproveRequest) (*hiz
 			if want != keyFingerprint(m.Key) {
 				return nil, apierror.Invalid("key_fingerprint", "the key of %s is %s, not the one given: find out which node this is before approving it", m.ID, keyFingerprint(m.Key))
 			}
-			body, err := s.node.Roster().ApproveBody(m.ID, m.Key)
+			body, err := s.node.Membership().ApproveBody(m.ID, m.Key)
 			return &body, err
 		},
 	})
@@ -159,14 +159,14 @@ func (s *Service) Quarantine(ctx context.Context, req *hizov1.QuarantineRequest)
 		Mutation: req, Subjects: []gate.Subject{t},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			a.DependOn(fsm.ObjMember(req.GetNode()))
-			for _, voter := range s.node.Roster().VoteReads() {
+			for _, voter := range s.node.Membership().VoterReadSet() {
 				a.DependOn(voter)
 			}
-			if _, there := a.Store.Member(req.GetNode()); there && !req.GetLift() && s.node.Roster().OnlyTrusted(req.GetNode()) {
+			if _, there := a.Store.Member(req.GetNode()); there && !req.GetLift() && s.node.Membership().IsLastTrustedVoter(req.GetNode()) {
 				return nil, apierror.Conflict("%s is the only voter that is not quarantined: without it, no client could be served, and nobody could lift the quarantine. "+
 					"`hizo cluster seal` closes the whole cluster at once, until operators unseal it", req.GetNode())
 			}
-			body, err := s.node.Roster().QuarantineBody(req.GetNode(), !req.GetLift())
+			body, err := s.node.Membership().QuarantineBody(req.GetNode(), !req.GetLift())
 			return &body, err
 		},
 	})
@@ -230,7 +230,7 @@ func (s *Service) setVoter(ctx context.Context, id string, voter bool, c *gate.C
 				return nil, err
 			}
 		}
-		body, err := s.node.Roster().VoteBody(id, voter)
+		body, err := s.node.Membership().VoteBody(id, voter)
 		return &body, err
 	}
 	if _, err := s.gate.Do(ctx, c); err != nil {
@@ -243,14 +243,14 @@ func (s *Service) setVoter(ctx context.Context, id string, voter bool, c *gate.C
 // checkQuorumWithout refuses a change that would leave too few voters. The decision depends on all voters, because another one of them may
 // be removed at the same time.
 func (s *Service) checkQuorumWithout(ctx context.Context, a *gate.Attempt, id string, removed bool) error {
-	for _, voter := range s.node.Roster().VoteReads() {
+	for _, voter := range s.node.Membership().VoterReadSet() {
 		a.DependOn(voter)
 	}
-	err := s.node.Roster().LoseVote(ctx, id, removed)
+	err := s.node.Membership().CheckQuorumWithout(ctx, id, removed)
 	if few, ok := errors.AsType[*cluster.QuorumError](err); ok {
 		return apierror.Conflict("the cluster needs the vote of %s: %s", id, few)
 	}
-	if _, there := a.Store.Member(id); err == nil && there && s.node.Roster().OnlyTrusted(id) {
+	if _, there := a.Store.Member(id); err == nil && there && s.node.Membership().IsLastTrustedVoter(id) {
 		return apierror.Conflict("all other voters are quarantined, and none of them could lead without %s: lift that first (hizo cluster quarantine --lift), or remove them", id)
 	}
 	return err
@@ -290,7 +290,7 @@ func (s *Service) GetMembership(ctx context.Context, _ *hizov1.GetMembershipRequ
 
 func (s *Service) membershipOut(m fsm.Membership, set bool) *hizov1.MembershipSettings {
 	if !set {
-		m.Stabilise = s.node.Roster().Stabilise().Milliseconds()
+		m.Stabilise = s.node.Membership().Stabilise().Milliseconds()
 	}
 	return &hizov1.MembershipSettings{StabiliseMs: m.Stabilise, CleanUpAfterMs: m.CleanUpAfter, Set: set}
 }
@@ -317,7 +317,7 @@ func (s *Service) SetMembership(ctx context.Context, req *hizov1.SetMembershipRe
 			a.DependOn(fsm.ObjMembership)
 			next, set := a.Store.Membership()
 			if !set {
-				next.Stabilise = s.node.Roster().Stabilise().Milliseconds()
+				next.Stabilise = s.node.Membership().Stabilise().Milliseconds()
 			} else if err := a.VerifyMAC(next, next.MAC, fsm.ObjMembership); err != nil {
 				return nil, err
 			}
@@ -327,7 +327,7 @@ func (s *Service) SetMembership(ctx context.Context, req *hizov1.SetMembershipRe
 			if req.CleanUpAfterMs != nil {
 				next.CleanUpAfter = req.GetCleanUpAfterMs()
 			}
-			body, err := s.node.Roster().MembershipBody(next)
+			body, err := s.node.Membership().MembershipBody(next)
 			return &body, err
 		},
 	})

@@ -74,8 +74,8 @@ type Node interface {
 	Leader() (cluster.LeaderInfo, bool)
 	Status() cluster.Status
 	Store() *fsm.Store
-	Keys() *cluster.Custody
-	Roster() *cluster.Roster
+	Keys() *cluster.KeyManager
+	Membership() *cluster.MembershipManager
 	Init(ctx context.Context, req cluster.InitRequest) (cluster.InitResult, error)
 	TransferLeadership(ctx context.Context, to string) error
 	KeepLeadership()
@@ -225,7 +225,7 @@ func warnings(st cluster.Status) []string {
 		if !m.Approved {
 			waiting++
 		}
-		if st.Leader.ID == "" && m.Voter && m.Unseen {
+		if st.Leader.ID == "" && m.Voter && m.MissingFromGossip {
 			out = append(out, fmt.Sprintf("there is no leader, and the voter %s is missing", m.ID))
 		}
 	}

@@ -23,9 +23,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Keys builds the commands that rotate keys; *cluster.Custody implements it.
+// Keys builds the commands that rotate keys; *cluster.KeyManager implements it.
 type Keys interface {
-	Renewable(subject string) error
+	CheckRotatable(subject string) error
 	VaultKeyBody(vault string) (fsm.KeyAdd, error)
 	OperatorsBody(recipients []string, threshold int) (fsm.OperatorsPropose, error)
 }
@@ -115,7 +115,7 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 		if err := subject(a.Store, what); err != nil {
 			return nil, err
 		}
-		if err := s.keys.Renewable(what); err != nil {
+		if err := s.keys.CheckRotatable(what); err != nil {
 			return nil, apierror.Conflict("%s", err.Error())
 		}
 		return &fsm.KeyRenewalBegin{Name: what}, nil
@@ -181,7 +181,7 @@ func (s *Service) SetKeySchedule(ctx context.Context, req *hizov1.SetKeySchedule
 			if in != nil && (in.GetEverySeconds() < 0 || in.GetEverySeconds() > int64(schedule.MaxEvery/time.Second) || k.Every == 0 && k.Cron == "") {
 				return nil, apierror.Invalid("schedule", "give an interval or a cron expression")
 			}
-			next, err := cluster.NextRenewal(k, time.UnixMilli(a.Now))
+			next, err := cluster.NextKeyRotation(k, time.UnixMilli(a.Now))
 			if errors.Is(err, schedule.ErrSpec) {
 				return nil, apierror.Invalid("schedule", "%s", err)
 			}

@@ -85,8 +85,8 @@ func (s *callerView) waitingNodes(status cluster.Status) (items []*nowItem) {
 			item.Text = "The node is in quarantine. Lift that, or remove the node."
 		case !m.Approved:
 			item.Text = "The node has joined, and waits for a SecurityEngineer to approve it."
-		case m.Silent > 0:
-			item.Text, item.Failing, item.SinceUnix = "The node does not answer the leader.", true, (s.Now-m.Silent.Milliseconds())/1000
+		case m.UnreachableFor > 0:
+			item.Text, item.Failing, item.SinceUnix = "The node does not answer the leader.", true, (s.Now-m.UnreachableFor.Milliseconds())/1000
 		default:
 			continue
 		}

@@ -95,7 +95,7 @@ func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRe
 		}
 		state, err := u.State(a)
 		if err != nil || !proto.Equal(state, req.GetHave()) || !time.Now().Before(end) {
-			if err := cmp.Or(s.node.ConfirmLead(ctx), err); err != nil {
+			if err := cmp.Or(s.node.VerifyLeader(ctx), err); err != nil {
 				return nil, err
 			}
 			return state, nil

@@ -24,7 +24,7 @@ import (
 const maxUpstreamOptions = 16 << 10
 
 // Node is the part of *cluster.Node that the service uses.
-type Node interface{ ConfirmLead(context.Context) error }
+type Node interface{ VerifyLeader(context.Context) error }
 
 // Config holds the dependencies of a Service.
 type Config struct {

@@ -43,7 +43,7 @@ func TestScheduleAndRetention(t *testing.T) {
 	k, dir := open(t, func(c *scheduler.Config) {
 		c.Schedule, c.Keep, c.Clock = schedule.Spec{Every: time.Hour}, 2, clock.Now
 	})
-	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Clock: clock, Duties: func(string) []cluster.Duty { return []cluster.Duty{k.RunLeaderTask} }})
+	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Clock: clock, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{k.RunLeaderTask} }})
 	store := c.Nodes[0].Store()
 	for i := range uint64(3) {
 		c.Await("a scheduled backup", func() bool { return k.Made.Load() == i+1 })
@@ -181,7 +181,7 @@ func TestFailedBackupIsTriedAgain(t *testing.T) {
 		b.Dir = c.Destination.(backup.Dir)
 		c.Destination, c.Schedule, c.Clock = b, schedule.Spec{Every: 24 * time.Hour}, now
 	})
-	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Clock: clock, Duties: func(string) []cluster.Duty { return []cluster.Duty{k.RunLeaderTask} }})
+	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Clock: clock, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{k.RunLeaderTask} }})
 	c.Await("a failure", pausing.Load)
 	if b, ok := c.Nodes[0].Store().LastBackup(); !ok || b.Kept != 0 {
 		t.Errorf("this test is about one that is on record and not kept: %+v", b)

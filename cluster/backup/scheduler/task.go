@@ -15,7 +15,7 @@ const (
 	maxBackoff   = time.Hour
 )
 
-var _ cluster.Duty = (*Scheduler)(nil).RunLeaderTask
+var _ cluster.LeaderTask = (*Scheduler)(nil).RunLeaderTask
 
 // RunLeaderTask creates backups on schedule until ctx ends. The state contains the time of the
 // newest verified backup. So a new leader neither repeats a backup nor leaves one out.

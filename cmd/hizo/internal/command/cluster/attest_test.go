@@ -97,7 +97,7 @@ func TestAttest(t *testing.T) {
 	}
 
 	leader, _ := store.Member("n1")
-	if _, err := c.Nodes[1].Roster().Attest(t.Context(), leader, nil); err == nil || !strings.Contains(err.Error(), "n2 is not approved") {
+	if _, err := c.Nodes[1].Membership().Attest(t.Context(), leader, nil); err == nil || !strings.Contains(err.Error(), "n2 is not approved") {
 		t.Errorf("a member that waits has given work to the leader's TPM: %v", err)
 	}
 }
