@@ -248,7 +248,7 @@ func TestIDTokenKeyOutlivesRenewalAndRestore(t *testing.T) {
 			return cl.RootGeneration == generation && cl.AuditGeneration == generation && !c.Nodes[0].Status().Sealed
 		})
 	}
-	must(s.Engineer.Keys().Rotate(ctx, &hizov1.RotateRequest{Subject: fsm.RenewRoot}))
+	must(s.Engineer.Keys().Rotate(ctx, &hizov1.RotateRequest{Subject: fsm.KeyRoot}))
 	awaitRoot(s.Cluster.Cluster, 2)
 	s.AwaitReady()
 	must(s.verify(must(s.token(s.job, "cloud")), "cloud", 0))

@@ -107,13 +107,13 @@ func TestKeysOnDemand(t *testing.T) {
 			t.Fatalf("%s: %v, %v", subject, k, err)
 		}
 		c.Await(subject, func() bool {
-			k, ok := c.Leader().Store().KeyRenewal(subject)
+			k, ok := c.Leader().Store().KeyRotation(subject)
 			return ok && k.Due == 0 && k.Last != 0
 		})
 	}
 	cl := func() fsm.Cluster { cl, _ := c.Leader().Store().Cluster(); return cl }
 	was := cl()
-	finished(fsm.RenewNodeShares)
+	finished(fsm.KeyNodeShares)
 	if now := cl(); now.Deal <= was.Deal || now.RootGeneration != was.RootGeneration {
 		t.Errorf("after a deal: epoch %d, root %d", now.Deal, now.RootGeneration)
 	}
@@ -125,7 +125,7 @@ func TestKeysOnDemand(t *testing.T) {
 	if _, err := tail.Recv(); err != nil {
 		t.Fatal(err)
 	}
-	finished(fsm.RenewRoot)
+	finished(fsm.KeyRoot)
 	if now := cl(); now.RootGeneration != was.RootGeneration+1 || now.Deal <= was.Deal {
 		t.Errorf("after a rotation of the root: root %d → %d", was.RootGeneration, now.RootGeneration)
 	}
@@ -154,7 +154,7 @@ func TestKeysOnDemand(t *testing.T) {
 	}
 	// Certificates have whole seconds.
 	c.Await("another second", func() bool { return time.Now().UnixMilli()/1000 > c.Leader().Store().Time()/1000 })
-	finished(fsm.RenewCertificates)
+	finished(fsm.KeyCertificates)
 	for _, m := range c.Leader().Store().Members() {
 		if certs[m.ID] == string(m.ClientCert) || len(m.ClientCert) == 0 {
 			t.Errorf("%s has its old certificate", m.ID)
@@ -163,7 +163,7 @@ func TestKeysOnDemand(t *testing.T) {
 	if _, err := hizov1.NewAuthServiceClient(dial(t, c, c.Leader().ID)).WhoAmI(bearer(t.Context(), c.Engineer.Token), &hizov1.WhoAmIRequest{}); err != nil {
 		t.Errorf("with the new certificates: %v", err)
 	}
-	finished(fsm.RenewVaultKeys)
+	finished(fsm.KeyVaults)
 	for _, bad := range []string{"", "root ", "vault/", "vault/none"} {
 		if _, err := c.Engineer.Keys().Rotate(t.Context(), &hizov1.RotateRequest{Subject: bad}); err == nil {
 			t.Errorf("rotated %q", bad)
@@ -200,7 +200,7 @@ func TestKeySchedules_Slow(t *testing.T) {
 		if generation() != want {
 			t.Fatalf("generation %d, not %d", generation(), want)
 		}
-		c.Await("its end", func() bool { k, _ := store.KeyRenewal("vault/ml"); return k.Due == 0 })
+		c.Await("its end", func() bool { k, _ := store.KeyRotation("vault/ml"); return k.Due == 0 })
 	}
 	if _, err := set("vault/ml", nil); err != nil {
 		t.Fatal(err)
@@ -212,16 +212,16 @@ func TestKeySchedules_Slow(t *testing.T) {
 	clock.Advance(121 * time.Second)
 	c.Await("the root to be rotated on schedule", func() bool { now, _ := store.Cluster(); return now.RootGeneration > was.RootGeneration })
 	// The root gives vaults that hold something a new key as well; this one holds nothing, and its schedule is gone.
-	if k, _ := store.KeyRenewal("vault/ml"); k.Next != 0 || k.Due != 0 {
+	if k, _ := store.KeyRotation("vault/ml"); k.Next != 0 || k.Due != 0 {
 		t.Errorf("the removed schedule came: %+v", k)
 	}
 	// Operators whose recipients nobody knows get no new shares, and the schedule goes on.
 	if _, err := set("operator-shares", &hizov1.KeySchedule{EverySeconds: 60}); err != nil {
 		t.Fatal(err)
 	}
-	first, _ := store.KeyRenewal("operator-shares")
+	first, _ := store.KeyRotation("operator-shares")
 	clock.Advance(61 * time.Second)
-	c.Await("the schedule to move on", func() bool { k, _ := store.KeyRenewal("operator-shares"); return k.Next > first.Next })
+	c.Await("the schedule to move on", func() bool { k, _ := store.KeyRotation("operator-shares"); return k.Next > first.Next })
 	if next, _ := store.OperatorSets(); next != nil {
 		t.Error("shares for nobody")
 	}

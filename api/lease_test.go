@@ -550,7 +550,7 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 	// Time passes until they are given up.
 	l.Await("dead letters", func() bool {
 		l.later(3 * time.Minute)
-		dead, _ := l.Leader().Store().DeadLeases("", 10)
+		dead, _ := l.Leader().Store().IrrevocableLeases("", 10)
 		return len(dead) >= 3
 	})
 	l.Engineer = l.Login("alice")

@@ -129,7 +129,7 @@ func (f *filler) accounts() {
 	})
 	f.apply(n, func(i int) fsm.Body {
 		a := fsm.SSOAccount{User: padded(i, name.MaxUser), Issuer: p.URL, Subject: padded(i, 255)}
-		token := fsm.Token{Hash: hash(i), Principal: fsm.ObjUser(a.User), Expires: end, MaxExpires: end, IssuerMade: store.Index(fsm.ObjSSO)}
+		token := fsm.Token{Hash: hash(i), Principal: fsm.ObjUser(a.User), Expires: end, MaxExpires: end, IssuerEpoch: store.Index(fsm.ObjSSO)}
 		return &fsm.SSOLogin{Token: token, Ticket: hash(i), TicketExpires: end, Link: hash(i), Account: a}
 	})
 }
@@ -194,9 +194,9 @@ func (f *filler) rotations(n int) {
 
 // consumers registers as many consumers as there may be. All use the first version of path.
 func (f *filler) consumers(path string) {
-	f.workloads(fsm.MaxConsumers / fsm.MaxConsumersEach)
+	f.workloads(fsm.MaxConsumers / fsm.MaxConsumersPerPrincipal)
 	f.each(fsm.MaxConsumers, func(i int) error {
-		return f.propose("workload/"+padded(i/fsm.MaxConsumersEach, name.MaxWorkload), &fsm.ConsumerPut{
+		return f.propose("workload/"+padded(i/fsm.MaxConsumersPerPrincipal, name.MaxWorkload), &fsm.ConsumerPut{
 			ID: padded(i, fsm.MaxConsumerID), TTL: time.Hour.Milliseconds(), Uses: []fsm.Use{{Vault: "ml", Path: path, Version: 1}},
 		})
 	})

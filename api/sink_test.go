@@ -311,7 +311,7 @@ func TestSinkWithoutMACGetsNothing(t *testing.T) {
 	change := l.Leader().Store().SinkChanges()[0]
 	l.ends("")(l.Engineer.Sinks().CancelChange(t.Context(), &hizov1.SinkChangeRequest{Id: change.ID}))
 	l.Must(fsm.Command{
-		Principal: "user/x", Audits: []fsm.Audit{{Action: "forged", Decision: fsm.Allowed}}, Body: &fsm.SinkAtOnce{Change: change, MAC: change.MAC},
+		Principal: "user/x", Audits: []fsm.Audit{{Action: "forged", Decision: fsm.Allowed}}, Body: &fsm.SinkEnactNow{Change: change, MAC: change.MAC},
 	})
 	if st := l.failing(); len(l.copies(0)) > 0 {
 		t.Errorf("a sink with the MAC of its proposal got records: %v", st)

@@ -74,7 +74,7 @@ func (e Export) begin(out io.Writer, store *fsm.Store) (w *audit.Writer, proven 
 	}
 	cp, ok := store.CheckpointFrom(e.From)
 	if !ok {
-		return nil, proven, fmt.Errorf("no checkpoint covers record %d: %w", e.From, fsm.ErrBeyond)
+		return nil, proven, fmt.Errorf("no checkpoint covers record %d: %w", e.From, fsm.ErrOutOfRange)
 	}
 	var start audit.Start
 	var subtrees []int64

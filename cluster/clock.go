@@ -315,7 +315,7 @@ func (d *clockDuty) jump(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	to, _ := fsm.Reached(c.readings, c.voters) // prove has a majority
+	to, _ := fsm.MajorityTime(c.readings, c.voters) // prove has a majority
 	cmd := nodeCommand(n.cfg.ID, &fsm.ClockJump{To: to, Readings: c.readings}, fsm.Audit{
 		Action: "clock.jump", Resource: "cluster", Decision: fsm.Allowed,
 		Detail: fmt.Sprintf("from=%d to=%d", last, to),

@@ -265,7 +265,7 @@ func (c *KeyManager) needsCertificate(m fsm.Member, now time.Time) bool {
 	if err != nil {
 		return true
 	}
-	if k, ok := c.store.KeyRenewal(fsm.RenewCertificates); ok && k.Due != 0 && !issuedSince(m, k.Due) {
+	if k, ok := c.store.KeyRotation(fsm.KeyCertificates); ok && k.Due != 0 && !issuedSince(m, k.Due) {
 		return true
 	}
 	return now.After(cert.NotBefore.Add(nodeLasts/2)) || now.Before(cert.NotBefore)

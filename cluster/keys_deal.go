@@ -150,7 +150,7 @@ func (d *dealer) step(ctx context.Context) error {
 	if plan.threshold > len(plan.holders) {
 		return nil
 	}
-	if !plan.renewRoot && !plan.deal && !d.asked(fsm.RenewNodeShares) {
+	if !plan.renewRoot && !plan.deal && !d.asked(fsm.KeyNodeShares) {
 		if !d.watch.due(time.Now()) {
 			return nil
 		}

@@ -57,7 +57,7 @@ func (c *KeyManager) renewDuty(ctx context.Context, t *Term) {
 		looked = time.Now()
 		now := t.Now()
 		var errs []error // a renewal that fails holds up no other
-		for _, k := range c.store.KeyRenewals() {
+		for _, k := range c.store.KeyRotations() {
 			if err := r.step(ctx, k, now); err != nil {
 				errs = append(errs, fmt.Errorf("renew %s: %w", k.Name, err))
 			}
@@ -68,7 +68,7 @@ func (c *KeyManager) renewDuty(ctx context.Context, t *Term) {
 }
 
 // NextKeyRotation returns when the schedule renews a key next, in Unix milliseconds, or 0 without a schedule.
-func NextKeyRotation(k fsm.KeyRenewal, after time.Time) (int64, error) {
+func NextKeyRotation(k fsm.KeyRotation, after time.Time) (int64, error) {
 	if k.Every == 0 && k.Cron == "" {
 		return 0, nil
 	}
@@ -89,14 +89,14 @@ func (c *KeyManager) CheckRotatable(subject string) error {
 	if !ok {
 		return ErrNotInitialised
 	}
-	if cl.Deal == 0 && (subject == fsm.RenewNodeShares || subject == fsm.RenewRoot && len(c.store.Members()) > 1) {
+	if cl.Deal == 0 && (subject == fsm.KeyNodeShares || subject == fsm.KeyRoot && len(c.store.Members()) > 1) {
 		return ErrNoNodeShares
 	}
 	return nil
 }
 
 // step begins a renewal that a schedule has made due, or takes one that has begun further.
-func (r *renewal) step(ctx context.Context, k fsm.KeyRenewal, now time.Time) error {
+func (r *renewal) step(ctx context.Context, k fsm.KeyRotation, now time.Time) error {
 	if k.Next != 0 && k.Next <= now.UnixMilli() {
 		next, err := NextKeyRotation(k, now)
 		if err != nil {
@@ -109,13 +109,13 @@ func (r *renewal) step(ctx context.Context, k fsm.KeyRenewal, now time.Time) err
 	}
 	vault, single := vaultOf(k.Name)
 	switch {
-	case k.Name == fsm.RenewCertificates:
+	case k.Name == fsm.KeyCertificates:
 		for _, m := range r.store.Members() {
 			if trusted(m) && !issuedSince(m, k.Due) {
 				return nil // the roster's duty is at it
 			}
 		}
-	case k.Name == fsm.RenewVaultKeys, single:
+	case k.Name == fsm.KeyVaults, single:
 		for _, v := range r.store.Vaults() {
 			if single && v.Name != vault {
 				continue
@@ -127,7 +127,7 @@ func (r *renewal) step(ctx context.Context, k fsm.KeyRenewal, now time.Time) err
 	default:
 		return nil
 	}
-	return r.note(ctx, fsm.KeyRenewalBegin{Name: k.Name, Done: true}, "finished")
+	return r.note(ctx, fsm.KeyRotationBegin{Name: k.Name, Done: true}, "finished")
 }
 
 // vaultOf is the vault that a subject or a key's purpose names, if it names one.
@@ -137,9 +137,9 @@ func vaultOf(subject string) (string, bool) {
 }
 
 // begin starts what came due. Where that is not possible now, the schedule goes on to its next time.
-func (r *renewal) begin(ctx context.Context, k fsm.KeyRenewal, next int64) error {
-	body := fsm.KeyRenewalBegin{Name: k.Name, Next: next}
-	if k.Name == fsm.RenewOperatorShares {
+func (r *renewal) begin(ctx context.Context, k fsm.KeyRotation, next int64) error {
+	body := fsm.KeyRotationBegin{Name: k.Name, Next: next}
+	if k.Name == fsm.KeyOperatorShares {
 		if waiting, _ := r.store.OperatorSets(); waiting == nil {
 			offer, err := r.OperatorsBody(nil, 0)
 			if err == nil {
@@ -161,7 +161,7 @@ func (r *renewal) begin(ctx context.Context, k fsm.KeyRenewal, next int64) error
 }
 
 // note records how far a renewal has come.
-func (r *renewal) note(ctx context.Context, body fsm.KeyRenewalBegin, detail string) error {
+func (r *renewal) note(ctx context.Context, body fsm.KeyRotationBegin, detail string) error {
 	r.log.Info("renewal of the cluster's keys", "subject", body.Name, "what", detail)
 	_, err := r.term.Propose(ctx, &body, renewAudit(body.Name, detail))
 	return err

@@ -86,7 +86,7 @@ func (c *KeyManager) OperatorsBody(recipients []string, threshold int) (body fsm
 // commitOperators puts a set in force that enough operators have confirmed.
 func (r *renewal) commitOperators(ctx context.Context) error {
 	next, _ := r.store.OperatorSets()
-	if next == nil || next.Confirmations() < next.Need() {
+	if next == nil || next.Confirmations() < next.RequiredConfirmations() {
 		return nil
 	}
 	cl, _ := r.store.Cluster()

@@ -37,7 +37,7 @@ type nextRoot struct {
 // rootDue says whether the root key has to be renewed: somebody asked for it, a former member holds a share of the deal in
 // force, or the next deal has a higher threshold than that.
 func (c *KeyManager) rootDue(cl fsm.Cluster, members []fsm.Member, threshold int) bool {
-	if c.asked(fsm.RenewRoot) && (cl.Deal != 0 || len(members) == 1) {
+	if c.asked(fsm.KeyRoot) && (cl.Deal != 0 || len(members) == 1) {
 		return true
 	}
 	if cl.Deal == 0 {
@@ -61,7 +61,7 @@ func (c *KeyManager) rootDue(cl fsm.Cluster, members []fsm.Member, threshold int
 
 // asked says whether somebody, or a schedule, has asked for a renewal that is not done yet.
 func (c *KeyManager) asked(subject string) bool {
-	k, ok := c.store.KeyRenewal(subject)
+	k, ok := c.store.KeyRotation(subject)
 	return ok && k.Due != 0
 }
 
@@ -92,7 +92,7 @@ func (d *dealer) commitRoot(ctx context.Context, cl fsm.Cluster, r *rootRenewal,
 	if err := checkCluster(ring, cl); err != nil { // it names the operators' key, to which the new root key is sealed
 		return err
 	}
-	body := fsm.RootRenew{Deal: number, Provers: provers, RootGeneration: r.generation}
+	body := fsm.RootKeyRotate{Deal: number, Provers: provers, RootGeneration: r.generation}
 	next := cl
 	if body.Keys, next.AuditGeneration, err = d.rewrap(ring, cl, r); err != nil {
 		return err

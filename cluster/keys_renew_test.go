@@ -59,7 +59,7 @@ func TestKeyDutyGoesOn(t *testing.T) {
 		t.Errorf("the generation of a damaged data key: %+v, %v", k, ok)
 	}
 
-	allowed(&fsm.KeySchedule{Name: fsm.RenewCertificates, Cron: "never", Next: 1})
+	allowed(&fsm.KeySchedule{Name: fsm.KeyCertificates, Cron: "never", Next: 1})
 	rotate("sound")
 	c.Await("the data keys to move in spite of a schedule that can't be reckoned", moved(3))
 }

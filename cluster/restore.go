@@ -306,11 +306,11 @@ func (r *restoring) begin(ctx context.Context, cl fsm.Cluster, ring *keyring.Key
 	if next.MAC, err = makeMAC(ring, next, next); err != nil {
 		return err
 	}
-	a := fsm.Anew{
+	a := fsm.BootstrapParams{
 		Cluster: next, Member: m, History: max(binary.BigEndian.Uint64(id), 1), Time: r.time.Begins.UnixMilli(),
 		Detail: fmt.Sprintf("origin=%s after=%s records=%d root=%x backup=%x %s", OriginOf(next), old, size, r.header.Root, r.req.Digest, r.how()),
 	}
-	if err := r.store.BeginAnew(a); err != nil {
+	if err := r.store.BootstrapRestored(a); err != nil {
 		return err
 	}
 	r.done.Record = size

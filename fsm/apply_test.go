@@ -272,7 +272,7 @@ func TestRequestTakesEffectOnce(t *testing.T) {
 	if leaf := w.leaf(again.Audit); leaf.Detail != "duplicate" || leaf.Outcome != fsm.CodeOK || leaf.Version != 2 {
 		t.Errorf("leaf of the retry: %+v", leaf)
 	}
-	known, ok := w.s.Remembered("user/alice", put.Request)
+	known, ok := w.s.RequestResult("user/alice", put.Request)
 	if !ok || known.Code != fsm.CodeOK || known.Version != 2 || !bytes.Equal(known.Fingerprint, put.Fingerprint) {
 		t.Errorf("remembered: %+v", known)
 	}
@@ -314,7 +314,7 @@ func TestRequestTakesEffectOnce(t *testing.T) {
 
 func TestRequestMemoryEnds(t *testing.T) {
 	w := newWorld(t)
-	day := fsm.RequestMemory.Milliseconds()
+	day := fsm.RequestRetention.Milliseconds()
 	old, ahead, random := w.Put("ml", "db", 2), w.Put("ml", "db", 2), w.Put("ml", "db", 2)
 	old.Request = fsmtest.RequestID(w.Now()-day-1, 1)
 	w.want(fsm.CodeRequestExpired, old)
@@ -331,7 +331,7 @@ func TestRequestMemoryEnds(t *testing.T) {
 	}
 	w.later(1)
 	w.want(fsm.CodeRequestExpired, first)
-	if _, ok := w.s.Remembered("user/alice", first.Request); ok {
+	if _, ok := w.s.RequestResult("user/alice", first.Request); ok {
 		t.Error("still remembered")
 	}
 }

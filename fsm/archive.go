@@ -45,11 +45,11 @@ func (s *Store) ArchiveObjects(sink [8]byte, seq uint64) iter.Seq[ArchiveObject]
 	}
 }
 
-// AuditWritten returns the time from which the retention of record seq counts, in Unix
+// AuditRetentionStart returns the time from which the retention of record seq counts, in Unix
 // milliseconds. That is dated, the record's own time, unless cluster time was later corrected to an
 // earlier time. Otherwise a clock that was once years ahead would stop pruning for years. It
 // returns the errors of AuditBefore.
-func (s *Store) AuditWritten(seq uint64, dated int64) (int64, error) {
+func (s *Store) AuditRetentionStart(seq uint64, dated int64) (int64, error) {
 	mark, _ := read[clockMark](s, ObjClock)
 	before, err := s.AuditBefore(mark.Changed)
 	if err == nil && mark.Changed != 0 && seq < before {
@@ -84,7 +84,7 @@ func (b *AuditPrune) apply(t *tx) outcome {
 	if o == nil || o.From > t.s.AuditFirst() {
 		return refuse(CodeDenied)
 	}
-	written, err := t.s.AuditWritten(o.To-1, o.Time)
+	written, err := t.s.AuditRetentionStart(o.To-1, o.Time)
 	if t.must(err); t.time-written < retention.Keep {
 		return refuse(CodeDenied)
 	}

@@ -42,8 +42,8 @@ type auditMarks struct {
 }
 
 var (
-	// ErrBeyond means that a record number or tree size is outside the audit log.
-	ErrBeyond = errors.New("beyond the audit log")
+	// ErrOutOfRange means that a record number or tree size is outside the audit log.
+	ErrOutOfRange = errors.New("beyond the audit log")
 	// ErrPruned means that a read needs audit records that only the archive still has.
 	ErrPruned = errors.New("pruned from the audit log")
 
@@ -201,7 +201,7 @@ func (s *Store) AuditSize() uint64 {
 }
 
 // AuditLeaf returns audit record seq, counted from 0, as encoded by LeafBytes. It returns
-// ErrBeyond, ErrPruned, or an error if the store is closed or unreadable.
+// ErrOutOfRange, ErrPruned, or an error if the store is closed or unreadable.
 func (s *Store) AuditLeaf(seq uint64) (leaf []byte, err error) {
 	err = readLog(s, func(l *logReader) error {
 		return l.leaves(seq, seq+1, func(data []byte) error {
@@ -210,7 +210,7 @@ func (s *Store) AuditLeaf(seq uint64) (leaf []byte, err error) {
 		})
 	})
 	if err == nil && leaf == nil {
-		err = fmt.Errorf("leaf %d: %w", seq, ErrBeyond)
+		err = fmt.Errorf("leaf %d: %w", seq, ErrOutOfRange)
 	}
 	return leaf, err
 }

@@ -69,7 +69,7 @@ func (l *logReader) hash(level int, n int64) (h tlog.Hash, err error) {
 		return h, err
 	}
 	if to-first > uint64(len(leaves)) {
-		return h, fmt.Errorf("leaf %d: %w", to-1, ErrBeyond)
+		return h, fmt.Errorf("leaf %d: %w", to-1, ErrOutOfRange)
 	}
 	return subtreeRoot(leaves[from-first : to-first]), nil
 }
@@ -167,7 +167,7 @@ func (s *Store) AuditHashes(archived func(from, to uint64) ([][]byte, error)) tl
 }
 
 // TreeRoot returns the SHA-256 Merkle tree hash of the first size records (RFC 6962, section 2.1).
-// It returns ErrBeyond if size exceeds AuditSize, ErrPruned if it needs pruned hashes, or an error
+// It returns ErrOutOfRange if size exceeds AuditSize, ErrPruned if it needs pruned hashes, or an error
 // if the store is closed or unreadable.
 func (s *Store) TreeRoot(size uint64) ([32]byte, error) {
 	return proof(s, size, func(r tlog.HashReader) ([32]byte, error) {
@@ -177,10 +177,10 @@ func (s *Store) TreeRoot(size uint64) ([32]byte, error) {
 }
 
 // ProveRecord returns the inclusion proof of record seq in the tree of size records (RFC 6962,
-// section 2.1.1). It returns ErrBeyond unless seq < size, and the errors of TreeRoot.
+// section 2.1.1). It returns ErrOutOfRange unless seq < size, and the errors of TreeRoot.
 func (s *Store) ProveRecord(seq, size uint64) (tlog.RecordProof, error) {
 	if seq >= size {
-		return nil, fmt.Errorf("leaf %d of %d: %w", seq, size, ErrBeyond)
+		return nil, fmt.Errorf("leaf %d of %d: %w", seq, size, ErrOutOfRange)
 	}
 	return proof(s, size, func(r tlog.HashReader) (tlog.RecordProof, error) {
 		return tlog.ProveRecord(int64(size), int64(seq), r)
@@ -188,10 +188,10 @@ func (s *Store) ProveRecord(seq, size uint64) (tlog.RecordProof, error) {
 }
 
 // ProveTree returns the consistency proof between the trees of old and of size records (RFC 6962,
-// section 2.1.2). It returns ErrBeyond unless 0 < old ≤ size, and the errors of TreeRoot.
+// section 2.1.2). It returns ErrOutOfRange unless 0 < old ≤ size, and the errors of TreeRoot.
 func (s *Store) ProveTree(old, size uint64) (tlog.TreeProof, error) {
 	if old == 0 || old > size {
-		return nil, fmt.Errorf("from %d to %d leaves: %w", old, size, ErrBeyond)
+		return nil, fmt.Errorf("from %d to %d leaves: %w", old, size, ErrOutOfRange)
 	}
 	return proof(s, size, func(r tlog.HashReader) (tlog.TreeProof, error) {
 		return tlog.ProveTree(int64(size), int64(old), r)
@@ -201,7 +201,7 @@ func (s *Store) ProveTree(old, size uint64) (tlog.TreeProof, error) {
 func proof[T any](s *Store, size uint64, make func(tlog.HashReader) (T, error)) (T, error) {
 	var none T
 	if have := s.AuditSize(); size > have {
-		return none, fmt.Errorf("%d leaves of %d: %w", size, have, ErrBeyond)
+		return none, fmt.Errorf("%d leaves of %d: %w", size, have, ErrOutOfRange)
 	}
 	return make(s.AuditHashes(nil))
 }

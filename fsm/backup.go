@@ -12,8 +12,8 @@ import (
 )
 
 // A backup is an export of the whole state (Export). The log records that it was made (Backup) and
-// that it was read back (BackupKept). A restore puts the export on one node, which then begins a
-// new cluster with it (BeginAnew).
+// that it was read back (BackupVerified). A restore puts the export on one node, which then begins a
+// new cluster with it (BootstrapRestored).
 
 // Actions of audit records about backups and restores. Apply writes the details of these records,
 // because offline verifiers trust them.
@@ -40,13 +40,13 @@ type Backup struct {
 	Seq     uint64 // number of this backup's audit record
 	Changed uint64
 
-	Kept      int64 // Time of the newest backup that was read back and verified; 0: none yet
-	KeptBytes uint64
+	Verified      int64 // Time of the newest backup that was read back and verified; 0: none yet
+	VerifiedBytes uint64
 }
 
-// BackupKept records that the newest backup is complete and was read back. Backup can't say so,
+// BackupVerified records that the newest backup is complete and was read back. Backup can't say so,
 // because the end of the file is written after it.
-type BackupKept struct {
+type BackupVerified struct {
 	Seq uint64 // of the backup
 }
 
@@ -69,9 +69,9 @@ func (b *Backup) apply(t *tx) outcome {
 	}
 	made := *b
 	made.Time, made.Seq, made.Changed = t.time, t.size, t.index
-	made.Kept, made.KeptBytes = 0, 0
+	made.Verified, made.VerifiedBytes = 0, 0
 	if before := find[Backup](t, ObjBackup); before != nil {
-		made.Kept, made.KeptBytes = before.Kept, before.KeptBytes
+		made.Verified, made.VerifiedBytes = before.Verified, before.VerifiedBytes
 	}
 	t.put(ObjBackup, &made)
 	out := done()
@@ -80,13 +80,13 @@ func (b *Backup) apply(t *tx) outcome {
 	return out
 }
 
-func (b *BackupKept) apply(t *tx) outcome {
+func (b *BackupVerified) apply(t *tx) outcome {
 	have := find[Backup](t, ObjBackup)
 	if have == nil || have.Seq != b.Seq {
 		return refuse(CodeNotFound)
 	}
 	kept := *have
-	kept.Kept, kept.KeptBytes, kept.Changed = have.Time, have.Bytes, t.index
+	kept.Verified, kept.VerifiedBytes, kept.Changed = have.Time, have.Bytes, t.index
 	t.put(ObjBackup, &kept)
 	return done()
 }
@@ -100,8 +100,8 @@ type Restore struct {
 
 const restoreIDSize = 8
 
-// Anew holds the parameters of Store.BeginAnew.
-type Anew struct {
+// BootstrapParams holds the parameters of Store.BootstrapRestored.
+type BootstrapParams struct {
 	Cluster Cluster // as it will be, with its MAC; the last of Restored is this restore
 	Member  Member  // the only member from now on, approved, with its MAC
 	History uint64  // a new number, so that watchers start over
@@ -120,14 +120,14 @@ var droppedAtRestore = []string{
 	ObjAccess, prefixOrigin + "secretid/", prefixOrigin + "jointoken/", prefixOrigin + prefixCertificate,
 }
 
-// BeginAnew turns a restored state into that of a single-node cluster, and adds an audit record. It
+// BootstrapRestored turns a restored state into that of a single-node cluster, and adds an audit record. It
 // acts like the first entry of a new log: the index and the term advance by one. Call it before
 // passing the store to Raft. It is not a log command, because a leader could then make itself the
 // only member.
 //
 // It returns ErrOtherCluster if a.Cluster is not the state's cluster, an error that names any other
 // invalid field, or Pebble's error.
-func (s *Store) BeginAnew(a Anew) error {
+func (s *Store) BootstrapRestored(a BootstrapParams) error {
 	s.applying.Lock()
 	defer s.applying.Unlock()
 	last := len(a.Cluster.Restored) - 1
@@ -167,8 +167,8 @@ func (s *Store) BeginAnew(a Anew) error {
 	return pebbleOf(s.db).Flush()
 }
 
-// restart stages what BeginAnew changes in the state.
-func (t *tx) restart(a *Anew) {
+// restart stages what BootstrapRestored changes in the state.
+func (t *tx) restart(a *BootstrapParams) {
 	for _, prefix := range droppedAtRestore {
 		for name := range t.names(prefix, "") {
 			t.del(name)
@@ -193,8 +193,8 @@ func (t *tx) restart(a *Anew) {
 	t.putSigners()
 
 	// The shares of the old nodes open the root key of the backup, so it is renewed.
-	t.changeRenewal(RenewRoot, func(k *KeyRenewal) { k.Due = t.time })
-	t.finishRenewal(RenewNodeShares) // no node has a share any more
+	t.changeRenewal(KeyRoot, func(k *KeyRotation) { k.Due = t.time })
+	t.finishRenewal(KeyNodeShares) // no node has a share any more
 	t.accept()
 
 	// The users of leases still exist at their servers. Revoking the leases drops them.

@@ -34,11 +34,11 @@ func restored(t *testing.T, from *fsm.Store) *fsm.Store {
 	return s
 }
 
-func anew(s *fsm.Store) fsm.Anew {
+func anew(s *fsm.Store) fsm.BootstrapParams {
 	cl, _ := s.Cluster()
 	at := s.Time() + 86_400_000
 	cl.Restored = append(cl.Restored, fsm.Restore{ID: []byte("8 bytes!"), Record: s.AuditSize(), Time: at})
-	return fsm.Anew{
+	return fsm.BootstrapParams{
 		Cluster: cl, Member: fsm.Member{ID: "r1", Key: fsmtest.Key("r1"), Approved: true}, History: 77, Time: at, Detail: "origin=x",
 	}
 }
@@ -59,7 +59,7 @@ func TestExportedStateBeginsAnew(t *testing.T) {
 		t.Fatalf("a second export: %v", err)
 	}
 	size := s.AuditSize()
-	if err := s.BeginAnew(anew(s)); err != nil {
+	if err := s.BootstrapRestored(anew(s)); err != nil {
 		t.Fatal(err)
 	}
 	fsmtest.Check(t, s)
@@ -75,7 +75,7 @@ func TestExportedStateBeginsAnew(t *testing.T) {
 	if who := s.SignersAt(s.AuditSize()); len(who) != 1 || who[0].ID != "r1" {
 		t.Errorf("signers %+v", who)
 	}
-	if k, ok := s.KeyRenewal(fsm.RenewRoot); !ok || k.Due == 0 {
+	if k, ok := s.KeyRotation(fsm.KeyRoot); !ok || k.Due == 0 {
 		t.Errorf("the root is not to be rotated: %+v", k)
 	}
 }
@@ -99,7 +99,7 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 	a := anew(s)
 	a.Time = s.Time() + 1000 // the leases would go on
 	a.Cluster.Restored[0].Time = a.Time
-	if err := s.BeginAnew(a); err != nil {
+	if err := s.BootstrapRestored(a); err != nil {
 		t.Fatal(err)
 	}
 	if again := restored(t, s); again.EventsEnd().History != a.History {
@@ -137,27 +137,27 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 	fsmtest.Check(t, s)
 }
 
-// BeginAnew refuses a restore that doesn't name itself in the cluster.
+// BootstrapRestored refuses a restore that doesn't name itself in the cluster.
 func TestBeginAnewRefuses(t *testing.T) {
 	w := newWorld(t)
-	for name, change := range map[string]func(*fsm.Anew){
-		"another record": func(a *fsm.Anew) { a.Cluster.Restored[0].Record++ },
-		"another time":   func(a *fsm.Anew) { a.Time++ },
-		"time goes back": func(a *fsm.Anew) {
+	for name, change := range map[string]func(*fsm.BootstrapParams){
+		"another record": func(a *fsm.BootstrapParams) { a.Cluster.Restored[0].Record++ },
+		"another time":   func(a *fsm.BootstrapParams) { a.Time++ },
+		"time goes back": func(a *fsm.BootstrapParams) {
 			a.Time = w.s.Time() - 1
 			a.Cluster.Restored[0].Time = a.Time
 		},
-		"no restore":       func(a *fsm.Anew) { a.Cluster.Restored = nil },
-		"another cluster":  func(a *fsm.Anew) { a.Cluster.ID[0] ^= 1 },
-		"nobody":           func(a *fsm.Anew) { a.Member.Key = nil },
-		"not approved":     func(a *fsm.Anew) { a.Member.Approved = false },
-		"the same history": func(a *fsm.Anew) { a.History = 0 },
+		"no restore":       func(a *fsm.BootstrapParams) { a.Cluster.Restored = nil },
+		"another cluster":  func(a *fsm.BootstrapParams) { a.Cluster.ID[0] ^= 1 },
+		"nobody":           func(a *fsm.BootstrapParams) { a.Member.Key = nil },
+		"not approved":     func(a *fsm.BootstrapParams) { a.Member.Approved = false },
+		"the same history": func(a *fsm.BootstrapParams) { a.History = 0 },
 	} {
 		s := restored(t, w.s)
 		a := anew(s)
 		change(&a)
 		at := s.Position()
-		if err := s.BeginAnew(a); err == nil || s.Position() != at {
+		if err := s.BootstrapRestored(a); err == nil || s.Position() != at {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -183,18 +183,18 @@ func TestBackupRecord(t *testing.T) {
 	}
 	kept := func(seq uint64) fsm.Command {
 		c := duty(fsm.Backup{})
-		c.Audits, c.Body = nil, &fsm.BackupKept{Seq: seq}
+		c.Audits, c.Body = nil, &fsm.BackupVerified{Seq: seq}
 		return c
 	}
 	size := w.s.AuditSize()
 	w.ok(kept(r.Audit))
 	first, _ := w.s.LastBackup()
-	if first.Kept != first.Time || first.KeptBytes != good.Bytes || w.s.AuditSize() != size {
+	if first.Verified != first.Time || first.VerifiedBytes != good.Bytes || w.s.AuditSize() != size {
 		t.Errorf("kept: %+v, %d records", first, w.s.AuditSize()-size)
 	}
 	w.later(1000)
 	w.ok(duty(good))
-	if b, _ := w.s.LastBackup(); b.Kept != first.Kept || b.Time == first.Time {
+	if b, _ := w.s.LastBackup(); b.Verified != first.Verified || b.Time == first.Time {
 		t.Errorf("a later one that nobody has read back: %+v", b)
 	}
 	if r := w.apply(kept(r.Audit))[0]; r.Code != fsm.CodeNotFound {

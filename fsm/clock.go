@@ -63,9 +63,9 @@ func (r ClockReading) Message(cluster [16]byte, state []byte) []byte {
 	return b
 }
 
-// Reached returns the latest time that a majority of the given number of voters has reached, and
+// MajorityTime returns the latest time that a majority of the given number of voters has reached, and
 // false if there are too few readings.
-func Reached(readings []ClockReading, voters int) (int64, bool) {
+func MajorityTime(readings []ClockReading, voters int) (int64, bool) {
 	majority := voters/2 + 1
 	if len(readings) < majority {
 		return 0, false
@@ -119,9 +119,9 @@ func (t *tx) correction() clockMark {
 // forgotten returns the time up to which request ids may have been forgotten. After a correction,
 // that includes ids from before it that were forgotten by the wrong time.
 func (t *tx) forgotten() int64 {
-	oldest := t.time - millis(RequestMemory)
+	oldest := t.time - millis(RequestRetention)
 	if m := find[clockMark](t, ObjClock); m != nil {
-		oldest = max(oldest, min(m.Latest-millis(RequestMemory), m.Corrected))
+		oldest = max(oldest, min(m.Latest-millis(RequestRetention), m.Corrected))
 	}
 	return oldest
 }
@@ -159,7 +159,7 @@ func (t *tx) reached(readings []ClockReading) (int64, bool) {
 			return 0, false
 		}
 	}
-	return Reached(readings, len(known.IDs))
+	return MajorityTime(readings, len(known.IDs))
 }
 
 // setTime sets the entry's time. Cluster time does not go back here, and moves by MaxClockStep at

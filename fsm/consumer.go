@@ -15,12 +15,12 @@ import (
 //	using/ VAULT / PATH NUL PRINCIPAL / ID     marker: finds the consumers of a secret
 //	consumers, consumers/ PRINCIPAL            consumerCount: of all, of one principal
 //
-// A stale consumer is shown for another ConsumerMemory. Then the expiry index removes it with its
+// A stale consumer is shown for another ConsumerRetention. Then the expiry index removes it with its
 // markers.
 //
 // A consumer costs one record when it registers, one for each version that it acknowledges, and one
 // when it leaves. The leader gathers the heartbeats of many consumers into one record
-// (ConsumerSeen).
+// (ConsumerHeartbeats).
 
 // Use is one secret that a consumer uses. With version 0 it has no value of the secret yet.
 type Use struct {
@@ -49,9 +49,9 @@ type ConsumerLeave struct{ ID string }
 // ConsumerName names a consumer.
 type ConsumerName struct{ Principal, ID string }
 
-// ConsumerSeen records the heartbeats of many consumers. It skips consumers that have left in the
+// ConsumerHeartbeats records the heartbeats of many consumers. It skips consumers that have left in the
 // meantime.
-type ConsumerSeen struct{ Consumers []ConsumerName }
+type ConsumerHeartbeats struct{ Consumers []ConsumerName }
 
 // Consumer is one use of one secret by one consumer. The consumer is stale once cluster time has
 // reached Expires.

@@ -81,7 +81,7 @@ func usesRecorded(uses []Use) outcome {
 // stale ones are removed first. It is false if there is no room.
 func (t *tx) countConsumer(principal string) bool {
 	total, own := t.consumerCount(keyConsumers), t.consumerCount(objConsumerCount(principal))
-	if own >= MaxConsumersEach {
+	if own >= MaxConsumersPerPrincipal {
 		stale := uint32(0)
 		for _, c := range all[consumer](t, ObjConsumer(principal, "")) {
 			if c.expires() <= t.time {
@@ -91,7 +91,7 @@ func (t *tx) countConsumer(principal string) bool {
 		}
 		total, own = total-stale, own-stale
 	}
-	if total >= MaxConsumers || own >= MaxConsumersEach {
+	if total >= MaxConsumers || own >= MaxConsumersPerPrincipal {
 		return false
 	}
 	t.put(keyConsumers, &consumerCount{total + 1})
@@ -108,7 +108,7 @@ func (t *tx) consumerCount(name string) uint32 {
 
 func (t *tx) putConsumer(c *consumer) {
 	t.put(c.name(), c)
-	t.setExpiry(c.expires()+millis(ConsumerMemory), c.name())
+	t.setExpiry(c.expires()+millis(ConsumerRetention), c.name())
 }
 
 // dropUses removes the markers that lead to a consumer, and its expiry. The consumer itself stays.
@@ -116,7 +116,7 @@ func (t *tx) dropUses(c *consumer) {
 	for i := range c.Uses {
 		t.del(objUsing(&c.Uses[i], c))
 	}
-	t.clearExpiry(c.expires()+millis(ConsumerMemory), c.name())
+	t.clearExpiry(c.expires()+millis(ConsumerRetention), c.name())
 }
 
 func (t *tx) dropConsumer(c *consumer) {
@@ -157,7 +157,7 @@ func (b *ConsumerAck) apply(t *tx) outcome {
 func (t *tx) heardOf(have, next *consumer) {
 	next.Seen, next.Changed = t.time, t.index
 	if next.Seen != have.Seen {
-		t.clearExpiry(have.expires()+millis(ConsumerMemory), have.name())
+		t.clearExpiry(have.expires()+millis(ConsumerRetention), have.name())
 		t.putConsumer(next)
 		return
 	}
@@ -173,8 +173,8 @@ func (b *ConsumerLeave) apply(t *tx) outcome {
 	return done()
 }
 
-func (b *ConsumerSeen) apply(t *tx) outcome {
-	if len(b.Consumers) > MaxSeen {
+func (b *ConsumerHeartbeats) apply(t *tx) outcome {
+	if len(b.Consumers) > MaxHeartbeats {
 		return refuse(CodeLimit)
 	}
 	for i := range b.Consumers {

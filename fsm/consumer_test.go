@@ -192,7 +192,7 @@ func TestConsumersRefusals(t *testing.T) {
 	}
 	c.want(CodeInvalid, "anonymous", &ConsumerPut{ID: "a", TTL: minute, Uses: []Use{use("db", 1)}})
 	c.want(CodeInvalid, "node/n", &ConsumerPut{ID: "a", TTL: minute, Uses: []Use{use("db", 1)}})
-	c.want(CodeLimit, "node/n", &ConsumerSeen{Consumers: make([]ConsumerName, MaxSeen+1)})
+	c.want(CodeLimit, "node/n", &ConsumerHeartbeats{Consumers: make([]ConsumerName, MaxHeartbeats+1)})
 	if all, _ := c.s.VaultConsumers("ml", "", "", 10); len(all) != 0 {
 		t.Errorf("%d were registered", len(all))
 	}
@@ -207,7 +207,7 @@ func TestConsumersGoStale(t *testing.T) {
 	}
 	for range 3 {
 		c.later(5 * minute)
-		c.ok("node/n", &ConsumerSeen{Consumers: []ConsumerName{
+		c.ok("node/n", &ConsumerHeartbeats{Consumers: []ConsumerName{
 			{"workload/train", "beating"}, {"workload/train", "gone"}, {"workload/train", "beating"},
 		}})
 	}
@@ -222,7 +222,7 @@ func TestConsumersGoStale(t *testing.T) {
 	if n := c.lagging("db", 3); n != 2 {
 		t.Errorf("%d lag: both live", n)
 	}
-	c.later(10*minute + millis(ConsumerMemory) - 1)
+	c.later(10*minute + millis(ConsumerRetention) - 1)
 	if n := len(c.using("db")); n != 2 || c.lagging("db", 3) != 0 {
 		t.Errorf("%d are shown until their memory ends", n)
 	}
@@ -252,11 +252,11 @@ func TestConsumersAreBounded(t *testing.T) {
 		}
 	}
 	more := ConsumerPut{ID: "more", TTL: minute, Uses: []Use{use("db", 1)}}
-	fill("workload/w0", 0, MaxConsumersEach)
+	fill("workload/w0", 0, MaxConsumersPerPrincipal)
 	c.want(CodeLimit, "workload/w0", &more)
 	c.ok("workload/w0", &ConsumerPut{ID: "c7", TTL: minute, Uses: []Use{use("db", 2)}}) // is one of them
-	for w := 1; w < MaxConsumers/MaxConsumersEach; w++ {
-		fill(fmt.Sprintf("workload/w%d", w), 0, MaxConsumersEach)
+	for w := 1; w < MaxConsumers/MaxConsumersPerPrincipal; w++ {
+		fill(fmt.Sprintf("workload/w%d", w), 0, MaxConsumersPerPrincipal)
 	}
 	c.want(CodeLimit, "workload/late", &more)
 	c.ok("workload/w1", &ConsumerLeave{ID: "c0"})

@@ -26,7 +26,7 @@ type SecretID struct {
 func (s SecretID) Spent() bool { return s.Used || s.Uses != 0 && s.Logins >= s.Uses }
 
 // KeptUntil is the cluster time at which the secret id is deleted.
-func (s SecretID) KeptUntil() int64 { return s.Expires + millis(OneTimeMemory) }
+func (s SecretID) KeptUntil() int64 { return s.Expires + millis(OneTimeRetention) }
 
 func (o *SecretID) changed() uint64 { return o.Changed }
 
@@ -34,7 +34,7 @@ func (o *SecretID) changed() uint64 { return o.Changed }
 // new token.
 func (s SecretID) RetryUntil() int64 {
 	made, _ := requestTime(s.UsedRequest)
-	return min(s.Expires, made+millis(RequestMemory))
+	return min(s.Expires, made+millis(RequestRetention))
 }
 
 // Enrolment lets a person create their own user once, with the roles that it names.
@@ -80,13 +80,13 @@ type Enrol struct {
 
 // Origin records who created a credential, and when it was last used.
 type Origin struct {
-	By   string // the principal that made it, or that set the password of a user; empty: not known
-	Made uint64 // Raft index; the renewal of a certificate leaves it
-	Used int64  // cluster time of the last login by it; 0: none
+	By    string // the principal that made it, or that set the password of a user; empty: not known
+	Epoch uint64 // Raft index; the renewal of a certificate leaves it
+	Used  int64  // cluster time of the last login by it; 0: none
 }
 
-// CredentialEnd revokes one credential and the tokens issued for it. Exactly one field is set.
-type CredentialEnd struct {
+// CredentialRevoke revokes one credential and the tokens issued for it. Exactly one field is set.
+type CredentialRevoke struct {
 	SecretID    []byte // hash
 	Certificate []byte // hash of its key
 	JoinToken   []byte // hash
@@ -100,8 +100,8 @@ const (
 func objOrigin(object string) string { return prefixOrigin + object }
 
 // ClaimCertificate is the one claim of a token that came from a login by a client certificate. It
-// names the key, as ObjCertificate does, and BindingMade of the token is the certificate's
-// Origin.Made. The token is revoked with that certificate.
+// names the key, as ObjCertificate does, and BindingEpoch of the token is the certificate's
+// Origin.Epoch. The token is revoked with that certificate.
 const ClaimCertificate = "certificate"
 
 // ClaimSecretID is the one claim of a token that came from a secret id with several uses. It holds

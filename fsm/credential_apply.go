@@ -19,7 +19,7 @@ func (b *SecretIDPut) apply(t *tx) outcome {
 	id.Revocations = revocationsOf(t, ObjWorkload(id.Workload)).Credentials
 	t.put(name, &id)
 	t.madeNow(name, t.index)
-	t.setExpiry(id.Expires+millis(OneTimeMemory), name)
+	t.setExpiry(id.Expires+millis(OneTimeRetention), name)
 	return done()
 }
 
@@ -40,7 +40,7 @@ func (t *tx) putEnrolment(e Enrolment) Code {
 	}
 	e.Changed = t.index
 	t.put(name, &e)
-	t.setExpiry(e.Expires+millis(OneTimeMemory), name)
+	t.setExpiry(e.Expires+millis(OneTimeRetention), name)
 	return CodeOK
 }
 
@@ -103,7 +103,7 @@ func (b *Certificate) apply(t *tx) outcome {
 		if have.Principal != b.Principal {
 			return refuse(CodeExists)
 		}
-		made = originOf(t, name).Made
+		made = originOf(t, name).Epoch
 		t.clearExpiry(have.Expires, name)
 	}
 	c := *b
@@ -114,14 +114,14 @@ func (b *Certificate) apply(t *tx) outcome {
 	return done()
 }
 
-func (b *CredentialEnd) apply(t *tx) outcome {
+func (b *CredentialRevoke) apply(t *tx) outcome {
 	var name string
 	var expires int64
 	switch {
 	case len(b.SecretID) > 0:
 		name = ObjSecretID(b.SecretID)
 		if have := find[SecretID](t, name); have != nil {
-			expires = have.Expires + millis(OneTimeMemory)
+			expires = have.Expires + millis(OneTimeRetention)
 			t.dropToken(have.UsedToken)
 		}
 	case len(b.Certificate) > 0:
@@ -132,7 +132,7 @@ func (b *CredentialEnd) apply(t *tx) outcome {
 	case len(b.JoinToken) > 0:
 		name = ObjJoinToken(b.JoinToken)
 		if have := find[JoinToken](t, name); have != nil {
-			expires = have.Expires + millis(OneTimeMemory)
+			expires = have.Expires + millis(OneTimeRetention)
 		}
 	}
 	if expires == 0 {
@@ -143,9 +143,9 @@ func (b *CredentialEnd) apply(t *tx) outcome {
 	return done()
 }
 
-// madeNow records who made an object that lets somebody in. made is Origin.Made.
+// madeNow records who made an object that lets somebody in. made is Origin.Epoch.
 func (t *tx) madeNow(object string, made uint64) {
-	t.put(objOrigin(object), &Origin{By: t.cmd.Principal, Made: made})
+	t.put(objOrigin(object), &Origin{By: t.cmd.Principal, Epoch: made})
 }
 
 // usedNow records a login by an object.

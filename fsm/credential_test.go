@@ -24,7 +24,7 @@ func TestTokenExpiresByClusterTime(t *testing.T) {
 	if token, ok := w.s.Token(fsmtest.HashOf("b")); !ok || token.Expires > w.s.Time() {
 		t.Errorf("an expired token is not to be told from an unknown one: %+v", token)
 	}
-	w.later(fsm.TokenMemory.Milliseconds())
+	w.later(fsm.TokenRetention.Milliseconds())
 	if _, ok := w.s.Token(fsmtest.HashOf("b")); ok {
 		t.Error("an expired token stayed")
 	}
@@ -59,7 +59,7 @@ func TestRevokingAllTokensAtOnce(t *testing.T) {
 			return w.do(&fsm.TokenRevoke{Principal: "user/bob", Credentials: true})
 		},
 		"password": func(w *world) fsm.Command {
-			return w.do(&fsm.UserPut{User: fsm.User{Name: "bob"}, Update: true, EndLogins: true})
+			return w.do(&fsm.UserPut{User: fsm.User{Name: "bob"}, Update: true, RevokeTokens: true})
 		},
 		"disable": func(w *world) fsm.Command { return w.disable("user/bob", true) },
 	} {
@@ -207,7 +207,7 @@ func TestEnrolment(t *testing.T) {
 	}
 	w.later(hour)
 	w.want(fsm.CodeExpired, late())
-	w.later(fsm.OneTimeMemory.Milliseconds())
+	w.later(fsm.OneTimeRetention.Milliseconds())
 	w.want(fsm.CodeNotFound, late())
 }
 
@@ -379,7 +379,7 @@ func TestPasswordChangeKeepsOneLogin(t *testing.T) {
 	w.ok(w.user("bob"), w.login("user/bob", "b1"), w.login("user/bob", "b2"))
 	rest := w.reads(fsm.ObjToken(fsmtest.HashOf("b1")))
 	change := func(keep string) fsm.Command {
-		return w.do(&fsm.UserPut{User: fsm.User{Name: "bob", Password: []byte("new")}, Update: true, EndLogins: true, Keep: fsmtest.HashOf(keep)})
+		return w.do(&fsm.UserPut{User: fsm.User{Name: "bob", Password: []byte("new")}, Update: true, RevokeTokens: true, Keep: fsmtest.HashOf(keep)})
 	}
 	lives := func(want map[string]bool) {
 		t.Helper()
@@ -422,7 +422,7 @@ func TestOriginOfCredentials(t *testing.T) {
 		body.Token = w.Token("workload/train", token)
 		body.Token.MaxExpires, body.Token.Claims = w.Now()+2*hour, claims
 		if claims != nil {
-			body.Token.BindingMade = w.s.Origin(fsm.ObjCertificate(key)).Made
+			body.Token.BindingEpoch = w.s.Origin(fsm.ObjCertificate(key)).Epoch
 		}
 		return w.Command("workload/train", "login", "", &body)
 	}
@@ -440,7 +440,7 @@ func TestOriginOfCredentials(t *testing.T) {
 	if !lives("by-cert") {
 		t.Error("renewing a certificate ended the login by it")
 	}
-	w.ok(w.do(&fsm.CredentialEnd{Certificate: key}))
+	w.ok(w.do(&fsm.CredentialRevoke{Certificate: key}))
 	if lives("by-cert") || !lives("by-id") || !lives("c") {
 		t.Errorf("by certificate %t, by secret id %t, by password %t", lives("by-cert"), lives("by-id"), lives("c"))
 	}
@@ -449,12 +449,12 @@ func TestOriginOfCredentials(t *testing.T) {
 	if lives("by-cert") {
 		t.Error("a new certificate of the same key brought the login back")
 	}
-	w.ok(w.do(&fsm.CredentialEnd{SecretID: id}), w.do(&fsm.CredentialEnd{JoinToken: join}))
+	w.ok(w.do(&fsm.CredentialRevoke{SecretID: id}), w.do(&fsm.CredentialRevoke{JoinToken: join}))
 	if lives("by-id") {
 		t.Error("the login by the secret id lives")
 	}
-	w.want(fsm.CodeNotFound, w.do(&fsm.CredentialEnd{SecretID: id}))
-	w.want(fsm.CodeNotFound, w.do(&fsm.CredentialEnd{}))
+	w.want(fsm.CodeNotFound, w.do(&fsm.CredentialRevoke{SecretID: id}))
+	w.want(fsm.CodeNotFound, w.do(&fsm.CredentialRevoke{}))
 	w.later(3 * hour) // what expires leaves no origin behind: the invariants at the end say so
 }
 

@@ -12,7 +12,7 @@ func (b *DealPropose) apply(t *tx) outcome {
 	if n == 0 || n > 255 || d.Threshold < 1 || d.Threshold > n || len(d.Root) == 0 {
 		return refuse(CodeInvalid)
 	}
-	// A deal splits the root key in force, or the next one, which RootRenew puts in force together
+	// A deal splits the root key in force, or the next one, which RootKeyRotate puts in force together
 	// with the deal.
 	if d.RootGeneration != cluster.RootGeneration && d.RootGeneration != cluster.RootGeneration+1 {
 		return superseded(ObjCluster)
@@ -61,7 +61,7 @@ func (t *tx) commitDeal(number uint64, proved []string, root uint32) outcome {
 	d.Provers, d.Changed = provers, t.index
 	t.put(objDeal(number), &d)
 	t.putCluster(func(c *Cluster) { c.Deal, c.PendingDeal = number, 0 })
-	t.finishRenewal(RenewNodeShares)
+	t.finishRenewal(KeyNodeShares)
 	return done()
 }
 

@@ -41,7 +41,7 @@ func (t *tx) sweep(limit int) {
 			t.dropExpired(key[len(prefixExpiry)+8:])
 		})
 	}
-	if oldest := t.time - millis(RequestMemory); t.s.sweeps.requests < oldest {
+	if oldest := t.time - millis(RequestRetention); t.s.sweeps.requests < oldest {
 		t.s.sweeps.requests = t.sweepKeys(prefixRequest, t.s.sweeps.requests, 6, oldest-1, limit, func(string) {})
 	}
 }

@@ -8,17 +8,17 @@ func (v *verifier) expiries() {
 		case *storedToken:
 			expected[name] = o.deleteAt()
 		case *SecretID:
-			expected[name] = o.Expires + millis(OneTimeMemory)
+			expected[name] = o.Expires + millis(OneTimeRetention)
 		case *Enrolment:
-			expected[name] = o.Expires + millis(OneTimeMemory)
+			expected[name] = o.Expires + millis(OneTimeRetention)
 		case *Link:
-			expected[name] = o.Expires + millis(OneTimeMemory)
+			expected[name] = o.Expires + millis(OneTimeRetention)
 		case *JoinToken:
-			expected[name] = o.Expires + millis(OneTimeMemory)
+			expected[name] = o.Expires + millis(OneTimeRetention)
 		case *Certificate:
 			expected[name] = o.Expires
 		case *consumer:
-			expected[name] = o.expires() + millis(ConsumerMemory)
+			expected[name] = o.expires() + millis(ConsumerRetention)
 		case *SealedValueRevocation:
 			if o.Expires != 0 {
 				expected[name] = o.Expires

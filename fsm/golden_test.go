@@ -3,6 +3,7 @@ package fsm
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/hex"
 	"flag"
 	"fmt"
@@ -13,6 +14,10 @@ import (
 )
 
 var update = flag.Bool("update", false, "add formats that are new to the golden file")
+
+// goldenText maps a string field to its sample value in the golden file. The default is the field's
+// name, so a renamed field needs an entry here.
+var goldenText = map[string]string{"RPID": "Site"}
 
 // fill sets every field below v to a value that is not zero and differs from that of its neighbors.
 func fill(v reflect.Value, path string, n *int) {
@@ -25,7 +30,8 @@ func fill(v reflect.Value, path string, n *int) {
 		fill(v.Elem(), path, n)
 	case reflect.Struct:
 		for i := range v.NumField() {
-			fill(v.Field(i), v.Type().Field(i).Name, n)
+			name := v.Type().Field(i).Name
+			fill(v.Field(i), cmp.Or(goldenText[name], name), n)
 		}
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), 2, 2))
@@ -96,7 +102,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func([]
 		ObjVoters, ObjClock, objIssuerMark("x"), objPipelineMark("v", "p"),
 		ObjLeaseRole("v", "r"), "leaseterms/x", "lease/x", "leasemark/x",
 		ObjRotation("v", "p"), "rotated/x", ObjRotations,
-		ObjKeyRenewal("root"), ObjOperatorsNext, "signers/x", ObjLevel, ObjRecovered, "givenup/x", ObjBackup, ObjMembership,
+		ObjKeyRotation("root"), ObjOperatorsNext, "signers/x", ObjLevel, ObjRecovered, "givenup/x", ObjBackup, ObjMembership,
 		objOrigin(ObjUser("x")), ObjAccess,
 	} {
 		o := newLike(kindOf(name).object)
@@ -200,7 +206,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 		"RoleBinding": "Created MAC Changed", "Token": "MAC Changed", "SecretID": "MAC UsedRequest UsedClient UsedToken Used Revocations Changed Logins",
 		"Enrolment": "MAC Used Changed", "Policy": "Created MAC Changed", "JoinToken": "Used MAC Changed", "Certificate": "MAC Revocations Changed",
 		"Pipeline": "Created MAC Changed", "PipelineUser": "MAC Changed", "SealedValueRevocation": "Created MAC Changed",
-		"Issuer": "Created MAC Made Changed", "ClaimBinding": "Created MAC Made Changed", "SSOProvider": "MAC Changed", "SSOAccount": "Created MAC Changed",
+		"Issuer": "Created MAC Epoch Changed", "ClaimBinding": "Created MAC Epoch Changed", "SSOProvider": "MAC Changed", "SSOAccount": "Created MAC Changed",
 		"IDProvider": "MAC Changed", "IDAudiences": "MAC Changed",
 		"LeaseRole": "MAC Created Changed", "Lease": "MAC State Created Deadline Confirmed Drops Tries NextTry LastError Changed",
 		"Upstream": "MAC Changed", "OperatorSet": "Confirmed Proposed MAC Changed", "Access": "MAC Enrolled Operators Changed",

@@ -33,10 +33,10 @@ func (o *Workload) changed() uint64 { return o.Changed }
 
 // UserPut creates a user, or with Update changes one.
 type UserPut struct {
-	User      User
-	Update    bool
-	EndLogins bool   // revokes the user's tokens
-	Keep      []byte // with EndLogins: hash of the one token that stays
+	User         User
+	Update       bool
+	RevokeTokens bool   // revokes the user's tokens
+	Keep         []byte // with RevokeTokens: hash of the one token that stays
 }
 
 // WorkloadPut creates a workload.

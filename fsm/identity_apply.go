@@ -41,7 +41,7 @@ func (b *UserPut) apply(t *tx) outcome {
 	}
 	t.put(name, &user)
 	t.madeNow(name, t.index)
-	if b.EndLogins {
+	if b.RevokeTokens {
 		t.endLogins(name, b.Keep)
 	}
 	return done()

@@ -41,7 +41,7 @@ type Issuer struct {
 	Created    int64
 	MAC        []byte
 
-	Made    uint64 // set by Apply: Raft index; tokens of earlier logins are invalid
+	Epoch   uint64 // set by Apply: Raft index; tokens of earlier logins are invalid
 	Changed uint64
 }
 
@@ -59,17 +59,17 @@ type ClaimBinding struct {
 	Created   int64
 	MAC       []byte
 
-	Made    uint64 // as in Issuer
+	Epoch   uint64 // as in Issuer
 	Changed uint64
 }
 
 // Claim is one claim of an assertion, as text.
 type Claim struct{ Name, Value string }
 
-// IssuerPut creates or updates an issuer. EndLogins revokes the tokens of all logins through it.
+// IssuerPut creates or updates an issuer. RevokeTokens revokes the tokens of all logins through it.
 type IssuerPut struct {
-	Issuer    Issuer
-	EndLogins bool
+	Issuer       Issuer
+	RevokeTokens bool
 }
 
 // IssuerDelete removes an issuer, and revokes the tokens of all logins through it.

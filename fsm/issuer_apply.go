@@ -16,11 +16,11 @@ func (b *IssuerPut) apply(t *tx) outcome {
 	if have == nil && len(issuers) >= MaxIssuers {
 		return refuse(CodeLimit)
 	}
-	i.Created, i.Made, i.Changed = t.time, t.index, t.index
+	i.Created, i.Epoch, i.Changed = t.time, t.index, t.index
 	if have != nil {
 		i.Created = have.Created
-		if !b.EndLogins {
-			i.Made = have.Made
+		if !b.RevokeTokens {
+			i.Epoch = have.Epoch
 		}
 	}
 	t.put(name, &i)
@@ -42,9 +42,9 @@ func (b *ClaimBindingPut) apply(t *tx) outcome {
 		return refuse(CodeNotFound)
 	}
 	name := ObjClaimBinding(c.Name)
-	c.Created, c.Made, c.Changed = t.time, t.index, t.index
+	c.Created, c.Epoch, c.Changed = t.time, t.index, t.index
 	if have := find[ClaimBinding](t, name); have != nil {
-		c.Created, c.Made = have.Created, have.Made
+		c.Created, c.Epoch = have.Created, have.Epoch
 	} else if t.count(ObjClaimBinding("")) >= MaxClaimBindings {
 		return refuse(CodeLimit)
 	}
@@ -69,7 +69,7 @@ func bindingStands(f finder, t *Token) bool {
 	}
 	b := find[ClaimBinding](f, ObjClaimBinding(t.Binding))
 	i := find[Issuer](f, ObjIssuer(t.Issuer))
-	return b != nil && i != nil && b.Made == t.BindingMade && i.Made == t.IssuerMade &&
+	return b != nil && i != nil && b.Epoch == t.BindingEpoch && i.Epoch == t.IssuerEpoch &&
 		b.Issuer == t.Issuer && ObjWorkload(b.Workload) == t.Principal
 }
 
@@ -79,7 +79,7 @@ func certificateStands(f finder, t *Token) bool {
 		return true
 	}
 	name := prefixCertificate + t.Claims[0].Value
-	return f.lookup(name) != nil && originOf(f, name).Made == t.BindingMade
+	return f.lookup(name) != nil && originOf(f, name).Epoch == t.BindingEpoch
 }
 
 // checkFederated checks a login with an assertion.

@@ -45,8 +45,8 @@ func TestFederatedLogin(t *testing.T) {
 		"another issuer":            func(t *fsm.Token) { t.Issuer = "other" },
 		"another binding":           func(t *fsm.Token) { t.Binding = "other" },
 		"no binding":                func(t *fsm.Token) { t.Binding = "" },
-		"a former issuer's time":    func(t *fsm.Token) { t.IssuerMade-- },
-		"a former binding's time":   func(t *fsm.Token) { t.BindingMade-- },
+		"a former issuer's time":    func(t *fsm.Token) { t.IssuerEpoch-- },
+		"a former binding's time":   func(t *fsm.Token) { t.BindingEpoch-- },
 		"longer than the binding's": func(t *fsm.Token) { t.MaxExpires++ },
 		"too many claims":           func(t *fsm.Token) { t.Claims = make([]fsm.Claim, fsm.MaxTokenClaims+1) },
 	} {
@@ -86,7 +86,7 @@ func TestFederatedLoginEndsWithItsGround(t *testing.T) {
 			}
 		},
 		"logins ended": func(w *world) []fsm.Command {
-			return []fsm.Command{w.do(&fsm.IssuerPut{Issuer: fsmtest.Issuer("ci"), EndLogins: true})}
+			return []fsm.Command{w.do(&fsm.IssuerPut{Issuer: fsmtest.Issuer("ci"), RevokeTokens: true})}
 		},
 		"workload disabled": func(w *world) []fsm.Command {
 			return []fsm.Command{w.do(&fsm.PrincipalDisable{Principal: "workload/train", Disabled: true})}
@@ -212,7 +212,7 @@ func TestAssertionFromBeforeARestoreIsRefused(t *testing.T) {
 	a := anew(s)
 	a.Time = s.Time() + 120_000
 	a.Cluster.Restored[0].Time = a.Time
-	if err := s.BeginAnew(a); err != nil {
+	if err := s.BootstrapRestored(a); err != nil {
 		t.Fatal(err)
 	}
 	hold(t, s, w, a.Time)

@@ -19,11 +19,11 @@ type Kind struct {
 	Body   Body   // an example of its type; nil: the command only leaves its audit records
 	Since  uint32 // feature level that it belongs to (level.go); 0: every build knows it
 
-	Unaudited    bool // has no audit record, because it releases and grants nothing
-	Unremembered bool // retries are not recognized, because a second copy changes nothing
+	Unaudited bool // has no audit record, because it releases and grants nothing
+	NoDedup   bool // retries are not recognized, because a second copy changes nothing
 	// a retry is decided again, because the first response had a token or password that is not
 	// stored
-	Afresh      bool
+	NoReplay    bool
 	WhileSealed bool   // allowed while the cluster is sealed
 	Keyless     bool   // a leader without keys may propose it; such a leader can neither make nor check MACs
 	Routine     bool   // frequent, and gives no work to the background (Store.Notable)
@@ -32,13 +32,13 @@ type Kind struct {
 
 // kinds is the table of commands. To add one: write a type with an apply method, and a line here.
 var kinds = []Kind{
-	{Number: 1, Body: nil, Unremembered: true, WhileSealed: true, Keyless: true},
+	{Number: 1, Body: nil, NoDedup: true, WhileSealed: true, Keyless: true},
 	{Number: 2, Body: &Genesis{}, WhileSealed: true, Keyless: true, Action: ActionGenesis},
-	{Number: 3, Body: &Tick{}, Unaudited: true, Unremembered: true, WhileSealed: true, Keyless: true},
-	{Number: 4, Body: &ClockJump{}, Unremembered: true, WhileSealed: true, Keyless: true},
+	{Number: 3, Body: &Tick{}, Unaudited: true, NoDedup: true, WhileSealed: true, Keyless: true},
+	{Number: 4, Body: &ClockJump{}, NoDedup: true, WhileSealed: true, Keyless: true},
 	{Number: 5, Body: &ClockCorrect{}, WhileSealed: true},
 
-	{Number: 10, Body: &ReadVersions{}, Routine: true, Unremembered: true},
+	{Number: 10, Body: &ReadVersions{}, Routine: true, NoDedup: true},
 	{Number: 11, Body: &SecretPut{}, Routine: true},
 	{Number: 12, Body: &SecretDelete{}},
 	{Number: 13, Body: &SecretRestore{}},
@@ -55,14 +55,14 @@ var kinds = []Kind{
 	{Number: 33, Body: &RoleRevoke{}},
 	{Number: 34, Body: &WorkloadPut{}},
 	{Number: 35, Body: &SecretIDPut{}},
-	{Number: 36, Body: &Login{}, Afresh: true},
+	{Number: 36, Body: &Login{}, NoReplay: true},
 	{Number: 37, Body: &TokenRevoke{}},
 	{Number: 38, Body: &TokenRenew{}},
-	{Number: 39, Body: &Enrol{}, Afresh: true},
+	{Number: 39, Body: &Enrol{}, NoReplay: true},
 	{Number: 40, Body: &EnrolmentPut{}},
 	{Number: 41, Body: &Certificate{}},
-	{Number: 42, Body: &CredentialEnd{}},
-	{Number: 43, Body: &AccessApprove{}, Unremembered: true},
+	{Number: 42, Body: &CredentialRevoke{}},
+	{Number: 43, Body: &AccessApprove{}, NoDedup: true},
 	{Number: 50, Body: &PolicyPut{}},
 	{Number: 51, Body: &PolicyDelete{}},
 
@@ -79,14 +79,14 @@ var kinds = []Kind{
 	{Number: 74, Body: &ShareRelease{}, WhileSealed: true, Keyless: true},
 	{Number: 75, Body: &SealFlag{}, WhileSealed: true},
 	{Number: 76, Body: &Unsealed{}, WhileSealed: true, Keyless: true},
-	{Number: 77, Body: &RootRenew{}},
+	{Number: 77, Body: &RootKeyRotate{}},
 	{Number: 80, Body: &Checkpoint{}, Unaudited: true, WhileSealed: true, Keyless: true},
 
 	{Number: 100, Body: &PipelinePut{}},
 	{Number: 101, Body: &PipelineDelete{}},
 	{Number: 102, Body: &SealedValueRevocation{}},
-	{Number: 103, Body: &Injection{}, Routine: true, Unremembered: true},
-	{Number: 104, Body: &Delivery{}, Routine: true, Unremembered: true},
+	{Number: 103, Body: &Injection{}, Routine: true, NoDedup: true},
+	{Number: 104, Body: &Delivery{}, Routine: true, NoDedup: true},
 	{Number: 105, Body: &PipelineUsersSet{}},
 	{Number: 110, Body: &IssuerPut{}},
 	{Number: 111, Body: &IssuerDelete{}},
@@ -106,11 +106,11 @@ var kinds = []Kind{
 	{Number: 130, Body: &ConsumerPut{}},
 	{Number: 131, Body: &ConsumerAck{}},
 	{Number: 132, Body: &ConsumerLeave{}},
-	{Number: 133, Body: &ConsumerSeen{}},
+	{Number: 133, Body: &ConsumerHeartbeats{}},
 
 	{Number: 140, Body: &LeaseRolePut{}},
 	{Number: 141, Body: &LeaseRoleDelete{}},
-	{Number: 142, Body: &LeaseCreate{}, Afresh: true},
+	{Number: 142, Body: &LeaseCreate{}, NoReplay: true},
 	{Number: 143, Body: &LeaseActivate{}},
 	{Number: 144, Body: &LeaseRenew{}},
 	{Number: 145, Body: &LeaseRevoke{}},
@@ -120,7 +120,7 @@ var kinds = []Kind{
 	{Number: 149, Body: &LeaseForget{}},
 
 	{Number: 150, Body: &KeySchedule{}},
-	{Number: 151, Body: &KeyRenewalBegin{}},
+	{Number: 151, Body: &KeyRotationBegin{}},
 	{Number: 152, Body: &KeyRewrap{}, Unaudited: true},
 	{Number: 153, Body: &KeyRetire{}},
 	{Number: 154, Body: &OperatorsPropose{}},
@@ -133,14 +133,14 @@ var kinds = []Kind{
 	{Number: 170, Body: &LevelRaise{}},
 	{Number: 171, Body: &Recovered{}, WhileSealed: true, Action: ActionRecover},
 	{Number: 180, Body: &Backup{}, Action: ActionBackup},
-	{Number: 181, Body: &BackupKept{}, Unaudited: true},
+	{Number: 181, Body: &BackupVerified{}, Unaudited: true},
 
 	{Number: 195, Body: &SinkPropose{}},
 	{Number: 196, Body: &SinkConfirm{}},
 	{Number: 197, Body: &SinkCancel{}},
 	{Number: 198, Body: &SinkEnact{}},
-	{Number: 199, Body: &SinkAtOnce{}},
-	{Number: 200, Body: &SinkAdvance{}, Unaudited: true, Unremembered: true, Routine: true},
+	{Number: 199, Body: &SinkEnactNow{}},
+	{Number: 200, Body: &SinkAdvance{}, Unaudited: true, NoDedup: true, Routine: true},
 	{Number: 201, Body: &SinkResend{}},
 	{Number: 202, Body: &Retention{}},
 
@@ -148,14 +148,14 @@ var kinds = []Kind{
 	{Number: 206, Body: &AuditPrune{}},
 
 	{Number: 213, Body: &Link{}},
-	{Number: 214, Body: &LinkApprove{}, Unremembered: true},
-	{Number: 215, Body: &LinkLogin{}, Unremembered: true},
+	{Number: 214, Body: &LinkApprove{}, NoDedup: true},
+	{Number: 215, Body: &LinkLogin{}, NoDedup: true},
 	{Number: 216, Body: &PasskeysSet{}},
 	{Number: 217, Body: &PasskeyUse{}, Unaudited: true},
 
 	{Number: 223, Body: &SSOProvider{}},
 	{Number: 224, Body: &SSODelete{}},
-	{Number: 225, Body: &SSOLogin{}, Unremembered: true},
+	{Number: 225, Body: &SSOLogin{}, NoDedup: true},
 	{Number: 226, Body: &SSOUnbind{}},
 
 	{Number: 235, Body: &PrincipalStop{}},

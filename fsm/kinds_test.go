@@ -28,7 +28,7 @@ func TestTableOfKinds(t *testing.T) {
 		if i > 0 && k.Number <= kinds[i-1].Number || k.Since > HighestLevel {
 			t.Errorf("kind %d is out of order, or of a level to come", k.Number)
 		}
-		if k.Action != "" && k.Unaudited || k.Afresh && k.Unremembered {
+		if k.Action != "" && k.Unaudited || k.NoReplay && k.NoDedup {
 			t.Errorf("kind %d contradicts itself: %+v", k.Number, *k)
 		}
 		if k.Body == nil {

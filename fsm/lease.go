@@ -28,11 +28,11 @@ import "time"
 
 // Limits of leases. They are replicated behavior, as those in limits.go.
 const (
-	MaxLeaseBatch   = 128             // leases that one command changes
-	MaxLeaseOptions = 64              // settings of a role
-	MaxRoleLeases   = 1_000_000       // the highest limit that a role may have
-	LeaseDeadline   = time.Minute     // the longest time from LeaseCreate to LeaseActivate
-	LeaseAftermath  = 5 * time.Minute // after that time a user that was never confirmed is dropped a second time
+	MaxLeaseBatch        = 128             // leases that one command changes
+	MaxLeaseOptions      = 64              // settings of a role
+	MaxRoleLeases        = 1_000_000       // the highest limit that a role may have
+	LeaseDeadline        = time.Minute     // the longest time from LeaseCreate to LeaseActivate
+	LeaseSecondDropDelay = 5 * time.Minute // after that time a user that was never confirmed is dropped a second time
 
 	LeaseTries          = 12 // failed tries to drop a user, until the lease is dead
 	LeasePermanentTries = 3  // the same if the server says that another try won't help
@@ -77,10 +77,10 @@ type LeaseState uint8
 
 // States of a lease. Once its user is dropped, a lease is deleted.
 const (
-	LeaseCreating LeaseState = 1
-	LeaseActive   LeaseState = 2
-	LeaseRevoking LeaseState = 3
-	LeaseDead     LeaseState = 4
+	LeaseCreating    LeaseState = 1
+	LeaseActive      LeaseState = 2
+	LeaseRevoking    LeaseState = 3
+	LeaseIrrevocable LeaseState = 4
 )
 
 // Lease is one dynamic credential: a temporary user at a server.
@@ -103,7 +103,7 @@ type Lease struct {
 	Created   uint64 // Raft index
 	Deadline  int64  // when a creating lease ends
 	Confirmed bool   // the lease was active, so the call that made the user has ended, and one drop is enough
-	Drops     uint32 // drops that the server confirmed; see LeaseAftermath
+	Drops     uint32 // drops that the server confirmed; see LeaseSecondDropDelay
 	Tries     uint32 // failed tries since
 	NextTry   int64
 	LastError string

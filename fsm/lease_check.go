@@ -25,7 +25,7 @@ func (v *verifier) leases() {
 			expected[objLeaseDue(l.due(), l.ID)] = true
 		case LeaseRevoking:
 			expected[objLeaseQueue(l.Server, l.NextTry, l.ID)] = true
-		case LeaseDead:
+		case LeaseIrrevocable:
 			expected[objLeaseDead(l.ID)] = true
 		default:
 			v.problem("lease %q has state %d", name, l.State)

@@ -87,8 +87,8 @@ func (s *Store) Leases(of, name, place string, limit int) (leases []Lease, next 
 	return s.pageLeases(prefix, place, limit, func(string) bool { return true })
 }
 
-// DeadLeases lists at most limit irrevocable leases. It pages like Leases.
-func (s *Store) DeadLeases(place string, limit int) (leases []Lease, next string) {
+// IrrevocableLeases lists at most limit irrevocable leases. It pages like Leases.
+func (s *Store) IrrevocableLeases(place string, limit int) (leases []Lease, next string) {
 	return s.pageLeases(prefixLeaseDead, place, limit, func(string) bool { return true })
 }
 
@@ -188,14 +188,14 @@ func (s *Store) LeasesDue() (int64, bool) {
 
 // LeaseCounts says how many leases there are.
 type LeaseCounts struct {
-	Held     int // creating or active
-	Revoking int // their users are to be dropped
-	Dead     int // their users could not be dropped
+	Held        int // creating or active
+	Revoking    int // their users are to be dropped
+	Irrevocable int // their users could not be dropped
 }
 
 // LeaseCounts counts the leases. It reads keys only: 100,000 leases take some ten milliseconds.
 func (s *Store) LeaseCounts() LeaseCounts {
-	c := LeaseCounts{Revoking: s.count(prefixLeaseQueue), Dead: s.count(prefixLeaseDead)}
-	c.Held = max(0, s.count(prefixLease)-c.Revoking-c.Dead)
+	c := LeaseCounts{Revoking: s.count(prefixLeaseQueue), Irrevocable: s.count(prefixLeaseDead)}
+	c.Held = max(0, s.count(prefixLease)-c.Revoking-c.Irrevocable)
 	return c
 }

@@ -90,10 +90,10 @@ type LeaseOutcome struct {
 	Permanent bool   // another try won't help
 }
 
-// LeaseRetry tries again to drop the users of irrevocable leases (LeaseDead).
+// LeaseRetry tries again to drop the users of irrevocable leases (LeaseIrrevocable).
 type LeaseRetry struct{ IDs [][16]byte }
 
-// LeaseForget deletes irrevocable leases (LeaseDead). Their users stay at the server.
+// LeaseForget deletes irrevocable leases (LeaseIrrevocable). Their users stay at the server.
 type LeaseForget struct{ IDs [][16]byte }
 
 // beginRevocation ends a lease, unless that has happened before. The leader then drops its user.
@@ -114,7 +114,7 @@ func (t *tx) forgetLease(l *Lease) {
 		t.clearDue(l)
 	case LeaseRevoking:
 		t.del(objLeaseQueue(l.Server, l.NextTry, l.ID))
-	case LeaseDead:
+	case LeaseIrrevocable:
 		t.del(objLeaseDead(l.ID))
 	}
 	t.del(ObjLease(l.ID))
@@ -360,7 +360,7 @@ func (b *LeaseOutcomes) apply(t *tx) outcome {
 }
 
 func (t *tx) leaseOutcome(l Lease, o *LeaseOutcome) {
-	second := l.Deadline + millis(LeaseAftermath) // time of the second drop
+	second := l.Deadline + millis(LeaseSecondDropDelay) // time of the second drop
 	if o.Dropped && (l.Confirmed || t.time >= second || l.Drops > 0) {
 		t.forgetLease(&l)
 		return
@@ -378,7 +378,7 @@ func (t *tx) leaseOutcome(l Lease, o *LeaseOutcome) {
 		l.NextTry = t.time + millis(leasePause(l.Tries))
 	}
 	if l.Tries >= LeaseTries || o.Permanent && l.Tries >= LeasePermanentTries {
-		l.State, l.NextTry = LeaseDead, 0
+		l.State, l.NextTry = LeaseIrrevocable, 0
 		t.put(objLeaseDead(l.ID), &marker{})
 	} else {
 		t.put(objLeaseQueue(l.Server, l.NextTry, l.ID), &marker{})
@@ -411,7 +411,7 @@ func (t *tx) deadLeases(ids [][16]byte, change func(Lease)) outcome {
 	}
 	for i, id := range ids {
 		have := find[Lease](t, ObjLease(id))
-		if have == nil || have.State != LeaseDead || slices.Contains(ids[:i], id) {
+		if have == nil || have.State != LeaseIrrevocable || slices.Contains(ids[:i], id) {
 			return refuse(CodeNotFound)
 		}
 	}

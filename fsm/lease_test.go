@@ -332,13 +332,13 @@ func TestLeaseDeadLetters(t *testing.T) {
 		}
 	}
 	w.ok(w.Outcomes(failed(w.lease("a"), false)))
-	w.state("a", fsm.LeaseDead)
+	w.state("a", fsm.LeaseIrrevocable)
 	for range fsm.LeasePermanentTries {
 		w.ok(w.Outcomes(failed(w.state("b", fsm.LeaseRevoking), true)))
 	}
-	w.state("b", fsm.LeaseDead)
-	dead, next := w.s.DeadLeases("", 1)
-	rest, end := w.s.DeadLeases(next, 5)
+	w.state("b", fsm.LeaseIrrevocable)
+	dead, next := w.s.IrrevocableLeases("", 1)
+	rest, end := w.s.IrrevocableLeases(next, 5)
 	if len(dead) != 1 || len(rest) != 1 || end != "" || dead[0].ID == rest[0].ID {
 		t.Errorf("dead letters %+v, %+v", dead, rest)
 	}

@@ -55,15 +55,15 @@ func (l Link) MACBody() []byte {
 	return tuple(nil).bytes(l.Hash).text(l.User).number(uint64(l.Uses)).flag(l.Replace).text(l.By).number(uint64(l.Expires))
 }
 
-// Left returns the uses that are not spent.
-func (l Link) Left() LinkUse { return l.Uses &^ l.Spent }
+// Remaining returns the uses that are not spent.
+func (l Link) Remaining() LinkUse { return l.Uses &^ l.Spent }
 
 // Link returns a link, including a spent or revoked one.
 func (s *Store) Link(hash []byte) (Link, bool) { return read[Link](s, ObjLink(hash)) }
 
-// LinkStands reports whether a link is valid for this user: it names this user or none, the user is
+// LinkValid reports whether a link is valid for this user: it names this user or none, the user is
 // enabled, and their credentials were not revoked since it was created.
-func (s *Store) LinkStands(l Link, user string) bool {
+func (s *Store) LinkValid(l Link, user string) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return l.stands(s, user)
@@ -89,7 +89,7 @@ func (b *Link) apply(t *tx) outcome {
 	}
 	l.Spent, l.Revocations, l.Changed = 0, revocationsOf(t, ObjUser(l.User)).Credentials, t.index
 	t.put(name, &l)
-	t.setExpiry(l.Expires+millis(OneTimeMemory), name)
+	t.setExpiry(l.Expires+millis(OneTimeRetention), name)
 	return done()
 }
 
@@ -116,7 +116,7 @@ func (t *tx) spendLink(hash []byte, user string, use LinkUse) Code {
 	switch {
 	case have == nil || !isSegment(user) || !have.stands(t, user):
 		return CodeNotFound
-	case have.Left()&use == 0:
+	case have.Remaining()&use == 0:
 		return CodeUsed
 	case have.Expires <= t.time:
 		return CodeExpired

@@ -21,7 +21,7 @@ func (b *JoinTokenPut) apply(t *tx) outcome {
 	j.Changed = t.index
 	t.put(name, &j)
 	t.madeNow(name, t.index)
-	t.setExpiry(j.Expires+millis(OneTimeMemory), name)
+	t.setExpiry(j.Expires+millis(OneTimeRetention), name)
 	return done()
 }
 

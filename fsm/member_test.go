@@ -291,14 +291,14 @@ func TestSealFlagStopsWhatNeedsKeys(t *testing.T) {
 
 func TestRootRotation(t *testing.T) {
 	w := threeNodes(t)
-	body := func(deal uint64, provers ...string) fsm.RootRenew {
-		b := fsm.RootRenew{Deal: deal, Provers: provers, RootGeneration: 2, RootID: []byte("id 2"), OperatorRoot: []byte("o"), MAC: []byte("m")}
+	body := func(deal uint64, provers ...string) fsm.RootKeyRotate {
+		b := fsm.RootKeyRotate{Deal: deal, Provers: provers, RootGeneration: 2, RootID: []byte("id 2"), OperatorRoot: []byte("o"), MAC: []byte("m")}
 		for _, k := range w.s.Keys() {
 			b.Keys = append(b.Keys, fsm.WrappedKey{Purpose: k.Purpose, Generation: k.Generation, RootGeneration: 2, Ciphertext: []byte("rewrapped")})
 		}
 		return b
 	}
-	rotate := func(b fsm.RootRenew) fsm.Command { return w.do(&b) }
+	rotate := func(b fsm.RootKeyRotate) fsm.Command { return w.do(&b) }
 	w.ok(w.propose(2, 2, "n1", "n2", "n3"))
 	deal := w.Index
 	w.want(fsm.CodeSuperseded, w.commitDeal(deal, "n1", "n2", "n3")) // of a root that is not in force
@@ -351,11 +351,11 @@ func TestRootRotation(t *testing.T) {
 	}
 }
 
-// RootRenew has every key generation in one record. It must fit with the longest names, all provers
+// RootKeyRotate has every key generation in one record. It must fit with the longest names, all provers
 // and new generations.
 func TestKeysFitOneRotation(t *testing.T) {
 	w := emptyWorld(t)
-	var b fsm.RootRenew
+	var b fsm.RootKeyRotate
 	b.Deal, b.RootGeneration, b.RootID, b.OperatorRoot, b.MAC = 1<<63, 1<<31, make([]byte, 8), make([]byte, 2048), make([]byte, 32)
 	for range 255 {
 		b.Provers = append(b.Provers, strings.Repeat("n", 64))

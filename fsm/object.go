@@ -77,7 +77,7 @@ var stored = map[string]storedKind{
 	"vault":       {object: &Vault{}, readable: true},       // NAME
 	"key":         {object: &keyHead{}, readable: true},     // PURPOSE
 	"keygen":      {object: &WrappedKey{}},                  // PURPOSE NUL GENERATION
-	"keyrotation": {object: &KeyRenewal{}, readable: true},  // NAME
+	"keyrotation": {object: &KeyRotation{}, readable: true}, // NAME
 	"operators":   {object: &OperatorSet{}, readable: true}, // next, current
 	"secret":      {object: &Secret{}, readable: true},      // VAULT / PATH
 	"metadata":    {object: &Metadata{}, cold: true},        // VAULT / PATH

@@ -18,9 +18,9 @@ type OperatorSet struct {
 
 func (o *OperatorSet) changed() uint64 { return o.Changed }
 
-// Need returns how many key holders must confirm before the set takes effect: one more than the
+// RequiredConfirmations returns how many key holders must confirm before the set takes effect: one more than the
 // threshold, so that one lost share does no harm, but at most all of them.
-func (o OperatorSet) Need() int { return min(len(o.Recipients), o.Threshold+1) }
+func (o OperatorSet) RequiredConfirmations() int { return min(len(o.Recipients), o.Threshold+1) }
 
 // Confirmations is how many operators have confirmed.
 func (o OperatorSet) Confirmations() (n int) {
@@ -35,7 +35,7 @@ func (o OperatorSet) Confirmations() (n int) {
 // OperatorsPropose offers a new set to its operators.
 type OperatorsPropose struct {
 	Set  OperatorSet
-	Next int64 // as in KeyRenewalBegin
+	Next int64 // as in KeyRotationBegin
 }
 
 // OperatorsConfirm shows that an operator can read the new share: Code stands beside it in the

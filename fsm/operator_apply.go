@@ -25,7 +25,7 @@ func (b *OperatorsPropose) apply(t *tx) outcome {
 	}
 	s.Confirmed, s.Proposed, s.Changed = make([]int64, n), t.time, t.index
 	t.put(ObjOperatorsNext, &s)
-	t.changeRenewal(RenewOperatorShares, func(k *KeyRenewal) {
+	t.changeRenewal(KeyOperatorShares, func(k *KeyRotation) {
 		k.Due = t.time
 		if b.Next != 0 && k.Next != 0 {
 			k.Next = b.Next
@@ -61,7 +61,7 @@ func (b *OperatorsCommit) apply(t *tx) outcome {
 	if have == nil || string(have.Deal) != string(b.Deal) {
 		return refuse(CodeNotFound)
 	}
-	if have.Confirmations() < have.Need() || len(b.OperatorRoot) == 0 {
+	if have.Confirmations() < have.RequiredConfirmations() || len(b.OperatorRoot) == 0 {
 		return refuse(CodeInvalid)
 	}
 	now := *have
@@ -72,9 +72,9 @@ func (b *OperatorsCommit) apply(t *tx) outcome {
 		c.OperatorDeal, c.OperatorKey, c.OperatorRoot, c.MAC = now.Deal, now.Key, b.OperatorRoot, b.MAC
 		c.OperatorRecipients = now.Recipients
 	})
-	t.finishRenewal(RenewOperatorShares)
-	if t.canRenew(RenewRoot) {
-		t.changeRenewal(RenewRoot, func(k *KeyRenewal) {
+	t.finishRenewal(KeyOperatorShares)
+	if t.canRenew(KeyRoot) {
+		t.changeRenewal(KeyRoot, func(k *KeyRotation) {
 			if k.Due == 0 {
 				k.Due = t.time
 			}
@@ -89,6 +89,6 @@ func (b *OperatorsAbort) apply(t *tx) outcome {
 		return refuse(CodeNotFound)
 	}
 	t.del(ObjOperatorsNext)
-	t.changeRenewal(RenewOperatorShares, func(k *KeyRenewal) { k.Due = 0 })
+	t.changeRenewal(KeyOperatorShares, func(k *KeyRotation) { k.Due = 0 })
 	return done()
 }

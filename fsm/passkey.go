@@ -7,7 +7,7 @@ const MaxPasskeys = 8
 type Passkey struct {
 	Credential []byte // the id by which the browser finds it
 	Key        []byte // PKIX
-	Site       string // the relying party's id
+	RPID       string // the relying party's id
 	Label      string
 	LinkBy     string // Link.By of the link that added it
 	Created    int64
@@ -43,7 +43,7 @@ func (Passkeys) MACDomain() string { return "hizo/mac/passkeys/1" }
 func (p Passkeys) MACBody() []byte {
 	t := tuple(nil).text(p.User).number(uint64(len(p.Keys)))
 	for _, k := range p.Keys {
-		t = t.bytes(k.Credential).bytes(k.Key).text(k.Site).text(k.Label).text(k.LinkBy).number(uint64(k.Created))
+		t = t.bytes(k.Credential).bytes(k.Key).text(k.RPID).text(k.Label).text(k.LinkBy).number(uint64(k.Created))
 	}
 	return t
 }

@@ -76,7 +76,7 @@ func TestRecipientsBeforeTheRotationAreUnknown(t *testing.T) {
 }
 
 func TestStaleConsumersAreRecipients(t *testing.T) {
-	for _, silence := range []int64{10_000, 10_000 + fsm.ConsumerMemory.Milliseconds()} {
+	for _, silence := range []int64{10_000, 10_000 + fsm.ConsumerRetention.Milliseconds()} {
 		w := newListed(t)
 		w.schedule()
 		w.ok(w.do(&fsm.ConsumerPut{ID: "job", TTL: 10_000, Uses: []fsm.Use{{Vault: "ml", Path: "db", Version: 1}}}))

@@ -24,7 +24,7 @@ type request struct {
 }
 
 // remembers says whether the request id of the present command is remembered.
-func (t *tx) remembers() bool { return !t.kind.Unremembered && t.cmd.Request != [16]byte{} }
+func (t *tx) remembers() bool { return !t.kind.NoDedup && t.cmd.Request != [16]byte{} }
 
 // settled says whether a retry must get the same answer again. After the other answers nothing has
 // happened. The same request may be tried again, and may succeed then.
@@ -48,7 +48,7 @@ func requestTime(id [16]byte) (ms int64, ok bool) {
 func (t *tx) recall() outcome {
 	cmd := &t.cmd
 	ms, ok := requestTime(cmd.Request)
-	if !ok || ms > t.time+millis(RequestMemory) {
+	if !ok || ms > t.time+millis(RequestRetention) {
 		return refuse(CodeInvalid) // an id from the future would be remembered for too long
 	}
 	// ClockCorrect is needed when cluster time is far ahead, and then every new id looks too old.
@@ -62,7 +62,7 @@ func (t *tx) recall() outcome {
 	if !bytes.Equal(known.Fingerprint, cmd.Fingerprint) {
 		return refuse(CodeRequestReused)
 	}
-	if known.Code == CodeOK && t.kind.Afresh {
+	if known.Code == CodeOK && t.kind.NoReplay {
 		t.firstAttempt = known
 		return outcome{}
 	}
@@ -104,10 +104,10 @@ func objRequest(id [16]byte, principal string) string {
 	return prefixRequest + string(id[:]) + principal
 }
 
-// Remembered is the stored result of an earlier request, which a proposer can return at once. If
+// RequestResult is the stored result of an earlier request, which a proposer can return at once. If
 // there is none, Apply still deduplicates, because the first attempt may be in an entry that is not
 // applied yet.
-type Remembered struct {
+type RequestResult struct {
 	Fingerprint []byte
 	Code        Code
 	Version     uint32
@@ -115,9 +115,9 @@ type Remembered struct {
 	Time        int64
 }
 
-// Remembered returns the result of a principal's earlier request. Results are kept for
-// RequestMemory.
-func (s *Store) Remembered(principal string, id [16]byte) (Remembered, bool) {
+// RequestResult returns the result of a principal's earlier request. Results are kept for
+// RequestRetention.
+func (s *Store) RequestResult(principal string, id [16]byte) (RequestResult, bool) {
 	r, ok := read[request](s, objRequest(id, principal))
-	return Remembered{Fingerprint: r.Fingerprint, Code: r.Code, Version: r.Version, Index: r.Index, Time: r.Time}, ok
+	return RequestResult{Fingerprint: r.Fingerprint, Code: r.Code, Version: r.Version, Index: r.Index, Time: r.Time}, ok
 }

@@ -8,7 +8,7 @@ func (v *verifier) requests() {
 			continue
 		}
 		id := [16]byte([]byte(name[len(prefixRequest):]))
-		if ms, ok := requestTime(id); !ok || ms > v.now+millis(RequestMemory) {
+		if ms, ok := requestTime(id); !ok || ms > v.now+millis(RequestRetention) {
 			v.problem("request %x is remembered for too long", id)
 		}
 		if !settled(r.Code) || r.Index > v.s.Position().Index {

@@ -104,12 +104,12 @@ type SecretPut struct {
 }
 
 // SecretPutOnce is a SecretPut with CAS whose retries have new request ids. If version CAS+1 is
-// readable, younger than PutOnceMemory, and from a command with the same principal and fingerprint,
+// readable, younger than PutOnceWindow, and from a command with the same principal and fingerprint,
 // the result is that version, as a duplicate.
 type SecretPutOnce SecretPut
 
-// PutOnceMemory is how long a SecretPutOnce is recognized.
-const PutOnceMemory = 5 * time.Minute
+// PutOnceWindow is how long a SecretPutOnce is recognized.
+const PutOnceWindow = 5 * time.Minute
 
 // SecretPurge removes a path with its metadata and versions, so their numbers begin at 1 again. The
 // result is CodeConflict while a rotation, a lease role or a live consumer relies on these numbers.

@@ -126,7 +126,7 @@ func (b *SecretPutOnce) apply(t *tx) outcome {
 	}
 	own := find[storedVersion](t, objVersion(b.Vault, b.Path, uint32(b.CAS)+1))
 	if own != nil && own.By == t.cmd.Principal && bytes.Equal(own.Fingerprint, t.cmd.Fingerprint) &&
-		own.Deleted == 0 && !own.Destroyed && t.time < own.Created+millis(PutOnceMemory) {
+		own.Deleted == 0 && !own.Destroyed && t.time < own.Created+millis(PutOnceWindow) {
 		out := wrote(own.Number)
 		out.Duplicate = true
 		return out

@@ -43,7 +43,7 @@ func TestPutOnceIsRecognisedForAWhile(t *testing.T) {
 		t.Errorf("the repeat gives %+v", got)
 	}
 	w.want(fsm.CodeConflict, put("user/bob"))
-	w.later(fsm.PutOnceMemory.Milliseconds())
+	w.later(fsm.PutOnceWindow.Milliseconds())
 	w.want(fsm.CodeConflict, put("user/alice"))
 }
 

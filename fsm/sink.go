@@ -82,9 +82,9 @@ type SinkEnact struct {
 	MAC []byte // of SinkChange.Result
 }
 
-// SinkAtOnce puts a change in effect without a second person or a delay. The result is CodeDenied
+// SinkEnactNow puts a change in effect without a second person or a delay. The result is CodeDenied
 // except in a development cluster.
-type SinkAtOnce struct {
+type SinkEnactNow struct {
 	Change SinkChange
 	MAC    []byte // of SinkChange.Result
 }

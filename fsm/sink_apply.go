@@ -68,7 +68,7 @@ func (b *SinkEnact) apply(t *tx) outcome {
 	return t.enact(c, b.MAC)
 }
 
-func (b *SinkAtOnce) apply(t *tx) outcome {
+func (b *SinkEnactNow) apply(t *tx) outcome {
 	if !t.cluster().Development {
 		return refuse(CodeDenied)
 	}

@@ -34,7 +34,7 @@ func (w *world) enactSink(c fsm.SinkChange) {
 func TestSinkChangeNeedsTwoPeopleAndADay(t *testing.T) {
 	w := clockWorld(t)
 	start, enact := w.s.Time(), &fsm.SinkEnact{ID: "a"}
-	w.sinkStep(fsm.CodeDenied, &fsm.SinkAtOnce{Change: sinkChange("a", "s")})
+	w.sinkStep(fsm.CodeDenied, &fsm.SinkEnactNow{Change: sinkChange("a", "s")})
 	w.sinkStep(fsm.CodeOK, &fsm.SinkPropose{Change: sinkChange("a", "s")})
 	w.sinkStep(fsm.CodeExists, &fsm.SinkPropose{Change: sinkChange("b", "s")})
 	w.sinkStep(fsm.CodeDenied, enact)

@@ -8,7 +8,7 @@ import (
 
 // People can log in at their company's identity provider (single sign-on). A user has at most one
 // account there, and an account belongs to at most one user. The token of such a login has no
-// Binding. Its IssuerMade is SSOProvider.Changed, and its BindingMade is SSOAccount.ID. So the
+// Binding. Its IssuerEpoch is SSOProvider.Changed, and its BindingEpoch is SSOAccount.ID. So the
 // token is dead once the provider or the account changes.
 
 // SSOProvider is the OpenID Connect provider for users. As a command, it replaces the previous one.

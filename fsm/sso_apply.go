@@ -84,7 +84,7 @@ func (b *SSOLogin) bind(t *tx) Code {
 	return CodeOK
 }
 
-func (t *Token) bySSO() bool { return t.Binding == "" && t.Issuer == "" && t.IssuerMade != 0 }
+func (t *Token) bySSO() bool { return t.Binding == "" && t.Issuer == "" && t.IssuerEpoch != 0 }
 
 func (t *Token) ssoAccount() string {
 	return ObjSSOAccount(strings.TrimPrefix(t.Principal, ObjUser("")))
@@ -97,5 +97,5 @@ func ssoStands(f finder, t *Token) bool {
 	}
 	p := find[SSOProvider](f, ObjSSO)
 	a := find[SSOAccount](f, t.ssoAccount())
-	return p != nil && a != nil && p.Changed == t.IssuerMade && a.ID == t.BindingMade && a.Issuer == p.URL
+	return p != nil && a != nil && p.Changed == t.IssuerEpoch && a.ID == t.BindingEpoch && a.Issuer == p.URL
 }

@@ -97,7 +97,7 @@ type Store struct {
 
 	exporting sync.Mutex // one Export at a time
 
-	// applying is held by everything that writes: Apply, Restore, StoreConfiguration, BeginAnew,
+	// applying is held by everything that writes: Apply, Restore, StoreConfiguration, BootstrapRestored,
 	// and snapshots, which may move the position.
 	applying sync.Mutex
 	// Only the holder of applying uses these.

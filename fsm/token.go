@@ -14,12 +14,12 @@ type Token struct {
 
 	// Set for a login by a workload identity. Once the issuer or the binding is deleted or
 	// recreated, the token is invalid. Single sign-on uses the two numbers too (sso.go).
-	Issuer      string
-	IssuerMade  uint64
-	Binding     string
-	BindingMade uint64
-	Claims      []Claim // verified, as many as the binding keeps, sorted
-	Changed     uint64
+	Issuer       string
+	IssuerEpoch  uint64
+	Binding      string
+	BindingEpoch uint64
+	Claims       []Claim // verified, as many as the binding keeps, sorted
+	Changed      uint64
 }
 
 // storedToken is a token with its principal's revocation count at the time of the login.
@@ -57,9 +57,9 @@ type Login struct {
 	Assertion        []byte
 	AssertionExpires int64
 	AssertionIssued  int64 // cluster time; the assertion can't have logged in before
-	// Again replaces the token of a used secret id. The secret id and that token must still be
+	// ReplaceToken replaces the token of a used secret id. The secret id and that token must still be
 	// valid, and the client key the same.
-	Again bool
+	ReplaceToken bool
 }
 
 // TokenRevoke revokes one token (Hash), or all tokens of a principal. With Credentials it also
@@ -89,7 +89,7 @@ func (Token) MACDomain() string { return "hizo/mac/token/1" }
 func (t Token) MACBody() []byte {
 	return tuple(nil).bytes(t.Hash).text(t.Principal).text(t.Method).
 		number(uint64(t.Issued)).number(uint64(t.Expires)).number(uint64(t.MaxExpires)).
-		text(t.Issuer).number(t.IssuerMade).text(t.Binding).number(t.BindingMade).claims(t.Claims)
+		text(t.Issuer).number(t.IssuerEpoch).text(t.Binding).number(t.BindingEpoch).claims(t.Claims)
 }
 
 // Token returns a token that was not revoked. It may have expired: compare Expires with Time.

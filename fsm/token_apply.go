@@ -20,7 +20,7 @@ func (t *tx) putToken(token Token) Code {
 	}
 	token.Changed = t.index
 	t.put(name, &storedToken{Token: token, Revocations: revocationsOf(t, token.Principal).Tokens})
-	t.setExpiry(token.Expires+millis(TokenMemory), name)
+	t.setExpiry(token.Expires+millis(TokenRetention), name)
 	return CodeOK
 }
 
@@ -40,7 +40,7 @@ func (t *tx) dropToken(hash []byte) bool {
 // apply stores a token. A retry revokes the token of the first attempt, whose answer may have been
 // lost, so that nobody holds two.
 func (b *Login) apply(t *tx) outcome {
-	if b.Again {
+	if b.ReplaceToken {
 		return b.again(t)
 	}
 	out := done()

@@ -12,7 +12,7 @@ import (
 
 // deleteAt is the cluster time at which the token is deleted.
 func (o *storedToken) deleteAt() int64 {
-	return max(o.Token.Expires, o.LeasesUntil) + millis(TokenMemory)
+	return max(o.Token.Expires, o.LeasesUntil) + millis(TokenRetention)
 }
 
 // LeasesUntil returns the cluster time up to which a token keeps its leases. It is 0 if the token

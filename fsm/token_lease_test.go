@@ -19,7 +19,7 @@ func longWorld(t *testing.T) *world {
 }
 
 func (w *world) bySecretID(token, client string, again bool) fsm.Command {
-	return w.do(&fsm.Login{Token: w.Token("workload/train", token), SecretID: fsmtest.HashOf("id"), ClientKey: []byte(client), Again: again})
+	return w.do(&fsm.Login{Token: w.Token("workload/train", token), SecretID: fsmtest.HashOf("id"), ClientKey: []byte(client), ReplaceToken: again})
 }
 
 func (w *world) withToken(body fsm.Body) fsm.Command {
@@ -63,7 +63,7 @@ func TestExpiredTokenKeepsOnlyItsLeases(t *testing.T) {
 
 func TestRevocationEndsLongLogins(t *testing.T) {
 	for _, revocation := range []fsm.Body{
-		&fsm.TokenRevoke{Hash: fsmtest.HashOf("t")}, &fsm.TokenRevoke{Principal: "workload/train"}, &fsm.CredentialEnd{SecretID: fsmtest.HashOf("id")},
+		&fsm.TokenRevoke{Hash: fsmtest.HashOf("t")}, &fsm.TokenRevoke{Principal: "workload/train"}, &fsm.CredentialRevoke{SecretID: fsmtest.HashOf("id")},
 		&fsm.PrincipalDisable{Principal: "workload/train", Disabled: true},
 	} {
 		for _, age := range []int64{0, hour} {

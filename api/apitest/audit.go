@@ -40,7 +40,7 @@ func (c *Cluster) PruneLog(t testing.TB, clock *clustertest.Clock) uint64 {
 	record := fsm.Audit{Action: "fill", Decision: fsm.Allowed}
 	for _, change := range []fsm.SinkChange{{Keep: 1}, {Sink: fsm.Sink{Name: "a", Kind: "file", Archive: true}}} {
 		change.ID, change.By = "x", "user/alice"
-		propose(&fsm.SinkAtOnce{Change: change}, record)
+		propose(&fsm.SinkEnactNow{Change: change}, record)
 	}
 	propose(&fsm.ArchiveObject{To: size, Name: "o"})
 	propose(&fsm.AuditPrune{Sink: "a", To: size}, record)

@@ -130,7 +130,7 @@ func (a *Attempt) FindVault(n string) (fsm.Vault, error) {
 
 // IsRetry reports whether the cluster remembers a command with this request id.
 func (a *Attempt) IsRetry() bool {
-	_, known := a.Store.Remembered(a.Caller.Name, a.RequestID)
+	_, known := a.Store.RequestResult(a.Caller.Name, a.RequestID)
 	return known
 }
 

@@ -142,7 +142,7 @@ func requestID(ctx context.Context, now int64) ([16]byte, error) {
 	if err != nil || id.Version() != 7 || id.Variant() != uuid.RFC4122 {
 		return [16]byte{}, apierror.Invalid(hizov1.MetaRequestID, "the request id is not a UUIDv7: make a new one")
 	}
-	if made := time.Unix(id.Time().UnixTime()); made.After(time.UnixMilli(now).Add(fsm.RequestMemory)) {
+	if made := time.Unix(id.Time().UnixTime()); made.After(time.UnixMilli(now).Add(fsm.RequestRetention)) {
 		return [16]byte{}, apierror.Invalid(hizov1.MetaRequestID, "the request id says that it was made at %s, which is in the future: correct the clock of the machine that sends it", made.UTC().Format(time.RFC3339))
 	}
 	return id, nil

@@ -16,7 +16,7 @@ import (
 func (a *Attempt) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error) {
 	a.DependOn(fsm.ObjLink(hash))
 	l, ok := a.Store.Link(hash)
-	if !ok || l.Left()&use == 0 || l.Expires <= a.Now {
+	if !ok || l.Remaining()&use == 0 || l.Expires <= a.Now {
 		return fsm.Link{}, false, nil
 	}
 	l.Hash = hash // the MAC of another link must not fit
@@ -31,7 +31,7 @@ func (a *Attempt) FindLink(hash []byte, use fsm.LinkUse) (fsm.Link, bool, error)
 	if l.User == "" {
 		l.User = firstUser(a.Store)
 	}
-	return l, a.Store.LinkStands(l, l.User), nil
+	return l, a.Store.LinkValid(l, l.User), nil
 }
 
 // IsEngineer reports whether a principal is an enabled SecurityEngineer, and makes the decision depend on that.

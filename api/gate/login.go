@@ -201,7 +201,7 @@ func (g *Gate) limitSpent(l *Login, a *Attempt) error {
 	if code == fsm.CodeOK {
 		return nil
 	}
-	if first, retry := a.Store.Remembered(l.Account.String(), a.RequestID); retry && first.Code == fsm.CodeOK {
+	if first, retry := a.Store.RequestResult(l.Account.String(), a.RequestID); retry && first.Code == fsm.CodeOK {
 		return nil
 	}
 	if g.throttle.failures.Allow(a.origin.addr, "").OK {
@@ -232,12 +232,12 @@ func (g *Gate) logIn(ctx context.Context, l *Login, a *Attempt) (*hizov1.LoginRe
 		token.Expires = min(token.Expires, token.MaxExpires)
 	}
 	if p := l.Proof; p != nil {
-		token.Issuer, token.IssuerMade = p.Issuer.Name, p.Issuer.Made
-		token.Binding, token.BindingMade, token.Claims = p.Binding.Name, p.Binding.Made, p.Claims
+		token.Issuer, token.IssuerEpoch = p.Issuer.Name, p.Issuer.Epoch
+		token.Binding, token.BindingEpoch, token.Claims = p.Binding.Name, p.Binding.Epoch, p.Claims
 	}
 	if l.Certificate != nil {
 		token.Claims = []fsm.Claim{{Name: fsm.ClaimCertificate, Value: hex.EncodeToString(l.Certificate)}}
-		token.BindingMade = a.Store.Origin(fsm.ObjCertificate(l.Certificate)).Made
+		token.BindingEpoch = a.Store.Origin(fsm.ObjCertificate(l.Certificate)).Epoch
 	}
 	if l.SecretID != nil {
 		token.Claims = []fsm.Claim{{Name: fsm.ClaimSecretID, Value: hex.EncodeToString(l.SecretID)}}

@@ -141,7 +141,7 @@ func (a *Attempt) verify(s *passkey.Statement, text string) (proof string, err e
 	if err != nil {
 		return "", err
 	}
-	keys = slices.DeleteFunc(keys, func(k fsm.Passkey) bool { return k.Site != passkey.RPID(s.Origin) })
+	keys = slices.DeleteFunc(keys, func(k fsm.Passkey) bool { return k.RPID != passkey.RPID(s.Origin) })
 	if len(keys) == 0 {
 		return "", Deny("this takes a passkey, and you have none for this site: ask another SecurityEngineer for `hizo user link %s`", user)
 	}
@@ -171,7 +171,7 @@ func (a *Attempt) verify(s *passkey.Statement, text string) (proof string, err e
 // effect once. For other calls the log gets an entry first. If the leader dies after that entry, the person has to sign again.
 func (g *Gate) spend(ctx context.Context, c *Call, a *Attempt, cmd *fsm.Command) error {
 	s := a.signed
-	if s == nil || s.request.spent || c.Mutation != nil && !c.NoReplay && !cmd.Kind().Unremembered {
+	if s == nil || s.request.spent || c.Mutation != nil && !c.NoReplay && !cmd.Kind().NoDedup {
 		return nil
 	}
 	id := [16]byte(s.challenge[2:]) // 48 bits of time, then the hash, as a UUIDv7

@@ -18,7 +18,7 @@ func (res *Result) FirstAttempt(ctx context.Context, note string) string {
 	}
 	// This command does nothing but spend a request id.
 	cmd := fsm.Command{Principal: res.Caller.Name, Request: id, Fingerprint: []byte(note), Body: &fsm.PasskeyUse{}}
-	if first, known := res.Store.Remembered(cmd.Principal, id); known {
+	if first, known := res.Store.RequestResult(cmd.Principal, id); known {
 		return string(first.Fingerprint)
 	}
 	_, _ = res.gate.node.Propose(ctx, cmd)

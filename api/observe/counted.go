@@ -42,7 +42,7 @@ func (s *slowly) read(store *fsm.Store) counted {
 func count(store *fsm.Store) counted {
 	c := counted{leases: store.LeaseCounts()}
 	c.rotations, c.overdue = rotations(store.Rotations(), store.Time())
-	for _, k := range store.KeyRenewals() {
+	for _, k := range store.KeyRotations() {
 		if k.Due != 0 {
 			c.keys++
 		}

@@ -212,8 +212,8 @@ func (s sheet) state(node *attached, now time.Time, slow counted) {
 		s.put("hizo_checkpoint_age_seconds", max(0, now.Sub(time.UnixMilli(cp.Time)).Seconds()))
 	}
 	last, _ := store.LastBackup()
-	s.put("hizo_backup_timestamp_seconds", float64(last.Kept)/1000)
-	s.put("hizo_backup_bytes", float64(last.KeptBytes))
+	s.put("hizo_backup_timestamp_seconds", float64(last.Verified)/1000)
+	s.put("hizo_backup_bytes", float64(last.VerifiedBytes))
 	for state, count := range slow.rotations {
 		s.put("hizo_rotations", float64(count), state)
 	}
@@ -221,7 +221,7 @@ func (s sheet) state(node *attached, now time.Time, slow counted) {
 	s.put("hizo_key_rotations_due", float64(slow.keys))
 	s.put("hizo_leases", float64(slow.leases.Held), "held")
 	s.put("hizo_leases", float64(slow.leases.Revoking), "revoking")
-	s.put("hizo_leases", float64(slow.leases.Dead), "dead")
+	s.put("hizo_leases", float64(slow.leases.Irrevocable), "dead")
 }
 
 func (s sheet) sinks(node *attached) {

@@ -109,7 +109,7 @@ func TestChangedOutsideTheCluster(t *testing.T) {
 	w.ok(w.command(l.Principal, &fsm.LeaseActivate{ID: l.ID}))
 	w.Await("a dead letter", func() bool {
 		w.pass(time.Minute)
-		dead, _ := w.Leader().Store().DeadLeases("", 10)
+		dead, _ := w.Leader().Store().IrrevocableLeases("", 10)
 		return len(dead) == 1 && strings.Contains(dead[0].LastError, "changed outside the cluster")
 	})
 	if n := w.server.dropped.Load(); n != 0 {

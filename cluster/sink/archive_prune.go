@@ -85,7 +85,7 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 	if err != nil {
 		return false, err
 	}
-	if written, err := store.AuditWritten(first, oldest.UnixMilli()); err != nil || written > limit {
+	if written, err := store.AuditRetentionStart(first, oldest.UnixMilli()); err != nil || written > limit {
 		return false, err
 	}
 	if err := a.term.VerifyMAC(retention, retention.MAC); err != nil {
@@ -97,7 +97,7 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 		return false, fmt.Errorf("the archive has never got record %d: run %s`", first, again)
 	}
 	for _, o := range objects {
-		if written, err := store.AuditWritten(o.To-1, o.Time); err != nil || written > limit {
+		if written, err := store.AuditRetentionStart(o.To-1, o.Time); err != nil || written > limit {
 			return false, cmp.Or(err, failed)
 		}
 		if a.hasShown(a.sink, o.To) && !a.allHaveShown(o.To) {

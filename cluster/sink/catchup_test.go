@@ -103,7 +103,7 @@ func (r liveReceiver) putSink(t *testing.T, c *clustertest.Cluster) {
 		t.Fatal(err)
 	}
 	c.Must(fsm.Command{
-		Principal: "user/alice", Body: &fsm.SinkAtOnce{Change: fsm.SinkChange{ID: r.kind, By: "user/alice", Sink: s}, MAC: mac},
+		Principal: "user/alice", Body: &fsm.SinkEnactNow{Change: fsm.SinkChange{ID: r.kind, By: "user/alice", Sink: s}, MAC: mac},
 		Audits: []fsm.Audit{{Action: sink.ActionEnact, Resource: fsm.ObjSink(s.Name), Decision: fsm.Allowed}},
 	})
 }

@@ -73,7 +73,7 @@ func (b *Builder) Command(principal, action, resource string, body fsm.Body) fsm
 	if !kind.Unaudited {
 		c.Audits = []fsm.Audit{{Action: action, Resource: resource, Decision: fsm.Allowed, Policies: []string{"shipped"}}}
 	}
-	if !kind.Unremembered {
+	if !kind.NoDedup {
 		c.Request = b.RequestID()
 		sum := sha256.Sum256(fsm.EncodeBody(body))
 		c.Fingerprint = sum[:8]

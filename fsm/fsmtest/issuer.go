@@ -33,8 +33,8 @@ func (b *Builder) Federated(store *fsm.Store, binding, token, assertion string) 
 	body.Token.Method, body.Token.Issued = "oidc", b.Now()
 	body.Token.MaxExpires = min(body.Token.MaxExpires, b.Now()+c.MaxTTL)
 	body.Token.Expires = min(body.Token.Expires, body.Token.MaxExpires)
-	body.Token.Issuer, body.Token.IssuerMade = c.Issuer, i.Made
-	body.Token.Binding, body.Token.BindingMade, body.Token.Claims = binding, c.Made, c.Match
+	body.Token.Issuer, body.Token.IssuerEpoch = c.Issuer, i.Epoch
+	body.Token.Binding, body.Token.BindingEpoch, body.Token.Claims = binding, c.Epoch, c.Match
 	return b.Command(body.Token.Principal, "login", body.Token.Principal, &body)
 }
 
@@ -48,7 +48,7 @@ func (r *Random) federation(who string) fsm.Command {
 		if r.rng.IntN(10) == 0 {
 			i.URL = "https://issuer0.example" // another's
 		}
-		return r.Command(who, "issuer.put", "issuer/"+issuer, &fsm.IssuerPut{Issuer: i, EndLogins: r.rng.IntN(3) == 0})
+		return r.Command(who, "issuer.put", "issuer/"+issuer, &fsm.IssuerPut{Issuer: i, RevokeTokens: r.rng.IntN(3) == 0})
 	case 3:
 		return r.Command(who, "issuer.delete", "issuer/"+issuer, &fsm.IssuerDelete{Name: issuer})
 	case 4, 5, 6:

@@ -22,7 +22,7 @@ func OperatorCode(i int) []byte { return []byte{'c', 'o', 'd', 'e', byte(i)} }
 // keys makes a random command about the cluster's own keys, or about backups.
 func (r *Random) keys(who, vault string) fsm.Command {
 	subject := []string{
-		fsm.RenewRoot, fsm.RenewNodeShares, fsm.RenewOperatorShares, fsm.RenewCertificates, fsm.RenewVaultKeys,
+		fsm.KeyRoot, fsm.KeyNodeShares, fsm.KeyOperatorShares, fsm.KeyCertificates, fsm.KeyVaults,
 		"vault/" + vault, "nothing",
 	}[r.rng.IntN(7)]
 	purpose := "vault/" + vault
@@ -35,11 +35,11 @@ func (r *Random) keys(who, vault string) fsm.Command {
 		}
 		return r.Command(who, "keys.schedule", subject, &body)
 	case 1:
-		return r.Command(who, "keys.rotate", subject, &fsm.KeyRenewalBegin{
+		return r.Command(who, "keys.rotate", subject, &fsm.KeyRotationBegin{
 			Name: subject, Next: int64(r.rng.IntN(2)) * (r.Time + 60_000), Skip: r.rng.IntN(4) == 0,
 		})
 	case 2:
-		return r.Command(who, "keys.rotate", subject, &fsm.KeyRenewalBegin{Name: subject, Done: true})
+		return r.Command(who, "keys.rotate", subject, &fsm.KeyRotationBegin{Name: subject, Done: true})
 	case 3, 4:
 		return r.Command(who, "keys.retire", purpose, &fsm.KeyRetire{
 			Purpose: purpose, Generation: 1 + uint32(r.rng.IntN(int(newest)+1)),
@@ -63,7 +63,7 @@ func (r *Random) keys(who, vault string) fsm.Command {
 		switch r.rng.IntN(4) {
 		case 0:
 			last, _ := r.store.LastBackup()
-			kept := r.Command(who, "", "", &fsm.BackupKept{Seq: last.Seq})
+			kept := r.Command(who, "", "", &fsm.BackupVerified{Seq: last.Seq})
 			kept.Audits = nil
 			return kept
 		case 1:

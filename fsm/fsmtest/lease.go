@@ -102,7 +102,7 @@ func (r *Random) lease(who, vault string) fsm.Command {
 		return r.Command(l.Principal, "lease.renew", "", &fsm.LeaseRenew{ID: l.ID, Expires: r.expires(), MAC: []byte("m")})
 	case 9:
 		body := []fsm.LeaseRevoke{
-			{ID: one(fsm.LeaseActive, fsm.LeaseCreating, fsm.LeaseDead).ID}, {Of: fsm.LeasesOfRole, Name: vault + "/" + role},
+			{ID: one(fsm.LeaseActive, fsm.LeaseCreating, fsm.LeaseIrrevocable).ID}, {Of: fsm.LeasesOfRole, Name: vault + "/" + role},
 			{Of: fsm.LeasesOfPrincipal, Name: "workload/" + r.name("w", 3)}, {Of: fsm.LeasesOfPipeline, Name: vault + "/" + r.name("p", 2)},
 			{Of: fsm.LeasesOfAdmin, Name: vault + "/admin", Version: uint32(r.rng.IntN(3))}, {Of: "nothing", Name: "x"},
 		}[r.rng.IntN(6)]
@@ -121,7 +121,7 @@ func (r *Random) lease(who, vault string) fsm.Command {
 		return r.Outcomes(list...)
 	case 13:
 		var ids [][16]byte
-		for _, l := range pick(fsm.LeaseDead) {
+		for _, l := range pick(fsm.LeaseIrrevocable) {
 			ids = append(ids, l.ID)
 		}
 		return r.Command(who, "lease.dead", "", []fsm.Body{&fsm.LeaseRetry{IDs: ids}, &fsm.LeaseForget{IDs: ids}}[r.rng.IntN(2)])

@@ -40,7 +40,7 @@ func (r *Random) Entry() fsm.Entry {
 	} else if !ok {
 		genesis := r.Genesis()
 		genesis.Body.(*fsm.Genesis).Level = uint32(r.rng.IntN(fsm.HighestLevel + 1))
-		genesis.Body.(*fsm.Genesis).Cluster.Development = true // for SinkAtOnce
+		genesis.Body.(*fsm.Genesis).Cluster.Development = true // for SinkEnactNow
 		return r.entry(genesis, r.Enrol("u0", "first"))
 	}
 	if r.Time > r.store.Time()+300_000 {
@@ -224,7 +224,7 @@ func (r *Random) make() fsm.Command {
 	case 16, 17:
 		return r.Command(who, "user", "", &fsm.UserPut{
 			User: fsm.User{Name: r.name("u", 4), Password: HashOf(r.token())}, Update: r.rng.IntN(2) == 0,
-			EndLogins: r.Index%8 == 0, Keep: HashOf(fmt.Sprintf("token-%d", r.tokens)),
+			RevokeTokens: r.Index%8 == 0, Keep: HashOf(fmt.Sprintf("token-%d", r.tokens)),
 		})
 	case 18:
 		return r.Command(who, "workload", "", &fsm.WorkloadPut{
@@ -259,7 +259,7 @@ func (r *Random) make() fsm.Command {
 			body.SecretID = HashOf(r.name("id", 20))
 			if id, ok := r.store.SecretID(body.SecretID); ok {
 				body.Token.Principal = "workload/" + id.Workload
-				body.Again = id.Used && r.Index%2 == 0
+				body.ReplaceToken = id.Used && r.Index%2 == 0
 			}
 		}
 		return r.Command(principal, "login", principal, &body)
@@ -276,9 +276,9 @@ func (r *Random) make() fsm.Command {
 		enrolment := fsm.Enrolment{Hash: HashOf(name), Roles: []string{r.role()}, Expires: r.expires()}
 		switch r.rng.IntN(6) {
 		case 0:
-			return r.Command(who, "end", "", &fsm.CredentialEnd{SecretID: HashOf(name)})
+			return r.Command(who, "end", "", &fsm.CredentialRevoke{SecretID: HashOf(name)})
 		case 1:
-			return r.Command(who, "end", "", &fsm.CredentialEnd{Certificate: HashOf(r.name("cert", 5))})
+			return r.Command(who, "end", "", &fsm.CredentialRevoke{Certificate: HashOf(r.name("cert", 5))})
 		case 2:
 			return r.Command("anonymous", "access", "", &fsm.AccessApprove{
 				Approvals: []fsm.AccessApproval{{Operator: 1, Code: enrolment.Hash, At: r.Time}}, Enrolment: enrolment, Operators: []uint32{1, 2},
@@ -364,7 +364,7 @@ func (r *Random) consumer(who string) fsm.Command {
 	case 5:
 		return r.Command(who, "consumer", id, &fsm.ConsumerLeave{ID: id})
 	}
-	return r.Command("node/n1", "consumer", "", &fsm.ConsumerSeen{Consumers: []fsm.ConsumerName{
+	return r.Command("node/n1", "consumer", "", &fsm.ConsumerHeartbeats{Consumers: []fsm.ConsumerName{
 		{Principal: who, ID: id}, {Principal: r.principal(), ID: r.name("c", 3)},
 	}})
 }
@@ -453,7 +453,7 @@ func (r *Random) deal() fsm.Command {
 	if r.rng.IntN(2) == 0 {
 		return r.Command("node/n1", "deal", "", &fsm.DealAbort{Number: number})
 	}
-	body := fsm.RootRenew{
+	body := fsm.RootKeyRotate{
 		RootGeneration: c.RootGeneration + 1, RootID: []byte("id"), OperatorRoot: []byte("sealed"), MAC: []byte("mac"),
 	}
 	if d, ok := r.store.Deal(number); ok && d.RootGeneration == body.RootGeneration {

@@ -34,7 +34,7 @@ func (r *Random) sink(who string) fsm.Command {
 		&fsm.SinkConfirm{ID: change.ID, By: who, Due: r.Time + fsm.SinkDelay.Milliseconds()},
 		&fsm.SinkCancel{ID: "c0"},
 		&fsm.SinkEnact{ID: change.ID},
-		&fsm.SinkAtOnce{Change: change},
+		&fsm.SinkEnactNow{Change: change},
 		&fsm.SinkResend{Name: name, From: r.rng.Uint64N(10), To: r.rng.Uint64N(50)},
 		&fsm.Retention{Keep: change.Keep},
 	}
@@ -46,10 +46,10 @@ func (r *Random) sink(who string) fsm.Command {
 func (r *Random) prune(who string, size uint64) fsm.Command {
 	archive := fsm.Sink{Name: "archive", Kind: "file", Archive: true}
 	if _, ok := r.store.Sink(archive.Name); !ok {
-		return r.Command(who, "sink", archive.Name, &fsm.SinkAtOnce{Change: fsm.SinkChange{ID: "archive", By: who, Sink: archive}})
+		return r.Command(who, "sink", archive.Name, &fsm.SinkEnactNow{Change: fsm.SinkChange{ID: "archive", By: who, Sink: archive}})
 	}
 	if r.rng.IntN(4) == 0 {
-		return r.Command(who, "retention", "", &fsm.SinkAtOnce{Change: fsm.SinkChange{ID: "keep", By: who, Keep: 1}})
+		return r.Command(who, "retention", "", &fsm.SinkEnactNow{Change: fsm.SinkChange{ID: "keep", By: who, Keep: 1}})
 	}
 	for o := range r.store.ArchiveObjects(archive.ID, r.store.AuditFirst()) {
 		return r.Command(who, "prune", archive.Name, &fsm.AuditPrune{Sink: archive.Name, From: o.From, To: o.To})

@@ -14,7 +14,7 @@ func (b *Builder) SSOLogin(store *fsm.Store, user, subject, ticket string, link 
 	if body.Account, _ = store.SSOAccountOf(p.URL, subject); link != nil {
 		body.Account = fsm.SSOAccount{User: user, Issuer: p.URL, Subject: subject, ID: store.Position().Index}
 	}
-	body.Token.IssuerMade, body.Token.BindingMade = p.Changed, body.Account.ID
+	body.Token.IssuerEpoch, body.Token.BindingEpoch = p.Changed, body.Account.ID
 	return body
 }
 
@@ -33,7 +33,7 @@ func (r *Random) sso(who string) fsm.Command {
 		body = &fsm.SSOUnbind{User: user}
 	case !linked:
 		body = &fsm.Link{Hash: hash, User: user, Uses: fsm.LinkAccount, Expires: r.Time + 3_600_000}
-	case link.Left() != 0:
+	case link.Remaining() != 0:
 		body = r.SSOLogin(r.store, user, subject, r.newToken(), hash)
 	default:
 		body = r.SSOLogin(r.store, user, subject, r.newToken(), nil)

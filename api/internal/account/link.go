@@ -22,7 +22,7 @@ func FinishLink(a *gate.Attempt, l fsm.Link) (_ *fsm.Link, err error) {
 func LinkToProto(l fsm.Link) *hizov1.Link {
 	return &hizov1.Link{
 		User: l.User, ExpiresUnix: l.Expires / 1000, Replace: l.Replace,
-		Passkey: l.Left()&fsm.LinkPasskey != 0, Account: l.Left()&fsm.LinkAccount != 0, Login: l.Left()&fsm.LinkSession != 0,
+		Passkey: l.Remaining()&fsm.LinkPasskey != 0, Account: l.Remaining()&fsm.LinkAccount != 0, Login: l.Remaining()&fsm.LinkSession != 0,
 	}
 }
 

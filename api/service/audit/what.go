@@ -200,7 +200,7 @@ func leaseValidity(store *fsm.Store, r *hizov1.Release) (state, remedy, why stri
 		return "unknown", "replace", "the record names no lease"
 	case !ok:
 		return "ended", "", "the lease is over"
-	case l.State == fsm.LeaseDead:
+	case l.State == fsm.LeaseIrrevocable:
 		return "unknown", "replace", "the user " + l.Username + " could not be dropped: see `hizo lease failed list`"
 	case l.State == fsm.LeaseRevoking:
 		return "valid", "wait", "the user " + l.Username + " is being dropped"

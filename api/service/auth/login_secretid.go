@@ -66,7 +66,7 @@ func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRe
 			return fsm.CodeOK
 		},
 		Body: func(_ *gate.Attempt, token fsm.Token) (fsm.Body, error) {
-			return &fsm.Login{Token: token, SecretID: hash[:], ClientKey: client, Again: req.GetAgain()}, nil
+			return &fsm.Login{Token: token, SecretID: hash[:], ClientKey: client, ReplaceToken: req.GetAgain()}, nil
 		},
 	}
 	if req.GetAgain() {

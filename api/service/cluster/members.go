@@ -31,8 +31,8 @@ const (
 func (s *Service) Members(ctx context.Context, _ *hizov1.MembersRequest) (*hizov1.MembersResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.ClusterMembers)}}, func(*gate.Result) (*hizov1.MembersResponse, error) {
 		out := &hizov1.MembersResponse{}
-		if b, _ := s.node.Store().LastBackup(); b.Kept != 0 {
-			out.VerifiedBackupUnix = new(b.Kept / 1000)
+		if b, _ := s.node.Store().LastBackup(); b.Verified != 0 {
+			out.VerifiedBackupUnix = new(b.Verified / 1000)
 		}
 		st := s.node.Status()
 		for _, m := range st.Members {

@@ -189,14 +189,14 @@ func (l *grants) lastUsed(object string) int64 { return l.store.Origin(object).U
 func grantName(kind string, hash []byte) string { return kind + "/" + hex.EncodeToString(hash) }
 
 // credentialEnd returns the name of a stored credential, and the command that ends it.
-func credentialEnd(kind string, hash []byte) (string, *fsm.CredentialEnd) {
+func credentialEnd(kind string, hash []byte) (string, *fsm.CredentialRevoke) {
 	switch kind {
 	case grantSecretID:
-		return fsm.ObjSecretID(hash), &fsm.CredentialEnd{SecretID: hash}
+		return fsm.ObjSecretID(hash), &fsm.CredentialRevoke{SecretID: hash}
 	case grantCertificate:
-		return fsm.ObjCertificate(hash), &fsm.CredentialEnd{Certificate: hash}
+		return fsm.ObjCertificate(hash), &fsm.CredentialRevoke{Certificate: hash}
 	}
-	return fsm.ObjJoinToken(hash), &fsm.CredentialEnd{JoinToken: hash}
+	return fsm.ObjJoinToken(hash), &fsm.CredentialRevoke{JoinToken: hash}
 }
 
 // EndGrant ends something that a person made, and the logins by it.

@@ -215,7 +215,7 @@ func (s *Service) SetPassword(ctx context.Context, req *hizov1.SetPasswordReques
 // passwordBody makes the command that changes a password. Users who change their own prove it by the current one.
 func (s *Service) passwordBody(ctx context.Context, a *gate.Attempt, p name.Principal, password *account.NewPassword, current *currentPassword) (fsm.Body, error) {
 	a.DependOn(fsm.ObjUser(p.Name))
-	body := &fsm.UserPut{Update: true, EndLogins: true}
+	body := &fsm.UserPut{Update: true, RevokeTokens: true}
 	u, ok := a.Store.User(p.Name)
 	if !ok {
 		body.User = fsm.User{Name: p.Name}

@@ -82,7 +82,7 @@ func (s *Service) RotateVault(ctx context.Context, req *hizov1.RotateVaultReques
 // subject checks the name of the keys that are to be renewed.
 func subject(store *fsm.Store, text string) error {
 	switch text {
-	case fsm.RenewRoot, fsm.RenewNodeShares, fsm.RenewOperatorShares, fsm.RenewCertificates, fsm.RenewVaultKeys:
+	case fsm.KeyRoot, fsm.KeyNodeShares, fsm.KeyOperatorShares, fsm.KeyCertificates, fsm.KeyVaults:
 		return nil
 	}
 	if vault, ok := strings.CutPrefix(text, "vault/"); ok {
@@ -103,7 +103,7 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 	t := onKeys(policy.KeysRotate, what)
 	c := &gate.Call{Mutation: req}
 	if len(req.GetOperators()) > 0 || req.GetThreshold() > 0 {
-		if what != fsm.RenewOperatorShares {
+		if what != fsm.KeyOperatorShares {
 			return nil, apierror.Invalid("operators", "operators and threshold are for operator-shares only")
 		}
 		t.Action = policy.KeysOperators
@@ -118,9 +118,9 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 		if err := s.keys.CheckRotatable(what); err != nil {
 			return nil, apierror.Conflict("%s", err.Error())
 		}
-		return &fsm.KeyRenewalBegin{Name: what}, nil
+		return &fsm.KeyRotationBegin{Name: what}, nil
 	}
-	if what == fsm.RenewOperatorShares {
+	if what == fsm.KeyOperatorShares {
 		if len(req.GetOperators()) > 0 {
 			if _, err := request.ParseOperators(req.GetOperators()); err != nil {
 				return nil, err
@@ -133,7 +133,7 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 	if err != nil {
 		return nil, err
 	}
-	k, _ := res.Store.KeyRenewal(what)
+	k, _ := res.Store.KeyRotation(what)
 	return rotationOut(k), nil
 }
 
@@ -177,7 +177,7 @@ func (s *Service) SetKeySchedule(ctx context.Context, req *hizov1.SetKeySchedule
 			if err := subject(a.Store, what); err != nil {
 				return nil, err
 			}
-			k := fsm.KeyRenewal{Every: in.GetEverySeconds() * 1000, Cron: in.GetCron(), Zone: in.GetZone(), Window: in.GetWindow()}
+			k := fsm.KeyRotation{Every: in.GetEverySeconds() * 1000, Cron: in.GetCron(), Zone: in.GetZone(), Window: in.GetWindow()}
 			if in != nil && (in.GetEverySeconds() < 0 || in.GetEverySeconds() > int64(schedule.MaxEvery/time.Second) || k.Every == 0 && k.Cron == "") {
 				return nil, apierror.Invalid("schedule", "give an interval or a cron expression")
 			}
@@ -191,11 +191,11 @@ func (s *Service) SetKeySchedule(ctx context.Context, req *hizov1.SetKeySchedule
 	if err != nil {
 		return nil, err
 	}
-	k, _ := res.Store.KeyRenewal(what)
+	k, _ := res.Store.KeyRotation(what)
 	return rotationOut(k), nil
 }
 
-func rotationOut(k fsm.KeyRenewal) *hizov1.KeyRotation {
+func rotationOut(k fsm.KeyRotation) *hizov1.KeyRotation {
 	out := &hizov1.KeyRotation{Subject: k.Name, NextUnix: k.Next / 1000, SinceUnix: k.Due / 1000, LastUnix: k.Last / 1000}
 	if k.Next != 0 {
 		out.Schedule = &hizov1.KeySchedule{EverySeconds: k.Every / 1000, Cron: k.Cron, Zone: k.Zone, Window: k.Window}
@@ -208,7 +208,7 @@ func rotationOut(k fsm.KeyRenewal) *hizov1.KeyRotation {
 func (s *Service) ListKeyRotations(ctx context.Context, req *hizov1.ListKeyRotationsRequest) (*hizov1.ListKeyRotationsResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{onKeys(policy.KeysList, "")}}, func(res *gate.Result) (*hizov1.ListKeyRotationsResponse, error) {
 		var all []proto.Message // the response has two lists, which share its pages
-		for _, k := range res.Store.KeyRenewals() {
+		for _, k := range res.Store.KeyRotations() {
 			all = append(all, rotationOut(k))
 		}
 		vaults := make(map[string]*hizov1.VaultKeys)
@@ -253,7 +253,7 @@ func (s *Service) ListKeyRotations(ctx context.Context, req *hizov1.ListKeyRotat
 
 // OperatorShares returns the files of the operators' shares. Only the age identity of its operator opens a file.
 func (s *Service) OperatorShares(ctx context.Context, _ *hizov1.OperatorSharesRequest) (*hizov1.OperatorSharesResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{onKeys(policy.KeysConfirm, fsm.RenewOperatorShares)}}, func(res *gate.Result) (*hizov1.OperatorSharesResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{onKeys(policy.KeysConfirm, fsm.KeyOperatorShares)}}, func(res *gate.Result) (*hizov1.OperatorSharesResponse, error) {
 		next, current := res.Store.OperatorSets()
 		set := next
 		if set == nil {
@@ -271,7 +271,7 @@ func (s *Service) OperatorShares(ctx context.Context, _ *hizov1.OperatorSharesRe
 
 func operatorsOut(set *fsm.OperatorSet, inForce bool) *hizov1.OperatorSharesResponse {
 	out := &hizov1.OperatorSharesResponse{
-		InForce: inForce, Threshold: uint32(set.Threshold), Confirmed: uint32(set.Confirmations()), Needed: uint32(set.Need()),
+		InForce: inForce, Threshold: uint32(set.Threshold), Confirmed: uint32(set.Confirmations()), Needed: uint32(set.RequiredConfirmations()),
 		ProposedUnix: set.Proposed / 1000,
 	}
 	for i, r := range set.Recipients {
@@ -288,7 +288,7 @@ func (s *Service) ConfirmOperatorShare(ctx context.Context, req *hizov1.ConfirmO
 	if len(req.GetCode()) != 32 || req.GetOperator() == 0 || req.GetOperator() > request.MaxOperators {
 		return nil, apierror.Invalid("code", "send what `hizo operator confirm` makes of the new share")
 	}
-	t := onKeys(policy.KeysConfirm, fsm.RenewOperatorShares)
+	t := onKeys(policy.KeysConfirm, fsm.KeyOperatorShares)
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
 		Body: func(*gate.Attempt) (fsm.Body, error) {
@@ -317,7 +317,7 @@ func (s *Service) ConfirmOperatorShare(ctx context.Context, req *hizov1.ConfirmO
 func (s *Service) AbortOperatorShares(ctx context.Context, req *hizov1.AbortOperatorSharesRequest) (*hizov1.AbortOperatorSharesResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req,
-		Subjects: []gate.Subject{onKeys(policy.KeysRotate, fsm.RenewOperatorShares)},
+		Subjects: []gate.Subject{onKeys(policy.KeysRotate, fsm.KeyOperatorShares)},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			a.DependOn(fsm.ObjOperatorsNext)
 			next, _ := a.Store.OperatorSets()

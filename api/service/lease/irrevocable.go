@@ -12,7 +12,7 @@ import (
 
 // ListDead lists users that could not be dropped.
 func (s *Service) ListDead(ctx context.Context, req *hizov1.ListDeadLeasesRequest) (*hizov1.ListLeasesResponse, error) {
-	return s.list(ctx, gate.OnSystem(policy.LeaseDeadList), req.GetAfter(), req.GetLimit(), (*fsm.Store).DeadLeases)
+	return s.list(ctx, gate.OnSystem(policy.LeaseDeadList), req.GetAfter(), req.GetLimit(), (*fsm.Store).IrrevocableLeases)
 }
 
 // RetryDead tries again to drop users that could not be dropped.
@@ -49,7 +49,7 @@ func (s *Service) changeIrrevocable(ctx context.Context, action policy.Action, r
 			var leases []fsm.Lease
 			if req.GetAll() {
 				var next string
-				leases, next = a.Store.DeadLeases("", fsm.MaxLeaseBatch)
+				leases, next = a.Store.IrrevocableLeases("", fsm.MaxLeaseBatch)
 				out.More = next != ""
 			}
 			for _, id := range named {

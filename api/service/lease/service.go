@@ -419,7 +419,7 @@ func leaseTTL(seconds int64) error {
 func millis(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
 var leaseStates = map[fsm.LeaseState]string{
-	fsm.LeaseCreating: "creating", fsm.LeaseActive: "active", fsm.LeaseRevoking: "revoking", fsm.LeaseDead: "dead",
+	fsm.LeaseCreating: "creating", fsm.LeaseActive: "active", fsm.LeaseRevoking: "revoking", fsm.LeaseIrrevocable: "dead",
 }
 
 func leaseOf(l fsm.Lease) *hizov1.Lease {

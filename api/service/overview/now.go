@@ -114,7 +114,7 @@ func (s *callerView) waitingRotations() (items []*nowItem) {
 }
 
 func (s *callerView) waitingLeases() (items []*nowItem) {
-	dead, _ := s.Store.DeadLeases("", scanBatch)
+	dead, _ := s.Store.IrrevocableLeases("", scanBatch)
 	for _, l := range dead {
 		items = append(items, &nowItem{
 			Name: l.Principal, Failing: true, Command: "hizo lease failed list",
@@ -167,10 +167,10 @@ func (s *callerView) waitingShares() []*nowItem {
 func (s *callerView) waitingBackup(status cluster.Status) []*nowItem {
 	switch last, _ := s.Store.LastBackup(); {
 	case status.Development:
-	case last.Kept == 0:
+	case last.Verified == 0:
 		return []*nowItem{{Text: "The cluster has no verified backup.", Command: "hizo backup create"}}
-	case s.Now-last.Kept > oldBackup.Milliseconds():
-		return []*nowItem{{Text: "The newest verified backup is more than two days old.", SinceUnix: last.Kept / 1000, Command: "hizo backup create"}}
+	case s.Now-last.Verified > oldBackup.Milliseconds():
+		return []*nowItem{{Text: "The newest verified backup is more than two days old.", SinceUnix: last.Verified / 1000, Command: "hizo backup create"}}
 	}
 	return nil
 }

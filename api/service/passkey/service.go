@@ -105,7 +105,7 @@ func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.
 	if slices.ContainsFunc(stay, func(k fsm.Passkey) bool { return bytes.Equal(k.Credential, credential.ID) }) {
 		return none, apierror.Newf(hizov1.ReasonExists, "you have this passkey already: use another one")
 	}
-	return fsm.Passkey{Credential: credential.ID, Key: credential.Response.PublicKey, Site: passkey.RPID(origin), LinkBy: link.By, Created: a.Now}, nil
+	return fsm.Passkey{Credential: credential.ID, Key: credential.Response.PublicKey, RPID: passkey.RPID(origin), LinkBy: link.By, Created: a.Now}, nil
 }
 
 // onOwner makes a call about a user, or about the caller if the name is empty.
@@ -148,7 +148,7 @@ func passkeysOut(res *gate.Result, owner string) (*hizov1.Passkeys, error) {
 	keys, err := res.Passkeys(out.User)
 	for _, k := range keys {
 		out.Passkeys = append(out.Passkeys, &hizov1.Passkey{
-			Id: passkey.ID(k.Key), Label: k.Label, Site: k.Site, CreatedUnix: k.Created / 1000, LinkBy: k.LinkBy,
+			Id: passkey.ID(k.Key), Label: k.Label, Site: k.RPID, CreatedUnix: k.Created / 1000, LinkBy: k.LinkBy,
 		})
 	}
 	return out, err

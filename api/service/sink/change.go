@@ -174,7 +174,7 @@ func changeBody(a *gate.Attempt, c fsm.SinkChange, now bool) (_ fsm.Body, err er
 		return nil, err
 	}
 	mac, err := a.MAC(c.Result())
-	return &fsm.SinkAtOnce{Change: c, MAC: mac}, err
+	return &fsm.SinkEnactNow{Change: c, MAC: mac}, err
 }
 
 // ConfirmChange starts the delay of a change.

@@ -217,7 +217,7 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 		return why == "" && err == nil, err
 	}
 	l.Body = func(a *gate.Attempt, token fsm.Token) (_ fsm.Body, err error) {
-		token.IssuerMade, token.BindingMade = c.Version, account.ID
+		token.IssuerEpoch, token.BindingEpoch = c.Version, account.ID
 		token.MAC, err = a.MAC(token)
 		// An approval in the ticket's last second needs time to commit.
 		body := &fsm.SSOLogin{Token: token, Ticket: p.Ticket, TicketExpires: p.Expires + time.Minute.Milliseconds(), Link: p.Link}

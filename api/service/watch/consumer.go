@@ -185,7 +185,7 @@ func (b *heartbeats) take() []fsm.ConsumerName {
 	defer b.mu.Unlock()
 	var out []fsm.ConsumerName
 	for c := range b.pending {
-		if len(out) == fsm.MaxSeen {
+		if len(out) == fsm.MaxHeartbeats {
 			break
 		}
 		out = append(out, c)
@@ -218,7 +218,7 @@ func (s *Service) FlushHeartbeats(ctx context.Context) {
 		err := s.gate.RecordOwn(ctx, fsm.Audit{
 			Action: string(policy.Consume), Resource: "consumers", Decision: fsm.Allowed,
 			Detail: fmt.Sprintf("heartbeats of %d consumers", len(seen)), Count: uint32(len(seen)),
-		}, &fsm.ConsumerSeen{Consumers: seen})
+		}, &fsm.ConsumerHeartbeats{Consumers: seen})
 		if _, lost := errors.AsType[*cluster.NotLeaderError](err); lost {
 			continue // the consumers send their next heartbeats to the new leader
 		}

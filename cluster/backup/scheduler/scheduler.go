@@ -142,7 +142,7 @@ func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 		return fsm.Backup{}, &DestinationError{fmt.Errorf("the backup %s was written, but it could not be read back and verified: %w", name, err)}
 	}
 	// The schedule and the metrics go by this record.
-	if _, err := n.Term().Propose(ctx, &fsm.BackupKept{Seq: made.Seq}); err != nil {
+	if _, err := n.Term().Propose(ctx, &fsm.BackupVerified{Seq: made.Seq}); err != nil {
 		return fsm.Backup{}, fmt.Errorf("the backup %s was written and verified, but its record could not be committed: %w", name, err)
 	}
 	return made, nil

@@ -183,7 +183,7 @@ func TestFailedBackupIsTriedAgain(t *testing.T) {
 	})
 	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Clock: clock, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{k.RunLeaderTask} }})
 	c.Await("a failure", pausing.Load)
-	if b, ok := c.Nodes[0].Store().LastBackup(); !ok || b.Kept != 0 {
+	if b, ok := c.Nodes[0].Store().LastBackup(); !ok || b.Verified != 0 {
 		t.Errorf("this test is about one that is on record and not kept: %+v", b)
 	}
 	clock.Advance(time.Minute)
@@ -210,7 +210,7 @@ func TestUnreadableBackupIsRemoved(t *testing.T) {
 	if _, err := k.Create(t.Context(), c.Leader().Node); !errors.Is(err, cut) {
 		t.Errorf("it counts as made: %v", err)
 	}
-	if b, _ := c.Leader().Store().LastBackup(); b.Kept != good.Time || b.KeptBytes != good.Bytes || b.Seq == good.Seq {
+	if b, _ := c.Leader().Store().LastBackup(); b.Verified != good.Time || b.VerifiedBytes != good.Bytes || b.Seq == good.Seq {
 		t.Errorf("%+v is the newest that is kept, want that of %+v", b, good)
 	}
 	if list, err := dir.List(t.Context()); err != nil || len(list) != 0 {

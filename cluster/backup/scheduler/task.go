@@ -48,9 +48,9 @@ func (s *Scheduler) RunLeaderTask(ctx context.Context, n *cluster.Node, _ *clust
 func (s *Scheduler) due(n *cluster.Node, began time.Time) bool {
 	now := s.cfg.Clock()
 	last, _ := n.Store().LastBackup()
-	if last.Kept == 0 {
+	if last.Verified == 0 {
 		return now.Sub(began) >= pollInterval
 	}
-	next, ok := s.schedule.Next(time.UnixMilli(last.Kept))
+	next, ok := s.schedule.Next(time.UnixMilli(last.Verified))
 	return ok && !next.After(now)
 }

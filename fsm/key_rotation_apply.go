@@ -13,7 +13,7 @@ func (b *KeySchedule) apply(t *tx) outcome {
 		len(b.Cron) > MaxName || len(b.Zone) > MaxName || len(b.Window) > MaxName {
 		return refuse(CodeInvalid)
 	}
-	t.changeRenewal(b.Name, func(k *KeyRenewal) {
+	t.changeRenewal(b.Name, func(k *KeyRotation) {
 		k.Every, k.Cron, k.Zone, k.Window, k.Next = b.Every, b.Cron, b.Zone, b.Window, b.Next
 	})
 	return done()
@@ -22,7 +22,7 @@ func (b *KeySchedule) apply(t *tx) outcome {
 // renewable says whether there are such keys.
 func (t *tx) renewable(name string) bool {
 	switch name {
-	case RenewRoot, RenewNodeShares, RenewOperatorShares, RenewCertificates, RenewVaultKeys:
+	case KeyRoot, KeyNodeShares, KeyOperatorShares, KeyCertificates, KeyVaults:
 		return true
 	}
 	vault, ok := vaultOf(name)
@@ -30,17 +30,17 @@ func (t *tx) renewable(name string) bool {
 }
 
 // changeRenewal stores a changed copy of a renewal.
-func (t *tx) changeRenewal(name string, change func(*KeyRenewal)) {
-	next := KeyRenewal{Name: name}
-	if have := find[KeyRenewal](t, ObjKeyRenewal(name)); have != nil {
+func (t *tx) changeRenewal(name string, change func(*KeyRotation)) {
+	next := KeyRotation{Name: name}
+	if have := find[KeyRotation](t, ObjKeyRotation(name)); have != nil {
 		next = *have
 	}
 	change(&next)
 	next.Changed = t.index
-	t.put(ObjKeyRenewal(name), &next)
+	t.put(ObjKeyRotation(name), &next)
 }
 
-func (b *KeyRenewalBegin) apply(t *tx) outcome {
+func (b *KeyRotationBegin) apply(t *tx) outcome {
 	if !t.renewable(b.Name) || b.Next < 0 || b.Skip && b.Done || b.Done && b.Next != 0 {
 		return refuse(CodeInvalid)
 	}
@@ -48,7 +48,7 @@ func (b *KeyRenewalBegin) apply(t *tx) outcome {
 	if begins && !t.canRenew(b.Name) {
 		return refuse(CodeConflict)
 	}
-	t.changeRenewal(b.Name, func(k *KeyRenewal) {
+	t.changeRenewal(b.Name, func(k *KeyRotation) {
 		if b.Next != 0 && k.Next != 0 {
 			k.Next = b.Next
 		}
@@ -67,11 +67,11 @@ func (b *KeyRenewalBegin) apply(t *tx) outcome {
 // single node.
 func (t *tx) canRenew(name string) bool {
 	switch name {
-	case RenewNodeShares:
+	case KeyNodeShares:
 		return t.cluster().Deal != 0
-	case RenewRoot:
+	case KeyRoot:
 		return t.cluster().Deal != 0 || len(all[Member](t, ObjMember(""))) == 1
-	case RenewOperatorShares:
+	case KeyOperatorShares:
 		return false // OperatorsPropose begins it
 	}
 	return true
@@ -79,12 +79,12 @@ func (t *tx) canRenew(name string) bool {
 
 // finishRenewal records the end of a renewal, if one is under way.
 func (t *tx) finishRenewal(name string) {
-	if have := find[KeyRenewal](t, ObjKeyRenewal(name)); have != nil && have.Due != 0 {
-		t.changeRenewal(name, func(k *KeyRenewal) { k.Due, k.Last = 0, t.time })
+	if have := find[KeyRotation](t, ObjKeyRotation(name)); have != nil && have.Due != 0 {
+		t.changeRenewal(name, func(k *KeyRotation) { k.Due, k.Last = 0, t.time })
 	}
 }
 
-func (b *RootRenew) apply(t *tx) outcome {
+func (b *RootKeyRotate) apply(t *tx) outcome {
 	cluster := t.cluster()
 	if b.RootGeneration != cluster.RootGeneration+1 {
 		return superseded(ObjCluster)
@@ -133,11 +133,11 @@ func (b *RootRenew) apply(t *tx) outcome {
 	t.putCluster(func(c *Cluster) {
 		c.RootGeneration, c.RootID, c.OperatorRoot, c.MAC = b.RootGeneration, b.RootID, b.OperatorRoot, b.MAC
 	})
-	t.finishRenewal(RenewRoot)
+	t.finishRenewal(KeyRoot)
 	return done()
 }
 
-// unused says whether a generation of a vault's key is old and wraps nothing, so that RootRenew may
+// unused says whether a generation of a vault's key is old and wraps nothing, so that RootKeyRotate may
 // leave it out.
 func (t *tx) unused(name string) bool {
 	key := find[WrappedKey](t, name)

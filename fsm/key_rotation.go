@@ -5,16 +5,16 @@ import "encoding/binary"
 // Names of the keys that the cluster rotates on a schedule or on demand. Users type them, and they
 // appear in audit records. The key of a single vault is "vault/NAME".
 const (
-	RenewRoot           = "root"
-	RenewNodeShares     = "node-shares"
-	RenewOperatorShares = "operator-shares"
-	RenewCertificates   = "certificates" // that nodes present to clients
-	RenewVaultKeys      = "vaults"       // the keys of all vaults
+	KeyRoot           = "root"
+	KeyNodeShares     = "node-shares"
+	KeyOperatorShares = "operator-shares"
+	KeyCertificates   = "certificates" // that nodes present to clients
+	KeyVaults         = "vaults"       // the keys of all vaults
 )
 
-// KeyRenewal holds the schedule and the state of a key rotation. It has no MAC because it grants
+// KeyRotation holds the schedule and the state of a key rotation. It has no MAC because it grants
 // nothing: editing it on a disk can only make the rotation happen too often or too late.
-type KeyRenewal struct {
+type KeyRotation struct {
 	Name    string
 	Every   int64 // ms; without Every and Cron the keys are rotated only on demand
 	Cron    string
@@ -26,7 +26,7 @@ type KeyRenewal struct {
 	Changed uint64
 }
 
-func (o *KeyRenewal) changed() uint64 { return o.Changed }
+func (o *KeyRotation) changed() uint64 { return o.Changed }
 
 // KeySchedule sets a schedule. Without Every and Cron it removes one. The proposer computes Next.
 type KeySchedule struct {
@@ -38,23 +38,23 @@ type KeySchedule struct {
 	Next   int64
 }
 
-// KeyRenewalBegin requests a key rotation. With Done, it finishes a rotation that no other command
+// KeyRotationBegin requests a key rotation. With Done, it finishes a rotation that no other command
 // finishes.
-type KeyRenewalBegin struct {
+type KeyRotationBegin struct {
 	Name string
 	Next int64 // when the schedule is due next; 0: unchanged
 	Skip bool  // the schedule was due, and the keys can't be rotated now: change Next only
 	Done bool
 }
 
-// RootRenew activates a new root key. Keys must hold every key generation of the state, encrypted
+// RootKeyRotate activates a new root key. Keys must hold every key generation of the state, encrypted
 // under the new root key, otherwise the result is CodeSuperseded. It may hold the next generations
 // too, which become current. It may leave out old generations of vaults' keys that wrap nothing,
 // which are then removed.
 //
 // With Deal != 0 the command also commits that open deal, which must be of the new root key.
 // Without a deal no nodes hold shares from then on.
-type RootRenew struct {
+type RootKeyRotate struct {
 	Deal           uint64
 	Provers        []string
 	RootGeneration uint32 // must be the next one
@@ -86,16 +86,16 @@ type KeyRetire struct {
 	Generation uint32
 }
 
-// ObjKeyRenewal returns the key "keyrotation/NAME" of a KeyRenewal.
-func ObjKeyRenewal(name string) string { return "keyrotation/" + name }
+// ObjKeyRotation returns the key "keyrotation/NAME" of a KeyRotation.
+func ObjKeyRotation(name string) string { return "keyrotation/" + name }
 
-// KeyRenewal returns the schedule and the state of a key rotation.
-func (s *Store) KeyRenewal(name string) (KeyRenewal, bool) {
-	return read[KeyRenewal](s, ObjKeyRenewal(name))
+// KeyRotation returns the schedule and the state of a key rotation.
+func (s *Store) KeyRotation(name string) (KeyRotation, bool) {
+	return read[KeyRotation](s, ObjKeyRotation(name))
 }
 
-// KeyRenewals lists, by name, all keys that have a schedule or were rotated.
-func (s *Store) KeyRenewals() []KeyRenewal { return list[KeyRenewal](s, ObjKeyRenewal("")) }
+// KeyRotations lists, by name, all keys that have a schedule or were rotated.
+func (s *Store) KeyRotations() []KeyRotation { return list[KeyRotation](s, ObjKeyRotation("")) }
 
 // StaleData is a version whose data key is wrapped by an older generation of its vault's key.
 type StaleData struct {

@@ -75,11 +75,11 @@ func TestRewrapAndRetire(t *testing.T) {
 // Asking again for a renewal that is under way changes nothing. The schedule moves on by itself.
 func TestKeyRotations(t *testing.T) {
 	w := newWorld(t)
-	begin := func(b fsm.KeyRenewalBegin) fsm.Command {
+	begin := func(b fsm.KeyRotationBegin) fsm.Command {
 		return w.do(&b)
 	}
 	schedule := func(b fsm.KeySchedule) fsm.Command { return w.do(&b) }
-	state := func(subject string) fsm.KeyRenewal { k, _ := w.s.KeyRenewal(subject); return k }
+	state := func(subject string) fsm.KeyRotation { k, _ := w.s.KeyRotation(subject); return k }
 	for _, bad := range []fsm.KeySchedule{
 		{Name: "root", Every: 1000}, {Name: "root", Next: 1}, {Name: "root", Every: -1, Next: 1}, {Name: "nothing", Every: 1000, Next: 1},
 		{Name: "vault/none", Every: 1000, Next: 1},
@@ -87,33 +87,33 @@ func TestKeyRotations(t *testing.T) {
 		w.want(fsm.CodeInvalid, schedule(bad))
 	}
 	w.ok(schedule(fsm.KeySchedule{Name: "vault/ml", Every: 60_000, Next: w.Time + 60_000}))
-	w.ok(begin(fsm.KeyRenewalBegin{Name: "vault/ml", Next: w.Time + 120_000}))
+	w.ok(begin(fsm.KeyRotationBegin{Name: "vault/ml", Next: w.Time + 120_000}))
 	first := state("vault/ml")
 	if first.Due == 0 || first.Next != w.s.Time()+120_000 && first.Next == 0 {
 		t.Fatalf("%+v", first)
 	}
 	w.Time += 5000
-	w.ok(begin(fsm.KeyRenewalBegin{Name: "vault/ml"}))
+	w.ok(begin(fsm.KeyRotationBegin{Name: "vault/ml"}))
 	if now := state("vault/ml"); now.Due != first.Due || now.Next != first.Next {
 		t.Errorf("asked for twice: %+v", now)
 	}
-	w.ok(begin(fsm.KeyRenewalBegin{Name: "vault/ml", Done: true}))
+	w.ok(begin(fsm.KeyRotationBegin{Name: "vault/ml", Done: true}))
 	if now := state("vault/ml"); now.Due != 0 || now.Last == 0 {
 		t.Errorf("at its end: %+v", now)
 	}
-	w.ok(begin(fsm.KeyRenewalBegin{Name: "vault/ml", Next: w.Time + 240_000, Skip: true}))
+	w.ok(begin(fsm.KeyRotationBegin{Name: "vault/ml", Next: w.Time + 240_000, Skip: true}))
 	if now := state("vault/ml"); now.Due != 0 || now.Next <= first.Next {
 		t.Errorf("left out: %+v", now)
 	}
 	w.ok(schedule(fsm.KeySchedule{Name: "vault/ml"}))
-	w.ok(begin(fsm.KeyRenewalBegin{Name: "vault/ml", Next: w.Time + 240_000, Skip: true}))
+	w.ok(begin(fsm.KeyRotationBegin{Name: "vault/ml", Next: w.Time + 240_000, Skip: true}))
 	if now := state("vault/ml"); now.Next != 0 {
 		t.Error("a removed schedule came back")
 	}
-	w.want(fsm.CodeConflict, begin(fsm.KeyRenewalBegin{Name: "node-shares"})) // there is no node set
-	w.want(fsm.CodeConflict, begin(fsm.KeyRenewalBegin{Name: "operator-shares"}))
-	w.want(fsm.CodeInvalid, begin(fsm.KeyRenewalBegin{Name: "root", Skip: true, Done: true}))
-	w.ok(begin(fsm.KeyRenewalBegin{Name: "root"})) // one member alone
+	w.want(fsm.CodeConflict, begin(fsm.KeyRotationBegin{Name: "node-shares"})) // there is no node set
+	w.want(fsm.CodeConflict, begin(fsm.KeyRotationBegin{Name: "operator-shares"}))
+	w.want(fsm.CodeInvalid, begin(fsm.KeyRotationBegin{Name: "root", Skip: true, Done: true}))
+	w.ok(begin(fsm.KeyRotationBegin{Name: "root"})) // one member alone
 }
 
 // A new set of operators' shares comes into force when one more operator than the threshold has
@@ -163,7 +163,7 @@ func TestOperatorSets(t *testing.T) {
 	if string(cl.OperatorDeal) != "deal" || string(cl.OperatorRoot) != "root" || len(cl.OperatorRecipients) != 4 {
 		t.Errorf("%+v", cl)
 	}
-	if k, _ := w.s.KeyRenewal("root"); k.Due == 0 {
+	if k, _ := w.s.KeyRotation("root"); k.Due == 0 {
 		t.Error("the old operators' root is kept")
 	}
 	w.ok(confirm(2, fsmtest.OperatorCode(2))) // late
