@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health/grpc_health_v1"
 
@@ -77,6 +78,8 @@ type Config struct {
 	Vault func(grpc.ClientConnInterface) http.Handler
 
 	Web *WebConfig // nil: the web UI is off
+
+	Metrics prometheus.Registerer // nil: no metrics are registered
 }
 
 // Server is a server with all services.
@@ -96,6 +99,7 @@ func New(c Config) (*Server, error) {
 	s := &Server{}
 	s.Server = server.New(server.Config{
 		Node: c.Node, Limits: c.Limits, Clock: c.Clock, Logger: c.Logger, Tracer: c.Tracer, Vault: c.Vault, Web: c.Web,
+		Metrics: c.Metrics,
 		Register: func(r grpc.ServiceRegistrar, env server.Environment) {
 			s.register(r, env, &c, &account.Passwords{Hasher: hasher})
 		},
@@ -112,6 +116,8 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 	}
 	s.audit = audit.New(audit.Config{Gate: g, Limits: limits, Logger: log, Context: ctx, Sinks: sinks})
 	s.watch = watch.New(watch.Config{Gate: g, Limits: limits, Logger: log, Context: ctx, Node: node})
+	s.audit.RegisterMetrics(c.Metrics)
+	s.watch.RegisterMetrics(c.Metrics)
 	env.Go(func() { s.watch.Run(ctx) })
 
 	hizov1.RegisterAuditServiceServer(r, s.audit)
@@ -152,16 +158,4 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 	}))
 	hizov1.RegisterVaultServiceServer(r, vault.New(vault.Config{Gate: g, Limits: limits}))
 	hizov1.RegisterWatchServiceServer(r, s.watch)
-}
-
-// Numbers are the metrics of the server and its services.
-type Numbers struct {
-	server.Numbers
-	Watchers int // open watches of secrets
-	Tails    int // open tails and exports of the audit log
-}
-
-// Numbers returns the current metrics.
-func (s *Server) Numbers() Numbers {
-	return Numbers{Numbers: s.Server.Numbers(), Watchers: s.watch.OpenWatches(), Tails: s.audit.OpenStreams()}
 }

@@ -27,6 +27,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
@@ -214,7 +215,8 @@ func httpKeepsText(w web, vault string) {
 
 func httpNamesMistakes(w web, vault string) {
 	counted := func() uint64 {
-		return w.c.Server(w.c.Leader().ID).Numbers().Calls[putPath].Codes[codes.InvalidArgument]
+		labels := map[string]string{"method": putPath[1:], "code": codes.InvalidArgument.String()}
+		return uint64(clustertest.Metric(w.t, w.c.Server(w.c.Leader().ID).Metrics, "hizo_requests_total", labels))
 	}
 	const good = `"text":{"p":"hunter2"}`
 	for members, want := range map[string]string{

@@ -80,8 +80,8 @@ func TestOneInstallationIsEnough_Slow(t *testing.T) {
 			t.Errorf("the log of %s begins at %d, and the node needs it from %d", n.ID, n.FirstLog(), installed)
 		}
 	}
-	if held := c.Leader().Numbers().CatchUpBytes; held < 3<<20 {
-		t.Errorf("the metric says that %d bytes are kept", held)
+	if held := clustertest.Metric(t, c.Leader().Metrics, "hizo_log_catch_up_bytes", nil); held < 3<<20 {
+		t.Errorf("the metric says that %.0f bytes are kept", held)
 	}
 	for r, err := range c.Leader().Store().AuditRecords(since, c.Leader().Store().AuditSize()) {
 		if err != nil || r.Action == "unseal" || r.Action == "share.release" {
@@ -96,7 +96,8 @@ func TestOneInstallationIsEnough_Slow(t *testing.T) {
 	c.Await("the kept log to go", func() bool {
 		c.Must(record("more"))
 		leader := c.Leader()
-		return leader.Compact() == nil && leader.Numbers().CatchUpBytes == 0 && leader.Numbers().LogBytes < 1<<20
+		return leader.Compact() == nil && clustertest.Metric(t, leader.Metrics, "hizo_log_catch_up_bytes", nil) == 0 &&
+			clustertest.Metric(t, leader.Metrics, "hizo_log_bytes", nil) < 1<<20
 	})
 }
 
@@ -109,7 +110,7 @@ func TestKeptLogHasABound_Slow(t *testing.T) {
 	c.Await("a log of the size of the bound", func() bool {
 		c.Must(record("more"))
 		leader := c.Leader()
-		return leader.Compact() == nil && leader.Numbers().LogBytes>>16 == 15
+		return leader.Compact() == nil && int64(clustertest.Metric(t, leader.Metrics, "hizo_log_bytes", nil))>>16 == 15
 	})
 	seen.release()
 	c.AwaitReady()

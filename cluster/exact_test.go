@@ -156,7 +156,7 @@ func (x *exact) open(n *exactNode) {
 		x.t.Fatal(err)
 	}
 	n.held, n.leads = nil, false
-	n.proposer = newProposer(n, func() int64 { return time.Now().UnixMilli() }, func() LeaderInfo { return LeaderInfo{} }, func() bool { return n.leads })
+	n.proposer = newProposer(n, func() int64 { return time.Now().UnixMilli() }, func() LeaderInfo { return LeaderInfo{} }, func() bool { return n.leads }, nil)
 }
 
 // catchUp applies the committed entries up to an index. The node itself skips those that it had applied before a crash.

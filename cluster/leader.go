@@ -7,8 +7,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/hizo/hizo/cluster/meter"
+	"github.com/prometheus/client_golang/prometheus"
 )
 
 var (
@@ -170,7 +169,7 @@ type leaderWatch struct {
 	done     chan struct{}
 }
 
-func (w *leaderWatch) follow(r *raft.Raft, changes *meter.Counter) {
+func (w *leaderWatch) follow(r *raft.Raft, changes prometheus.Counter) {
 	seen := make(chan raft.Observation, 16)
 	w.changed, w.done = make(chan struct{}), make(chan struct{})
 	// Not blocking: while the channel is full, another signal follows anyway.
@@ -183,7 +182,7 @@ func (w *leaderWatch) follow(r *raft.Raft, changes *meter.Counter) {
 		for {
 			select {
 			case <-seen:
-				changes.Add(1)
+				changes.Inc()
 			case <-w.done:
 				return
 			}

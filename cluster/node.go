@@ -31,6 +31,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
@@ -108,6 +109,8 @@ type Config struct {
 
 	// Exit ends the process when data could be lost or differ between nodes if it went on; default: log, then os.Exit.
 	Exit func(code int, why error)
+
+	Metrics prometheus.Registerer // nil: no metrics are registered
 }
 
 func (cfg *Config) defaults() error {
@@ -183,7 +186,7 @@ type Node struct {
 	parallel *parallelLog // logs, as Raft uses it
 	snaps    *fsm.Snapshots
 	notify   chan bool // from Raft: whether this node leads now
-	meter    *nodeMeter
+	metrics  *nodeMetrics
 
 	servers   []*grpc.Server
 	joins     *joinServer
@@ -202,7 +205,7 @@ func Open(cfg Config) (_ *Node, err error) {
 	if err := cfg.defaults(); err != nil {
 		return nil, err
 	}
-	n := &Node{common: &common{cfg: cfg, log: cfg.Logger.With("component", "cluster")}, notify: make(chan bool, 16), meter: newNodeMeter()}
+	n := &Node{common: &common{cfg: cfg, log: cfg.Logger.With("component", "cluster")}, notify: make(chan bool, 16), metrics: newNodeMetrics(cfg.Metrics)}
 	for _, duty := range cfg.LeaderTasks {
 		n.duties = append(n.duties, oneAtATime(duty))
 	}
@@ -265,11 +268,12 @@ func Open(cfg Config) (_ *Node, err error) {
 		return nil, fmt.Errorf("start raft: %w", err)
 	}
 	n.parallel.raft.Store(n.raft)
-	n.proposer = newProposer(n.raft, func() int64 { return cfg.Clock().UnixMilli() }, n.leaderInfo, n.IsLeader)
+	n.proposer = newProposer(n.raft, func() int64 { return cfg.Clock().UnixMilli() }, n.leaderInfo, n.IsLeader, cfg.Metrics)
 	n.handover.proposer = n.proposer
 	n.serve()
 
-	n.leaders.follow(n.raft, &n.meter.leaderChanges)
+	n.registerGauges(cfg.Metrics)
+	n.leaders.follow(n.raft, n.metrics.leaderChanges)
 	for _, loop := range []func(){
 		n.followState, n.followFiles, n.followLeadership, n.snapshotLoop, n.catchUp.loop, n.diskLoop,
 		n.keys.unsealLoop, n.keys.servingLoop, n.roster.announceLoop, n.roster.locateLoop, n.gossip.loop,

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/hizo/hizo/cluster/meter"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -48,12 +48,12 @@ type proposer struct {
 	leader func() LeaderInfo
 	leads  func() bool // whether Raft says that this node leads; known before followLeadership acts on it
 
-	wake  chan struct{} // capacity 1: there may be records to propose
-	slots chan struct{} // capacity entriesAtOnce: entries that Raft commits now
-	stop  chan struct{}
-	wg    sync.WaitGroup
-	pool  sync.Pool
-	meter *proposerMeter
+	wake    chan struct{} // capacity 1: there may be records to propose
+	slots   chan struct{} // capacity entriesAtOnce: entries that Raft commits now
+	stop    chan struct{}
+	wg      sync.WaitGroup
+	pool    sync.Pool
+	metrics *proposerMetrics
 
 	mu     sync.Mutex
 	state  proposerState
@@ -70,23 +70,6 @@ type proposer struct {
 	draining bool
 	parting  bool          // leadership ended while draining: undrain answers the queue
 	landed   chan struct{} // closed when an entry is answered; nil while no drain waits
-}
-
-// proposerMeter counts records by their outcome, and measures how long commits take and how large entries are.
-type proposerMeter struct {
-	committed, refused, overloaded, unknown meter.Counter
-
-	latency *meter.Histogram // of committed records, from the queue to the answer, in ns
-	records *meter.Histogram // in one entry
-	bytes   *meter.Histogram // in one entry
-}
-
-func newProposerMeter() *proposerMeter {
-	return &proposerMeter{
-		latency: meter.NewDurations(),
-		records: meter.NewHistogram(1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024),
-		bytes:   meter.NewHistogram(1<<10, 4<<10, 16<<10, 64<<10, 128<<10, 256<<10, 1<<20),
-	}
 }
 
 type proposerState uint8
@@ -109,20 +92,20 @@ type proposal struct {
 
 // flight is an entry that Raft is committing.
 type flight struct {
-	meter   *proposerMeter
+	metrics *proposerMetrics
 	batch   []*proposal
 	records [][]byte // copies from batch, because a caller reuses its proposal as soon as shutdown has answered it
 	once    sync.Once
 }
 
-func newProposer(r applier, now func() int64, leader func() LeaderInfo, leads func() bool) *proposer {
+func newProposer(r applier, now func() int64, leader func() LeaderInfo, leads func() bool, reg prometheus.Registerer) *proposer {
 	p := &proposer{
 		raft: r, now: now, leader: leader, leads: leads,
 		wake: make(chan struct{}, 1), slots: make(chan struct{}, entriesAtOnce), stop: make(chan struct{}),
 		flying: make(map[*flight]struct{}),
 		why:    errNotLeading,
-		meter:  newProposerMeter(),
 	}
+	p.metrics = newProposerMetrics(reg, p)
 	p.pool.New = func() any { return &proposal{done: make(chan struct{}, 1)} }
 	p.wg.Go(p.run)
 	return p
@@ -263,12 +246,12 @@ func (p *proposer) enqueue(it *proposal) error {
 	if p.state == proposerClosed && !p.expected() {
 		why := p.why
 		p.mu.Unlock()
-		p.meter.refused.Add(1)
+		p.metrics.rejected.Inc()
 		return p.reason(why)
 	}
 	if len(p.queue) >= maxQueueCount || p.bytes+len(it.record) > maxQueueBytes {
 		p.mu.Unlock()
-		p.meter.overloaded.Add(1)
+		p.metrics.overloaded.Inc()
 		return ErrOverloaded
 	}
 	p.queue = append(p.queue, it)
@@ -330,7 +313,7 @@ func (p *proposer) refuse(refused []*proposal, why error) {
 	if len(refused) == 0 {
 		return
 	}
-	p.meter.refused.Add(len(refused))
+	p.metrics.rejected.Add(float64(len(refused)))
 	err := p.reason(why)
 	for _, it := range refused {
 		it.err = err
@@ -403,7 +386,7 @@ func (p *proposer) take() (*flight, int64) {
 		}
 		n++
 	}
-	f := &flight{meter: p.meter, batch: make([]*proposal, n), records: make([][]byte, n)}
+	f := &flight{metrics: p.metrics, batch: make([]*proposal, n), records: make([][]byte, n)}
 	copy(f.batch, p.queue)
 	for i, it := range f.batch {
 		f.records[i] = it.record
@@ -426,8 +409,8 @@ func (p *proposer) send(f *flight, at int64) {
 		f.fail(err)
 		return
 	}
-	p.meter.records.Observe(int64(len(f.records)))
-	p.meter.bytes.Observe(int64(len(data)))
+	p.metrics.entryRecords.Observe(float64(len(f.records)))
+	p.metrics.entryBytes.Observe(float64(len(data)))
 	// ApplyLog needs no timeout: Raft takes the entry, or returns ErrRaftShutdown. It is called here and not in the goroutine,
 	// because entries must reach Raft in order.
 	future := p.raft.ApplyLog(raft.Log{Data: data}, 0)
@@ -461,9 +444,9 @@ func (p *proposer) land(f *flight) {
 func (f *flight) fail(err error) {
 	f.once.Do(func() {
 		if _, unknown := errors.AsType[*UnknownOutcomeError](err); unknown {
-			f.meter.unknown.Add(len(f.batch))
+			f.metrics.unknown.Add(float64(len(f.batch)))
 		} else {
-			f.meter.refused.Add(len(f.batch))
+			f.metrics.rejected.Add(float64(len(f.batch)))
 		}
 		for _, it := range f.batch {
 			it.err = err
@@ -484,10 +467,10 @@ func (f *flight) finish(response any) {
 		return
 	}
 	f.once.Do(func() {
-		f.meter.committed.Add(len(f.batch))
+		f.metrics.committed.Add(float64(len(f.batch)))
 		now := time.Now() // read once for the entry, because reading the clock costs as much as counting
 		for i, it := range f.batch {
-			f.meter.latency.Observe(int64(now.Sub(it.since)))
+			f.metrics.commitDuration.Observe(now.Sub(it.since).Seconds())
 			it.result = results[i]
 			it.done <- struct{}{}
 		}
@@ -502,7 +485,7 @@ func (p *proposer) direct(ctx context.Context, record []byte, at int64) (fsm.Res
 		return fsm.Result{}, err
 	}
 	it := &proposal{record: record, since: time.Now(), done: make(chan struct{}, 1)}
-	f := &flight{meter: p.meter, batch: []*proposal{it}}
+	f := &flight{metrics: p.metrics, batch: []*proposal{it}}
 	future := p.raft.ApplyLog(raft.Log{Data: data}, 0)
 	go func() {
 		if err := future.Error(); err != nil {

@@ -67,7 +67,7 @@ func nobodyLeads() bool { return false }
 
 func testProposer(t *testing.T) (*proposer, *fakeRaft) {
 	r := newFakeRaft()
-	p := newProposer(r, func() int64 { return 1000 }, func() LeaderInfo { return LeaderInfo{ID: "n9"} }, nobodyLeads)
+	p := newProposer(r, func() int64 { return 1000 }, func() LeaderInfo { return LeaderInfo{ID: "n9"} }, nobodyLeads, nil)
 	t.Cleanup(p.shutdown)
 	return p, r
 }
@@ -298,7 +298,7 @@ func TestProposerLimits(t *testing.T) {
 func TestEntryTimeOfAnEarlierTerm(t *testing.T) {
 	r := newFakeRaft()
 	now := int64(1_000_000)
-	p := newProposer(r, func() int64 { return now }, func() LeaderInfo { return LeaderInfo{} }, nobodyLeads)
+	p := newProposer(r, func() int64 { return now }, func() LeaderInfo { return LeaderInfo{} }, nobodyLeads, nil)
 	defer p.shutdown()
 	p.openAt(900_000, nil)
 	w := p.ask(t, t.Context(), "ahead")
@@ -322,7 +322,7 @@ func TestEntryTime(t *testing.T) {
 	r := newFakeRaft()
 	now := int64(1000)
 	var mu sync.Mutex
-	p := newProposer(r, func() int64 { mu.Lock(); defer mu.Unlock(); return now }, func() LeaderInfo { return LeaderInfo{} }, nobodyLeads)
+	p := newProposer(r, func() int64 { mu.Lock(); defer mu.Unlock(); return now }, func() LeaderInfo { return LeaderInfo{} }, nobodyLeads, nil)
 	defer p.shutdown()
 	jumped := make(chan struct{}, 1)
 	p.openAt(900, func() { jumped <- struct{}{} })
@@ -363,7 +363,7 @@ func TestEntryTime(t *testing.T) {
 func TestRecordsBeforeATermIsHandled(t *testing.T) {
 	r := newFakeRaft()
 	var leads atomic.Bool
-	p := newProposer(r, func() int64 { return 1000 }, func() LeaderInfo { return LeaderInfo{ID: "n9"} }, leads.Load)
+	p := newProposer(r, func() int64 { return 1000 }, func() LeaderInfo { return LeaderInfo{ID: "n9"} }, leads.Load, nil)
 	t.Cleanup(p.shutdown)
 	leads.Store(true)
 	waits := p.ask(t, t.Context(), "early")

@@ -100,7 +100,7 @@ type Finding struct {
 func OpenOffline(ctx context.Context, id, dataDir string, s seal.Seal, log *slog.Logger) (_ *Offline, err error) {
 	cfg := Config{ID: id, DataDir: dataDir, Seal: s, Logger: log}
 	cfg.fill()
-	o := &Offline{n: &Node{common: &common{cfg: cfg, log: cfg.Logger}, meter: newNodeMeter()}}
+	o := &Offline{n: &Node{common: &common{cfg: cfg, log: cfg.Logger}}}
 	o.n.recovery = newSealFile[recoveryFile](o.n.common, recoveryName, recoveryName)
 	defer func() {
 		if err != nil {

@@ -30,7 +30,7 @@ func CheckFormat(dataDir string) error {
 // state already contains the newest snapshot, Raft need not restore it. That is not always so: a crash may come after a
 // snapshot was received and before it was restored.
 func (n *Node) openStorage(rc *raft.Config, undo *[]func()) error {
-	store, err := fsm.Open(fsm.Options{Dir: n.path("state"), Logger: n.cfg.Logger, Halt: n.cfg.halt, Level: n.cfg.Level})
+	store, err := fsm.Open(fsm.Options{Dir: n.path("state"), Logger: n.cfg.Logger, Halt: n.cfg.halt, Level: n.cfg.Level, Metrics: n.cfg.Metrics})
 	if _, newer := errors.AsType[*fsm.LevelError](err); newer {
 		return err
 	}
@@ -45,7 +45,7 @@ func (n *Node) openStorage(rc *raft.Config, undo *[]func()) error {
 	}
 	n.snaps = snaps
 	logs, err := logstore.Open(n.path("raft.db"), logstore.Config{
-		Snapshot: snaps.Newest, Exit: n.cfg.halt, Logger: n.cfg.Logger, Appends: n.meter.appends, Room: n.disk.take,
+		Snapshot: snaps.Newest, Exit: n.cfg.halt, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Room: n.disk.take,
 	})
 	if err != nil {
 		return fmt.Errorf("open the log: %w", err)
@@ -74,7 +74,7 @@ func (n *Node) snapshotLoop() {
 			continue
 		}
 		if err := n.raft.Snapshot().Error(); err != nil {
-			n.meter.snapshotFailures.Add(1)
+			n.metrics.snapshotFailures.Inc()
 			n.log.Info("no snapshot was taken; the node tries again", "error", err)
 		}
 	}

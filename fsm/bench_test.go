@@ -156,5 +156,5 @@ func BenchmarkHotReads(b *testing.B) {
 }
 
 func reportWritten(b *testing.B, s *fsm.Store) {
-	b.ReportMetric(float64(s.Numbers().WrittenBytes)/float64(b.N), "written-B/op")
+	b.ReportMetric(float64(s.WrittenBytes())/float64(b.N), "written-B/op")
 }

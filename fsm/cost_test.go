@@ -40,13 +40,13 @@ func TestRoutineEntriesDoNotWakeTheBackground(t *testing.T) {
 
 func TestVersionsThatNobodyReadsTakeNoMemory(t *testing.T) {
 	s, build := benchStore(t, vfs.NewMem(), "state")
-	before := s.Numbers().CacheBytes
+	before := s.CacheBytes()
 	for version := uint32(2); version < 3*fsm.MaxVersions; version++ {
 		if r := s.Apply(build.Entry(build.Put("ml", "db/password-0", version))).([]fsm.Result)[0]; r.Code != fsm.CodeOK {
 			t.Fatalf("version %d: %+v", version, r)
 		}
 	}
-	if grown := s.Numbers().CacheBytes - before; grown > 1000 {
+	if grown := s.CacheBytes() - before; grown > 1000 {
 		t.Errorf("the cache grew by %d bytes", grown)
 	}
 }

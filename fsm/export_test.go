@@ -51,3 +51,15 @@ func (s *Store) ReadPack(first uint64) (filter func() []byte, names [][][]byte) 
 	}
 	return p.filter, names
 }
+
+// CacheBytes returns the size of the cache of decoded objects.
+func (s *Store) CacheBytes() int { return s.cacheBytes() }
+
+// WrittenBytes returns the bytes that flushes and compactions have written since Open.
+func (s *Store) WrittenBytes() (n uint64) {
+	m := s.pebbleMetrics()
+	for i := range m.Levels {
+		n += m.Levels[i].TableBytesFlushed + m.Levels[i].TableBytesCompacted
+	}
+	return n
+}

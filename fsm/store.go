@@ -36,6 +36,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
 )
 
 var (
@@ -56,6 +57,8 @@ type Options struct {
 	Level uint32
 	// CacheBytes limits the memory for decoded objects. 0 means 32 MiB.
 	CacheBytes int
+
+	Metrics prometheus.Registerer // nil: no metrics are registered
 }
 
 // Position identifies the last applied Raft entry.
@@ -160,6 +163,7 @@ func Open(opts Options) (*Store, error) {
 		return nil, errors.Join(err, pebbleOf(db).Close())
 	}
 	s.removeStale()
+	s.registerMetrics(opts.Metrics)
 	return s, nil
 }
 

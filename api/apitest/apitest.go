@@ -17,6 +17,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -70,8 +71,9 @@ type Cluster struct {
 // Server is the API of one node.
 type Server struct {
 	*api.Server
-	Addr string
-	done chan struct{}
+	Addr    string
+	Metrics *prometheus.Registry // of the API only; the node has its own
+	done    chan struct{}
 }
 
 // Session is a client with a token.
@@ -194,9 +196,10 @@ func (c *Cluster) serve(n *clustertest.Node, l net.Listener) {
 	if clock == nil {
 		clock = &clustertest.Clock{}
 	}
+	metrics := prometheus.NewRegistry()
 	conf := api.Config{
 		Node: node, Limits: c.opts.Limits, Passwords: c.opts.Passwords, Clock: clock.Now, Logger: c.opts.Logger, Version: "test",
-		Leases: c.engine(n.ID),
+		Leases: c.engine(n.ID), Metrics: metrics,
 	}
 	if c.opts.Configure != nil {
 		c.opts.Configure(&conf)
@@ -208,7 +211,7 @@ func (c *Cluster) serve(n *clustertest.Node, l net.Listener) {
 	if c.opts.Splice {
 		l = transport.NewSplicer(l, transport.SpliceConfig{Mux: n.Mux, Leader: n.ProxyTarget, Changed: n.LeaderChanged, Logger: c.opts.Logger})
 	}
-	server := &Server{Server: s, Addr: c.addrs[n.ID], done: make(chan struct{})}
+	server := &Server{Server: s, Addr: c.addrs[n.ID], Metrics: metrics, done: make(chan struct{})}
 	go func() {
 		defer close(server.done)
 		var both sync.WaitGroup

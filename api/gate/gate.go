@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc/metadata"
 
@@ -62,6 +63,8 @@ type Config struct {
 	KnownNetworks   *limit.KnownNetworks      // from where clients have called with a login lately
 	OnAuthenticated func(ctx context.Context) // the call has a good token that ReadToken did not know; may be nil
 	Limits          Limits
+
+	Metrics prometheus.Registerer // nil: no metrics are registered
 }
 
 // Limits bound how often clients may ask.
@@ -84,7 +87,7 @@ type Gate struct {
 	federation      *federation.Federation
 	throttle        *auditThrottle
 	knownNetworks   *limit.KnownNetworks
-	meters          *meters
+	metrics         *metrics
 	tracer          Tracer                    // may be nil
 	onAuthenticated func(ctx context.Context) // may be nil
 }
@@ -94,7 +97,7 @@ func New(c Config) *Gate {
 	return &Gate{
 		node: c.Node, limits: c.Limits, clock: c.Clock, log: c.Logger, callers: newCallers(), policies: newPolicies(),
 		fieldNames: &cache[fieldName, fieldName]{limit: fieldNamesBytes},
-		federation: c.Federation, throttle: newAuditThrottle(c.Limits, c.KnownNetworks), meters: newMeters(), tracer: c.Tracer, onAuthenticated: c.OnAuthenticated,
+		federation: c.Federation, throttle: newAuditThrottle(c.Limits, c.KnownNetworks), metrics: newMetrics(c.Metrics), tracer: c.Tracer, onAuthenticated: c.OnAuthenticated,
 		knownNetworks: c.KnownNetworks,
 	}
 }
@@ -272,7 +275,7 @@ func (g *Gate) limit(a *Attempt, budget *rate.Limiter) error {
 		return nil
 	}
 	g.throttle.countRateLimited(a, fsm.Failed)
-	g.meters.limited.Add(1)
+	g.metrics.rateLimited.Inc()
 	return apierror.RateLimited(wait)
 }
 
@@ -422,7 +425,7 @@ func (g *Gate) reject(ctx context.Context, c *Call, a *Attempt, verdicts []*verd
 // refuse records a denial, and then returns it.
 func (g *Gate) refuse(ctx context.Context, c *Call, a *Attempt, verdicts []*verdict, why *verdict) error {
 	for i := range a.Subjects {
-		g.meters.denied(a.Subjects[i].Action)
+		g.metrics.countDenial(a.Subjects[i].Action)
 	}
 	if !g.throttle.worthRecord(a, fsm.Denied) {
 		return apierror.RateLimited(g.limits.Denials.Every)

@@ -135,7 +135,7 @@ func (g *Gate) limitLogin(a *Attempt, l *Login) error {
 	}
 	err := a.LimitGuess(guessed)
 	if err != nil {
-		g.meters.limited.Add(1)
+		g.metrics.rateLimited.Inc()
 	}
 	return err
 }
@@ -152,7 +152,7 @@ func (g *Gate) countUndecided(a *Attempt, l *Login, err error) {
 
 // refuseLogin records a failed attempt, and then returns its error. After a few attempts from one network it counts them instead.
 func (g *Gate) refuseLogin(ctx context.Context, l *Login, a *Attempt) error {
-	g.meters.login(l.Method, false)
+	g.metrics.countLogin(l.Method, "failure")
 	refusal := errLogin()
 	if l.Refusal != "" {
 		refusal = cmp.Or(l.Refused, errFederated())
@@ -272,7 +272,7 @@ func (g *Gate) logIn(ctx context.Context, l *Login, a *Attempt) (*hizov1.LoginRe
 	if err := loginResult(result); err != nil {
 		return nil, err
 	}
-	g.meters.login(l.Method, true)
+	g.metrics.countLogin(l.Method, "success")
 	out := &hizov1.LoginResponse{Token: text.Reveal(), Principal: who, ExpiresUnix: token.Expires / 1000}
 	out.MaxExpiresUnix, out.CredentialExpiresUnix = token.MaxExpires/1000, l.CredentialEnd/1000
 	for _, b := range a.Store.Roles(who) {

@@ -229,7 +229,7 @@ func (g *Gate) countForged(a *Attempt, err error) {
 	if !errors.Is(err, keyring.ErrMAC) {
 		return
 	}
-	g.meters.forged.Add(1)
+	g.metrics.forgedRecords.Inc()
 	k := countKey{principal: anonymousText, action: actionAuth, decision: fsm.Failed, detail: detailForged}
 	if a.Caller != nil {
 		k.principal, k.action = a.Caller.Name, actionAuthorize

@@ -1,59 +1,37 @@
 package observe
 
 import (
-	"context"
-	"errors"
 	"net/http"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	dto "github.com/prometheus/client_model/go"
 
 	"github.com/hizo/hizo/cluster"
-	"github.com/hizo/hizo/cluster/meter"
 	"github.com/hizo/hizo/cluster/sink"
-	"github.com/hizo/hizo/crypto/seal"
+	"github.com/hizo/hizo/fsm"
 )
-
-// collector reads the numbers of a node when somebody scrapes them. Without a scraper, metrics cost only a few atomic
-// additions.
-type collector struct {
-	server *Server
-	descs  map[string]*prometheus.Desc
-	kinds  map[string]prometheus.ValueType
-}
-
-func newCollector(s *Server) *collector {
-	c := &collector{server: s, descs: make(map[string]*prometheus.Desc), kinds: make(map[string]prometheus.ValueType)}
-	for _, f := range Families() {
-		c.descs[f.Name] = prometheus.NewDesc(f.Name, f.Help, f.Labels, nil)
-		c.kinds[f.Name] = prometheus.GaugeValue
-		if f.Kind == "counter" {
-			c.kinds[f.Name] = prometheus.CounterValue
-		}
-	}
-	return c
-}
-
-// Describe implements prometheus.Collector.
-func (c *collector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range c.descs {
-		ch <- d
-	}
-}
 
 // handler serves /metrics, with the metrics of the node, the Go runtime and the process.
 func (s *Server) handler() http.Handler {
-	registry := prometheus.NewRegistry()
-	registry.MustRegister(newCollector(s), collectors.NewGoCollector(),
-		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{
+	own := prometheus.NewRegistry()
+	own.MustRegister(collector{s}, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return promhttp.HandlerFor(prometheus.Gatherers{own, prometheus.GathererFunc(s.gatherNode)}, promhttp.HandlerOpts{
 		MaxRequestsInFlight: 4, Timeout: 10 * time.Second, ErrorHandling: promhttp.ContinueOnError, ErrorLog: scrapeLog{s},
 	})
+}
+
+// gatherNode gathers the metrics that were passed to Attach. It returns none while the node opens or
+// closes, so that a scrape cannot block on it.
+func (s *Server) gatherNode() ([]*dto.MetricFamily, error) {
+	node := s.node.Load()
+	if node == nil || node.metrics == nil || s.stopping.Load() {
+		return nil, nil
+	}
+	return node.metrics.Gather()
 }
 
 type scrapeLog struct{ s *Server }
@@ -66,255 +44,141 @@ func (l scrapeLog) Println(v ...any) {
 	}
 }
 
-// sheet collects the metrics of one scrape.
-type sheet struct {
-	*collector
-	ch chan<- prometheus.Metric
+// collector derives gauges from a node's status and state at scrape time.
+type collector struct{ server *Server }
+
+// Describe sends nothing, which makes the collector unchecked: its set of gauges depends on whether
+// the node is open.
+func (collector) Describe(chan<- *prometheus.Desc) {}
+
+// Collect implements prometheus.Collector.
+func (c collector) Collect(ch chan<- prometheus.Metric) {
+	s, g := c.server, gauges(ch)
+	r := s.Readiness()
+	g.setByLabel("hizo_build_info", "Always 1. The label is the version of hizod.", "version", map[string]int{s.cfg.Version: 1})
+	g.collectReadiness(r)
+	g.collectSeal(&s.healthy)
+	node := s.node.Load()
+	if node == nil || s.stopping.Load() {
+		return
+	}
+	g.set("hizo_lag_seconds",
+		"Age of the oldest state of the leader that this node has not applied; 0 if it is up to date. If the leader has not responded for over 5 s, at least that time.",
+		float64(r.LagMS)/1000)
+	g.collectStatus(node.Status())
+	g.collectState(node.Store(), s.slow.read(node.Store()))
+	g.collectAudit(node.Store(), s.cfg.Clock())
 }
 
-func (s sheet) put(name string, v float64, labels ...string) {
-	s.ch <- prometheus.MustNewConstMetric(s.descs[name], s.kinds[name], v, labels...)
+// gauges receives the gauges of one scrape.
+type gauges chan<- prometheus.Metric
+
+func (g gauges) set(name, help string, value float64) {
+	g <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, value)
 }
 
-func (s sheet) flag(name string, v bool, labels ...string) { s.put(name, truth(v), labels...) }
+func (g gauges) setBool(name, help string, value bool) { g.set(name, help, float64(oneIf(value))) }
 
-func truth(v bool) float64 {
-	if v {
+// setByLabel sends one series for each key of values.
+func (g gauges) setByLabel(name, help, label string, values map[string]int) {
+	desc := prometheus.NewDesc(name, help, []string{label}, nil)
+	for key, value := range values {
+		g <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(value), key)
+	}
+}
+
+func oneIf(b bool) int {
+	if b {
 		return 1
 	}
 	return 0
 }
 
-// histogram adds a distribution. Its values are divided by unit.
-func (s sheet) histogram(name string, d meter.Distribution, unit float64, labels ...string) {
-	buckets := make(map[float64]uint64, len(d.Bounds))
-	for i, b := range d.Bounds {
-		buckets[float64(b)/unit] = d.Counts[i]
+func (g gauges) collectReadiness(r Readiness) {
+	g.setBool("hizo_ready", "1 if /readyz returns 200.", r.Ready)
+	reasons := map[string]int{Starting: 0, Stopping: 0, NotInitialised: 0, Sealed: 0, Leaderless: 0, Behind: 0, DiskFull: 0}
+	for _, reason := range r.Reasons {
+		reasons[reason.Reason] = 1
 	}
-	s.ch <- prometheus.MustNewConstHistogram(s.descs[name], d.Count, float64(d.Sum)/unit, buckets, labels...)
+	g.setByLabel("hizo_not_ready", "1 for each reason why this node is not ready.", "reason", reasons)
 }
 
-// Collect implements prometheus.Collector.
-func (c *collector) Collect(ch chan<- prometheus.Metric) {
-	s := sheet{c, ch}
-	s.put("hizo_build_info", 1, c.server.cfg.Version)
-	r := c.server.Readiness()
-	s.flag("hizo_ready", r.Ready)
-	for _, reason := range []string{Starting, Stopping, NotInitialised, Sealed, Leaderless, Behind, DiskFull} {
-		has := false
-		for _, is := range r.Reasons {
-			has = has || is.Reason == reason
-		}
-		s.flag("hizo_not_ready", has, reason)
-	}
-	c.server.healthy.put(s)
-	// The node may close at any time. Then some metrics are missing, but the scrape does not hang.
-	node := c.server.node.Load()
-	if node == nil || c.server.stopping.Load() {
+func (g gauges) collectSeal(h *sealHealth) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !h.told {
 		return
 	}
-	s.node(node, r)
-	s.state(node, c.server.cfg.Clock(), c.server.slow.read(node.Store()))
-	s.sinks(node)
-	if node.Calls != nil {
-		s.calls(node)
-	}
-	if node.FailedBackups != nil {
-		s.put("hizo_backup_failures_total", float64(node.FailedBackups()))
-	}
+	g.setBool("hizo_seal_healthy", "1 if the seal (HSM or key file) passed its last health check, or was only busy.", h.ok)
+	g.setBool("hizo_seal_busy", "1 if the last health check of the seal timed out while the seal served other calls.", h.busy)
+	g.set("hizo_seal_check_duration_seconds", "Duration of the last health check of the seal.", h.took.Seconds())
 }
 
-func (s sheet) node(node *attached, r Readiness) {
-	st, n := node.Status(), node.Numbers()
-	s.flag("hizo_initialised", st.Initialised)
-	s.flag("hizo_sealed", st.Sealed)
-	s.flag("hizo_sealed_on_purpose", st.SealedFlag)
-	s.flag("hizo_leader", st.IsLeader)
-	s.flag("hizo_leader_known", st.Leader.ID != "")
-	s.put("hizo_leader_changes_total", float64(n.LeaderChanges))
-	contact := 0.0
-	if !n.LastContact.IsZero() {
-		contact = max(0, time.Since(n.LastContact).Seconds())
-	}
-	s.put("hizo_leader_contact_age_seconds", contact)
-	s.put("hizo_raft_term", float64(st.Term))
-	s.put("hizo_raft_last_index", float64(st.LastIndex))
-	s.put("hizo_raft_commit_index", float64(n.CommitIndex))
-	s.put("hizo_applied_index", float64(st.Applied))
-	s.put("hizo_lag_seconds", float64(r.LagMS)/1000)
-	s.put("hizo_clock_skew_seconds", st.ClockSkew.Seconds())
-	s.flag("hizo_voter", slices.ContainsFunc(st.Members, func(m cluster.MemberStatus) bool { return m.ID == st.ID && m.Voter }))
+func (g gauges) collectStatus(st cluster.Status) {
+	g.setBool("hizo_initialized", "1 once this node belongs to a cluster.", st.Initialised)
+	g.setBool("hizo_sealed", "1 while this node holds no keys.", st.Sealed)
+	g.setBool("hizo_sealed_manually", "1 if the cluster was sealed with hizo cluster seal.", st.SealedFlag)
+	g.setBool("hizo_leader", "1 while this node is the leader.", st.IsLeader)
+	g.setBool("hizo_leader_known", "1 while this node knows a leader.", st.Leader.ID != "")
+	g.setBool("hizo_voter", "1 if this node is a voter in its latest configuration.",
+		slices.ContainsFunc(st.Members, func(m cluster.MemberStatus) bool { return m.ID == st.ID && m.Voter }))
+	g.set("hizo_raft_term", "Current Raft term.", float64(st.Term))
+	g.set("hizo_raft_last_index", "Last index in this node's log.", float64(st.LastIndex))
+	g.set("hizo_applied_index", "Last log index applied to this node's state.", float64(st.Applied))
+	g.set("hizo_clock_skew_seconds", "Median offset of the voters' clocks from this node's clock, as last measured by the leader.", st.ClockSkew.Seconds())
+	g.set("hizo_share_threshold", "Nodes required to unseal another node; 0 if nodes hold no key shares.", float64(st.Threshold))
+
 	states := map[string]int{"voter": 0, "nonvoter": 0, "unapproved": 0, "quarantined": 0, "without_share": 0}
 	for _, m := range st.Members {
-		is := map[string]bool{
-			"voter": m.Voter, "nonvoter": !m.Voter, "unapproved": !m.Approved, "quarantined": m.Quarantined,
-			"without_share": m.Voter && !m.HasShare,
-		}
-		for state, yes := range is {
-			if yes {
-				states[state]++
-			}
-		}
+		states["voter"] += oneIf(m.Voter)
+		states["nonvoter"] += oneIf(!m.Voter)
+		states["unapproved"] += oneIf(!m.Approved)
+		states["quarantined"] += oneIf(m.Quarantined)
+		states["without_share"] += oneIf(m.Voter && !m.HasShare)
 	}
-	for state, count := range states {
-		s.put("hizo_members", float64(count), state)
-	}
-	s.put("hizo_share_threshold", float64(st.Threshold))
+	g.setByLabel("hizo_members", "Members by state: voter, nonvoter, unapproved, quarantined, without_share. A member can be in several states.", "state", states)
 
-	for outcome, count := range map[string]uint64{
-		"committed": n.Committed, "refused": n.Refused, "overloaded": n.Overloaded, "unknown": n.Unknown,
-	} {
-		s.put("hizo_records_total", float64(count), outcome)
-	}
-	s.histogram("hizo_commit_seconds", n.Commit, float64(time.Second))
-	s.histogram("hizo_entry_records", n.EntryRecords, 1)
-	s.histogram("hizo_entry_bytes", n.EntryBytes, 1)
-	s.put("hizo_queue_records", float64(n.QueueRecords))
-	s.put("hizo_queue_bytes", float64(n.QueueBytes))
-	s.histogram("hizo_log_append_seconds", n.Appends, float64(time.Second))
-	s.put("hizo_log_bytes", float64(n.LogBytes))
-	s.put("hizo_log_bytes_after_snapshot", float64(n.LogBytesAfter))
-	s.put("hizo_snapshots", float64(n.Snapshots))
-	s.put("hizo_snapshot_index", float64(n.SnapshotIndex))
-	s.put("hizo_snapshot_bytes", float64(n.SnapshotBytes))
-	s.put("hizo_log_catch_up_bytes", float64(n.CatchUpBytes))
-	s.put("hizo_log_catch_up_limit_bytes", float64(n.CatchUpBound))
-	s.put("hizo_snapshot_failures_total", float64(n.SnapshotFailures))
-
-	s.put("hizo_disk_free_bytes", float64(st.Disk.Free))
-	s.put("hizo_disk_total_bytes", float64(st.Disk.Total))
-	s.put("hizo_disk_reserve_bytes", float64(st.Disk.Reserve))
-	s.flag("hizo_disk_low", st.Disk.Low)
-	for name, ends := range map[string]time.Time{"node": n.CertificateEnds, "ca": n.CAEnds} {
-		if !ends.IsZero() {
-			s.put("hizo_certificate_expires_timestamp_seconds", float64(ends.Unix()), name)
-		}
-	}
+	g.set("hizo_disk_free_bytes", "Space available to this process on the file system of data_dir.", float64(st.Disk.Free))
+	g.set("hizo_disk_total_bytes", "Size of the file system of data_dir.", float64(st.Disk.Total))
+	g.set("hizo_disk_reserve_bytes", "Free space below which this node rejects writes; 0 if there is no reserve.", float64(st.Disk.Reserve))
+	g.setBool("hizo_disk_low", "1 while free space is below the reserve.", st.Disk.Low)
 }
 
-func (s sheet) state(node *attached, now time.Time, slow counted) {
-	store := node.Store()
-	n := store.Numbers()
-	s.put("hizo_cluster_time_seconds", float64(store.Time())/1000)
-	s.put("hizo_security_engineers", float64(store.SecurityEngineers()))
+func (g gauges) collectState(store *fsm.Store, counts counted) {
+	g.set("hizo_cluster_time_seconds", "Cluster time in Unix seconds.", float64(store.Time())/1000)
+	g.set("hizo_security_engineers", "Enabled users with the role SecurityEngineer. Keep at least two, because only they can manage users.", float64(store.SecurityEngineers()))
 	access, _ := store.Access()
-	s.put("hizo_enrolled_by_operators_timestamp_seconds", float64(access.Enrolled)/1000)
-	s.put("hizo_state_disk_bytes", float64(n.DiskBytes))
-	s.put("hizo_state_memtable_bytes", float64(n.MemtableBytes))
-	s.put("hizo_state_cache_bytes", float64(n.CacheBytes))
-	s.put("hizo_state_compactions_total", float64(n.Compactions))
-	cp, ok := store.LatestCheckpoint() // read before the size, so that the number of unsigned records is never negative
-	size := store.AuditSize()
-	s.put("hizo_audit_records", float64(size))
-	s.put("hizo_audit_unsigned_records", float64(size-min(size, cp.Size)))
-	s.put("hizo_checkpoint_records", float64(cp.Size))
-	if ok {
-		s.put("hizo_checkpoint_age_seconds", max(0, now.Sub(time.UnixMilli(cp.Time)).Seconds()))
-	}
-	last, _ := store.LastBackup()
-	s.put("hizo_backup_timestamp_seconds", float64(last.Verified)/1000)
-	s.put("hizo_backup_bytes", float64(last.VerifiedBytes))
-	for state, count := range slow.rotations {
-		s.put("hizo_rotations", float64(count), state)
-	}
-	s.put("hizo_rotation_overdue_seconds", slow.overdue.Seconds())
-	s.put("hizo_key_rotations_due", float64(slow.keys))
-	s.put("hizo_leases", float64(slow.leases.Held), "held")
-	s.put("hizo_leases", float64(slow.leases.Revoking), "revoking")
-	s.put("hizo_leases", float64(slow.leases.Irrevocable), "dead")
+	g.set("hizo_break_glass_timestamp_seconds", "When key holders last enrolled a SecurityEngineer with their shares, in Unix seconds of cluster time; 0 if never.", float64(access.Enrolled)/1000)
+	backup, _ := store.LastBackup()
+	g.set("hizo_backup_timestamp_seconds", "Creation time of the latest verified backup, in Unix seconds of cluster time; 0 if there is none.", float64(backup.Verified)/1000)
+	g.set("hizo_backup_bytes", "Size of the latest verified backup.", float64(backup.VerifiedBytes))
+
+	g.setByLabel("hizo_rotations", "Secret rotations by state: waiting, due, running, failing, overdue, paused. A rotation can be in several states.", "state", counts.rotations)
+	g.set("hizo_rotation_overdue_seconds", "How long the most overdue rotation has been due or failing.", counts.overdue.Seconds())
+	g.set("hizo_key_rotations_due", "Rotations of the cluster's own keys that have started but not finished.", float64(counts.keys))
+	g.setByLabel("hizo_leases", "Leases by state: active, revoking, failed (revocation failed; see hizo lease failed list).", "state", map[string]int{
+		"active": counts.leases.Held, "revoking": counts.leases.Revoking, "failed": counts.leases.Irrevocable,
+	})
 }
 
-func (s sheet) sinks(node *attached) {
-	store := node.Store()
+func (g gauges) collectAudit(store *fsm.Store, now time.Time) {
+	checkpoint, ok := store.LatestCheckpoint() // read before the size, so that it does not exceed the size
+	size := store.AuditSize()
+	g.set("hizo_audit_records", "Records in the audit log.", float64(size))
+	g.set("hizo_audit_unsigned_records", "Audit records that no signed checkpoint covers yet.", float64(size-min(size, checkpoint.Size)))
+	g.set("hizo_checkpoint_records", "Audit records that the latest checkpoint covers.", float64(checkpoint.Size))
+	if ok {
+		g.set("hizo_checkpoint_age_seconds", "Age of the latest checkpoint by this node's clock. It grows while there are no new audit records.",
+			max(0, now.Sub(time.UnixMilli(checkpoint.Time)).Seconds()))
+	}
+
 	var lag time.Duration
 	var skipped uint64
-	for _, have := range store.Sinks() {
-		c := store.SinkCursor(have.Name)
-		lag, skipped = max(lag, sink.Lag(store, c.Next)), skipped+c.Skipped
+	for _, s := range store.Sinks() {
+		cursor := store.SinkCursor(s.Name)
+		lag, skipped = max(lag, sink.Lag(store, cursor.Next)), skipped+cursor.Skipped
 	}
-	s.put("hizo_audit_sink_lag_seconds", lag.Seconds())
-	s.put("hizo_audit_sink_skipped_records", float64(skipped))
-	s.put("hizo_audit_sink_changes", float64(len(store.SinkChanges())))
-	if node.FailingSinks != nil {
-		s.put("hizo_audit_sinks_failing", float64(node.FailingSinks()))
-	}
-}
-
-func (s sheet) calls(node *attached) {
-	n := node.Calls.Numbers()
-	for method, call := range n.Calls {
-		method = strings.TrimPrefix(method, "/")
-		for code, count := range call.Codes {
-			s.put("hizo_calls_total", float64(count), method, code.String())
-		}
-		if call.Latency != nil {
-			s.histogram("hizo_call_seconds", *call.Latency, float64(time.Second), method)
-		}
-	}
-	for action, count := range n.Denials {
-		s.put("hizo_denials_total", float64(count), action)
-	}
-	for method, l := range n.Logins {
-		s.put("hizo_logins_total", float64(l.Admitted), method, "admitted")
-		s.put("hizo_logins_total", float64(l.Refused), method, "refused")
-	}
-	s.put("hizo_rate_limited_total", float64(n.Limited))
-	s.put("hizo_forged_records_total", float64(n.Forged))
-	s.put("hizo_connections", float64(n.Connections))
-	s.put("hizo_watchers", float64(n.Watchers))
-	s.put("hizo_audit_tails", float64(n.Tails))
-}
-
-// Seal is a node's seal, which is asked whether it works.
-type Seal interface{ Healthy(context.Context) error }
-
-// sealHealth is the last answer of the seal.
-type sealHealth struct {
-	mu   sync.Mutex
-	told bool
-	ok   bool
-	busy bool
-	took time.Duration
-}
-
-const (
-	sealEvery  = 10 * time.Second
-	sealWithin = 5 * time.Second
-)
-
-func (h *sealHealth) follow(ctx context.Context, s Seal) {
-	tick := time.NewTicker(sealEvery)
-	defer tick.Stop()
-	for {
-		h.ask(ctx, s)
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-func (h *sealHealth) ask(ctx context.Context, s Seal) {
-	within, cancel := context.WithTimeout(ctx, sealWithin)
-	defer cancel()
-	begin := time.Now()
-	err := s.Healthy(within)
-	if err != nil && errors.Is(ctx.Err(), context.Canceled) {
-		return
-	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.busy = errors.Is(err, seal.ErrBusy)
-	h.told, h.ok, h.took = true, err == nil || h.busy, time.Since(begin)
-}
-
-func (h *sealHealth) put(s sheet) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.told {
-		s.flag("hizo_seal_healthy", h.ok)
-		s.flag("hizo_seal_busy", h.busy)
-		s.put("hizo_seal_check_seconds", h.took.Seconds())
-	}
+	g.set("hizo_audit_sink_lag_seconds", "Age of the oldest audit record not yet delivered to every sink. Archives batch records for up to an hour.", lag.Seconds())
+	g.set("hizo_audit_sink_skipped_records", "Audit records that the current sinks have skipped.", float64(skipped))
+	g.set("hizo_audit_sink_changes", "Pending changes to audit sinks or to audit retention.", float64(len(store.SinkChanges())))
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
@@ -16,6 +17,8 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/observe"
+	"github.com/hizo/hizo/cluster/backup/scheduler"
+	"github.com/hizo/hizo/cluster/sink"
 )
 
 var update = flag.Bool("update", false, "rewrite docs/metrics.md")
@@ -71,7 +74,7 @@ func TestMetricsOfACluster(t *testing.T) {
 	watch := make(map[string]*observe.Server)
 	for _, n := range c.Nodes {
 		s := listen(t, n.ID)
-		s.Attach(n.Node, observe.Parts{Calls: c.Server(n.ID).Server, Seal: n.Seal, FailedBackups: func() uint64 { return 0 }, FailingSinks: func() int { return 1 }})
+		s.Attach(n.Node, n.Seal, prometheus.Gatherers{n.Metrics, c.Server(n.ID).Metrics, leaderTaskMetrics(t)})
 		await(t, s, "")
 		watch[n.ID] = s
 	}
@@ -104,25 +107,25 @@ func TestMetricsOfACluster(t *testing.T) {
 		name  string
 		label []string
 	}{
-		{1, "hizo_leader", nil}, {1, "hizo_ready", nil}, {1, "hizo_initialised", nil}, {1, "hizo_leader_known", nil},
+		{1, "hizo_leader", nil}, {1, "hizo_ready", nil}, {1, "hizo_initialized", nil}, {1, "hizo_leader_known", nil},
 		{1, "hizo_seal_healthy", nil}, {3, "hizo_members", []string{"state", "voter"}}, {2, "hizo_share_threshold", nil},
-		{5, "hizo_records_total", []string{"outcome", "committed"}}, {5, "hizo_commit_seconds", nil},
-		{5, "hizo_entry_records", nil}, {5, "hizo_log_append_seconds", nil}, {1, "hizo_log_bytes", nil},
+		{5, "hizo_proposals_total", []string{"outcome", "committed"}}, {5, "hizo_commit_duration_seconds", nil},
+		{5, "hizo_entry_records", nil}, {5, "hizo_log_append_duration_seconds", nil}, {1, "hizo_log_bytes", nil},
 		{5, "hizo_audit_records", nil}, {5, "hizo_applied_index", nil},
 		{1, "hizo_denials_total", []string{"action", "reveal"}},
-		{1, "hizo_logins_total", []string{"method", "password", "outcome", "refused"}},
-		{1, "hizo_logins_total", []string{"method", "password", "outcome", "admitted"}},
-		{1, "hizo_calls_total", []string{"method", "hizo.v1.SecretService/Reveal", "code", "PermissionDenied"}},
-		{1, "hizo_call_seconds", []string{"method", "hizo.v1.SecretService/Put"}},
-		{1.7e9, "hizo_certificate_expires_timestamp_seconds", []string{"certificate", "node"}},
-		{1.7e9, "hizo_certificate_expires_timestamp_seconds", []string{"certificate", "ca"}},
-		{1, "hizo_connections", nil}, {1.7e9, "hizo_cluster_time_seconds", nil}, {1, "go_goroutines", nil}, {1, "hizo_audit_sinks_failing", nil},
+		{1, "hizo_logins_total", []string{"method", "password", "outcome", "failure"}},
+		{1, "hizo_logins_total", []string{"method", "password", "outcome", "success"}},
+		{1, "hizo_requests_total", []string{"method", "hizo.v1.SecretService/Reveal", "code", "PermissionDenied"}},
+		{1, "hizo_request_duration_seconds", []string{"method", "hizo.v1.SecretService/Put"}},
+		{1.7e9, "hizo_certificate_expiry_timestamp_seconds", []string{"certificate", "node"}},
+		{1.7e9, "hizo_certificate_expiry_timestamp_seconds", []string{"certificate", "ca"}},
+		{1, "hizo_connections", nil}, {1.7e9, "hizo_cluster_time_seconds", nil}, {1, "go_goroutines", nil},
 	} {
 		if got := value(t, families, tt.name, tt.label...); got < tt.least {
 			t.Errorf("%s%v = %v, want at least %v", tt.name, tt.label, got, tt.least)
 		}
 	}
-	for _, name := range []string{"hizo_sealed", "hizo_lag_seconds", "hizo_forged_records_total", "hizo_disk_low", "hizo_leader_contact_age_seconds"} {
+	for _, name := range []string{"hizo_sealed", "hizo_lag_seconds", "hizo_forged_records_total", "hizo_disk_low", "hizo_leader_contact_age_seconds", "hizo_audit_sinks_failing"} {
 		if got := value(t, families, name); got != 0 {
 			t.Errorf("%s = %v, want 0", name, got)
 		}
@@ -145,53 +148,45 @@ func TestMetricsOfACluster(t *testing.T) {
 			t.Errorf("the metrics hold %q", text)
 		}
 	}
-	described(t, families)
+	checkDocs(t, families)
 	rulesHold(t, families)
 }
 
-// described holds what is served against Families: no name beyond it, and none of it missing.
-func described(t *testing.T, families map[string]*dto.MetricFamily) {
+// leaderTaskMetrics returns the metrics of the leader tasks that apitest does not run.
+func leaderTaskMetrics(t *testing.T) prometheus.Gatherer {
 	t.Helper()
-	known := make(map[string]observe.Family)
-	for _, f := range observe.Families() {
-		known[f.Name] = f
-		if families[f.Name] == nil {
-			t.Errorf("%s is described and not served", f.Name)
+	reg := prometheus.NewRegistry()
+	sink.New(sink.Config{Metrics: reg})
+	if _, err := scheduler.New(scheduler.Config{Metrics: reg}); err != nil {
+		t.Fatal(err)
+	}
+	return reg
+}
+
+// labelNames returns the sorted label names of a metric; nil if the metric is not served.
+func labelNames(family *dto.MetricFamily) (names []string) {
+	for _, m := range family.GetMetric() {
+		for _, l := range m.Label {
+			names = append(names, l.GetName())
 		}
 	}
-	for name, family := range families {
-		if strings.HasPrefix(name, "go_") || strings.HasPrefix(name, "process_") {
-			continue
-		}
-		f, ok := known[name]
-		if !ok {
-			t.Errorf("%s is served and not described", name)
-			continue
-		}
-		if kind := strings.ToLower(family.GetType().String()); kind != f.Kind {
-			t.Errorf("%s is a %s, described as a %s", name, kind, f.Kind)
-		}
-		for _, m := range family.Metric {
-			var labels []string
-			for _, l := range m.Label {
-				labels = append(labels, l.GetName())
-			}
-			want := slices.Sorted(slices.Values(f.Labels))
-			if slices.Sort(labels); !slices.Equal(labels, want) {
-				t.Errorf("%s has labels %v, described are %v", name, labels, want)
-			}
-		}
-	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 const docs = "../../docs/metrics.md"
 
-// The table in docs/metrics.md is made of Families.
-func TestDocumentedMetrics(t *testing.T) {
+// checkDocs checks that the table in docs/metrics.md lists exactly the metrics that are served.
+func checkDocs(t *testing.T, served map[string]*dto.MetricFamily) {
+	t.Helper()
 	var table strings.Builder
-	table.WriteString("| metric | kind | labels | what it says |\n|---|---|---|---|\n")
-	for _, f := range observe.Families() {
-		fmt.Fprintf(&table, "| `%s` | %s | %s | %s |\n", f.Name, f.Kind, strings.Join(f.Labels, ", "), f.Help)
+	table.WriteString("| metric | type | labels | description |\n|---|---|---|---|\n")
+	for _, name := range slices.Sorted(maps.Keys(served)) {
+		if strings.HasPrefix(name, "go_") || strings.HasPrefix(name, "process_") {
+			continue
+		}
+		f := served[name]
+		fmt.Fprintf(&table, "| `%s` | %s | %s | %s |\n", name, strings.ToLower(f.GetType().String()), strings.Join(labelNames(f), ", "), f.GetHelp())
 	}
 	text, err := os.ReadFile(docs)
 	if err != nil {
@@ -201,13 +196,13 @@ func TestDocumentedMetrics(t *testing.T) {
 	head, rest, ok := strings.Cut(string(text), begin)
 	old, tail, ok2 := strings.Cut(rest, end)
 	if !ok || !ok2 {
-		t.Fatalf("%s has no place for the table", docs)
+		t.Fatalf("%s has no markers for the table", docs)
 	}
 	if old == table.String() {
 		return
 	}
 	if !*update {
-		t.Fatalf("%s is not what the server has; run: go test ./api/observe -run TestDocumentedMetrics -update", docs)
+		t.Fatalf("%s differs from the served metrics; run: go test ./api/observe -run TestMetricsOfACluster -update", docs)
 	}
 	if err := os.WriteFile(docs, []byte(head+begin+table.String()+end+tail), 0o644); err != nil {
 		t.Fatal(err)
@@ -233,11 +228,11 @@ func TestMetricsOfSecurityEngineers(t *testing.T) {
 	c := apitest.StartAny(t, apitest.Options{})
 	n := c.Leader()
 	s := listen(t, n.ID)
-	s.Attach(n.Node, observe.Parts{Calls: c.Server(n.ID).Server, Seal: n.Seal})
+	s.Attach(n.Node, n.Seal, nil)
 	check := func(engineers float64, enrolled bool) {
 		t.Helper()
 		families, _ := scrape(t, s)
-		count, at := value(t, families, "hizo_security_engineers"), value(t, families, "hizo_enrolled_by_operators_timestamp_seconds")
+		count, at := value(t, families, "hizo_security_engineers"), value(t, families, "hizo_break_glass_timestamp_seconds")
 		if count != engineers || (at > 0) != enrolled {
 			t.Errorf("%v SecurityEngineers and an enrolment at %v, want %v and %t", count, at, engineers, enrolled)
 		}

@@ -13,7 +13,6 @@ import (
 	"github.com/goccy/go-yaml"
 	dto "github.com/prometheus/client_model/go"
 
-	"github.com/hizo/hizo/api/observe"
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
@@ -92,17 +91,14 @@ var (
 // Every name, label and value that alert rules and dashboard select by has to be one that is served.
 func rulesHold(t *testing.T, served map[string]*dto.MetricFamily) {
 	t.Helper()
-	known := make(map[string]observe.Family)
-	for _, f := range observe.Families() {
-		known[f.Name] = f
-	}
+	isHistogram := func(name string) bool { return served[name].GetType() == dto.MetricType_HISTOGRAM }
 	always := []string{"job", "instance", "le"}
 	for where, expr := range expressions(t) {
 		labels := slices.Clone(always)
 		for _, m := range metric.FindAllStringSubmatch(expr, -1) {
 			name := m[1]
 			for _, suffix := range []string{"_bucket", "_sum", "_count"} {
-				if base, ok := strings.CutSuffix(name, suffix); ok && known[base].Kind == "histogram" {
+				if base, ok := strings.CutSuffix(name, suffix); ok && isHistogram(base) {
 					name = base
 				}
 			}
@@ -110,15 +106,15 @@ func rulesHold(t *testing.T, served map[string]*dto.MetricFamily) {
 				t.Errorf("%s: nothing serves %s", where, m[1])
 				continue
 			}
-			labels = append(labels, known[name].Labels...)
-			if known[name].Kind == "histogram" && name == m[1] {
+			labels = append(labels, labelNames(served[name])...)
+			if isHistogram(name) && name == m[1] {
 				t.Errorf("%s: %s is a histogram: select its _bucket, _sum or _count", where, name)
 			}
 			for _, by := range matcher.FindAllStringSubmatch(m[2], -1) {
 				label, value := by[1], by[3]
 				switch {
 				case slices.Contains(always, label):
-				case !slices.Contains(known[name].Labels, label):
+				case !slices.Contains(labelNames(served[name]), label):
 					t.Errorf("%s: %s has no label %s", where, name, label)
 				case by[2] != "=":
 				case !slices.ContainsFunc(served[name].Metric, func(s *dto.Metric) bool {

@@ -1,9 +1,11 @@
-// Package observe tells monitoring systems how a node is: /healthz and /readyz for probes, /metrics for Prometheus, and traces
-// for an OpenTelemetry collector. It only reads what other packages count. No other package depends on Prometheus or
-// OpenTelemetry.
+// Package observe serves a node's monitoring endpoints: /healthz and /readyz for probes, and /metrics
+// for Prometheus. It also exports traces to an OpenTelemetry collector.
 //
-// The listener uses plain HTTP without a login. So it shows no names except those of nodes: labels never have a vault, a path,
-// a principal or the address of a client.
+// Each package declares its metrics in its own metrics.go, and registers them with the registry in
+// its Config. This package adds the gauges that are derived from a node's status and state.
+//
+// The listener serves plain HTTP without authentication. Responses therefore contain no names except
+// those of nodes: no vault, path, principal or client address.
 package observe
 
 import (
@@ -18,7 +20,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hizo/hizo/api"
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/transport/limit"
@@ -27,7 +30,6 @@ import (
 // Node is the node that is observed; *cluster.Node is one.
 type Node interface {
 	Status() cluster.Status
-	Numbers() cluster.Numbers
 	LeaderPosition(ctx context.Context) (uint64, error)
 	Store() *fsm.Store
 }
@@ -72,21 +74,8 @@ type Server struct {
 // attached is the node, once it has opened.
 type attached struct {
 	Node
-	Parts
+	metrics prometheus.Gatherer // may be nil
 }
-
-// Parts are further sources of metrics. Each of them may be nil.
-type Parts struct {
-	Calls Calls
-	Seal  Seal
-	// FailedBackups returns how many backups this node could not make, including those of the schedule.
-	FailedBackups func() uint64
-	// FailingSinks returns how many audit sinks fail on this node.
-	FailingSinks func() int
-}
-
-// Calls returns the counts of the API; *api.Server has them.
-type Calls interface{ Numbers() api.Numbers }
 
 // Applied returns what the node has applied.
 func (a *attached) Applied() uint64 { return a.Store().Position().Index }
@@ -127,12 +116,13 @@ func Listen(cfg Config) (*Server, error) {
 // Addr returns the address of the listener.
 func (s *Server) Addr() string { return s.addr.String() }
 
-// Attach adds the node after it has opened. Call it once.
-func (s *Server) Attach(node Node, parts Parts) {
-	a := &attached{node, parts}
+// Attach starts observing a node that has opened. Call it once. seal is checked every 10 s, and
+// metrics is added to /metrics until Stopping is called. Both may be nil.
+func (s *Server) Attach(node Node, seal Seal, metrics prometheus.Gatherer) {
+	a := &attached{node, metrics}
 	s.node.Store(a)
-	if parts.Seal != nil {
-		s.followers.Go(func() { s.healthy.follow(s.ctx, parts.Seal) })
+	if seal != nil {
+		s.followers.Go(func() { s.healthy.follow(s.ctx, seal) })
 	}
 	s.followers.Go(func() { s.lag.follow(s.ctx, a) })
 }

@@ -117,7 +117,7 @@ func (s *Server) reportPanic(method string, p any) error {
 // for what: that is in the audit log. Requests and responses are in neither of them.
 func (s *Server) finishCall(ctx context.Context, method string, begin time.Time, err error) error {
 	err = s.toStatusError(ctx, method, err)
-	s.meters.called(method, status.Code(err), begin)
+	s.metrics.observeRequest(method, status.Code(err), begin)
 	if s.log.Enabled(ctx, slog.LevelDebug) {
 		s.log.Debug("request", "method", method, "code", status.Code(err), "client", gate.ClientAddr(ctx), "took", time.Since(begin))
 	}

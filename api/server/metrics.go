@@ -1,92 +1,70 @@
 package server
 
 import (
+	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-
-	"github.com/hizo/hizo/api/gate"
-	"github.com/hizo/hizo/cluster/meter"
 )
 
-// meters count the calls of this node's clients. No name in them is from a client: who asks for what, and from where, is in the
-// audit log only.
-type meters struct {
-	calls map[string]*callMeter // by full method; does not change after register
+// metrics count the requests of this node's clients. Label values come from fixed sets: principals,
+// paths and addresses appear only in the audit log.
+type metrics struct {
+	requests *prometheus.CounterVec
+	methods  map[string]*methodMetrics // by full method name; read-only after newMetrics
 }
 
-// lastCode is the highest status code of gRPC.
-const lastCode = codes.Unauthenticated
-
-type callMeter struct {
-	stream  bool
-	latency *meter.Histogram // in ns; nil for streams
-	codes   [lastCode + 1]meter.Counter
+// methodMetrics caches the series of one method, so that a request needs no label lookup. Each
+// series is created on first use, which keeps unused methods and codes out of the scrape.
+type methodMetrics struct {
+	label    string
+	duration func() prometheus.Observer                                    // nil for streams
+	requests [codes.Unauthenticated + 1]atomic.Pointer[prometheus.Counter] // by status code
 }
 
-func newMeters() *meters { return &meters{calls: make(map[string]*callMeter)} }
-
-// register makes a meter for each method that is served.
-func (m *meters) register(services map[string]grpc.ServiceInfo) {
+func newMetrics(reg prometheus.Registerer, services map[string]grpc.ServiceInfo, connections func() int) *metrics {
+	f := promauto.With(reg)
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "hizo_connections", Help: "Open client connections."},
+		func() float64 { return float64(connections()) })
+	durations := f.NewHistogramVec(prometheus.HistogramOpts{
+		Name: "hizo_request_duration_seconds", Help: "Latency of unary client requests, by method.",
+		Buckets: []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10},
+	}, []string{"method"})
+	m := &metrics{
+		requests: f.NewCounterVec(prometheus.CounterOpts{
+			Name: "hizo_requests_total", Help: "Client requests by method and gRPC status code.",
+		}, []string{"method", "code"}),
+		methods: make(map[string]*methodMetrics),
+	}
 	for service, info := range services {
 		for _, method := range info.Methods {
-			c := &callMeter{stream: method.IsServerStream || method.IsClientStream}
-			if !c.stream {
-				c.latency = meter.NewDurations()
+			series := &methodMetrics{label: service + "/" + method.Name}
+			if !method.IsServerStream && !method.IsClientStream {
+				series.duration = sync.OnceValue(func() prometheus.Observer { return durations.WithLabelValues(series.label) })
 			}
-			m.calls["/"+service+"/"+method.Name] = c
+			m.methods["/"+series.label] = series
 		}
 	}
+	return m
 }
 
-// called counts one call.
-func (m *meters) called(method string, code codes.Code, begin time.Time) {
-	c := m.calls[method]
-	if c == nil || code > lastCode {
+// observeRequest records a finished request. It ignores unknown methods and codes.
+func (m *metrics) observeRequest(method string, code codes.Code, begin time.Time) {
+	series := m.methods[method]
+	if series == nil || code > codes.Unauthenticated {
 		return
 	}
-	c.codes[code].Add(1)
-	if c.latency != nil {
-		c.latency.Since(begin)
+	counter := series.requests[code].Load()
+	if counter == nil {
+		counter = new(m.requests.WithLabelValues(series.label, code.String()))
+		series.requests[code].Store(counter)
 	}
-}
-
-// Numbers are what a server has counted since the process began.
-type Numbers struct {
-	gate.Decisions
-	Calls map[string]CallNumbers // by full method; only those that were called
-
-	Connections int
-}
-
-// CallNumbers are those of one method.
-type CallNumbers struct {
-	Codes   map[codes.Code]uint64
-	Latency *meter.Distribution // nil: a stream
-}
-
-// Numbers reads the counts.
-func (s *Server) Numbers() Numbers {
-	out := Numbers{
-		Decisions: s.gate.Decisions(), Calls: make(map[string]CallNumbers),
-		Connections: s.unauthenticated.connections.Used(),
+	(*counter).Inc()
+	if series.duration != nil {
+		series.duration().Observe(time.Since(begin).Seconds())
 	}
-	for method, c := range s.meters.calls {
-		n := CallNumbers{Codes: make(map[codes.Code]uint64)}
-		for code := range c.codes {
-			if count := c.codes[code].Load(); count > 0 {
-				n.Codes[codes.Code(code)] = count
-			}
-		}
-		if len(n.Codes) == 0 {
-			continue
-		}
-		if !c.stream {
-			d := c.latency.Load()
-			n.Latency = &d
-		}
-		out.Calls[method] = n
-	}
-	return out
 }

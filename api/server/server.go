@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 
 	"google.golang.org/grpc/reflection"
@@ -54,6 +55,8 @@ type Config struct {
 	Vault func(grpc.ClientConnInterface) http.Handler
 
 	Web *WebConfig // nil: the web page is off
+
+	Metrics prometheus.Registerer // nil: no metrics are registered
 }
 
 // Environment is what the services share with the server.
@@ -77,7 +80,7 @@ type Server struct {
 	gate            *gate.Gate
 	federation      *federation.Federation
 	waits           request.Semaphore // one for each call that waits for a leader
-	meters          *meters
+	metrics         *metrics
 	knownNetworks   *limit.KnownNetworks
 	unauthenticated unauthenticatedLimits
 	grpc            *grpc.Server
@@ -117,7 +120,7 @@ func New(c Config) *Server {
 	log := c.Logger.With("component", "api")
 	s := &Server{
 		node: c.Node, limits: c.Limits, log: log, federation: federation.New(log),
-		waits: make(request.Semaphore, c.Limits.Waits), meters: newMeters(),
+		waits:         make(request.Semaphore, c.Limits.Waits),
 		knownNetworks: limit.NewKnownNetworks(nil),
 		incoming:      limit.NewPool(c.Limits.Incoming, c.Limits.Incoming/4), unauthenticatedIncoming: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/32),
 		unread: limit.NewPool(c.Limits.Incoming, c.Limits.Incoming), unauthenticatedUnread: limit.NewPool(c.Limits.Incoming/8, c.Limits.Incoming/8),
@@ -126,7 +129,7 @@ func New(c Config) *Server {
 	}
 	s.unauthenticated = newUnauthenticatedLimits(&s.limits, s.knownNetworks)
 	s.gate = gate.New(gate.Config{
-		Node: c.Node, Federation: s.federation, Clock: c.Clock, Logger: log, Tracer: c.Tracer, KnownNetworks: s.knownNetworks, OnAuthenticated: s.tokenAccepted,
+		Node: c.Node, Federation: s.federation, Clock: c.Clock, Logger: log, Tracer: c.Tracer, Metrics: c.Metrics, KnownNetworks: s.knownNetworks, OnAuthenticated: s.tokenAccepted,
 		Limits: gate.Limits{Principal: c.Limits.Principal, Self: c.Limits.Self, Denials: c.Limits.Denials, Anonymous: c.Limits.Anonymous},
 	})
 	s.ctx, s.stop = context.WithCancel(context.Background())
@@ -144,7 +147,7 @@ func New(c Config) *Server {
 		Federation: s.federation, KnownNetworks: s.knownNetworks, PasswordBudget: s.unauthenticated.passwords,
 	})
 	reflection.Register(r)
-	s.meters.register(s.grpc.GetServiceInfo())
+	s.metrics = newMetrics(c.Metrics, s.grpc.GetServiceInfo(), s.unauthenticated.connections.Used)
 	if c.Vault != nil {
 		s.vault = c.Vault(localConn{s})
 	}

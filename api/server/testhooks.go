@@ -43,7 +43,7 @@ func (h TestHooks) Unread() int { return h.s.unread.Used() }
 
 // Methods are the full names of Hizo's own methods that gRPC serves.
 func (h TestHooks) Methods() (names []string) {
-	for name := range h.s.meters.calls {
+	for name := range h.s.metrics.methods {
 		if strings.HasPrefix(name, "/hizo.") {
 			names = append(names, name)
 		}

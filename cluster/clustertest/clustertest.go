@@ -29,6 +29,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/software"
@@ -115,6 +117,8 @@ type Node struct {
 	Dir  string
 	Seal seal.Seal
 	Mux  *transport.Mux
+
+	Metrics *prometheus.Registry // replaced on every start
 
 	NonVoter  bool   // the node joins without a vote
 	Advertise string // peer address that the node advertises from its next start on; default: its real one
@@ -474,6 +478,7 @@ func (c *Cluster) TryRestart(n *Node) error {
 	if c.opts.Seeds {
 		seeds = c.addrs
 	}
+	n.Metrics = prometheus.NewRegistry()
 	n.Node, err = cluster.Open(cluster.Config{
 		Seeds: seeds, ClientNames: slices.Clone(c.opts.ClientNames),
 		ID: n.ID, DataDir: filepath.Join(n.Dir, "data"), AdvertisePeer: cmp.Or(n.Advertise, n.addr), AdvertiseClient: client,
@@ -481,7 +486,7 @@ func (c *Cluster) TryRestart(n *Node) error {
 		Profile: c.opts.Profile, Development: c.opts.Development, Clock: clock.Now, Logger: log,
 		Stabilise: c.opts.Stabilise, DiskReserve: c.opts.DiskReserve, CheckpointEvery: c.opts.CheckpointEvery,
 		CatchUpBytes: c.opts.CatchUpBytes, SnapshotBytes: c.opts.SnapshotBytes, LeaderTasks: duties, Level: c.opts.Levels[n.ID],
-		PreferredLeader: c.opts.Preferred[n.ID], ReturnAfter: c.opts.ReturnAfter,
+		PreferredLeader: c.opts.Preferred[n.ID], ReturnAfter: c.opts.ReturnAfter, Metrics: n.Metrics,
 		Exit: func(_ int, why error) { panic(fmt.Sprintf("%s: %v", n.ID, why)) },
 	})
 	if err != nil {

@@ -26,8 +26,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/hizo/hizo/cluster/meter"
+	"github.com/prometheus/client_golang/prometheus"
 )
 
 // Config of a Store. Every field has a default, but a node with snapshots must set Snapshot.
@@ -41,7 +40,7 @@ type Config struct {
 	Exit          func(error)   // ends the process, and may return before that; default: exit code 1
 	Logger        *slog.Logger
 	Room          func(bytes int) error // returns an error if the disk has no room for commands of this size; nil: there always is
-	Appends       *meter.Histogram      // gets the ns that each append takes, its sync included; nil: not measured
+	Metrics       prometheus.Registerer // nil: no metrics are registered
 
 	wrap        func(backend) backend // tests make writes fail
 	journalSize int                   // bytes of a new journal; tests make it small
@@ -80,6 +79,8 @@ type Store struct {
 	verdict verdict
 
 	purging sync.Mutex // one purge at a time
+
+	appendDuration prometheus.Histogram
 }
 
 var (
@@ -130,6 +131,7 @@ func Open(path string, cfg Config) (*Store, error) {
 	if err := s.settle(); err != nil {
 		return nil, errors.Join(err, s.file.Close())
 	}
+	s.registerMetrics(cfg.Metrics)
 	return s, nil
 }
 
@@ -206,9 +208,7 @@ func (s *Store) StorePrepared(entries []*raft.Log) error {
 	return s.guard("append to", func() error {
 		begin := time.Now()
 		err := s.cache.StoreLogs(seal(entries))
-		if s.cfg.Appends != nil {
-			s.cfg.Appends.Since(begin)
-		}
+		s.appendDuration.Observe(time.Since(begin).Seconds())
 		if err == nil {
 			s.mu.Lock()
 			defer s.mu.Unlock()

@@ -13,6 +13,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/crypto/keyring"
@@ -44,6 +46,8 @@ type Config struct {
 	// Second is the unit of all pauses of the engine. Tests make it shorter. Default: time.Second.
 	Second time.Duration
 	Logger *slog.Logger
+
+	Metrics prometheus.Registerer // nil: no metrics are registered
 }
 
 // Engine runs the sinks while its node leads. It keeps nothing that the next leader would need.
@@ -71,7 +75,9 @@ func New(cfg Config) *Engine {
 		cfg.Dial = new(net.Dialer).DialContext
 	}
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	return &Engine{cfg: cfg, log: log.With("component", "sink"), workers: make(map[string]*worker)}
+	e := &Engine{cfg: cfg, log: log.With("component", "sink"), workers: make(map[string]*worker)}
+	e.registerMetrics(cfg.Metrics)
+	return e
 }
 
 // Statuses returns the status of the sinks that this node runs, by name. A follower runs none.

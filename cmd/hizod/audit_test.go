@@ -12,7 +12,7 @@ import (
 
 // Otherwise one SecurityEngineer with a second user could have all records moved to a store of their own.
 func TestArchiveNeedsTheNodesConsent(t *testing.T) {
-	engine, err := newSinks(config.Audit{ArchiveBuckets: []string{"https://s3.example.org/audit"}}, false, cluster.NewDirectory(), nil)
+	engine, err := newSinks(config.Audit{ArchiveBuckets: []string{"https://s3.example.org/audit"}}, false, cluster.NewDirectory(), nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func TestArchiveNeedsTheNodesConsent(t *testing.T) {
 func TestSinksReachOnlyWhatTheNodeAllows(t *testing.T) {
 	local := fsm.Sink{Name: "s", Kind: "relp", Options: fsm.NewTargetOptions(map[string]string{"url": "tls://127.0.0.1:1"})}
 	for network, want := range map[string]string{"10.0.0.0/8": "audit.sink_allow", "127.0.0.0/8": "connection refused"} {
-		engine, err := newSinks(config.Audit{SinkAllow: []string{network}}, false, cluster.NewDirectory(), nil)
+		engine, err := newSinks(config.Audit{SinkAllow: []string{network}}, false, cluster.NewDirectory(), nil, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

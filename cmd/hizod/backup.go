@@ -5,6 +5,8 @@ import (
 	"io"
 	"log/slog"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/backup"
@@ -27,13 +29,13 @@ func openDestination(c config.Backup) (backup.Destination, error) {
 }
 
 // newBackups returns the backup scheduler, or nil if no destination is configured.
-func newBackups(c config.Backup, log *slog.Logger) (*scheduler.Scheduler, error) {
+func newBackups(c config.Backup, log *slog.Logger, metrics prometheus.Registerer) (*scheduler.Scheduler, error) {
 	destination, err := openDestination(c)
 	if err != nil || destination == nil {
 		return nil, err
 	}
 	return scheduler.New(scheduler.Config{
-		Destination: destination, Schedule: c.Schedule(), Keep: c.Keep, KeepFor: c.KeepFor, Version: about.Build(), Logger: log,
+		Destination: destination, Schedule: c.Schedule(), Keep: c.Keep, KeepFor: c.KeepFor, Version: about.Build(), Logger: log, Metrics: metrics,
 		Check: func(r io.Reader, store *fsm.Store) error {
 			trust, err := cluster.TrustOf(store)
 			if err != nil {

@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/observe"
 	"github.com/hizo/hizo/cluster"
@@ -48,9 +50,9 @@ func startObserving(cfg *config.Config, log *slog.Logger) (o observing, err erro
 }
 
 // Attach makes probes and metrics show the node.
-func (o observing) Attach(node *cluster.Node, parts observe.Parts) {
+func (o observing) Attach(node *cluster.Node, seal observe.Seal, metrics prometheus.Gatherer) {
 	if o.Server != nil {
-		o.Server.Attach(node, parts)
+		o.Server.Attach(node, seal, metrics)
 	}
 }
 

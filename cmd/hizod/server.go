@@ -16,9 +16,10 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/bootstrap"
-	"github.com/hizo/hizo/api/observe"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/cmd/internal/about"
@@ -86,12 +87,13 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	if err != nil {
 		return err
 	}
+	metrics := prometheus.NewRegistry()
 	leases := newLeases(log)
-	backups, err := newBackups(cfg.Backup, log)
+	backups, err := newBackups(cfg.Backup, log, metrics)
 	if err != nil {
 		return err
 	}
-	sinks, err := newSinks(cfg.Audit, cfg.Development, directory, log)
+	sinks, err := newSinks(cfg.Audit, cfg.Development, directory, log, metrics)
 	if err != nil {
 		return err
 	}
@@ -100,7 +102,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	if backups != nil {
 		tasks = append(tasks, backups.RunLeaderTask)
 	}
-	node, err := openNode(cfg, log, s, directory, mux, tasks...)
+	node, err := openNode(cfg, log, metrics, s, directory, mux, tasks...)
 	if err != nil {
 		return err
 	}
@@ -125,6 +127,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	}
 	serving := api.Config{
 		Node: node, BootstrapToken: boot.token, Development: cfg.Development, Clock: cfg.Clock, Logger: log, Version: about.Build(), Rotations: rotations, Leases: leases, Sinks: sinks,
+		Metrics: metrics,
 	}
 	if backups != nil {
 		serving.Backups = backupAdapter{backups, node}
@@ -140,11 +143,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger) (err error
 	if err != nil {
 		return err
 	}
-	parts := observe.Parts{Calls: srv, Seal: s, FailingSinks: sinks.Failing}
-	if backups != nil {
-		parts.FailedBackups = backups.Failed.Load
-	}
-	watch.Attach(node, parts)
+	watch.Attach(node, s, metrics)
 	running, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	listener, err := listenClients(cfg, log, node, mux)

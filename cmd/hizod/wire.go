@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/rotate"
@@ -172,14 +174,14 @@ func newLeases(log *slog.Logger) *lease.Engine {
 }
 
 // openNode starts the node.
-func openNode(cfg *config.Config, log *slog.Logger, s seal.Seal, dir *cluster.Directory, mux *transport.Mux, tasks ...cluster.LeaderTask) (*cluster.Node, error) {
+func openNode(cfg *config.Config, log *slog.Logger, metrics prometheus.Registerer, s seal.Seal, dir *cluster.Directory, mux *transport.Mux, tasks ...cluster.LeaderTask) (*cluster.Node, error) {
 	conf := cluster.Config{
 		ID: cfg.Node, DataDir: cfg.DataDir,
 		AdvertisePeer: cfg.Peers.Advertise, AdvertiseClient: cfg.Clients.Advertise, ClientNames: cfg.Clients.Names,
 		Seal: s, Directory: dir, Transport: mux,
 		PreferredLeader: cfg.Raft.PreferredLeader,
 		Profile:         cluster.Profile(cfg.Raft.Profile), SnapshotBytes: int64(cfg.Raft.SnapshotMiB) << 20, CatchUpBytes: int64(cfg.Raft.CatchUpMiB) << 20,
-		Development: cfg.Development, Clock: cfg.Clock, Logger: log,
+		Development: cfg.Development, Clock: cfg.Clock, Logger: log, Metrics: metrics,
 		DiskReserve: uint64(*cfg.Disk.ReserveMiB) << 20, LeaderTasks: tasks, Seeds: func() []string { return cfg.Peers.Seeds },
 	}
 	if cfg.Gossip.Listen != "" {

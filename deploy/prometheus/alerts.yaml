@@ -30,16 +30,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Leadership keeps moving'
-          description: 'Usually a slow disk (hizo_log_append_seconds), a slow network, or too little processor time.'
+          description: 'Usually a slow disk (hizo_log_append_duration_seconds), a slow network, or too little processor time.'
       - alert: HizoSealed
-        expr: 'hizo_sealed == 1 and hizo_initialised == 1 and hizo_sealed_on_purpose == 0'
+        expr: 'hizo_sealed == 1 and hizo_initialized == 1 and hizo_sealed_manually == 0'
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} holds no keys'
           description: 'It unseals itself once enough nodes are up and its HSM answers; otherwise enter operators'' shares: hizo cluster unseal.'
       - alert: HizoSealedOnPurpose
-        expr: 'max by (job) (hizo_sealed_on_purpose) == 1'
+        expr: 'max by (job) (hizo_sealed_manually) == 1'
         for: 0m
         labels: {severity: info}
         annotations:
@@ -53,7 +53,7 @@ groups:
           summary: 'Only one SecurityEngineer is enabled'
           description: 'If that person leaves or forgets the password, operators have to let another one in. Give somebody else that role too: hizo role grant SecurityEngineer NAME.'
       - alert: HizoEnrolledByOperators
-        expr: 'max by (job) (hizo_cluster_time_seconds - hizo_enrolled_by_operators_timestamp_seconds) < 86400'
+        expr: 'max by (job) (hizo_cluster_time_seconds - hizo_break_glass_timestamp_seconds) < 86400'
         for: 0m
         labels: {severity: critical}
         annotations:
@@ -95,21 +95,21 @@ groups:
           summary: 'The clock of {{ $labels.instance }} is {{ $value }} s off the others'''
           description: 'Mend its time synchronisation: a leader that is more than 2 s off hands over.'
       - alert: HizoCommitsSlow
-        expr: 'histogram_quantile(0.99, sum by (le, job) (rate(hizo_commit_seconds_bucket[5m]))) > 0.5'
+        expr: 'histogram_quantile(0.99, sum by (le, job) (rate(hizo_commit_duration_seconds_bucket[5m]))) > 0.5'
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: 'One commit in a hundred takes more than {{ $value }} s'
-          description: 'Compare hizo_log_append_seconds of the nodes, and processor time.'
+          description: 'Compare hizo_log_append_duration_seconds of the nodes, and processor time.'
       - alert: HizoDiskSlow
-        expr: 'histogram_quantile(0.99, sum by (le, job, instance) (rate(hizo_log_append_seconds_bucket[5m]))) > 0.25'
+        expr: 'histogram_quantile(0.99, sum by (le, job, instance) (rate(hizo_log_append_duration_seconds_bucket[5m]))) > 0.25'
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: 'The disk of {{ $labels.instance }} syncs slowly'
           description: 'A write that takes 5 s ends the process, so that another node can lead.'
       - alert: HizoOverloaded
-        expr: 'sum by (job) (rate(hizo_records_total{outcome="overloaded"}[5m])) > 0'
+        expr: 'sum by (job) (rate(hizo_proposals_total{outcome="overloaded"}[5m])) > 0'
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -130,7 +130,7 @@ groups:
           summary: 'Stored records of {{ $labels.instance }} were changed outside the cluster'
           description: 'Somebody edited a disk, or it decays. Quarantine the node (hizo cluster quarantine) and look at the audit log.'
       - alert: HizoLoginsFail
-        expr: 'sum by (job) (rate(hizo_logins_total{outcome="refused"}[5m])) > 1'
+        expr: 'sum by (job) (rate(hizo_logins_total{outcome="failure"}[5m])) > 1'
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -158,7 +158,7 @@ groups:
           summary: 'A rotation of the cluster''s own keys does not end'
           description: 'hizo cluster schedule list, and the leader''s log.'
       - alert: HizoLeasesDead
-        expr: 'max by (job) (hizo_leases{state="dead"}) > 0'
+        expr: 'max by (job) (hizo_leases{state="failed"}) > 0'
         for: 0m
         labels: {severity: warning}
         annotations:
@@ -228,14 +228,14 @@ groups:
           summary: 'A node is quarantined'
           description: 'It gets no shares and carries no Raft streams: remove it, or lift the quarantine.'
       - alert: HizoCertificateNotRenewed
-        expr: 'hizo_certificate_expires_timestamp_seconds{certificate="node"} - time() < 300 * 86400'
+        expr: 'hizo_certificate_expiry_timestamp_seconds{certificate="node"} - time() < 300 * 86400'
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: 'The certificate of {{ $labels.instance }} should have been renewed'
           description: 'It lasts two years and is renewed at half: the leader''s log says why not.'
       - alert: HizoCAExpires
-        expr: 'min by (job) (hizo_certificate_expires_timestamp_seconds{certificate="ca"}) - time() < 365 * 86400'
+        expr: 'min by (job) (hizo_certificate_expiry_timestamp_seconds{certificate="ca"}) - time() < 365 * 86400'
         for: 1h
         labels: {severity: warning}
         annotations:

@@ -31,7 +31,7 @@ tests:
     interval: 30m
     input_series:
       - {series: 'hizo_cluster_time_seconds{job="hizo",instance="n1"}', values: '1750000000+1800x100'}
-      - {series: 'hizo_enrolled_by_operators_timestamp_seconds{job="hizo",instance="n1"}', values: '0x9 1750018000x90'}
+      - {series: 'hizo_break_glass_timestamp_seconds{job="hizo",instance="n1"}', values: '0x9 1750018000x90'}
     alert_rule_test:
       - {eval_time: 4h, alertname: HizoEnrolledByOperators, exp_alerts: []}
       - eval_time: 6h

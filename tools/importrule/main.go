@@ -44,7 +44,7 @@ func main() {
 
 // check returns one line per violation below root and the number of files it read.
 func check(root string) (violations []string, files int, err error) {
-	sizes := map[string]size{}
+	sizes, imports := map[string]size{}, map[string][]string{}
 	err = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -59,7 +59,7 @@ func check(root string) (violations []string, files int, err error) {
 			return nil
 		}
 		files++
-		found, err := checkFile(root, path, sizes)
+		found, err := checkFile(root, path, sizes, imports)
 		violations = append(violations, found...)
 		return err
 	})
@@ -71,7 +71,7 @@ func check(root string) (violations []string, files int, err error) {
 			violations = append(violations, dir+": "+why)
 		}
 	}
-	return violations, files, err
+	return append(violations, linkViolations(imports)...), files, err
 }
 
 func skipDir(path, name string) bool {
@@ -82,7 +82,7 @@ func skipDir(path, name string) bool {
 	return err == nil
 }
 
-func checkFile(root, path string, sizes map[string]size) ([]string, error) {
+func checkFile(root, path string, sizes map[string]size, imports map[string][]string) ([]string, error) {
 	source, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
@@ -106,6 +106,9 @@ func checkFile(root, path string, sizes map[string]size) ([]string, error) {
 		target, err := strconv.Unquote(spec.Path.Value)
 		if err != nil {
 			return nil, err
+		}
+		if !test {
+			imports[dir] = append(imports[dir], target)
 		}
 		if why := violation(dir, test, target); why != "" {
 			line := set.Position(spec.Pos()).Line

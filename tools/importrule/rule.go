@@ -27,9 +27,31 @@ var restricted = map[string][]string{
 	module + "/crypto/seal/pkcs11":    {"crypto/seal/pkcs11", "cmd/hizod", "chaos"},
 	module + "/crypto/seal/softhsm":   {"crypto/seal/softhsm", "cmd/hizod", "chaos"},
 
-	// These would make the client larger.
-	"github.com/prometheus": {"api/observe"},
-	"go.opentelemetry.io":   {"api/observe", "cluster/sink"},
+	// This would make the client larger.
+	"go.opentelemetry.io": {"api/observe", "cluster/sink"},
+}
+
+// client is the package that must not link serverOnly, directly or through other packages.
+const (
+	client     = "cmd/hizo"
+	serverOnly = "github.com/prometheus"
+)
+
+// linkViolations returns one line for each package that the client links and that imports
+// serverOnly. imports holds the non-test imports of each directory.
+func linkViolations(imports map[string][]string) (violations []string) {
+	linked := []string{client}
+	for i := 0; i < len(linked); i++ {
+		for _, imported := range imports[linked[i]] {
+			if dir, ours := strings.CutPrefix(imported, module+"/"); ours && !slices.Contains(linked, dir) {
+				linked = append(linked, dir)
+			}
+		}
+		if slices.ContainsFunc(imports[linked[i]], func(p string) bool { return within(p, serverOnly) }) {
+			violations = append(violations, fmt.Sprintf("%s: %s links this package, so it must not import %s", linked[i], client, serverOnly))
+		}
+	}
+	return violations
 }
 
 // within reports whether p is dir or lies below it.

@@ -134,3 +134,17 @@ func TestPackageSize(t *testing.T) {
 		t.Errorf("violations = %q, %v", got, err)
 	}
 }
+
+func TestClientDoesNotLinkPrometheus(t *testing.T) {
+	const prometheus = `import _ "github.com/prometheus/client_golang/prometheus"`
+	violations, _, err := check(tree(t, map[string]string{
+		"cmd/hizo/main.go":      `package main; import _ "` + module + `/api/client"`,
+		"cmd/hizo/main_test.go": "package main; " + prometheus,
+		"api/client/client.go":  `package client; import _ "` + module + `/cluster/audit"`,
+		"cluster/audit/a.go":    "package audit; " + prometheus,
+		"cluster/metrics.go":    "package cluster; " + prometheus,
+	}))
+	if err != nil || len(violations) != 1 || !strings.HasPrefix(violations[0], "cluster/audit: ") {
+		t.Errorf("got %q, %v; want one violation in cluster/audit", violations, err)
+	}
+}

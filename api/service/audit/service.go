@@ -209,6 +209,3 @@ func (s *Service) LatestCheckpoint(ctx context.Context, _ *hizov1.CheckpointRequ
 		return &hizov1.CheckpointResponse{Checkpoint: note, Size: newest.Size, TimeUnixMs: newest.Time}, err
 	})
 }
-
-// OpenStreams returns the number of open tails and exports.
-func (s *Service) OpenStreams() int { return len(s.open) }

@@ -531,9 +531,6 @@ func (s *streams) enter(principal string, size int) (leave func(), err error) {
 	}), nil
 }
 
-// OpenWatches returns the number of open watches on this node.
-func (s *Service) OpenWatches() int { return s.streams.count() }
-
 // OpenWatchesOf returns the number of open watches of one principal on this node.
 func (s *Service) OpenWatchesOf(principal string) int {
 	s.streams.mu.Lock()

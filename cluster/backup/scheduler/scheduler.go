@@ -18,9 +18,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/backup"
-	"github.com/hizo/hizo/cluster/meter"
 	"github.com/hizo/hizo/cluster/schedule"
 	"github.com/hizo/hizo/fsm"
 )
@@ -40,6 +41,8 @@ type Config struct {
 	Version string // of this program; the files name it
 	Clock   func() time.Time
 	Logger  *slog.Logger
+
+	Metrics prometheus.Registerer // nil: no metrics are registered
 }
 
 // ErrBusy says that another backup is under way.
@@ -65,8 +68,7 @@ func (p destinationFile) Write(b []byte) (int, error) {
 
 // Scheduler creates, verifies and prunes the backups of one node's cluster.
 type Scheduler struct {
-	Made, Failed meter.Counter // backups since the process began
-
+	metrics  metrics
 	cfg      Config
 	log      *slog.Logger
 	schedule *schedule.Schedule // nil: none
@@ -75,7 +77,7 @@ type Scheduler struct {
 
 // New returns a Scheduler. It returns an error if the schedule is not valid.
 func New(cfg Config) (*Scheduler, error) {
-	s := &Scheduler{cfg: cfg, log: cfg.Logger}
+	s := &Scheduler{cfg: cfg, log: cfg.Logger, metrics: newMetrics(cfg.Metrics)}
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
@@ -105,10 +107,10 @@ func (s *Scheduler) Create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 	start := time.Now()
 	made, err := s.create(ctx, n)
 	if err != nil {
-		s.Failed.Add(1)
+		s.metrics.failed.Inc()
 		return made, err
 	}
-	s.Made.Add(1)
+	s.metrics.created.Inc()
 	s.log.Info("backup made", "name", made.Name, "bytes", made.Bytes, "took", time.Since(start).Round(time.Millisecond))
 	if err := s.prune(ctx, n, made.Name); err != nil {
 		s.log.Error("old backups could not be removed: the next backup tries again", "error", err)

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/backup"
 	"github.com/hizo/hizo/cluster/backup/scheduler"
@@ -20,13 +22,29 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-func open(t *testing.T, change func(*scheduler.Config)) (*scheduler.Scheduler, backup.Dir) {
+// fixture is a scheduler with its metrics.
+type fixture struct {
+	*scheduler.Scheduler
+	t       *testing.T
+	metrics *prometheus.Registry
+}
+
+func (f *fixture) created() uint64 {
+	return uint64(clustertest.Metric(f.t, f.metrics, "hizo_backups_total", nil))
+}
+
+func (f *fixture) failed() uint64 {
+	return uint64(clustertest.Metric(f.t, f.metrics, "hizo_backup_failures_total", nil))
+}
+
+func open(t *testing.T, change func(*scheduler.Config)) (*fixture, backup.Dir) {
 	t.Helper()
 	dir, err := backup.OpenDir(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg := scheduler.Config{Destination: dir, Version: "test"}
+	metrics := prometheus.NewRegistry()
+	cfg := scheduler.Config{Destination: dir, Version: "test", Metrics: metrics}
 	if change != nil {
 		change(&cfg)
 	}
@@ -34,7 +52,7 @@ func open(t *testing.T, change func(*scheduler.Config)) (*scheduler.Scheduler, b
 	if err != nil {
 		t.Fatal(err)
 	}
-	return k, dir
+	return &fixture{k, t, metrics}, dir
 }
 
 // The schedule counts from the newest backup in the state. Old backups are deleted, with an audit record.
@@ -46,13 +64,13 @@ func TestScheduleAndRetention(t *testing.T) {
 	c := clustertest.Start(t, clustertest.Options{Nodes: 1, Clock: clock, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{k.RunLeaderTask} }})
 	store := c.Nodes[0].Store()
 	for i := range uint64(3) {
-		c.Await("a scheduled backup", func() bool { return k.Made.Load() == i+1 })
+		c.Await("a scheduled backup", func() bool { return k.created() == i+1 })
 		clock.Advance(2 * time.Minute)
 		c.Await("old ones to be dropped", func() bool {
 			list, err := k.List(t.Context())
 			return err == nil && len(list) <= 2
 		})
-		if made := k.Made.Load(); made != i+1 {
+		if made := k.created(); made != i+1 {
 			t.Fatalf("%d were made, the schedule says %d", made, i+1)
 		}
 		clock.Advance(time.Hour)
@@ -150,8 +168,8 @@ func TestBrokenDestination(t *testing.T) {
 		})
 		_, err := k.Create(t.Context(), c.Nodes[0].Node)
 		var destination *scheduler.DestinationError
-		if !errors.As(err, &destination) || !errors.Is(err, full) || k.Failed.Load() != 1 {
-			t.Errorf("%s: %v, %d failures", name, err, k.Failed.Load())
+		if !errors.As(err, &destination) || !errors.Is(err, full) || k.failed() != 1 {
+			t.Errorf("%s: %v, %d failures", name, err, k.failed())
 		}
 		if left, err := os.ReadDir(strings.TrimPrefix(dir.String(), "directory ")); err != nil || len(left) != 0 {
 			t.Errorf("%s left %v, %v", name, left, err)
@@ -171,10 +189,10 @@ func TestFailedBackupIsTriedAgain(t *testing.T) {
 	clock := &clustertest.Clock{}
 	b := broken{commit: errors.New("bucket gone")}
 	// The scheduler counts a failure, and then reads the clock to begin its pause. The clock must not move in between.
-	var k *scheduler.Scheduler
+	var k *fixture
 	var pausing atomic.Bool
 	now := func() time.Time {
-		defer pausing.Store(k.Failed.Load() > 0)
+		defer pausing.Store(k.failed() > 0)
 		return clock.Now()
 	}
 	k, _ = open(t, func(c *scheduler.Config) {
@@ -187,7 +205,7 @@ func TestFailedBackupIsTriedAgain(t *testing.T) {
 		t.Errorf("this test is about one that is on record and not kept: %+v", b)
 	}
 	clock.Advance(time.Minute)
-	c.Await("another try", func() bool { return k.Failed.Load() == 2 })
+	c.Await("another try", func() bool { return k.failed() == 2 })
 }
 
 // A backup that cannot be read back and verified is deleted. Otherwise it would count as one of the backups to keep.

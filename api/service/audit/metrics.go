@@ -1,0 +1,13 @@
+package audit
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+)
+
+// RegisterMetrics registers the metrics of the service with reg, which may be nil.
+func (s *Service) RegisterMetrics(reg prometheus.Registerer) {
+	promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "hizo_audit_tails", Help: "Open tail and export streams of the audit log.",
+	}, func() float64 { return float64(len(s.open)) })
+}
