@@ -184,7 +184,7 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 			return errorOf(hizov1.NewWatchServiceClient(conn).LeaveConsumer(ctx, &hizov1.LeaveConsumerRequest{Id: uuid.NewString()}))
 		},
 		policy.Now: func(ctx context.Context, _ string) error {
-			return errorOf(hizov1.NewOverviewServiceClient(conn).Now(ctx, &hizov1.NowRequest{}))
+			return errorOf(hizov1.NewOverviewServiceClient(conn).GetOverview(ctx, &hizov1.GetOverviewRequest{}))
 		},
 		policy.Find: func(ctx context.Context, _ string) error {
 			return errorOf(hizov1.NewOverviewServiceClient(conn).Find(ctx, &hizov1.FindRequest{}))
@@ -193,7 +193,7 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 			return errorOf(hizov1.NewPasskeyServiceClient(conn).EnrolPasskey(ctx, &hizov1.EnrolPasskeyRequest{Code: auth.NewToken(auth.LinkCode).Reveal()}))
 		},
 		policy.PasskeyList: func(ctx context.Context, _ string) error {
-			return errorOf(hizov1.NewPasskeyServiceClient(conn).ShowPasskeys(ctx, &hizov1.ShowPasskeysRequest{}))
+			return errorOf(hizov1.NewPasskeyServiceClient(conn).GetPasskeys(ctx, &hizov1.GetPasskeysRequest{}))
 		},
 		policy.PasskeyRevoke: func(ctx context.Context, _ string) error {
 			return errorOf(hizov1.NewPasskeyServiceClient(conn).RevokePasskey(ctx, &hizov1.RevokePasskeyRequest{}))

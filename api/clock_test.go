@@ -57,7 +57,7 @@ func TestCorrectionOpensNoSealedValue(t *testing.T) {
 	ofOldKey := p.seal("train", "A", "x")
 	rotate()
 	revoked, expired, lasting := brief(), brief(), p.seal("train", "A", "x")
-	must(p.owner.Pipelines().RevokeSeal(ctx, &hizov1.RevokeSealRequest{Vault: "ml", Name: "train", Seal: revoked}))
+	must(p.owner.Pipelines().RevokeEncryptedVariable(ctx, &hizov1.RevokeEncryptedVariableRequest{Vault: "ml", Name: "train", Encrypted: revoked}))
 
 	clock.Advance(10 * time.Minute) // the logins last longer
 	c.Vault("ahead")

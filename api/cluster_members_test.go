@@ -60,7 +60,7 @@ func TestVotesAtTheDoor(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if _, err := op.Cluster().TransferLeader(ctx, &hizov1.TransferLeaderRequest{Node: other.ID}); reason(err) != hizov1.ReasonHandOver {
+	if _, err := op.Cluster().TransferLeader(ctx, &hizov1.TransferLeaderRequest{Node: other.ID}); reason(err) != hizov1.ReasonLeadershipTransfer {
 		t.Errorf("leadership to a follower without a vote: %v", err)
 	}
 	m, err = op.Cluster().Promote(ctx, &hizov1.PromoteRequest{Node: other.ID})
@@ -222,7 +222,7 @@ func TestMembershipAtTheDoor(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, m := range members.GetMembers() {
-			if m.GetAppliedIndex() == 0 || m.GetSilentMs() != 0 {
+			if m.GetAppliedIndex() == 0 || m.GetUnreachableMs() != 0 {
 				return false
 			}
 		}

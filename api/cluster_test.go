@@ -173,7 +173,7 @@ func TestInitAndUnseal(t *testing.T) {
 	if err != nil || login.GetPrincipal() != "user/alice" || len(login.GetRoles()) != 1 {
 		t.Fatalf("enrol: %v, %v", login, err)
 	}
-	link, err := verified(addr).Passkeys().ShowLink(ctx, &hizov1.LinkRequest{Code: out.GetLinkCode()})
+	link, err := verified(addr).Passkeys().GetLink(ctx, &hizov1.LinkRequest{Code: out.GetLinkCode()})
 	if link.GetUser() != "alice" || !link.GetPasskey() || !link.GetAccount() || link.GetLogin() {
 		t.Errorf("the first link: %v, %v", link, err)
 	}

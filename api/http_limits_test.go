@@ -142,9 +142,9 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		w.token, w.h2 = loggedIn.token, true
 		w.post(whoPath, "{}").is(200)
 		never, _ := io.Pipe()
-		w.read(w.open("POST", putPath, never)).is(429, "message", refusal(gate.TooLate))
+		w.read(w.open("POST", putPath, never)).is(429, "message", refusal(gate.TimedOut))
 		for _, answers := range bodies {
-			w.next(answers).is(429, "errors.0", refusal(gate.TooLate))
+			w.next(answers).is(429, "errors.0", refusal(gate.TimedOut))
 			w.rest(answers)
 		}
 		w.rest(headers)

@@ -129,11 +129,11 @@ func TestWhatALeaverMade(t *testing.T) {
 	for len(grants) > 0 {
 		kind, _, _ := strings.Cut(grants[0].GetName(), "/")
 		last := !slices.ContainsFunc(grants[1:], func(g *hizov1.Grant) bool { return strings.HasPrefix(g.GetName(), kind) })
-		end := &hizov1.EndGrantRequest{User: "mallory", Grant: grants[0].GetName()}
-		if _, err := c.Engineer.Identities().EndGrant(ctx, end); err != nil {
+		end := &hizov1.RevokeGrantRequest{User: "mallory", Grant: grants[0].GetName()}
+		if _, err := c.Engineer.Identities().RevokeGrant(ctx, end); err != nil {
 			t.Fatalf("end %s: %v", end.GetGrant(), err)
 		}
-		if _, err := c.Engineer.Identities().EndGrant(ctx, end); kind != "password" && apitest.Reason(err) != hizov1.ReasonNotFound {
+		if _, err := c.Engineer.Identities().RevokeGrant(ctx, end); kind != "password" && apitest.Reason(err) != hizov1.ReasonNotFound {
 			t.Errorf("end %s again: %v", end.GetGrant(), err)
 		}
 		if grants = grants[1:]; len(grantsOf(t, c, "mallory")) != len(grants) {
@@ -157,7 +157,7 @@ func TestWhatALeaverMade(t *testing.T) {
 	if err != nil || strings.Contains(p.GetText(), "permit") || !strings.Contains(p.GetText(), "forbid") {
 		t.Errorf("what the policy forbade is permitted now: %v, %v", p, err)
 	}
-	if _, err := c.Engineer.Identities().EndGrant(ctx, &hizov1.EndGrantRequest{User: "mallory", Grant: "binding/alices"}); apitest.Reason(err) != hizov1.ReasonNotFound {
+	if _, err := c.Engineer.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "mallory", Grant: "binding/alices"}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("ended what somebody else made: %v", err)
 	}
 	if _, err := c.Engineer.Identities().ListGrants(ctx, &hizov1.ListGrantsRequest{User: "nobody"}); apitest.Reason(err) != hizov1.ReasonNotFound {
@@ -173,11 +173,11 @@ func TestOnlySecurityEngineersEndGrants(t *testing.T) {
 	m, bob := startLeaver(t, c), c.User("bob")
 	grants := grantsOf(t, c, "mallory")
 	for _, g := range grants {
-		end := &hizov1.EndGrantRequest{User: "bob", Grant: g.GetName()}
-		if _, err := bob.Identities().EndGrant(ctx, end); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+		end := &hizov1.RevokeGrantRequest{User: "bob", Grant: g.GetName()}
+		if _, err := bob.Identities().RevokeGrant(ctx, end); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("a user without a role ends %s: %v", g.GetName(), err)
 		}
-		if _, err := c.Engineer.Identities().EndGrant(ctx, end); apitest.Reason(err) != hizov1.ReasonNotFound {
+		if _, err := c.Engineer.Identities().RevokeGrant(ctx, end); apitest.Reason(err) != hizov1.ReasonNotFound {
 			t.Errorf("%s ends as a grant of somebody else: %v", g.GetName(), err)
 		}
 	}
@@ -186,7 +186,7 @@ func TestOnlySecurityEngineersEndGrants(t *testing.T) {
 	}
 	// A text that is no name does not reach the log.
 	for _, kind := range []string{"certificate", "binding", "issuer", "policy", "password"} {
-		_, err := bob.Identities().EndGrant(ctx, &hizov1.EndGrantRequest{User: "bob", Grant: kind + "/" + strings.Repeat("ab", 200)})
+		_, err := bob.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "bob", Grant: kind + "/" + strings.Repeat("ab", 200)})
 		if apitest.Reason(err) != hizov1.ReasonInvalid {
 			t.Errorf("a %s with a long name: %s", kind, apitest.Reason(err))
 		}

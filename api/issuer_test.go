@@ -263,7 +263,7 @@ func TestWorkloadIdentity(t *testing.T) {
 
 	t.Run("a login ends with its issuer and its workload", func(t *testing.T) {
 		s := c.login(nil)
-		if _, err := c.Engineer.Issuers().PutIssuer(ctx, &hizov1.PutIssuerRequest{Issuer: &hizov1.Issuer{Name: "ci", Url: c.URL, Keys: c.JWKS()}, EndLogins: true}); err != nil {
+		if _, err := c.Engineer.Issuers().PutIssuer(ctx, &hizov1.PutIssuerRequest{Issuer: &hizov1.Issuer{Name: "ci", Url: c.URL, Keys: c.JWKS()}, RevokeLogins: true}); err != nil {
 			t.Fatal(err)
 		}
 		if got := alive(t, s); got != hizov1.ReasonUnauthenticated {

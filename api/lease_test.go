@@ -183,7 +183,7 @@ func (l *leases) later(d time.Duration) {
 }
 
 func (l *leases) show(id string) (*hizov1.Lease, error) {
-	return l.Engineer.Leases().Show(l.t.Context(), &hizov1.ShowLeaseRequest{Id: id})
+	return l.Engineer.Leases().Get(l.t.Context(), &hizov1.GetLeaseRequest{Id: id})
 }
 
 // One cluster for what needs no time to pass and no node to die; the life of a lease comes last, because it ages tokens.
@@ -314,7 +314,7 @@ func leaseTakesARight(t *testing.T, l *leases) {
 	}
 	got := l.mustIssue()
 	for name, s := range map[string]*apitest.Session{"another workload": other, "an Operator": bob} {
-		if _, err := s.Leases().Show(ctx, &hizov1.ShowLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+		if _, err := s.Leases().Get(ctx, &hizov1.GetLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("%s sees it: %v", name, err)
 		}
 		if _, err := s.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
@@ -370,7 +370,7 @@ func leaseTakesARight(t *testing.T, l *leases) {
 		if apitest.Reason(err) != hizov1.ReasonNotFound || !strings.Contains(fmt.Sprint(err), got.Id) {
 			t.Errorf("a lease that is gone, revoked by %s: %v", who, err)
 		}
-		if _, err := s.Leases().Show(ctx, &hizov1.ShowLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonNotFound {
+		if _, err := s.Leases().Get(ctx, &hizov1.GetLeaseRequest{Id: got.Id}); apitest.Reason(err) != hizov1.ReasonNotFound {
 			t.Errorf("a lease that is gone, shown to %s: %v", who, err)
 		}
 	}
@@ -539,7 +539,7 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 	})
 	l.Await("the first tries", func() bool {
 		s, err := l.show(down[0].Id)
-		return err == nil && s.GetState() == "revoking" && s.GetTries() > 0 && s.GetLastError() != "" && s.GetNextTryUnix() > 0
+		return err == nil && s.GetState() == "revoking" && s.GetFailures() > 0 && s.GetLastError() != "" && s.GetRetryUnix() > 0
 	})
 	if s, _ := l.show(down[0].Id); strings.Contains(s.GetLastError(), second.Password) {
 		t.Error("the error holds the administrator's password")
@@ -555,20 +555,20 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 	})
 	l.Engineer = l.Login("alice")
 	bob := l.User("bob", "Operator")
-	dead, err := bob.Leases().ListDead(ctx, &hizov1.ListDeadLeasesRequest{})
+	dead, err := bob.Leases().ListFailed(ctx, &hizov1.ListFailedLeasesRequest{})
 	if err != nil || len(dead.GetLeases()) < 3 || dead.GetLeases()[0].GetState() != "dead" {
 		t.Fatalf("dead letters %v, %v", dead, err)
 	}
 	other := l.Workload("other", "")
-	if _, err := other.Leases().ListDead(ctx, &hizov1.ListDeadLeasesRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+	if _, err := other.Leases().ListFailed(ctx, &hizov1.ListFailedLeasesRequest{}); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("a workload sees dead letters: %v", err)
 	}
-	l.must(bob.Leases().ClearDead(ctx, &hizov1.DeadLeasesRequest{Ids: []string{down[0].Id}}))
+	l.must(bob.Leases().ClearFailed(ctx, &hizov1.FailedLeasesRequest{Ids: []string{down[0].Id}}))
 	if _, err := l.show(down[0].Id); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("cleared: %v", err)
 	}
 	second.Start(t)
-	out, err := bob.Leases().RetryDead(ctx, &hizov1.DeadLeasesRequest{All: true})
+	out, err := bob.Leases().RetryFailed(ctx, &hizov1.FailedLeasesRequest{All: true})
 	if err != nil || out.GetLeases() < 2 {
 		t.Fatalf("retried %v: %v", out, err)
 	}
@@ -605,7 +605,7 @@ func leaseUserWithObjects(t *testing.T, l *leases) {
 	}
 	l.Await("a failed try", func() bool {
 		s, err := l.show(stuck.Id)
-		return err == nil && s.GetTries() > 0
+		return err == nil && s.GetFailures() > 0
 	})
 	if s, _ := l.show(stuck.Id); strings.Contains(s.GetLastError(), stuck.password) {
 		t.Errorf("the words of a server are in the state: %s", s.GetLastError())

@@ -76,14 +76,14 @@ var fullLists = map[string]struct {
 		{"RotationService.List", "rotations", "{}", 10 + 1},
 		{"RotationService.List", "rotations", inML, 10 + 1},
 		{"RotationService.History", "attempts", ofDB, fsm.MaxRotationRecords},
-		{"RotationService.Show", "lagging", ofDB, 1000},
+		{"RotationService.Get", "lagging", ofDB, 1000},
 		{"WatchService.ListConsumers", "consumers", inML, fsm.MaxConsumers},
 	}},
 	"leases": {func(f *filler) { f.deadLeases(150, 2500) }, []fullList{
 		{"LeaseService.ListRoles", "roles", inML, 150},
 		{"LeaseService.List", "leases", "{}", 2500},
 		{"LeaseService.List", "leases", `{"identity": "user/alice"}`, 2500},
-		{"LeaseService.ListDead", "leases", "{}", 2500},
+		{"LeaseService.ListFailed", "leases", "{}", 2500},
 	}},
 	"upstreams": {fillUpstreams, []fullList{{"UpstreamService.ListUpstreams", "upstreams", inML, fsm.MaxUpstreams}}},
 	"backups":   {fillBackups, []fullList{{"BackupService.ListBackups", "backups", "{}", 2500}}},
@@ -94,30 +94,30 @@ var fullLists = map[string]struct {
 var shortLists = map[string]string{
 	"fsm.MaxIDKeys and fsm.MaxIDAudiences": "IDProvider.keys Pipeline.audiences",
 
-	"the overview has fixed bounds": `NowResponse.items NowResponse.checked NowResponse.unread
+	"the overview has fixed bounds": `GetOverviewResponse.items GetOverviewResponse.checked GetOverviewResponse.unavailable
 		FindResponse.items FindResponse.closed_vaults`,
-	"16 sinks and 17 changes, with 16 KiB of options each":             "ShowSinksResponse.sinks ShowSinksResponse.changes Sink.options",
+	"16 sinks and 17 changes, with 16 KiB of options each":             "GetSinksResponse.sinks GetSinksResponse.changes Sink.options",
 	"a user has at most 8 passkeys":                                    "Passkeys.passkeys",
 	"there are four roles":                                             "LoginResponse.roles WhoAmIResponse.roles Identity.roles RoleResponse.roles",
 	"the claims of one token of 16 KiB, and the checks of one binding": "Lease.claims WhoAmIResponse.claims TestBindingResponse.claims TestBindingResponse.checks",
 	"part of one record of the log, which has at most 1 MiB": "RevealResponse.fields RevealResponse.text Issuer.audiences Issuer.algorithms Binding.match " +
 		"Binding.carry LeaseRole.config Upstream.options Rotation.options AuditRecord.policies AuditRecord.claims ChangeVersionsResponse.versions",
 	"as many as the request or the pipeline names": "InjectResponse.values InjectResponse.variables InjectResponse.missing InjectResponse.warnings " +
-		"ResealResponse.items WatchResponse.Position.secrets InjectResponse.Whole.paths",
+		"ReencryptResponse.items WatchResponse.Position.secrets InjectResponse.Whole.paths",
 	"cut by mostUrgent or abridge, or 10": "WhoCanResponse.paths AccessPath.variables AccessPath.references AccessPath.depends_on " +
-		"CheckPipelineResponse.variables CheckPipelineResponse.consumers CheckPipelineResponse.warnings CheckPipelineResponse.runs CheckPipelineResponse.refusals",
+		"CheckPipelineResponse.variables CheckPipelineResponse.consumers CheckPipelineResponse.warnings CheckPipelineResponse.runs CheckPipelineResponse.denials",
 	"the runners of one pipeline":          "CheckPipelineResponse.runners",
 	"a stream sends 256 at a time":         "WatchResponse.events",
 	"one hash for each level of the tree":  "ProveResponse.path",
 	"one for each of at most 32 operators": "InitResponse.operator_shares OperatorSharesResponse.shares",
-	"at most 200, and three versions":      "TryRotationResponse.findings Rotation.server_may_have",
+	"at most 200, and three versions":      "DryRunRotationResponse.findings Rotation.server_may_have",
 	"at most 102 for each of two values":   "Rotation.recipients",
 	"a few for each node":                  "MembersResponse.members StatusResponse.warnings",
 	"pages like Search; the first 1000":    "WhoResponse.releases WhatResponse.values FollowRotationResponse.consumers",
 	"at most 8 versions of 512 fields":     "RevealResponse.json_fields FieldsResponse.versions FieldsResponse.fields FieldsResponse.Field.groups",
-	"the first 100 of each":                "ShowIdentityResponse.pipelines ShowIdentityResponse.policies ShowIdentityResponse.credentials ShowIdentityResponse.consumers",
+	"the first 100 of each":                "GetIdentityResponse.pipelines GetIdentityResponse.policies GetIdentityResponse.credentials GetIdentityResponse.consumers",
 	"at most 64 keys":                      "SecretMetadata.custom",
-	"seven actions for 16 resources":       "RightsResponse.items RightsResponse.Item.actions",
+	"seven actions for 16 resources":       "GetPermissionsResponse.items GetPermissionsResponse.Item.actions",
 	"one version of 512 fields":            "InjectResponse.Whole.sealed InjectResponse.Whole.json_fields",
 	"abridged, see fillPolicies":           "ExplainResponse.policies ExplainResponse.errors ExplainResponse.missing ExplainResponse.only",
 }
@@ -306,7 +306,7 @@ func fillRotations(f *filler) {
 	f.consumers("db")
 	f.attempt("db", 2)
 	var header metadata.MD
-	_, err := f.Engineer.Rotations().Show(f.t.Context(), &hizov1.ShowRotationRequest{Vault: "ml", Path: "db"}, grpc.Header(&header))
+	_, err := f.Engineer.Rotations().Get(f.t.Context(), &hizov1.GetRotationRequest{Vault: "ml", Path: "db"}, grpc.Header(&header))
 	if notice := strings.Join(header.Get(hizov1.MetaNotice), ""); !strings.HasPrefix(notice, "19000 more consumers") {
 		f.t.Errorf("the notice about consumers that are not shown is %q: %v", notice, err)
 	}

@@ -34,7 +34,7 @@ func TestNowShowsEachRoleItsOwn(t *testing.T) {
 		f.User("olga", "PipelineOwner"): "SOON expires",
 		nobody:                          "",
 	} {
-		now, err := as.Overview().Now(t.Context(), &hizov1.NowRequest{})
+		now, err := as.Overview().GetOverview(t.Context(), &hizov1.GetOverviewRequest{})
 		f.check(err)
 		got := slices.DeleteFunc(slices.Clone(facts), func(fact string) bool { return !strings.Contains(now.String(), fact) })
 		if strings.Join(got, ", ") != want || (now.Omitted == 1) != (as == f.Engineer) {

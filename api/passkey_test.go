@@ -268,7 +268,7 @@ func TestPasskeyIsReplacedAndRevoked(t *testing.T) {
 	endsWith(t, "before it is replaced", reveal(bob.touch(first, reveal)), "")
 	last := bob.enrol(code)
 	endsWith(t, "after it", reveal(bob.touch(first, reveal)), "revoked")
-	l, err := c.Engineer.Passkeys().ShowPasskeys(t.Context(), &hizov1.ShowPasskeysRequest{User: "bob"})
+	l, err := c.Engineer.Passkeys().GetPasskeys(t.Context(), &hizov1.GetPasskeysRequest{User: "bob"})
 	if len(l.GetPasskeys()) != 1 || l.GetPasskeys()[0].GetLinkBy() != "user/alice" {
 		t.Fatal(l, err)
 	}
@@ -303,7 +303,7 @@ func TestPasskeyFromALeaversLinkEnds(t *testing.T) {
 		t.Fatalf("mallory made %v", made)
 	}
 	end := func(maker string) webCall {
-		return webCallOf(hizov1.NewIdentityServiceClient, hizov1.IdentityServiceClient.EndGrant, &hizov1.EndGrantRequest{User: maker, Grant: made[0].GetName()})
+		return webCallOf(hizov1.NewIdentityServiceClient, hizov1.IdentityServiceClient.RevokeGrant, &hizov1.RevokeGrantRequest{User: maker, Grant: made[0].GetName()})
 	}
 	endsWith(t, "by an Operator", end("mallory")(c.User("carol", "Operator")), "may not")
 	endsWith(t, "by its user", end("mallory")(bob.touch(own, end("mallory"))), "your own")
@@ -332,7 +332,7 @@ func TestOneTimeLinks(t *testing.T) {
 	endsWith(t, "twice", webEnrol(code)(page.fresh()), "used up")
 
 	ends := func(what, code string, end func()) {
-		show := webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.ShowLink, &hizov1.LinkRequest{Code: code})
+		show := webCallOf(hizov1.NewPasskeyServiceClient, hizov1.PasskeyServiceClient.GetLink, &hizov1.LinkRequest{Code: code})
 		endsWith(t, "before "+what, show(page), "")
 		end()
 		endsWith(t, "after "+what, show(page), "used up")

@@ -40,7 +40,7 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 		p.mustSet("train", "V="+tt[0])
 		expect(tt[1], tt[2])
 	}
-	must(p.owner.Pipelines().RevokeSeal(ctx, &hizov1.RevokeSealRequest{Vault: "ml", Name: "train", Seal: kept}))
+	must(p.owner.Pipelines().RevokeEncryptedVariable(ctx, &hizov1.RevokeEncryptedVariableRequest{Vault: "ml", Name: "train", Encrypted: kept}))
 	expect("refused", "revoked")
 	p.mustSet("train", "V", "*=hizo://ml/db#*")
 	expect("gets", "")
@@ -55,7 +55,7 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 		must(hizov1.NewWatchServiceClient(as.Client).RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{Id: "job", Uses: []*hizov1.ConsumerUse{{Vault: "ml", Path: "db", Version: 1}}}))
 	}
 	got := must(p.owner.Pipelines().Check(ctx, req))
-	if r := got.Refusals; len(r) < 4 || r[0].Missing != "NEW" || !strings.Contains(r[1].Why, "revoked") || !strings.Contains(r[2].Why, "fence") || !strings.Contains(r[3].Why, "deleted") {
+	if r := got.Denials; len(r) < 4 || r[0].Missing != "NEW" || !strings.Contains(r[1].Why, "revoked") || !strings.Contains(r[2].Why, "fence") || !strings.Contains(r[3].Why, "deleted") {
 		t.Errorf("refusals: %v", r)
 	}
 	if len(got.Consumers) != 1 || len(got.Runs) == 0 || strings.Contains(got.String(), other.Principal) {

@@ -98,7 +98,7 @@ func (p *pipelines) set(as *apitest.Session, pipeline string, variables ...strin
 		n, value, _ := strings.Cut(v, "=")
 		set := &hizov1.PipelineVariable{Name: n}
 		if sealedvalue.Is(value) {
-			set.Seal = value
+			set.Encrypted = value
 		} else {
 			set.Reference = value
 		}

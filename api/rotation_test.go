@@ -190,7 +190,7 @@ func TestRetirementWaits(t *testing.T) {
 
 	// The second time it never moves.
 	c.Await("the rotation to end", func() bool {
-		r, err := c.Engineer.Rotations().Show(ctx, &hizov1.ShowRotationRequest{Vault: "ml", Path: "db"})
+		r, err := c.Engineer.Rotations().Get(ctx, &hizov1.GetRotationRequest{Vault: "ml", Path: "db"})
 		return err == nil && r.GetStage() == "idle"
 	})
 	run()

@@ -131,15 +131,15 @@ func testSealedValuesEnd(t *testing.T, p *pipelines) {
 
 	// Revoked, by text and by digest. Others go on to open.
 	a, again := p.seal("train", "A", "first"), p.seal("train", "A", "second")
-	revoke := func(as *apitest.Session, req *hizov1.RevokeSealRequest) error {
+	revoke := func(as *apitest.Session, req *hizov1.RevokeEncryptedVariableRequest) error {
 		req.Vault, req.Name = "ml", "train"
-		_, err := as.Pipelines().RevokeSeal(ctx, req)
+		_, err := as.Pipelines().RevokeEncryptedVariable(ctx, req)
 		return err
 	}
-	if err := revoke(p.train, &hizov1.RevokeSealRequest{Seal: a}); apitest.Reason(err) != denied {
+	if err := revoke(p.train, &hizov1.RevokeEncryptedVariableRequest{Encrypted: a}); apitest.Reason(err) != denied {
 		t.Errorf("a workload revokes: %v", err)
 	}
-	if err := revoke(p.owner, &hizov1.RevokeSealRequest{Seal: a}); err != nil {
+	if err := revoke(p.owner, &hizov1.RevokeEncryptedVariableRequest{Encrypted: a}); err != nil {
 		t.Fatal(err)
 	}
 	p.refused("revoked", p.train, sealed("A", a), denied, "was revoked")
@@ -147,15 +147,15 @@ func testSealedValuesEnd(t *testing.T, p *pipelines) {
 		t.Errorf("a value beside a revoked one: %v", err)
 	}
 	digest := sha256.Sum256([]byte(again))
-	if err := revoke(p.owner, &hizov1.RevokeSealRequest{Digest: digest[:]}); err != nil {
+	if err := revoke(p.owner, &hizov1.RevokeEncryptedVariableRequest{Digest: digest[:]}); err != nil {
 		t.Fatal(err)
 	}
 	p.refused("revoked by digest", p.train, sealed("A", again), denied, "was revoked")
-	if err := revoke(p.owner, &hizov1.RevokeSealRequest{Seal: a}); apitest.Reason(err) != hizov1.ReasonExists {
+	if err := revoke(p.owner, &hizov1.RevokeEncryptedVariableRequest{Encrypted: a}); apitest.Reason(err) != hizov1.ReasonExists {
 		t.Errorf("revoked twice: %v", err)
 	}
-	for what, req := range map[string]*hizov1.RevokeSealRequest{
-		"nothing": {}, "both": {Seal: a, Digest: digest[:]}, "a short digest": {Digest: digest[:8]}, "no seal": {Seal: "hizo:v1:"},
+	for what, req := range map[string]*hizov1.RevokeEncryptedVariableRequest{
+		"nothing": {}, "both": {Encrypted: a, Digest: digest[:]}, "a short digest": {Digest: digest[:8]}, "no seal": {Encrypted: "hizo:v1:"},
 	} {
 		if err := revoke(p.owner, req); apitest.Reason(err) != hizov1.ReasonInvalid {
 			t.Errorf("%s: %v", what, err)
@@ -220,15 +220,15 @@ func testReseal(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	p.mustSet("train", "A", "B")
 	a, b := p.seal("train", "A", "value of a"), p.seal("train", "B", "value of b")
-	reseal := func(as *apitest.Session, pairs ...string) (*hizov1.ResealResponse, error) {
-		req := &hizov1.ResealRequest{}
+	reseal := func(as *apitest.Session, pairs ...string) (*hizov1.ReencryptResponse, error) {
+		req := &hizov1.ReencryptRequest{}
 		for i := 0; i < len(pairs); i += 2 {
-			req.Items = append(req.Items, &hizov1.ResealRequest_Item{Variable: pairs[i], Seal: pairs[i+1]})
+			req.Items = append(req.Items, &hizov1.ReencryptRequest_Item{Variable: pairs[i], Encrypted: pairs[i+1]})
 		}
-		return as.Pipelines().Reseal(ctx, req)
+		return as.Pipelines().Reencrypt(ctx, req)
 	}
 	out, err := reseal(p.owner, "A", a, "B", b)
-	if err != nil || !out.GetItems()[0].GetUnchanged() || out.GetItems()[0].GetSeal() != a {
+	if err != nil || !out.GetItems()[0].GetUnchanged() || out.GetItems()[0].GetEncrypted() != a {
 		t.Fatalf("before a rotation: %v, %v", out, err)
 	}
 	if _, err := p.owner.Pipelines().RotatePipelineKey(ctx, &hizov1.RotatePipelineKeyRequest{Vault: "ml", Name: "train", KeepSeconds: 60}); err != nil {
@@ -243,7 +243,7 @@ func testReseal(t *testing.T, p *pipelines) {
 		}
 	}
 	for i, variable := range []string{"A", "B"} {
-		text := out.GetItems()[i].GetSeal()
+		text := out.GetItems()[i].GetEncrypted()
 		was, _ := sealedvalue.Parse([]string{a, b}[i])
 		is, err := sealedvalue.Parse(text)
 		id := p.key("train").ID()
@@ -274,7 +274,7 @@ func testReseal(t *testing.T, p *pipelines) {
 		t.Errorf("whose key it is hears who may not reseal: %v", err)
 	}
 	// What was revoked does not come back under another digest.
-	if _, err := p.owner.Pipelines().RevokeSeal(ctx, &hizov1.RevokeSealRequest{Vault: "ml", Name: "train", Seal: a}); err != nil {
+	if _, err := p.owner.Pipelines().RevokeEncryptedVariable(ctx, &hizov1.RevokeEncryptedVariableRequest{Vault: "ml", Name: "train", Encrypted: a}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := reseal(p.owner, "A", a); apitest.Reason(err) != denied || !strings.Contains(err.Error(), "was revoked") {
@@ -396,7 +396,7 @@ func testOwnersGrantNothing(t *testing.T, p *pipelines) {
 		"no pipeline":                     {p.set(p.Engineer, "nothing", "A"), hizov1.ReasonNotFound},
 		"a reserved variable":             {p.set(p.Engineer, "train", "LD_PRELOAD"), hizov1.ReasonInvalid},
 		"a second spelling":               {p.set(p.Engineer, "train", "X=hizo://ml//db#password"), hizov1.ReasonInvalid},
-		"both kinds":                      {errorOf(p.Engineer.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Set: []*hizov1.PipelineVariable{{Name: "X", Reference: "hizo://ml/db#f", Seal: "hizo:v1:"}}})), hizov1.ReasonInvalid},
+		"both kinds":                      {errorOf(p.Engineer.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Set: []*hizov1.PipelineVariable{{Name: "X", Reference: "hizo://ml/db#f", Encrypted: "hizo:v1:"}}})), hizov1.ReasonInvalid},
 		"the name twice":                  {p.set(p.Engineer, "train", "X", "X"), hizov1.ReasonInvalid},
 	} {
 		if apitest.Reason(c.err) != c.reason {
@@ -477,7 +477,7 @@ func testWhatCommittedInBetweenCounts(t *testing.T, p *pipelines) {
 			return errorOf(pipelines.SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Unset: []string{"A"}}))
 		}, "declares no variable A"},
 		{"a sealed value", all, func() error {
-			return errorOf(pipelines.RevokeSeal(ctx, &hizov1.RevokeSealRequest{Vault: "ml", Name: "train", Seal: sealedValue}))
+			return errorOf(pipelines.RevokeEncryptedVariable(ctx, &hizov1.RevokeEncryptedVariableRequest{Vault: "ml", Name: "train", Encrypted: sealedValue}))
 		}, "was revoked"},
 	} {
 		p.mustSet("train", "DB=hizo://ml/db#password", "A")

@@ -70,7 +70,7 @@ func TestStreamsOfAPrincipalAreBounded(t *testing.T) {
 		t.Errorf("a third stream: %v", err)
 	}
 	web{t: t, c: c, token: c.Engineer.Token}.get("/watch/poll?secret=ml/db").is(http.StatusTooManyRequests, reasonAt, hizov1.ReasonOverloaded)
-	web{t: t, c: c, token: c.Engineer.Token}.post(hizov1.RotationService_Show_FullMethodName, `{"vault":"ml","path":"db","after":"1"}`).
+	web{t: t, c: c, token: c.Engineer.Token}.post(hizov1.RotationService_Get_FullMethodName, `{"vault":"ml","path":"db","after":"1"}`).
 		is(http.StatusTooManyRequests, reasonAt, hizov1.ReasonOverloaded)
 	if err := tail(ctx, c.User("audrey", "Auditor").Token); err != nil {
 		t.Errorf("a stream of another principal: %v", err)

@@ -131,7 +131,7 @@ func (l *sinkLab) missing() (list []uint64) {
 func (l *sinkLab) failing() (st *hizov1.SinkStatus) {
 	l.T.Helper()
 	l.Await("a failing sink", func() bool {
-		r, err := l.Engineer.Sinks().ShowSinks(l.T.Context(), &hizov1.ShowSinksRequest{})
+		r, err := l.Engineer.Sinks().GetSinks(l.T.Context(), &hizov1.GetSinksRequest{})
 		l.ends("")(r, err)
 		st = r.GetSinks()[len(r.GetSinks())-1]
 		return st.GetError() != ""
@@ -161,7 +161,7 @@ func TestSinkTakesTwoPeopleAndADay(t *testing.T) {
 	ctx, ok, denied, store := t.Context(), l.ends(""), l.ends(hizov1.ReasonPermissionDenied), l.Leader().Store()
 	alice, bob, ann := l.Engineer.Sinks(), l.User("bob", "SecurityEngineer").Sinks(), l.User("ann", "Auditor").Sinks()
 	put := labSink("lab", false)
-	tried, err := ann.TrySink(ctx, &hizov1.TrySinkRequest{Sink: put.GetSink(), Credential: put.GetCredential()})
+	tried, err := ann.TestSink(ctx, &hizov1.TestSinkRequest{Sink: put.GetSink(), Credential: put.GetCredential()})
 	if ok(tried, err); len(l.copies(tried.GetSequence())) != 1 || len(l.copies(0)) > 0 {
 		t.Error("a try must send its own record, and no other")
 	}

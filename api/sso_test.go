@@ -116,7 +116,7 @@ func TestSSOLogsInBoundUsersOnly(t *testing.T) {
 
 	w.ends(must(w.login("b2", "")), func() { // carol knew the link
 		made := must(alice.Identities().ListGrants(ctx, &hizov1.ListGrantsRequest{User: "carol"})).GetGrants()
-		must(alice.Identities().EndGrant(ctx, &hizov1.EndGrantRequest{User: "carol", Grant: made[0].GetName()}))
+		must(alice.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "carol", Grant: made[0].GetName()}))
 	})
 	w.ends(must(w.login("b2", w.link(alice, "bob", true))), func() { must(alice.SSO().Unbind(ctx, &hizov1.UnbindRequest{User: "bob"})) })
 	w.refused("bound to no enabled user", errorOf(w.login("b2", "")))

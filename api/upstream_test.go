@@ -196,7 +196,7 @@ func testUpstreamQuestions(ctx context.Context, b *brokered) {
 	}
 	check := func() string {
 		c := must(b.Engineer.Pipelines().Check(ctx, &hizov1.CheckPipelineRequest{Vault: "ml", Name: "questions", WithRuns: true}))
-		return fmt.Sprint(c.Variables[0].Verdict, " runs ", len(c.Runs), " refusals ", len(c.Refusals), " consumers ", len(c.Consumers))
+		return fmt.Sprint(c.Variables[0].Verdict, " runs ", len(c.Runs), " refusals ", len(c.Denials), " consumers ", len(c.Consumers))
 	}
 	must(0, b.policy(`permit(principal == Hizo::Workload::"train", action == Hizo::Action::"connect", resource == Hizo::Upstream::"%s");`))
 	b.equal(who("#password"), "[workload/questions pipeline[hizo-connect://ml/questions] workload/train policy[hizo-connect://ml/questions]]")
@@ -254,7 +254,7 @@ func testUpstreamLease(ctx context.Context, b *brokered) {
 	got := must(b.audit.Audit().What(ctx, &hizov1.WhatRequest{Principal: b.job.Principal})).Values
 	b.equal([]any{len(got), got[0].Last.Id, got[0].Remedy}, "[1 "+renew.Id+" revoke]")
 	got[0].Remedy = "wait" // as while its user is dropped
-	b.equal(got[0].EndsByRotation(), "false")
+	b.equal(got[0].RevokedByRotation(), "false")
 	b.put.Secret, b.put.LeaseRole = "ml/lease-login", ""
 	must(0, b.store())
 	b.refused(denied, errorOf(b.Leases().Renew(ctx, renew)))

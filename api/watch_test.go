@@ -106,7 +106,7 @@ func TestWatch_Slow(t *testing.T) {
 		var streams []hizov1.WatchService_WatchClient
 		for _, n := range c.Nodes {
 			stream, first, err := opened(t, at(t, c, c.Engineer, n.ID), vaultFilter(""))
-			if err != nil || first.GetPosition() == nil || first.GetPosition().GetStartOver() || first.GetCursor() == "" {
+			if err != nil || first.GetPosition() == nil || first.GetPosition().GetResync() || first.GetCursor() == "" {
 				t.Fatalf("%s: %v, %v", n.ID, first, err)
 			}
 			streams = append(streams, stream)
@@ -328,7 +328,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			t.Errorf("a cursor that no node has come to: %v, %v", m, err)
 		}
 		req.Cursor = watchservice.EncodeCursor(c.ID, fsm.Cursor{History: 5, Index: 1})
-		if _, m, err := opened(t, cl, req); err != nil || !m.GetPosition().GetStartOver() {
+		if _, m, err := opened(t, cl, req); err != nil || !m.GetPosition().GetResync() {
 			t.Errorf("a cursor of another history: %v, %v", m, err)
 		}
 	})
@@ -439,7 +439,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 			req.Cursor = first.GetCursor()
 			_, m, err := opened(t, at(t, c, c.Engineer, n.ID), req)
 			p := m.GetPosition()
-			if err != nil || !p.GetStartOver() || len(p.GetSecrets()) != 1 || p.GetSecrets()[0].GetVersion() != head.Current || m.GetCursor() == first.GetCursor() {
+			if err != nil || !p.GetResync() || len(p.GetSecrets()) != 1 || p.GetSecrets()[0].GetVersion() != head.Current || m.GetCursor() == first.GetCursor() {
 				t.Errorf("%s: %v, %v", n.ID, m, err)
 			}
 		}

@@ -176,7 +176,7 @@ var reasons = map[string]reason{
 		code: codes.Unavailable, next: "the leader's clock disagrees with the majority's: correct its clock, or retry once another node leads",
 		codes: []fsm.Code{fsm.CodeClock}, errs: []error{cluster.ErrClockSkew},
 	},
-	hizov1.ReasonAnswerLost: {
+	hizov1.ReasonResponseLost: {
 		code: codes.Aborted, next: "the first try of the request took effect, and its result is shown only once: repeat the request with a new request id",
 	},
 	hizov1.ReasonBehind: {
@@ -194,7 +194,7 @@ var reasons = map[string]reason{
 		code: codes.FailedPrecondition, next: "no backup was made: see why, then try again", speaks: true,
 		errs: []error{cluster.ErrRootKeyRotated, cluster.ErrBackupUnsigned, scheduler.ErrBusy},
 	},
-	hizov1.ReasonHandOver: {
+	hizov1.ReasonLeadershipTransfer: {
 		code: codes.FailedPrecondition, next: "leadership was not handed over: see why, then try again", speaks: true,
 		errs: []error{cluster.ErrLeadershipTransfer},
 	},

@@ -17,7 +17,7 @@ var tokenless = []string{
 	hizov1.ClusterService_Init_FullMethodName,
 	hizov1.ClusterService_Unseal_FullMethodName,
 	hizov1.ClusterService_ApproveAccess_FullMethodName,
-	hizov1.SSOService_Offered_FullMethodName,
+	hizov1.SSOService_GetSSOStatus_FullMethodName,
 	hizov1.SSOService_BeginDevice_FullMethodName,
 	hizov1.SSOService_LoginDevice_FullMethodName,
 }
@@ -40,9 +40,9 @@ func allowsFollower(method string) bool { return method == hizov1.WatchService_W
 // longRunning are the methods that may work for a long time. AttemptTimeout does not apply to them:
 // they would start again each time and never finish.
 var longRunning = []string{
-	hizov1.RotationService_Try_FullMethodName,
+	hizov1.RotationService_DryRun_FullMethodName,
 	hizov1.AuditService_Prove_FullMethodName, // it may read the archive
-	hizov1.SinkService_TrySink_FullMethodName,
+	hizov1.SinkService_TestSink_FullMethodName,
 	hizov1.SSOService_PutProvider_FullMethodName,
 	hizov1.SSOService_BeginDevice_FullMethodName,
 	hizov1.SSOService_LoginDevice_FullMethodName,

@@ -196,7 +196,7 @@ func changes(m *hizov1.WatchResponse, before string) []Change {
 	var list []Change
 	if p := m.GetPosition(); p != nil {
 		change := Change{Kind: ChangeStart, Current: make(map[string]uint32, len(p.GetSecrets()))}
-		if p.GetStartOver() {
+		if p.GetResync() {
 			change.Kind = ChangeReset
 		}
 		for _, s := range p.GetSecrets() {

@@ -17,7 +17,7 @@ func TestCursorsOfChanges(t *testing.T) {
 		return &hizov1.WatchResponse_Event{Kind: "put", Vault: "ml", Path: "db", Version: version}
 	}
 	position := func(over bool) *hizov1.WatchResponse_Position {
-		return &hizov1.WatchResponse_Position{StartOver: over, Secrets: []*hizov1.WatchResponse_Position_Secret{{Vault: "ml", Path: "db", Version: 4}}}
+		return &hizov1.WatchResponse_Position{Resync: over, Secrets: []*hizov1.WatchResponse_Position_Secret{{Vault: "ml", Path: "db", Version: 4}}}
 	}
 	for what, c := range map[string]struct {
 		message *hizov1.WatchResponse

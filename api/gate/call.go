@@ -52,8 +52,8 @@ type Call struct {
 	// AllowFollower lets a follower serve the call too. Such a call releases no value. Its audit
 	// record goes through the leader.
 	AllowFollower bool
-	// Unrecorded calls leave a record only if they are denied. They release no value and change nothing.
-	Unrecorded bool
+	// AuditDenialsOnly calls leave a record only if they are denied. They release no value and change nothing.
+	AuditDenialsOnly bool
 	// NoReplay has a retry decided again. The first response was not stored, as it may hold a
 	// password.
 	NoReplay bool
@@ -134,8 +134,8 @@ func (a *Attempt) IsRetry() bool {
 	return known
 }
 
-// LimitGuess counts an attempt to log in to an account, or to give its password. It returns an error if there were too many.
-func (a *Attempt) LimitGuess(account name.Principal) error {
+// LimitLoginAttempt counts an attempt to log in to an account, or to give its password. It returns an error if there were too many.
+func (a *Attempt) LimitLoginAttempt(account name.Principal) error {
 	a.guessed = true
 	if wait, ok := a.gate.throttle.allowLogin(a.origin.addr, account); !ok {
 		return apierror.RateLimited(wait)

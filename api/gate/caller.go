@@ -37,8 +37,8 @@ type origin struct {
 
 type httpKey struct{}
 
-// OverHTTP marks the context of a connection. The records of its calls have the claim protocol=http.
-func OverHTTP(ctx context.Context) context.Context { return context.WithValue(ctx, httpKey{}, true) }
+// WithHTTP marks the context of a connection. The records of its calls have the claim protocol=http.
+func WithHTTP(ctx context.Context) context.Context { return context.WithValue(ctx, httpKey{}, true) }
 
 // withProtocol adds that claim.
 func withProtocol(claims map[string]string) map[string]string {
@@ -109,8 +109,8 @@ func (g *Gate) TokenOwner(ctx context.Context) string {
 // HasToken reports whether a call has a token. The token may be invalid.
 func HasToken(ctx context.Context) bool { return originOf(ctx).bears }
 
-// KnowsToken reports whether the call's token is good by the state of this node. It asks no leader and makes no record.
-func (g *Gate) KnowsToken(ctx context.Context) bool {
+// IsTokenValid reports whether the call's token is good by the state of this node. It asks no leader and makes no record.
+func (g *Gate) IsTokenValid(ctx context.Context) bool {
 	v, err := g.localView()
 	if err != nil {
 		return false

@@ -62,12 +62,12 @@ func notify(ctx context.Context, store *fsm.Store, who name.Principal, roles []s
 		return
 	}
 	text := fmt.Sprintf("%s: %s let a new SecurityEngineer in. If you don't know why, ask them, and look at `hizo role list`",
-		time.UnixMilli(a.Enrolled).UTC().Format("2006-01-02 15:04Z"), OperatorsText(a.Operators))
+		time.UnixMilli(a.Enrolled).UTC().Format("2006-01-02 15:04Z"), FormatOperators(a.Operators))
 	_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, text)) // fails only if there is no client
 }
 
-// OperatorsText names operators by the numbers of their shares.
-func OperatorsText(numbers []uint32) string {
+// FormatOperators names operators by the numbers of their shares.
+func FormatOperators(numbers []uint32) string {
 	if len(numbers) == 1 {
 		return fmt.Sprintf("operator %d", numbers[0])
 	}

@@ -31,11 +31,11 @@ func continuationOf(v View, token [32]byte, request proto.Message) ([]byte, erro
 func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, continuation []byte) (*Result, error) {
 	c.Prepare = func(a *Attempt) error {
 		want, err := continuationOf(a.View, a.Caller.TokenHash, request)
-		c.Unrecorded = err == nil && hmac.Equal(want, continuation)
+		c.AuditDenialsOnly = err == nil && hmac.Equal(want, continuation)
 		return err
 	}
 	res, err := g.Do(ctx, &c)
-	if err != nil || !c.Unrecorded {
+	if err != nil || !c.AuditDenialsOnly {
 		return res, err
 	}
 	if err := g.node.VerifyLeader(ctx); err != nil { // another leader may have revoked the right

@@ -22,9 +22,9 @@ type Draft struct {
 	asJSON []string
 }
 
-// Draft opens a version, and makes the decision depend on its secret. The error has the reason NOT_FOUND, DELETED or DESTROYED
+// OpenDraft opens a version, and makes the decision depend on its secret. The error has the reason NOT_FOUND, DELETED or DESTROYED
 // if the version can't be read. Call Wipe in the end.
-func (a *Attempt) Draft(ref fsm.Ref) (*Draft, error) {
+func (a *Attempt) OpenDraft(ref fsm.Ref) (*Draft, error) {
 	a.DependOn(fsm.ObjSecret(ref.Vault, ref.Path))
 	head, ok := a.Store.Secret(ref.Vault, ref.Path)
 	if !ok {

@@ -30,7 +30,7 @@ func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explana
 	if err != nil {
 		return Explanation{}, err
 	}
-	run.Mark(&t)
+	run.MarkGranted(&t)
 	question := a.question(&t)
 	if p != a.Caller.Principal { // how another principal would log in is not known
 		question.Principal, question.Roles, question.Method, question.Claims = p, roles, "", nil

@@ -131,7 +131,7 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 		a.RequestID = request
 		if err := g.prepare(ctx, c, a); err != nil {
 			g.countForged(a, err)
-			if c.Unrecorded { // no record will show whether this node still leads
+			if c.AuditDenialsOnly { // no record will show whether this node still leads
 				if lost := g.confirmLead(ctx); lost != nil {
 					return nil, lost
 				}
@@ -227,8 +227,8 @@ func (a *Attempt) Allows(t Subject) (bool, error) {
 	return v.decision.Allowed, nil
 }
 
-// RecordOwn records work that this node does by itself, such as clearing up after a call. It is not for the calls of clients.
-func (g *Gate) RecordOwn(ctx context.Context, audit fsm.Audit, body fsm.Body) error {
+// RecordInternal records work that this node does by itself, such as clearing up after a call. It is not for the calls of clients.
+func (g *Gate) RecordInternal(ctx context.Context, audit fsm.Audit, body fsm.Body) error {
 	_, err := g.node.Propose(ctx, fsm.Command{Principal: "node/" + g.node.ID(), Audits: []fsm.Audit{audit}, Body: body})
 	return err
 }
@@ -296,7 +296,7 @@ func (g *Gate) try(ctx context.Context, c *Call, a *Attempt) (*Result, error) {
 	if err := a.confirm(ctx, c); err != nil {
 		return nil, g.reject(ctx, c, a, verdicts, err)
 	}
-	if c.Unrecorded {
+	if c.AuditDenialsOnly {
 		return a.newResult(fsm.Result{}), nil
 	}
 	if !a.counted && !a.Entitled && !slices.ContainsFunc(verdicts, func(v *verdict) bool { return !v.free }) {

@@ -57,8 +57,8 @@ func firstUser(store *fsm.Store) string {
 	return ""
 }
 
-// ShowLink is FindLink for a caller who has nothing but the code. It makes no record. A bad code is counted like a bad token.
-func (g *Gate) ShowLink(ctx context.Context, hash []byte) (fsm.Link, error) {
+// GetLink is FindLink for a caller who has nothing but the code. It makes no record. A bad code is counted like a bad token.
+func (g *Gate) GetLink(ctx context.Context, hash []byte) (fsm.Link, error) {
 	a, err := g.newAttempt(&Call{}, originOf(ctx))
 	if err != nil {
 		return fsm.Link{}, err

@@ -12,12 +12,12 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Live is a screen that stays open and asks the same questions again whenever the state changes. Its first call is recorded, with
+// LiveView is a screen that stays open and asks the same questions again whenever the state changes. Its first call is recorded, with
 // the name of the screen. The gate decides all further calls as usual, and records only the first denial of each action. These calls
 // must have the same token, and can neither change anything nor release a value.
 //
 // Only code in this process can make a Live. No header of a request does.
-type Live struct {
+type LiveView struct {
 	screen, address string
 	opened          atomic.Pointer[Result] // of the first call, once its record has committed
 	denied          sync.Map               // the actions whose denial is on record
@@ -27,16 +27,16 @@ type liveKey struct{}
 
 var errNotLive = errors.New("a live screen may only read, and only with the token that opened it")
 
-// WithLive returns the context for the calls of a live screen. screen is a fixed name for the record. address says what the screen is
+// WithLiveView returns the context for the calls of a live screen. screen is a fixed name for the record. address says what the screen is
 // about. It may hold typed text, so it goes into the record's private part.
-func WithLive(ctx context.Context, screen, address string) (context.Context, *Live) {
-	l := &Live{screen: screen, address: address}
+func WithLiveView(ctx context.Context, screen, address string) (context.Context, *LiveView) {
+	l := &LiveView{screen: screen, address: address}
 	return context.WithValue(ctx, liveKey{}, l), l
 }
 
 // tryLive is try for any call, which may be that of a live screen.
 func (g *Gate) tryLive(ctx context.Context, c *Call, a *Attempt) (*Result, error) {
-	l, live := ctx.Value(liveKey{}).(*Live)
+	l, live := ctx.Value(liveKey{}).(*LiveView)
 	if !live {
 		return g.try(ctx, c, a)
 	}
@@ -46,7 +46,7 @@ func (g *Gate) tryLive(ctx context.Context, c *Call, a *Attempt) (*Result, error
 	}
 	if first == nil {
 		opening := *c
-		opening.Unrecorded, opening.Detail, opening.Reason = false, "live screen "+l.screen, l.address
+		opening.AuditDenialsOnly, opening.Detail, opening.Reason = false, "live screen "+l.screen, l.address
 		res, err := g.try(ctx, &opening, a)
 		if err == nil {
 			l.opened.Store(res)
@@ -81,7 +81,7 @@ func (g *Gate) tryLive(ctx context.Context, c *Call, a *Attempt) (*Result, error
 }
 
 // Changed returns a channel that is closed at the next change of the state. It is nil before the first call.
-func (l *Live) Changed() <-chan struct{} {
+func (l *LiveView) Changed() <-chan struct{} {
 	if res := l.opened.Load(); res != nil {
 		return res.Store.Changed()
 	}
@@ -91,8 +91,8 @@ func (l *Live) Changed() <-chan struct{} {
 // confirmWait is how long Confirm waits for a majority.
 const confirmWait = 5 * time.Second
 
-// Confirm is an error unless this node still leads. Call it before news leave: another leader may have revoked the right to them.
-func (l *Live) Confirm(ctx context.Context) error {
+// ConfirmLeader is an error unless this node still leads. Call it before news leave: another leader may have revoked the right to them.
+func (l *LiveView) ConfirmLeader(ctx context.Context) error {
 	res := l.opened.Load()
 	if res == nil {
 		return nil // nothing was read without a record

@@ -46,25 +46,25 @@ type Login struct {
 	// Certificate is the hash of the client certificate's key, for MethodCertificate. The login ends with the certificate.
 	Certificate []byte
 	SecretID    []byte // the hash of a secret id with several uses. The login ends with it
-	Until       int64  // the latest end of the token, renewals included, in Unix milliseconds; 0: no such limit
-	// CredentialEnd tells the client up to when it can log in again in the same way, in Unix milliseconds; 0: unknown.
-	CredentialEnd int64
+	NotAfter    int64  // the latest end of the token, renewals included, in Unix milliseconds; 0: no such limit
+	// CredentialExpiry tells the client up to when it can log in again in the same way, in Unix milliseconds; 0: unknown.
+	CredentialExpiry int64
 	// Mutation is the request of a login that takes effect once, by its request id, because it uses something up. nil: the login
 	// may be repeated.
 	Mutation proto.Message
-	// Prove reports whether the caller has proven to be the owner of the account. It calls DependOn for everything that it reads.
-	Prove func(ctx context.Context, a *Attempt) (bool, error)
-	// Spent is for credentials that work once. After a proof, it returns the code with which Apply would refuse a new login, or
+	// Verify reports whether the caller has proven to be the owner of the account. It calls DependOn for everything that it reads.
+	Verify func(ctx context.Context, a *Attempt) (bool, error)
+	// CheckUnused is for credentials that work once. After a proof, it returns the code with which Apply would refuse a new login, or
 	// fsm.CodeOK. It may be nil.
-	Spent func(a *Attempt) fsm.Code
+	CheckUnused func(a *Attempt) fsm.Code
 	// Body makes the command that stores the token. nil: an fsm.Login.
 	Body func(a *Attempt, token fsm.Token) (fsm.Body, error)
 
 	// Prove sets these for logins by an identity provider.
-	Proof   *federation.Proof
-	Refusal string            // why the identity was not accepted, one of a fixed set
-	Refused error             // the response after a Refusal; nil: that for workloads
-	Claims  map[string]string // further claims in the private part of the record
+	Proof        *federation.Proof
+	DenialReason string            // why the identity was not accepted, one of a fixed set
+	DenialError  error             // the response after a Refusal; nil: that for workloads
+	Claims       map[string]string // further claims in the private part of the record
 }
 
 // errLogin is the one response to every login that proves nothing. It does not tell whether the
@@ -100,7 +100,7 @@ func (g *Gate) Login(ctx context.Context, l *Login) (*hizov1.LoginResponse, erro
 			}
 		}
 		a.RequestID = request
-		proven, err := l.Prove(ctx, a)
+		proven, err := l.Verify(ctx, a)
 		if err != nil {
 			g.countUndecided(a, l, err)
 			return nil, err
@@ -120,9 +120,9 @@ func (g *Gate) Login(ctx context.Context, l *Login) (*hizov1.LoginResponse, erro
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// BeforeLogin gives the leader's view to a login that takes several calls. The attempt has no
+// BeginLogin gives the leader's view to a login that takes several calls. The attempt has no
 // caller, and leaves no record.
-func (g *Gate) BeforeLogin(ctx context.Context) (*Attempt, error) {
+func (g *Gate) BeginLogin(ctx context.Context) (*Attempt, error) {
 	return g.newAttempt(&Call{}, originOf(ctx))
 }
 
@@ -133,7 +133,7 @@ func (g *Gate) limitLogin(a *Attempt, l *Login) error {
 	if l.Method != MethodPassword {
 		guessed = name.Principal{}
 	}
-	err := a.LimitGuess(guessed)
+	err := a.LimitLoginAttempt(guessed)
 	if err != nil {
 		g.metrics.rateLimited.Inc()
 	}
@@ -154,8 +154,8 @@ func (g *Gate) countUndecided(a *Attempt, l *Login, err error) {
 func (g *Gate) refuseLogin(ctx context.Context, l *Login, a *Attempt) error {
 	g.metrics.countLogin(l.Method, "failure")
 	refusal := errLogin()
-	if l.Refusal != "" {
-		refusal = cmp.Or(l.Refused, errFederated())
+	if l.DenialReason != "" {
+		refusal = cmp.Or(l.DenialError, errFederated())
 	}
 	if !g.throttle.failures.Allow(a.origin.addr, "").OK {
 		g.throttle.count(countKey{principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.detail()}, a.origin.addr, l.Account.String())
@@ -185,19 +185,19 @@ func (g *Gate) refuseLogin(ctx context.Context, l *Login, a *Attempt) error {
 
 // detail is what the record of a failed login says.
 func (l *Login) detail() string {
-	if l.Refusal == "" {
+	if l.DenialReason == "" {
 		return l.Method
 	}
-	return l.Method + ": " + l.Refusal
+	return l.Method + ": " + l.DenialReason
 }
 
 // limitSpent treats attempts with a used or expired one-time credential like other failed logins. Apply refuses the first few of a
 // network, each on record. limitSpent counts the others, and returns the same error.
 func (g *Gate) limitSpent(l *Login, a *Attempt) error {
-	if l.Spent == nil {
+	if l.CheckUnused == nil {
 		return nil
 	}
-	code := l.Spent(a)
+	code := l.CheckUnused(a)
 	if code == fsm.CodeOK {
 		return nil
 	}
@@ -227,8 +227,8 @@ func (g *Gate) logIn(ctx context.Context, l *Login, a *Attempt) (*hizov1.LoginRe
 		g.countUndecided(a, l, err)
 		return nil, err
 	}
-	if l.Until != 0 {
-		token.MaxExpires = min(token.MaxExpires, l.Until)
+	if l.NotAfter != 0 {
+		token.MaxExpires = min(token.MaxExpires, l.NotAfter)
 		token.Expires = min(token.Expires, token.MaxExpires)
 	}
 	if p := l.Proof; p != nil {
@@ -274,7 +274,7 @@ func (g *Gate) logIn(ctx context.Context, l *Login, a *Attempt) (*hizov1.LoginRe
 	}
 	g.metrics.countLogin(l.Method, "success")
 	out := &hizov1.LoginResponse{Token: text.Reveal(), Principal: who, ExpiresUnix: token.Expires / 1000}
-	out.MaxExpiresUnix, out.CredentialExpiresUnix = token.MaxExpires/1000, l.CredentialEnd/1000
+	out.MaxExpiresUnix, out.CredentialExpiresUnix = token.MaxExpires/1000, l.CredentialExpiry/1000
 	for _, b := range a.Store.Roles(who) {
 		out.Roles = append(out.Roles, b.Role)
 	}

@@ -146,7 +146,7 @@ func (a *Attempt) verify(s *passkey.Statement, text string) (proof string, err e
 		return "", Deny("this takes a passkey, and you have none for this site: ask another SecurityEngineer for `hizo user link %s`", user)
 	}
 	if text == "" {
-		return "", PasskeyNeeded(passkey.RequestOptions(s.Origin, s.Challenge(), Credentials(keys)))
+		return "", PasskeyNeeded(passkey.RequestOptions(s.Origin, s.Challenge(), CredentialIDs(keys)))
 	}
 	credential, err := passkey.ParseCredential(text)
 	if err != nil {
@@ -213,8 +213,8 @@ func (v View) Passkeys(user string) ([]fsm.Passkey, error) {
 	return slices.Clone(p.Keys), v.VerifyMAC(p, p.MAC, fsm.ObjPasskeys(user))
 }
 
-// Credentials returns the ids by which a browser finds these passkeys.
-func Credentials(keys []fsm.Passkey) (ids [][]byte) {
+// CredentialIDs returns the ids by which a browser finds these passkeys.
+func CredentialIDs(keys []fsm.Passkey) (ids [][]byte) {
 	for _, k := range keys {
 		ids = append(ids, k.Credential)
 	}

@@ -112,7 +112,7 @@ func (a *Attempt) SetSubjects(subjects []Subject) error {
 	}
 	a.Subjects = slices.Clone(subjects)
 	for i := range a.Subjects {
-		run.Mark(&a.Subjects[i])
+		run.MarkGranted(&a.Subjects[i])
 	}
 	return nil
 }
@@ -125,8 +125,8 @@ func (a *Attempt) PipelineName() string {
 	return a.run.Name
 }
 
-// Mark notes in a subject whether the pipeline grants it, and otherwise what to do.
-func (run *Run) Mark(t *Subject) {
+// MarkGranted notes in a subject whether the pipeline grants it, and otherwise what to do.
+func (run *Run) MarkGranted(t *Subject) {
 	if t.Granted = run.grants(t); !t.Granted {
 		t.Hint = run.hint(t)
 	}
@@ -193,8 +193,8 @@ func (a *Attempt) withPipeline(detail string) string {
 	return asPipeline + a.run.named + ": " + detail
 }
 
-// ActedAs returns the pipeline that the detail of a person's audit record names, or "".
-func ActedAs(detail string) string {
+// PipelineFromDetail returns the pipeline that the detail of a person's audit record names, or "".
+func PipelineFromDetail(detail string) string {
 	rest, ok := strings.CutPrefix(detail, asPipeline)
 	if !ok {
 		return ""

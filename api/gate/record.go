@@ -100,14 +100,14 @@ func (g *Gate) denials(c *Call, a *Attempt, verdicts []*verdict, why *verdict) (
 			audits[i].Detail = because(audits[i].Detail, why.missing)
 		default:
 			audits[i].Decision = fsm.Failed
-			audits[i].Detail = because(audits[i].Detail, RefusedTogether)
+			audits[i].Detail = because(audits[i].Detail, DeniedTogether)
 		}
 	}
 	return audits, nil
 }
 
-// RefusedTogether ends the detail of a subject that would have been allowed alone. The log stores it.
-const RefusedTogether = "refused together with another reference"
+// DeniedTogether ends the detail of a subject that would have been allowed alone. The log stores it.
+const DeniedTogether = "refused together with another reference"
 
 // because adds to a detail why the call did not succeed.
 func because(detail, why string) string {

@@ -188,8 +188,8 @@ func (g *Gate) LimitCeremony(ctx context.Context) error {
 	return nil
 }
 
-// CountRefusedShare has the audit log say that an operator's share was refused. Calls with a share have no token.
-func (g *Gate) CountRefusedShare(ctx context.Context) {
+// CountRejectedShare has the audit log say that an operator's share was refused. Calls with a share have no token.
+func (g *Gate) CountRejectedShare(ctx context.Context) {
 	g.throttle.count(countKey{principal: anonymousText, action: actionUnseal, decision: fsm.Failed, detail: "share refused"}, ClientAddr(ctx))
 }
 
@@ -199,12 +199,12 @@ const (
 	TooManyCalls       = "too many calls are under way"
 	TooManyBytes       = "too many large messages are being received"
 	TooManyResponses   = "too many answers are not read"
-	TooMuchWork        = "the network has used up its share of the processor"
-	TooLate            = "the call took too long to arrive or to finish"
+	CPUBudgetExceeded  = "the network has used up its share of the processor"
+	TimedOut           = "the call took too long to arrive or to finish"
 )
 
-// CountRefused has the audit log say that a connection or a call was not served. principal is the owner of its token, or "".
-func (g *Gate) CountRefused(addr netip.Addr, principal, why string) {
+// CountRejected has the audit log say that a connection or a call was not served. principal is the owner of its token, or "".
+func (g *Gate) CountRejected(addr netip.Addr, principal, why string) {
 	g.throttle.count(countKey{principal: cmp.Or(principal, anonymousText), action: actionAuth, decision: fsm.Failed, detail: why}, addr)
 }
 

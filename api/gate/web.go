@@ -19,9 +19,9 @@ const (
 
 type webKey struct{}
 
-// OverWeb marks the context of a request to the web port, before ReadToken. origin is the page's configured address, such as
+// WithWebOrigin marks the context of a request to the web port, before ReadToken. origin is the page's configured address, such as
 // https://hizo.example.com:8443. A login in such a context makes a web session. Only web sessions count there, and only there.
-func OverWeb(ctx context.Context, origin string) context.Context {
+func WithWebOrigin(ctx context.Context, origin string) context.Context {
 	return context.WithValue(ctx, webKey{}, origin)
 }
 

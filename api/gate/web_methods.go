@@ -18,14 +18,14 @@ const (
 func webRuleOf(method string) webRule {
 	switch method {
 	case hizov1.SecretService_Reveal_FullMethodName,
-		hizov1.SinkService_TrySink_FullMethodName: // connects to an address that the caller chooses
+		hizov1.SinkService_TestSink_FullMethodName: // connects to an address that the caller chooses
 		return webSigned
 
 	// These would give many values, or a credential for a port at which no passkey is asked for.
 	case "", hizov1.SecretService_Inject_FullMethodName,
 		hizov1.LeaseService_Issue_FullMethodName,
 		hizov1.UpstreamService_ReleaseUpstream_FullMethodName,
-		hizov1.PipelineService_Reseal_FullMethodName,
+		hizov1.PipelineService_Reencrypt_FullMethodName,
 		hizov1.IdentityService_CreateSecretID_FullMethodName,
 		hizov1.IdentityService_IssueCertificate_FullMethodName,
 		hizov1.IDTokenService_IssueIDToken_FullMethodName,
@@ -48,7 +48,7 @@ func webRuleOf(method string) webRule {
 		hizov1.RotationService_Pause_FullMethodName,
 		hizov1.RotationService_Resume_FullMethodName,
 		hizov1.LeaseService_Revoke_FullMethodName,
-		hizov1.LeaseService_RetryDead_FullMethodName,
+		hizov1.LeaseService_RetryFailed_FullMethodName,
 		hizov1.ClusterService_TransferLeader_FullMethodName,
 		hizov1.BackupService_CreateBackup_FullMethodName,
 		hizov1.PasskeyService_EnrolPasskey_FullMethodName: // takes a one-time link instead

@@ -25,7 +25,7 @@ const (
 
 type IDProvider struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`             // the claim iss
+	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`             // the iss claim
 	Publisher     string                 `protobuf:"bytes,2,opt,name=publisher,proto3" json:"publisher,omitempty"` // "workload/NAME", or empty
 	Keys          []*IDProvider_Key      `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`           // oldest first
 	Discovery     string                 `protobuf:"bytes,4,opt,name=discovery,proto3" json:"discovery,omitempty"` // JSON for URL/.well-known/openid-configuration
@@ -101,7 +101,7 @@ func (x *IDProvider) GetJwks() string {
 
 type PutIDProviderRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`             // https, without a slash at the end
+	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`             // an https URL without a trailing slash
 	Publisher     string                 `protobuf:"bytes,2,opt,name=publisher,proto3" json:"publisher,omitempty"` // a workload that may call PublishIDKeys; empty: only SecurityEngineers
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -34,16 +34,18 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type IDTokenServiceClient interface {
-	// PutIDProvider sets the provider up with its first key, or changes its publisher. The URL can't change.
+	// PutIDProvider creates the provider with its first key, or changes its publisher. The URL is
+	// immutable.
 	PutIDProvider(ctx context.Context, in *PutIDProviderRequest, opts ...grpc.CallOption) (*IDProvider, error)
 	GetIDProvider(ctx context.Context, in *GetIDProviderRequest, opts ...grpc.CallOption) (*IDProvider, error)
 	// DeleteIDProvider removes the provider with its keys.
 	DeleteIDProvider(ctx context.Context, in *DeleteIDProviderRequest, opts ...grpc.CallOption) (*DeleteIDProviderResponse, error)
-	// RotateIDKey makes the next key ahead of the schedule.
+	// RotateIDKey generates the next key ahead of schedule.
 	RotateIDKey(ctx context.Context, in *RotateIDKeyRequest, opts ...grpc.CallOption) (*IDProvider, error)
-	// PublishIDKeys makes the next key if it is due, and drops retired keys. Call it, write the files, and call it again with written.
+	// PublishIDKeys generates the next key if it is due, and removes retired keys. Call it, write the
+	// files, then call it again with written set.
 	PublishIDKeys(ctx context.Context, in *PublishIDKeysRequest, opts ...grpc.CallOption) (*IDProvider, error)
-	// SetIDAudience allows an audience to a pipeline, or takes it away.
+	// SetIDAudience adds an audience to a pipeline, or removes it.
 	SetIDAudience(ctx context.Context, in *SetIDAudienceRequest, opts ...grpc.CallOption) (*SetIDAudienceResponse, error)
 	// IssueIDToken signs a token for the pipeline that the caller runs, after its audit record has committed.
 	IssueIDToken(ctx context.Context, in *IssueIDTokenRequest, opts ...grpc.CallOption) (*IssueIDTokenResponse, error)
@@ -131,16 +133,18 @@ func (c *iDTokenServiceClient) IssueIDToken(ctx context.Context, in *IssueIDToke
 // All implementations must embed UnimplementedIDTokenServiceServer
 // for forward compatibility.
 type IDTokenServiceServer interface {
-	// PutIDProvider sets the provider up with its first key, or changes its publisher. The URL can't change.
+	// PutIDProvider creates the provider with its first key, or changes its publisher. The URL is
+	// immutable.
 	PutIDProvider(context.Context, *PutIDProviderRequest) (*IDProvider, error)
 	GetIDProvider(context.Context, *GetIDProviderRequest) (*IDProvider, error)
 	// DeleteIDProvider removes the provider with its keys.
 	DeleteIDProvider(context.Context, *DeleteIDProviderRequest) (*DeleteIDProviderResponse, error)
-	// RotateIDKey makes the next key ahead of the schedule.
+	// RotateIDKey generates the next key ahead of schedule.
 	RotateIDKey(context.Context, *RotateIDKeyRequest) (*IDProvider, error)
-	// PublishIDKeys makes the next key if it is due, and drops retired keys. Call it, write the files, and call it again with written.
+	// PublishIDKeys generates the next key if it is due, and removes retired keys. Call it, write the
+	// files, then call it again with written set.
 	PublishIDKeys(context.Context, *PublishIDKeysRequest) (*IDProvider, error)
-	// SetIDAudience allows an audience to a pipeline, or takes it away.
+	// SetIDAudience adds an audience to a pipeline, or removes it.
 	SetIDAudience(context.Context, *SetIDAudienceRequest) (*SetIDAudienceResponse, error)
 	// IssueIDToken signs a token for the pipeline that the caller runs, after its audit record has committed.
 	IssueIDToken(context.Context, *IssueIDTokenRequest) (*IssueIDTokenResponse, error)

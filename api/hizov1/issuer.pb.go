@@ -27,20 +27,21 @@ type Issuer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`                      // "oidc", "spiffe"
-	Url           string                 `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`                        // iss; of SPIFFE the trust domain, "spiffe://example.org"
-	Audiences     []string               `protobuf:"bytes,4,rep,name=audiences,proto3" json:"audiences,omitempty"`            // empty in a request: "hizo:" and the cluster's id
-	Algorithms    []string               `protobuf:"bytes,5,rep,name=algorithms,proto3" json:"algorithms,omitempty"`          // empty in a request: RS256 and ES256
-	Keys          []byte                 `protobuf:"bytes,6,opt,name=keys,proto3" json:"keys,omitempty"`                      // a JWKS, or a trust bundle; empty: fetched
-	KeysUrl       string                 `protobuf:"bytes,7,opt,name=keys_url,json=keysUrl,proto3" json:"keys_url,omitempty"` // empty: by discovery
+	Url           string                 `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`                        // the iss claim; for SPIFFE, the trust domain ("spiffe://example.org")
+	Audiences     []string               `protobuf:"bytes,4,rep,name=audiences,proto3" json:"audiences,omitempty"`            // default: "hizo:" followed by the cluster id
+	Algorithms    []string               `protobuf:"bytes,5,rep,name=algorithms,proto3" json:"algorithms,omitempty"`          // default: RS256 and ES256
+	Keys          []byte                 `protobuf:"bytes,6,opt,name=keys,proto3" json:"keys,omitempty"`                      // a JWKS or a trust bundle; empty: fetch the keys
+	KeysUrl       string                 `protobuf:"bytes,7,opt,name=keys_url,json=keysUrl,proto3" json:"keys_url,omitempty"` // empty: use OIDC discovery
 	Ca            []byte                 `protobuf:"bytes,8,opt,name=ca,proto3" json:"ca,omitempty"`                          // PEM
 	AllowLocal    bool                   `protobuf:"varint,9,opt,name=allow_local,json=allowLocal,proto3" json:"allow_local,omitempty"`
-	Once          bool                   `protobuf:"varint,10,opt,name=once,proto3" json:"once,omitempty"`                                          // each token logs in once
-	MaxAgeSeconds int64                  `protobuf:"varint,11,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // 0 in a request: 25 h
-	By            string                 `protobuf:"bytes,12,opt,name=by,proto3" json:"by,omitempty"`                                               // answers only, as those below
+	Once          bool                   `protobuf:"varint,10,opt,name=once,proto3" json:"once,omitempty"`                                          // each token can be used for only one login
+	MaxAgeSeconds int64                  `protobuf:"varint,11,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // default: 25 h
+	By            string                 `protobuf:"bytes,12,opt,name=by,proto3" json:"by,omitempty"`                                               // output only, like the fields below
 	CreatedUnix   int64                  `protobuf:"varint,13,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	// GetIssuer only: what the answering node has seen since it started and since the issuer was put.
+	// GetIssuer only: what the responding node has observed since it started or the issuer was last
+	// updated.
 	FetchFailure   string `protobuf:"bytes,14,opt,name=fetch_failure,json=fetchFailure,proto3" json:"fetch_failure,omitempty"`          // why the last fetch of the keys failed
-	UnknownKeyUnix int64  `protobuf:"varint,15,opt,name=unknown_key_unix,json=unknownKeyUnix,proto3" json:"unknown_key_unix,omitempty"` // when the last token with an unknown key came
+	UnknownKeyUnix int64  `protobuf:"varint,15,opt,name=unknown_key_unix,json=unknownKeyUnix,proto3" json:"unknown_key_unix,omitempty"` // when a token with an unknown key was last seen
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -183,7 +184,7 @@ func (x *Issuer) GetUnknownKeyUnix() int64 {
 type PutIssuerRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Issuer        *Issuer                `protobuf:"bytes,1,opt,name=issuer,proto3" json:"issuer,omitempty"`
-	EndLogins     bool                   `protobuf:"varint,2,opt,name=end_logins,json=endLogins,proto3" json:"end_logins,omitempty"` // ends the logins by this issuer
+	RevokeLogins  bool                   `protobuf:"varint,2,opt,name=revoke_logins,json=revokeLogins,proto3" json:"revoke_logins,omitempty"` // revoke the tokens that were issued through this issuer
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -225,16 +226,16 @@ func (x *PutIssuerRequest) GetIssuer() *Issuer {
 	return nil
 }
 
-func (x *PutIssuerRequest) GetEndLogins() bool {
+func (x *PutIssuerRequest) GetRevokeLogins() bool {
 	if x != nil {
-		return x.EndLogins
+		return x.RevokeLogins
 	}
 	return false
 }
 
 type ListIssuersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -279,7 +280,7 @@ func (x *ListIssuersRequest) GetAfter() string {
 type ListIssuersResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Issuers       []*Issuer              `protobuf:"bytes,1,rep,name=issuers,proto3" json:"issuers,omitempty"`
-	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -509,11 +510,11 @@ type Binding struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Issuer        string                 `protobuf:"bytes,2,opt,name=issuer,proto3" json:"issuer,omitempty"`
 	Workload      string                 `protobuf:"bytes,3,opt,name=workload,proto3" json:"workload,omitempty"`
-	Match         []*Claim               `protobuf:"bytes,4,rep,name=match,proto3" json:"match,omitempty"`                                         // all must be equal
-	Condition     string                 `protobuf:"bytes,5,opt,name=condition,proto3" json:"condition,omitempty"`                                 // Cedar; must hold as well
-	Carry         []string               `protobuf:"bytes,6,rep,name=carry,proto3" json:"carry,omitempty"`                                         // further claims that policies see in context.claims
-	MaxTtlSeconds int64                  `protobuf:"varint,7,opt,name=max_ttl_seconds,json=maxTtlSeconds,proto3" json:"max_ttl_seconds,omitempty"` // 0 in a request: 1 h
-	By            string                 `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`                                               // answers only, as those below
+	Match         []*Claim               `protobuf:"bytes,4,rep,name=match,proto3" json:"match,omitempty"`                                         // all claims must match exactly
+	Condition     string                 `protobuf:"bytes,5,opt,name=condition,proto3" json:"condition,omitempty"`                                 // an additional Cedar condition
+	Carry         []string               `protobuf:"bytes,6,rep,name=carry,proto3" json:"carry,omitempty"`                                         // additional claims to expose to policies in context.claims
+	MaxTtlSeconds int64                  `protobuf:"varint,7,opt,name=max_ttl_seconds,json=maxTtlSeconds,proto3" json:"max_ttl_seconds,omitempty"` // default: 1 h
+	By            string                 `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`                                               // output only, like the fields below
 	CreatedUnix   int64                  `protobuf:"varint,9,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -658,7 +659,7 @@ func (x *PutBindingRequest) GetBinding() *Binding {
 
 type ListBindingsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // "" or not set: the first page; then next of the page before
+	After         *string                `protobuf:"bytes,1,opt,name=after,proto3,oneof" json:"after,omitempty"` // pagination cursor: next from the previous page; empty or unset for the first page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -703,7 +704,7 @@ func (x *ListBindingsRequest) GetAfter() string {
 type ListBindingsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Bindings      []*Binding             `protobuf:"bytes,1,rep,name=bindings,proto3" json:"bindings,omitempty"`
-	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // "": this is the last page
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -932,7 +933,7 @@ type TestBindingResponse struct {
 	state         protoimpl.MessageState       `protogen:"open.v1"`
 	Matches       bool                         `protobuf:"varint,1,opt,name=matches,proto3" json:"matches,omitempty"`
 	Checks        []*TestBindingResponse_Check `protobuf:"bytes,2,rep,name=checks,proto3" json:"checks,omitempty"`
-	Claims        []*Claim                     `protobuf:"bytes,3,rep,name=claims,proto3" json:"claims,omitempty"` // of a token that was verified
+	Claims        []*Claim                     `protobuf:"bytes,3,rep,name=claims,proto3" json:"claims,omitempty"` // the token's claims, if it was verified
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1072,11 +1073,10 @@ const file_hizov1_issuer_proto_rawDesc = "" +
 	"\x02by\x18\f \x01(\tR\x02by\x12!\n" +
 	"\fcreated_unix\x18\r \x01(\x03R\vcreatedUnix\x12#\n" +
 	"\rfetch_failure\x18\x0e \x01(\tR\ffetchFailure\x12(\n" +
-	"\x10unknown_key_unix\x18\x0f \x01(\x03R\x0eunknownKeyUnix\"Z\n" +
+	"\x10unknown_key_unix\x18\x0f \x01(\x03R\x0eunknownKeyUnix\"`\n" +
 	"\x10PutIssuerRequest\x12'\n" +
-	"\x06issuer\x18\x01 \x01(\v2\x0f.hizo.v1.IssuerR\x06issuer\x12\x1d\n" +
-	"\n" +
-	"end_logins\x18\x02 \x01(\bR\tendLogins\"9\n" +
+	"\x06issuer\x18\x01 \x01(\v2\x0f.hizo.v1.IssuerR\x06issuer\x12#\n" +
+	"\rrevoke_logins\x18\x02 \x01(\bR\frevokeLogins\"9\n" +
 	"\x12ListIssuersRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
 	"\x06_after\"T\n" +

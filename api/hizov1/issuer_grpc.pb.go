@@ -36,19 +36,19 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type IssuerServiceClient interface {
-	// PutIssuer makes or changes an issuer.
+	// PutIssuer creates or updates an issuer.
 	PutIssuer(ctx context.Context, in *PutIssuerRequest, opts ...grpc.CallOption) (*Issuer, error)
 	ListIssuers(ctx context.Context, in *ListIssuersRequest, opts ...grpc.CallOption) (*ListIssuersResponse, error)
 	GetIssuer(ctx context.Context, in *GetIssuerRequest, opts ...grpc.CallOption) (*Issuer, error)
-	// DeleteIssuer removes an issuer. Logins by this issuer end.
+	// DeleteIssuer deletes an issuer and revokes the tokens that were issued through it.
 	DeleteIssuer(ctx context.Context, in *DeleteIssuerRequest, opts ...grpc.CallOption) (*DeleteIssuerResponse, error)
-	// PutBinding makes or changes a binding. Logins whose claims no longer match end.
+	// PutBinding creates or updates a binding. Tokens whose claims no longer match become invalid.
 	PutBinding(ctx context.Context, in *PutBindingRequest, opts ...grpc.CallOption) (*Binding, error)
 	ListBindings(ctx context.Context, in *ListBindingsRequest, opts ...grpc.CallOption) (*ListBindingsResponse, error)
 	GetBinding(ctx context.Context, in *GetBindingRequest, opts ...grpc.CallOption) (*Binding, error)
-	// DeleteBinding removes a binding. Logins by this binding end.
+	// DeleteBinding deletes a binding and revokes the tokens that were issued through it.
 	DeleteBinding(ctx context.Context, in *DeleteBindingRequest, opts ...grpc.CallOption) (*DeleteBindingResponse, error)
-	// TestBinding says why a token matches a binding or not, without logging in.
+	// TestBinding explains why a token does or does not match a binding, without logging in.
 	TestBinding(ctx context.Context, in *TestBindingRequest, opts ...grpc.CallOption) (*TestBindingResponse, error)
 }
 
@@ -154,19 +154,19 @@ func (c *issuerServiceClient) TestBinding(ctx context.Context, in *TestBindingRe
 // All implementations must embed UnimplementedIssuerServiceServer
 // for forward compatibility.
 type IssuerServiceServer interface {
-	// PutIssuer makes or changes an issuer.
+	// PutIssuer creates or updates an issuer.
 	PutIssuer(context.Context, *PutIssuerRequest) (*Issuer, error)
 	ListIssuers(context.Context, *ListIssuersRequest) (*ListIssuersResponse, error)
 	GetIssuer(context.Context, *GetIssuerRequest) (*Issuer, error)
-	// DeleteIssuer removes an issuer. Logins by this issuer end.
+	// DeleteIssuer deletes an issuer and revokes the tokens that were issued through it.
 	DeleteIssuer(context.Context, *DeleteIssuerRequest) (*DeleteIssuerResponse, error)
-	// PutBinding makes or changes a binding. Logins whose claims no longer match end.
+	// PutBinding creates or updates a binding. Tokens whose claims no longer match become invalid.
 	PutBinding(context.Context, *PutBindingRequest) (*Binding, error)
 	ListBindings(context.Context, *ListBindingsRequest) (*ListBindingsResponse, error)
 	GetBinding(context.Context, *GetBindingRequest) (*Binding, error)
-	// DeleteBinding removes a binding. Logins by this binding end.
+	// DeleteBinding deletes a binding and revokes the tokens that were issued through it.
 	DeleteBinding(context.Context, *DeleteBindingRequest) (*DeleteBindingResponse, error)
-	// TestBinding says why a token matches a binding or not, without logging in.
+	// TestBinding explains why a token does or does not match a binding, without logging in.
 	TestBinding(context.Context, *TestBindingRequest) (*TestBindingResponse, error)
 	mustEmbedUnimplementedIssuerServiceServer()
 }

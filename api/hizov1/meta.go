@@ -67,13 +67,13 @@ const (
 	ReasonUsed                 = "USED"
 	ReasonWrongShare           = "WRONG_SHARE" // metadata index
 	ReasonClockSkew            = "CLOCK_SKEW"
-	ReasonAnswerLost           = "ANSWER_LOST" // the request took effect before, its one-time answer can't be repeated
+	ReasonResponseLost         = "RESPONSE_LOST" // the request took effect before, its one-time answer can't be repeated
 	ReasonBehind               = "BEHIND"      // this node has not come as far as it would have to: use another one
 	ReasonCancelled            = "CANCELLED"
 	ReasonShutdown             = "SHUTDOWN"
 	ReasonBackup               = "BACKUP"    // none was made
 	ReasonTarget               = "TARGET"    // a server outside the cluster did not do what was asked
-	ReasonHandOver             = "HAND_OVER" // leadership did not go where it was asked to go
+	ReasonLeadershipTransfer   = "LEADERSHIP_TRANSFER" // leadership did not go where it was asked to go
 	ReasonDiskFull             = "DISK_FULL" // the leader's, and no other voter has room
 	ReasonInternal             = "INTERNAL"
 )

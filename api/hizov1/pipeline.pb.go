@@ -22,19 +22,19 @@ const (
 )
 
 type Pipeline struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Vault          string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name           string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Identities     []string               `protobuf:"bytes,3,rep,name=identities,proto3" json:"identities,omitempty"` // "workload/train"
-	Variables      []*PipelineVariable    `protobuf:"bytes,4,rep,name=variables,proto3" json:"variables,omitempty"`
-	Keys           []*PipelineKey         `protobuf:"bytes,5,rep,name=keys,proto3" json:"keys,omitempty"` // oldest first; seal to the last one
-	CreatedUnix    int64                  `protobuf:"varint,6,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	RevokedSeals   uint32                 `protobuf:"varint,7,opt,name=revoked_seals,json=revokedSeals,proto3" json:"revoked_seals,omitempty"` // GetPipeline only
-	OfflineSeconds uint32                 `protobuf:"varint,8,opt,name=offline_seconds,json=offlineSeconds,proto3" json:"offline_seconds,omitempty"`
-	Users          []string               `protobuf:"bytes,9,rep,name=users,proto3" json:"users,omitempty"`                                                                                     // "user/alice"
-	Audiences      map[string]uint32      `protobuf:"bytes,10,rep,name=audiences,proto3" json:"audiences,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // of ID tokens, each with the lifetime in seconds
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Vault            string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Name             string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Identities       []string               `protobuf:"bytes,3,rep,name=identities,proto3" json:"identities,omitempty"` // "workload/train"
+	Variables        []*PipelineVariable    `protobuf:"bytes,4,rep,name=variables,proto3" json:"variables,omitempty"`
+	Keys             []*PipelineKey         `protobuf:"bytes,5,rep,name=keys,proto3" json:"keys,omitempty"` // oldest first; encrypt to the last one
+	CreatedUnix      int64                  `protobuf:"varint,6,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	RevokedVariables uint32                 `protobuf:"varint,7,opt,name=revoked_variables,json=revokedVariables,proto3" json:"revoked_variables,omitempty"` // number of revoked ciphertexts; set by GetPipeline only
+	OfflineSeconds   uint32                 `protobuf:"varint,8,opt,name=offline_seconds,json=offlineSeconds,proto3" json:"offline_seconds,omitempty"`
+	Users            []string               `protobuf:"bytes,9,rep,name=users,proto3" json:"users,omitempty"`                                                                                     // "user/alice"
+	Audiences        map[string]uint32      `protobuf:"bytes,10,rep,name=audiences,proto3" json:"audiences,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // allowed ID token audiences, each with its token lifetime in seconds
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Pipeline) Reset() {
@@ -109,9 +109,9 @@ func (x *Pipeline) GetCreatedUnix() int64 {
 	return 0
 }
 
-func (x *Pipeline) GetRevokedSeals() uint32 {
+func (x *Pipeline) GetRevokedVariables() uint32 {
 	if x != nil {
-		return x.RevokedSeals
+		return x.RevokedVariables
 	}
 	return 0
 }
@@ -140,8 +140,8 @@ func (x *Pipeline) GetAudiences() map[string]uint32 {
 type PipelineVariable struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`           // "*" with the reference hizo://VAULT/PATH#*: all fields under their names
-	Reference     string                 `protobuf:"bytes,2,opt,name=reference,proto3" json:"reference,omitempty"` // hizo://…; empty: the variable is sealed
-	Seal          string                 `protobuf:"bytes,3,opt,name=seal,proto3" json:"seal,omitempty"`           // hizo:v1:… that the pipeline keeps; if reference and seal are empty, the job brings the sealed value
+	Reference     string                 `protobuf:"bytes,2,opt,name=reference,proto3" json:"reference,omitempty"` // hizo://…; empty for an encrypted variable
+	Encrypted     string                 `protobuf:"bytes,3,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // stored ciphertext (hizo:v1:…); if this and reference are empty, the job supplies the ciphertext
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -190,9 +190,9 @@ func (x *PipelineVariable) GetReference() string {
 	return ""
 }
 
-func (x *PipelineVariable) GetSeal() string {
+func (x *PipelineVariable) GetEncrypted() string {
 	if x != nil {
-		return x.Seal
+		return x.Encrypted
 	}
 	return ""
 }
@@ -201,7 +201,7 @@ type PipelineKey struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // hex
 	CreatedUnix   int64                  `protobuf:"varint,2,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	UntilUnix     int64                  `protobuf:"varint,3,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"` // after this time it opens nothing; 0: the current key
+	UntilUnix     int64                  `protobuf:"varint,3,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"` // expiry; 0: the current key
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -319,7 +319,7 @@ func (x *CreatePipelineRequest) GetIdentities() []string {
 
 type ListPipelinesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`  // empty: of all vaults
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`  // empty: all vaults
 	After         string                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`  // continue after this VAULT/NAME
 	Limit         uint32                 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"` // 0: 1000, the maximum
 	unknownFields protoimpl.UnknownFields
@@ -711,7 +711,7 @@ type SetVariablesRequest struct {
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Set           []*PipelineVariable    `protobuf:"bytes,3,rep,name=set,proto3" json:"set,omitempty"`
 	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`                                       // names, or hizo://VAULT/PATH#*
-	AllowReserved bool                   `protobuf:"varint,6,opt,name=allow_reserved,json=allowReserved,proto3" json:"allow_reserved,omitempty"` // references in set may have names such as PATH; it does not hold for the fields of #*
+	AllowReserved bool                   `protobuf:"varint,6,opt,name=allow_reserved,json=allowReserved,proto3" json:"allow_reserved,omitempty"` // allow reserved names such as PATH for the references in set, but not for fields expanded from #*
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -785,7 +785,7 @@ type SetOfflineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Seconds       uint32                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"` // 0: not at all; 24 hours at most
+	Seconds       uint32                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"` // at most 24 hours; 0: no caching
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -897,7 +897,7 @@ type RotatePipelineKeyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	KeepSeconds   int64                  `protobuf:"varint,3,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // how long the older keys still open values; 0: not at all
+	KeepSeconds   int64                  `protobuf:"varint,3,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // grace period of the older keys; 0: they expire immediately
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -957,7 +957,7 @@ type PipelineKeyResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	File          []byte                 `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"` // the key file, in PEM
 	Key           *PipelineKey           `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	OldId         string                 `protobuf:"bytes,3,opt,name=old_id,json=oldId,proto3" json:"old_id,omitempty"` // RotatePipelineKey only: the key before, and how long it opens values
+	OldId         string                 `protobuf:"bytes,3,opt,name=old_id,json=oldId,proto3" json:"old_id,omitempty"` // RotatePipelineKey only: the previous key and its expiry
 	OldUntilUnix  int64                  `protobuf:"varint,4,opt,name=old_until_unix,json=oldUntilUnix,proto3" json:"old_until_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1021,30 +1021,30 @@ func (x *PipelineKeyResponse) GetOldUntilUnix() int64 {
 	return 0
 }
 
-type RevokeSealRequest struct {
+type RevokeEncryptedVariableRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Seal          string                 `protobuf:"bytes,3,opt,name=seal,proto3" json:"seal,omitempty"`     // hizo:v1:…, or
-	Digest        []byte                 `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"` // SHA-256 of that text
+	Encrypted     string                 `protobuf:"bytes,3,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // the ciphertext (hizo:v1:…); set either this or digest
+	Digest        []byte                 `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`       // SHA-256 of the ciphertext
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RevokeSealRequest) Reset() {
-	*x = RevokeSealRequest{}
+func (x *RevokeEncryptedVariableRequest) Reset() {
+	*x = RevokeEncryptedVariableRequest{}
 	mi := &file_hizov1_pipeline_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RevokeSealRequest) String() string {
+func (x *RevokeEncryptedVariableRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RevokeSealRequest) ProtoMessage() {}
+func (*RevokeEncryptedVariableRequest) ProtoMessage() {}
 
-func (x *RevokeSealRequest) ProtoReflect() protoreflect.Message {
+func (x *RevokeEncryptedVariableRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_pipeline_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1056,61 +1056,61 @@ func (x *RevokeSealRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RevokeSealRequest.ProtoReflect.Descriptor instead.
-func (*RevokeSealRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use RevokeEncryptedVariableRequest.ProtoReflect.Descriptor instead.
+func (*RevokeEncryptedVariableRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{16}
 }
 
-func (x *RevokeSealRequest) GetVault() string {
+func (x *RevokeEncryptedVariableRequest) GetVault() string {
 	if x != nil {
 		return x.Vault
 	}
 	return ""
 }
 
-func (x *RevokeSealRequest) GetName() string {
+func (x *RevokeEncryptedVariableRequest) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *RevokeSealRequest) GetSeal() string {
+func (x *RevokeEncryptedVariableRequest) GetEncrypted() string {
 	if x != nil {
-		return x.Seal
+		return x.Encrypted
 	}
 	return ""
 }
 
-func (x *RevokeSealRequest) GetDigest() []byte {
+func (x *RevokeEncryptedVariableRequest) GetDigest() []byte {
 	if x != nil {
 		return x.Digest
 	}
 	return nil
 }
 
-type RevokeSealResponse struct {
+type RevokeEncryptedVariableResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Digest        []byte                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	ExpiresUnix   int64                  `protobuf:"varint,2,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // when the value expires by itself; 0: not known
+	ExpiresUnix   int64                  `protobuf:"varint,2,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // the ciphertext's own expiry; 0: unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RevokeSealResponse) Reset() {
-	*x = RevokeSealResponse{}
+func (x *RevokeEncryptedVariableResponse) Reset() {
+	*x = RevokeEncryptedVariableResponse{}
 	mi := &file_hizov1_pipeline_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RevokeSealResponse) String() string {
+func (x *RevokeEncryptedVariableResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RevokeSealResponse) ProtoMessage() {}
+func (*RevokeEncryptedVariableResponse) ProtoMessage() {}
 
-func (x *RevokeSealResponse) ProtoReflect() protoreflect.Message {
+func (x *RevokeEncryptedVariableResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_pipeline_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1122,48 +1122,48 @@ func (x *RevokeSealResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RevokeSealResponse.ProtoReflect.Descriptor instead.
-func (*RevokeSealResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use RevokeEncryptedVariableResponse.ProtoReflect.Descriptor instead.
+func (*RevokeEncryptedVariableResponse) Descriptor() ([]byte, []int) {
 	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{17}
 }
 
-func (x *RevokeSealResponse) GetDigest() []byte {
+func (x *RevokeEncryptedVariableResponse) GetDigest() []byte {
 	if x != nil {
 		return x.Digest
 	}
 	return nil
 }
 
-func (x *RevokeSealResponse) GetExpiresUnix() int64 {
+func (x *RevokeEncryptedVariableResponse) GetExpiresUnix() int64 {
 	if x != nil {
 		return x.ExpiresUnix
 	}
 	return 0
 }
 
-type ResealRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // vault and name empty: the pipeline that has the key of the values
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Items         []*ResealRequest_Item  `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"` // answered in this order, all or none
+type ReencryptRequest struct {
+	state         protoimpl.MessageState   `protogen:"open.v1"`
+	Vault         string                   `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // if vault and name are empty, the pipeline is found by the ciphertexts' key
+	Name          string                   `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Items         []*ReencryptRequest_Item `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"` // returned in this order; all succeed or none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ResealRequest) Reset() {
-	*x = ResealRequest{}
+func (x *ReencryptRequest) Reset() {
+	*x = ReencryptRequest{}
 	mi := &file_hizov1_pipeline_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ResealRequest) String() string {
+func (x *ReencryptRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ResealRequest) ProtoMessage() {}
+func (*ReencryptRequest) ProtoMessage() {}
 
-func (x *ResealRequest) ProtoReflect() protoreflect.Message {
+func (x *ReencryptRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_pipeline_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1175,53 +1175,53 @@ func (x *ResealRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ResealRequest.ProtoReflect.Descriptor instead.
-func (*ResealRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReencryptRequest.ProtoReflect.Descriptor instead.
+func (*ReencryptRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{18}
 }
 
-func (x *ResealRequest) GetVault() string {
+func (x *ReencryptRequest) GetVault() string {
 	if x != nil {
 		return x.Vault
 	}
 	return ""
 }
 
-func (x *ResealRequest) GetName() string {
+func (x *ReencryptRequest) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *ResealRequest) GetItems() []*ResealRequest_Item {
+func (x *ReencryptRequest) GetItems() []*ReencryptRequest_Item {
 	if x != nil {
 		return x.Items
 	}
 	return nil
 }
 
-type ResealResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Items         []*ResealResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+type ReencryptResponse struct {
+	state         protoimpl.MessageState    `protogen:"open.v1"`
+	Items         []*ReencryptResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ResealResponse) Reset() {
-	*x = ResealResponse{}
+func (x *ReencryptResponse) Reset() {
+	*x = ReencryptResponse{}
 	mi := &file_hizov1_pipeline_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ResealResponse) String() string {
+func (x *ReencryptResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ResealResponse) ProtoMessage() {}
+func (*ReencryptResponse) ProtoMessage() {}
 
-func (x *ResealResponse) ProtoReflect() protoreflect.Message {
+func (x *ReencryptResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_pipeline_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1233,12 +1233,12 @@ func (x *ResealResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ResealResponse.ProtoReflect.Descriptor instead.
-func (*ResealResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReencryptResponse.ProtoReflect.Descriptor instead.
+func (*ReencryptResponse) Descriptor() ([]byte, []int) {
 	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{19}
 }
 
-func (x *ResealResponse) GetItems() []*ResealResponse_Item {
+func (x *ReencryptResponse) GetItems() []*ReencryptResponse_Item {
 	if x != nil {
 		return x.Items
 	}
@@ -1321,28 +1321,28 @@ func (x *ListPipelinesResponse_Item) GetCreatedUnix() int64 {
 	return 0
 }
 
-type ResealRequest_Item struct {
+type ReencryptRequest_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Variable      string                 `protobuf:"bytes,1,opt,name=variable,proto3" json:"variable,omitempty"`
-	Seal          string                 `protobuf:"bytes,2,opt,name=seal,proto3" json:"seal,omitempty"`
+	Encrypted     string                 `protobuf:"bytes,2,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ResealRequest_Item) Reset() {
-	*x = ResealRequest_Item{}
+func (x *ReencryptRequest_Item) Reset() {
+	*x = ReencryptRequest_Item{}
 	mi := &file_hizov1_pipeline_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ResealRequest_Item) String() string {
+func (x *ReencryptRequest_Item) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ResealRequest_Item) ProtoMessage() {}
+func (*ReencryptRequest_Item) ProtoMessage() {}
 
-func (x *ResealRequest_Item) ProtoReflect() protoreflect.Message {
+func (x *ReencryptRequest_Item) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_pipeline_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1354,28 +1354,28 @@ func (x *ResealRequest_Item) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ResealRequest_Item.ProtoReflect.Descriptor instead.
-func (*ResealRequest_Item) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReencryptRequest_Item.ProtoReflect.Descriptor instead.
+func (*ReencryptRequest_Item) Descriptor() ([]byte, []int) {
 	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{18, 0}
 }
 
-func (x *ResealRequest_Item) GetVariable() string {
+func (x *ReencryptRequest_Item) GetVariable() string {
 	if x != nil {
 		return x.Variable
 	}
 	return ""
 }
 
-func (x *ResealRequest_Item) GetSeal() string {
+func (x *ReencryptRequest_Item) GetEncrypted() string {
 	if x != nil {
-		return x.Seal
+		return x.Encrypted
 	}
 	return ""
 }
 
-type ResealResponse_Item struct {
+type ReencryptResponse_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Seal          string                 `protobuf:"bytes,1,opt,name=seal,proto3" json:"seal,omitempty"` // unchanged, if it was sealed to the newest key
+	Encrypted     string                 `protobuf:"bytes,1,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // unchanged if it was already encrypted to the newest key
 	Unchanged     bool                   `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	Pipeline      string                 `protobuf:"bytes,3,opt,name=pipeline,proto3" json:"pipeline,omitempty"` // VAULT/NAME
 	KeyId         string                 `protobuf:"bytes,4,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
@@ -1384,20 +1384,20 @@ type ResealResponse_Item struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ResealResponse_Item) Reset() {
-	*x = ResealResponse_Item{}
+func (x *ReencryptResponse_Item) Reset() {
+	*x = ReencryptResponse_Item{}
 	mi := &file_hizov1_pipeline_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ResealResponse_Item) String() string {
+func (x *ReencryptResponse_Item) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ResealResponse_Item) ProtoMessage() {}
+func (*ReencryptResponse_Item) ProtoMessage() {}
 
-func (x *ResealResponse_Item) ProtoReflect() protoreflect.Message {
+func (x *ReencryptResponse_Item) ProtoReflect() protoreflect.Message {
 	mi := &file_hizov1_pipeline_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1409,40 +1409,40 @@ func (x *ResealResponse_Item) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ResealResponse_Item.ProtoReflect.Descriptor instead.
-func (*ResealResponse_Item) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReencryptResponse_Item.ProtoReflect.Descriptor instead.
+func (*ReencryptResponse_Item) Descriptor() ([]byte, []int) {
 	return file_hizov1_pipeline_proto_rawDescGZIP(), []int{19, 0}
 }
 
-func (x *ResealResponse_Item) GetSeal() string {
+func (x *ReencryptResponse_Item) GetEncrypted() string {
 	if x != nil {
-		return x.Seal
+		return x.Encrypted
 	}
 	return ""
 }
 
-func (x *ResealResponse_Item) GetUnchanged() bool {
+func (x *ReencryptResponse_Item) GetUnchanged() bool {
 	if x != nil {
 		return x.Unchanged
 	}
 	return false
 }
 
-func (x *ResealResponse_Item) GetPipeline() string {
+func (x *ReencryptResponse_Item) GetPipeline() string {
 	if x != nil {
 		return x.Pipeline
 	}
 	return ""
 }
 
-func (x *ResealResponse_Item) GetKeyId() string {
+func (x *ReencryptResponse_Item) GetKeyId() string {
 	if x != nil {
 		return x.KeyId
 	}
 	return ""
 }
 
-func (x *ResealResponse_Item) GetExpiresUnix() int64 {
+func (x *ReencryptResponse_Item) GetExpiresUnix() int64 {
 	if x != nil {
 		return x.ExpiresUnix
 	}
@@ -1453,7 +1453,7 @@ var File_hizov1_pipeline_proto protoreflect.FileDescriptor
 
 const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\n" +
-	"\x15hizov1/pipeline.proto\x12\ahizo.v1\x1a\x13hizov1/access.proto\"\xbc\x03\n" +
+	"\x15hizov1/pipeline.proto\x12\ahizo.v1\x1a\x13hizov1/access.proto\"\xc4\x03\n" +
 	"\bPipeline\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1e\n" +
@@ -1462,19 +1462,19 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"identities\x127\n" +
 	"\tvariables\x18\x04 \x03(\v2\x19.hizo.v1.PipelineVariableR\tvariables\x12(\n" +
 	"\x04keys\x18\x05 \x03(\v2\x14.hizo.v1.PipelineKeyR\x04keys\x12!\n" +
-	"\fcreated_unix\x18\x06 \x01(\x03R\vcreatedUnix\x12#\n" +
-	"\rrevoked_seals\x18\a \x01(\rR\frevokedSeals\x12'\n" +
+	"\fcreated_unix\x18\x06 \x01(\x03R\vcreatedUnix\x12+\n" +
+	"\x11revoked_variables\x18\a \x01(\rR\x10revokedVariables\x12'\n" +
 	"\x0foffline_seconds\x18\b \x01(\rR\x0eofflineSeconds\x12\x14\n" +
 	"\x05users\x18\t \x03(\tR\x05users\x12>\n" +
 	"\taudiences\x18\n" +
 	" \x03(\v2 .hizo.v1.Pipeline.AudiencesEntryR\taudiences\x1a<\n" +
 	"\x0eAudiencesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"X\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"b\n" +
 	"\x10PipelineVariable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\treference\x18\x02 \x01(\tR\treference\x12\x12\n" +
-	"\x04seal\x18\x03 \x01(\tR\x04seal\"_\n" +
+	"\treference\x18\x02 \x01(\tR\treference\x12\x1c\n" +
+	"\tencrypted\x18\x03 \x01(\tR\tencrypted\"_\n" +
 	"\vPipelineKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12!\n" +
 	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\x12\x1d\n" +
@@ -1539,30 +1539,30 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\x04file\x18\x01 \x01(\fR\x04file\x12&\n" +
 	"\x03key\x18\x02 \x01(\v2\x14.hizo.v1.PipelineKeyR\x03key\x12\x15\n" +
 	"\x06old_id\x18\x03 \x01(\tR\x05oldId\x12$\n" +
-	"\x0eold_until_unix\x18\x04 \x01(\x03R\foldUntilUnix\"i\n" +
-	"\x11RevokeSealRequest\x12\x14\n" +
+	"\x0eold_until_unix\x18\x04 \x01(\x03R\foldUntilUnix\"\x80\x01\n" +
+	"\x1eRevokeEncryptedVariableRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
-	"\x04seal\x18\x03 \x01(\tR\x04seal\x12\x16\n" +
-	"\x06digest\x18\x04 \x01(\fR\x06digest\"O\n" +
-	"\x12RevokeSealResponse\x12\x16\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
+	"\tencrypted\x18\x03 \x01(\tR\tencrypted\x12\x16\n" +
+	"\x06digest\x18\x04 \x01(\fR\x06digest\"\\\n" +
+	"\x1fRevokeEncryptedVariableResponse\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\fR\x06digest\x12!\n" +
-	"\fexpires_unix\x18\x02 \x01(\x03R\vexpiresUnix\"\xa4\x01\n" +
-	"\rResealRequest\x12\x14\n" +
+	"\fexpires_unix\x18\x02 \x01(\x03R\vexpiresUnix\"\xb4\x01\n" +
+	"\x10ReencryptRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x121\n" +
-	"\x05items\x18\x03 \x03(\v2\x1b.hizo.v1.ResealRequest.ItemR\x05items\x1a6\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
+	"\x05items\x18\x03 \x03(\v2\x1e.hizo.v1.ReencryptRequest.ItemR\x05items\x1a@\n" +
 	"\x04Item\x12\x1a\n" +
-	"\bvariable\x18\x01 \x01(\tR\bvariable\x12\x12\n" +
-	"\x04seal\x18\x02 \x01(\tR\x04seal\"\xd5\x01\n" +
-	"\x0eResealResponse\x122\n" +
-	"\x05items\x18\x01 \x03(\v2\x1c.hizo.v1.ResealResponse.ItemR\x05items\x1a\x8e\x01\n" +
-	"\x04Item\x12\x12\n" +
-	"\x04seal\x18\x01 \x01(\tR\x04seal\x12\x1c\n" +
+	"\bvariable\x18\x01 \x01(\tR\bvariable\x12\x1c\n" +
+	"\tencrypted\x18\x02 \x01(\tR\tencrypted\"\xe5\x01\n" +
+	"\x11ReencryptResponse\x125\n" +
+	"\x05items\x18\x01 \x03(\v2\x1f.hizo.v1.ReencryptResponse.ItemR\x05items\x1a\x98\x01\n" +
+	"\x04Item\x12\x1c\n" +
+	"\tencrypted\x18\x01 \x01(\tR\tencrypted\x12\x1c\n" +
 	"\tunchanged\x18\x02 \x01(\bR\tunchanged\x12\x1a\n" +
 	"\bpipeline\x18\x03 \x01(\tR\bpipeline\x12\x15\n" +
 	"\x06key_id\x18\x04 \x01(\tR\x05keyId\x12!\n" +
-	"\fexpires_unix\x18\x05 \x01(\x03R\vexpiresUnix2\xbb\a\n" +
+	"\fexpires_unix\x18\x05 \x01(\x03R\vexpiresUnix2\xeb\a\n" +
 	"\x0fPipelineService\x12C\n" +
 	"\x0eCreatePipeline\x12\x1e.hizo.v1.CreatePipelineRequest\x1a\x11.hizo.v1.Pipeline\x12S\n" +
 	"\rListPipelines\x12\x1d.hizo.v1.ListPipelinesRequest\x1a\x1e.hizo.v1.ListPipelinesResponse\"\x03\x90\x02\x01\x12B\n" +
@@ -1575,10 +1575,9 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\n" +
 	"SetOffline\x12\x1a.hizo.v1.SetOfflineRequest\x1a\x11.hizo.v1.Pipeline\x12S\n" +
 	"\x0eGetPipelineKey\x12\x1e.hizo.v1.GetPipelineKeyRequest\x1a\x1c.hizo.v1.PipelineKeyResponse\"\x03\x90\x02\x01\x12T\n" +
-	"\x11RotatePipelineKey\x12!.hizo.v1.RotatePipelineKeyRequest\x1a\x1c.hizo.v1.PipelineKeyResponse\x12E\n" +
-	"\n" +
-	"RevokeSeal\x12\x1a.hizo.v1.RevokeSealRequest\x1a\x1b.hizo.v1.RevokeSealResponse\x12>\n" +
-	"\x06Reseal\x12\x16.hizo.v1.ResealRequest\x1a\x17.hizo.v1.ResealResponse\"\x03\x90\x02\x01B(Z&github.com/hizo/hizo/api/hizov1;hizov1b\x06proto3"
+	"\x11RotatePipelineKey\x12!.hizo.v1.RotatePipelineKeyRequest\x1a\x1c.hizo.v1.PipelineKeyResponse\x12l\n" +
+	"\x17RevokeEncryptedVariable\x12'.hizo.v1.RevokeEncryptedVariableRequest\x1a(.hizo.v1.RevokeEncryptedVariableResponse\x12G\n" +
+	"\tReencrypt\x12\x19.hizo.v1.ReencryptRequest\x1a\x1a.hizo.v1.ReencryptResponse\"\x03\x90\x02\x01B(Z&github.com/hizo/hizo/api/hizov1;hizov1b\x06proto3"
 
 var (
 	file_hizov1_pipeline_proto_rawDescOnce sync.Once
@@ -1594,32 +1593,32 @@ func file_hizov1_pipeline_proto_rawDescGZIP() []byte {
 
 var file_hizov1_pipeline_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_hizov1_pipeline_proto_goTypes = []any{
-	(*Pipeline)(nil),                   // 0: hizo.v1.Pipeline
-	(*PipelineVariable)(nil),           // 1: hizo.v1.PipelineVariable
-	(*PipelineKey)(nil),                // 2: hizo.v1.PipelineKey
-	(*CreatePipelineRequest)(nil),      // 3: hizo.v1.CreatePipelineRequest
-	(*ListPipelinesRequest)(nil),       // 4: hizo.v1.ListPipelinesRequest
-	(*ListPipelinesResponse)(nil),      // 5: hizo.v1.ListPipelinesResponse
-	(*GetPipelineRequest)(nil),         // 6: hizo.v1.GetPipelineRequest
-	(*DeletePipelineRequest)(nil),      // 7: hizo.v1.DeletePipelineRequest
-	(*DeletePipelineResponse)(nil),     // 8: hizo.v1.DeletePipelineResponse
-	(*SetIdentitiesRequest)(nil),       // 9: hizo.v1.SetIdentitiesRequest
-	(*SetUsersRequest)(nil),            // 10: hizo.v1.SetUsersRequest
-	(*SetVariablesRequest)(nil),        // 11: hizo.v1.SetVariablesRequest
-	(*SetOfflineRequest)(nil),          // 12: hizo.v1.SetOfflineRequest
-	(*GetPipelineKeyRequest)(nil),      // 13: hizo.v1.GetPipelineKeyRequest
-	(*RotatePipelineKeyRequest)(nil),   // 14: hizo.v1.RotatePipelineKeyRequest
-	(*PipelineKeyResponse)(nil),        // 15: hizo.v1.PipelineKeyResponse
-	(*RevokeSealRequest)(nil),          // 16: hizo.v1.RevokeSealRequest
-	(*RevokeSealResponse)(nil),         // 17: hizo.v1.RevokeSealResponse
-	(*ResealRequest)(nil),              // 18: hizo.v1.ResealRequest
-	(*ResealResponse)(nil),             // 19: hizo.v1.ResealResponse
-	nil,                                // 20: hizo.v1.Pipeline.AudiencesEntry
-	(*ListPipelinesResponse_Item)(nil), // 21: hizo.v1.ListPipelinesResponse.Item
-	(*ResealRequest_Item)(nil),         // 22: hizo.v1.ResealRequest.Item
-	(*ResealResponse_Item)(nil),        // 23: hizo.v1.ResealResponse.Item
-	(*CheckPipelineRequest)(nil),       // 24: hizo.v1.CheckPipelineRequest
-	(*CheckPipelineResponse)(nil),      // 25: hizo.v1.CheckPipelineResponse
+	(*Pipeline)(nil),                        // 0: hizo.v1.Pipeline
+	(*PipelineVariable)(nil),                // 1: hizo.v1.PipelineVariable
+	(*PipelineKey)(nil),                     // 2: hizo.v1.PipelineKey
+	(*CreatePipelineRequest)(nil),           // 3: hizo.v1.CreatePipelineRequest
+	(*ListPipelinesRequest)(nil),            // 4: hizo.v1.ListPipelinesRequest
+	(*ListPipelinesResponse)(nil),           // 5: hizo.v1.ListPipelinesResponse
+	(*GetPipelineRequest)(nil),              // 6: hizo.v1.GetPipelineRequest
+	(*DeletePipelineRequest)(nil),           // 7: hizo.v1.DeletePipelineRequest
+	(*DeletePipelineResponse)(nil),          // 8: hizo.v1.DeletePipelineResponse
+	(*SetIdentitiesRequest)(nil),            // 9: hizo.v1.SetIdentitiesRequest
+	(*SetUsersRequest)(nil),                 // 10: hizo.v1.SetUsersRequest
+	(*SetVariablesRequest)(nil),             // 11: hizo.v1.SetVariablesRequest
+	(*SetOfflineRequest)(nil),               // 12: hizo.v1.SetOfflineRequest
+	(*GetPipelineKeyRequest)(nil),           // 13: hizo.v1.GetPipelineKeyRequest
+	(*RotatePipelineKeyRequest)(nil),        // 14: hizo.v1.RotatePipelineKeyRequest
+	(*PipelineKeyResponse)(nil),             // 15: hizo.v1.PipelineKeyResponse
+	(*RevokeEncryptedVariableRequest)(nil),  // 16: hizo.v1.RevokeEncryptedVariableRequest
+	(*RevokeEncryptedVariableResponse)(nil), // 17: hizo.v1.RevokeEncryptedVariableResponse
+	(*ReencryptRequest)(nil),                // 18: hizo.v1.ReencryptRequest
+	(*ReencryptResponse)(nil),               // 19: hizo.v1.ReencryptResponse
+	nil,                                     // 20: hizo.v1.Pipeline.AudiencesEntry
+	(*ListPipelinesResponse_Item)(nil),      // 21: hizo.v1.ListPipelinesResponse.Item
+	(*ReencryptRequest_Item)(nil),           // 22: hizo.v1.ReencryptRequest.Item
+	(*ReencryptResponse_Item)(nil),          // 23: hizo.v1.ReencryptResponse.Item
+	(*CheckPipelineRequest)(nil),            // 24: hizo.v1.CheckPipelineRequest
+	(*CheckPipelineResponse)(nil),           // 25: hizo.v1.CheckPipelineResponse
 }
 var file_hizov1_pipeline_proto_depIdxs = []int32{
 	1,  // 0: hizo.v1.Pipeline.variables:type_name -> hizo.v1.PipelineVariable
@@ -1628,8 +1627,8 @@ var file_hizov1_pipeline_proto_depIdxs = []int32{
 	21, // 3: hizo.v1.ListPipelinesResponse.items:type_name -> hizo.v1.ListPipelinesResponse.Item
 	1,  // 4: hizo.v1.SetVariablesRequest.set:type_name -> hizo.v1.PipelineVariable
 	2,  // 5: hizo.v1.PipelineKeyResponse.key:type_name -> hizo.v1.PipelineKey
-	22, // 6: hizo.v1.ResealRequest.items:type_name -> hizo.v1.ResealRequest.Item
-	23, // 7: hizo.v1.ResealResponse.items:type_name -> hizo.v1.ResealResponse.Item
+	22, // 6: hizo.v1.ReencryptRequest.items:type_name -> hizo.v1.ReencryptRequest.Item
+	23, // 7: hizo.v1.ReencryptResponse.items:type_name -> hizo.v1.ReencryptResponse.Item
 	3,  // 8: hizo.v1.PipelineService.CreatePipeline:input_type -> hizo.v1.CreatePipelineRequest
 	4,  // 9: hizo.v1.PipelineService.ListPipelines:input_type -> hizo.v1.ListPipelinesRequest
 	6,  // 10: hizo.v1.PipelineService.GetPipeline:input_type -> hizo.v1.GetPipelineRequest
@@ -1641,8 +1640,8 @@ var file_hizov1_pipeline_proto_depIdxs = []int32{
 	12, // 16: hizo.v1.PipelineService.SetOffline:input_type -> hizo.v1.SetOfflineRequest
 	13, // 17: hizo.v1.PipelineService.GetPipelineKey:input_type -> hizo.v1.GetPipelineKeyRequest
 	14, // 18: hizo.v1.PipelineService.RotatePipelineKey:input_type -> hizo.v1.RotatePipelineKeyRequest
-	16, // 19: hizo.v1.PipelineService.RevokeSeal:input_type -> hizo.v1.RevokeSealRequest
-	18, // 20: hizo.v1.PipelineService.Reseal:input_type -> hizo.v1.ResealRequest
+	16, // 19: hizo.v1.PipelineService.RevokeEncryptedVariable:input_type -> hizo.v1.RevokeEncryptedVariableRequest
+	18, // 20: hizo.v1.PipelineService.Reencrypt:input_type -> hizo.v1.ReencryptRequest
 	0,  // 21: hizo.v1.PipelineService.CreatePipeline:output_type -> hizo.v1.Pipeline
 	5,  // 22: hizo.v1.PipelineService.ListPipelines:output_type -> hizo.v1.ListPipelinesResponse
 	0,  // 23: hizo.v1.PipelineService.GetPipeline:output_type -> hizo.v1.Pipeline
@@ -1654,8 +1653,8 @@ var file_hizov1_pipeline_proto_depIdxs = []int32{
 	0,  // 29: hizo.v1.PipelineService.SetOffline:output_type -> hizo.v1.Pipeline
 	15, // 30: hizo.v1.PipelineService.GetPipelineKey:output_type -> hizo.v1.PipelineKeyResponse
 	15, // 31: hizo.v1.PipelineService.RotatePipelineKey:output_type -> hizo.v1.PipelineKeyResponse
-	17, // 32: hizo.v1.PipelineService.RevokeSeal:output_type -> hizo.v1.RevokeSealResponse
-	19, // 33: hizo.v1.PipelineService.Reseal:output_type -> hizo.v1.ResealResponse
+	17, // 32: hizo.v1.PipelineService.RevokeEncryptedVariable:output_type -> hizo.v1.RevokeEncryptedVariableResponse
+	19, // 33: hizo.v1.PipelineService.Reencrypt:output_type -> hizo.v1.ReencryptResponse
 	21, // [21:34] is the sub-list for method output_type
 	8,  // [8:21] is the sub-list for method input_type
 	8,  // [8:8] is the sub-list for extension type_name

@@ -19,53 +19,58 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	PipelineService_CreatePipeline_FullMethodName    = "/hizo.v1.PipelineService/CreatePipeline"
-	PipelineService_ListPipelines_FullMethodName     = "/hizo.v1.PipelineService/ListPipelines"
-	PipelineService_GetPipeline_FullMethodName       = "/hizo.v1.PipelineService/GetPipeline"
-	PipelineService_Check_FullMethodName             = "/hizo.v1.PipelineService/Check"
-	PipelineService_DeletePipeline_FullMethodName    = "/hizo.v1.PipelineService/DeletePipeline"
-	PipelineService_SetIdentities_FullMethodName     = "/hizo.v1.PipelineService/SetIdentities"
-	PipelineService_SetUsers_FullMethodName          = "/hizo.v1.PipelineService/SetUsers"
-	PipelineService_SetVariables_FullMethodName      = "/hizo.v1.PipelineService/SetVariables"
-	PipelineService_SetOffline_FullMethodName        = "/hizo.v1.PipelineService/SetOffline"
-	PipelineService_GetPipelineKey_FullMethodName    = "/hizo.v1.PipelineService/GetPipelineKey"
-	PipelineService_RotatePipelineKey_FullMethodName = "/hizo.v1.PipelineService/RotatePipelineKey"
-	PipelineService_RevokeSeal_FullMethodName        = "/hizo.v1.PipelineService/RevokeSeal"
-	PipelineService_Reseal_FullMethodName            = "/hizo.v1.PipelineService/Reseal"
+	PipelineService_CreatePipeline_FullMethodName          = "/hizo.v1.PipelineService/CreatePipeline"
+	PipelineService_ListPipelines_FullMethodName           = "/hizo.v1.PipelineService/ListPipelines"
+	PipelineService_GetPipeline_FullMethodName             = "/hizo.v1.PipelineService/GetPipeline"
+	PipelineService_Check_FullMethodName                   = "/hizo.v1.PipelineService/Check"
+	PipelineService_DeletePipeline_FullMethodName          = "/hizo.v1.PipelineService/DeletePipeline"
+	PipelineService_SetIdentities_FullMethodName           = "/hizo.v1.PipelineService/SetIdentities"
+	PipelineService_SetUsers_FullMethodName                = "/hizo.v1.PipelineService/SetUsers"
+	PipelineService_SetVariables_FullMethodName            = "/hizo.v1.PipelineService/SetVariables"
+	PipelineService_SetOffline_FullMethodName              = "/hizo.v1.PipelineService/SetOffline"
+	PipelineService_GetPipelineKey_FullMethodName          = "/hizo.v1.PipelineService/GetPipelineKey"
+	PipelineService_RotatePipelineKey_FullMethodName       = "/hizo.v1.PipelineService/RotatePipelineKey"
+	PipelineService_RevokeEncryptedVariable_FullMethodName = "/hizo.v1.PipelineService/RevokeEncryptedVariable"
+	PipelineService_Reencrypt_FullMethodName               = "/hizo.v1.PipelineService/Reencrypt"
 )
 
 // PipelineServiceClient is the client API for PipelineService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// PipelineService manages pipelines: which workloads run them, which variables a run gets, and the keys of sealed values. A run
-// gets its values by SecretService.Inject.
+// PipelineService manages pipelines: the workloads that run them, the variables that a run
+// receives, and the keys of encrypted variables. A run fetches its values with
+// SecretService.Inject.
 type PipelineServiceClient interface {
 	CreatePipeline(ctx context.Context, in *CreatePipelineRequest, opts ...grpc.CallOption) (*Pipeline, error)
 	ListPipelines(ctx context.Context, in *ListPipelinesRequest, opts ...grpc.CallOption) (*ListPipelinesResponse, error)
 	GetPipeline(ctx context.Context, in *GetPipelineRequest, opts ...grpc.CallOption) (*Pipeline, error)
-	// Check says what the next run would get, without any value, and why runs were refused. It needs the same right as GetPipeline.
+	// Check reports what the next run would receive, without values, and why recent runs were denied.
+	// It requires the same permission as GetPipeline.
 	Check(ctx context.Context, in *CheckPipelineRequest, opts ...grpc.CallOption) (*CheckPipelineResponse, error)
 	DeletePipeline(ctx context.Context, in *DeletePipelineRequest, opts ...grpc.CallOption) (*DeletePipelineResponse, error)
-	// SetIdentities sets which workloads run the pipeline. Only the role SecurityEngineer may call it.
+	// SetIdentities sets the workloads that run the pipeline. It requires the SecurityEngineer role.
 	SetIdentities(ctx context.Context, in *SetIdentitiesRequest, opts ...grpc.CallOption) (*Pipeline, error)
-	// SetUsers lets people run the pipeline under their own login, or takes that back. Only the role SecurityEngineer may call it.
-	// Such a person names the pipeline in the metadata key hizo-pipeline of each call of a run.
+	// SetUsers grants or revokes users' permission to run the pipeline with their own login. It
+	// requires the SecurityEngineer role. Such a user names the pipeline in the metadata key
+	// hizo-pipeline on each call.
 	SetUsers(ctx context.Context, in *SetUsersRequest, opts ...grpc.CallOption) (*Pipeline, error)
-	// SetVariables sets and removes variables. Only the role SecurityEngineer may add a variable, and set or
-	// remove a reference. A PipelineOwner may change and remove sealed values.
+	// SetVariables sets and removes variables. Adding a variable, or setting or removing a reference,
+	// requires the SecurityEngineer role. A PipelineOwner may change and remove encrypted variables.
 	SetVariables(ctx context.Context, in *SetVariablesRequest, opts ...grpc.CallOption) (*Pipeline, error)
-	// SetOffline sets how long a machine that runs the pipeline may keep its values. Only the role SecurityEngineer may call it.
+	// SetOffline sets how long a machine that runs the pipeline may cache its values. It requires the
+	// SecurityEngineer role.
 	SetOffline(ctx context.Context, in *SetOfflineRequest, opts ...grpc.CallOption) (*Pipeline, error)
-	// GetPipelineKey returns the public key for sealing values, signed by the CA of the cluster.
+	// GetPipelineKey returns the public key for encrypting variables, signed by the cluster's CA.
 	GetPipelineKey(ctx context.Context, in *GetPipelineKeyRequest, opts ...grpc.CallOption) (*PipelineKeyResponse, error)
-	// RotatePipelineKey makes a new key. Values that were sealed to an older key open until the deadline of that key.
+	// RotatePipelineKey generates a new key. Variables encrypted to an older key stay usable until
+	// that key expires.
 	RotatePipelineKey(ctx context.Context, in *RotatePipelineKeyRequest, opts ...grpc.CallOption) (*PipelineKeyResponse, error)
-	// RevokeSeal revokes one sealed value. It does not open any more.
-	RevokeSeal(ctx context.Context, in *RevokeSealRequest, opts ...grpc.CallOption) (*RevokeSealResponse, error)
-	// Reseal seals values again, to the newest key of their pipeline. Variable and expiry stay the same, and the values do not
-	// leave the cluster.
-	Reseal(ctx context.Context, in *ResealRequest, opts ...grpc.CallOption) (*ResealResponse, error)
+	// RevokeEncryptedVariable revokes one ciphertext, so that the cluster no longer decrypts it.
+	RevokeEncryptedVariable(ctx context.Context, in *RevokeEncryptedVariableRequest, opts ...grpc.CallOption) (*RevokeEncryptedVariableResponse, error)
+	// Reencrypt re-encrypts variables to the newest key of their pipeline. Names and expiry do not
+	// change, and the plaintext never leaves the cluster.
+	Reencrypt(ctx context.Context, in *ReencryptRequest, opts ...grpc.CallOption) (*ReencryptResponse, error)
 }
 
 type pipelineServiceClient struct {
@@ -186,20 +191,20 @@ func (c *pipelineServiceClient) RotatePipelineKey(ctx context.Context, in *Rotat
 	return out, nil
 }
 
-func (c *pipelineServiceClient) RevokeSeal(ctx context.Context, in *RevokeSealRequest, opts ...grpc.CallOption) (*RevokeSealResponse, error) {
+func (c *pipelineServiceClient) RevokeEncryptedVariable(ctx context.Context, in *RevokeEncryptedVariableRequest, opts ...grpc.CallOption) (*RevokeEncryptedVariableResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(RevokeSealResponse)
-	err := c.cc.Invoke(ctx, PipelineService_RevokeSeal_FullMethodName, in, out, cOpts...)
+	out := new(RevokeEncryptedVariableResponse)
+	err := c.cc.Invoke(ctx, PipelineService_RevokeEncryptedVariable_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *pipelineServiceClient) Reseal(ctx context.Context, in *ResealRequest, opts ...grpc.CallOption) (*ResealResponse, error) {
+func (c *pipelineServiceClient) Reencrypt(ctx context.Context, in *ReencryptRequest, opts ...grpc.CallOption) (*ReencryptResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ResealResponse)
-	err := c.cc.Invoke(ctx, PipelineService_Reseal_FullMethodName, in, out, cOpts...)
+	out := new(ReencryptResponse)
+	err := c.cc.Invoke(ctx, PipelineService_Reencrypt_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -210,34 +215,39 @@ func (c *pipelineServiceClient) Reseal(ctx context.Context, in *ResealRequest, o
 // All implementations must embed UnimplementedPipelineServiceServer
 // for forward compatibility.
 //
-// PipelineService manages pipelines: which workloads run them, which variables a run gets, and the keys of sealed values. A run
-// gets its values by SecretService.Inject.
+// PipelineService manages pipelines: the workloads that run them, the variables that a run
+// receives, and the keys of encrypted variables. A run fetches its values with
+// SecretService.Inject.
 type PipelineServiceServer interface {
 	CreatePipeline(context.Context, *CreatePipelineRequest) (*Pipeline, error)
 	ListPipelines(context.Context, *ListPipelinesRequest) (*ListPipelinesResponse, error)
 	GetPipeline(context.Context, *GetPipelineRequest) (*Pipeline, error)
-	// Check says what the next run would get, without any value, and why runs were refused. It needs the same right as GetPipeline.
+	// Check reports what the next run would receive, without values, and why recent runs were denied.
+	// It requires the same permission as GetPipeline.
 	Check(context.Context, *CheckPipelineRequest) (*CheckPipelineResponse, error)
 	DeletePipeline(context.Context, *DeletePipelineRequest) (*DeletePipelineResponse, error)
-	// SetIdentities sets which workloads run the pipeline. Only the role SecurityEngineer may call it.
+	// SetIdentities sets the workloads that run the pipeline. It requires the SecurityEngineer role.
 	SetIdentities(context.Context, *SetIdentitiesRequest) (*Pipeline, error)
-	// SetUsers lets people run the pipeline under their own login, or takes that back. Only the role SecurityEngineer may call it.
-	// Such a person names the pipeline in the metadata key hizo-pipeline of each call of a run.
+	// SetUsers grants or revokes users' permission to run the pipeline with their own login. It
+	// requires the SecurityEngineer role. Such a user names the pipeline in the metadata key
+	// hizo-pipeline on each call.
 	SetUsers(context.Context, *SetUsersRequest) (*Pipeline, error)
-	// SetVariables sets and removes variables. Only the role SecurityEngineer may add a variable, and set or
-	// remove a reference. A PipelineOwner may change and remove sealed values.
+	// SetVariables sets and removes variables. Adding a variable, or setting or removing a reference,
+	// requires the SecurityEngineer role. A PipelineOwner may change and remove encrypted variables.
 	SetVariables(context.Context, *SetVariablesRequest) (*Pipeline, error)
-	// SetOffline sets how long a machine that runs the pipeline may keep its values. Only the role SecurityEngineer may call it.
+	// SetOffline sets how long a machine that runs the pipeline may cache its values. It requires the
+	// SecurityEngineer role.
 	SetOffline(context.Context, *SetOfflineRequest) (*Pipeline, error)
-	// GetPipelineKey returns the public key for sealing values, signed by the CA of the cluster.
+	// GetPipelineKey returns the public key for encrypting variables, signed by the cluster's CA.
 	GetPipelineKey(context.Context, *GetPipelineKeyRequest) (*PipelineKeyResponse, error)
-	// RotatePipelineKey makes a new key. Values that were sealed to an older key open until the deadline of that key.
+	// RotatePipelineKey generates a new key. Variables encrypted to an older key stay usable until
+	// that key expires.
 	RotatePipelineKey(context.Context, *RotatePipelineKeyRequest) (*PipelineKeyResponse, error)
-	// RevokeSeal revokes one sealed value. It does not open any more.
-	RevokeSeal(context.Context, *RevokeSealRequest) (*RevokeSealResponse, error)
-	// Reseal seals values again, to the newest key of their pipeline. Variable and expiry stay the same, and the values do not
-	// leave the cluster.
-	Reseal(context.Context, *ResealRequest) (*ResealResponse, error)
+	// RevokeEncryptedVariable revokes one ciphertext, so that the cluster no longer decrypts it.
+	RevokeEncryptedVariable(context.Context, *RevokeEncryptedVariableRequest) (*RevokeEncryptedVariableResponse, error)
+	// Reencrypt re-encrypts variables to the newest key of their pipeline. Names and expiry do not
+	// change, and the plaintext never leaves the cluster.
+	Reencrypt(context.Context, *ReencryptRequest) (*ReencryptResponse, error)
 	mustEmbedUnimplementedPipelineServiceServer()
 }
 
@@ -281,11 +291,11 @@ func (UnimplementedPipelineServiceServer) GetPipelineKey(context.Context, *GetPi
 func (UnimplementedPipelineServiceServer) RotatePipelineKey(context.Context, *RotatePipelineKeyRequest) (*PipelineKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RotatePipelineKey not implemented")
 }
-func (UnimplementedPipelineServiceServer) RevokeSeal(context.Context, *RevokeSealRequest) (*RevokeSealResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method RevokeSeal not implemented")
+func (UnimplementedPipelineServiceServer) RevokeEncryptedVariable(context.Context, *RevokeEncryptedVariableRequest) (*RevokeEncryptedVariableResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RevokeEncryptedVariable not implemented")
 }
-func (UnimplementedPipelineServiceServer) Reseal(context.Context, *ResealRequest) (*ResealResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Reseal not implemented")
+func (UnimplementedPipelineServiceServer) Reencrypt(context.Context, *ReencryptRequest) (*ReencryptResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Reencrypt not implemented")
 }
 func (UnimplementedPipelineServiceServer) mustEmbedUnimplementedPipelineServiceServer() {}
 func (UnimplementedPipelineServiceServer) testEmbeddedByValue()                         {}
@@ -506,38 +516,38 @@ func _PipelineService_RotatePipelineKey_Handler(srv interface{}, ctx context.Con
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PipelineService_RevokeSeal_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(RevokeSealRequest)
+func _PipelineService_RevokeEncryptedVariable_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RevokeEncryptedVariableRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(PipelineServiceServer).RevokeSeal(ctx, in)
+		return srv.(PipelineServiceServer).RevokeEncryptedVariable(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: PipelineService_RevokeSeal_FullMethodName,
+		FullMethod: PipelineService_RevokeEncryptedVariable_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PipelineServiceServer).RevokeSeal(ctx, req.(*RevokeSealRequest))
+		return srv.(PipelineServiceServer).RevokeEncryptedVariable(ctx, req.(*RevokeEncryptedVariableRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PipelineService_Reseal_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ResealRequest)
+func _PipelineService_Reencrypt_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReencryptRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(PipelineServiceServer).Reseal(ctx, in)
+		return srv.(PipelineServiceServer).Reencrypt(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: PipelineService_Reseal_FullMethodName,
+		FullMethod: PipelineService_Reencrypt_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PipelineServiceServer).Reseal(ctx, req.(*ResealRequest))
+		return srv.(PipelineServiceServer).Reencrypt(ctx, req.(*ReencryptRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -594,12 +604,12 @@ var PipelineService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _PipelineService_RotatePipelineKey_Handler,
 		},
 		{
-			MethodName: "RevokeSeal",
-			Handler:    _PipelineService_RevokeSeal_Handler,
+			MethodName: "RevokeEncryptedVariable",
+			Handler:    _PipelineService_RevokeEncryptedVariable_Handler,
 		},
 		{
-			MethodName: "Reseal",
-			Handler:    _PipelineService_Reseal_Handler,
+			MethodName: "Reencrypt",
+			Handler:    _PipelineService_Reencrypt_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

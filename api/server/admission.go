@@ -116,7 +116,7 @@ func (s *Server) admit(
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	reject := func(why string) *apierror.Error {
-		s.gate.CountRefused(addr, principal, why)
+		s.gate.CountRejected(addr, principal, why)
 		e := apierror.Newf(hizov1.ReasonOverloaded, "%s: try again later", why)
 		cancel(e)
 		interrupt()
@@ -141,13 +141,13 @@ func (s *Server) admit(
 	if !ok {
 		return nil, nil, reject(gate.TooManyCalls).GRPCStatus().Err()
 	}
-	a.timer = time.AfterFunc(s.limits.RequestReadTimeout, stop(gate.TooLate))
+	a.timer = time.AfterFunc(s.limits.RequestReadTimeout, stop(gate.TimedOut))
 	return context.WithValue(ctx, admissionKey{}, a), a, nil
 }
 
 // isLongPoll reports whether a unary method may wait for a change, and so counts as a stream.
 func isLongPoll(method string) bool {
-	return method == hizov1.UpstreamService_AwaitUpstream_FullMethodName || method == hizov1.RotationService_Show_FullMethodName
+	return method == hizov1.UpstreamService_AwaitUpstream_FullMethodName || method == hizov1.RotationService_Get_FullMethodName
 }
 
 func (a *admission) releaseSlot() {

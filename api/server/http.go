@@ -366,7 +366,7 @@ func (s *Server) serveOpenAPI(x *exchange, r *http.Request) {
 		return
 	}
 	if !s.unauthenticated.cpu.Charge(gate.ClientAddr(r.Context()), time.Duration(len(openAPI)>>10)*limit.CostCall) {
-		x.call.stop(gate.TooMuchWork)()
+		x.call.stop(gate.CPUBudgetExceeded)()
 		x.reject(0, context.Cause(r.Context()))
 		return
 	}

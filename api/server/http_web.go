@@ -59,7 +59,7 @@ func (s *Server) newWebPort(c *WebConfig) *webPort {
 	}
 	w.ConnContext = func(_ context.Context, accepted net.Conn) context.Context {
 		conn, _ := layersOf(accepted)
-		return peer.NewContext(context.WithValue(gate.OverWeb(conn.open, c.Origin), connKey{}, conn), &peer.Peer{Addr: conn.RemoteAddr()})
+		return peer.NewContext(context.WithValue(gate.WithWebOrigin(conn.open, c.Origin), connKey{}, conn), &peer.Peer{Addr: conn.RemoteAddr()})
 	}
 	return w
 }

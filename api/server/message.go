@@ -181,7 +181,7 @@ func (p publicStream) SendMsg(m any) error {
 	message, _ := m.(proto.Message)
 	cost := time.Duration(proto.Size(message)>>10) * limit.CostCall
 	if a, ok := admissionOf(p.Context()); ok && cost > 0 && !p.work.Charge(gate.ClientAddr(p.Context()), cost) {
-		a.stop(gate.TooMuchWork)()
+		a.stop(gate.CPUBudgetExceeded)()
 		return apierror.New(hizov1.ReasonOverloaded)
 	}
 	return p.ServerStream.SendMsg(m)

@@ -138,7 +138,7 @@ func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 			c, conn := layersOf(accepted)
 			// Without a LocalAddr, outgoingOf leaves responses as they are. An exchange counts them
 			// instead.
-			return peer.NewContext(context.WithValue(gate.OverHTTP(c.open), connKey{}, c), &peer.Peer{Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn)})
+			return peer.NewContext(context.WithValue(gate.WithHTTP(c.open), connKey{}, c), &peer.Peer{Addr: c.RemoteAddr(), AuthInfo: tlsInfo(conn)})
 		},
 	}}
 	h.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -170,9 +170,9 @@ func (s *Server) Serve(listener net.Listener) error {
 
 // limitListener applies the limits for connections.
 func (s *Server) limitListener(listener net.Listener) clientListener {
-	listener = s.unauthenticated.cpu.Listener(listener, func(addr netip.Addr) { s.gate.CountRefused(addr, "", gate.TooMuchWork) })
+	listener = s.unauthenticated.cpu.Listener(listener, func(addr netip.Addr) { s.gate.CountRejected(addr, "", gate.CPUBudgetExceeded) })
 	bounded := s.unauthenticated.connections.Listener(listener, func(addr netip.Addr) {
-		s.gate.CountRefused(addr, "", gate.TooManyConnections)
+		s.gate.CountRejected(addr, "", gate.TooManyConnections)
 	})
 	return clientListener{bounded, s}
 }

@@ -24,7 +24,7 @@ func textToBytes(req any) error {
 		return cmp.Or(movePassword(&r.PasswordText, &r.Password), movePassword(&r.CurrentText, &r.Current))
 	case *hizov1.PutSinkRequest:
 		return movePassword(&r.CredentialText, &r.Credential)
-	case *hizov1.TrySinkRequest:
+	case *hizov1.TestSinkRequest:
 		return movePassword(&r.CredentialText, &r.Credential)
 	}
 	return nil

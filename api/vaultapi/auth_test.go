@@ -72,7 +72,7 @@ func TestWorkloadLogins(t *testing.T) {
 	}
 	for _, grant := range must(identities.ListGrants(ctx, &hizov1.ListGrantsRequest{User: "alice"})).GetGrants() {
 		if strings.Contains(grant.GetAllows(), "3 of 3") {
-			must(identities.EndGrant(ctx, &hizov1.EndGrantRequest{User: "alice", Grant: grant.GetName()}))
+			must(identities.RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "alice", Grant: grant.GetName()}))
 		}
 	}
 	nobody.as(tokens[0]).want(lookup, 200)

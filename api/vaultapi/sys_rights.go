@@ -24,10 +24,10 @@ var capabilitiesOf = map[string]map[policy.Action][]string{
 }
 
 // rights returns the caller's rights for those resources in which it has some.
-func (h *handler) rights(ctx context.Context, resources []string) (map[string]*hizov1.RightsResponse_Item, error) {
+func (h *handler) rights(ctx context.Context, resources []string) (map[string]*hizov1.GetPermissionsResponse_Item, error) {
 	resources = slices.Compact(slices.Sorted(slices.Values(resources)))
-	out, err := h.policies.Rights(ctx, &hizov1.RightsRequest{Resources: resources})
-	rights := map[string]*hizov1.RightsResponse_Item{}
+	out, err := h.policies.GetPermissions(ctx, &hizov1.GetPermissionsRequest{Resources: resources})
+	rights := map[string]*hizov1.GetPermissionsResponse_Item{}
 	for i, item := range out.GetItems() {
 		if len(item.GetActions()) > 0 || item.GetSomeSecret() {
 			rights[resources[i]] = item

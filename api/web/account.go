@@ -19,7 +19,7 @@ type accountView struct {
 }
 
 func loadAccount(r *request) (page, error) {
-	l, err := hizov1.NewPasskeyServiceClient(r.conn).ShowPasskeys(r.ctx, &hizov1.ShowPasskeysRequest{User: r.get("user")})
+	l, err := hizov1.NewPasskeyServiceClient(r.conn).GetPasskeys(r.ctx, &hizov1.GetPasskeysRequest{User: r.get("user")})
 	if err != nil {
 		return page{}, err
 	}

@@ -38,7 +38,7 @@ type clusterView struct {
 
 type memberRow struct{ *hizov1.Member }
 
-func (m memberRow) Silent() int64 { return (m.SilentMs + 999) / 1000 }
+func (m memberRow) Silent() int64 { return (m.UnreachableMs + 999) / 1000 }
 
 type backupRow struct{ *hizov1.Backup }
 
@@ -71,7 +71,7 @@ func marginOf(members []*hizov1.Member) (m margin) {
 		if !member.Voter {
 			continue
 		}
-		if m.Voters++; member.SilentMs > 0 || member.Quarantined {
+		if m.Voters++; member.UnreachableMs > 0 || member.Quarantined {
 			m.Missing = append(m.Missing, member.Id)
 		}
 	}
@@ -115,7 +115,7 @@ func (v *clusterView) readStored(r *request) {
 	if err != nil && ctx.Err() != nil {
 		err = invalid("The place of the backups is slow to answer. `hizo backup list` waits longer.")
 	}
-	v.Place, v.BackupsErr = backups.GetPlace(), err
+	v.Place, v.BackupsErr = backups.GetDestination(), err
 	for _, b := range backups.GetBackups()[:min(len(backups.GetBackups()), shownBackups)] {
 		v.Backups = append(v.Backups, backupRow{b})
 	}

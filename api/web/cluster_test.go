@@ -13,7 +13,7 @@ func TestMargin(t *testing.T) {
 		for _, kind := range nodes {
 			m := &hizov1.Member{Voter: kind != 'n', Quarantined: kind == 'q'}
 			if kind == 's' {
-				m.SilentMs = 1
+				m.UnreachableMs = 1
 			}
 			members = append(members, m)
 		}

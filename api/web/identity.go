@@ -21,7 +21,7 @@ const (
 )
 
 type identityView struct {
-	*hizov1.ShowIdentityResponse
+	*hizov1.GetIdentityResponse
 	Name    string
 	User    string // without "user/"; empty for a workload
 	Self    bool
@@ -55,11 +55,11 @@ func (s exposedSecret) Begun() bool {
 }
 
 func loadIdentity(r *request) (page, error) {
-	shown, err := hizov1.NewIdentityServiceClient(r.conn).Show(r.ctx, &hizov1.ShowIdentityRequest{Principal: r.get("name")})
+	shown, err := hizov1.NewIdentityServiceClient(r.conn).Get(r.ctx, &hizov1.GetIdentityRequest{Principal: r.get("name")})
 	if err != nil {
 		return page{}, err
 	}
-	v := &identityView{ShowIdentityResponse: shown, Name: shown.GetIdentity().GetPrincipal(), AllTime: r.get("since") == "all"}
+	v := &identityView{GetIdentityResponse: shown, Name: shown.GetIdentity().GetPrincipal(), AllTime: r.get("since") == "all"}
 	if user, ok := strings.CutPrefix(v.Name, "user/"); ok {
 		v.User, v.Self = user, v.Name == r.me.GetPrincipal()
 	}
@@ -85,7 +85,7 @@ func (v *identityView) readGiven(r *request, question *hizov1.WhatRequest) {
 		last := value.GetLast()
 		v.Given = append(v.Given, givenValue{value, last.GetTimeUnixMs() / 1000})
 		switch {
-		case value.EndsByRotation():
+		case value.RevokedByRotation():
 			rotate = append(rotate, last.GetResource())
 		case value.State == "rotated":
 			v.Rotated = append(v.Rotated, last.GetResource())
@@ -104,7 +104,7 @@ func (v *identityView) readGiven(r *request, question *hizov1.WhatRequest) {
 		s := exposedSecret{Name: name}
 		if vault, path, _ := strings.Cut(name, "/"); v.Identity.GetDisabled() && i < identityRotations {
 			// Without an answer, the line still says that the value is valid.
-			s.Rotation, _ = hizov1.NewRotationServiceClient(r.conn).Show(r.ctx, &hizov1.ShowRotationRequest{Vault: vault, Path: path})
+			s.Rotation, _ = hizov1.NewRotationServiceClient(r.conn).Get(r.ctx, &hizov1.GetRotationRequest{Vault: vault, Path: path})
 		}
 		v.Rotate = append(v.Rotate, s)
 	}

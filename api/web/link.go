@@ -20,7 +20,7 @@ type linkView struct {
 
 func openLink(r *request) (outcome, error) {
 	links, req := hizov1.NewPasskeyServiceClient(r.conn), &hizov1.LinkRequest{Code: r.PostFormValue("code")}
-	l, err := links.ShowLink(r.ctx, req)
+	l, err := links.GetLink(r.ctx, req)
 	if err != nil {
 		return outcome{}, err
 	}

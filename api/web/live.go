@@ -53,8 +53,8 @@ func (r *request) keepLive(s *liveScreen) error {
 	if len(r.URL.RequestURI()) > maxAddress {
 		return invalid("The address is too long for live updates. Use fewer filters.")
 	}
-	var live *gate.Live
-	r.ctx, live = gate.WithLive(r.ctx, s.template, r.URL.RequestURI())
+	var live *gate.LiveView
+	r.ctx, live = gate.WithLiveView(r.ctx, s.template, r.URL.RequestURI())
 	if !s.public {
 		_, err := onOwnStack(func() (any, error) { // the one record
 			return hizov1.NewAuthServiceClient(r.conn).WhoAmI(r.ctx, &hizov1.WhoAmIRequest{})
@@ -67,7 +67,7 @@ func (r *request) keepLive(s *liveScreen) error {
 		changed, began := live.Changed(), time.Now()
 		parts, err := onOwnStack(func() ([]any, error) { return s.changes(r) })
 		if err == nil && len(parts) > 0 {
-			err = live.Confirm(r.ctx)
+			err = live.ConfirmLeader(r.ctx)
 		}
 		rest := min(max(minPause, restFactor*time.Since(began)), maxRest)
 		if err == nil && (len(parts) > 0 || s.expires != r.me.GetExpiresUnix() || time.Since(s.sent) >= heartbeat) {

@@ -95,7 +95,7 @@ func loadLog(r *request) (page, error) {
 	case "all":
 		v.Filter.Set("show", show)
 	default:
-		req.ReleasesAndRefusals, same = true, same+" --releases-and-refusals"
+		req.ReleasesAndDenials, same = true, same+" --releases-and-refusals"
 	}
 	var err error
 	if req.Before, err = sequenceOf(r, "before"); err != nil {
@@ -106,7 +106,7 @@ func loadLog(r *request) (page, error) {
 		return page{}, err
 	}
 	v.Err = err // about a filter, which stays on the screen to be corrected
-	v.LeftOut, v.Reached, v.Archived = found.GetLeftOut(), found.GetReachedUnixMs()/1000, found.GetGap() != nil
+	v.LeftOut, v.Reached, v.Archived = found.GetSkipped(), found.GetReachedUnixMs()/1000, found.GetGap() != nil
 	for _, record := range found.GetRecords() {
 		v.Records = append(v.Records, logRecord{record})
 	}

@@ -14,14 +14,14 @@ func (h *handler) nowRoutes() {
 // nowPipelines is how many pipelines the screen offers as a start.
 const nowPipelines = 12
 
-// nowTopics names the kinds of hizov1.NowResponse for people.
+// nowTopics names the kinds of hizov1.GetOverviewResponse for people.
 var nowTopics = map[string]string{
 	"node": "nodes", "rotation": "rotations", "lease": "leases", "pipeline": "pipelines", "shares": "operators' shares",
 	"backup": "backups", "sink": "audit sinks", "refusals": "refusals",
 }
 
 type nowView struct {
-	*hizov1.NowResponse
+	*hizov1.GetOverviewResponse
 	Lines       []nowLine
 	Topics      []string
 	Looked      int64 // Unix seconds, in whole minutes, so that an open screen seldom changes
@@ -30,17 +30,17 @@ type nowView struct {
 }
 
 type nowLine struct {
-	*hizov1.NowResponse_Item
+	*hizov1.GetOverviewResponse_Item
 	Label   string
 	Address string // "": no screen helps, only the command
 }
 
 func loadNow(r *request) (page, error) {
-	now, err := hizov1.NewOverviewServiceClient(r.conn).Now(r.ctx, &hizov1.NowRequest{})
+	now, err := hizov1.NewOverviewServiceClient(r.conn).GetOverview(r.ctx, &hizov1.GetOverviewRequest{})
 	if err != nil {
 		return page{}, err
 	}
-	view := nowView{NowResponse: now, Looked: now.TimeUnix - now.TimeUnix%60}
+	view := nowView{GetOverviewResponse: now, Looked: now.TimeUnix - now.TimeUnix%60}
 	for _, item := range now.Items {
 		view.Lines = append(view.Lines, nowLineOf(item))
 	}
@@ -53,7 +53,7 @@ func loadNow(r *request) (page, error) {
 	return page{Title: "Now", Question: "What waits for a person?", Commands: []string{"hizo status"}, Data: view}, nil
 }
 
-func nowLineOf(item *hizov1.NowResponse_Item) nowLine {
+func nowLineOf(item *hizov1.GetOverviewResponse_Item) nowLine {
 	switch item.Kind {
 	case "rotation":
 		return nowLine{item, item.Name, link("/secret", "name", item.Name) + "#rotation"}

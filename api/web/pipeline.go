@@ -92,7 +92,7 @@ func (v *pipelineView) Seal(variable string) string {
 func pipelineDeclare(r *request, p name.PipelineName) (outcome, error) {
 	v := newPipelineView(r, p)
 	v.Asked.Variable = r.get("variable")
-	out, err := pipelineSet(r, p, &hizov1.PipelineVariable{Name: v.Asked.Variable, Seal: r.get("sealed")})
+	out, err := pipelineSet(r, p, &hizov1.PipelineVariable{Name: v.Asked.Variable, Encrypted: r.get("sealed")})
 	switch {
 	case !v.Engineer && reasonOf(err) == hizov1.ReasonPermissionDenied && pipelineLacks(r, p, v.Asked.Variable):
 		return outcome{Block: "pipeline-ask", Data: v}, nil

@@ -86,7 +86,7 @@ func secretConsumers(r *request, of name.Resource) (*hizov1.ListConsumersRespons
 
 func (v *secretView) loadRotation(r *request, of name.Resource) {
 	rotations := hizov1.NewRotationServiceClient(r.conn)
-	v.Rotation, v.RotationErr = rotations.Show(r.ctx, &hizov1.ShowRotationRequest{Vault: of.Vault, Path: of.Path})
+	v.Rotation, v.RotationErr = rotations.Get(r.ctx, &hizov1.GetRotationRequest{Vault: of.Vault, Path: of.Path})
 	if reasonOf(v.RotationErr) == hizov1.ReasonNotFound {
 		v.RotationErr = nil
 	}

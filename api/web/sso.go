@@ -31,8 +31,8 @@ func (h *handler) ssoRoutes() {
 
 // ssoOffered reports whether there is an identity provider. It leaves no record.
 func ssoOffered(r *request) bool {
-	answer, _ := hizov1.NewSSOServiceClient(r.conn).Offered(r.Context(), &hizov1.OfferedRequest{})
-	return answer.GetOffered()
+	answer, _ := hizov1.NewSSOServiceClient(r.conn).GetSSOStatus(r.Context(), &hizov1.GetSSOStatusRequest{})
+	return answer.GetEnabled()
 }
 
 // setLoginCookie sets a cookie that also comes back from the provider's site. An empty value deletes it.

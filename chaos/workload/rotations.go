@@ -60,7 +60,7 @@ func (w *Workload) rotations(ctx context.Context) {
 	for ctx.Err() == nil {
 		// A rehearsal must change nothing and leave no value behind, whatever fault it meets. The checks of the run would show both.
 		try, done := context.WithTimeout(ctx, callTimeout)
-		_, _ = c.Rotations().Try(try, &hizov1.RotationRequest{Vault: Vault, Path: rotated})
+		_, _ = c.Rotations().DryRun(try, &hizov1.RotationRequest{Vault: Vault, Path: rotated})
 		done()
 		e := w.Record.Begin(history.Event{Client: "rotator", Kind: history.Rotate, Key: Vault + "/" + rotated, Request: client.NewRequestID()})
 		call, cancel := context.WithTimeout(ctx, callTimeout)
@@ -116,7 +116,7 @@ func (w *Workload) logins(ctx context.Context) {
 func (w *Workload) awaitIdle(ctx context.Context, c *client.Client, limit time.Duration) bool {
 	for deadline := time.Now().Add(limit); ctx.Err() == nil && time.Now().Before(deadline); {
 		call, cancel := context.WithTimeout(ctx, callTimeout)
-		r, err := c.Rotations().Show(call, &hizov1.ShowRotationRequest{Vault: Vault, Path: rotated})
+		r, err := c.Rotations().Get(call, &hizov1.GetRotationRequest{Vault: Vault, Path: rotated})
 		cancel()
 		if err == nil && r.GetStage() == "idle" {
 			return true
@@ -144,7 +144,7 @@ func (w *Workload) Rotated(ctx context.Context, events []history.Event) (violati
 	}
 	defer c.Close()
 	if !w.awaitIdle(ctx, c, 60*time.Second) {
-		r, err := c.Rotations().Show(ctx, &hizov1.ShowRotationRequest{Vault: Vault, Path: rotated})
+		r, err := c.Rotations().Get(ctx, &hizov1.GetRotationRequest{Vault: Vault, Path: rotated})
 		bad("a minute after the last fault it is at %q (%s, %v)", r.GetStage(), r.GetFailure(), err)
 		return violations
 	}

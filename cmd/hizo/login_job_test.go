@@ -125,7 +125,7 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 		if err := source.Close(ctx); err != nil {
 			t.Errorf("the new token can't end the lease: %v", err)
 		}
-		_, err = c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{Workload: "long", SecretId: id.GetSecretId(), ClientKey: joblogin.NewClientKey(), Again: true})
+		_, err = c.Client().Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{Workload: "long", SecretId: id.GetSecretId(), ClientKey: joblogin.NewClientKey(), ReplaceToken: true})
 		if !client.IsReason(err, hizov1.ReasonUnauthenticated) {
 			t.Errorf("a thief of the used secret id: %v", err)
 		}

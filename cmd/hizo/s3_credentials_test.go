@@ -116,7 +116,7 @@ func TestS3ClientChangesOver(t *testing.T) {
 		t.Helper()
 		c.Await("the stage "+stage, func() bool {
 			c.Put("ml", "other", "f", "cluster time goes on")
-			r, _ = c.Engineer.Rotations().Show(ctx, &hizov1.ShowRotationRequest{Vault: "ml", Path: "s3"})
+			r, _ = c.Engineer.Rotations().Get(ctx, &hizov1.GetRotationRequest{Vault: "ml", Path: "s3"})
 			return r.GetStage() == stage
 		})
 		return r

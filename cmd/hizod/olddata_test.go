@@ -239,7 +239,7 @@ func (c *oldCluster) read(t *testing.T) {
 			t.Errorf("version %d of ml/db is %q, want %q", version, got, want)
 		}
 	}
-	rotation, err := cl.Rotations().Show(t.Context(), &hizov1.ShowRotationRequest{Vault: "ml", Path: "token"})
+	rotation, err := cl.Rotations().Get(t.Context(), &hizov1.GetRotationRequest{Vault: "ml", Path: "token"})
 	if err != nil || rotation.GetTarget() != "generated" || rotation.GetEverySeconds() != 720*3600 {
 		t.Errorf("rotation: %v, %v", rotation, err)
 	}

@@ -105,7 +105,7 @@ func TestLeaderProcessKilledDuringRotation(t *testing.T) {
 
 func shownRotation(ctx context.Context, t *testing.T, c *client.Client) *hizov1.Rotation {
 	t.Helper()
-	r, err := c.Rotations().Show(ctx, &hizov1.ShowRotationRequest{Vault: "ml", Path: "db"})
+	r, err := c.Rotations().Get(ctx, &hizov1.GetRotationRequest{Vault: "ml", Path: "db"})
 	if err != nil {
 		t.Fatal(err)
 	}

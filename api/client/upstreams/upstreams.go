@@ -177,7 +177,7 @@ func (h *Handle) report(ctx context.Context) error {
 
 func (h *Handle) record(ctx context.Context, connections uint64, opening bool) error {
 	_, err := h.cluster.Upstreams().RecordConnections(ctx, &hizov1.RecordConnectionsRequest{
-		Vault: h.name.Vault, Name: h.name.Name, Execution: h.execution, Connections: connections, RefusedLogins: h.refused.Load(), Opening: opening,
+		Vault: h.name.Vault, Name: h.name.Name, Execution: h.execution, Connections: connections, RejectedLogins: h.refused.Load(), Opening: opening,
 	})
 	return err
 }

@@ -80,7 +80,7 @@ func UpstreamOf(detail string) string {
 // TrimDetail is the first part of a detail, behind the pipeline as which a person acted and behind
 // the upstream.
 func TrimDetail(detail string) string {
-	if gate.ActedAs(detail) != "" {
+	if gate.PipelineFromDetail(detail) != "" {
 		detail = strings.TrimLeft(detail[strings.IndexAny(detail+":", ":;"):], ":; ")
 	}
 	if rest, ok := strings.CutPrefix(detail, DetailThrough+UpstreamOf(detail)); ok {
@@ -115,7 +115,7 @@ func ReleasedPart(detail string) (field, id string) {
 func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
 	r := &hizov1.Release{
 		Sequence: rec.Seq, TimeUnixMs: rec.Time, Principal: rec.Principal, How: ReleaseKinds[rec.Action], Resource: rec.Resource,
-		Version: rec.Version, AsPipeline: gate.ActedAs(rec.Detail), Detail: rec.Detail,
+		Version: rec.Version, AsPipeline: gate.PipelineFromDetail(rec.Detail), Detail: rec.Detail,
 	}
 	if r.How == HowRotation && !strings.HasPrefix(rec.Principal, "node/") {
 		return nil

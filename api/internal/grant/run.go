@@ -57,7 +57,7 @@ func OnOwnPipeline(a *gate.Attempt, run *gate.Run, detail string) gate.Subject {
 	if run.Name == "" {
 		t := gate.OnIdentity(policy.Open, a.Caller.Principal)
 		t.Detail = detail
-		run.Mark(&t)
+		run.MarkGranted(&t)
 		return t
 	}
 	return gate.Subject{Action: policy.Open, Resource: policy.Pipeline(run.Pipeline.Vault, run.Pipeline.Name), Name: run.Name, Detail: detail, Granted: true}

@@ -106,16 +106,16 @@ var defaultLimits = Limits{
 // largeMethods are the methods whose messages carry values, sealed values, keys or hundreds of
 // paths. Their messages may be as large as Limits.Message.
 var largeMethods = map[string]bool{
-	hizov1.SecretService_Put_FullMethodName:             true,
-	hizov1.SecretService_Update_FullMethodName:          true,
-	hizov1.SecretService_Inject_FullMethodName:          true,
-	hizov1.PipelineService_SetVariables_FullMethodName:  true,
-	hizov1.PipelineService_Reseal_FullMethodName:        true,
-	hizov1.PipelineService_RevokeSeal_FullMethodName:    true,
-	hizov1.WatchService_RegisterConsumer_FullMethodName: true,
-	hizov1.WatchService_AckConsumer_FullMethodName:      true,
-	hizov1.IssuerService_PutIssuer_FullMethodName:       true,
-	hizov1.ClusterService_Attest_FullMethodName:         true,
+	hizov1.SecretService_Put_FullMethodName:                       true,
+	hizov1.SecretService_Update_FullMethodName:                    true,
+	hizov1.SecretService_Inject_FullMethodName:                    true,
+	hizov1.PipelineService_SetVariables_FullMethodName:            true,
+	hizov1.PipelineService_Reencrypt_FullMethodName:               true,
+	hizov1.PipelineService_RevokeEncryptedVariable_FullMethodName: true,
+	hizov1.WatchService_RegisterConsumer_FullMethodName:           true,
+	hizov1.WatchService_AckConsumer_FullMethodName:                true,
+	hizov1.IssuerService_PutIssuer_FullMethodName:                 true,
+	hizov1.ClusterService_Attest_FullMethodName:                   true,
 }
 
 // MaxRequestSize is the size of the largest message to a method, in bytes.

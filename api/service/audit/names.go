@@ -203,7 +203,7 @@ func (q *auditRequest) checkPipeline(pipeline string) error {
 	for _, err := range auditquery.FindRecords(q.ctx, q.Store, fsm.AuditQuery{Resources: []string{pipeline}, Actions: []string{string(policy.PipelineDelete)}, Where: auditquery.Succeeded}, 0, 0, 0) {
 		return err
 	}
-	tried := fsm.AuditQuery{Where: func(rec fsm.AuditRecord) bool { return gate.ActedAs(rec.Detail) == pipeline }}
+	tried := fsm.AuditQuery{Where: func(rec fsm.AuditRecord) bool { return gate.PipelineFromDetail(rec.Detail) == pipeline }}
 	return q.checkInLog("pipeline", pipeline, tried, func() (all []string) {
 		for _, p := range q.Store.Pipelines("", "", maxCandidates) {
 			all = append(all, p.Vault+"/"+p.Name)
@@ -251,7 +251,7 @@ func (q *auditRequest) checkField(vault, path, field string) error {
 	}
 	known := map[string]bool{}
 	for _, v := range slices.Backward(q.Store.Versions(vault, path)) {
-		if draft, err := a.Draft(fsm.Ref{Vault: vault, Path: path, Version: v.Number}); err == nil {
+		if draft, err := a.OpenDraft(fsm.Ref{Vault: vault, Path: path, Version: v.Number}); err == nil {
 			for _, f := range draft.Fields() {
 				known[f] = true
 			}

@@ -141,7 +141,7 @@ func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hiz
 		Actions: strings.FieldsFunc(req.Action, func(r rune) bool { return r == ',' }),
 		Where: func(rec fsm.AuditRecord) bool {
 			return (req.Decision == "" || req.Decision == audit.DecisionText(uint8(rec.Decision))) &&
-				(req.AsPipeline == "" || req.AsPipeline == gate.ActedAs(rec.Detail))
+				(req.AsPipeline == "" || req.AsPipeline == gate.PipelineFromDetail(rec.Detail))
 		},
 	}
 	if req.Before == 0 {
@@ -151,7 +151,7 @@ func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hiz
 	}
 	out, size := &hizov1.SearchResponse{}, q.Store.AuditSize()
 	out.Records, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), q.records(query), func(rec fsm.AuditRecord) (*hizov1.AuditRecord, error) {
-		if req.ReleasesAndRefusals && !releaseOrRefusal(rec) || !hasClaim(q.Result, rec, req.Claim) {
+		if req.ReleasesAndDenials && !releaseOrRefusal(rec) || !hasClaim(q.Result, rec, req.Claim) {
 			return nil, nil
 		}
 		return s.recordToProto(q.Result, rec), nil
@@ -160,7 +160,7 @@ func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hiz
 		return nil, err
 	}
 	from, to := max(out.NextBefore, q.Store.AuditFirst()), min(cmp.Or(req.Before, size), size)
-	out.LeftOut = new(to - min(to, from+uint64(len(out.Records))))
+	out.Skipped = new(to - min(to, from+uint64(len(out.Records))))
 	for rec, err := range q.Store.AuditRecordsBackward(min(from, size), min(from+1, size)) {
 		if err == nil { // or it was pruned just now
 			out.ReachedUnixMs = &rec.Time

@@ -31,7 +31,7 @@ func (s *Service) Enrol(ctx context.Context, req *hizov1.EnrolRequest) (*hizov1.
 	var roles []string
 	return s.gate.Login(ctx, &gate.Login{
 		Account: account, Method: gate.MethodEnrolment, TTL: request.DefaultTTL, Mutation: req,
-		Prove: func(_ context.Context, a *gate.Attempt) (bool, error) {
+		Verify: func(_ context.Context, a *gate.Attempt) (bool, error) {
 			stored, ok := a.Store.Enrolment(hash[:])
 			if !ok {
 				return false, nil
@@ -39,7 +39,7 @@ func (s *Service) Enrol(ctx context.Context, req *hizov1.EnrolRequest) (*hizov1.
 			roles = stored.Roles
 			return true, a.VerifyMAC(stored, stored.MAC, fsm.ObjEnrolment(hash[:]))
 		},
-		Spent: func(a *gate.Attempt) fsm.Code {
+		CheckUnused: func(a *gate.Attempt) fsm.Code {
 			switch stored, _ := a.Store.Enrolment(hash[:]); {
 			case stored.Used:
 				return fsm.CodeUsed

@@ -34,7 +34,7 @@ func (s *Service) LoginCertificate(ctx context.Context, req *hizov1.LoginCertifi
 	l := &gate.Login{
 		Account: name.Principal{Kind: name.KindUser}, Method: gate.MethodCertificate, TTL: ttl, Certificate: key[:],
 	}
-	l.Prove = func(_ context.Context, a *gate.Attempt) (bool, error) {
+	l.Verify = func(_ context.Context, a *gate.Attempt) (bool, error) {
 		// The handshake also accepts SVIDs of other authorities, for LoginSPIFFE.
 		if account.VerifyClientCertificate(chain[0], a.Store, a.Now) != nil {
 			return false, errNone
@@ -55,7 +55,7 @@ func (s *Service) LoginCertificate(ctx context.Context, req *hizov1.LoginCertifi
 		if err := a.VerifyMAC(c, c.MAC, object); err != nil {
 			return false, err
 		}
-		l.Until, l.CredentialEnd = c.Expires, c.Expires
+		l.NotAfter, l.CredentialExpiry = c.Expires, c.Expires
 		a.DependOn(gate.ObjPrincipal(l.Account))
 		return a.Enabled(l.Account)
 	}

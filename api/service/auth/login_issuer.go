@@ -38,7 +38,7 @@ func (s *Service) LoginToken(ctx context.Context, req *hizov1.LoginTokenRequest)
 		return nil, err
 	}
 	l.Mutation = req
-	l.Spent = func(attempt *gate.Attempt) fsm.Code {
+	l.CheckUnused = func(attempt *gate.Attempt) fsm.Code {
 		if l.Proof.Issuer.Once && attempt.Store.AssertionUsed(l.Proof.Assertion.ID[:]) {
 			return fsm.CodeUsed
 		}
@@ -80,8 +80,8 @@ func (s *Service) federatedLogin(method string, e *federation.Evidence, asked st
 		return nil, err
 	}
 	l := &gate.Login{Account: name.Principal{Kind: name.KindWorkload, Name: asked}, Method: method, TTL: ttl}
-	l.Prove = func(ctx context.Context, a *gate.Attempt) (bool, error) {
-		l.Proof, l.Refusal, l.Account.Name = nil, "", asked // an earlier attempt may have found another one
+	l.Verify = func(ctx context.Context, a *gate.Attempt) (bool, error) {
+		l.Proof, l.DenialReason, l.Account.Name = nil, "", asked // an earlier attempt may have found another one
 		a.DependOn(fsm.ObjIssuers)
 		a.DependOn(fsm.ObjClaimBindings)
 		trust, err := s.federation.Load(federation.State{Store: a.Store, Verify: a.VerifyMAC})
@@ -91,7 +91,7 @@ func (s *Service) federatedLogin(method string, e *federation.Evidence, asked st
 		found, err := trust.Prove(ctx, e, asked, a.Now)
 		l.Claims = shownClaims(e, found)
 		if why, ok := issuer.Reason(err); ok {
-			l.Refusal = string(why)
+			l.DenialReason = string(why)
 			return false, nil
 		}
 		if err != nil {
@@ -101,14 +101,14 @@ func (s *Service) federatedLogin(method string, e *federation.Evidence, asked st
 			l.Method = gate.MethodSPIFFE
 		}
 		l.Proof, l.Account.Name = found, found.Binding.Workload
-		l.Until = a.Now + found.Binding.MaxTTL
+		l.NotAfter = a.Now + found.Binding.MaxTTL
 		if e.Token == nil {
-			l.Until = min(l.Until, found.Assertion.Expires.UnixMilli())
+			l.NotAfter = min(l.NotAfter, found.Assertion.Expires.UnixMilli())
 		}
 		a.DependOn(gate.ObjPrincipal(l.Account))
 		enabled, err := a.Enabled(l.Account)
 		if !enabled {
-			l.Refusal = "the workload is disabled"
+			l.DenialReason = "the workload is disabled"
 		}
 		return enabled, err
 	}

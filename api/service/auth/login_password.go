@@ -27,7 +27,7 @@ func (s *Service) Login(ctx context.Context, req *hizov1.LoginRequest) (*hizov1.
 	defer clear(password)
 	return s.gate.Login(ctx, &gate.Login{
 		Account: principal, Method: gate.MethodPassword, TTL: ttl,
-		Prove: func(ctx context.Context, a *gate.Attempt) (bool, error) {
+		Verify: func(ctx context.Context, a *gate.Attempt) (bool, error) {
 			a.DependOn(fsm.ObjUser(principal.Name))
 			hash, err := s.passwords.StoredHash(a.View, principal.Name)
 			if err != nil {

@@ -34,7 +34,7 @@ func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRe
 	var l *gate.Login
 	l = &gate.Login{
 		Account: account, Method: gate.MethodSecretID, TTL: ttl, Mutation: req,
-		Prove: func(_ context.Context, a *gate.Attempt) (bool, error) {
+		Verify: func(_ context.Context, a *gate.Attempt) (bool, error) {
 			a.DependOn(fsm.ObjWorkload(account.Name))
 			stored, ok := a.Store.SecretID(hash[:])
 			if !ok || stored.Workload != account.Name {
@@ -44,11 +44,11 @@ func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRe
 				return false, err
 			}
 			if stored.Uses != 0 {
-				l.SecretID, l.Until = hash[:], stored.KeptUntil()
+				l.SecretID, l.NotAfter = hash[:], stored.KeptUntil()
 			} else {
-				l.CredentialEnd = stored.Expires
+				l.CredentialExpiry = stored.Expires
 			}
-			if req.GetAgain() {
+			if req.GetReplaceToken() {
 				token, _ := a.Store.Token(stored.UsedToken)
 				if token.Expires <= a.Now || !bytes.Equal(stored.UsedClient, client) {
 					return false, nil
@@ -56,20 +56,20 @@ func (s *Service) LoginWorkload(ctx context.Context, req *hizov1.LoginWorkloadRe
 			}
 			return a.Enabled(account)
 		},
-		Spent: func(a *gate.Attempt) fsm.Code {
+		CheckUnused: func(a *gate.Attempt) fsm.Code {
 			switch stored, _ := a.Store.SecretID(hash[:]); {
 			case stored.Expires <= a.Store.Time():
 				return fsm.CodeExpired
-			case stored.Spent() && !req.GetAgain():
+			case stored.Spent() && !req.GetReplaceToken():
 				return fsm.CodeUsed
 			}
 			return fsm.CodeOK
 		},
 		Body: func(_ *gate.Attempt, token fsm.Token) (fsm.Body, error) {
-			return &fsm.Login{Token: token, SecretID: hash[:], ClientKey: client, ReplaceToken: req.GetAgain()}, nil
+			return &fsm.Login{Token: token, SecretID: hash[:], ClientKey: client, ReplaceToken: req.GetReplaceToken()}, nil
 		},
 	}
-	if req.GetAgain() {
+	if req.GetReplaceToken() {
 		l.Mutation = nil // a retry replaces the token once more
 	}
 	return s.gate.Login(ctx, l)

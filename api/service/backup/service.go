@@ -56,7 +56,7 @@ func (s *Service) CreateBackup(ctx context.Context, _ *hizov1.CreateBackupReques
 		return nil, destinationError(err)
 	}
 	return &hizov1.Backup{
-		Name: made.Name, CreatedUnixMs: made.Time, AuditRecords: made.Records, Index: made.Index, Sha256: made.Digest, Place: s.backups.Destination(),
+		Name: made.Name, CreatedUnixMs: made.Time, AuditRecords: made.Records, Index: made.Index, Sha256: made.Digest, Destination: s.backups.Destination(),
 	}, nil
 }
 
@@ -82,7 +82,7 @@ func (s *Service) ListBackups(ctx context.Context, req *hizov1.ListBackupsReques
 		}
 		return b
 	})
-	return &hizov1.ListBackupsResponse{Backups: items, Place: s.backups.Destination(), Next: next}, nil
+	return &hizov1.ListBackupsResponse{Backups: items, Destination: s.backups.Destination(), Next: next}, nil
 }
 
 // destinationError tells the client why the backup destination failed.

@@ -74,7 +74,7 @@ func (s *Service) ApproveAccess(ctx context.Context, req *hizov1.ApproveAccessRe
 		if out.GetExpiresUnix() > 0 {
 			audits = append(audits, fsm.Audit{
 				Action: actionEnrollAccess, Resource: "cluster",
-				Detail: fmt.Sprintf("%s let a %s in with code %s", gate.OperatorsText(body.Operators), policy.SecurityEngineer, hex.EncodeToString(code[:8])),
+				Detail: fmt.Sprintf("%s let a %s in with code %s", gate.FormatOperators(body.Operators), policy.SecurityEngineer, hex.EncodeToString(code[:8])),
 			})
 		}
 		return body, audits, nil
@@ -95,7 +95,7 @@ func (s *Service) verifyShare(ctx context.Context, text string) (cluster.ShareHo
 		who, err = s.node.Keys().CheckShare(text)
 	}
 	if err != nil {
-		s.gate.CountRefusedShare(ctx)
+		s.gate.CountRejectedShare(ctx)
 	}
 	return who, err
 }

@@ -62,7 +62,7 @@ func approveLink(a *gate.Attempt, who cluster.ShareHolder, req *hizov1.ApproveAc
 	if len(body.Operators) == 0 {
 		return body, audits, nil
 	}
-	link, err := account.FinishLink(a, fsm.Link{Hash: hash, User: p.Name, Uses: fsm.LinkPasskey | fsm.LinkAccount, By: gate.OperatorsText(body.Operators)})
+	link, err := account.FinishLink(a, fsm.Link{Hash: hash, User: p.Name, Uses: fsm.LinkPasskey | fsm.LinkAccount, By: gate.FormatOperators(body.Operators)})
 	out.ExpiresUnix = link.Expires / 1000
 	audits = append(audits, fsm.Audit{Action: string(policy.LinkCreate), Resource: p.String(), Detail: account.LinkDetail(*link) + " by " + link.By})
 	return &fsm.LinkApprove{Approvals: body.Approvals, MAC: body.MAC, Link: *link}, audits, err

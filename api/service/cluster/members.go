@@ -47,7 +47,7 @@ func memberOut(st cluster.Status, m cluster.MemberStatus) *hizov1.Member {
 		Id: m.ID, PeerAddr: m.PeerAddr, ClientAddr: m.ClientAddr, KeyFingerprint: keyFingerprint(m.Key),
 		SealKind: m.SealKind, Approved: m.Approved, Quarantined: m.Quarantined, Voter: m.Voter,
 		Leader: m.ID == st.Leader.ID, HoldsShare: m.HasShare, NonVoter: m.NonVoter, Level: m.Level,
-		SilentMs: m.UnreachableFor.Milliseconds(), AppliedIndex: m.AppliedIndex, BehindMs: m.Behind.Milliseconds(),
+		UnreachableMs: m.UnreachableFor.Milliseconds(), AppliedIndex: m.AppliedIndex, LagMs: m.Behind.Milliseconds(),
 	}
 }
 
@@ -108,7 +108,7 @@ func (s *Service) CreateJoinToken(ctx context.Context, req *hizov1.JoinTokenRequ
 		return nil, err
 	}
 	if res.Duplicate { // the token of the first try is not stored
-		return nil, apierror.New(hizov1.ReasonAnswerLost)
+		return nil, apierror.New(hizov1.ReasonResponseLost)
 	}
 	return &hizov1.JoinTokenResponse{Token: text, ExpiresUnix: (res.Now + ttl.Milliseconds()) / 1000}, nil
 }

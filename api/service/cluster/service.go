@@ -194,7 +194,7 @@ func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.
 		if _, err := s.gate.Do(ctx, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.ClusterStatus)}}); err != nil {
 			return nil, err
 		}
-	} else if !s.gate.KnowsToken(ctx) {
+	} else if !s.gate.IsTokenValid(ctx) {
 		return out, nil
 	}
 	out.Term, out.LastIndex, out.AppliedIndex = st.Term, st.LastIndex, st.Applied
@@ -255,7 +255,7 @@ func (s *Service) Unseal(ctx context.Context, req *hizov1.UnsealRequest) (*hizov
 		if s.logLimiter.Allow() {
 			s.log.Warn("a share was refused", "client", gate.ClientAddr(ctx), "reason", apierror.From(err).Reason)
 		}
-		s.gate.CountRefusedShare(ctx)
+		s.gate.CountRejectedShare(ctx)
 		return nil, err
 	}
 	return &hizov1.UnsealResponse{Sealed: !p.Done, Have: uint32(p.Have), Need: uint32(p.Need)}, nil

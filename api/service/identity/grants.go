@@ -199,8 +199,8 @@ func credentialEnd(kind string, hash []byte) (string, *fsm.CredentialRevoke) {
 	return fsm.ObjJoinToken(hash), &fsm.CredentialRevoke{JoinToken: hash}
 }
 
-// EndGrant ends something that a person made, and the logins by it.
-func (s *Service) EndGrant(ctx context.Context, req *hizov1.EndGrantRequest) (*hizov1.EndGrantResponse, error) {
+// RevokeGrant ends something that a person made, and the logins by it.
+func (s *Service) RevokeGrant(ctx context.Context, req *hizov1.RevokeGrantRequest) (*hizov1.RevokeGrantResponse, error) {
 	maker, err := request.ParseUser(req.GetUser())
 	if err != nil {
 		return nil, err
@@ -320,5 +320,5 @@ func (s *Service) EndGrant(ctx context.Context, req *hizov1.EndGrantRequest) (*h
 	if _, err := s.gate.Do(ctx, call); err != nil {
 		return nil, err
 	}
-	return &hizov1.EndGrantResponse{}, nil
+	return &hizov1.RevokeGrantResponse{}, nil
 }

@@ -261,7 +261,7 @@ func (c *currentPassword) prove(ctx context.Context, a *gate.Attempt, u fsm.User
 	if err != nil || hash == c.proven {
 		return err
 	}
-	if err := a.LimitGuess(c.user); err != nil { // a stolen token must not help to guess the password
+	if err := a.LimitLoginAttempt(c.user); err != nil { // a stolen token must not help to guess the password
 		return err
 	}
 	ok, err := c.Hasher.VerifyForChange(ctx, hash, c.given)
@@ -410,7 +410,7 @@ func (s *Service) CreateSecretID(ctx context.Context, req *hizov1.CreateSecretID
 		hash := text.Hash()
 		stored, ok := res.Store.SecretID(hash[:])
 		if !ok {
-			return nil, apierror.New(hizov1.ReasonAnswerLost)
+			return nil, apierror.New(hizov1.ReasonResponseLost)
 		}
 		expires = stored.Expires
 	}

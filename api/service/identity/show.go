@@ -17,8 +17,8 @@ import (
 // maxHeld is the length of each list in the response of Show.
 const maxHeld = 100
 
-// Show describes a principal and what it holds.
-func (s *Service) Show(ctx context.Context, req *hizov1.ShowIdentityRequest) (*hizov1.ShowIdentityResponse, error) {
+// Get describes a principal and what it holds.
+func (s *Service) Get(ctx context.Context, req *hizov1.GetIdentityRequest) (*hizov1.GetIdentityResponse, error) {
 	p, err := parsePrincipal(req.GetPrincipal())
 	if err != nil {
 		return nil, err
@@ -28,7 +28,7 @@ func (s *Service) Show(ctx context.Context, req *hizov1.ShowIdentityRequest) (*h
 		t, entity = gate.OnSystem(policy.UserList), "User::"
 	}
 	call := &gate.Call{Subjects: []gate.Subject{t}, Detail: "what " + p.String() + " holds"}
-	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.ShowIdentityResponse, error) {
+	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.GetIdentityResponse, error) {
 		if res.Store.Index(gate.ObjPrincipal(p)) == 0 {
 			return nil, apierror.NotFound("there is no %s: `hizo user list` and `hizo workload list` show the names", p)
 		}
@@ -36,7 +36,7 @@ func (s *Service) Show(ctx context.Context, req *hizov1.ShowIdentityRequest) (*h
 		if err != nil {
 			return nil, err
 		}
-		out := &hizov1.ShowIdentityResponse{Identity: identityOut(res.Store, p), Credentials: credentialsOf(res, p)}
+		out := &hizov1.GetIdentityResponse{Identity: identityOut(res.Store, p), Credentials: credentialsOf(res, p)}
 		if pipeline, ok := res.Store.PipelineOf(p.String()); ok {
 			out.Pipelines = []string{pipeline.Vault + "/" + pipeline.Name}
 		}
@@ -55,7 +55,7 @@ func (s *Service) Show(ctx context.Context, req *hizov1.ShowIdentityRequest) (*h
 		out.Credentials, out.Policies, out.Pipelines = firstHeld(out.Credentials), firstHeld(out.Policies), firstHeld(out.Pipelines)
 		for _, c := range firstHeld(consumers) {
 			if may, _ := a.Allows(gate.Subject{Action: policy.ConsumerList, Resource: policy.Vault(c.Vault), Name: c.Vault}); may {
-				out.Consumers = append(out.Consumers, &hizov1.ShowIdentityResponse_Consumer{
+				out.Consumers = append(out.Consumers, &hizov1.GetIdentityResponse_Consumer{
 					Id: c.ID, Secret: c.Vault + "/" + c.Path, Version: c.Version, SeenUnix: c.Seen / 1000,
 				})
 			}
@@ -72,9 +72,9 @@ func (s *Service) Show(ctx context.Context, req *hizov1.ShowIdentityRequest) (*h
 func firstHeld[T any](list []T) []T { return list[:min(len(list), maxHeld)] }
 
 // credentialsOf lists what lets a principal in now.
-func credentialsOf(res *gate.Result, p name.Principal) (out []*hizov1.ShowIdentityResponse_Credential) {
+func credentialsOf(res *gate.Result, p name.Principal) (out []*hizov1.GetIdentityResponse_Credential) {
 	add := func(kind, detail string, expires int64) {
-		out = append(out, &hizov1.ShowIdentityResponse_Credential{Kind: kind, Detail: detail, ExpiresUnix: expires / 1000})
+		out = append(out, &hizov1.GetIdentityResponse_Credential{Kind: kind, Detail: detail, ExpiresUnix: expires / 1000})
 	}
 	for _, c := range res.Store.Certificates() {
 		if c.Principal == p.String() && c.Expires > res.Now {

@@ -91,7 +91,7 @@ func (s *Service) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequest) (
 			var err error
 			record.MAC, err = a.MAC(record)
 			stored = record
-			return &fsm.IssuerPut{Issuer: record, RevokeTokens: req.GetEndLogins()}, err
+			return &fsm.IssuerPut{Issuer: record, RevokeTokens: req.GetRevokeLogins()}, err
 		},
 	})
 	if err != nil {

@@ -10,23 +10,23 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// ListDead lists users that could not be dropped.
-func (s *Service) ListDead(ctx context.Context, req *hizov1.ListDeadLeasesRequest) (*hizov1.ListLeasesResponse, error) {
+// ListFailed lists users that could not be dropped.
+func (s *Service) ListFailed(ctx context.Context, req *hizov1.ListFailedLeasesRequest) (*hizov1.ListLeasesResponse, error) {
 	return s.list(ctx, gate.OnSystem(policy.LeaseDeadList), req.GetAfter(), req.GetLimit(), (*fsm.Store).IrrevocableLeases)
 }
 
-// RetryDead tries again to drop users that could not be dropped.
-func (s *Service) RetryDead(ctx context.Context, req *hizov1.DeadLeasesRequest) (*hizov1.DeadLeasesResponse, error) {
+// RetryFailed tries again to drop users that could not be dropped.
+func (s *Service) RetryFailed(ctx context.Context, req *hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error) {
 	return s.changeIrrevocable(ctx, policy.LeaseDeadRetry, req, func(ids [][16]byte) fsm.Body { return &fsm.LeaseRetry{IDs: ids} })
 }
 
-// ClearDead forgets users that could not be dropped.
-func (s *Service) ClearDead(ctx context.Context, req *hizov1.DeadLeasesRequest) (*hizov1.DeadLeasesResponse, error) {
+// ClearFailed forgets users that could not be dropped.
+func (s *Service) ClearFailed(ctx context.Context, req *hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error) {
 	return s.changeIrrevocable(ctx, policy.LeaseDeadClear, req, func(ids [][16]byte) fsm.Body { return &fsm.LeaseForget{IDs: ids} })
 }
 
 // changeIrrevocable does something with users that could not be dropped.
-func (s *Service) changeIrrevocable(ctx context.Context, action policy.Action, req *hizov1.DeadLeasesRequest, body func(ids [][16]byte) fsm.Body) (*hizov1.DeadLeasesResponse, error) {
+func (s *Service) changeIrrevocable(ctx context.Context, action policy.Action, req *hizov1.FailedLeasesRequest, body func(ids [][16]byte) fsm.Body) (*hizov1.FailedLeasesResponse, error) {
 	if req.GetAll() == (len(req.GetIds()) > 0) {
 		return nil, apierror.Invalid("ids", "name dead letters by their ids, or all")
 	}
@@ -41,7 +41,7 @@ func (s *Service) changeIrrevocable(ctx context.Context, action policy.Action, r
 		}
 		named = append(named, id)
 	}
-	out := &hizov1.DeadLeasesResponse{}
+	out := &hizov1.FailedLeasesResponse{}
 	var ids [][16]byte
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req,

@@ -105,8 +105,8 @@ func onLease(a *gate.Attempt, action policy.Action, id [16]byte) error {
 	return nil
 }
 
-// Show shows one lease.
-func (s *Service) Show(ctx context.Context, req *hizov1.ShowLeaseRequest) (*hizov1.Lease, error) {
+// Get shows one lease.
+func (s *Service) Get(ctx context.Context, req *hizov1.GetLeaseRequest) (*hizov1.Lease, error) {
 	id, err := leaseID(req.GetId())
 	if err != nil {
 		return nil, err

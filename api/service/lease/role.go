@@ -140,8 +140,8 @@ func (s *Service) ListRoles(ctx context.Context, req *hizov1.ListLeaseRolesReque
 	})
 }
 
-// ShowRole shows one role.
-func (s *Service) ShowRole(ctx context.Context, req *hizov1.LeaseRoleRequest) (*hizov1.LeaseRole, error) {
+// GetRole shows one role.
+func (s *Service) GetRole(ctx context.Context, req *hizov1.LeaseRoleRequest) (*hizov1.LeaseRole, error) {
 	t, err := onLeaseRole(policy.LeaseRoleList, req.GetVault(), req.GetName())
 	if err != nil {
 		return nil, err

@@ -273,7 +273,7 @@ func (s *Service) abandon(ctx context.Context, m *pendingLease, why error) error
 	ctx = context.WithoutCancel(ctx)
 	recording, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	err := s.gate.RecordOwn(recording, fsm.Audit{
+	err := s.gate.RecordInternal(recording, fsm.Audit{
 		Action: string(policy.LeaseRevoke), Resource: m.lease.Principal, Decision: fsm.Allowed, Detail: "not released",
 	}, &fsm.LeaseRevoke{ID: m.lease.ID})
 	if err != nil {
@@ -426,7 +426,7 @@ func leaseOf(l fsm.Lease) *hizov1.Lease {
 	return &hizov1.Lease{
 		Id: fsm.LeaseText(l.ID), Vault: l.Vault, Role: l.Role, Principal: l.Principal, Pipeline: l.Pipeline,
 		Username: l.Username, State: leaseStates[l.State], IssuedUnix: l.Issued / 1000, ExpiresUnix: l.Expires / 1000,
-		MaxExpiresUnix: l.MaxExpires / 1000, Server: l.Server, AdminVersion: l.AdminVersion, Tries: l.Tries,
-		NextTryUnix: l.NextTry / 1000, LastError: l.LastError, Login: l.Login, Claims: federation.Facts(l.Claims),
+		MaxExpiresUnix: l.MaxExpires / 1000, Server: l.Server, AdminVersion: l.AdminVersion, Failures: l.Tries,
+		RetryUnix: l.NextTry / 1000, LastError: l.LastError, Login: l.Login, Claims: federation.Facts(l.Claims),
 	}
 }

@@ -28,12 +28,12 @@ const (
 	burstRecords = 5000 // only the newest records are searched, so that a busy cluster responds as fast as a quiet one
 )
 
-type nowItem = hizov1.NowResponse_Item
+type nowItem = hizov1.GetOverviewResponse_Item
 
-// Now lists what waits for a person. It reads no secrets, so their number costs nothing.
-func (s *Service) Now(ctx context.Context, _ *hizov1.NowRequest) (*hizov1.NowResponse, error) {
-	return overview(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.Now)}}, func(v *callerView) *hizov1.NowResponse {
-		out, status := &hizov1.NowResponse{TimeUnix: v.Now / 1000}, s.node.Status()
+// GetOverview lists what waits for a person. It reads no secrets, so their number costs nothing.
+func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest) (*hizov1.GetOverviewResponse, error) {
+	return overview(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.Now)}}, func(v *callerView) *hizov1.GetOverviewResponse {
+		out, status := &hizov1.GetOverviewResponse{TimeUnix: v.Now / 1000}, s.node.Status()
 		part := func(kind string, right policy.Action, collect func() []*nowItem) {
 			if !v.may(right) {
 				return
@@ -58,7 +58,7 @@ func (s *Service) Now(ctx context.Context, _ *hizov1.NowRequest) (*hizov1.NowRes
 			items, err := v.bursts(ctx)
 			if err != nil && ctx.Err() == nil {
 				s.log.Warn("the newest audit records could not be read", "error", err)
-				out.Unread = append(out.Unread, "refusals")
+				out.Unavailable = append(out.Unavailable, "refusals")
 			}
 			return items
 		})

@@ -66,13 +66,13 @@ func (s *Service) CreateLink(ctx context.Context, req *hizov1.CreateLinkRequest)
 	return account.LinkToProto(stored), nil
 }
 
-// ShowLink tells the holder of a code what it is still good for.
-func (s *Service) ShowLink(ctx context.Context, req *hizov1.LinkRequest) (*hizov1.Link, error) {
+// GetLink tells the holder of a code what it is still good for.
+func (s *Service) GetLink(ctx context.Context, req *hizov1.LinkRequest) (*hizov1.Link, error) {
 	hash, err := linkHash(req.GetCode())
 	if err != nil {
 		return nil, err
 	}
-	link, err := s.gate.ShowLink(ctx, hash)
+	link, err := s.gate.GetLink(ctx, hash)
 	return account.LinkToProto(link), err
 }
 
@@ -85,13 +85,13 @@ func (s *Service) LoginLink(ctx context.Context, req *hizov1.LinkRequest) (*hizo
 	if gate.WebOrigin(ctx) == "" {
 		return nil, errWebOnly()
 	}
-	link, err := s.gate.ShowLink(ctx, hash)
+	link, err := s.gate.GetLink(ctx, hash)
 	if err != nil {
 		return nil, err
 	}
 	return s.gate.Login(ctx, &gate.Login{
 		Account: name.Principal{Kind: name.KindUser, Name: link.User}, Method: gate.MethodLink,
-		Prove: func(_ context.Context, a *gate.Attempt) (bool, error) {
+		Verify: func(_ context.Context, a *gate.Attempt) (bool, error) {
 			_, ok, err := a.FindLink(hash, fsm.LinkSession)
 			return ok, err
 		},

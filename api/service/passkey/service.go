@@ -93,7 +93,7 @@ func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.
 	origin, text := gate.WebOrigin(ctx), gate.PasskeyCredential(ctx)
 	challenge := sha256.Sum256(slices.Concat([]byte("hizo/passkey-enrol/v1"), link.Hash, a.Caller.TokenHash[:]))
 	if text == "" {
-		return none, gate.PasskeyNeeded(passkey.CreationOptions(origin, link.User, challenge[:], gate.Credentials(stay)))
+		return none, gate.PasskeyNeeded(passkey.CreationOptions(origin, link.User, challenge[:], gate.CredentialIDs(stay)))
 	}
 	credential, err := passkey.ParseCredential(text)
 	if err == nil {
@@ -117,8 +117,8 @@ func onOwner(action policy.Action, owner string) *gate.Call {
 	}}
 }
 
-// ShowPasskeys shows one's own passkeys, and those of others to a SecurityEngineer.
-func (s *Service) ShowPasskeys(ctx context.Context, req *hizov1.ShowPasskeysRequest) (*hizov1.Passkeys, error) {
+// GetPasskeys shows one's own passkeys, and those of others to a SecurityEngineer.
+func (s *Service) GetPasskeys(ctx context.Context, req *hizov1.GetPasskeysRequest) (*hizov1.Passkeys, error) {
 	return gate.Read(ctx, s.gate, onOwner(policy.PasskeyList, req.GetUser()), func(res *gate.Result) (*hizov1.Passkeys, error) {
 		return passkeysOut(res, req.GetUser())
 	})
@@ -148,7 +148,7 @@ func passkeysOut(res *gate.Result, owner string) (*hizov1.Passkeys, error) {
 	keys, err := res.Passkeys(out.User)
 	for _, k := range keys {
 		out.Passkeys = append(out.Passkeys, &hizov1.Passkey{
-			Id: passkey.ID(k.Key), Label: k.Label, Site: k.RPID, CreatedUnix: k.Created / 1000, LinkBy: k.LinkBy,
+			Id: passkey.ID(k.Key), Label: k.Label, RpId: k.RPID, CreatedUnix: k.Created / 1000, LinkBy: k.LinkBy,
 		})
 	}
 	return out, err

@@ -17,15 +17,15 @@ const sessionStep = time.Minute
 // Session tells the page whose session it has. The end of the session is in the replicated state, so the next leader knows it too.
 func (s *Service) Session(ctx context.Context, req *hizov1.SessionRequest) (*hizov1.WhoAmIResponse, error) {
 	var expires int64
-	call := &gate.Call{Self: policy.TokenRenew, Unrecorded: true}
+	call := &gate.Call{Self: policy.TokenRenew, AuditDenialsOnly: true}
 	call.Prepare = func(a *gate.Attempt) error {
 		if a.Caller.Method != gate.MethodWeb {
 			return errWebOnly()
 		}
 		// If the session is over by this node's clock but not yet by the log's time, Apply has to decide.
-		call.Unrecorded, call.Body, expires = a.Now < a.Caller.Expires, nil, a.Caller.Expires
+		call.AuditDenialsOnly, call.Body, expires = a.Now < a.Caller.Expires, nil, a.Caller.Expires
 		if next := a.Now + gate.SessionIdle.Milliseconds(); req.GetActive() && expires < a.Caller.MaxExpires && next >= expires+sessionStep.Milliseconds() {
-			call.Unrecorded, expires = false, min(next, a.Caller.MaxExpires)
+			call.AuditDenialsOnly, expires = false, min(next, a.Caller.MaxExpires)
 			call.Body = func(a *gate.Attempt) (fsm.Body, error) { return account.RenewToken(a, expires) }
 		}
 		return nil

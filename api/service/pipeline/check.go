@@ -94,7 +94,7 @@ func newPipelineCheck(a *gate.Attempt, n name.PipelineName) (*pipelineCheck, err
 		run: run, expander: grant.NewFieldExpander(run),
 	}
 	for _, runner := range c.runners {
-		switch q, enabled, err := a.RequestBy(runner); {
+		switch q, enabled, err := a.PolicyRequestFor(runner); {
 		case err != nil:
 			return nil, err
 		case enabled:
@@ -235,7 +235,7 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 		c.add(&checkedVariable{Name: variable, Kind: "secret", Source: text, Verdict: verdictRefused, Why: why}, policy.Inject, on)
 		return nil
 	}
-	stored, err := c.Draft(ref.StoredRef())
+	stored, err := c.OpenDraft(ref.StoredRef())
 	if err != nil {
 		if why, ok := unreadable[apierror.From(err).Reason]; ok {
 			return refuse(why)

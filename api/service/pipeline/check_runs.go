@@ -34,9 +34,9 @@ func (c *pipelineCheck) addRuns(ctx context.Context) (err error) {
 		return err
 	}
 	refused := fsm.AuditQuery{Distinct: true, Where: func(rec fsm.AuditRecord) bool {
-		return !auditquery.Succeeded(rec) && rec.Outcome != fsm.CodeSuperseded && !strings.HasSuffix(rec.Detail, gate.RefusedTogether)
+		return !auditquery.Succeeded(rec) && rec.Outcome != fsm.CodeSuperseded && !strings.HasSuffix(rec.Detail, gate.DeniedTogether)
 	}}
-	c.out.Refusals, err = c.newestRuns(ctx, refused, func(rec fsm.AuditRecord, run *checkedRun) string {
+	c.out.Denials, err = c.newestRuns(ctx, refused, func(rec fsm.AuditRecord, run *checkedRun) string {
 		c.explain(rec, run)
 		return run.Asked + run.Why
 	})
@@ -51,7 +51,7 @@ func (c *pipelineCheck) newestRuns(ctx context.Context, query fsm.AuditQuery, de
 		if err != nil {
 			return nil, err
 		}
-		if !strings.HasPrefix(rec.Principal, "user/") || gate.ActedAs(rec.Detail) == c.run.Name {
+		if !strings.HasPrefix(rec.Principal, "user/") || gate.PipelineFromDetail(rec.Detail) == c.run.Name {
 			run := &checkedRun{TimeUnix: rec.Time / 1000, Principal: rec.Principal, Sequence: rec.Seq}
 			if key := [2]string{rec.Principal, describe(rec, run)}; !seen[key] {
 				seen[key], runs = true, append(runs, run)

@@ -19,10 +19,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Reseal opens sealed values within the cluster, and seals them to the newest key of their pipeline. Nobody learns a value by that:
+// Reencrypt opens sealed values within the cluster, and seals them to the newest key of their pipeline. Nobody learns a value by that:
 // its variable and its expiry stay the same, and Reseal refuses a value that would not open for a run. So a PipelineOwner may do
 // it. Each value has an audit record.
-func (s *Service) Reseal(ctx context.Context, req *hizov1.ResealRequest) (*hizov1.ResealResponse, error) {
+func (s *Service) Reencrypt(ctx context.Context, req *hizov1.ReencryptRequest) (*hizov1.ReencryptResponse, error) {
 	re, err := s.newResealing(req)
 	if err != nil {
 		return nil, err
@@ -33,23 +33,23 @@ func (s *Service) Reseal(ctx context.Context, req *hizov1.ResealRequest) (*hizov
 	if err != nil {
 		return nil, err
 	}
-	return &hizov1.ResealResponse{Items: re.out}, nil
+	return &hizov1.ReencryptResponse{Items: re.out}, nil
 }
 
 // resealing is one call of Reseal.
 type resealing struct {
 	*Service
 	named  name.PipelineName // empty: by key id
-	items  []*hizov1.ResealRequest_Item
+	items  []*hizov1.ReencryptRequest_Item
 	sealed []*sealedvalue.Sealed
 
 	// Reset in each attempt.
 	pipeline fsm.Pipeline
 	exists   bool
-	out      []*hizov1.ResealResponse_Item
+	out      []*hizov1.ReencryptResponse_Item
 }
 
-func (s *Service) newResealing(req *hizov1.ResealRequest) (*resealing, error) {
+func (s *Service) newResealing(req *hizov1.ReencryptRequest) (*resealing, error) {
 	re := &resealing{Service: s, items: req.GetItems()}
 	if req.GetVault() != "" || req.GetName() != "" {
 		var err error
@@ -64,7 +64,7 @@ func (s *Service) newResealing(req *hizov1.ResealRequest) (*resealing, error) {
 		if _, err := name.Variable(item.GetVariable()); err != nil {
 			return nil, err
 		}
-		sealed, err := sealedvalue.Parse(item.GetSeal())
+		sealed, err := sealedvalue.Parse(item.GetEncrypted())
 		if err != nil {
 			return nil, apierror.Invalid(item.GetVariable(), "variable %s: %v", item.GetVariable(), err)
 		}
@@ -94,7 +94,7 @@ func (re *resealing) prepare(a *gate.Attempt) error {
 	}
 	a.Subjects = nil
 	for _, item := range re.items {
-		digest := sha256.Sum256([]byte(item.GetSeal()))
+		digest := sha256.Sum256([]byte(item.GetEncrypted()))
 		t := request.OnPipeline(policy.PipelineReseal, where, "variable "+item.GetVariable()+" "+auditquery.SealedValueID(digest[:]))
 		if !re.exists {
 			t.Resource, t.Name = policy.System(), ""
@@ -123,12 +123,12 @@ func (re *resealing) body(a *gate.Attempt) (fsm.Body, error) {
 	re.out = nil
 	body := &fsm.Injection{Vault: p.Vault, Pipeline: p.Name}
 	for i, item := range re.items {
-		o, err := grant.OpenSealed(a, p, item.GetVariable(), item.GetSeal())
+		o, err := grant.OpenSealed(a, p, item.GetVariable(), item.GetEncrypted())
 		if err != nil {
 			return nil, gate.ForSubject(err, i)
 		}
-		out := &hizov1.ResealResponse_Item{
-			Seal: item.GetSeal(), Unchanged: !o.Old, Pipeline: p.Vault + "/" + p.Name,
+		out := &hizov1.ReencryptResponse_Item{
+			Encrypted: item.GetEncrypted(), Unchanged: !o.Old, Pipeline: p.Vault + "/" + p.Name,
 			KeyId: hex.EncodeToString(current.ID), ExpiresUnix: re.sealed[i].Expires,
 		}
 		if o.Old {
@@ -137,7 +137,7 @@ func (re *resealing) body(a *gate.Attempt) (fsm.Body, error) {
 				o.Value.Wipe()
 				return nil, err
 			}
-			out.Seal = again.Text()
+			out.Encrypted = again.Text()
 		}
 		o.Value.Wipe()
 		re.out = append(re.out, out)
@@ -146,20 +146,20 @@ func (re *resealing) body(a *gate.Attempt) (fsm.Body, error) {
 	return body, nil
 }
 
-// RevokeSeal revokes one sealed value. It does not open any more.
-func (s *Service) RevokeSeal(ctx context.Context, req *hizov1.RevokeSealRequest) (*hizov1.RevokeSealResponse, error) {
+// RevokeEncryptedVariable revokes one sealed value. It does not open any more.
+func (s *Service) RevokeEncryptedVariable(ctx context.Context, req *hizov1.RevokeEncryptedVariableRequest) (*hizov1.RevokeEncryptedVariableResponse, error) {
 	p, err := request.ParsePipeline(req.GetVault(), req.GetName())
 	if err != nil {
 		return nil, err
 	}
 	digest, expires := req.GetDigest(), int64(0)
 	switch {
-	case (req.GetSeal() == "") == (len(digest) == 0):
-		return nil, apierror.Invalid("seal", "give the sealed value or its digest")
-	case req.GetSeal() != "":
-		sealed, err := sealedvalue.Parse(req.GetSeal())
+	case (req.GetEncrypted() == "") == (len(digest) == 0):
+		return nil, apierror.Invalid("encrypted", "give the sealed value or its digest")
+	case req.GetEncrypted() != "":
+		sealed, err := sealedvalue.Parse(req.GetEncrypted())
 		if err != nil {
-			return nil, apierror.Invalid("seal", "%v", err)
+			return nil, apierror.Invalid("encrypted", "%v", err)
 		}
 		sum := sealed.Digest()
 		digest, expires = sum[:], sealed.Expires
@@ -185,5 +185,5 @@ func (s *Service) RevokeSeal(ctx context.Context, req *hizov1.RevokeSealRequest)
 	if err != nil {
 		return nil, err
 	}
-	return &hizov1.RevokeSealResponse{Digest: digest, ExpiresUnix: expires}, nil
+	return &hizov1.RevokeEncryptedVariableResponse{Digest: digest, ExpiresUnix: expires}, nil
 }

@@ -260,7 +260,7 @@ func (s *Service) GetPipeline(ctx context.Context, req *hizov1.GetPipelineReques
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{request.OnPipeline(policy.PipelineShow, p, "")}}, func(res *gate.Result) (*hizov1.Pipeline, error) {
 		out, err := pipelineNow(res, p)
 		if err == nil {
-			out.RevokedSeals = uint32(len(res.Store.SealedValueRevocations(p.Vault, p.Name)))
+			out.RevokedVariables = uint32(len(res.Store.SealedValueRevocations(p.Vault, p.Name)))
 		}
 		return out, err
 	})
@@ -306,7 +306,7 @@ func pipelineNow(res *gate.Result, n name.PipelineName) (*hizov1.Pipeline, error
 	}
 	for _, v := range p.Variables {
 		out.Variables = append(out.Variables, &hizov1.PipelineVariable{
-			Name: grant.ShownName(v.Name), Reference: v.Reference, Seal: string(v.SealedValue),
+			Name: grant.ShownName(v.Name), Reference: v.Reference, Encrypted: string(v.SealedValue),
 		})
 	}
 	allowed, _ := res.Store.IDAudiences(n.Vault, n.Name)

@@ -80,7 +80,7 @@ func checkVariables(req *hizov1.SetVariablesRequest) error {
 	}
 	for _, v := range req.GetSet() {
 		n := v.GetName()
-		if all, _ := name.ParseGrant(v.GetReference()); all.Field == name.AllFields && all.Version <= math.MaxUint32 && (n == name.AllFields || n == "") && v.GetSeal() == "" {
+		if all, _ := name.ParseGrant(v.GetReference()); all.Field == name.AllFields && all.Version <= math.MaxUint32 && (n == name.AllFields || n == "") && v.GetEncrypted() == "" {
 			if err := check(v.GetReference()); err != nil {
 				return err
 			}
@@ -90,14 +90,14 @@ func checkVariables(req *hizov1.SetVariablesRequest) error {
 		if err := allow(n, req.GetAllowReserved() && v.GetReference() != ""); err != nil {
 			return err
 		}
-		if v.GetReference() != "" && v.GetSeal() != "" {
+		if v.GetReference() != "" && v.GetEncrypted() != "" {
 			return apierror.Invalid(n, "the variable %s is a reference or sealed, not both", n)
 		}
 		if err := checkReference(n, v.GetReference()); err != nil {
 			return err
 		}
-		if v.GetSeal() != "" {
-			if _, err := sealedvalue.Parse(v.GetSeal()); err != nil {
+		if v.GetEncrypted() != "" {
+			if _, err := sealedvalue.Parse(v.GetEncrypted()); err != nil {
 				return apierror.Invalid(n, "variable %s: %v", n, err)
 			}
 		}
@@ -140,7 +140,7 @@ func variableSubjects(p name.PipelineName, have *fsm.Pipeline, req *hizov1.SetVa
 	var out []gate.Subject
 	for _, v := range req.GetSet() {
 		t, is := request.OnPipeline(policy.PipelineSet, p, ""), "is sealed and comes with the job"
-		if v.GetSeal() != "" {
+		if v.GetEncrypted() != "" {
 			is = "is sealed"
 		}
 		old, exists := have.Variable(v.GetName())
@@ -179,10 +179,10 @@ func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *h
 		}
 	}
 	for i, v := range req.GetSet() { // their subjects are the first, in this order
-		if v.GetSeal() == "" {
+		if v.GetEncrypted() == "" {
 			continue
 		}
-		o, err := grant.OpenSealed(attempt, next, v.GetName(), v.GetSeal())
+		o, err := grant.OpenSealed(attempt, next, v.GetName(), v.GetEncrypted())
 		if err != nil {
 			return gate.ForSubject(err, i)
 		}
@@ -194,7 +194,7 @@ func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *h
 	})
 	sealed := 0
 	for _, v := range req.GetSet() {
-		next.Variables = append(next.Variables, fsm.PipelineVariable{Name: v.GetName(), Reference: v.GetReference(), SealedValue: []byte(v.GetSeal())})
+		next.Variables = append(next.Variables, fsm.PipelineVariable{Name: v.GetName(), Reference: v.GetReference(), SealedValue: []byte(v.GetEncrypted())})
 	}
 	for _, v := range next.Variables {
 		sealed += len(v.SealedValue)

@@ -18,12 +18,12 @@ import (
 // maxRights bounds the resources of one call of Rights. A secret costs up to seven decisions, and a vault up to 130.
 const maxRights = 16
 
-// Rights says what the caller may do with vaults and secrets. It does not tell whether they exist.
-func (s *Service) Rights(ctx context.Context, req *hizov1.RightsRequest) (*hizov1.RightsResponse, error) {
+// GetPermissions says what the caller may do with vaults and secrets. It does not tell whether they exist.
+func (s *Service) GetPermissions(ctx context.Context, req *hizov1.GetPermissionsRequest) (*hizov1.GetPermissionsResponse, error) {
 	if len(req.GetResources()) > maxRights {
 		return nil, apierror.Invalid("resources", "ask about at most %d at a time", maxRights)
 	}
-	out := &hizov1.RightsResponse{}
+	out := &hizov1.GetPermissionsResponse{}
 	_, err := s.gate.Do(ctx, &gate.Call{Self: policy.PolicyExplain, Detail: "own rights", Body: func(a *gate.Attempt) (fsm.Body, error) {
 		run, err := a.CallerRun()
 		if err != nil {
@@ -35,9 +35,9 @@ func (s *Service) Rights(ctx context.Context, req *hizov1.RightsRequest) (*hizov
 			if err != nil {
 				return nil, err
 			}
-			item := &hizov1.RightsResponse_Item{}
+			item := &hizov1.GetPermissionsResponse_Item{}
 			for _, t := range subjects {
-				if run.Mark(&t); s.gate.Allows(a, t) {
+				if run.MarkGranted(&t); s.gate.Allows(a, t) {
 					item.Actions = append(item.Actions, string(t.Action))
 				}
 			}

@@ -56,7 +56,7 @@ func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.W
 		var paths []*hizov1.AccessPath
 		routes := routesTo(a.Store, of, field)
 		for _, principal := range allPrincipals(a.Store) {
-			q, enabled, err := a.RequestBy(principal)
+			q, enabled, err := a.PolicyRequestFor(principal)
 			if err := cmp.Or(err, ctx.Err()); err != nil {
 				return nil, err
 			}
@@ -87,7 +87,7 @@ func checkSpelling(a *gate.Attempt, of name.Resource, field string) error {
 	if _, err := name.Field(field); err != nil {
 		return err
 	}
-	current, err := a.Draft(fsm.Ref{Vault: of.Vault, Path: of.Path})
+	current, err := a.OpenDraft(fsm.Ref{Vault: of.Vault, Path: of.Path})
 	if err != nil {
 		return err
 	}
@@ -176,7 +176,7 @@ func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[st
 	paths := map[string][]*hizov1.AccessPath{}
 	for _, p := range store.Pipelines("", "", math.MaxInt) {
 		path := &hizov1.AccessPath{Kind: "pipeline", Name: p.Vault + "/" + p.Name}
-		path.End = "hizo pipeline env unset " + path.Name
+		path.RevokeCommand = "hizo pipeline env unset " + path.Name
 		for _, v := range p.Variables {
 			refs := slices.DeleteFunc(name.References(v.Reference), func(text string) bool { return !matches(text) })
 			if len(refs) == 0 {
@@ -186,7 +186,7 @@ func pipelinePaths(store *fsm.Store, matches func(reference string) bool) map[st
 			if name.IsAllFields(v.Reference) {
 				variable, word = v.Reference, "'"+v.Reference+"'"
 			}
-			path.Variables, path.References, path.End = append(path.Variables, variable), append(path.References, refs...), path.End+" "+word
+			path.Variables, path.References, path.RevokeCommand = append(path.Variables, variable), append(path.References, refs...), path.RevokeCommand+" "+word
 		}
 		if path.References = slices.Compact(slices.Sorted(slices.Values(path.References))); len(path.References) > 0 {
 			for _, runner := range grant.Runners(store, &p) {
@@ -210,7 +210,7 @@ func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*
 		paths = append(paths, p)
 	}
 	if r, ok := reach(policy.Reveal, false); ok { // no permit gives this without the role
-		add(&hizov1.AccessPath{Kind: "role", Name: policy.SecurityEngineer, End: "hizo role revoke " + policy.SecurityEngineer + " " + q.Principal.Name}, r.MaybeForbids)
+		add(&hizov1.AccessPath{Kind: "role", Name: policy.SecurityEngineer, RevokeCommand: "hizo role revoke " + policy.SecurityEngineer + " " + q.Principal.Name}, r.MaybeForbids)
 	}
 	for _, route := range routes {
 		q.Resource = route.resource
@@ -225,7 +225,7 @@ func pathsOf(set *policy.Set, q policy.Request, routes []accessRoute) (paths []*
 				if !slices.Contains(request.PolicyNames(r.Permits), n) {
 					dependsOn = append(slices.Clone(dependsOn), n)
 				}
-				add(&hizov1.AccessPath{Kind: "policy", Name: n, References: route.references, End: "hizo policy delete " + n}, dependsOn)
+				add(&hizov1.AccessPath{Kind: "policy", Name: n, References: route.references, RevokeCommand: "hizo policy delete " + n}, dependsOn)
 			}
 		}
 	}

@@ -11,15 +11,15 @@ import (
 	"github.com/hizo/hizo/api/policy"
 )
 
-// Try performs a dry run of a rotation. That sends values to the server, so it takes the right to
+// DryRun performs a dry run of a rotation. That sends values to the server, so it takes the right to
 // run the rotation.
-func (s *Service) Try(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.TryRotationResponse, error) {
+func (s *Service) DryRun(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.DryRunRotationResponse, error) {
 	t, err := request.OnSecret(policy.RotationRun, req.GetVault(), req.GetPath())
 	if err != nil {
 		return nil, err
 	}
 	t.Detail = "dry run: nothing is changed"
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.TryRotationResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}}, func(res *gate.Result) (*hizov1.DryRunRotationResponse, error) {
 		r, ok := res.Store.Rotation(req.GetVault(), req.GetPath())
 		switch {
 		case !ok:
@@ -28,7 +28,7 @@ func (s *Service) Try(ctx context.Context, req *hizov1.RotationRequest) (*hizov1
 			return nil, errNoTargets()
 		}
 		found, err := s.engine.DryRun(ctx, s.node, r)
-		out := &hizov1.TryRotationResponse{GapMillis: (found.Gap + time.Millisecond - 1).Milliseconds()}
+		out := &hizov1.DryRunRotationResponse{GapMillis: (found.Gap + time.Millisecond - 1).Milliseconds()}
 		for _, f := range found.Findings {
 			out.Findings = append(out.Findings, &hizov1.RotationFinding{Result: string(f.Result), Text: f.Text})
 		}

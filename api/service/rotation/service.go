@@ -293,7 +293,7 @@ func (s *Service) describe(store *fsm.Store, r *fsm.Rotation) *hizov1.Rotation {
 		Zone: r.Zone, Window: r.Window, GraceSeconds: r.Grace / 1000, WaitForConsumers: r.Wait, DeadlineSeconds: r.Deadline / 1000,
 		RevokeIssued: r.RevokeIssued, By: r.By, CreatedUnix: r.Created / 1000, Paused: r.Paused, NextRunUnix: r.NextRun / 1000,
 		Revision: r.Changed, Attempts: r.Number, Stage: stateText[a.State], Version: a.Version, OldVersion: a.Old,
-		StartedUnix: a.Started / 1000, PromotedUnix: a.Promoted / 1000, Tries: r.Tries, RetryUnix: r.RetryAt / 1000,
+		StartedUnix: a.Started / 1000, PromotedUnix: a.Promoted / 1000, Failures: r.Tries, RetryUnix: r.RetryAt / 1000,
 		Failure: r.Failure, FailedUnix: r.FailedAt / 1000, ServerMayHave: serverMayHave(store, r),
 	}
 	if a.State == fsm.RotationIdle {
@@ -354,8 +354,8 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListRotationsRequest) (*
 	})
 }
 
-// Show describes one rotation. On demand it first waits for a change.
-func (s *Service) Show(ctx context.Context, req *hizov1.ShowRotationRequest) (*hizov1.Rotation, error) {
+// Get describes one rotation. On demand it first waits for a change.
+func (s *Service) Get(ctx context.Context, req *hizov1.GetRotationRequest) (*hizov1.Rotation, error) {
 	t, err := request.OnSecret(policy.RotationShow, req.GetVault(), req.GetPath())
 	if err != nil {
 		return nil, err
@@ -367,7 +367,7 @@ func (s *Service) Show(ctx context.Context, req *hizov1.ShowRotationRequest) (*h
 }
 
 // awaitRotation waits until the rotation has another revision than the client knows, but only for a moment.
-func (s *Service) awaitRotation(ctx context.Context, store *fsm.Store, req *hizov1.ShowRotationRequest) {
+func (s *Service) awaitRotation(ctx context.Context, store *fsm.Store, req *hizov1.GetRotationRequest) {
 	if req.GetAfter() == 0 {
 		return
 	}

@@ -136,7 +136,7 @@ func (in *injection) prepare(a *gate.Attempt) error {
 			t.Detail += " for the variable " + ref.Variable
 		}
 		t.Ref = &ref.Reference
-		in.Mark(&t)
+		in.MarkGranted(&t)
 		a.Subjects = append(a.Subjects, t)
 	}
 	for _, v := range in.seals {

@@ -75,7 +75,7 @@ func (s *Service) grantedFields(a *gate.Attempt, t gate.Subject, w *hizov1.Injec
 		if t.Ref, t.Detail = &ref, "field "+ref.Field; ref.Field == name.AllFields {
 			t.Detail = "all fields"
 		}
-		run.Mark(&t)
+		run.MarkGranted(&t)
 		return t
 	}
 	all := name.Reference{Resource: name.Resource{Vault: w.GetVault(), Path: w.GetPath()}, Field: name.AllFields, Version: uint64(w.GetVersion())}

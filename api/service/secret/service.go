@@ -60,8 +60,8 @@ func (s *Service) Put(ctx context.Context, req *hizov1.PutRequest) (*hizov1.PutR
 	if err := markJSON(value, req.GetJsonFields()); err != nil {
 		return nil, err
 	}
-	return s.storeVersion(ctx, t, req, req.Cas, req.GetRefuseDrop(), func(a *gate.Attempt, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error) {
-		if req.GetRefuseDrop() {
+	return s.storeVersion(ctx, t, req, req.Cas, req.GetRejectDroppedFields(), func(a *gate.Attempt, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error) {
+		if req.GetRejectDroppedFields() {
 			if err := refuseDrop(a, req); err != nil {
 				return fsm.EncryptedValue{}, err
 			}

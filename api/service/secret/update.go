@@ -53,7 +53,7 @@ func (s *Service) Update(ctx context.Context, req *hizov1.UpdateRequest) (*hizov
 				return none, apierror.Conflict("%s has a rotation, so its server may refuse an earlier value: change single fields with `hizo secret set`, or run `hizo rotation delete` first", t.Name)
 			}
 		}
-		draft, err := a.Draft(fsm.Ref{Vault: vault.Name, Path: req.GetPath(), Version: req.GetFromVersion()})
+		draft, err := a.OpenDraft(fsm.Ref{Vault: vault.Name, Path: req.GetPath(), Version: req.GetFromVersion()})
 		if err != nil {
 			return none, err
 		}
@@ -94,7 +94,7 @@ func markJSON(value map[string]secret.Bytes, fields []string) error {
 
 // refuseDrop is an error if the current version has fields that a put lacks.
 func refuseDrop(a *gate.Attempt, req *hizov1.PutRequest) error {
-	current, err := a.Draft(fsm.Ref{Vault: req.GetVault(), Path: req.GetPath()})
+	current, err := a.OpenDraft(fsm.Ref{Vault: req.GetVault(), Path: req.GetPath()})
 	if apierror.Code(err) == codes.NotFound {
 		return nil // there is nothing to lose
 	}

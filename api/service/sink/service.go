@@ -79,8 +79,8 @@ func (s *Service) validateSink(in *hizov1.Sink, credential secret.Bytes) (fsm.Si
 	return out, nil
 }
 
-// TrySink needs no second person, because the receiver gets no record but that of this call.
-func (s *Service) TrySink(ctx context.Context, req *hizov1.TrySinkRequest) (*hizov1.TrySinkResponse, error) {
+// TestSink needs no second person, because the receiver gets no record but that of this call.
+func (s *Service) TestSink(ctx context.Context, req *hizov1.TestSinkRequest) (*hizov1.TestSinkResponse, error) {
 	credential := secret.New(req.GetCredential())
 	defer credential.Wipe()
 	t, err := onSink(policy.SinkTry, req.GetSink().GetName())
@@ -107,7 +107,7 @@ func (s *Service) TrySink(ctx context.Context, req *hizov1.TrySinkRequest) (*hiz
 			return nil, apierror.Newf(hizov1.ReasonTarget, "the receiver did not take the test record: %v", err)
 		}
 	}
-	return &hizov1.TrySinkResponse{Sequence: res.Audit}, nil
+	return &hizov1.TestSinkResponse{Sequence: res.Audit}, nil
 }
 
 // Resend has a range of records sent again, beside the new ones.
@@ -141,11 +141,11 @@ func (s *Service) Resend(ctx context.Context, req *hizov1.ResendRequest) (*hizov
 	return &hizov1.ResendResponse{}, nil
 }
 
-// ShowSinks shows all sinks, the retention, and the changes that are not in effect yet.
-func (s *Service) ShowSinks(ctx context.Context, _ *hizov1.ShowSinksRequest) (*hizov1.ShowSinksResponse, error) {
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.SinkList)}}, func(res *gate.Result) (*hizov1.ShowSinksResponse, error) {
+// GetSinks shows all sinks, the retention, and the changes that are not in effect yet.
+func (s *Service) GetSinks(ctx context.Context, _ *hizov1.GetSinksRequest) (*hizov1.GetSinksResponse, error) {
+	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.SinkList)}}, func(res *gate.Result) (*hizov1.GetSinksResponse, error) {
 		retention, _ := res.Store.Retention()
-		out := &hizov1.ShowSinksResponse{KeepSeconds: retention.Keep / 1000, FirstRecord: res.Store.AuditFirst(), Records: res.Store.AuditSize()}
+		out := &hizov1.GetSinksResponse{KeepSeconds: retention.Keep / 1000, FirstRecord: res.Store.AuditFirst(), Records: res.Store.AuditSize()}
 		running := s.engine.Statuses()
 		for _, have := range res.Store.Sinks() {
 			stored := res.Store.SinkCursor(have.Name)

@@ -56,18 +56,18 @@ type ssoCall struct {
 	engineers bool // SecurityEngineers may log in by this method
 }
 
-// Offered says whether the login page shows a link to the provider.
-func (s *Service) Offered(ctx context.Context, _ *hizov1.OfferedRequest) (*hizov1.OfferedResponse, error) {
-	a, err := s.gate.BeforeLogin(ctx)
+// GetSSOStatus says whether the login page shows a link to the provider.
+func (s *Service) GetSSOStatus(ctx context.Context, _ *hizov1.GetSSOStatusRequest) (*hizov1.GetSSOStatusResponse, error) {
+	a, err := s.gate.BeginLogin(ctx)
 	if err != nil {
 		return nil, err
 	}
 	_, ok := a.Store.SSOProvider()
-	return &hizov1.OfferedResponse{Offered: ok}, nil
+	return &hizov1.GetSSOStatusResponse{Enabled: ok}, nil
 }
 
 func (s *Service) beginCall(ctx context.Context, method string) (*ssoCall, error) {
-	a, err := s.gate.BeforeLogin(ctx)
+	a, err := s.gate.BeginLogin(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -193,8 +193,8 @@ func (s *Service) LoginDevice(ctx context.Context, req *hizov1.LoginDeviceReques
 func (c *ssoCall) fail(ctx context.Context, err error) error {
 	if why, ok := issuer.Reason(err); ok {
 		_, err = c.gate.Login(ctx, &gate.Login{
-			Account: name.Principal{Kind: name.KindUser}, Method: c.method, Refusal: string(why), Refused: errSSO(why),
-			Prove: func(context.Context, *gate.Attempt) (bool, error) { return false, nil },
+			Account: name.Principal{Kind: name.KindUser}, Method: c.method, DenialReason: string(why), DenialError: errSSO(why),
+			Verify: func(context.Context, *gate.Attempt) (bool, error) { return false, nil },
 		})
 	}
 	return err
@@ -203,17 +203,17 @@ func (c *ssoCall) fail(ctx context.Context, err error) error {
 // logIn gives a person the token of an existing user. It makes no user and grants no role.
 func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (*hizov1.LoginResponse, error) {
 	l := &gate.Login{
-		Method: c.method, TTL: ttl, Until: c.Now + maxSSOLogin.Milliseconds(),
+		Method: c.method, TTL: ttl, NotAfter: c.Now + maxSSOLogin.Milliseconds(),
 		Claims: map[string]string{"claim.iss": c.issuer, "claim.sub": p.Subject},
 	}
 	if p.Link != nil {
 		l.Claims["bound_by_link"] = hex.EncodeToString(p.Link[:8]) // as in the record of the link
 	}
 	var account fsm.SSOAccount
-	l.Prove = func(_ context.Context, a *gate.Attempt) (_ bool, err error) {
+	l.Verify = func(_ context.Context, a *gate.Attempt) (_ bool, err error) {
 		var why issuer.Why
 		account, why, err = c.account(a, p)
-		l.Account, l.Refusal, l.Refused = name.Principal{Kind: name.KindUser, Name: account.User}, string(why), errSSO(why)
+		l.Account, l.DenialReason, l.DenialError = name.Principal{Kind: name.KindUser, Name: account.User}, string(why), errSSO(why)
 		return why == "" && err == nil, err
 	}
 	l.Body = func(a *gate.Attempt, token fsm.Token) (_ fsm.Body, err error) {

@@ -83,7 +83,7 @@ func (s *Service) AwaitUpstream(ctx context.Context, req *hizov1.AwaitUpstreamRe
 	if err != nil {
 		return nil, err
 	}
-	call := &gate.Call{Unrecorded: true, Prepare: u.Prepare}
+	call := &gate.Call{AuditDenialsOnly: true, Prepare: u.Prepare}
 	for end := time.Now().Add(awaitLongest); ; {
 		res, err := s.gate.Do(ctx, call) // records a denial
 		if err != nil {
@@ -126,8 +126,8 @@ func (s *Service) RecordConnections(ctx context.Context, req *hizov1.RecordConne
 	if req.GetOpening() {
 		detail = fmt.Sprint(auditquery.DetailOpens, req.GetConnections())
 	}
-	if req.GetRefusedLogins() > 0 {
-		detail += fmt.Sprint(", logins that the server refused ", req.GetRefusedLogins())
+	if req.GetRejectedLogins() > 0 {
+		detail += fmt.Sprint(", logins that the server refused ", req.GetRejectedLogins())
 	}
 	if _, err := s.gate.Do(ctx, &gate.Call{
 		Prepare: u.Prepare, Reason: req.GetExecution(), Detail: detail,

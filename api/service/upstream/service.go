@@ -125,7 +125,7 @@ func checkUpstream(a *gate.Attempt, u fsm.Upstream) error {
 	if u.Secret == "" {
 		return nil
 	}
-	current, err := a.Draft(fsm.Ref{Vault: u.Vault, Path: u.Secret})
+	current, err := a.OpenDraft(fsm.Ref{Vault: u.Vault, Path: u.Secret})
 	if err != nil {
 		return apierror.About(err, u.Vault+"/"+u.Secret)
 	}
@@ -172,8 +172,8 @@ func (s *Service) ListUpstreams(ctx context.Context, req *hizov1.ListUpstreamsRe
 	})
 }
 
-// ShowUpstream shows one upstream.
-func (s *Service) ShowUpstream(ctx context.Context, req *hizov1.UpstreamRequest) (*hizov1.Upstream, error) {
+// GetUpstream shows one upstream.
+func (s *Service) GetUpstream(ctx context.Context, req *hizov1.UpstreamRequest) (*hizov1.Upstream, error) {
 	n, err := request.ParseUpstream(req.GetVault(), req.GetName())
 	if err != nil {
 		return nil, err

@@ -134,7 +134,7 @@ func (s *Service) AckConsumer(ctx context.Context, req *hizov1.AckConsumerReques
 func (s *Service) handleHeartbeat(ctx context.Context, id string, noted []*hizov1.ConsumerUse) (*hizov1.AckConsumerResponse, error) {
 	var have []fsm.Consumer
 	res, err := s.gate.Do(ctx, &gate.Call{
-		Unrecorded: true, Detail: "beat " + id,
+		AuditDenialsOnly: true, Detail: "beat " + id,
 		Prepare: func(a *gate.Attempt) error {
 			var ok bool
 			if have, ok = a.Store.Consumer(a.Caller.Name, id); !ok {
@@ -215,7 +215,7 @@ func (s *Service) FlushHeartbeats(ctx context.Context) {
 		if len(seen) == 0 {
 			return
 		}
-		err := s.gate.RecordOwn(ctx, fsm.Audit{
+		err := s.gate.RecordInternal(ctx, fsm.Audit{
 			Action: string(policy.Consume), Resource: "consumers", Decision: fsm.Allowed,
 			Detail: fmt.Sprintf("heartbeats of %d consumers", len(seen)), Count: uint32(len(seen)),
 		}, &fsm.ConsumerHeartbeats{Consumers: seen})

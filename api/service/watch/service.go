@@ -353,7 +353,7 @@ func (k *watch) send(m *hizov1.WatchResponse) error {
 // sendPosition sends the current versions of the secrets that the client named. The cursor is older than that, so a change in between
 // is sent again as an event.
 func (k *watch) sendPosition(ctx context.Context, startOver bool) error {
-	p := &hizov1.WatchResponse_Position{StartOver: startOver}
+	p := &hizov1.WatchResponse_Position{Resync: startOver}
 	for _, t := range k.subjects {
 		vault, path, _ := strings.Cut(t.Name, "/")
 		if k.exact[t.Name] {

@@ -342,7 +342,7 @@ async function submit(form, pressed) {
   const body = new URLSearchParams(new FormData(form, pressed));
   say();
   const reply = await deliver(pressed?.getAttribute("formaction") ?? form.getAttribute("action"), body, say);
-  if (!reply.problem || ["REQUEST_REUSED", "REQUEST_EXPIRED", "ANSWER_LOST"].includes(reply.reason)) inDoubt.delete(form);
+  if (!reply.problem || ["REQUEST_REUSED", "REQUEST_EXPIRED", "RESPONSE_LOST"].includes(reply.reason)) inDoubt.delete(form);
   else if (reply.unsure) inDoubt.add(form);
 
   if (reply.problem) {

@@ -17,10 +17,10 @@ func VariableText(v *hizov1.PipelineVariable) string {
 	switch {
 	case v.GetReference() != "":
 		return v.GetReference()
-	case v.GetSeal() == "":
+	case v.GetEncrypted() == "":
 		return "sealed"
 	}
-	sealed, err := sealedvalue.Parse(v.GetSeal())
+	sealed, err := sealedvalue.Parse(v.GetEncrypted())
 	if err != nil {
 		return "sealed, kept here, not readable"
 	}
@@ -71,7 +71,7 @@ func ParsePipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
 		if _, err := sealedvalue.Parse(value); err != nil {
 			return nil, fmt.Errorf("%s: %w", n, err)
 		}
-		v.Seal = value
+		v.Encrypted = value
 	case isReference && strings.HasPrefix(scheme, "hizo"), name.IsComposition(value):
 		v.Reference = value
 	default:

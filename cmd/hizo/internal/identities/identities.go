@@ -13,7 +13,7 @@ import (
 
 // Describe prints the roles, credentials and consumers of user/NAME or workload/NAME.
 func Describe(s *cli.Session, cl *client.Client, principal string) error {
-	r, err := cl.Identities().Show(s.Ctx, &hizov1.ShowIdentityRequest{Principal: principal})
+	r, err := cl.Identities().Get(s.Ctx, &hizov1.GetIdentityRequest{Principal: principal})
 	if err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (c *StopFlags) values(s *cli.Session, cl *client.Client, principal string) 
 		for _, v := range page.Values {
 			switch resource := v.GetLast().GetResource(); {
 			case slices.ContainsFunc(c.Keep, func(keep cli.SecretName) bool { return keep.String() == resource }):
-			case v.EndsByRotation():
+			case v.RevokedByRotation():
 				rotate = append(rotate, resource)
 			case v.Remedy == "replace":
 				left = append(left, fmt.Sprintf("change %s where it is checked (%s)", resource, v.Why))

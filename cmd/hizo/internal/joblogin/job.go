@@ -40,8 +40,8 @@ func (c *Job) bySecretID(s *cli.Session, cfg client.Config) (*client.Client, err
 	t := c.tokens
 	t.unbroken = true
 	t.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
-		request.Again = t.token != ""
-		if request.Again && (t.credentialEnd <= t.longest || t.now().Add(againBefore).Unix() < t.longest) {
+		request.ReplaceToken = t.token != ""
+		if request.ReplaceToken && (t.credentialEnd <= t.longest || t.now().Add(againBefore).Unix() < t.longest) {
 			return nil, errSpent
 		}
 		return t.auth.LoginWorkload(ctx, request)

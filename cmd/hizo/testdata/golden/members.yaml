@@ -11,9 +11,9 @@ members:
   holds_share: true
   non_voter: false
   level: 1
-  silent_ms: "0"
+  unreachable_ms: "0"
   applied_index: "0"
-  behind_ms: "0"
+  lag_ms: "0"
 - id: node-two
   peer_addr: 10.0.0.2:7301
   client_addr: ""
@@ -26,6 +26,6 @@ members:
   holds_share: false
   non_voter: false
   level: 1
-  silent_ms: "0"
+  unreachable_ms: "0"
   applied_index: "0"
-  behind_ms: "0"
+  lag_ms: "0"

@@ -41,7 +41,7 @@ func (c *retentionSetCmd) Run(s *cli.Session, cl *client.Client) error {
 type retentionShowCmd struct{}
 
 func (*retentionShowCmd) Run(s *cli.Session, cl *client.Client) error {
-	r, err := cl.Sinks().ShowSinks(s.Ctx, &hizov1.ShowSinksRequest{})
+	r, err := cl.Sinks().GetSinks(s.Ctx, &hizov1.GetSinksRequest{})
 	t := cli.Pair("keep", keepText(r.GetKeepSeconds()))
 	t.Add("on the nodes", fmt.Sprintf("records %d to %d", r.GetFirstRecord(), r.GetRecords()-1))
 	var archives []string

@@ -24,7 +24,7 @@ type searchCmd struct {
 func (c *searchCmd) Run(s *cli.Session, cl *client.Client) error {
 	question := &hizov1.SearchRequest{
 		Principal: c.Principal, Resource: c.Resource, Action: strings.Join(c.Action, ","), Decision: c.Decision,
-		SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until), ReleasesAndRefusals: c.ReleasesAndRefusals,
+		SinceUnixMs: int64(c.Since), UntilUnixMs: int64(c.Until), ReleasesAndDenials: c.ReleasesAndRefusals,
 	}
 	if c.AsPipeline.Name != "" {
 		question.AsPipeline = c.AsPipeline.String()

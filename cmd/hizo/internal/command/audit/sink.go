@@ -55,7 +55,7 @@ func (c *sinkTestCmd) Run(s *cli.Session, cl *client.Client) error {
 		return err
 	}
 	defer clear(credential)
-	r, err := cl.Sinks().TrySink(s.Ctx, &hizov1.TrySinkRequest{Sink: sink, Credential: credential})
+	r, err := cl.Sinks().TestSink(s.Ctx, &hizov1.TestSinkRequest{Sink: sink, Credential: credential})
 	return s.ShowResult(r, err, cli.Pair("sent", fmt.Sprintf("test record %d; look for it at the receiver", r.GetSequence())))
 }
 
@@ -90,7 +90,7 @@ type sinkConfirmCmd struct {
 }
 
 func (c *sinkConfirmCmd) Run(s *cli.Session, cl *client.Client) error {
-	all, err := cl.Sinks().ShowSinks(s.Ctx, &hizov1.ShowSinksRequest{})
+	all, err := cl.Sinks().GetSinks(s.Ctx, &hizov1.GetSinksRequest{})
 	if err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (c *sinkCancelCmd) Run(s *cli.Session, cl *client.Client) error {
 type sinkListCmd struct{}
 
 func (*sinkListCmd) Run(s *cli.Session, cl *client.Client) error {
-	r, err := cl.Sinks().ShowSinks(s.Ctx, &hizov1.ShowSinksRequest{})
+	r, err := cl.Sinks().GetSinks(s.Ctx, &hizov1.GetSinksRequest{})
 	t := cli.Table{Head: []string{"SINK", "CHANGE", "STATE", "SETTINGS"}}
 	for _, st := range r.GetSinks() {
 		t.Add(st.GetSink().GetName(), "-", "in effect", sinkText(st.GetSink()))
@@ -134,7 +134,7 @@ type sinkStatusCmd struct {
 }
 
 func (c *sinkStatusCmd) Run(s *cli.Session, cl *client.Client) error {
-	r, err := cl.Sinks().ShowSinks(s.Ctx, &hizov1.ShowSinksRequest{})
+	r, err := cl.Sinks().GetSinks(s.Ctx, &hizov1.GetSinksRequest{})
 	if err != nil {
 		return err
 	}

@@ -99,7 +99,7 @@ func startRotation(s *cli.Session, cl *client.Client, secret string) (string, er
 	if err := parsed.UnmarshalText([]byte(secret)); err != nil {
 		return "", err
 	}
-	before, err := cl.Rotations().Show(s.Ctx, &hizov1.ShowRotationRequest{Vault: parsed.Vault, Path: parsed.Path})
+	before, err := cl.Rotations().Get(s.Ctx, &hizov1.GetRotationRequest{Vault: parsed.Vault, Path: parsed.Path})
 	if err != nil {
 		return "", err
 	}

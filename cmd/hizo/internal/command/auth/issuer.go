@@ -83,7 +83,7 @@ func (c *issuerPutCmd) Run(s *cli.Session, cl *client.Client) error {
 			return fmt.Errorf("CA of the issuer: %w", err)
 		}
 	}
-	out, err := cl.Issuers().PutIssuer(s.Ctx, &hizov1.PutIssuerRequest{Issuer: in, EndLogins: c.EndLogins})
+	out, err := cl.Issuers().PutIssuer(s.Ctx, &hizov1.PutIssuerRequest{Issuer: in, RevokeLogins: c.EndLogins})
 	return s.ShowResult(out, err, issuerTable(out))
 }
 

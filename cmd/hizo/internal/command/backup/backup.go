@@ -34,7 +34,7 @@ func (createCmd) Run(s *cli.Session, cl *client.Client) error {
 	b, err := cl.Backups().CreateBackup(ctx, &hizov1.CreateBackupRequest{})
 	return s.ShowResult(b, err, cli.Table{Rows: [][]string{
 		{"backup", b.GetName()},
-		{"in", b.GetPlace()},
+		{"in", b.GetDestination()},
 		{"audit records", fmt.Sprint(b.GetAuditRecords())},
 		{"sha256", hex.EncodeToString(b.GetSha256()) + " (of the file without the proof at its end; the audit log has the same)"},
 	}})
@@ -59,7 +59,7 @@ func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 			fmt.Sprintf("%d of %d operators", b.GetOperatorsNeeded(), b.GetOperators()))
 	}
 	if s.Flags.Format == "table" {
-		s.Note("%s; the files are listed unchecked: `hizo backup verify FILE` checks one", r.GetPlace())
+		s.Note("%s; the files are listed unchecked: `hizo backup verify FILE` checks one", r.GetDestination())
 	}
 	return s.Show(r, t)
 }

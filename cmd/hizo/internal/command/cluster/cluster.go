@@ -79,9 +79,9 @@ func memberState(m *hizov1.Member) string {
 
 // formatReachability describes whether the leader can reach a member, and how far it lags.
 func formatReachability(m *hizov1.Member) string {
-	switch behind := time.Duration(m.GetBehindMs()) * time.Millisecond; {
-	case m.GetSilentMs() > 0:
-		return "silent " + (time.Duration(m.GetSilentMs()) * time.Millisecond).Round(time.Second).String()
+	switch behind := time.Duration(m.GetLagMs()) * time.Millisecond; {
+	case m.GetUnreachableMs() > 0:
+		return "silent " + (time.Duration(m.GetUnreachableMs()) * time.Millisecond).Round(time.Second).String()
 	case behind >= 2*time.Second:
 		return behind.Round(time.Second).String() + " behind"
 	case m.GetAppliedIndex() == 0:

@@ -9,10 +9,10 @@ import (
 func TestMembersShowHowFarBehind(t *testing.T) {
 	for want, m := range map[string]*hizov1.Member{
 		"-":           {},
-		"yes":         {AppliedIndex: 7, BehindMs: 300},
-		"10s behind":  {AppliedIndex: 7, BehindMs: 10_000},
-		"1m0s behind": {BehindMs: 60_000}, // still receives its first snapshot
-		"silent 5s":   {AppliedIndex: 7, BehindMs: 10_000, SilentMs: 5000},
+		"yes":         {AppliedIndex: 7, LagMs: 300},
+		"10s behind":  {AppliedIndex: 7, LagMs: 10_000},
+		"1m0s behind": {LagMs: 60_000}, // still receives its first snapshot
+		"silent 5s":   {AppliedIndex: 7, LagMs: 10_000, UnreachableMs: 5000},
 	} {
 		if got := formatReachability(m); got != want {
 			t.Errorf("%v: %q, want %q", m, got, want)

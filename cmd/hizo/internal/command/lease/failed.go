@@ -21,7 +21,7 @@ type failedListCmd struct {
 
 func (c *failedListCmd) Run(s *cli.Session, cl *client.Client) error {
 	return listLeases(s, c.Limit, func(after string, limit uint32) (*hizov1.ListLeasesResponse, error) {
-		return cl.Leases().ListDead(s.Ctx, &hizov1.ListDeadLeasesRequest{After: after, Limit: limit})
+		return cl.Leases().ListFailed(s.Ctx, &hizov1.ListFailedLeasesRequest{After: after, Limit: limit})
 	})
 }
 
@@ -34,8 +34,8 @@ type deadLeases struct {
 type failedRetryCmd struct{ deadLeases }
 
 func (c *failedRetryCmd) Run(s *cli.Session, cl *client.Client) error {
-	return c.each(s, "tried again", func(r *hizov1.DeadLeasesRequest) (*hizov1.DeadLeasesResponse, error) {
-		return cl.Leases().RetryDead(s.Ctx, r)
+	return c.each(s, "tried again", func(r *hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error) {
+		return cl.Leases().RetryFailed(s.Ctx, r)
 	})
 }
 
@@ -48,19 +48,19 @@ func (c *failedClearCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err := s.Confirm("Remove these users from the list? They stay at their servers and can still log in.", c.Yes); err != nil {
 		return err
 	}
-	return c.each(s, "cleared", func(r *hizov1.DeadLeasesRequest) (*hizov1.DeadLeasesResponse, error) {
-		return cl.Leases().ClearDead(s.Ctx, r)
+	return c.each(s, "cleared", func(r *hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error) {
+		return cl.Leases().ClearFailed(s.Ctx, r)
 	})
 }
 
 // each repeats a request until all selected leases are done, because one request handles a limited number.
-func (c *deadLeases) each(s *cli.Session, done string, ask func(*hizov1.DeadLeasesRequest) (*hizov1.DeadLeasesResponse, error)) error {
+func (c *deadLeases) each(s *cli.Session, done string, ask func(*hizov1.FailedLeasesRequest) (*hizov1.FailedLeasesResponse, error)) error {
 	if c.All == (len(c.ID) > 0) {
 		return errors.New("say which leases: pass their ids, or --all")
 	}
-	sum := &hizov1.DeadLeasesResponse{}
+	sum := &hizov1.FailedLeasesResponse{}
 	for {
-		r, err := ask(&hizov1.DeadLeasesRequest{Ids: c.ID, All: c.All})
+		r, err := ask(&hizov1.FailedLeasesRequest{Ids: c.ID, All: c.All})
 		if err != nil {
 			return err
 		}

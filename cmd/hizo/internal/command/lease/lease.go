@@ -57,7 +57,7 @@ func listLeases(s *cli.Session, limit int, page func(after string, limit uint32)
 	t := cli.Table{Head: []string{"LEASE", "ROLE", "IDENTITY", "STATE", "EXPIRES", "TRIES", "LAST ERROR", "CLAIMS"}}
 	for _, l := range all.GetLeases() {
 		t.Add(l.GetId(), l.GetVault()+"/"+l.GetRole(), l.GetPrincipal(), l.GetState(), cli.FormatTime(l.GetExpiresUnix()),
-			fmt.Sprint(l.GetTries()), cli.OrDash(l.GetLastError()), cli.OrDash(cli.ClaimsText(l.GetClaims(), "iss", "sub")))
+			fmt.Sprint(l.GetFailures()), cli.OrDash(l.GetLastError()), cli.OrDash(cli.ClaimsText(l.GetClaims(), "iss", "sub")))
 	}
 	if s.Flags.Format == "table" && all.GetNext() != "" {
 		s.Note("there are more: raise --limit")
@@ -70,7 +70,7 @@ type showCmd struct {
 }
 
 func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Leases().Show(s.Ctx, &hizov1.ShowLeaseRequest{Id: c.ID})
+	resp, err := cl.Leases().Get(s.Ctx, &hizov1.GetLeaseRequest{Id: c.ID})
 	return showLease(s, resp, err)
 }
 
@@ -99,10 +99,10 @@ func showLease(s *cli.Session, l *hizov1.Lease, err error) error {
 	t.Add("admin version", fmt.Sprint(l.GetAdminVersion()))
 	if l.GetLastError() != "" {
 		t.Add("last error", l.GetLastError())
-		t.Add("tries", fmt.Sprint(l.GetTries()))
+		t.Add("tries", fmt.Sprint(l.GetFailures()))
 	}
-	if l.GetState() == "revoking" && l.GetNextTryUnix() > 0 {
-		t.Add("next try", cli.FormatTime(l.GetNextTryUnix()))
+	if l.GetState() == "revoking" && l.GetRetryUnix() > 0 {
+		t.Add("next try", cli.FormatTime(l.GetRetryUnix()))
 	}
 	return s.Show(l, t)
 }

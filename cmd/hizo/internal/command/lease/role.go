@@ -72,7 +72,7 @@ type roleShowCmd struct {
 }
 
 func (c *roleShowCmd) Run(s *cli.Session, cl *client.Client) error {
-	r, err := cl.Leases().ShowRole(s.Ctx, &hizov1.LeaseRoleRequest{Vault: c.Role.Vault, Name: c.Role.Role})
+	r, err := cl.Leases().GetRole(s.Ctx, &hizov1.LeaseRoleRequest{Vault: c.Role.Vault, Name: c.Role.Role})
 	return s.ShowResult(r, err, leaseRoleTable(r))
 }
 

@@ -43,7 +43,7 @@ func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 	if n := r.GetOmitted(); n > 0 {
 		t.Add("not shown", fmt.Sprintf("%d more variables and consumers", n))
 	}
-	for _, run := range r.GetRefusals() {
+	for _, run := range r.GetDenials() {
 		t.Add("was refused", fmt.Sprintf("%s %s, %s: %s", cli.FormatTime(run.GetTimeUnix()), run.GetPrincipal(), run.GetAsked(), run.GetWhy()))
 	}
 	for _, run := range r.GetRuns() {

@@ -71,7 +71,7 @@ func pipelineTable(p *hizov1.Pipeline) cli.Table {
 	if n := p.GetOfflineSeconds(); n > 0 {
 		t.Add("offline for", cli.FormatSeconds(int64(n)))
 	}
-	if n := p.GetRevokedSeals(); n > 0 {
+	if n := p.GetRevokedVariables(); n > 0 {
 		t.Add("revoked sealed values", fmt.Sprint(n))
 	}
 	return t
@@ -168,17 +168,17 @@ type revokeCmd struct {
 }
 
 func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
-	req := &hizov1.RevokeSealRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Seal: c.Seal}
+	req := &hizov1.RevokeEncryptedVariableRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Encrypted: c.Seal}
 	if c.Seal == "-" {
 		text, err := s.ReadStdin()
 		if err != nil {
 			return err
 		}
-		req.Seal = string(cli.TrimNewline(text))
+		req.Encrypted = string(cli.TrimNewline(text))
 	}
-	if digest, err := hex.DecodeString(strings.TrimPrefix(req.GetSeal(), "seal:")); err == nil {
-		req.Seal, req.Digest = "", digest
+	if digest, err := hex.DecodeString(strings.TrimPrefix(req.GetEncrypted(), "seal:")); err == nil {
+		req.Encrypted, req.Digest = "", digest
 	}
-	r, err := cl.Pipelines().RevokeSeal(s.Ctx, req)
+	r, err := cl.Pipelines().RevokeEncryptedVariable(s.Ctx, req)
 	return s.ShowResult(r, err, cli.Table{Rows: [][]string{{"revoked", hex.EncodeToString(r.GetDigest())}, {"of", c.Pipeline.String()}}})
 }

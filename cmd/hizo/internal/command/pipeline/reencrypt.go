@@ -55,7 +55,7 @@ func (c *reencryptCmd) Run(s *cli.Session, cl *client.Client) error {
 		changed := false
 		for _, v := range f.values {
 			a := results[resealKey{v.Name, v.Sealed.Text()}]
-			texts = append(texts, a.GetSeal())
+			texts = append(texts, a.GetEncrypted())
 			changed = changed || !a.GetUnchanged()
 			out = append(out, resealed{f.path, v.Line, v.Name, a.GetPipeline(), a.GetKeyId(), a.GetExpiresUnix(), !a.GetUnchanged()})
 			t.Add(fmt.Sprintf("%s:%d", f.path, v.Line), v.Name, a.GetPipeline(), a.GetKeyId(), cli.FormatTime(a.GetExpiresUnix()), cli.YesNo(!a.GetUnchanged()))
@@ -107,8 +107,8 @@ const (
 
 // resealAll returns the cluster's response for each value. One request holds values of one key only, because the cluster
 // finds the pipeline by the key.
-func resealAll(s *cli.Session, cl *client.Client, pipeline cli.PipelineName, files []configFile) (map[resealKey]*hizov1.ResealResponse_Item, error) {
-	results := map[resealKey]*hizov1.ResealResponse_Item{}
+func resealAll(s *cli.Session, cl *client.Client, pipeline cli.PipelineName, files []configFile) (map[resealKey]*hizov1.ReencryptResponse_Item, error) {
+	results := map[resealKey]*hizov1.ReencryptResponse_Item{}
 	var keys [][sealedvalue.KeyIDSize]byte
 	byKey := map[[sealedvalue.KeyIDSize]byte][]resealKey{}
 	for _, f := range files {
@@ -126,15 +126,15 @@ func resealAll(s *cli.Session, cl *client.Client, pipeline cli.PipelineName, fil
 	}
 	for _, id := range keys {
 		for rest := byKey[id]; len(rest) > 0; {
-			req := &hizov1.ResealRequest{Vault: pipeline.Vault, Name: pipeline.Name}
+			req := &hizov1.ReencryptRequest{Vault: pipeline.Vault, Name: pipeline.Name}
 			for size := 0; len(req.Items) < min(len(rest), resealItems); {
 				k := rest[len(req.Items)]
 				if size += len(k.text); size > resealBytes && len(req.Items) > 0 {
 					break
 				}
-				req.Items = append(req.Items, &hizov1.ResealRequest_Item{Variable: k.variable, Seal: k.text})
+				req.Items = append(req.Items, &hizov1.ReencryptRequest_Item{Variable: k.variable, Encrypted: k.text})
 			}
-			response, err := cl.Pipelines().Reseal(s.Ctx, req)
+			response, err := cl.Pipelines().Reencrypt(s.Ctx, req)
 			if err != nil {
 				return nil, err
 			}
@@ -142,7 +142,7 @@ func resealAll(s *cli.Session, cl *client.Client, pipeline cli.PipelineName, fil
 				return nil, fmt.Errorf("the cluster returned %d sealed values for %d: check that the server has the same version as this program", len(response.GetItems()), len(req.GetItems()))
 			}
 			for i, item := range response.GetItems() {
-				if _, err := sealedvalue.Parse(item.GetSeal()); err != nil {
+				if _, err := sealedvalue.Parse(item.GetEncrypted()); err != nil {
 					return nil, errors.New("the cluster returned a value that is not sealed: check that the server has the same version as this program")
 				}
 				results[rest[i]] = item

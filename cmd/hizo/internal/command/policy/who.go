@@ -35,7 +35,7 @@ func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
 		t.Head[5] = "CHANGE"
 	}
 	for _, p := range who.GetPaths() {
-		gets, last := "all fields", p.GetEnd()
+		gets, last := "all fields", p.GetRevokeCommand()
 		if len(p.GetReferences()) > 0 {
 			gets = strings.Join(p.GetReferences(), ", ")
 		}

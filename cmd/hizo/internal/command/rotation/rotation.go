@@ -156,8 +156,8 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 		}
 		t.Add("server may have", text)
 	}
-	if r.GetTries() != 0 {
-		t.Add("tries", fmt.Sprintf("%d, the next one at %s", r.GetTries(), cli.FormatTime(r.GetRetryUnix())))
+	if r.GetFailures() != 0 {
+		t.Add("tries", fmt.Sprintf("%d, the next one at %s", r.GetFailures(), cli.FormatTime(r.GetRetryUnix())))
 	}
 	for _, c := range r.GetLagging() {
 		t.Add("lags behind", fmt.Sprintf("%s %s at version %d, seen %s", c.GetPrincipal(), c.GetId(), c.GetVersion(), cli.FormatTime(c.GetSeenUnix())))
@@ -200,7 +200,7 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 type statusCmd struct{ rotationOf }
 
 func (c *statusCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Rotations().Show(s.Ctx, &hizov1.ShowRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
+	resp, err := cl.Rotations().Get(s.Ctx, &hizov1.GetRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
 	return showRotation(s, resp, err)
 }
 

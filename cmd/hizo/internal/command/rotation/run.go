@@ -23,7 +23,7 @@ type runCmd struct {
 
 func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	if !c.Wait && !c.Finished {
-		before, _ := cl.Rotations().Show(s.Ctx, &hizov1.ShowRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path}) // start reports errors
+		before, _ := cl.Rotations().Get(s.Ctx, &hizov1.GetRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path}) // start reports errors
 		asked, err := rotations.Start(s, cl, c.Secret, c.Reset, before)
 		return s.ShowResult(asked, err, cli.Table{Rows: [][]string{{"rotation", fmt.Sprint(asked.GetAttempt())}, {"status", "hizo rotation status " + c.Secret.String()}}})
 	}
@@ -73,7 +73,7 @@ func (c *runCmd) wait(s *cli.Session, next func() (*hizov1.FollowRotationRespons
 			s.Note("rotation %d: %s", attempt, now)
 			state = now
 		}
-		if now := r.GetFailure(); now != "" && now != failure && r.GetTries() > 0 {
+		if now := r.GetFailure(); now != "" && now != failure && r.GetFailures() > 0 {
 			s.Note("rotation %d: %s", attempt, now)
 			failure = now
 		}

@@ -12,7 +12,7 @@ import (
 type testCmd struct{ rotationOf }
 
 func (c *testCmd) Run(s *cli.Session, cl *client.Client) error {
-	found, err := cl.Rotations().Try(s.Ctx, c.request())
+	found, err := cl.Rotations().DryRun(s.Ctx, c.request())
 	t := cli.Table{Head: []string{"RESULT", "CHECK"}, Rows: findingRows(found)}
 	if err := s.ShowResult(found, err, t); err != nil || !wouldFail(found) {
 		return err
@@ -22,7 +22,7 @@ func (c *testCmd) Run(s *cli.Session, cl *client.Client) error {
 
 // dryRun tests a rotation that has just been stored, and prints any problems on standard error.
 func (c rotationOf) dryRun(s *cli.Session, cl *client.Client) error {
-	found, err := cl.Rotations().Try(s.Ctx, c.request())
+	found, err := cl.Rotations().DryRun(s.Ctx, c.request())
 	if err != nil && s.Ctx.Err() != nil {
 		return fmt.Errorf("interrupted: the rotation is set, but not tested: `hizo rotation test %s`", c.Secret)
 	}
@@ -40,7 +40,7 @@ func (c rotationOf) dryRun(s *cli.Session, cl *client.Client) error {
 	return nil
 }
 
-func findingRows(found *hizov1.TryRotationResponse) (rows [][]string) {
+func findingRows(found *hizov1.DryRunRotationResponse) (rows [][]string) {
 	for _, f := range found.GetFindings() {
 		rows = append(rows, []string{f.GetResult(), f.GetText()})
 	}
@@ -50,6 +50,6 @@ func findingRows(found *hizov1.TryRotationResponse) (rows [][]string) {
 	return rows
 }
 
-func wouldFail(found *hizov1.TryRotationResponse) bool {
+func wouldFail(found *hizov1.DryRunRotationResponse) bool {
 	return slices.ContainsFunc(found.GetFindings(), func(f *hizov1.RotationFinding) bool { return f.GetResult() == "fails" })
 }

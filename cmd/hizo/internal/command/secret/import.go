@@ -183,7 +183,7 @@ func (p *importPlan) store(secret cli.SecretName, content secretfile.Secret, rep
 			return err
 		}
 		_, err = p.cl.Secrets().Put(p.s.Ctx, &hizov1.PutRequest{
-			Vault: secret.Vault, Path: secret.Path, Fields: content.Fields, JsonFields: content.JSON, RefuseDrop: true,
+			Vault: secret.Vault, Path: secret.Path, Fields: content.Fields, JsonFields: content.JSON, RejectDroppedFields: true,
 		})
 		return err
 	}})

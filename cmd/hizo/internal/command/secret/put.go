@@ -27,7 +27,7 @@ func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	req := &hizov1.PutRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Fields: fields, Cas: c.Cas, RefuseDrop: !c.Replace}
+	req := &hizov1.PutRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Fields: fields, Cas: c.Cas, RejectDroppedFields: !c.Replace}
 	put, err := cl.Secrets().Put(s.Ctx, req)
 	if e, ok := errors.AsType[*client.Error](err); ok && e.Metadata[hizov1.InfoDroppedFields] != "" && s.Interactive() {
 		question := fmt.Sprintf("Drop %s from %s? `hizo secret set` would keep them.", e.Metadata[hizov1.InfoDroppedFields], c.Secret)
@@ -36,7 +36,7 @@ func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
 		}
 		// The answer holds only for the version that the question was about. Without a number, 0 has the put refused.
 		current, _ := strconv.ParseUint(e.Metadata[hizov1.InfoCurrentVersion], 10, 32)
-		req.RefuseDrop, req.Cas = false, new(uint32(current))
+		req.RejectDroppedFields, req.Cas = false, new(uint32(current))
 		put, err = cl.Secrets().Put(s.Ctx, req)
 	}
 	return showStored(s, c.Secret, put, err)

@@ -13,7 +13,7 @@ import (
 type Cmd struct{}
 
 func (Cmd) Run(s *cli.Session, cl *client.Client) error {
-	now, err := cl.Overview().Now(s.Ctx, &hizov1.NowRequest{})
+	now, err := cl.Overview().GetOverview(s.Ctx, &hizov1.GetOverviewRequest{})
 	if err != nil {
 		return err
 	}
@@ -24,7 +24,7 @@ func (Cmd) Run(s *cli.Session, cl *client.Client) error {
 	if n := now.GetOmitted(); n > 0 {
 		t.Add("-", "-", "-", fmt.Sprintf("At least %d more.", n), "-")
 	}
-	for _, kind := range now.GetUnread() {
+	for _, kind := range now.GetUnavailable() {
 		t.Add(kind, "-", "-", "This part could not be read.", "the leader's log")
 	}
 	if len(t.Rows) == 0 {

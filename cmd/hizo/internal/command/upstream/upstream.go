@@ -83,7 +83,7 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 type showCmd struct{ upstreamOf }
 
 func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
-	u, err := cl.Upstreams().ShowUpstream(s.Ctx, c.request())
+	u, err := cl.Upstreams().GetUpstream(s.Ctx, c.request())
 	return s.ShowResult(u, err, upstreamTable(u))
 }
 

@@ -53,9 +53,6 @@ func (c *disableCmd) showLeft(s *cli.Session, cl *client.Client) error {
 		showGrants(s, l.GetGrants())
 		s.Note("these still work: end them with `hizo user disable %s --end NAME`", c.Name)
 	}
-	if l.GetMore() {
-		s.Note("warning: there are more than the list holds")
-	}
 	return c.showToCheck(s, cl)
 }
 
@@ -151,7 +148,7 @@ func (c *disableCmd) endGrants(s *cli.Session, cl *client.Client, names []string
 		}
 		failed = failed[:0]
 		for _, n := range names {
-			if _, err := cl.Identities().EndGrant(s.Ctx, &hizov1.EndGrantRequest{User: c.Name, Grant: n}); err != nil {
+			if _, err := cl.Identities().RevokeGrant(s.Ctx, &hizov1.RevokeGrantRequest{User: c.Name, Grant: n}); err != nil {
 				failed = append(failed, fmt.Errorf("%s still works: %w", n, err))
 				continue
 			}

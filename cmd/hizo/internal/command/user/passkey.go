@@ -20,7 +20,7 @@ type passkeyCmd struct {
 func showPasskeys(s *cli.Session, l *hizov1.Passkeys, err error) error {
 	t := cli.Table{Head: []string{"ID", "NAME", "SITE", "ADDED", "LINK BY"}}
 	for _, k := range l.GetPasskeys() {
-		t.Add(k.GetId(), cli.OrDash(k.GetLabel()), k.GetSite(), cli.FormatTime(k.GetCreatedUnix()), k.GetLinkBy())
+		t.Add(k.GetId(), cli.OrDash(k.GetLabel()), k.GetRpId(), cli.FormatTime(k.GetCreatedUnix()), k.GetLinkBy())
 	}
 	return s.ShowResult(l, err, t)
 }
@@ -30,7 +30,7 @@ type passkeyListCmd struct {
 }
 
 func (c *passkeyListCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Passkeys().ShowPasskeys(s.Ctx, &hizov1.ShowPasskeysRequest{User: c.User})
+	resp, err := cl.Passkeys().GetPasskeys(s.Ctx, &hizov1.GetPasskeysRequest{User: c.User})
 	return showPasskeys(s, resp, err)
 }
 
