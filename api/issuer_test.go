@@ -312,7 +312,7 @@ func TestUnreachableIssuerStallsNobody(t *testing.T) {
 	c.issuer(&hizov1.Issuer{Name: "slow", Url: slow.URL, Ca: slow.CA, AllowLocal: true})
 	c.bind(&hizov1.Binding{Name: "slow", Issuer: "slow", Workload: "train", Match: match("repository", "org/model")})
 	release, arrived := make(chan struct{}), make(chan struct{}, 10)
-	slow.Answer(func(w http.ResponseWriter, r *http.Request) {
+	slow.SetHandler(func(w http.ResponseWriter, r *http.Request) {
 		arrived <- struct{}{}
 		select {
 		case <-release:

@@ -73,7 +73,7 @@ func (f webForm) touch(key *passkeytest.Key, call webCall) webForm {
 	err := call(f)
 	for _, detail := range status.Convert(err).Details() {
 		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.GetReason() == hizov1.ReasonPasskeyNeeded {
-			f.passkey = key.Answer(info.GetMetadata()[hizov1.InfoPasskey])
+			f.passkey = key.Respond(info.GetMetadata()[hizov1.InfoPasskey])
 			return f
 		}
 	}

@@ -137,7 +137,7 @@ func TestPasskeySignsOneRequest(t *testing.T) {
 		change func(*passkeytest.Key)
 	}{
 		{"another site", func(k *passkeytest.Key) { k.Origin = "https://hizo.test" }},
-		{"another site", func(k *passkeytest.Key) { k.Site = "test" }},
+		{"another site", func(k *passkeytest.Key) { k.RPID = "test" }},
 		{"another site", func(k *passkeytest.Key) { k.Framed = true }},
 		{"not verified", func(k *passkeytest.Key) { k.Flags = 1 }},
 		{"not verified", func(k *passkeytest.Key) { k.Flags = 4 }},

@@ -140,7 +140,7 @@ func (p *pipelines) seal(pipeline, variable, value string) string {
 
 func sealUntil(t *testing.T, k *sealedvalue.Key, variable, value string, expires int64) string {
 	t.Helper()
-	s, err := sealedvalue.New(k.Public, k.Place(variable), expires, secret.New([]byte(value)))
+	s, err := sealedvalue.New(k.Public, k.Target(variable), expires, secret.New([]byte(value)))
 	if err != nil {
 		t.Fatal(err)
 	}

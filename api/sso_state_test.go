@@ -32,7 +32,7 @@ func TestForgedLinksPasskeysAndAccountsGiveNothing(t *testing.T) {
 	endsWith(t, "a forged link", webEnrol(code.Reveal())(bob.fresh()), forged)
 
 	key := passkeytest.New(t, pageOrigin)
-	keys := fsm.Passkeys{User: "bob", Keys: []fsm.Passkey{{Credential: key.ID, RPID: key.Site, Key: must(x509.MarshalPKIXPublicKey(key.Signer.Public()))}}}
+	keys := fsm.Passkeys{User: "bob", Keys: []fsm.Passkey{{Credential: key.ID, RPID: key.RPID, Key: must(x509.MarshalPKIXPublicKey(key.Signer.Public()))}}}
 	apply("a passkey without a link", &fsm.PasskeysSet{Passkeys: keys}, fsm.CodeInvalid)
 	apply("passkey", &fsm.PasskeysSet{Passkeys: keys, Link: link[:]}, fsm.CodeOK)
 	apply("a second passkey", &fsm.PasskeysSet{Passkeys: keys, Link: link[:]}, fsm.CodeUsed)

@@ -317,7 +317,7 @@ func (g *Gate) identify(ctx context.Context, a *Attempt) (*Caller, error) {
 	private := map[string]string{"method": token.Method, "token": auth.TokenID(hash)}
 	var claims map[string]string
 	if token.Binding != "" {
-		ok, rest, err := g.federation.StillHolds(federation.State{Store: a.Store, Verify: a.VerifyMAC}, &token)
+		ok, rest, err := g.federation.BindingStillMatches(federation.State{Store: a.Store, Verify: a.VerifyMAC}, &token)
 		if err != nil {
 			return nil, err
 		}

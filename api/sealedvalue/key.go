@@ -46,9 +46,9 @@ var (
 // ID names the key.
 func (k *Key) ID() [KeyIDSize]byte { return KeyID(k.Public) }
 
-// Place returns the place of one variable of the pipeline.
-func (k *Key) Place(variable string) Place {
-	return Place{Cluster: k.Cluster, Vault: k.Vault, Pipeline: k.Pipeline, Variable: variable}
+// Target returns the place of one variable of the pipeline.
+func (k *Key) Target(variable string) Target {
+	return Target{Cluster: k.Cluster, Vault: k.Vault, Pipeline: k.Pipeline, Variable: variable}
 }
 
 // Statement is the text that the CA signs. It begins with a zero byte, so it can't be mistaken for a certificate.

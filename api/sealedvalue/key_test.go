@@ -72,7 +72,7 @@ func TestKeyFiles(t *testing.T) {
 		if err := got.Verify(append(bytes.Clone(other.pem), ca.pem...)); err != nil {
 			t.Errorf("%s: %v", what, err)
 		}
-		if got.ID() != k.ID() || got.Place("X") != k.Place("X") || !got.Created.Equal(k.Created) {
+		if got.ID() != k.ID() || got.Target("X") != k.Target("X") || !got.Created.Equal(k.Created) {
 			t.Errorf("%s: read as %+v", what, got)
 		}
 		if err := got.Verify(other.pem); !errors.Is(err, sealedvalue.ErrKeySignature) {

@@ -66,8 +66,8 @@ var (
 	ErrExpiry = fmt.Errorf("a sealed value expires in the future and within %d days", int(MaxLifetime/(24*time.Hour)))
 )
 
-// Place is the variable that a sealed value is made for.
-type Place struct {
+// Target is the variable that a sealed value is made for.
+type Target struct {
 	Cluster  [16]byte
 	Vault    string
 	Pipeline string
@@ -128,7 +128,7 @@ func (s *Sealed) head() []byte {
 	return binary.BigEndian.AppendUint64(b, uint64(s.Expires))
 }
 
-func (s *Sealed) info(p Place) []byte {
+func (s *Sealed) info(p Target) []byte {
 	b := aad.AppendString(make([]byte, 0, infoSize), domain)
 	b = aad.AppendBytes(b, p.Cluster[:])
 	b = aad.AppendString(b, p.Vault)
@@ -141,7 +141,7 @@ func (s *Sealed) info(p Place) []byte {
 
 // New seals a value for a variable, to the public key of its pipeline. expires is in Unix seconds. Check it with CheckExpiry
 // first.
-func New(public []byte, p Place, expires int64, value secret.Bytes) (*Sealed, error) {
+func New(public []byte, p Target, expires int64, value secret.Bytes) (*Sealed, error) {
 	if err := p.check(); err != nil {
 		return nil, err
 	}
@@ -161,7 +161,7 @@ func New(public []byte, p Place, expires int64, value secret.Bytes) (*Sealed, er
 	return s, nil
 }
 
-func (p Place) check() error {
+func (p Target) check() error {
 	if _, err := name.Vault(p.Vault); err != nil {
 		return err
 	}
@@ -182,7 +182,7 @@ func CheckExpiry(now time.Time, expires int64) error {
 
 // Open opens a sealed value for a variable, with the key that it names. The caller checks whether that key may still be used,
 // and whether the value has expired or was revoked.
-func (s *Sealed) Open(key *hybrid.Key, p Place) (secret.Bytes, error) {
+func (s *Sealed) Open(key *hybrid.Key, p Target) (secret.Bytes, error) {
 	if KeyID(key.Public()) != s.KeyID {
 		return secret.Bytes{}, ErrOpen
 	}

@@ -20,7 +20,7 @@ import (
 
 var update = flag.Bool("update", false, "write the golden files")
 
-var place = sealedvalue.Place{Cluster: [16]byte(bytes.Repeat([]byte{0xab}, 16)), Vault: "ml", Pipeline: "train", Variable: "DB_PASSWORD"}
+var place = sealedvalue.Target{Cluster: [16]byte(bytes.Repeat([]byte{0xab}, 16)), Vault: "ml", Pipeline: "train", Variable: "DB_PASSWORD"}
 
 // keyOf is the key of a seed of equal bytes.
 func keyOf(t testing.TB, seed byte) *hybrid.Key {
@@ -32,7 +32,7 @@ func keyOf(t testing.TB, seed byte) *hybrid.Key {
 	return k
 }
 
-func make1(t testing.TB, k *hybrid.Key, p sealedvalue.Place, value string) *sealedvalue.Sealed {
+func make1(t testing.TB, k *hybrid.Key, p sealedvalue.Target, value string) *sealedvalue.Sealed {
 	t.Helper()
 	s, err := sealedvalue.New(k.Public(), p, 2_000_000_000, secret.New([]byte(value)))
 	if err != nil {
@@ -52,13 +52,13 @@ func TestOpensInItsPlaceOnly(t *testing.T) {
 	if err != nil || string(value.Reveal()) != "hunter2" {
 		t.Fatalf("Open: %v", err)
 	}
-	for what, change := range map[string]func(*sealedvalue.Place){
-		"cluster":  func(p *sealedvalue.Place) { p.Cluster[15]++ },
-		"vault":    func(p *sealedvalue.Place) { p.Vault = "mm" },
-		"pipeline": func(p *sealedvalue.Place) { p.Pipeline = "train2" },
-		"variable": func(p *sealedvalue.Place) { p.Variable = "DB_PASSWORDS" },
-		"border":   func(p *sealedvalue.Place) { p.Vault, p.Pipeline = "mlt", "rain" },
-		"no place": func(p *sealedvalue.Place) { *p = sealedvalue.Place{} },
+	for what, change := range map[string]func(*sealedvalue.Target){
+		"cluster":  func(p *sealedvalue.Target) { p.Cluster[15]++ },
+		"vault":    func(p *sealedvalue.Target) { p.Vault = "mm" },
+		"pipeline": func(p *sealedvalue.Target) { p.Pipeline = "train2" },
+		"variable": func(p *sealedvalue.Target) { p.Variable = "DB_PASSWORDS" },
+		"border":   func(p *sealedvalue.Target) { p.Vault, p.Pipeline = "mlt", "rain" },
+		"no place": func(p *sealedvalue.Target) { *p = sealedvalue.Target{} },
 	} {
 		other := place
 		change(&other)

@@ -16,7 +16,7 @@ import (
 )
 
 // login answers auth/MOUNT/login.
-func (h *handler) login(ctx context.Context, r request) (*wire.Answer, error) {
+func (h *handler) login(ctx context.Context, r request) (*wire.Response, error) {
 	mount, rest, _ := strings.Cut(strings.TrimPrefix(r.Path, "auth/"), "/")
 	action, user, _ := strings.Cut(rest, "/")
 	var login func(context.Context, object) (*hizov1.LoginResponse, error)
@@ -107,12 +107,12 @@ func clientKey() []byte {
 	return key
 }
 
-func authOf(token string, out *hizov1.LoginResponse) *wire.Answer {
+func authOf(token string, out *hizov1.LoginResponse) *wire.Response {
 	return wire.Token{Text: token, Principal: out.GetPrincipal(), Roles: out.GetRoles(), Expires: out.GetExpiresUnix()}.Auth(time.Now())
 }
 
 // token answers the paths below auth/token/.
-func (h *handler) token(ctx context.Context, r request) (*wire.Answer, error) {
+func (h *handler) token(ctx context.Context, r request) (*wire.Response, error) {
 	action, self := strings.CutSuffix(strings.TrimPrefix(r.Path, "auth/token/"), "-self")
 	switch {
 	case action == "create":
@@ -148,7 +148,7 @@ func (h *handler) token(ctx context.Context, r request) (*wire.Answer, error) {
 	return nil, err
 }
 
-func (h *handler) lookup(ctx context.Context, token string) (*wire.Answer, error) {
+func (h *handler) lookup(ctx context.Context, token string) (*wire.Response, error) {
 	who, err := h.auth.WhoAmI(ctx, &hizov1.WhoAmIRequest{})
 	if err != nil {
 		return nil, err
@@ -169,7 +169,7 @@ func (h *handler) lookup(ctx context.Context, token string) (*wire.Answer, error
 }
 
 // renew answers with the time that is really left. A shorter time than it asked for tells a client to log in again.
-func (h *handler) renew(ctx context.Context, token string, body object) (*wire.Answer, error) {
+func (h *handler) renew(ctx context.Context, token string, body object) (*wire.Response, error) {
 	seconds, err := body.seconds("increment")
 	if err != nil {
 		return nil, err

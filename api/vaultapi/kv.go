@@ -25,7 +25,7 @@ const (
 const forJobs = "a job gets its values from `hizo agent`, which answers this API too, or from `hizo run`"
 
 // kv answers the paths of KV version 2.
-func (h *handler) kv(ctx context.Context, r request) (*wire.Answer, error) {
+func (h *handler) kv(ctx context.Context, r request) (*wire.Response, error) {
 	vault, kind, path, err := r.KV()
 	if err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func (h *handler) kv(ctx context.Context, r request) (*wire.Answer, error) {
 	case "POST metadata", "PATCH metadata":
 		return nil, h.putMetadata(ctx, r, vault, path)
 	case "GET config":
-		return &wire.Answer{Data: wire.Config()}, h.findVault(ctx, vault, "read the configuration")
+		return &wire.Response{Data: wire.Config()}, h.findVault(ctx, vault, "read the configuration")
 	case "POST config":
 		return nil, h.configure(ctx, r, vault)
 	}
@@ -75,7 +75,7 @@ func bare404(err error) error {
 	return err
 }
 
-func (h *handler) read(ctx context.Context, r request, vault, path string) (*wire.Answer, error) {
+func (h *handler) read(ctx context.Context, r request, vault, path string) (*wire.Response, error) {
 	number, err := r.Version()
 	if err != nil {
 		return nil, err
@@ -108,7 +108,7 @@ func (h *handler) versions(ctx context.Context, vault, path string) (*hizov1.Ver
 	return out, bare404(err)
 }
 
-func (h *handler) list(ctx context.Context, vault, folder string) (*wire.Answer, error) {
+func (h *handler) list(ctx context.Context, vault, folder string) (*wire.Response, error) {
 	prefix, after := strings.TrimPrefix(folder+"/", "/"), ""
 	var paths []string // of secrets, and of folders with a slash at the end
 	for size := 0; len(paths) <= maxKeys && size <= maxKeyBytes; {

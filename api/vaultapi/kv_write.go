@@ -61,11 +61,11 @@ func fieldsOf(data object) (fields map[string][]byte, jsonFields []string) {
 	return fields, jsonFields
 }
 
-func written(out *hizov1.PutResponse, err error) (*wire.Answer, error) {
+func written(out *hizov1.PutResponse, err error) (*wire.Response, error) {
 	return wire.Written(wire.Version{Number: out.GetVersion(), Created: out.GetCreatedUnix()}), err
 }
 
-func (h *handler) put(ctx context.Context, r request, vault, path string) (*wire.Answer, error) {
+func (h *handler) put(ctx context.Context, r request, vault, path string) (*wire.Response, error) {
 	w, err := readWrite(r)
 	if err != nil {
 		return nil, err
@@ -86,7 +86,7 @@ func (r request) checkMergePatch() error {
 const patchTries = 10
 
 // patch applies a JSON merge patch (RFC 7396).
-func (h *handler) patch(ctx context.Context, r request, vault, path string) (*wire.Answer, error) {
+func (h *handler) patch(ctx context.Context, r request, vault, path string) (*wire.Response, error) {
 	if err := r.checkMergePatch(); err != nil {
 		return nil, err
 	}

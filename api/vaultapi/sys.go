@@ -38,7 +38,7 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r request) 
 }
 
 // sys answers which mount holds a path. It never says 404, which clients take for KV version 1.
-func (h *handler) sys(ctx context.Context, r request) (*wire.Answer, error) {
+func (h *handler) sys(ctx context.Context, r request) (*wire.Response, error) {
 	vault, ok := r.Mount()
 	if !ok || r.Verb != http.MethodGet {
 		return nil, unsupported(r)
@@ -53,7 +53,7 @@ func (h *handler) sys(ctx context.Context, r request) (*wire.Answer, error) {
 	case codes.NotFound, codes.PermissionDenied, codes.InvalidArgument:
 		return nil, wire.Denied("there is no such vault, or you have no right in it; " + forJobs)
 	}
-	return &wire.Answer{Data: wire.Mount(vault)}, err
+	return &wire.Response{Data: wire.Mount(vault)}, err
 }
 
 // mounts lists the vaults.

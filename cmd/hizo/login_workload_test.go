@@ -26,7 +26,7 @@ func newFederation(t *testing.T, c *apitest.Cluster) *federation {
 	t.Helper()
 	f := &federation{ci: issuertest.New(t), domain: issuertest.NewTrustDomain(t, "prod.example")}
 	f.audience = fmt.Sprintf("%s%x", hizov1.AudiencePrefix, c.ID)
-	f.ci.Answer(func(w http.ResponseWriter, r *http.Request) {
+	f.ci.SetHandler(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/forbidden" {
 			w.WriteHeader(http.StatusForbidden)
 			return

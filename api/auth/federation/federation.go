@@ -233,9 +233,9 @@ func (i *Issuer) Verify(ctx context.Context, e *Evidence, now int64) (*issuer.As
 	return i.verifier.Verify(ctx, e.Token, time.UnixMilli(now))
 }
 
-// KeyTrouble returns what this node has seen since the issuer was put: why the last fetch of its keys failed, and when the last
+// KeyStatus returns what this node has seen since the issuer was put: why the last fetch of its keys failed, and when the last
 // token with an unknown key came, in Unix seconds. Zero values mean none.
-func (f *Federation) KeyTrouble(i fsm.Issuer) (fetchFailure string, unknownKey int64) {
+func (f *Federation) KeyStatus(i fsm.Issuer) (fetchFailure string, unknownKey int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if used, ok := f.issuers.byName[i.Name]; ok && used.Changed == i.Changed {
@@ -290,9 +290,9 @@ func (t *Trust) Prove(ctx context.Context, e *Evidence, workload string, now int
 	return out, nil
 }
 
-// StillHolds reports whether the binding of a login still accepts the login's claims, and what that was read
+// BindingStillMatches reports whether the binding of a login still accepts the login's claims, and what that was read
 // from. The state machine itself ends the logins of a deleted issuer or binding.
-func (f *Federation) StillHolds(s State, t *fsm.Token) (bool, []fsm.Read, error) {
+func (f *Federation) BindingStillMatches(s State, t *fsm.Token) (bool, []fsm.Read, error) {
 	reads := []fsm.Read{
 		{Object: fsm.ObjIssuer(t.Issuer), Index: s.Store.Index(fsm.ObjIssuer(t.Issuer))},
 		{Object: fsm.ObjClaimBinding(t.Binding), Index: s.Store.Index(fsm.ObjClaimBinding(t.Binding))},

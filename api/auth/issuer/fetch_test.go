@@ -126,12 +126,12 @@ func TestUnreachableIssuer(t *testing.T) {
 	ci := issuertest.New(t)
 	p := fetching(t, ci, nil)
 	p.want(t, "first", "believed", 1)
-	ci.Answer(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
+	ci.SetHandler(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
 	p.clock.add(11 * time.Hour)
 	p.want(t, "keys of today", "believed", 1)
 	p.clock.add(2 * time.Hour)
 	p.want(t, "keys of yesterday", string(issuer.NoKeys), 1)
-	ci.Answer(nil)
+	ci.SetHandler(nil)
 	p.want(t, "too soon after the failure", string(issuer.NoKeys), 1)
 	p.clock.add(10 * time.Second)
 	p.want(t, "back", "believed", 2)
@@ -142,7 +142,7 @@ func TestUnreachableIssuer(t *testing.T) {
 func TestWaitingIsBounded(t *testing.T) {
 	ci := issuertest.New(t)
 	release := make(chan struct{})
-	ci.Answer(func(w http.ResponseWriter, r *http.Request) {
+	ci.SetHandler(func(w http.ResponseWriter, r *http.Request) {
 		select {
 		case <-release:
 		case <-r.Context().Done():
@@ -228,7 +228,7 @@ func TestFetchRefuses(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			ci := issuertest.New(t)
 			if c.answer != nil {
-				ci.Answer(c.answer(ci))
+				ci.SetHandler(c.answer(ci))
 			}
 			p := fetching(t, ci, c.change)
 			if got := p.login(t); got != string(issuer.NoKeys) {
@@ -244,7 +244,7 @@ func TestFetchRefuses(t *testing.T) {
 func TestKeysURL(t *testing.T) {
 	ci := issuertest.New(t)
 	p := fetching(t, ci, func(c *issuer.Config) { c.KeysURL = ci.URL + "/keys" })
-	ci.Answer(func(w http.ResponseWriter, r *http.Request) {
+	ci.SetHandler(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/keys" {
 			t.Errorf("asked for %s", r.URL.Path)
 		}

@@ -65,8 +65,8 @@ func NewProvider(c ProviderConfig, fetcher *Fetcher) (*Provider, error) {
 	return &Provider{conf: c, verifier: verifier, remote: verifier.keys.(*remote)}, nil
 }
 
-// Try fetches the provider's discovery document and keys. A *ConfigError says what is missing.
-func (p *Provider) Try(ctx context.Context, deviceCode bool) error {
+// CheckDiscovery fetches the provider's discovery document and keys. A *ConfigError says what is missing.
+func (p *Provider) CheckDiscovery(ctx context.Context, deviceCode bool) error {
 	e, err := p.endpoints(ctx)
 	switch why := p.verifier.FetchFailure(); {
 	case why != "":

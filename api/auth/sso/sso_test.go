@@ -105,7 +105,7 @@ func TestOnlyOpenIDIsAskedForWithPKCE(t *testing.T) {
 func TestEndpointsNeedHTTPS(t *testing.T) {
 	for _, schemes := range [][2]string{{"http", "https"}, {"https", "http"}} {
 		w := newWorld(t)
-		w.idp.Answer(func(out http.ResponseWriter, r *http.Request) {
+		w.idp.SetHandler(func(out http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/keys" {
 				w.idp.Serve(out, r)
 				return

@@ -17,8 +17,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// ErrLongest means that a lease has reached the maximum lifetime of its role.
-var ErrLongest = errors.New("the lease has lasted as long as its role allows: get a new one")
+// ErrMaxLifetime means that a lease has reached the maximum lifetime of its role.
+var ErrMaxLifetime = errors.New("the lease has lasted as long as its role allows: get a new one")
 
 // Set holds the leases of one run, one for each role.
 type Set struct {
@@ -113,7 +113,7 @@ func (s *Set) Leases() []*hizov1.Lease {
 // backoff of 1 s to 1 min. It returns when ctx is done or all leases are lost.
 //
 // It calls lost once for each lease that can't be renewed, possibly from several goroutines at
-// once. The error is ErrLongest when the lease expires at its maximum lifetime; a *client.Error
+// once. The error is ErrMaxLifetime when the lease expires at its maximum lifetime; a *client.Error
 // with hizov1.ReasonPermissionDenied, ReasonNotFound or ReasonExpired; or the last failure before
 // the lease expired.
 func (s *Set) Keep(ctx context.Context, lost func(role name.LeaseRole, why error)) {
@@ -144,7 +144,7 @@ func (s *Set) keep(ctx context.Context, h *held) error {
 			if !wait(ctx, left) {
 				return ctx.Err()
 			}
-			return ErrLongest
+			return ErrMaxLifetime
 		}
 		if !wait(ctx, left*2/3) {
 			return ctx.Err()

@@ -132,8 +132,8 @@ func TestKeep(t *testing.T) {
 		at       time.Duration
 		renewals int
 	}{
-		{"to the longest", service{}, func(err error) bool { return errors.Is(err, ErrLongest) }, 3 * time.Hour, 3},
-		{"through an outage", service{down: 55 * time.Minute}, func(err error) bool { return errors.Is(err, ErrLongest) }, 3 * time.Hour, 3},
+		{"to the longest", service{}, func(err error) bool { return errors.Is(err, ErrMaxLifetime) }, 3 * time.Hour, 3},
+		{"through an outage", service{down: 55 * time.Minute}, func(err error) bool { return errors.Is(err, ErrMaxLifetime) }, 3 * time.Hour, 3},
 		{"not without a cluster", service{down: 99 * time.Hour}, func(err error) bool { return client.IsReason(err, client.ReasonUnreachable) }, time.Hour, 0},
 		{"not without a grant", service{end: time.Hour}, func(err error) bool { return client.IsReason(err, hizov1.ReasonPermissionDenied) }, 80 * time.Minute, 1},
 	} {

@@ -15,8 +15,8 @@ import (
 )
 
 // SealContext returns the names that a sealed value of the variable is bound to.
-func SealContext(v gate.View, p *fsm.Pipeline, variable string) sealedvalue.Place {
-	return sealedvalue.Place{Cluster: v.Cluster.ID, Vault: p.Vault, Pipeline: p.Name, Variable: variable}
+func SealContext(v gate.View, p *fsm.Pipeline, variable string) sealedvalue.Target {
+	return sealedvalue.Target{Cluster: v.Cluster.ID, Vault: p.Vault, Pipeline: p.Name, Variable: variable}
 }
 
 // OpenedValue is a sealed value that opened. It must not leave before its record has committed.

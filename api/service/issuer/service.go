@@ -146,7 +146,7 @@ func (s *Service) GetIssuer(ctx context.Context, req *hizov1.GetIssuerRequest) (
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
 		out := issuerOut(i)
-		out.FetchFailure, out.UnknownKeyUnix = s.federation.KeyTrouble(i)
+		out.FetchFailure, out.UnknownKeyUnix = s.federation.KeyStatus(i)
 		return out, nil
 	})
 }

@@ -65,7 +65,7 @@ func (s *Service) testBinding(ctx context.Context, res *gate.Result, req *hizov1
 	assertion, err := own.Verify(ctx, e, res.Now)
 	if why, refused := issuer.Reason(err); refused {
 		detail := detailOf(why, own, claims, res.Now)
-		if failure, _ := s.federation.KeyTrouble(own.Issuer); why == issuer.NoKeys && failure != "" {
+		if failure, _ := s.federation.KeyStatus(own.Issuer); why == issuer.NoKeys && failure != "" {
 			detail = string(why) + ": " + failure
 		}
 		t.check(false, "issuer "+own.Name, detail)

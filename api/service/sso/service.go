@@ -86,7 +86,7 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 		if err != nil {
 			return err
 		}
-		return provider.Try(ctx, p.DeviceCode)
+		return provider.CheckDiscovery(ctx, p.DeviceCode)
 	})
 	detail := fmt.Sprintf("%s, client %s, device code %t, for SecurityEngineers %t",
 		request.Truncate(p.URL, issuer.MaxURL), request.Truncate(p.ClientID, issuer.MaxAudience), p.DeviceCode, p.DeviceEngineers)

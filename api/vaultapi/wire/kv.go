@@ -39,7 +39,7 @@ func (v Version) json() versionJSON {
 
 // Secret answers a read. jsonFields hold JSON text, or no bytes for null; the others are strings. It refuses a field that JSON
 // would damage, and names it.
-func Secret(v Version, fields map[string][]byte, jsonFields []string) (*Answer, error) {
+func Secret(v Version, fields map[string][]byte, jsonFields []string) (*Response, error) {
 	data := make(Object, len(fields))
 	for field, value := range fields {
 		isJSON := slices.Contains(jsonFields, field)
@@ -54,7 +54,7 @@ func Secret(v Version, fields map[string][]byte, jsonFields []string) (*Answer, 
 			data[field] = string(value)
 		}
 	}
-	return &Answer{Data: secretJSON{data, v.json()}}, nil
+	return &Response{Data: secretJSON{data, v.json()}}, nil
 }
 
 // versionsIn returns the versions up to the current one, oldest first. Later ones belong to a rotation that is not done.
@@ -71,17 +71,17 @@ func versionsIn(secret *hizov1.VersionsResponse) (list []Version) {
 }
 
 // Gone answers a read of a deleted or destroyed version (0: the current one) with 404 and its metadata. For any other it is nil.
-func Gone(secret *hizov1.VersionsResponse, number uint32) *Answer {
+func Gone(secret *hizov1.VersionsResponse, number uint32) *Response {
 	for _, v := range versionsIn(secret) {
 		if v.Number == cmp.Or(number, secret.GetCurrent()) && (v.Deleted != 0 || v.Destroyed) {
-			return &Answer{Status: http.StatusNotFound, Data: secretJSON{Metadata: v.json()}}
+			return &Response{Status: http.StatusNotFound, Data: secretJSON{Metadata: v.json()}}
 		}
 	}
 	return nil
 }
 
 // Written answers a write.
-func Written(v Version) *Answer { return &Answer{Data: v.json()} }
+func Written(v Version) *Response { return &Response{Data: v.json()} }
 
 // Config is the configuration of every mount and secret.
 func Config() Object {
@@ -89,7 +89,7 @@ func Config() Object {
 }
 
 // Metadata describes a secret. One that has neither a version nor metadata is NotFound.
-func Metadata(secret *hizov1.VersionsResponse) (*Answer, error) {
+func Metadata(secret *hizov1.VersionsResponse) (*Response, error) {
 	versions, noted := versionsIn(secret), secret.GetMetadata()
 	first, last := Version{Created: noted.GetCreatedUnix()}, Version{}
 	if len(versions) > 0 {
@@ -111,11 +111,11 @@ func Metadata(secret *hizov1.VersionsResponse) (*Answer, error) {
 	data["created_time"] = Time(min(first.Created, cmp.Or(noted.GetCreatedUnix(), first.Created)))
 	data["updated_time"] = Time(max(last.Created, noted.GetUpdatedUnix()))
 	data["custom_metadata"], data["versions"] = noted.GetCustom(), all
-	return &Answer{Data: data}, nil
+	return &Response{Data: data}, nil
 }
 
 // Keys lists what is directly in a folder ("" is the whole vault), from the full paths of secrets. An empty folder is NotFound.
-func Keys(folder string, paths []string) (*Answer, error) {
+func Keys(folder string, paths []string) (*Response, error) {
 	if folder != "" {
 		folder += "/"
 	}
@@ -129,7 +129,7 @@ func Keys(folder string, paths []string) (*Answer, error) {
 		return nil, NotFound()
 	}
 	slices.Sort(keys)
-	return &Answer{Data: Object{"keys": slices.Compact(keys)}}, nil
+	return &Response{Data: Object{"keys": slices.Compact(keys)}}, nil
 }
 
 // Mount describes a vault as a mount of KV version 2. It is the data of an answer.

@@ -18,8 +18,8 @@ type Token struct {
 }
 
 // Auth answers a login or a renewal.
-func (t Token) Auth(now time.Time) *Answer {
-	return &Answer{Auth: Object{
+func (t Token) Auth(now time.Time) *Response {
+	return &Response{Auth: Object{
 		"client_token": t.Text, "accessor": t.accessor(), "policies": t.policies(), "token_policies": t.policies(),
 		"metadata": t.metadata(), "lease_duration": t.ttl(now), "renewable": true, "entity_id": t.Principal,
 		"token_type": "service", "orphan": true, "num_uses": 0, "mfa_requirement": nil,
@@ -27,8 +27,8 @@ func (t Token) Auth(now time.Time) *Answer {
 }
 
 // Lookup answers auth/token/lookup-self.
-func (t Token) Lookup(now time.Time) *Answer {
-	return &Answer{Data: Object{
+func (t Token) Lookup(now time.Time) *Response {
+	return &Response{Data: Object{
 		"id": t.Text, "accessor": t.accessor(), "type": "service", "ttl": t.ttl(now), "creation_ttl": t.Expires - t.Issued,
 		"creation_time": t.Issued, "issue_time": Time(t.Issued), "expire_time": Time(t.Expires),
 		"explicit_max_ttl": max(0, t.MaxExpires-t.Issued), "renewable": true, "policies": t.policies(), "num_uses": 0,

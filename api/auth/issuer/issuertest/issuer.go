@@ -43,9 +43,9 @@ type Issuer struct {
 	t      testing.TB
 	server *httptest.Server
 
-	mu     sync.Mutex
-	keys   []jose.JSONWebKey // private; the last one signs
-	answer http.HandlerFunc  // instead of the usual one
+	mu      sync.Mutex
+	keys    []jose.JSONWebKey // private; the last one signs
+	handler http.HandlerFunc  // instead of the usual one
 }
 
 var rsaKey = sync.OnceValue(func() *rsa.PrivateKey {
@@ -70,7 +70,7 @@ func New(t testing.TB) *Issuer {
 
 func (i *Issuer) serve(w http.ResponseWriter, r *http.Request) {
 	i.mu.Lock()
-	answer := i.answer
+	answer := i.handler
 	i.mu.Unlock()
 	if answer != nil {
 		answer(w, r)
@@ -97,11 +97,11 @@ func (i *Issuer) Serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// Answer replaces the responses of the server. nil brings the usual ones back.
-func (i *Issuer) Answer(h http.HandlerFunc) {
+// SetHandler replaces the responses of the server. nil brings the usual ones back.
+func (i *Issuer) SetHandler(h http.HandlerFunc) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.answer = h
+	i.handler = h
 }
 
 // JWKS are the public keys as the issuer publishes them.

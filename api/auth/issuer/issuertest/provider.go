@@ -25,7 +25,7 @@ type Provider struct {
 // NewProvider starts a Provider.
 func NewProvider(t testing.TB) *Provider {
 	p := &Provider{Issuer: New(t), status: http.StatusServiceUnavailable}
-	p.Answer(func(w http.ResponseWriter, r *http.Request) {
+	p.SetHandler(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.Method == http.MethodPost:
 			_ = r.ParseForm()

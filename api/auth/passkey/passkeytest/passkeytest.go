@@ -21,7 +21,7 @@ type Key struct {
 	ID     []byte
 	Signer crypto.Signer
 	Origin string
-	Site   string
+	RPID   string
 	Flags  byte
 	Framed bool
 
@@ -34,11 +34,11 @@ func New(t testing.TB, origin string) *Key {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &Key{ID: []byte(rand.Text()), Signer: signer, Origin: origin, Site: passkey.RPID(origin), Flags: 1 | 4, t: t}
+	return &Key{ID: []byte(rand.Text()), Signer: signer, Origin: origin, RPID: passkey.RPID(origin), Flags: 1 | 4, t: t}
 }
 
-// Answer returns what a browser sends for the JSON of creation options or request options.
-func (k *Key) Answer(options string) string {
+// Respond returns what a browser sends for the JSON of creation options or request options.
+func (k *Key) Respond(options string) string {
 	k.t.Helper()
 	var o struct {
 		Challenge string
@@ -49,7 +49,7 @@ func (k *Key) Answer(options string) string {
 	if o.User != nil {
 		kind = "webauthn.create"
 	}
-	site := sha256.Sum256([]byte(k.Site))
+	site := sha256.Sum256([]byte(k.RPID))
 	r := passkey.Response{
 		ClientData:        k.must(json.Marshal(map[string]any{"type": kind, "challenge": o.Challenge, "origin": k.Origin, "crossOrigin": k.Framed})),
 		AuthenticatorData: append(site[:], k.Flags, 0, 0, 0, 0),

@@ -68,7 +68,7 @@ func dropBody(r *http.Request) error {
 	return nil
 }
 
-func (v *vaultAPI) respond(r *http.Request, req wire.Request) (*wire.Answer, error) {
+func (v *vaultAPI) respond(r *http.Request, req wire.Request) (*wire.Response, error) {
 	now, post := time.Now(), req.Verb == http.MethodPost
 	token := wire.Token{Text: localToken, Principal: "workload/agent", Path: "auth/token/create", Issued: now.Unix(), Expires: now.Add(time.Hour).Unix()}
 	segments := strings.Split(req.Path, "/")
@@ -94,14 +94,14 @@ func (v *vaultAPI) respond(r *http.Request, req wire.Request) (*wire.Answer, err
 		if _, err := name.Vault(mount); err != nil {
 			return nil, wire.Denied(err.Error())
 		}
-		return &wire.Answer{Data: wire.Mount(mount)}, nil // the read that follows is decided
+		return &wire.Response{Data: wire.Mount(mount)}, nil // the read that follows is decided
 	case notKV != nil:
 		return nil, notKV
 	}
 	secret := name.Resource{Vault: vault, Path: path}
 	switch req.Verb + " " + kind {
 	case "GET config":
-		return &wire.Answer{Data: wire.Config()}, nil
+		return &wire.Response{Data: wire.Config()}, nil
 	case "GET data":
 		return v.read(r.Context(), req, secret)
 	case "GET metadata":
@@ -116,7 +116,7 @@ func (v *vaultAPI) respond(r *http.Request, req wire.Request) (*wire.Answer, err
 	return nil, wire.WrongVerb()
 }
 
-func (v *vaultAPI) read(ctx context.Context, req wire.Request, secret name.Resource) (*wire.Answer, error) {
+func (v *vaultAPI) read(ctx context.Context, req wire.Request, secret name.Resource) (*wire.Response, error) {
 	number, err := req.Version()
 	if err != nil {
 		return nil, err
@@ -145,7 +145,7 @@ func (v *vaultAPI) describe(ctx context.Context, vault, path string) (*hizov1.In
 }
 
 // list names the pipeline's secrets in a vault. If it has none there, the identity needs the right to list.
-func (v *vaultAPI) list(ctx context.Context, vault, folder string) (*wire.Answer, error) {
+func (v *vaultAPI) list(ctx context.Context, vault, folder string) (*wire.Response, error) {
 	granted, err := v.describe(ctx, vault, "")
 	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {
 		return nil, err

@@ -22,7 +22,7 @@ func sealOf(t testing.TB, names ...string) map[string]string {
 	}
 	out := map[string]string{}
 	for _, n := range names {
-		s, err := sealedvalue.New(key.Public(), sealedvalue.Place{Vault: "ml", Pipeline: "train", Variable: n}, time.Now().Add(time.Hour).Unix(), secret.New([]byte(n)))
+		s, err := sealedvalue.New(key.Public(), sealedvalue.Target{Vault: "ml", Pipeline: "train", Variable: n}, time.Now().Add(time.Hour).Unix(), secret.New([]byte(n)))
 		if err != nil {
 			t.Fatal(err)
 		}

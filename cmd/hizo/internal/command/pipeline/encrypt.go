@@ -53,7 +53,7 @@ func (c *encryptCmd) Run(s *cli.Session) error {
 	if err != nil {
 		return err
 	}
-	sealed, err := sealedvalue.New(key.Public, key.Place(c.Name), expires, secret.New(value))
+	sealed, err := sealedvalue.New(key.Public, key.Target(c.Name), expires, secret.New(value))
 	if err != nil {
 		return err
 	}

@@ -18,8 +18,8 @@ import (
 // Object is a JSON object of an answer.
 type Object = map[string]any
 
-// Answer is the envelope of every answer but those of WriteBare.
-type Answer struct {
+// Response is the envelope of every answer but those of WriteBare.
+type Response struct {
 	Status        int      `json:"-"`          // 0: 200
 	RequestID     string   `json:"request_id"` // "": a random one
 	LeaseID       string   `json:"lease_id"`
@@ -32,7 +32,7 @@ type Answer struct {
 }
 
 // Write sends an answer. nil is 204 without a body.
-func Write(w http.ResponseWriter, a *Answer) {
+func Write(w http.ResponseWriter, a *Response) {
 	if a == nil {
 		setHeaders(w)
 		w.WriteHeader(http.StatusNoContent)
