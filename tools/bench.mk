@@ -1,24 +1,37 @@
 # Benchmarks: `make bench SCENARIO=NAME` runs the target bench-NAME. ARGS goes to the benchmark's program.
 # No file has the name of such a target, so they need no .PHONY.
 
+.PHONY: bench-tool
+bench-tool:
+	$(GO) build -ldflags '$(LDFLAGS)' -o $(TOOLS)/bench ./chaos/bench
+
 $(TOOLS)/etcd: tools/etcd/go.mod
 	$(GO) -C tools/etcd build -o ../../$@ go.etcd.io/etcd/server/v3
 
-# BEFORE=COMMIT adds that commit to bench-throughput and bench-sizing.
+# BEFORE=COMMIT compares with that commit in the scenarios throughput, http and sizing.
+# $(call build_at,PACKAGE) builds the target from the commit in its stem.
+define build_at
+rm -rf $@.src && mkdir -p $@.src && git archive $* | tar -x -C $@.src
+$(GO) -C $@.src build -buildvcs=false -ldflags '$(LDFLAGS)' -o $(abspath $@) $(1)
+rm -rf $@.src
+endef
+
 $(TOOLS)/hizod-at-%:
-	rm -rf $@.src && mkdir -p $@.src && git archive $* | tar -x -C $@.src
-	$(GO) -C $@.src build -buildvcs=false -o $(abspath $@) ./cmd/hizod
-	rm -rf $@.src
+	$(call build_at,./cmd/hizod)
 
-bench-throughput: hizod $(TOOLS)/etcd $(BEFORE:%=$(TOOLS)/hizod-at-%) ## Compare the speed with etcd, and write docs/bench.md; BEFORE=COMMIT adds that commit, ARGS='-bao PATH' adds OpenBao or Vault
-	@tools/install-deps.sh --require softhsm2
-	@$(GO) -C tools/bench build -o ../../$(TOOLS)/bench .
-	$(TOOLS)/bench -hizod bin/hizod $(BEFORE:%=-before $(TOOLS)/hizod-at-%) -http-cost -etcd $(TOOLS)/etcd -dir build/bench -out docs/bench.md $(ARGS)
+$(TOOLS)/bench-at-%:
+	$(call build_at,./chaos/bench)
 
-bench-http: hizod ## Only the part of throughput that compares HTTP with gRPC (3 minutes)
+HIZOD_BEFORE := $(BEFORE:%=$(TOOLS)/hizod-at-%)
+BENCH_BEFORE := $(BEFORE:%=$(TOOLS)/bench-at-%)
+
+bench-throughput: hizod bench-tool $(TOOLS)/etcd $(HIZOD_BEFORE) ## Compare the speed with etcd, and write docs/bench.md; BEFORE=COMMIT adds that commit, ARGS='-bao PATH' adds OpenBao or Vault
 	@tools/install-deps.sh --require softhsm2
-	@$(GO) -C tools/bench build -o ../../$(TOOLS)/bench .
-	$(TOOLS)/bench -hizod bin/hizod -http-cost -ops '' -dir build/bench $(ARGS)
+	$(TOOLS)/bench throughput $(HIZOD_BEFORE:%=-before %) -http-cost -etcd $(TOOLS)/etcd -out docs/bench.md $(ARGS)
+
+bench-http: hizod bench-tool $(HIZOD_BEFORE) ## Compare the CPU time of a gRPC reveal with HTTP, and with BEFORE=COMMIT (3 minutes)
+	@tools/install-deps.sh --require softhsm2
+	$(TOOLS)/bench http $(HIZOD_BEFORE:%=-before %) $(ARGS)
 
 bench-connect: build ## Measure PostgreSQL directly and through the broker, and fail outside the limits of docs/connect-tests.md
 	api/python/test.sh -e connect -- bench.py $(ARGS)
@@ -26,45 +39,33 @@ bench-connect: build ## Measure PostgreSQL directly and through the broker, and 
 bench-tokens: ## Measure new client connections on fast and slow tokens (docs/dos.md; 5 minutes)
 	$(GO) test ./api -run '^$$' -bench Tokens -benchtime 1x
 
-bench-dos: hizod ## Measure denial-of-service attacks on a cluster, and fail outside the limits of docs/dos.md (15 minutes)
+bench-dos: hizod bench-tool ## Measure denial-of-service attacks on a cluster, and fail outside the limits of docs/dos.md (15 minutes)
 	@tools/install-deps.sh softhsm2 iproute2 nftables
-	$(GO) build -o $(TOOLS)/dosbench ./chaos/dosbench
-	$(TOOLS)/dosbench $(ARGS)
+	$(TOOLS)/bench dos $(ARGS)
 
-bench-failover: hizod ## Measure pauses when the leader dies or changes, and write docs/failover.md; ARGS='-trials 5'
+bench-failover: hizod bench-tool ## Measure pauses when the leader dies or changes, and write docs/failover.md; ARGS='-trials 5'
 	@tools/install-deps.sh softhsm2
-	@mkdir -p $(TOOLS) docs
-	@$(GO) -C tools/bench build -o ../../$(TOOLS)/failover ./failover
-	$(TOOLS)/failover -hizod bin/hizod -dir build/failover -out docs/failover.md $(ARGS)
+	$(TOOLS)/bench failover -out docs/failover.md $(ARGS)
 
-bench-growth: hizod ## Compare clusters of 100,000 and 10,000,000 audit records, and fail if the large one costs twice as much (20 GB of disk)
+bench-growth: hizod bench-tool ## Compare clusters of 100,000 and 10,000,000 audit records, and fail if the large one costs twice as much (20 GB of disk)
 	@tools/install-deps.sh softhsm2 iproute2 nftables
-	$(GO) build -o $(TOOLS)/growthbench ./chaos/growthbench
-	$(TOOLS)/growthbench $(ARGS)
+	$(TOOLS)/bench growth $(ARGS)
 
 bench-leases: ## Measure a node with 100,000 leases: its start, and other requests while all leases expire
 	$(GO) test ./fsm -run '^$$' -bench OpenWithLeases -benchtime 100x
 	$(GO) test ./cluster/lease -run '^$$' -bench LeasesExpire -benchtime 1x -timeout 30m
 
-bench-regions: hizo hizod ## Measure a cluster across regions, and fail above 1.5 times the round trips that a call needs (docs/regions.md; 3 minutes)
+bench-regions: hizo hizod bench-tool ## Measure a cluster across regions, and fail above 1.5 times the round trips that a call needs (docs/regions.md; 3 minutes)
 	@tools/install-deps.sh iproute2 nftables
-	$(GO) build -o $(TOOLS)/regionbench ./chaos/regionbench
-	$(TOOLS)/regionbench $(ARGS)
+	$(TOOLS)/bench regions $(ARGS)
 
-$(TOOLS)/sizing-%:
-	rm -rf $@.src && mkdir -p $@.src && git archive $* | tar -x -C $@.src
-	$(GO) -C $@.src/tools/bench build -buildvcs=false -o $(abspath $@) ./sizing
-	rm -rf $@.src
-
-bench-sizing: $(BEFORE:%=$(TOOLS)/sizing-%) ## Measure disk and memory for 1,000,000 secrets and 10,000,000 audit records; ARGS='-secrets 100000'
-	@mkdir -p $(TOOLS)
-	@$(GO) -C tools/bench build -o ../../$(TOOLS)/sizing ./sizing
-	$(TOOLS)/sizing $(addprefix -before ,$^) -dir build/sizing $(ARGS)
+bench-sizing: bench-tool $(BENCH_BEFORE) ## Measure disk and memory for 1,000,000 secrets and 10,000,000 audit records; ARGS='-secrets 100000'
+	$(TOOLS)/bench sizing $(BENCH_BEFORE:%=-before %) $(ARGS)
 
 bench-audit: ## Search, archive, prune, verify and restore 10,000,000 audit records (10 GB in TMPDIR); ARGS='-records 300000'
 	$(GO) test -vet=off -count=1 -v -timeout 2h ./chaos/retention -run TestLongLog_Slow -records 10000000 $(ARGS)
 
-bench-web: build ## Measure the web page with 20,000 secrets and 500 open pages, and fail outside the limits of docs/web.md
+bench-web: build ## Measure the web UI with 20,000 secrets and 500 open pages, and fail outside the limits of docs/web.md
 	HIZO_BIN=$(abspath bin) $(GO) -C tools/browser test -vet=off -run '^$$' -bench . -benchtime 1x
 
 bench-micro: ## Run the Go benchmarks (memory per reveal, state-machine cost per record)

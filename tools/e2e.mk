@@ -28,10 +28,9 @@ e2e-planted-bugs: ## Check that the chaos tests find the bugs of chaos/BUGS.md
 e2e-dos: ## Check that clients are served during a denial-of-service attack
 	@$(MAKE) bench-dos ARGS='-each=false -growth 0 -rounds 45 $(ARGS)'
 
-e2e-soak: hizod ## Run a steady load for an hour, and fail if a node keeps growing; ARGS='-for 24h'
+e2e-soak: hizod bench-tool ## Run a steady load for an hour, and fail if a node keeps growing; ARGS='-for 24h'
 	@tools/install-deps.sh $(CHAOS_PACKAGES)
-	$(GO) build -o $(TOOLS)/soak ./chaos/soak
-	$(TOOLS)/soak $(ARGS)
+	$(TOOLS)/bench soak $(ARGS)
 
 e2e-agent-load: ## Run 10,000 processes against one agent, and 1,000 agents (needs 20,000 file descriptors)
 	$(GO) test ./cmd/hizo/internal/agent -v -timeout 30m -run 'TestOnDemand/(many|fleet)' -processes 10000 -hosts 1000

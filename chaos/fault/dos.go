@@ -3,13 +3,13 @@ package fault
 import (
 	"context"
 
-	"github.com/hizo/hizo/chaos/dos"
+	"github.com/hizo/hizo/chaos/flood"
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // dosFaults returns the faults in which unauthenticated clients attack all nodes.
 func dosFaults() []Fault {
-	all := dos.Attacks()
+	all := flood.Attacks()
 	faults := []Fault{dosFault("dos-at-peers", testbed.PeerPort, all...)}
 	for _, a := range all {
 		faults = append(faults, dosFault("dos-"+a.Name, testbed.ClientPort, a))
@@ -17,11 +17,11 @@ func dosFaults() []Fault {
 	return faults
 }
 
-func dosFault(name string, port int, attacks ...dos.Attack) Fault {
+func dosFault(name string, port int, attacks ...flood.Attack) Fault {
 	return Fault{Name: name, Set: func(ctx context.Context, s *Scene) (Lift, error) {
-		c := &dos.Attacker{Origin: dos.FourAddresses, Number: byte(s.Rand.IntN(200)), Attacks: attacks, Nodes: s.shuffled(), Port: port}
+		c := &flood.Attacker{Origin: flood.FourAddresses, Number: byte(s.Rand.IntN(200)), Attacks: attacks, Nodes: s.shuffled(), Port: port}
 		if s.Rand.IntN(2) == 0 {
-			c.Origin = dos.OneNetwork
+			c.Origin = flood.OneNetwork
 		}
 		s.Log("from %s", c.Origin)
 		return background(ctx, func(ctx context.Context) error {

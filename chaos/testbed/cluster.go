@@ -29,10 +29,14 @@ import (
 
 // Config of a Cluster.
 type Config struct {
-	Dir   string // emptied by the caller
+	Dir   string // New expects it to be empty
 	Hizod string // path of the program
 	Nodes int
 	HSM   string // softhsm or software
+	// Loopback makes Launch run the nodes on 127.0.0.1, with the settings of `hizod dev`, and
+	// ignore the fields below. Such a cluster needs no privileges, can run next to others, and works
+	// with the hizod of other commits. It has no Net, Trust, Password or Shares.
+	Loopback bool
 	// Probed means that the program was built with probes (package probed).
 	Probed bool
 	// Disks puts each data directory on a simulated disk that can fail (package disk).

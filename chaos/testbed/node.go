@@ -2,6 +2,7 @@ package testbed
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -13,8 +14,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/hizo/hizo/chaos/disk"
 	"github.com/hizo/hizo/chaos/probe"
 )
@@ -25,8 +24,9 @@ type Node struct {
 	Name   string // n1 …
 	Dir    string // config.yaml, data, hsm, log
 
-	hizod string
-	env   []string
+	hizod        string
+	env          []string
+	loopbackAddr string // client address, if the node has no network namespace
 
 	mu     sync.Mutex
 	cmd    *exec.Cmd
@@ -48,7 +48,7 @@ type Node struct {
 
 // ClientAddr returns the address for clients.
 func (n *Node) ClientAddr() string {
-	return net.JoinHostPort(Addr(n.Number), strconv.Itoa(ClientPort))
+	return cmp.Or(n.loopbackAddr, net.JoinHostPort(Addr(n.Number), strconv.Itoa(ClientPort)))
 }
 
 const metricsPort = "9100"
@@ -120,30 +120,26 @@ func (n *Node) Start(extra ...string) error {
 	return nil
 }
 
-// NetnsPrefix returns the start of a command line that runs a program in the node's network namespace.
-func (n *Node) NetnsPrefix() []string { return []string{"ip", "netns", "exec", namespace(n.Number)} }
-
-// Proc returns a number from a file about the running process (proc(5)), such as VmHWM from status.
-func (n *Node) Proc(file, key string) (value int64, err error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", n.cmd.Process.Pid, file))
-	if err != nil {
-		return 0, err
+// NetnsPrefix returns the command-line prefix that runs a program in the node's network namespace.
+func (n *Node) NetnsPrefix() []string {
+	if n.loopbackAddr != "" {
+		return nil
 	}
-	_, rest, _ := bytes.Cut(text, []byte(key+":"))
-	_, err = fmt.Sscan(string(rest), &value)
-	return value, err
+	return []string{"ip", "netns", "exec", namespace(n.Number)}
 }
 
-// CPUTime returns how much processor time the running process has used (clock_getcpuclockid(3)).
-func (n *Node) CPUTime() (time.Duration, error) {
+// PID returns the ID of the node's most recent process.
+func (n *Node) PID() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	var t unix.Timespec
-	err := unix.ClockGettime(int32(^n.cmd.Process.Pid<<3|2), &t)
-	return time.Duration(t.Nano()), err
+	return n.cmd.Process.Pid
 }
+
+// Proc is ProcValue for the running process.
+func (n *Node) Proc(file, key string) (int64, error) { return ProcValue(n.PID(), file, key) }
+
+// CPUTime returns the CPU time that the running process has used.
+func (n *Node) CPUTime() (time.Duration, error) { return CPUTime(n.PID()) }
 
 // BytesReceived returns how many bytes the network has brought to this node.
 func (n *Node) BytesReceived() (int64, error) {

@@ -1,0 +1,106 @@
+package dos
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/hizo/hizo/chaos/flood"
+	"github.com/hizo/hizo/chaos/testbed"
+)
+
+// role is the task of another process of this program: a dummy server, or an attacker.
+type role struct {
+	Dummy  bool
+	Origin flood.Origin
+	Attack string
+	Port   int
+}
+
+const (
+	allAttacks = "all at once"
+	dummyPort  = 7999
+)
+
+func (r role) attacker() *flood.Attacker {
+	attacks := slices.DeleteFunc(flood.Attacks(), func(a flood.Attack) bool { return r.Attack != allAttacks && a.Name != r.Attack })
+	return &flood.Attacker{Origin: r.Origin, Attacks: attacks, Nodes: []int{1, 2, 3}, Port: r.Port}
+}
+
+func runRole(ctx context.Context, text string) error {
+	var r role
+	if err := json.Unmarshal([]byte(text), &r); err != nil {
+		return err
+	}
+	if r.Dummy {
+		return dummy()
+	}
+	c := r.attacker()
+	c.Run(ctx)
+	if c.Connected.Load() == 0 || r.Port == testbed.ClientPort && c.Responded.Load() == 0 {
+		return fmt.Errorf("the attacker has not reached port %d", r.Port)
+	}
+	return nil
+}
+
+// dummy is the cheapest possible server: it closes every connection. So all work that a node does
+// for an attacker counts against the node.
+func dummy() error {
+	l, err := net.Listen("tcp", fmt.Sprint(":", dummyPort))
+	for err == nil {
+		var conn net.Conn
+		if conn, err = l.Accept(); err == nil {
+			_ = conn.Close()
+		}
+	}
+	return err
+}
+
+type process struct {
+	*exec.Cmd
+	ran time.Duration // without its pauses
+}
+
+// start starts a process that may use one core. prefix goes in front of its command line.
+func start(r role, prefix ...string) (*process, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	text, _ := json.Marshal(r)
+	args := append(prefix, self, "dos", "-role", string(text))
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Env, cmd.Stderr = append(os.Environ(), "GOMAXPROCS=1"), os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return &process{Cmd: cmd}, cmd.Start()
+}
+
+// during lets the process run while f runs, and pauses it afterwards. Its connections stay open.
+func (p *process) during(f func()) {
+	begun := time.Now()
+	_ = p.Process.Signal(syscall.SIGCONT)
+	f()
+	_ = p.Process.Signal(syscall.SIGSTOP)
+	p.ran += time.Since(begun)
+}
+
+// finish stops an attacker, and returns its share of a core.
+func (p *process) finish() (float64, error) {
+	_ = p.Process.Signal(syscall.SIGTERM)
+	_ = p.Process.Signal(syscall.SIGCONT)
+	if err := p.Wait(); err != nil {
+		return 0, err
+	}
+	return float64(p.ProcessState.UserTime()+p.ProcessState.SystemTime()) / float64(p.ran), nil
+}
+
+func (p *process) end() {
+	_ = p.Process.Kill()
+	_ = p.Wait()
+}

@@ -1,0 +1,64 @@
+package failover
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/hizo/hizo/chaos/bench/internal/harness"
+)
+
+func TestDistribution(t *testing.T) {
+	var gaps []time.Duration
+	for _, ms := range []time.Duration{12, 19, 20, 41} {
+		gaps = append(gaps, ms*time.Millisecond)
+	}
+	const want = "gap, k\n   10 to   20 ms   2 ##\n   20 to   30 ms   1 #\n   30 to   40 ms   0\n   40 to   50 ms   1 #\n"
+	if got := histogram(kind{id: "k", bucket: 10 * time.Millisecond}, gaps); got != want {
+		t.Errorf("got\n%s", got)
+	}
+	if harness.Quantile(gaps, 0.5) != 19*time.Millisecond || harness.Quantile(gaps, 0.95) != 41*time.Millisecond {
+		t.Error("percentiles are off")
+	}
+}
+
+func TestResultsGoBetweenTheMarkers(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "x.md")
+	if err := os.WriteFile(path, []byte("a\n"+beginMarker+"old\n"+endMarker+"b\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 {
+		if err := insertResults(path, "new\n"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, _ := os.ReadFile(path); string(got) != "a\n"+beginMarker+"\nnew\n\n"+endMarker+"b\n" {
+		t.Errorf("got %q", got)
+	}
+	if err := insertResults(os.DevNull, "new\n"); err == nil {
+		t.Error("a file without markers was accepted")
+	}
+}
+
+// A leader that hands over answers on for a moment after it was told to: that is not the end of the hand-over.
+func TestLeadershipTransferIsMeasuredToItsEnd(t *testing.T) {
+	from := time.Now()
+	at := func(ms time.Duration) time.Time { return from.Add(ms * time.Millisecond) }
+	w := newTrial(from, 2)
+	w.acked(0, at(-3), at(1)) // was under way
+	w.acked(0, at(1), at(4))  // by the old leader
+	w.acked(1, at(2), at(5))
+	w.acked(0, at(4), at(65)) // waited for the next one
+	w.gone = at(66)
+	w.acked(1, at(5), at(67))
+	w.acked(0, at(66), at(69))
+	if w.left != 1 {
+		t.Errorf("%d writers are awaited, want 1", w.left)
+	}
+	w.acked(1, at(67), at(70))
+	w.acked(0, at(70), at(900)) // of later
+	if w.gap != 60*time.Millisecond || w.stall != 62*time.Millisecond || w.left != 0 {
+		t.Errorf("gap %v, stall %v, %d left", w.gap, w.stall, w.left)
+	}
+}

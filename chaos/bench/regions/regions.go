@@ -1,0 +1,157 @@
+// Package regions measures the latency of a cluster whose nodes and clients are in distant regions.
+// It fails if a single client's latency exceeds 1.5 times the round trips that the protocol needs, or
+// if leadership does not return to the preferred leader. docs/regions.md has the results.
+package regions
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/chaos/bench/internal/harness"
+	"github.com/hizo/hizo/chaos/testbed"
+)
+
+// region is A, B or C, which have the nodes n1 to n3, or D, which has only clients.
+type region int
+
+const (
+	regionA region = iota
+	regionB
+	regionC
+	regionD
+)
+
+func (r region) String() string { return string(rune('A' + r)) }
+
+// trip returns the time of a round trip between two regions.
+func trip(a, b region) time.Duration {
+	return time.Millisecond * [4][4]time.Duration{{0, 30, 80, 250}, {30, 0, 150, 250}, {80, 150, 0, 250}, {250, 250, 250, 0}}[a][b]
+}
+
+// clientAddr returns the address from which the Go clients of a region connect. Its last byte is that of the region's node.
+func (r region) clientAddr() netip.Addr { return testbed.ExternalAddr(1, byte(r+1)) }
+
+// regionOf returns the region of a node or a client. The testbed's own address is in D.
+func regionOf(addr netip.Addr) region { return min(region(addr.As4()[3]-1), regionD) }
+
+type bench struct {
+	*testbed.Cluster
+	hizo      string
+	samples   int
+	load      time.Duration
+	workloads int // made so far
+}
+
+// Run runs the scenario with these command-line arguments.
+func Run(ctx context.Context, args []string) error {
+	var b bench
+	cfg := testbed.Config{Nodes: 3, HSM: "software", SnapshotMiB: 64, WAN: true}
+	flags := harness.NewFlags("regions", &cfg)
+	flags.StringVar(&b.hizo, "hizo", "bin/hizo", "path of hizo")
+	flags.IntVar(&b.samples, "samples", 5, "minimum number of samples for each single-client result")
+	flags.DurationVar(&b.load, "load", 2*time.Second, "duration of the measurements with 16 and 64 clients")
+	failBack := flags.Bool("return", true, "make A's node the preferred leader, kill it at the end, and wait until it leads again")
+	_ = flags.Parse(args)
+	if *failBack {
+		cfg.Preferred = 1
+	}
+	if err := testbed.Isolate(); err != nil {
+		return err
+	}
+	return b.run(ctx, cfg)
+}
+
+func (b *bench) run(ctx context.Context, cfg testbed.Config) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Minute)
+	defer cancel()
+	if b.Cluster, err = testbed.Launch(ctx, cfg); err != nil {
+		return err
+	}
+	defer b.Close()
+	if err := b.fill(ctx); err != nil {
+		return fmt.Errorf("populate the cluster: %w", err)
+	}
+	nodes := map[netip.Addr]int{}
+	for _, n := range b.Nodes {
+		nodes[netip.MustParseAddr(testbed.Addr(n.Number))] = n.Number
+	}
+	for _, n := range b.Nodes {
+		wire, err := testbed.NewLatency(n.Number, func(from, to netip.Addr) time.Duration {
+			if receiver, ok := nodes[to]; ok && receiver != n.Number {
+				return 0 // the receiver's wire delays it
+			}
+			return trip(regionOf(from), regionOf(to)) / 2
+		})
+		if err != nil {
+			return err
+		}
+		defer wire.Close()
+	}
+	err = b.table(ctx)
+	if cfg.Preferred != 0 {
+		err = errors.Join(err, b.failOver(ctx))
+	}
+	return err
+}
+
+func (b *bench) path(name string) string { return filepath.Join(b.Dir, name) }
+
+// fill makes the cluster, with a secret that all workloads may have injected, and the files for hizo.
+func (b *bench) fill(ctx context.Context) error {
+	if err := b.Admin.Close(); err != nil {
+		return err
+	}
+	var err error
+	if b.Admin, err = b.client(regionA, b.Addrs()); err != nil {
+		return err
+	}
+	_, vault := b.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"})
+	_, put := b.Admin.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "db", Fields: map[string][]byte{"password": []byte("a-value")}})
+	_, policy := b.Admin.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+		Name: "jobs", Text: `permit (principal is Hizo::Workload, action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`,
+	})
+	return errors.Join(vault, put, policy, os.WriteFile(b.path("ca"), b.CA, 0o600), os.WriteFile(b.path("token"), []byte(b.Token()), 0o600))
+}
+
+// failOver kills the leader and starts it again. A client in A reveals until that node leads again, and no call may fail.
+func (b *bench) failOver(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	defer cancel()
+	home := b.Nodes[regionA]
+	if err := home.Stop(syscall.SIGKILL); err != nil {
+		return err
+	}
+	pause, err := reveal(ctx, b.Admin)
+	if err := errors.Join(err, home.Start()); err != nil {
+		return err
+	}
+	node, err := b.Admin.Node(home.ClientAddr())
+	if err != nil {
+		return err
+	}
+	defer node.Close()
+	started := time.Now()
+	var away []time.Duration
+	for back := false; !back; {
+		st, _ := node.Cluster().Status(ctx, &hizov1.StatusRequest{}) // fails while the node starts
+		back = st.GetLeaderId() == home.Name
+		for range 10 {
+			took, err := reveal(ctx, b.Admin)
+			if err != nil {
+				return fmt.Errorf("until leadership is back in A: %w", err)
+			}
+			away = append(away, took)
+		}
+	}
+	fmt.Printf("\nA's node was killed: the next reveal took %d ms. It led again %.0f s after its start. Until then reveals from A took %d ms, the slowest %d ms.\n",
+		pause.Milliseconds(), time.Since(started).Seconds(), harness.Quantile(away, 0.5).Milliseconds(), slices.Max(away).Milliseconds())
+	return nil
+}

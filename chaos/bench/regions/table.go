@@ -1,0 +1,201 @@
+package regions
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/chaos/bench/internal/harness"
+	"github.com/hizo/hizo/chaos/testbed"
+)
+
+const (
+	connecting = 3   // round trips: TCP, TLS, and the settings of HTTP/2
+	limit      = 1.5 // times the round trips that the protocol needs
+)
+
+// sample does something once, and returns how long it took.
+type sample func() (time.Duration, error)
+
+// median takes b.samples samples, and more if that takes less than a second.
+func (b *bench) median(one sample) (time.Duration, error) {
+	var all []time.Duration
+	for begun := time.Now(); len(all) < b.samples || time.Since(begun) < time.Second; {
+		took, err := one()
+		if err != nil {
+			return 0, err
+		}
+		all = append(all, took)
+	}
+	return harness.Quantile(all, 0.5), nil
+}
+
+func (b *bench) table(ctx context.Context) error {
+	fmt.Println("| from | 1 client | new connection each | `hizo secret get` | `hizo login` | `hizo run` with login | 16 clients | 64 | 64: a second | new connection, leader's address last | start of `hizo` |")
+	fmt.Println("|---" + strings.Repeat("|---:", 10) + "|")
+	var slow []error
+	for r := range regionD + 1 {
+		cells, missed, err := b.row(ctx, r)
+		if err != nil {
+			return fmt.Errorf("from %v: %w", r, err)
+		}
+		fmt.Printf("| %v | %s |\n", r, strings.Join(cells, " | "))
+		slow = append(slow, missed...)
+	}
+	fmt.Println("\nMedians in ms. In brackets: round trips to the leader + from the leader to the nearest voter = their time, and the ratio. Commands are without the start of `hizo`.")
+	return errors.Join(slow...)
+}
+
+// row measures from one region. missed are the figures above the limit.
+func (b *bench) row(ctx context.Context, r region) (cells []string, missed []error, err error) {
+	connected, err := b.client(r, b.Addrs())
+	if err != nil {
+		return nil, nil, err
+	}
+	defer connected.Close()
+	if _, err := reveal(ctx, connected); err != nil {
+		return nil, nil, err
+	}
+	start, err := b.median(b.command(ctx, r, "token", "version"))
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, c := range []struct {
+		name               string
+		connections, calls time.Duration // each call is one round trip to the leader, and one from there to the nearest voter
+		start              time.Duration
+		one                sample
+	}{
+		{"1 client", 0, 1, 0, func() (time.Duration, error) { return reveal(ctx, connected) }},
+		{"new connection", 1, 1, 0, b.newConnection(ctx, r, b.Addrs())},
+		{"hizo secret get", 1, 1, start, b.command(ctx, r, "token", "secret", "get", "ml/db", "--field", "password")},
+		{"hizo login", 1, 1, start, b.job(ctx, r, "login", "--workload")},
+		{"hizo run", 1, 2, start, b.job(ctx, r, "run", "--login-workload", "--env", "PW=hizo://ml/db#password", "--", "true")},
+	} {
+		took, err := b.median(c.one)
+		if err != nil {
+			return nil, nil, fmt.Errorf("%s: %w", c.name, err)
+		}
+		took -= c.start
+		trips := c.connections*connecting + c.calls
+		needs := trips*trip(r, regionA) + c.calls*trip(regionA, regionB)
+		ratio := float64(took) / float64(needs)
+		cells = append(cells, fmt.Sprintf("**%d** (%d+%d = %d, %.2f×)", took.Milliseconds(), trips, c.calls, needs.Milliseconds(), ratio))
+		if ratio < 0.8 && c.start == 0 {
+			return nil, nil, fmt.Errorf("%s took %v, less than its round trips: the count or the network is wrong", c.name, took)
+		}
+		if ratio > limit {
+			missed = append(missed, fmt.Errorf("%s from %v: %.2f times its round trips, and the limit is %v", c.name, r, ratio, limit))
+		}
+	}
+	var rate float64
+	for _, clients := range []int{16, 64} {
+		var took time.Duration
+		if took, rate, err = b.crowd(ctx, r, clients); err != nil {
+			return nil, nil, fmt.Errorf("%d clients: %w", clients, err)
+		}
+		cells = append(cells, fmt.Sprint(took.Milliseconds()))
+	}
+	backwards := b.Addrs()
+	slices.Reverse(backwards)
+	detour, err := b.median(b.newConnection(ctx, r, backwards))
+	return append(cells, fmt.Sprintf("%.0f", rate), fmt.Sprint(detour.Milliseconds()), fmt.Sprint(start.Milliseconds())), missed, err
+}
+
+func (b *bench) client(r region, addrs []string) (*client.Client, error) {
+	return client.New(client.Config{Addrs: addrs, CA: b.CA, Token: client.Token(b.Token()), Dial: testbed.DialFrom(r.clientAddr())})
+}
+
+func reveal(ctx context.Context, cl *client.Client) (time.Duration, error) {
+	begun := time.Now()
+	_, err := cl.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "db"})
+	return time.Since(begun), err
+}
+
+func (b *bench) newConnection(ctx context.Context, r region, addrs []string) sample {
+	return func() (time.Duration, error) {
+		cl, err := b.client(r, addrs)
+		if err != nil {
+			return 0, err
+		}
+		defer cl.Close()
+		return reveal(ctx, cl)
+	}
+}
+
+// command runs hizo in the network namespace of the region's node, or for D in the testbed's own.
+func (b *bench) command(ctx context.Context, r region, tokenFile string, args ...string) sample {
+	args = append([]string{b.hizo}, args...)
+	if r != regionD {
+		args = append(b.Nodes[r].NetnsPrefix(), args...)
+	}
+	return func() (time.Duration, error) {
+		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+		cmd.Env = append(os.Environ(), "HIZO_ADDRS="+strings.Join(b.Addrs(), ","), "HIZO_CACERT="+b.path("ca"), "HIZO_TOKEN_FILE="+b.path(tokenFile))
+		begun := time.Now()
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return 0, fmt.Errorf("%w: %s", err, out)
+		}
+		return time.Since(begun), nil
+	}
+}
+
+// job runs a command that logs in. Each sample has a new workload, because the logins of one account are limited.
+func (b *bench) job(ctx context.Context, r region, command, workloadFlag string, args ...string) sample {
+	return func() (time.Duration, error) {
+		b.workloads++
+		name := fmt.Sprint("job-", b.workloads)
+		if _, err := b.Admin.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: name}); err != nil {
+			return 0, err
+		}
+		id, err := b.Admin.Identities().CreateSecretID(ctx, &hizov1.CreateSecretIDRequest{Workload: name})
+		if err != nil {
+			return 0, err
+		}
+		if err := os.WriteFile(b.path("secret-id"), []byte(id.GetSecretId()), 0o600); err != nil {
+			return 0, err
+		}
+		return b.command(ctx, r, name, append([]string{command, workloadFlag, name, "--secret-id-file", b.path("secret-id")}, args...)...)()
+	}
+}
+
+// crowd has clients with a connection each reveal without a pause. It returns the median, and the reveals a second.
+func (b *bench) crowd(ctx context.Context, r region, clients int) (time.Duration, float64, error) {
+	each, errs := make([][]time.Duration, clients), make([]error, clients)
+	var connected, done sync.WaitGroup
+	connected.Add(clients)
+	for i := range clients {
+		done.Go(func() {
+			cl, err := b.client(r, b.Addrs()[:1])
+			if err == nil {
+				defer cl.Close()
+				_, err = reveal(ctx, cl)
+			}
+			connected.Done()
+			connected.Wait()
+			for begun := time.Now(); err == nil && (each[i] == nil || time.Since(begun) < b.load); {
+				var took time.Duration
+				took, err = reveal(ctx, cl)
+				each[i] = append(each[i], took)
+			}
+			errs[i] = err
+		})
+	}
+	connected.Wait()
+	begun := time.Now()
+	done.Wait()
+	if err := cmp.Or(errs...); err != nil {
+		return 0, 0, err
+	}
+	all := slices.Concat(each...)
+	return harness.Quantile(all, 0.5), float64(len(all)) / time.Since(begun).Seconds(), nil
+}

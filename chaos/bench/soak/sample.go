@@ -1,0 +1,148 @@
+package soak
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/chaos/bench/internal/harness"
+	"github.com/hizo/hizo/chaos/testbed"
+)
+
+// sample is one node in one period. Sizes are in MB of 1,000,000 bytes, times in milliseconds.
+type sample struct {
+	requests          float64 // that the cluster has answered since the run began
+	anonymous, peak   float64 // RssAnon: median and maximum
+	mapped            float64 // RssFile
+	runtime           float64 // what Go's runtime has taken from the kernel and not given back
+	descriptors       float64
+	goroutines        float64
+	disk              float64
+	fast, usual, slow float64 // latency: 10th, 50th and 99th percentile
+	busy              float64 // load average of the machine, for each processor
+	silent            bool    // the node did not answer; only requests, anonymous and peak count
+}
+
+const heading = "    time node  requests  anon MB  peak MB  Go MB  mapped MB  descriptors  goroutines  disk MB  p10 ms  p50 ms  p99 ms  load"
+
+func (s sample) String() string {
+	memory := fmt.Sprintf("%9.0f %8.0f %8.0f", s.requests, s.anonymous, s.peak)
+	if s.silent {
+		return memory + "  no answer"
+	}
+	return memory + fmt.Sprintf(" %6.0f %10.0f %12.0f %11.0f %8.0f %7.1f %7.1f %7.1f %5.1f", s.runtime, s.mapped, s.descriptors, s.goroutines, s.disk, s.fast, s.usual, s.slow, s.busy)
+}
+
+// readings collects the numbers of one period from several goroutines.
+type readings struct {
+	mu   sync.Mutex
+	list []float64
+}
+
+func (r *readings) add(v float64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.list = append(r.list, v)
+}
+
+func (r *readings) take() (list []float64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	list, r.list = r.list, nil
+	return list
+}
+
+// observe takes and prints a sample in each period, until ctx ends.
+func observe(ctx context.Context, n *testbed.Node, l *load, period time.Duration) (samples []sample, err error) {
+	one, err := l.admin.Node(n.ClientAddr())
+	if err != nil {
+		return nil, err
+	}
+	defer one.Close()
+	var memory, status readings
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		// The kernel's own maximum includes mapped files. A password hash lasts for several of these ticks.
+		for tick := time.Tick(40 * time.Millisecond); wait(ctx, tick); {
+			if kib, err := n.Proc("status", "RssAnon"); err == nil {
+				memory.add(float64(kib<<10) / 1e6)
+			}
+		}
+	})
+	wg.Go(func() {
+		for tick := time.Tick(period / 20); wait(ctx, tick); {
+			begun := time.Now()
+			if _, err := one.Cluster().Status(ctx, &hizov1.StatusRequest{}); err == nil {
+				status.add(time.Since(begun).Seconds() * 1000)
+			}
+		}
+	})
+	for begun, tick := time.Now(), time.Tick(period); ctx.Err() == nil; {
+		if len(samples) == periods-1 {
+			tick = nil // the last period ends with the run
+		}
+		wait(ctx, tick)
+		anonymous, took := memory.take(), status.take()
+		s := sample{requests: float64(l.answered.Load()), anonymous: harness.Quantile(anonymous, 0.5), peak: harness.Quantile(anonymous, 1), disk: diskUsed(n.Data())}
+		leads, err := s.read(n)
+		name := n.Name
+		if leads {
+			name, took = name+"*", l.latency.take()
+		}
+		s.fast, s.usual, s.slow = harness.Quantile(took, 0.1), harness.Quantile(took, 0.5), harness.Quantile(took, 0.99)
+		s.silent = err != nil || len(took) == 0
+		fmt.Printf("%8s %-4s %s\n", time.Since(begun).Round(time.Second), name, s)
+		samples = append(samples, s)
+	}
+	return samples, nil
+}
+
+// read fills in the figures that hold for this moment.
+func (s *sample) read(n *testbed.Node) (leads bool, err error) {
+	answer, err := (&http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DisableCompression: true}}).Get(n.MetricsURL())
+	if err != nil {
+		return false, err
+	}
+	defer answer.Body.Close()
+	text, err := io.ReadAll(answer.Body)
+	metric := func(name string) (value float64) {
+		_, rest, _ := strings.Cut(string(text), "\n"+name+" ")
+		_, missing := fmt.Sscan(rest, &value)
+		err = errors.Join(err, missing)
+		return value
+	}
+	s.runtime = (metric("go_memstats_sys_bytes") - metric("go_memstats_heap_released_bytes")) / 1e6
+	s.descriptors, s.goroutines = metric("process_open_fds"), metric("go_goroutines")
+	leads = metric("hizo_leader") == 1
+	kib, gone := n.Proc("status", "RssFile")
+	s.mapped = float64(kib<<10) / 1e6
+	var machine syscall.Sysinfo_t
+	err = errors.Join(err, gone, syscall.Sysinfo(&machine))
+	s.busy = float64(machine.Loads[0]) / (1 << 16) / float64(runtime.NumCPU())
+	return leads, err
+}
+
+// diskUsed returns the MB that a directory takes. Snapshots are hard links to the files of the state, and each file counts once.
+func diskUsed(dir string) (mb float64) {
+	seen := map[uint64]bool{}
+	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error { // the node deletes files meanwhile
+		var stat syscall.Stat_t
+		if syscall.Lstat(path, &stat) == nil && !seen[stat.Ino] {
+			seen[stat.Ino] = true
+			mb += float64(stat.Blocks) * 512 / 1e6
+		}
+		return nil
+	})
+	return mb
+}

@@ -1,0 +1,76 @@
+package throughput
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"strings"
+	"time"
+)
+
+// The margins of httpAims are a few percent, which is less than the speed of a machine varies within
+// seconds. These rounds therefore interleave the operations in many short time slices.
+const (
+	costClients = 64
+	costSlices  = 12
+)
+
+var httpAims = []aim{
+	{text: "servers' CPU time for a reveal by gRPC", base: cell{hizoBefore, "read", costClients}, of: serversTime, most: 1.05},
+	{text: "servers' CPU time for a JSON reveal over HTTP/1.1, to gRPC", op: "json1", base: cell{hizoNow, "read", costClients}, of: serversTime, most: 2},
+	{text: "servers' CPU time for a JSON reveal over HTTP/2, to gRPC", op: "json2", base: cell{hizoNow, "read", costClients}, of: serversTime, most: 2},
+	{text: "KV reads a second over HTTP/1.1, to reveals by gRPC", op: "kv1", base: cell{hizoNow, "read", costClients}, of: rate, least: 0.5},
+	{text: "KV reads a second over HTTP/2, to reveals by gRPC", op: "kv2", base: cell{hizoNow, "read", costClients}, of: rate, least: 0.5},
+}
+
+// costRound measures the cells of httpAims once. Their order is random in each turn, so that none always follows the same other.
+func (r *report) costRound(ctx context.Context, out io.Writer) error {
+	now := r.system(hizoNow)
+	cells := []cell{{hizoNow, "read", costClients}}
+	ops := []operation{now.read}
+	for _, name := range httpReads {
+		cells, ops = append(cells, cell{hizoNow, name, costClients}), append(ops, now.http[name])
+	}
+	if r.o.before != "" {
+		cells, ops = append(cells, cell{hizoBefore, "read", costClients}), append(ops, r.system(hizoBefore).read)
+	}
+	samples := make([][]measurement, len(cells))
+	for range costSlices {
+		for _, i := range rand.Perm(len(cells)) {
+			m, err := r.system(cells[i].system).measure(ctx, costClients, r.o.slice, ops[i])
+			if err != nil {
+				return fmt.Errorf("%s: %s: %w", cells[i].system, cells[i].op, err)
+			}
+			samples[i] = append(samples[i], m)
+		}
+	}
+	for i, c := range cells {
+		m := aggregate(samples[i])
+		r.cells[c] = append(r.cells[c], m)
+		fmt.Fprintf(out, "  %-17s %-5s %6.0f /s  servers %6.1f µs\n", c.system, c.op, m.rate, serversTime(m))
+	}
+	return nil
+}
+
+// together returns the rate and the servers' times over samples of the same length. It takes no median, which would leave out work that
+// only some samples have, such as a flush of the database.
+func aggregate(samples []measurement) (all measurement) {
+	for _, m := range samples {
+		all.rate += m.rate / float64(len(samples))
+		all.requests += m.requests
+		all.leader += m.leader * time.Duration(m.requests)
+		all.follower += m.follower * time.Duration(m.requests)
+	}
+	all.leader /= time.Duration(all.requests)
+	all.follower /= time.Duration(all.requests)
+	return all
+}
+
+func (r *report) costMarkdown() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "\n## Aims for HTTP\n\nMedians of %d rounds of their own. In each round, every operation runs %d times for %s, in random order. `make bench SCENARIO=http` measures only these.\n",
+		r.o.rounds, costSlices, r.o.slice)
+	r.writeAims(&b, httpAims)
+	return b.String()
+}

@@ -1,0 +1,114 @@
+// Package flood runs unauthenticated denial-of-service attacks on the nodes of a test cluster. The
+// attackers connect at a fixed rate, regardless of how the nodes respond.
+package flood
+
+import (
+	"context"
+	"crypto/tls"
+	"io"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/chaos/testbed"
+)
+
+// Origin says which source addresses an Attacker uses.
+type Origin string
+
+// The origins.
+const (
+	FourAddresses Origin = "4 addresses"
+	OneNetwork    Origin = "one /48" // each connection comes from another /64
+)
+
+// Attacker is a group of unauthenticated clients. Set the fields, then call Run once.
+type Attacker struct {
+	Origin  Origin
+	Number  byte // attackers with different numbers have different addresses
+	Attacks []Attack
+	Nodes   []int // numbers of the nodes, which get equal parts of each attack
+	Port    int
+
+	Connected atomic.Int64 // connections that were made
+	Responded atomic.Int64 // of these, the ones whose handshake got a response
+}
+
+// hold is the longest life of a connection. It is longer than a node waits for a handshake or a message.
+const hold = 12 * time.Second
+
+// Run attacks until ctx ends, and returns when all connections are closed.
+func (c *Attacker) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	hello := clientHello()
+	for _, a := range c.Attacks {
+		wg.Go(func() {
+			tick := time.Tick(time.Second / batches)
+			for i := 0; ctx.Err() == nil; <-tick {
+				for range a.Rate / batches {
+					i++
+					from, to := c.endpoints(i)
+					wg.Go(func() { c.connect(ctx, from, to, hello, a.frames) })
+				}
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// batches is how many times a second an attack makes connections.
+const batches = 20
+
+// endpoints returns the source and destination of connection number i.
+func (c *Attacker) endpoints(i int) (from netip.Addr, to netip.AddrPort) {
+	node, i := c.Nodes[i%len(c.Nodes)], i/len(c.Nodes)
+	from, host := testbed.ExternalAddr(c.Number, byte(1+i%4)), testbed.Addr(node)
+	if c.Origin == OneNetwork {
+		from, host = testbed.ExternalAddr6(c.Number, uint16(i*259)), testbed.Addr6(node)
+	}
+	return from, netip.AddrPortFrom(netip.MustParseAddr(host), uint16(c.Port))
+}
+
+func (c *Attacker) connect(ctx context.Context, from netip.Addr, to netip.AddrPort, hello, frames []byte) {
+	ctx, cancel := context.WithTimeout(ctx, hold)
+	defer cancel()
+	conn, err := testbed.DialFrom(from)(ctx, to.String())
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	c.Connected.Add(1)
+	if frames == nil {
+		_, _ = conn.Write(hello)
+		if _, err := conn.Read(make([]byte, 1)); err == nil {
+			c.Responded.Add(1)
+			_, _ = io.Copy(io.Discard, conn)
+		}
+		return
+	}
+	secure := tls.Client(conn, anyServer)
+	if secure.Handshake() != nil {
+		return
+	}
+	c.Responded.Add(1)
+	go func() { _, _ = secure.Write(frames) }()
+	_, _ = io.Copy(io.Discard, secure)
+}
+
+// anyServer accepts any certificate, because an attacker does not have the cluster's CA.
+var anyServer = &tls.Config{InsecureSkipVerify: true, ServerName: hizov1.ServerName, NextProtos: []string{"h2", "hizo-join/1"}}
+
+// clientHello returns the first message of a TLS handshake. It is computed once, to keep the
+// attacker's own CPU use low.
+func clientHello() []byte {
+	here, there := net.Pipe()
+	defer there.Close()
+	go func() { _ = tls.Client(here, anyServer).Handshake() }()
+	hello := make([]byte, 4<<10)
+	n, _ := there.Read(hello)
+	return hello[:n]
+}

@@ -1,0 +1,30 @@
+package testbed
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// ProcValue returns the number that follows "key:" in /proc/PID/file, such as VmHWM in status
+// (proc(5)). The unit is that of the file.
+func ProcValue(pid int, file, key string) (value int64, err error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, file))
+	if err != nil {
+		return 0, err
+	}
+	_, rest, _ := bytes.Cut(text, []byte(key+":"))
+	_, err = fmt.Sscan(string(rest), &value)
+	return value, err
+}
+
+// CPUTime returns the user and system time that a process has used. It reads the CPU clock of the
+// process (clock_getcpuclockid(3)), because /proc has a resolution of only 10 ms.
+func CPUTime(pid int) (time.Duration, error) {
+	var t unix.Timespec
+	err := unix.ClockGettime(int32(^pid<<3|2), &t)
+	return time.Duration(t.Nano()), err
+}
