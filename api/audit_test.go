@@ -77,7 +77,7 @@ func TestExportVerifiesOffline(t *testing.T) {
 		t.Fatal(err)
 	}
 	trust := trustOf(t, c)
-	report, err := audit.Verify(bytes.NewReader(first), trust.Begin())
+	report, err := audit.Verify(bytes.NewReader(first), trust.InitialState())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +90,7 @@ func TestExportVerifiesOffline(t *testing.T) {
 	for i := 0; i < len(first); i += 97 {
 		changed := bytes.Clone(first)
 		changed[i] ^= 1
-		if _, err := audit.Verify(bytes.NewReader(changed), trust.Begin()); err == nil {
+		if _, err := audit.Verify(bytes.NewReader(changed), trust.InitialState()); err == nil {
 			t.Fatalf("byte %d changed: not found", i)
 		}
 	}
@@ -174,7 +174,7 @@ func TestExportVerifiesAfterChangesOfMembers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	report, err := audit.Verify(bytes.NewReader(out), trustOf(t, c).Begin())
+	report, err := audit.Verify(bytes.NewReader(out), trustOf(t, c).InitialState())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -90,7 +90,7 @@ func startLeases(t *testing.T) *leases {
 		Options: clustertest.Options{Clock: l.clock},
 		Leases: func(id string) *lease.Engine {
 			return lease.New(lease.Config{
-				Users: map[string]target.Users{"postgresql": l.gates[id]}, Pause: 10 * time.Millisecond,
+				Users: map[string]target.Users{"postgresql": l.gates[id]}, MinInterval: 10 * time.Millisecond,
 			})
 		},
 	})

@@ -231,7 +231,7 @@ func TestSinkSkipsOnlyWhatIsRefusedAlone(t *testing.T) {
 	l := newSinkLab(t, clustertest.Options{Nodes: 1, Development: true})
 	ctx, sinks := t.Context(), l.Engineer.Sinks()
 	l.Await("a checkpoint", func() bool { _, ok := l.Leader().Store().LatestCheckpoint(); return ok })
-	l.fail(func(sink.Batch) error { return sink.ErrRefused })
+	l.fail(func(sink.Batch) error { return sink.ErrRejected })
 	l.ends("")(sinks.PutSink(ctx, labSink("lab", true)))
 	if st := l.failing(); st.GetNext() != 0 || st.GetSkipped() != 0 {
 		t.Fatalf("a receiver refuses everything: %v", st)
@@ -239,7 +239,7 @@ func TestSinkSkipsOnlyWhatIsRefusedAlone(t *testing.T) {
 	bad := l.write(60) + 17
 	l.fail(func(b sink.Batch) error {
 		if slices.ContainsFunc(b.Records, func(r sink.Record) bool { return r.Seq == bad || r.Action == sink.ActionSkip }) {
-			return sink.ErrRefused
+			return sink.ErrRejected
 		}
 		return nil
 	})

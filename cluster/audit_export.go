@@ -101,7 +101,7 @@ type signers map[string][][]byte
 
 // add reads a record of membership.
 func (k signers) add(rec *fsm.AuditRecord) {
-	if node, key, ok := audit.Member(rec.Action, rec.Detail); ok && rec.Outcome == fsm.CodeOK {
+	if node, key, ok := audit.ParseMemberRecord(rec.Action, rec.Detail); ok && rec.Outcome == fsm.CodeOK {
 		k[node] = append(k[node], key)
 	}
 }

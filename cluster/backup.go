@@ -62,5 +62,5 @@ func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (f
 	if err != nil {
 		return fsm.Backup{}, err
 	}
-	return made, out.Prove(proof)
+	return made, out.WriteProof(proof)
 }

@@ -171,7 +171,7 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 	},
 	{
 		name: "retired-before-promoted", promise: "6: the old value stays valid until the new one is there",
-		edits: []edit{{"cluster/rotate/step.go", "		return t.callThen(ctx, r, fsm.RotationVerified, target.Target.Verify)\n", `		return t.callThen(ctx, r, fsm.RotationVerified, func(to target.Target, ctx context.Context, a target.Attempt) error {
+		edits: []edit{{"cluster/rotate/step.go", "		return t.callAndAdvance(ctx, r, fsm.RotationVerified, target.Target.Verify)\n", `		return t.callAndAdvance(ctx, r, fsm.RotationVerified, func(to target.Target, ctx context.Context, a target.Attempt) error {
 			if err := to.Verify(ctx, a); err != nil {
 				return err
 			}
@@ -295,7 +295,7 @@ func (g *appendGuard) EncodePeer(id raft.ServerID, address raft.ServerAddress) [
 	},
 	{
 		name: "journal-keeps-failed-append", promise: "3: an acknowledged write is durable",
-		edits: []edit{{"cluster/logstore/journal.go", "undo := j.skipRecord()", "undo := j.empty()"}},
+		edits: []edit{{"cluster/logstore/journal.go", "undo := j.skipRecord()", "undo := j.flush()"}},
 		test:  []string{"./cluster/logstore", "-run", "TestFailedJournalWrite"}, says: `the log is|full journal|not found`,
 	},
 }

@@ -32,7 +32,7 @@ func Trail(export []byte, trust string, notes []string, events []history.Event) 
 	if err != nil {
 		return 0, []string{fmt.Sprintf("audit: %v", err)}
 	}
-	report, err := audit.Verify(bytes.NewReader(export), from.Begin())
+	report, err := audit.Verify(bytes.NewReader(export), from.InitialState())
 	if err != nil {
 		return 0, []string{fmt.Sprintf("audit: %v", err)}
 	}

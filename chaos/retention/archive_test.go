@@ -85,7 +85,7 @@ func TestMembersOverTheGap_Slow(t *testing.T) {
 	if away == w.Leader() {
 		away = w.Nodes[1]
 	}
-	early, err := w.verify(w.trust().Begin())
+	early, err := w.verify(w.trust().InitialState())
 	check(t, err)
 	w.Kill(away)
 	check(t, os.Remove(filepath.Join(w.dir, ".hizo-node-"+away.ID)))
@@ -114,7 +114,7 @@ func TestMembersOverTheGap_Slow(t *testing.T) {
 		return len(cp.Signatures) == 4
 	})
 	all = w.store().AuditFirst()
-	if r, err := w.verify(w.trust().Begin()); err != nil || r.First != all || len(r.State.Signers) != 4 || newcomer.Store().AuditFirst() != all {
+	if r, err := w.verify(w.trust().InitialState()); err != nil || r.First != all || len(r.State.Signers) != 4 || newcomer.Store().AuditFirst() != all {
 		t.Errorf("verified from record %d on, with %d signers: %v", r.First, len(r.State.Signers), err)
 	}
 
@@ -130,7 +130,7 @@ func TestMembersOverTheGap_Slow(t *testing.T) {
 	wantError(t, err, "do not belong")
 
 	check(t, os.Remove(filepath.Join(w.dir, w.objects(0)[1].Name)))
-	_, err = w.verifyArchive(w.trust().Begin())
+	_, err = w.verifyArchive(w.trust().InitialState())
 	wantError(t, err, "no object before this one")
 }
 
@@ -147,12 +147,12 @@ func TestForgedStartIsFound(t *testing.T) {
 		}
 		return false
 	})
-	if r, err := w.verifyArchive(w.trust().Begin()); err != nil || r.Records != size {
+	if r, err := w.verifyArchive(w.trust().InitialState()); err != nil || r.Records != size {
 		t.Errorf("objects that overlap have %d records, want %d: %v", r.Records, size, err)
 	}
 	text, err := os.ReadFile(filepath.Join(w.dir, object.Name))
 	check(t, err)
-	body, from := text[:bytes.LastIndex(text, []byte(`{"type":"end"`))], w.trust().Begin()
+	body, from := text[:bytes.LastIndex(text, []byte(`{"type":"end"`))], w.trust().InitialState()
 	verify := func(body []byte) error {
 		end := fmt.Sprintf(`{"type":"end","leaves":%d,"checkpoints":%d,"sha256":"%x"}`+"\n",
 			bytes.Count(body, []byte(`"type":"leaf"`)), bytes.Count(body, []byte(`"type":"checkpoint"`)), sha256.Sum256(body))

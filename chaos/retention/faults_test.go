@@ -90,7 +90,7 @@ func TestUnrecordedObjectIsStoredOnce(t *testing.T) {
 	}
 	w.put("file", true, "", "directory", w.dir)
 	w.shipped(size)
-	if r, err := w.verifyArchive(w.trust().Begin()); err != nil || r.Records < size {
+	if r, err := w.verifyArchive(w.trust().InitialState()); err != nil || r.Records < size {
 		t.Errorf("with the next leader's objects, the archive has %d of %d records: %v", r.Records, size, err)
 	}
 }
@@ -102,7 +102,7 @@ func TestPruningGoesOnOverARestore(t *testing.T) {
 	size := w.later(10 * day)
 	w.keep(7 * day)
 	w.pruned(size)
-	r, err := w.verify(w.trust().Begin())
+	r, err := w.verify(w.trust().InitialState())
 	check(t, err)
 	w.prove(300, r.State)
 	w.backUpAndRestore()

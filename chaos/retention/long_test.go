@@ -82,7 +82,7 @@ func TestLongLog_Slow(t *testing.T) {
 	took("read back and pruned %d records", old)
 
 	trust := w.trust()
-	archive, err := w.verifyArchive(trust.Begin())
+	archive, err := w.verifyArchive(trust.InitialState())
 	if err != nil || archive.First != 0 || archive.Records < size {
 		t.Fatalf("the archive has %d records from %d on: %v", archive.Records, archive.First, err)
 	}
@@ -91,7 +91,7 @@ func TestLongLog_Slow(t *testing.T) {
 	check(t, err)
 	took("verified the archive offline, and that the nodes continue it")
 
-	live, err := w.verify(trust.Begin())
+	live, err := w.verify(trust.InitialState())
 	if err != nil || live.First != old || live.State.Size < size {
 		t.Fatalf("verified the records from %d to %d, want from %d on: %v", live.First, live.State.Size, old, err)
 	}
@@ -104,7 +104,7 @@ func TestLongLog_Slow(t *testing.T) {
 	found := w.who("ml/rare")
 	bytes = w.backUpAndRestore()
 	took("made, verified and restored a backup of %d MB", bytes/1e6)
-	after, err := w.verify(w.trust().Begin())
+	after, err := w.verify(w.trust().InitialState())
 	if err != nil || after.First != old || after.State.Restore == "" {
 		t.Fatalf("after the restore %q, verified from %d on: %v", after.State.Restore, after.First, err)
 	}

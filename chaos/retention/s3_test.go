@@ -87,7 +87,7 @@ func TestS3ArchiveCatchesUp(t *testing.T) {
 	for _, o := range w.objects(0) {
 		check(t, s.admin.FGetObject(t.Context(), "locked", o.Name, filepath.Join(w.dir, o.Name), minio.GetObjectOptions{VersionID: o.Version}))
 	}
-	r, err := w.verifyArchive(w.trust().Begin())
+	r, err := w.verifyArchive(w.trust().InitialState())
 	if err != nil || r.Records < size {
 		t.Fatalf("the bucket has %d of %d records: %v", r.Records, size, err)
 	}

@@ -9,21 +9,23 @@ import (
 	"strings"
 )
 
-// An archive has one directory for each log, and in it objects: exports with a Start that end at a checkpoint. Objects may overlap,
-// because a new leader or an operator may send records again.
+// An archive has one directory per log. Each object in it is an export that has a Start and ends at
+// a checkpoint. Objects may overlap, because a new leader or an operator may resend records.
 
 const objectSuffix = ".jsonl"
 
-// ObjectName returns a new name for the records [from, to) of the log with this origin: CLUSTER[-RESTORE]/FIRST-LAST-RANDOM.jsonl.
-// Nobody can take the name beforehand, and it never comes again.
+// ObjectName returns a new name for the records [from, to) of the log with this origin:
+// CLUSTER[-RESTORE]/FIRST-LAST-RANDOM.jsonl. The random part makes the name unique, and keeps an
+// attacker from creating it in advance.
 func ObjectName(origin string, from, to uint64) string {
 	log := strings.ReplaceAll(strings.TrimPrefix(origin, Origin("")), "/", "-")
 	return fmt.Sprintf("%s/%016d-%016d-%s%s", log, from, to-1, rand.Text()[:12], objectSuffix)
 }
 
-// VerifyArchive verifies all objects in the directory of one log, and that no record is missing between from and the last object. If
-// from is Trust.Begin, the archive may begin anywhere: Report.First says where. Report.Records counts each record after from once.
-// The error wraps a *Fault if an object is not genuine or records are missing.
+// VerifyArchive verifies all objects in the directory of one log, and that no record is missing
+// between from and the last object. If from is Trust.InitialState, the archive may begin at any
+// record, which Report.First returns. Report.Records counts each record after from once. The error
+// wraps a *VerifyError if an object fails verification or records are missing.
 func VerifyArchive(ctx context.Context, dir fs.FS, from State) (Report, error) {
 	entries, err := fs.ReadDir(dir, ".")
 	if err != nil {
@@ -56,7 +58,8 @@ func VerifyArchive(ctx context.Context, dir fs.FS, from State) (Report, error) {
 	return all, nil
 }
 
-// verifyObject continues a state with an object. An object that ends before the state is verified on its own.
+// verifyObject verifies an object, starting from state. An object that ends before state is
+// verified on its own, from the trust file.
 func verifyObject(dir fs.FS, name string, state State) (Report, error) {
 	var first, last uint64
 	if _, err := fmt.Sscanf(name, "%d-%d-", &first, &last); err != nil {
@@ -64,9 +67,9 @@ func verifyObject(dir fs.FS, name string, state State) (Report, error) {
 	}
 	switch {
 	case last+1 < state.Size:
-		state = state.trust().Begin()
+		state = state.trust().InitialState()
 	case first > state.Size && state.Size > 0:
-		return Report{}, &Fault{Line: 1, From: state.Size, Seq: first - 1, Why: "no object before this one holds these records"}
+		return Report{}, &VerifyError{Line: 1, From: state.Size, Seq: first - 1, Reason: "no object before this one holds these records"}
 	}
 	f, err := dir.Open(name)
 	if err != nil {
@@ -75,7 +78,7 @@ func verifyObject(dir fs.FS, name string, state State) (Report, error) {
 	defer f.Close()
 	r, err := Verify(f, state)
 	if err == nil && (r.First != first || r.State.Size != last+1 || r.Unsigned > 0) {
-		err = &Fault{Line: 1, From: first, Seq: last, Why: "the object does not hold the signed records that its name says"}
+		err = &VerifyError{Line: 1, From: first, Seq: last, Reason: "the object does not hold the signed records that its name says"}
 	}
 	return r, err
 }

@@ -19,14 +19,14 @@ import (
 type BackupReport struct {
 	Header backup.Header
 	Digest [32]byte
-	Seq    uint64 // number of the audit record about the backup
-	Time   int64  // of that record, in cluster time, Unix milliseconds
-	State  State  // of the log at the checkpoint that covers the record
+	Seq    uint64 // sequence number of the backup's audit record
+	Time   int64  // cluster time of that record, Unix milliseconds
+	State  State  // log state at the checkpoint that covers the record
 }
 
-// VerifyBackup reads a whole backup and checks it offline, without any key. A valid backup has a record in the audit log of
-// the trusted cluster, and a majority of the cluster's members signed that log. It can't check whether there is a newer
-// backup.
+// VerifyBackup reads a whole backup and verifies it offline, without any key. A valid backup has a
+// record in the audit log of the trusted cluster, and a majority of the cluster's members signed
+// that log. It cannot detect that a newer backup exists.
 func VerifyBackup(r io.Reader, trust Trust) (BackupReport, error) {
 	file, err := backup.NewReader(r)
 	if err != nil {
@@ -50,7 +50,7 @@ func VerifyBackup(r io.Reader, trust Trust) (BackupReport, error) {
 	return report, nil
 }
 
-// check checks the proof of the backup and fills the report.
+// check verifies the backup's proof and fills in the report.
 func (b *BackupReport) check(p backup.Proof, trust Trust) error {
 	state, root, err := followChain(p.Chain, trust)
 	if err != nil {
@@ -68,11 +68,12 @@ func (b *BackupReport) check(p backup.Proof, trust Trust) error {
 		return fmt.Errorf("its audit record: %w", err)
 	}
 	b.Seq, b.Time = record.Seq, record.Time
-	says := fmt.Sprintf(" sha256=%x mac=%s ", b.Digest, hex.EncodeToString(p.MAC))
-	if record.Action != actionBackup || record.Outcome != outcomeOK || !strings.Contains(record.Detail, says) {
+	wantDetail := fmt.Sprintf(" sha256=%x mac=%s ", b.Digest, hex.EncodeToString(p.MAC))
+	if record.Action != actionBackup || record.Outcome != outcomeOK || !strings.Contains(record.Detail, wantDetail) {
 		return fmt.Errorf("record %d of the audit log is not about this file", record.Seq)
 	}
-	// The log in the backup must be the beginning of the signed log. Then a restore can compare it with any older checkpoint.
+	// The log in the backup must be a prefix of the signed log, so that a restore can compare it
+	// with any older checkpoint.
 	if len(b.Header.Root) != tlog.HashSize || b.Header.Records == 0 || b.Header.Records > record.Seq {
 		return errors.New("its header names no audit log that ended before the backup")
 	}
@@ -86,11 +87,12 @@ func (b *BackupReport) check(p backup.Proof, trust Trust) error {
 	return nil
 }
 
-// followChain checks a chain of checkpoints from the trusted record to the last one. As in Verify, the membership records
-// before a checkpoint say who signs the next one. But a chain holds only these records and could leave one out. Whoever does
-// that needs the signatures of a majority of earlier members, and with those could have written another log anyway.
+// followChain verifies a chain of checkpoints from the trusted record to the last checkpoint. As in
+// Verify, the membership records before a checkpoint determine who signs the next one. A chain
+// holds only these records, so an attacker could omit one. That takes the signatures of a majority
+// of earlier members, which would be enough to forge the whole log anyway.
 func followChain(chain []backup.Link, trust Trust) (State, tlog.Hash, error) {
-	state := trust.Begin()
+	state := trust.InitialState()
 	live := Signers{}
 	var root tlog.Hash
 	fail := func(i int, format string, args ...any) (State, tlog.Hash, error) {
@@ -125,7 +127,7 @@ func followChain(chain []backup.Link, trust Trust) (State, tlog.Hash, error) {
 			if err := checkLeaf(m.Leaf, record.Seq, m.Path, link.Size, now); err != nil {
 				return fail(i, "%w", err)
 			}
-			if err := state.follow(record, LeafHash(m.Leaf), live); err != nil {
+			if err := state.applyMembership(record, LeafHash(m.Leaf), live); err != nil {
 				return fail(i, "record %d: %w", record.Seq, err)
 			}
 			if i == 0 && j == 0 && record.Action != actionGenesis && record.Action != actionRestore {
@@ -136,7 +138,7 @@ func followChain(chain []backup.Link, trust Trust) (State, tlog.Hash, error) {
 		if err != nil {
 			return fail(i, "%w", err)
 		}
-		if err := state.vouched(n, live); err != nil {
+		if err := state.checkQuorum(n, live); err != nil {
 			return fail(i, "%w", err)
 		}
 		state.Size, state.Time, state.Signers, root = link.Size, link.Time, maps.Clone(live), now
@@ -165,15 +167,15 @@ func NoteOfLink(origin string, link backup.Link) (Note, error) {
 	return n, nil
 }
 
-// follow updates the members who sign, if the record changes them.
-func (s *State) follow(r Record, hash tlog.Hash, live Signers) error {
-	if r.Outcome != outcomeOK || r.Detail == detailAgain {
+// applyMembership updates the set of signers if r is a membership record.
+func (s *State) applyMembership(r Record, hash tlog.Hash, live Signers) error {
+	if r.Outcome != outcomeOK || r.Detail == detailDuplicate {
 		return nil
 	}
 	switch r.Action {
 	case actionGenesis, actionApprove, actionRemove, actionRestore:
 	case actionRecover:
-		return s.recover(r, hash, live)
+		return s.applyRecovery(r, hash, live)
 	default:
 		return nil
 	}
@@ -212,9 +214,9 @@ func (s *State) follow(r Record, hash tlog.Hash, live Signers) error {
 	return nil
 }
 
-// vouched checks that a majority of the members in this state signed the checkpoint. If so many of them were removed that no
-// majority is left, only the trust file can confirm the new members.
-func (s *State) vouched(n Note, live Signers) error {
+// checkQuorum checks that a majority of the members in this state signed the checkpoint. If
+// removals have left no such majority, only the trust file can confirm the new members.
+func (s *State) checkQuorum(n Note, live Signers) error {
 	err := n.CheckSignatures(s.Signers, live)
 	if err == nil || s.removal == nil || n.CheckSignatures(live, nil) != nil {
 		s.removal = nil
@@ -233,8 +235,9 @@ func (s *State) vouched(n Note, live Signers) error {
 		"the line of the trust file, after a space", err, hex.EncodeToString(s.removal[:]))
 }
 
-// recover handles the record of a recovery, which gave up a majority of the members. Only the trust file can confirm it.
-func (s *State) recover(r Record, hash tlog.Hash, live Signers) error {
+// applyRecovery handles the record of a quorum recovery, which removed a majority of the members.
+// Only the trust file can confirm it.
+func (s *State) applyRecovery(r Record, hash tlog.Hash, live Signers) error {
 	if !slices.Contains(s.Restores, hash) {
 		return fmt.Errorf("it says that most nodes were lost for good and that the cluster went on without them (%s), which the other nodes can't "+
 			"prove: if that is true (docs/recovery.md), append %s to the line of the trust file, after a space", r.Detail, hex.EncodeToString(hash[:]))

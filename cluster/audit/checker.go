@@ -8,10 +8,12 @@ import (
 //go:embed checker.html
 var checker string
 
-// Checker returns a web page that runs from disk and loads nothing. It does in a browser what CheckProof and State.CheckCheckpoint do.
+// Checker returns a self-contained HTML page that works offline. It does in a browser what
+// CheckProof and State.CheckCheckpoint do.
 func Checker() string { return checker }
 
-// CheckerScript returns the script of that page, for another page whose elements have the same ids.
+// CheckerScript returns the script of that page, for embedding in another page with the same
+// element IDs.
 func CheckerScript() string {
 	_, script, _ := strings.Cut(checker, `<script type="module">`)
 	script, _, _ = strings.Cut(script, "</script>")

@@ -110,7 +110,7 @@ func ParseNote(text string) (Note, error) {
 // Signers are the nodes whose signatures count, with their public keys in PKIX form.
 type Signers map[string][]byte
 
-// KeyHint returns the bytes by which a signature names its key.
+// KeyHint returns the key hash that identifies a public key in a signature.
 func KeyHint(pkix []byte) (hint [4]byte) {
 	sum := sha256.Sum256(pkix)
 	copy(hint[:], sum[:])
@@ -134,8 +134,9 @@ func CheckSignature(pkix, text []byte, s Signature) error {
 	return nil
 }
 
-// CheckSignatures checks that a majority of signers signed, and that every signature on the note verifies. Signatures of
-// nodes that are only in newer must verify, but do not count.
+// CheckSignatures checks that a majority of signers signed, and that every signature on the note is
+// valid. Signatures of nodes that appear only in newer must be valid, but do not count toward the
+// majority.
 func (n Note) CheckSignatures(signers, newer Signers) error {
 	text := n.Text()
 	seen := make(map[string]bool)

@@ -21,8 +21,8 @@ const (
 	FormatWithStart = 2 // the header has a Start
 )
 
-// The lines of an export, each a JSON object: first the header, then leaves and checkpoints in the order of the log, then the
-// end. docs/audit-format.md describes them.
+// The lines of an export, each a JSON object: the header, then leaves and checkpoints in log order,
+// then the end line. docs/audit-format.md describes them.
 type (
 	// Header begins an export.
 	Header struct {
@@ -109,12 +109,12 @@ func (e *Writer) write(b []byte) error {
 	return err
 }
 
-// encodeLine returns the only valid encoding of a line.
+// encodeLine returns the canonical encoding of a line.
 func encodeLine(v any) ([]byte, error) {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
-	if err := enc.Encode(v); err != nil { // Encode ends the line
+	if err := enc.Encode(v); err != nil { // Encode appends the newline
 		return nil, err
 	}
 	return b.Bytes(), nil
@@ -123,8 +123,8 @@ func encodeLine(v any) ([]byte, error) {
 // leafLineStart begins the line of each leaf.
 const leafLineStart = `{"type":"leaf","seq":`
 
-// appendLeafLine appends the line for a leaf, which is the record r and has the hash h. The line is what encodeLine would write, without
-// the cost of reflection: an archive writes and verifies every record.
+// appendLeafLine appends the line for a leaf with record r and hash h. It writes the same bytes as
+// encodeLine, but avoids reflection, because an archive writes and verifies every record.
 func appendLeafLine(b, leaf []byte, r *Record, h tlog.Hash) []byte {
 	b = strconv.AppendUint(append(b, leafLineStart...), r.Seq, 10)
 	b = base64.StdEncoding.AppendEncode(append(b, `,"leaf":"`...), leaf)
@@ -170,13 +170,14 @@ func LeafOfLine(line []byte) ([]byte, bool) {
 	return leaf, err == nil
 }
 
-// Trust is what a verification starts from: the id of the cluster and the fingerprint of its first record. `hizo cluster init`
-// prints both.
+// Trust is the trust anchor of a verification: the cluster ID and the fingerprint of the first
+// audit record. `hizo cluster init` prints both.
 type Trust struct {
 	Cluster string
 	Genesis tlog.Hash
-	// Restores are the hashes of trusted records after which the earlier members can't confirm who signs: restores from a
-	// backup, recoveries after a lost majority, and removals that left no majority of the signers.
+	// Restores are the hashes of trusted records that change the signers in a way that the earlier
+	// members cannot confirm: a restore from a backup, a recovery from quorum loss, or a removal
+	// that left no majority of the signers.
 	Restores []tlog.Hash
 }
 

@@ -1,5 +1,5 @@
-// Package audit checks the audit log offline. It has the canonical form of records (leaves), signed checkpoints, the export
-// format and the verifier.
+// Package audit verifies the audit log offline. It defines the canonical form of records (leaves),
+// signed checkpoints and the export format.
 //
 // It imports neither the state machine nor the network, so that the command line program stays small. A test compares its
 // leaves with those of the state machine.
@@ -28,8 +28,8 @@ type Record struct {
 	Policies   []string
 	Outcome    uint8
 	Detail     string
-	Count      uint32 // number of equal attempts that this record stands for; 0 means 1
-	Generation uint32 // of the key that encrypts Sealed
+	Count      uint32 // number of identical attempts that this record summarizes; 0 means 1
+	Generation uint32 // generation of the key that encrypts Sealed
 	Sealed     []byte // the private part, encrypted
 }
 
@@ -41,7 +41,7 @@ var ErrLeaf = errors.New("not an audit leaf of a known format")
 //	format ‖ sealed ‖ seq ‖ index ‖ time ‖ principal ‖ action ‖ resource ‖ version ‖ decision ‖
 //	policies ‖ outcome ‖ detail ‖ count ‖ generation
 //
-// Numbers are unsigned varints of minimal length. Texts and lists follow their length.
+// Integers are unsigned varints of minimal length. Strings and lists are length-prefixed.
 const leafFormat = 1
 
 // Leaf returns the canonical bytes of a record.
@@ -77,21 +77,21 @@ func ParseLeaf(leaf []byte) (Record, error) {
 	}
 	var r Record
 	d := reader{rest: leaf[1:]}
-	if sealed := d.chunk(); len(sealed) > 0 {
+	if sealed := d.readBytes(); len(sealed) > 0 {
 		r.Sealed = slices.Clone(sealed)
 	}
-	r.Seq, r.Index, r.Time = d.number(), d.number(), int64(d.number())
-	r.Principal, r.Action, r.Resource = string(d.chunk()), string(d.chunk()), string(d.chunk())
-	r.Version, r.Decision = d.small(), d.one()
-	if n := d.number(); n > uint64(len(d.rest)) {
+	r.Seq, r.Index, r.Time = d.uvarint(), d.uvarint(), int64(d.uvarint())
+	r.Principal, r.Action, r.Resource = string(d.readBytes()), string(d.readBytes()), string(d.readBytes())
+	r.Version, r.Decision = d.uvarint32(), d.readByte()
+	if n := d.uvarint(); n > uint64(len(d.rest)) {
 		d.bad = true
 	} else if n > 0 {
 		r.Policies = make([]string, n)
 		for i := range r.Policies {
-			r.Policies[i] = string(d.chunk())
+			r.Policies[i] = string(d.readBytes())
 		}
 	}
-	r.Outcome, r.Detail, r.Count, r.Generation = d.one(), string(d.chunk()), d.small(), d.small()
+	r.Outcome, r.Detail, r.Count, r.Generation = d.readByte(), string(d.readBytes()), d.uvarint32(), d.uvarint32()
 	if d.bad || len(d.rest) > 0 {
 		return Record{}, ErrLeaf
 	}
@@ -106,9 +106,9 @@ type reader struct {
 	bad  bool
 }
 
-func (d *reader) number() uint64 {
+func (d *reader) uvarint() uint64 {
 	n, used := binary.Uvarint(d.rest)
-	if used <= 0 || used > 1 && d.rest[used-1] == 0 { // refuse longer forms: each record must have exactly one leaf
+	if used <= 0 || used > 1 && d.rest[used-1] == 0 { // reject non-minimal varints, so that a record has exactly one encoding
 		d.bad, d.rest = true, nil
 		return 0
 	}
@@ -116,13 +116,13 @@ func (d *reader) number() uint64 {
 	return n
 }
 
-func (d *reader) small() uint32 {
-	n := d.number()
+func (d *reader) uvarint32() uint32 {
+	n := d.uvarint()
 	d.bad = d.bad || n > math.MaxUint32
 	return uint32(n)
 }
 
-func (d *reader) one() uint8 {
+func (d *reader) readByte() uint8 {
 	b := d.take(1)
 	if b == nil {
 		return 0
@@ -130,7 +130,7 @@ func (d *reader) one() uint8 {
 	return b[0]
 }
 
-func (d *reader) chunk() []byte { return d.take(d.number()) }
+func (d *reader) readBytes() []byte { return d.take(d.uvarint()) }
 
 func (d *reader) take(n uint64) []byte {
 	if d.bad || n > uint64(len(d.rest)) {
@@ -155,7 +155,7 @@ func DecisionText(d uint8) string {
 	return strconv.Itoa(int(d))
 }
 
-// outcomes by number, which is part of the leaf format (fsm.Code).
+// outcomes maps an outcome code (fsm.Code) to its name. The codes are part of the leaf format.
 var outcomes = [...]string{
 	1: "ok", 2: "superseded", 3: "request-reused", 4: "request-expired", 5: "not-found", 6: "exists",
 	7: "conflict", 8: "deleted", 9: "destroyed", 10: "expired", 11: "used", 12: "invalid",

@@ -7,8 +7,9 @@ import (
 	"golang.org/x/mod/sumdb/tlog"
 )
 
-// CheckProof checks that a record is in the log that a checkpoint states (RFC 6962, section 2.1.1). path is the inclusion
-// proof. It does not check who signed the checkpoint: State.CheckCheckpoint does.
+// CheckProof checks that a record is included in the tree of a checkpoint (RFC 6962, section
+// 2.1.1). path is the inclusion proof. It does not check the checkpoint's signatures;
+// State.CheckCheckpoint does.
 func CheckProof(leaf []byte, path [][]byte, checkpoint string) (Record, Note, error) {
 	r, err := ParseLeaf(leaf)
 	if err != nil {
@@ -21,8 +22,8 @@ func CheckProof(leaf []byte, path [][]byte, checkpoint string) (Record, Note, er
 	return r, n, checkLeaf(leaf, r.Seq, path, n.Size, n.Root)
 }
 
-// CheckCheckpoint checks that a checkpoint is of the log that this state describes, and that a majority of the members in
-// this state signed it.
+// CheckCheckpoint checks that a checkpoint belongs to this state's log, and that a majority of this
+// state's members signed it.
 func (s State) CheckCheckpoint(n Note) error {
 	if n.Origin != s.Origin() {
 		return fmt.Errorf("the checkpoint belongs to another log: %s", n.Origin)

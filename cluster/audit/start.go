@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/cluster/backup"
 )
 
-// Start stands for the records before an export, so that a trust file is enough to verify the export.
+// Start summarizes the records that precede an export, so that a trust file is enough to verify the
+// export.
 type Start struct {
 	// Edge has the roots of the complete subtrees of those records, largest first.
 	Edge []tlog.Hash `json:"edge,omitempty"`
@@ -20,7 +21,8 @@ type Start struct {
 	Chain []backup.Link `json:"chain"`
 }
 
-// NewWriterWithStart begins an export that can be verified without the records below from.
+// NewWriterWithStart begins an export at record from that can be verified without the earlier
+// records.
 func NewWriterWithStart(w io.Writer, trust Trust, from uint64, start Start) (*Writer, error) {
 	h := headerOf(trust.Cluster, trust.Genesis, from)
 	h.Format, h.Start = FormatWithStart, &start
@@ -28,36 +30,38 @@ func NewWriterWithStart(w io.Writer, trust Trust, from uint64, start Start) (*Wr
 	return e, e.line(h)
 }
 
-// start begins at record from. Only a verifier that knows nothing yet learns the members from the chain: a state is better, because no
-// record of membership can be missing from it (see followChain). The edge is unproven until the records have arrived at a signed root.
-func (v *verifier) start(from uint64, s *Start) error {
+// applyStart positions the verifier at record from. Only a verifier without prior state takes the
+// members from the chain. Prior state is preferred, because it cannot omit a membership record (see
+// followChain). The edge is not trusted until the tree reaches a signed root.
+func (v *verifier) applyStart(from uint64, s *Start) error {
 	state, root, err := followChain(s.Chain, v.state.trust())
 	if err != nil {
-		return v.fault("%v", err)
+		return v.errorf("%v", err)
 	}
 	if len(s.Edge) != bits.OnesCount64(from) || state.Size < from {
-		return v.fault("the proof in the header is not about record %d", from)
+		return v.errorf("the proof in the header is not about record %d", from)
 	}
 	if v.state.Size == 0 && from > 0 {
 		note, err := NoteOfLink(state.Origin(), s.Chain[len(s.Chain)-1])
 		if err != nil {
-			return v.fault("%v", err)
+			return v.errorf("%v", err)
 		}
 		v.state, v.live, v.root, v.note = state, maps.Clone(state.Signers), root, note.Format()
 	} else {
 		v.root = v.tree.root()
 	}
 	v.known, v.tree = v.state.Size, tree{size: from, edge: s.Edge}
-	return v.arrived()
+	return v.checkKnownRoot()
 }
 
-// arrived compares the tree with the known root, if it has that size now.
-func (v *verifier) arrived() error {
+// checkKnownRoot compares the tree's root with the known signed root, once the tree has reached
+// that size.
+func (v *verifier) checkKnownRoot() error {
 	if v.tree.size != v.known {
 		return nil
 	}
 	if v.tree.root() != v.root {
-		return &Fault{Line: v.line, From: v.first, Seq: max(v.first+1, v.known) - 1, Why: "these records do not belong to the log that the members signed"}
+		return &VerifyError{Line: v.line, From: v.first, Seq: max(v.first+1, v.known) - 1, Reason: "these records do not belong to the log that the members signed"}
 	}
 	v.state.Edge = slices.Clone(v.tree.edge)
 	return nil

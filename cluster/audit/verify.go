@@ -17,20 +17,20 @@ import (
 	"golang.org/x/mod/sumdb/tlog"
 )
 
-// Fault says why an export is not genuine, and where.
-type Fault struct {
-	Line int    // of the export, from 1
-	Seq  uint64 // number of the wrong record, or of the next one
-	From uint64 // if a checkpoint shows the fault, one of the records From to Seq is wrong
-	Why  string
+// VerifyError reports why and where an export failed verification.
+type VerifyError struct {
+	Line   int    // line number in the export, from 1
+	Seq    uint64 // sequence number of the bad record, or of the next one
+	From   uint64 // if a checkpoint does not match, the bad record is between From and Seq
+	Reason string
 }
 
-func (f *Fault) Error() string {
+func (f *VerifyError) Error() string {
 	where := fmt.Sprintf("record %d", f.Seq)
 	if f.From < f.Seq {
 		where = fmt.Sprintf("records %d to %d", f.From, f.Seq)
 	}
-	return fmt.Sprintf("the audit export is not genuine: line %d (%s): %s", f.Line, where, f.Why)
+	return fmt.Sprintf("the audit export is not genuine: line %d (%s): %s", f.Line, where, f.Reason)
 }
 
 // State is the result of a verification, from which the next one can continue. It is stored as JSON.
@@ -48,8 +48,8 @@ type State struct {
 	removal *tlog.Hash // the last removal since the newest checkpoint, unless the trust file names it
 }
 
-// Begin returns the state before the first record.
-func (t Trust) Begin() State {
+// InitialState returns the state before the first record.
+func (t Trust) InitialState() State {
 	return State{Cluster: t.Cluster, Genesis: t.Genesis, Signers: Signers{}, Restores: t.Restores}
 }
 
@@ -57,7 +57,7 @@ func (t Trust) Begin() State {
 type Report struct {
 	State       State  // after the newest checkpoint
 	First       uint64 // number of the first record
-	FirstTime   int64  // its time in Unix milliseconds; 0 if there are no records
+	FirstTime   int64  // time of the first record, Unix milliseconds; 0 if there are no records
 	Records     uint64
 	Checkpoints uint64
 	Unsigned    uint64 // records after the newest checkpoint, which no member has signed yet
@@ -66,18 +66,21 @@ type Report struct {
 // maxLine bounds a line of an export, in bytes. Records of the log are smaller.
 const maxLine = 4 << 20
 
-// Verify checks an export of the audit log. It begins with a state that the caller trusts. It checks that the tree of all records is the one that a majority of the
-// members signed, and that earlier records made them members. Every changed byte is found. The error is a *Fault if the
-// export is not genuine, or an error of the reader.
+// Verify checks an export of the audit log, starting from a state that the caller trusts. It checks
+// that a majority of the members signed the tree of all records, and that earlier records made them
+// members. Any modified byte is detected. The error is a *VerifyError if the export is invalid, and
+// otherwise the reader's error.
 //
-// An export with a Start may begin anywhere if from is Trust.Begin: Report.First says where. Otherwise it may begin before from.
+// An export with a Start may begin at any record if from is Trust.InitialState; Report.First
+// returns which. With any other state, it must begin at or before that state.
 func Verify(r io.Reader, from State) (Report, error) {
-	return VerifyInSteps(r, from, func(State) error { return nil })
+	return VerifyWithProgress(r, from, func(State) error { return nil })
 }
 
-// VerifyInSteps is Verify, and calls reached after each verified checkpoint. Another verification can begin with that state, whatever
-// follows in this export. An error of reached ends the verification.
-func VerifyInSteps(r io.Reader, from State, reached func(State) error) (Report, error) {
+// VerifyWithProgress is like Verify, but calls reached after each verified checkpoint. A later
+// verification can resume from that state, even if the rest of this export is invalid. If reached
+// returns an error, verification stops.
+func VerifyWithProgress(r io.Reader, from State, reached func(State) error) (Report, error) {
 	v := &verifier{
 		in: bufio.NewReaderSize(r, 64<<10), out: Writer{w: io.Discard, sum: sha256.New()},
 		state: from, live: maps.Clone(from.Signers), reached: reached,
@@ -92,7 +95,7 @@ func VerifyInSteps(r io.Reader, from State, reached func(State) error) (Report, 
 // verifier is the state of one Verify.
 type verifier struct {
 	in   *bufio.Reader
-	out  Writer // writes the export again, for its checksum
+	out  Writer // re-encodes the export to compute its checksum
 	line int
 	buf  []byte // the last line
 
@@ -100,10 +103,11 @@ type verifier struct {
 	live  Signers // the members after the newest record
 	tree  tree
 
-	// The records below known were signed before this verification began. They are genuine if they lead to root.
+	// The records below known were signed before this verification began. They are authentic if
+	// they hash to root.
 	known uint64
 	root  tlog.Hash
-	note  string // the checkpoint over them, if the header has brought it
+	note  string // the checkpoint over them, if the header contained it
 
 	first     uint64
 	firstTime int64
@@ -111,26 +115,26 @@ type verifier struct {
 	reached func(State) error
 }
 
-func (v *verifier) fault(format string, args ...any) error {
-	return &Fault{Line: v.line, Seq: v.tree.size, From: v.tree.size, Why: fmt.Sprintf(format, args...)}
+func (v *verifier) errorf(format string, args ...any) error {
+	return &VerifyError{Line: v.line, Seq: v.tree.size, From: v.tree.size, Reason: fmt.Sprintf(format, args...)}
 }
 
-// read returns the next line with its newline. The line is valid until the next call.
-func (v *verifier) read() ([]byte, error) {
+// readLine returns the next line with its newline. The line is valid until the next call.
+func (v *verifier) readLine() ([]byte, error) {
 	v.line++
 	line := v.buf[:0]
 	for {
 		part, err := v.in.ReadSlice('\n')
 		line = append(line, part...)
 		if len(line) > maxLine {
-			return nil, v.fault("the line is longer than any record")
+			return nil, v.errorf("the line is longer than any record")
 		}
 		switch {
 		case err == nil:
 			v.buf = line
 			return line, nil
 		case errors.Is(err, io.EOF):
-			return nil, v.fault("the export ends here, without its end line: it was cut, or `hizo audit export` failed: export again")
+			return nil, v.errorf("the export ends here, without its end line: it was cut, or `hizo audit export` failed: export again")
 		case !errors.Is(err, bufio.ErrBufferFull):
 			return nil, err
 		}
@@ -138,16 +142,16 @@ func (v *verifier) read() ([]byte, error) {
 }
 
 func (v *verifier) run() (Report, error) {
-	if err := v.header(); err != nil {
+	if err := v.verifyHeader(); err != nil {
 		return Report{}, err
 	}
 	for {
-		line, err := v.read()
+		line, err := v.readLine()
 		if err != nil {
 			return Report{}, err
 		}
 		if leaf, ok := LeafOfLine(line); ok {
-			if err := v.leaf(line, leaf); err != nil {
+			if err := v.verifyLeaf(line, leaf); err != nil {
 				return Report{}, err
 			}
 			continue
@@ -156,17 +160,17 @@ func (v *verifier) run() (Report, error) {
 			Type string `json:"type"`
 		}
 		if err := json.Unmarshal(line, &kind); err != nil {
-			return Report{}, v.fault("this is not a line of an export")
+			return Report{}, v.errorf("this is not a line of an export")
 		}
 		switch kind.Type {
 		case typeLeaf:
-			err = v.fault("this is not a leaf")
+			err = v.errorf("this is not a leaf")
 		case typeCheckpoint:
-			err = v.checkpoint(line)
+			err = v.verifyCheckpoint(line)
 		case typeEnd:
-			return v.end(line)
+			return v.verifyEnd(line)
 		default:
-			err = v.fault("the line has an unknown type")
+			err = v.errorf("the line has an unknown type")
 		}
 		if err != nil {
 			return Report{}, err
@@ -174,76 +178,76 @@ func (v *verifier) run() (Report, error) {
 	}
 }
 
-func (v *verifier) header() error {
-	line, err := v.read()
+func (v *verifier) verifyHeader() error {
+	line, err := v.readLine()
 	if err != nil {
 		return err
 	}
 	var h Header
 	if err := json.Unmarshal(line, &h); err != nil || h.Type != typeHeader {
-		return v.fault("this is not the header of an audit export")
+		return v.errorf("this is not the header of an audit export")
 	}
 	switch {
 	case h.Format != Format && h.Format != FormatWithStart:
-		return v.fault("the export has format %d, which a newer release wrote: verify it with that release", h.Format)
+		return v.errorf("the export has format %d, which a newer release wrote: verify it with that release", h.Format)
 	case h.Cluster != v.state.Cluster:
-		return v.fault("the export is of cluster %s, trusted is %s", h.Cluster, v.state.Cluster)
+		return v.errorf("the export is of cluster %s, trusted is %s", h.Cluster, v.state.Cluster)
 	case h.Genesis != hex.EncodeToString(v.state.Genesis[:]):
-		return v.fault("the genesis fingerprint is not the trusted one")
+		return v.errorf("the genesis fingerprint is not the trusted one")
 	case (h.Format == FormatWithStart) != (h.Start != nil):
-		return v.fault("the header does not fit its format")
+		return v.errorf("the header does not fit its format")
 	case h.From != v.state.Size && h.Start == nil, h.From > v.state.Size && v.state.Size > 0:
-		return v.fault("the export begins at record %d, but the state of the last verification ends before record %d: export from there", h.From, v.state.Size)
+		return v.errorf("the export begins at record %d, but the state of the last verification ends before record %d: export from there", h.From, v.state.Size)
 	}
-	if err := v.same(line, h); err != nil {
+	if err := v.checkCanonical(line, h); err != nil {
 		return err
 	}
 	v.first = h.From
 	if h.Start != nil {
-		if err := v.start(h.From, h.Start); err != nil {
+		if err := v.applyStart(h.From, h.Start); err != nil {
 			return err
 		}
 	}
 	return v.out.write(line)
 }
 
-// same checks that the line is the only valid encoding of its content.
-func (v *verifier) same(line []byte, meant any) error {
+// checkCanonical checks that the line is the canonical encoding of its content.
+func (v *verifier) checkCanonical(line []byte, meant any) error {
 	want, err := encodeLine(meant)
 	if err != nil {
 		return err
 	}
 	if !bytes.Equal(line, want) {
-		return v.fault("the line was changed: its content is valid, but its encoding is not")
+		return v.errorf("the line was changed: its content is valid, but its encoding is not")
 	}
 	return nil
 }
 
-func (v *verifier) leaf(line, leaf []byte) error {
+func (v *verifier) verifyLeaf(line, leaf []byte) error {
 	r, err := ParseLeaf(leaf)
 	if err != nil {
-		return v.fault("%v", err)
+		return v.errorf("%v", err)
 	}
 	h := LeafHash(leaf)
 	if v.out.buf = appendLeafLine(v.out.buf[:0], leaf, &r, h); !bytes.Equal(line, v.out.buf) {
 		if !bytes.Contains(line, hex.AppendEncode(nil, h[:])) {
-			return v.fault("the hash is not the hash of the leaf")
+			return v.errorf("the hash is not the hash of the leaf")
 		}
-		return v.fault("the line was changed: it is not the encoding of its leaf")
+		return v.errorf("the line was changed: it is not the encoding of its leaf")
 	}
 	if r.Seq != v.tree.size {
-		return v.fault("record %d is in the place of record %d", r.Seq, v.tree.size)
+		return v.errorf("record %d is in the place of record %d", r.Seq, v.tree.size)
 	}
 	if r.Seq == 0 && h != v.state.Genesis {
-		return v.fault("the first record is not the trusted one")
+		return v.errorf("the first record is not the trusted one")
 	}
 	if r.Seq >= v.known {
-		if err := v.signer(r, h); err != nil {
+		if err := v.updateSigners(r, h); err != nil {
 			return err
 		}
 	}
 	v.tree.add(h)
-	if err := v.arrived(); err != nil {
+	if err := v.checkKnownRoot(); err != nil {
 		return err
 	}
 	if v.out.leaves++; r.Seq == v.first {
@@ -252,28 +256,30 @@ func (v *verifier) leaf(line, leaf []byte) error {
 	return v.out.write(line)
 }
 
-// Actions and outcome of the records that change who signs. The state machine writes the details of these records.
+// Actions and outcome of the records that change the signers. The state machine writes the details
+// of these records.
 const (
-	actionGenesis = "genesis"
-	actionApprove = "approve"
-	actionRemove  = "remove"
-	actionBackup  = "backup"
-	actionRestore = "restore"
-	actionRecover = "recover"
-	outcomeOK     = 1
-	detailAgain   = "duplicate" // a repeated request, which changed nothing
+	actionGenesis   = "genesis"
+	actionApprove   = "approve"
+	actionRemove    = "remove"
+	actionBackup    = "backup"
+	actionRestore   = "restore"
+	actionRecover   = "recover"
+	outcomeOK       = 1
+	detailDuplicate = "duplicate" // a repeated request, which changed nothing
 )
 
-// signer updates the members after a record.
-func (v *verifier) signer(r Record, hash tlog.Hash) error {
-	if err := v.state.follow(r, hash, v.live); err != nil {
-		return v.fault("%v", err)
+// updateSigners updates the members after a record.
+func (v *verifier) updateSigners(r Record, hash tlog.Hash) error {
+	if err := v.state.applyMembership(r, hash, v.live); err != nil {
+		return v.errorf("%v", err)
 	}
 	return nil
 }
 
-// Member returns the node and the key in a record that makes a node a signer.
-func Member(action, detail string) (node string, key []byte, ok bool) {
+// ParseMemberRecord returns the node and its public key from a record that adds a signer. ok is
+// false for any other record.
+func ParseMemberRecord(action, detail string) (node string, key []byte, ok bool) {
 	if action != actionGenesis && action != actionApprove && action != actionRestore {
 		return "", nil, false
 	}
@@ -297,20 +303,20 @@ func parseMember(detail string) (cluster, node string, key []byte, err error) {
 	return "", "", nil, ErrLeaf
 }
 
-func (v *verifier) checkpoint(line []byte) error {
+func (v *verifier) verifyCheckpoint(line []byte) error {
 	var l checkpointLine
 	if err := json.Unmarshal(line, &l); err != nil {
-		return v.fault("this is not a checkpoint")
+		return v.errorf("this is not a checkpoint")
 	}
-	if err := v.same(line, l); err != nil {
+	if err := v.checkCanonical(line, l); err != nil {
 		return err
 	}
 	n, err := ParseNote(l.Note)
 	if err != nil {
-		return v.fault("%v", err)
+		return v.errorf("%v", err)
 	}
 	bad := func(format string, args ...any) error {
-		return &Fault{Line: v.line, From: v.state.Size, Seq: max(v.tree.size, 1) - 1, Why: fmt.Sprintf(format, args...)}
+		return &VerifyError{Line: v.line, From: v.state.Size, Seq: max(v.tree.size, 1) - 1, Reason: fmt.Sprintf(format, args...)}
 	}
 	known := v.known > 0 && v.tree.size <= v.known
 	switch {
@@ -325,7 +331,7 @@ func (v *verifier) checkpoint(line []byte) error {
 	case known:
 		return v.out.Checkpoint(l.Note)
 	}
-	if err := v.state.vouched(n, v.live); err != nil {
+	if err := v.state.checkQuorum(n, v.live); err != nil {
 		return bad("checkpoint over %d records: %v", n.Size, err)
 	}
 	v.state.Size, v.state.Edge, v.state.Time = v.tree.size, append([]tlog.Hash(nil), v.tree.edge...), n.Time
@@ -338,16 +344,16 @@ func (v *verifier) checkpoint(line []byte) error {
 	return v.out.Checkpoint(l.Note)
 }
 
-func (v *verifier) end(line []byte) (Report, error) {
-	if err := v.same(line, v.out.end()); err != nil {
-		return Report{}, v.fault("the end line does not fit the lines before it")
+func (v *verifier) verifyEnd(line []byte) (Report, error) {
+	if err := v.checkCanonical(line, v.out.end()); err != nil {
+		return Report{}, v.errorf("the end line does not fit the lines before it")
 	}
 	if _, err := v.in.ReadByte(); !errors.Is(err, io.EOF) {
 		v.line++
-		return Report{}, v.fault("there is something after the end line")
+		return Report{}, v.errorf("there is something after the end line")
 	}
 	if v.tree.size < v.known {
-		return Report{}, v.fault("the export ends before the checkpoint over %d records, which has to prove it", v.known)
+		return Report{}, v.errorf("the export ends before the checkpoint over %d records, which has to prove it", v.known)
 	}
 	return Report{
 		First: v.first, FirstTime: v.firstTime,
@@ -355,5 +361,5 @@ func (v *verifier) end(line []byte) (Report, error) {
 	}, nil
 }
 
-// TimeText returns a time as exports write it.
+// TimeText formats Unix milliseconds as exports do.
 func TimeText(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z") }

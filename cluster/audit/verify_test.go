@@ -59,8 +59,8 @@ func (n *node) sign(t testing.TB, c audit.Checkpoint) audit.Signature {
 	return audit.Signature{Node: n.id, Key: audit.KeyHint(n.pkix), Signature: sig}
 }
 
-// logBook is an audit log and what its export says.
-type logBook struct {
+// testLog is an audit log and its export.
+type testLog struct {
 	t      testing.TB
 	out    bytes.Buffer
 	w      *audit.Writer
@@ -70,7 +70,7 @@ type logBook struct {
 	leaves [][]byte
 }
 
-func (l *logBook) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
+func (l *testLog) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
 	out := make([]tlog.Hash, len(indexes))
 	for i, at := range indexes {
 		out[i] = l.hashes[at]
@@ -78,7 +78,7 @@ func (l *logBook) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
 	return out, nil
 }
 
-func (l *logBook) add(r audit.Record) {
+func (l *testLog) add(r audit.Record) {
 	l.t.Helper()
 	r.Seq, r.Index, r.Time = uint64(l.size), uint64(l.size)+10, 1_700_000_000_000+l.size
 	if r.Outcome == 0 {
@@ -105,7 +105,7 @@ func (l *logBook) add(r audit.Record) {
 	}
 }
 
-func (l *logBook) records(n int) {
+func (l *testLog) records(n int) {
 	for i := range n {
 		l.add(audit.Record{
 			Principal: "user/alice", Action: "reveal", Resource: "ml/db/main", Version: uint32(i + 1), Policies: []string{"shipped/security-engineer-secrets"},
@@ -114,7 +114,7 @@ func (l *logBook) records(n int) {
 	}
 }
 
-func (l *logBook) state() audit.Checkpoint {
+func (l *testLog) state() audit.Checkpoint {
 	root, err := tlog.TreeHash(l.size, l)
 	if err != nil {
 		l.t.Fatal(err)
@@ -122,7 +122,7 @@ func (l *logBook) state() audit.Checkpoint {
 	return audit.Checkpoint{Origin: audit.Origin(clusterID), Size: uint64(l.size), Root: root, Time: 1_700_000_100_000}
 }
 
-func (l *logBook) checkpoint(by ...*node) {
+func (l *testLog) checkpoint(by ...*node) {
 	l.t.Helper()
 	n := audit.Note{Checkpoint: l.state()}
 	for _, b := range by {
@@ -133,31 +133,31 @@ func (l *logBook) checkpoint(by ...*node) {
 	}
 }
 
-func (l *logBook) close() []byte {
+func (l *testLog) close() []byte {
 	if err := l.w.Close(); err != nil {
 		l.t.Fatal(err)
 	}
 	return l.out.Bytes()
 }
 
-func (l *logBook) trust() audit.Trust { return audit.Trust{Cluster: clusterID, Genesis: l.first} }
+func (l *testLog) trust() audit.Trust { return audit.Trust{Cluster: clusterID, Genesis: l.first} }
 
-func (l *logBook) verify() (audit.Report, error) {
-	return audit.Verify(bytes.NewReader(l.close()), l.trust().Begin())
+func (l *testLog) verify() (audit.Report, error) {
+	return audit.Verify(bytes.NewReader(l.close()), l.trust().InitialState())
 }
 
-func begin(t testing.TB, first *node) *logBook {
-	l := &logBook{t: t}
+func begin(t testing.TB, first *node) *testLog {
+	l := &testLog{t: t}
 	l.add(audit.Record{Principal: "node/" + first.id, Action: "genesis", Resource: "cluster", Detail: first.detail()})
 	return l
 }
 
-func (l *logBook) member(action string, n *node) {
+func (l *testLog) member(action string, n *node) {
 	l.add(audit.Record{Principal: "user/alice", Action: action, Resource: "node/" + n.id, Detail: n.detail()})
 }
 
-// whole is a log with members that come and go.
-func whole(t testing.TB) *logBook {
+// fullLog returns a log in which members join and leave.
+func fullLog(t testing.TB) *testLog {
 	a, b, c, d := newNode(t, "n1"), newNode(t, "n2"), newNode(t, "n3"), newNode(t, "n4")
 	l := begin(t, a)
 	l.records(3)
@@ -177,8 +177,8 @@ func whole(t testing.TB) *logBook {
 	return l
 }
 
-// small is a log with a line of every kind.
-func small(t testing.TB) *logBook {
+// smallLog returns a log with a line of every kind.
+func smallLog(t testing.TB) *testLog {
 	a, b := newNode(t, "n1"), newNode(t, "n2")
 	l := begin(t, a)
 	l.records(1)
@@ -190,7 +190,7 @@ func small(t testing.TB) *logBook {
 }
 
 func TestVerifiesAWholeLog(t *testing.T) {
-	l := whole(t)
+	l := fullLog(t)
 	report, err := l.verify()
 	if err != nil {
 		t.Fatal(err)
@@ -203,8 +203,8 @@ func TestVerifiesAWholeLog(t *testing.T) {
 	}
 }
 
-func TestSaysWhatNobodyHasSigned(t *testing.T) {
-	l := whole(t)
+func TestReportsUnsignedRecords(t *testing.T) {
+	l := fullLog(t)
 	l.records(2)
 	report, err := l.verify()
 	if err != nil || report.Unsigned != 2 {
@@ -212,23 +212,23 @@ func TestSaysWhatNobodyHasSigned(t *testing.T) {
 	}
 }
 
-// Every byte of an export counts: each is changed, in more than one way, and each change is found. Where a
-// leaf or a header changed, the fault names its very line.
+// Each byte of an export is changed in several ways, and each change is detected. For a leaf or a
+// header, the error names the exact line.
 func TestFindsOneChangedByte(t *testing.T) {
-	l := small(t)
+	l := smallLog(t)
 	export := l.close()
-	from := l.trust().Begin()
+	from := l.trust().InitialState()
 	line := 1
 	for i := range export {
 		for _, change := range []byte{0x01, 0x20} {
 			export[i] ^= change
 			_, err := audit.Verify(bytes.NewReader(export), from)
 			export[i] ^= change
-			fault, ok := errors.AsType[*audit.Fault](err)
+			fault, ok := errors.AsType[*audit.VerifyError](err)
 			if !ok {
 				t.Fatalf("byte %d (%q, line %d) changed by %#x: %v", i, export[i], line, change, err)
 			}
-			// A newline that goes joins two lines, one that comes divides one.
+			// Removing a newline joins two lines, and adding one splits a line.
 			if fault.Line != line {
 				t.Fatalf("byte %d (%q) of line %d: the fault is said to be at line %d: %v", i, export[i], line, fault.Line, err)
 			}
@@ -240,7 +240,7 @@ func TestFindsOneChangedByte(t *testing.T) {
 }
 
 func TestFindsWhatIsMissingOrAdded(t *testing.T) {
-	l := small(t)
+	l := smallLog(t)
 	export := l.close()
 	lines := bytes.SplitAfter(export, []byte("\n"))
 	lines = lines[:len(lines)-1]
@@ -252,9 +252,9 @@ func TestFindsWhatIsMissingOrAdded(t *testing.T) {
 		return all
 	}
 	check := func(what string, changed []byte) {
-		if _, err := audit.Verify(bytes.NewReader(changed), l.trust().Begin()); err == nil {
+		if _, err := audit.Verify(bytes.NewReader(changed), l.trust().InitialState()); err == nil {
 			t.Errorf("%s: not found", what)
-		} else if _, ok := errors.AsType[*audit.Fault](err); !ok {
+		} else if _, ok := errors.AsType[*audit.VerifyError](err); !ok {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -272,10 +272,11 @@ func TestFindsWhatIsMissingOrAdded(t *testing.T) {
 	check("a byte behind the end", append(bytes.Clone(export), '\n'))
 }
 
-// Whoever rewrites history consistently, hashes and end line included, still lacks the signatures.
+// An attacker who rewrites history consistently, including the hashes and the end line, still lacks
+// the signatures.
 func TestFindsARewrittenHistory(t *testing.T) {
 	a, b, c := newNode(t, "n1"), newNode(t, "n2"), newNode(t, "n3")
-	three := func() *logBook {
+	three := func() *testLog {
 		l := begin(t, a)
 		l.checkpoint(a)
 		l.member("approve", b)
@@ -285,34 +286,34 @@ func TestFindsARewrittenHistory(t *testing.T) {
 		return l
 	}
 	evil := newNode(t, "n9")
-	cases := map[string]func(l *logBook){
-		"no signature":                 func(l *logBook) { l.records(1); l.checkpoint() },
-		"one of three":                 func(l *logBook) { l.records(1); l.checkpoint(a) },
-		"one of three, twice":          func(l *logBook) { l.records(1); l.checkpoint(a, a) },
-		"a stranger":                   func(l *logBook) { l.records(1); l.checkpoint(a, evil) },
-		"a majority and a stranger":    func(l *logBook) { l.records(1); l.checkpoint(a, b, evil) },
-		"a name with another key":      func(l *logBook) { l.records(1); l.checkpoint(a, &node{id: "n2", key: evil.key, pkix: evil.pkix}) },
-		"a name with another's hint":   func(l *logBook) { l.records(1); l.checkpoint(a, &node{id: "n2", key: evil.key, pkix: b.pkix}) },
-		"members added by themselves":  func(l *logBook) { l.member("approve", evil); l.checkpoint(evil, a) },
-		"members removed by the rest":  func(l *logBook) { l.member("remove", b); l.member("remove", c); l.checkpoint(a) },
-		"a removed member still signs": func(l *logBook) { l.member("remove", b); l.checkpoint(a, c); l.records(1); l.checkpoint(a, b) },
-		"a refused approval": func(l *logBook) {
+	cases := map[string]func(l *testLog){
+		"no signature":                 func(l *testLog) { l.records(1); l.checkpoint() },
+		"one of three":                 func(l *testLog) { l.records(1); l.checkpoint(a) },
+		"one of three, twice":          func(l *testLog) { l.records(1); l.checkpoint(a, a) },
+		"a stranger":                   func(l *testLog) { l.records(1); l.checkpoint(a, evil) },
+		"a majority and a stranger":    func(l *testLog) { l.records(1); l.checkpoint(a, b, evil) },
+		"a name with another key":      func(l *testLog) { l.records(1); l.checkpoint(a, &node{id: "n2", key: evil.key, pkix: evil.pkix}) },
+		"a name with another's hint":   func(l *testLog) { l.records(1); l.checkpoint(a, &node{id: "n2", key: evil.key, pkix: b.pkix}) },
+		"members added by themselves":  func(l *testLog) { l.member("approve", evil); l.checkpoint(evil, a) },
+		"members removed by the rest":  func(l *testLog) { l.member("remove", b); l.member("remove", c); l.checkpoint(a) },
+		"a removed member still signs": func(l *testLog) { l.member("remove", b); l.checkpoint(a, c); l.records(1); l.checkpoint(a, b) },
+		"a refused approval": func(l *testLog) {
 			l.add(audit.Record{Action: "approve", Detail: evil.detail(), Outcome: 18})
 			l.checkpoint(a, evil)
 		},
-		"a second genesis":               func(l *logBook) { l.member("genesis", evil); l.checkpoint(a, b) },
-		"an approval without a member":   func(l *logBook) { l.add(audit.Record{Action: "approve"}); l.checkpoint(a, b) },
-		"a checkpoint of another log":    func(l *logBook) { l.forged(a, b, func(c *audit.Checkpoint) { c.Origin = "hizo/other" }) },
-		"a checkpoint of another size":   func(l *logBook) { l.forged(a, b, func(c *audit.Checkpoint) { c.Size++ }) },
-		"a checkpoint of another root":   func(l *logBook) { l.forged(a, b, func(c *audit.Checkpoint) { c.Root[5] ^= 1 }) },
-		"text changed behind signatures": func(l *logBook) { l.altered(a, b, func(c *audit.Checkpoint) { c.Time++ }) },
+		"a second genesis":               func(l *testLog) { l.member("genesis", evil); l.checkpoint(a, b) },
+		"an approval without a member":   func(l *testLog) { l.add(audit.Record{Action: "approve"}); l.checkpoint(a, b) },
+		"a checkpoint of another log":    func(l *testLog) { l.forged(a, b, func(c *audit.Checkpoint) { c.Origin = "hizo/other" }) },
+		"a checkpoint of another size":   func(l *testLog) { l.forged(a, b, func(c *audit.Checkpoint) { c.Size++ }) },
+		"a checkpoint of another root":   func(l *testLog) { l.forged(a, b, func(c *audit.Checkpoint) { c.Root[5] ^= 1 }) },
+		"text changed behind signatures": func(l *testLog) { l.altered(a, b, func(c *audit.Checkpoint) { c.Time++ }) },
 	}
 	for what, forge := range cases {
 		t.Run(what, func(t *testing.T) {
 			l := three()
 			forge(l)
 			_, err := l.verify()
-			if _, ok := errors.AsType[*audit.Fault](err); !ok {
+			if _, ok := errors.AsType[*audit.VerifyError](err); !ok {
 				t.Errorf("got %v, want a fault", err)
 			}
 		})
@@ -321,7 +322,7 @@ func TestFindsARewrittenHistory(t *testing.T) {
 		l := begin(t, evil)
 		l.checkpoint(evil)
 		trust := three().trust()
-		if _, err := audit.Verify(bytes.NewReader(l.close()), trust.Begin()); err == nil {
+		if _, err := audit.Verify(bytes.NewReader(l.close()), trust.InitialState()); err == nil {
 			t.Error("a log of another cluster passed")
 		}
 	})
@@ -330,15 +331,15 @@ func TestFindsARewrittenHistory(t *testing.T) {
 		bad.checkpoint(evil)
 		lines := bytes.SplitAfter(bad.close(), []byte("\n"))
 		lines[0] = bytes.SplitAfter(good.close(), []byte("\n"))[0]
-		_, err := audit.Verify(bytes.NewReader(bytes.Join(lines, nil)), good.trust().Begin())
-		if fault, ok := errors.AsType[*audit.Fault](err); !ok || fault.Line != 2 {
+		_, err := audit.Verify(bytes.NewReader(bytes.Join(lines, nil)), good.trust().InitialState())
+		if fault, ok := errors.AsType[*audit.VerifyError](err); !ok || fault.Line != 2 {
 			t.Errorf("got %v, want a fault at line 2", err)
 		}
 	})
 }
 
 // forged signs a changed checkpoint; altered changes one after it was signed.
-func (l *logBook) forged(a, b *node, change func(*audit.Checkpoint)) {
+func (l *testLog) forged(a, b *node, change func(*audit.Checkpoint)) {
 	c := l.state()
 	change(&c)
 	n := audit.Note{Checkpoint: c, Signatures: []audit.Signature{a.sign(l.t, c), b.sign(l.t, c)}}
@@ -347,7 +348,7 @@ func (l *logBook) forged(a, b *node, change func(*audit.Checkpoint)) {
 	}
 }
 
-func (l *logBook) altered(a, b *node, change func(*audit.Checkpoint)) {
+func (l *testLog) altered(a, b *node, change func(*audit.Checkpoint)) {
 	l.records(1)
 	c := l.state()
 	n := audit.Note{Checkpoint: c, Signatures: []audit.Signature{a.sign(l.t, c), b.sign(l.t, c)}}
@@ -358,7 +359,7 @@ func (l *logBook) altered(a, b *node, change func(*audit.Checkpoint)) {
 }
 
 // A log is verified in parts, each beginning where the one before has ended.
-func TestGoesOnWhereTheLastOneEnded(t *testing.T) {
+func TestResumesFromState(t *testing.T) {
 	a := newNode(t, "n1")
 	l := begin(t, a)
 	l.records(6)
@@ -367,7 +368,7 @@ func TestGoesOnWhereTheLastOneEnded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := &logBook{t: t, hashes: l.hashes, size: l.size, first: l.first}
+	m := &testLog{t: t, hashes: l.hashes, size: l.size, first: l.first}
 	if m.w, err = audit.NewWriter(&m.out, clusterID, l.first, uint64(l.size)); err != nil {
 		t.Fatal(err)
 	}
@@ -381,7 +382,7 @@ func TestGoesOnWhereTheLastOneEnded(t *testing.T) {
 	if second.State.Size != 10 || second.Records != 3 {
 		t.Errorf("%+v", second)
 	}
-	if _, err := audit.Verify(bytes.NewReader(part), l.trust().Begin()); err == nil {
+	if _, err := audit.Verify(bytes.NewReader(part), l.trust().InitialState()); err == nil {
 		t.Error("a part without the state before it passed")
 	}
 	if _, err := audit.Verify(bytes.NewReader(part), second.State); err == nil {
@@ -405,7 +406,7 @@ func TestTrustText(t *testing.T) {
 
 // The format is a contract with exports that lie in archives.
 func TestExportGolden(t *testing.T) {
-	l := &logBook{t: t}
+	l := &testLog{t: t}
 	l.add(audit.Record{Principal: "node/n1", Action: "genesis", Resource: "cluster", Detail: "cluster=" + clusterID + " node=n1 key=AAAA"})
 	l.records(1)
 	n := audit.Note{Checkpoint: l.state(), Signatures: []audit.Signature{{Node: "n1", Key: [4]byte{1, 2, 3, 4}, Signature: []byte("signature")}}}
@@ -454,18 +455,18 @@ func FuzzParseNote(f *testing.F) {
 }
 
 func FuzzVerify(f *testing.F) {
-	l := whole(f)
+	l := fullLog(f)
 	f.Add(l.close())
 	f.Fuzz(func(t *testing.T, export []byte) {
-		_, _ = audit.Verify(bytes.NewReader(export), l.trust().Begin()) // must not panic
+		_, _ = audit.Verify(bytes.NewReader(export), l.trust().InitialState()) // must not panic
 	})
 }
 
-// A restore begins another log, by another signer, at a record that only a trust file vouches for.
+// A restore starts a new log with a new signer, at a record that only a trust file can confirm.
 func TestRestoreInTheLog(t *testing.T) {
 	a, r, thief := newNode(t, "n1"), newNode(t, "r1"), newNode(t, "n1")
 	const id = "0011223344556677"
-	restored := func(by *node, origin string) *logBook {
+	restored := func(by *node, origin string) *testLog {
 		l := begin(t, a)
 		l.records(2)
 		l.checkpoint(a)
@@ -493,26 +494,27 @@ func TestRestoreInTheLog(t *testing.T) {
 	if again, err := audit.ParseTrust(trust.String()); err != nil || !reflect.DeepEqual(again, trust) {
 		t.Errorf("%+v, %v", again, err)
 	}
-	report, err := audit.Verify(bytes.NewReader(l.out.Bytes()), trust.Begin())
+	report, err := audit.Verify(bytes.NewReader(l.out.Bytes()), trust.InitialState())
 	if err != nil || report.State.Origin() != next || len(report.State.Signers) != 1 || report.State.Signers["r1"] == nil {
 		t.Fatalf("%+v, %v", report.State, err)
 	}
-	for name, bad := range map[string]*logBook{
+	for name, bad := range map[string]*testLog{
 		"signed by who signed before": restored(a, next), "by a stranger": restored(thief, next), "under the old origin": restored(r, audit.Origin(clusterID)),
 	} {
 		bad.close()
 		trust := bad.trust()
 		trust.Restores = append(trust.Restores, audit.LeafHash(bad.leaves[3]))
-		if _, err := audit.Verify(bytes.NewReader(bad.out.Bytes()), trust.Begin()); err == nil {
+		if _, err := audit.Verify(bytes.NewReader(bad.out.Bytes()), trust.InitialState()); err == nil {
 			t.Errorf("%s: verified", name)
 		}
 	}
 }
 
-// A recovery from a lost quorum gives up most of those who sign. The rest can't vouch for that; a trust file can.
+// A recovery from quorum loss removes most signers. The remaining ones cannot confirm that, but a
+// trust file can.
 func TestRecoveryInTheLog(t *testing.T) {
 	a, b, c := newNode(t, "n1"), newNode(t, "n2"), newNode(t, "n3")
-	recovered := func(detail string, by *node) *logBook {
+	recovered := func(detail string, by *node) *testLog {
 		l := begin(t, a)
 		l.member("approve", b)
 		l.member("approve", c)
@@ -530,7 +532,7 @@ func TestRecoveryInTheLog(t *testing.T) {
 	l := recovered(detail, c)
 	export := l.close()
 	trust := l.trust()
-	_, err := audit.Verify(bytes.NewReader(export), trust.Begin())
+	_, err := audit.Verify(bytes.NewReader(export), trust.InitialState())
 	hash := audit.LeafHash(l.leaves[5])
 	if err == nil || !strings.Contains(err.Error(), "most nodes were lost for good") || !strings.Contains(err.Error(), hex.EncodeToString(hash[:])) {
 		t.Errorf("without trust in it: %v", err)
@@ -540,11 +542,11 @@ func TestRecoveryInTheLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	report, err := audit.Verify(bytes.NewReader(export), trust.Begin())
+	report, err := audit.Verify(bytes.NewReader(export), trust.InitialState())
 	if err != nil || len(report.State.Signers) != 1 || report.State.Signers["n3"] == nil || report.Unsigned != 0 {
 		t.Errorf("with trust in it: %+v, %v", report, err)
 	}
-	for what, bad := range map[string]*logBook{
+	for what, bad := range map[string]*testLog{
 		"signed by one that was given up": recovered(detail, a),
 		"nobody is given up":              recovered("survivors=n3", c),
 		"everybody is given up":           recovered("gave_up=n1,n2,n3", c),
@@ -552,16 +554,17 @@ func TestRecoveryInTheLog(t *testing.T) {
 	} {
 		trust := bad.trust()
 		trust.Restores = append(trust.Restores, audit.LeafHash(bad.leaves[5]))
-		if _, err := audit.Verify(bytes.NewReader(bad.close()), trust.Begin()); err == nil {
+		if _, err := audit.Verify(bytes.NewReader(bad.close()), trust.InitialState()); err == nil {
 			t.Errorf("verified: %s", what)
 		}
 	}
 }
 
-// Who is left of two can't vouch for the removal of the other, nor two of five for that of three. A trust file can.
-func TestRemovalsThatNobodyCanVouchFor(t *testing.T) {
+// The survivor of two members cannot confirm the other's removal, nor can two of five confirm that
+// of three. A trust file can.
+func TestRemovalsWithoutQuorum(t *testing.T) {
 	a, b, c := newNode(t, "n1"), newNode(t, "n2"), newNode(t, "n3")
-	removed := func(sign func(l *logBook), gone ...*node) *logBook {
+	removed := func(sign func(l *testLog), gone ...*node) *testLog {
 		l := begin(t, a)
 		l.member("approve", b)
 		l.member("approve", c)
@@ -576,13 +579,13 @@ func TestRemovalsThatNobodyCanVouchFor(t *testing.T) {
 		l.checkpoint(a)
 		return l
 	}
-	for what, l := range map[string]*logBook{
-		"one by one":   removed(func(l *logBook) { l.checkpoint(a, b); l.member("remove", b); l.checkpoint(a) }, c),
-		"both at once": removed(func(l *logBook) { l.checkpoint(a) }, c, b),
+	for what, l := range map[string]*testLog{
+		"one by one":   removed(func(l *testLog) { l.checkpoint(a, b); l.member("remove", b); l.checkpoint(a) }, c),
+		"both at once": removed(func(l *testLog) { l.checkpoint(a) }, c, b),
 	} {
 		export := l.close()
 		trust := l.trust()
-		_, err := audit.Verify(bytes.NewReader(export), trust.Begin())
+		_, err := audit.Verify(bytes.NewReader(export), trust.InitialState())
 		var hash string
 		for i, leaf := range l.leaves {
 			if r, err := audit.ParseLeaf(leaf); err == nil && r.Action == "remove" && r.Resource == "node/n2" {
@@ -596,23 +599,23 @@ func TestRemovalsThatNobodyCanVouchFor(t *testing.T) {
 		if trust, err = audit.ParseTrust(trust.String() + " " + hash); err != nil { // as the message says
 			t.Fatal(err)
 		}
-		report, err := audit.Verify(bytes.NewReader(export), trust.Begin())
+		report, err := audit.Verify(bytes.NewReader(export), trust.InitialState())
 		if err != nil || len(report.State.Signers) != 1 || report.State.Signers["n1"] == nil || report.Unsigned != 0 {
 			t.Errorf("%s: with trust in it: %+v, %v", what, report, err)
 		}
 	}
-	// A majority is there and did not sign: that is no gap, and no trust in a removal is asked for.
-	l := removed(func(l *logBook) { l.checkpoint(b) }, c)
+	// A majority remains but did not sign, so the error must not suggest trusting the removal.
+	l := removed(func(l *testLog) { l.checkpoint(b) }, c)
 	if _, err := l.verify(); err == nil || strings.Contains(err.Error(), "trust file") {
 		t.Errorf("a minority's signature: %v", err)
 	}
-	// Nor does trust in a removal make up for who is left and silent.
+	// Trusting a removal does not replace the missing signatures of the remaining members.
 	trust := l.trust()
 	trust.Restores = append(trust.Restores, audit.LeafHash(l.leaves[4]))
 	if r, err := audit.ParseLeaf(l.leaves[4]); err != nil || r.Action != "remove" {
 		t.Fatalf("%+v, %v", r, err)
 	}
-	if _, err := audit.Verify(bytes.NewReader(l.out.Bytes()), trust.Begin()); err == nil {
+	if _, err := audit.Verify(bytes.NewReader(l.out.Bytes()), trust.InitialState()); err == nil {
 		t.Error("one of the two that are left signed, and it verified")
 	}
 }

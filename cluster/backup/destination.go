@@ -14,12 +14,13 @@ import (
 	"github.com/hizo/hizo/crypto/durable"
 )
 
-// Suffix ends the name of every backup file.
+// Suffix is the file name extension of backups.
 const Suffix = ".hizobackup"
 
-// Destination keeps backups: a directory or a bucket. The names contain no path separators.
+// Destination stores backups: a directory or a bucket. Backup names contain no path separators.
 type Destination interface {
-	// Create begins a file. The file appears under its name when Commit returns nil, and is complete and durable then.
+	// Create starts a new file. The file becomes visible under its name, complete and durable, when
+	// Commit returns nil.
 	Create(ctx context.Context, name string) (File, error)
 	Open(ctx context.Context, name string) (io.ReadCloser, error)
 	List(ctx context.Context) ([]Entry, error)
@@ -40,7 +41,8 @@ type Entry struct {
 	Size int64
 }
 
-// Dir keeps backups in a directory, which should be on another disk than the node's data. The files have mode 0600.
+// Dir stores backups in a directory, which should not be on the node's data disk. The files have
+// mode 0600.
 type Dir struct{ path string }
 
 var _ Destination = Dir{}
@@ -64,12 +66,14 @@ func OpenDir(path string) (Dir, error) {
 
 func (d Dir) String() string { return "directory " + d.path }
 
-const unfinished = ".tmp"
+const tempSuffix = ".tmp"
 
-// stale is the age after which an unfinished file is deleted: the node that wrote it must have crashed.
-const stale = 24 * time.Hour
+// staleAge is the age at which a temporary file is deleted. The node that wrote it must have
+// crashed.
+const staleAge = 24 * time.Hour
 
-// The directory may share its disk with the Raft log. A sync of the log then waits for at most one of these steps, in bytes.
+// Step sizes in bytes for syncing and for freeing a file. If the directory shares its disk with the
+// Raft log, a sync of the log waits for at most one step.
 const (
 	syncStep = 512 << 10
 	freeStep = 4 << 20
@@ -77,21 +81,21 @@ const (
 
 // Create implements Destination.
 func (d Dir) Create(ctx context.Context, name string) (File, error) {
-	d.tidy(ctx)
-	f, err := os.OpenFile(filepath.Join(d.path, name+unfinished), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	d.removeStale(ctx)
+	f, err := os.OpenFile(filepath.Join(d.path, name+tempSuffix), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("backup: %w", err)
 	}
 	return &dirFile{Writer: durable.NewWriter(&uncached{file: f}, syncStep), file: f, to: filepath.Join(d.path, name)}, nil
 }
 
-func (d Dir) tidy(ctx context.Context) {
+func (d Dir) removeStale(ctx context.Context) {
 	list, err := os.ReadDir(d.path)
 	if err != nil {
 		return // Create reports the error
 	}
 	for _, e := range list {
-		if info, err := e.Info(); err == nil && strings.HasSuffix(e.Name(), Suffix+unfinished) && time.Since(info.ModTime()) > stale {
+		if info, err := e.Info(); err == nil && strings.HasSuffix(e.Name(), Suffix+tempSuffix) && time.Since(info.ModTime()) > staleAge {
 			_ = d.Remove(ctx, e.Name())
 		}
 	}
@@ -129,8 +133,8 @@ func (d Dir) Remove(ctx context.Context, name string) error {
 	return remove(ctx, filepath.Join(d.path, name))
 }
 
-// remove deletes a file, and then frees its blocks in steps: freeing gigabytes at once holds up the file system. If a step fails
-// or ctx ends, closing the file frees the rest.
+// remove unlinks a file and then frees its blocks in steps, because freeing gigabytes at once
+// stalls the file system. If a step fails or ctx is done, closing the file frees the rest.
 func remove(ctx context.Context, path string) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -140,7 +144,7 @@ func remove(ctx context.Context, path string) error {
 	if err := os.Remove(path); err != nil {
 		return err
 	}
-	if info, err := f.Stat(); err == nil && orphan(f) {
+	if info, err := f.Stat(); err == nil && isOrphan(f) {
 		pace := Pace(ctx)
 		for size := info.Size() - freeStep; size > 0 && err == nil; size -= freeStep {
 			err = errors.Join(f.Truncate(size), f.Sync(), pace())
@@ -149,8 +153,8 @@ func remove(ctx context.Context, path string) error {
 	return nil
 }
 
-// uncached is a file that stays out of the page cache. So a backup does not push the state out of memory, and reading it back reads
-// the disk.
+// uncached is a file that is kept out of the page cache. A backup then does not evict the state
+// from memory, and verification reads what is on the disk.
 type uncached struct {
 	file *os.File
 	read int64

@@ -9,8 +9,9 @@ import (
 // uncache advises the kernel to drop the first n bytes of a file from the page cache; 0: all of them.
 func uncache(f *os.File, n int64) { _ = unix.Fadvise(int(f.Fd()), 0, n, unix.FADV_DONTNEED) }
 
-// orphan reports whether a file has no name left, and nobody else has it open. Only then the kernel grants a write lease (fcntl(2)).
-func orphan(f *os.File) bool {
+// isOrphan reports whether a file has no links left and no other open descriptor. The kernel grants
+// a write lease only in the latter case (fcntl(2)).
+func isOrphan(f *os.File) bool {
 	var stat unix.Stat_t
 	if err := unix.Fstat(int(f.Fd()), &stat); err != nil || stat.Nlink > 0 {
 		return false

@@ -6,4 +6,4 @@ import "os"
 
 func uncache(*os.File, int64) {}
 
-func orphan(*os.File) bool { return false }
+func isOrphan(*os.File) bool { return false }

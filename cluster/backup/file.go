@@ -1,6 +1,6 @@
-// Package backup writes and reads backup files, and keeps them in a directory or in an S3 bucket.
-// It knows neither the state machine nor the network between nodes. So the command-line tool can
-// verify a file without them.
+// Package backup writes and reads backup files, and stores them in a directory or an S3 bucket. It
+// depends on neither the state machine nor the peer transport, so the CLI can verify a file without
+// them.
 //
 // A backup is one file:
 //
@@ -11,14 +11,16 @@
 //	proof                     one line of JSON (Proof)
 //	sha256 HEX LF             of everything before this line; it shows accidental damage
 //
-// The chunks hold a snapshot, as nodes send it to each other (package fsm). They are encrypted with a key made for this file.
-// That key is sealed to the operators' public key: to open a backup takes as many operators as to unseal the cluster. Each
-// chunk is bound to the header, to its number, and to whether it is the last.
+// The chunks hold a snapshot in the format that nodes send to each other (package fsm). They are
+// encrypted with a key generated for this file. That key is encrypted to the operators' public key,
+// so decrypting a backup takes as many key holders as unsealing the cluster. Each chunk is bound to
+// the header, to its number, and to whether it is the last.
 //
-// The digest of a backup is the SHA-256 of everything before the proof. An audit record of the cluster names it. The proof
-// leads from that record to checkpoints that a majority of the members signed. So a reader who trusts the first audit record
-// can verify, without a cluster and without a key, that the cluster wrote this file. The record also names a MAC that takes the
-// root key to make. A restore checks it too.
+// The digest of a backup is the SHA-256 of everything before the proof. The cluster writes it to an
+// audit record, and the proof links that record to checkpoints that a majority of the members
+// signed. A reader who trusts the first audit record can therefore verify, without a cluster or a
+// key, that the cluster wrote this file. The record also contains a MAC that only the root key can
+// produce, which a restore checks too.
 //
 // A file is either complete or useless: no part of a backup can be verified or restored alone.
 package backup
@@ -51,13 +53,13 @@ const (
 )
 
 var (
-	// ErrDamaged says that a file is not a complete backup. It was cut or changed, or is no backup at all.
+	// ErrDamaged means that a file is truncated, modified, or not a backup at all.
 	ErrDamaged = errors.New("the backup is damaged")
-	// ErrOldFormat says that a build from before the first release wrote the file.
+	// ErrOldFormat means that a pre-release build wrote the file.
 	ErrOldFormat = errors.New("an older build wrote this backup, and this build cannot read it. " +
 		"Restore it with the older build and run `hizo secret export`, " +
 		"then create a new cluster and run `hizo secret import`")
-	// ErrFormat says that a newer release wrote the file.
+	// ErrFormat means that a newer release wrote the file.
 	ErrFormat = errors.New("the backup has a format that this release does not know: use the release that made it, or a newer one")
 )
 
@@ -86,7 +88,7 @@ type Header struct {
 	Key       []byte `json:"key"`            // of this file, sealed to the operators' public key
 }
 
-// Proof leads from the digest of the file to a checkpoint that the members signed.
+// Proof links the file's digest to a checkpoint that the members signed.
 type Proof struct {
 	MAC    []byte   `json:"mac"`
 	Record []byte   `json:"record"` // leaf of the audit record that names the digest and the MAC
@@ -95,7 +97,7 @@ type Proof struct {
 	Chain  []Link   `json:"chain"`  // from the trusted first record to the last checkpoint
 }
 
-// Link is a checkpoint, with the proof that it continues the link before it.
+// Link is a checkpoint with a consistency proof from the previous link.
 type Link struct {
 	Size       uint64      `json:"size"`
 	Root       []byte      `json:"root"`
@@ -112,14 +114,14 @@ type Signature struct {
 	Signature []byte `json:"signature"`
 }
 
-// Leaf is an audit record, with the proof that its link's checkpoint includes it.
+// Leaf is an audit record with its inclusion proof in the link's checkpoint.
 type Leaf struct {
 	Leaf []byte   `json:"leaf"`
 	Seq  uint64   `json:"seq"`
 	Path [][]byte `json:"path"`
 }
 
-// line encodes a value as one line. A file may hold no other encoding of it.
+// line returns the canonical one-line JSON encoding of a value.
 func line(v any) ([]byte, error) {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
@@ -130,8 +132,8 @@ func line(v any) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// unline decodes a value. It refuses an encoding that line would not have made.
-func unline(b []byte, v any) error {
+// decodeLine decodes a line of JSON, and rejects it unless it is canonical.
+func decodeLine(b []byte, v any) error {
 	if err := json.Unmarshal(b, v); err != nil {
 		return err
 	}
@@ -162,7 +164,7 @@ func chunkAAD(header [32]byte, number uint64, last bool) []byte {
 	return aad.AppendByte(b, 0)
 }
 
-// Writer writes a backup. Call Write with the state, then End, then Prove.
+// Writer writes a backup. Call Write with the state, then End, then WriteProof.
 type Writer struct {
 	w      io.Writer
 	all    hash.Hash // SHA-256 of all bytes so far
@@ -174,7 +176,8 @@ type Writer struct {
 	bytes  uint64
 }
 
-// NewWriter begins a backup. It makes a new key for it, and seals the key to the operators' public key.
+// NewWriter begins a backup. It generates the file's key, and encrypts that key to the operators'
+// public key.
 func NewWriter(w io.Writer, h Header, operators []byte) (*Writer, error) {
 	key := secret.Random(aesgcm.KeySize)
 	defer key.Wipe()
@@ -216,7 +219,7 @@ func (e *Writer) put(parts ...[]byte) error {
 func (e *Writer) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {
-		if len(e.buf) == chunkSize { // written only now, because the last chunk is marked as such
+		if len(e.buf) == chunkSize { // flushed only when more data follows, because the last chunk carries a flag
 			if err := e.chunk(false); err != nil {
 				return n - len(p), err
 			}
@@ -236,7 +239,8 @@ func (e *Writer) chunk(last bool) error {
 	return e.put(e.sealed)
 }
 
-// End ends the state. It returns the digest of the backup, and the number of bytes so far.
+// End writes the last chunk of the state. It returns the backup's digest and the number of bytes
+// written so far.
 func (e *Writer) End() (digest [32]byte, size uint64, err error) {
 	if err := e.chunk(true); err != nil {
 		return digest, 0, err
@@ -247,8 +251,8 @@ func (e *Writer) End() (digest [32]byte, size uint64, err error) {
 	return [32]byte(e.all.Sum(nil)), e.bytes, nil
 }
 
-// Prove writes the proof, which ends the file.
-func (e *Writer) Prove(p Proof) error {
+// WriteProof writes the proof, which ends the file.
+func (e *Writer) WriteProof(p Proof) error {
 	b, err := line(p)
 	if err != nil {
 		return err
@@ -259,13 +263,13 @@ func (e *Writer) Prove(p Proof) error {
 	if err := e.put(b); err != nil {
 		return err
 	}
-	return e.put(ending(e.all))
+	return e.put(checksumLine(e.all))
 }
 
-const endingWord = "sha256 "
+const checksumPrefix = "sha256 "
 
-func ending(all hash.Hash) []byte {
-	return append(hex.AppendEncode([]byte(endingWord), all.Sum(nil)), '\n')
+func checksumLine(all hash.Hash) []byte {
+	return append(hex.AppendEncode([]byte(checksumPrefix), all.Sum(nil)), '\n')
 }
 
 // Reader reads a backup.
@@ -275,7 +279,7 @@ type Reader struct {
 	header Header
 	sum    [32]byte // SHA-256 of the header's line
 	number uint64
-	chunks [2][]byte // used in turn
+	chunks [2][]byte // double buffer
 	ended  bool
 	digest [32]byte
 }
@@ -285,7 +289,7 @@ func NewReader(r io.Reader) (*Reader, error) {
 	e := &Reader{in: bufio.NewReaderSize(r, 128<<10), all: sha256.New()}
 	begin := make([]byte, len(magic))
 	if _, err := io.ReadFull(e.in, begin); err != nil {
-		return nil, e.short(err, "it ends in its first line")
+		return nil, e.readError(err, "it ends in its first line")
 	}
 	if string(begin) == oldMagic {
 		return nil, ErrOldFormat
@@ -297,11 +301,11 @@ func NewReader(r io.Reader) (*Reader, error) {
 		return nil, damaged("the file does not begin as backups do")
 	}
 	e.all.Write(begin)
-	b, err := e.line(maxHeader)
+	b, err := e.readLine(maxHeader)
 	if err != nil {
 		return nil, err
 	}
-	if err := unline(b, &e.header); err != nil {
+	if err := decodeLine(b, &e.header); err != nil {
 		return nil, damaged("its header cannot be read")
 	}
 	e.sum = sha256.Sum256(b)
@@ -311,15 +315,15 @@ func NewReader(r io.Reader) (*Reader, error) {
 // Header returns the header. It is not verified.
 func (e *Reader) Header() Header { return e.header }
 
-func (e *Reader) short(err error, why string) error {
+func (e *Reader) readError(err error, why string) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return damaged("%s: the rest of the file is missing", why)
 	}
 	return fmt.Errorf("read the backup: %w", err)
 }
 
-// line reads one line, and adds it to the checksum.
-func (e *Reader) line(limit int) ([]byte, error) {
+// readLine reads one line, and adds it to the checksum.
+func (e *Reader) readLine(limit int) ([]byte, error) {
 	var b []byte
 	for {
 		part, err := e.in.ReadSlice('\n')
@@ -332,16 +336,17 @@ func (e *Reader) line(limit int) ([]byte, error) {
 			return b, nil
 		}
 		if !errors.Is(err, bufio.ErrBufferFull) {
-			return nil, e.short(err, "it ends in a line")
+			return nil, e.readError(err, "it ends in a line")
 		}
 	}
 }
 
-// next returns the ciphertext of the next chunk, or nil after the last one. The call after the next overwrites it.
+// next returns the ciphertext of the next chunk, or nil after the last one. The result stays valid
+// for one more call.
 func (e *Reader) next() ([]byte, error) {
 	var head [4]byte
 	if _, err := io.ReadFull(e.in, head[:]); err != nil {
-		return nil, e.short(err, "it ends between chunks")
+		return nil, e.readError(err, "it ends between chunks")
 	}
 	e.all.Write(head[:])
 	n := binary.BigEndian.Uint32(head[:])
@@ -358,7 +363,7 @@ func (e *Reader) next() ([]byte, error) {
 	b := slices.Grow(e.chunks[e.number%2][:0], int(n))[:n]
 	e.chunks[e.number%2] = b
 	if _, err := io.ReadFull(e.in, b); err != nil {
-		return nil, e.short(err, "it ends in a chunk")
+		return nil, e.readError(err, "it ends in a chunk")
 	}
 	e.all.Write(b)
 	e.number++
@@ -375,19 +380,20 @@ func (e *Reader) Skip() error {
 	return nil
 }
 
-// Proof reads the rest of the file after the state. It also returns the digest that the proof has to be about.
+// Proof reads the rest of the file after the state. It also returns the digest that the proof must
+// cover.
 func (e *Reader) Proof() (p Proof, digest [32]byte, err error) {
 	if !e.ended {
 		return p, digest, errors.New("the proof follows the state: read the state first")
 	}
-	b, err := e.line(maxProof)
+	b, err := e.readLine(maxProof)
 	if err != nil {
 		return p, digest, err
 	}
-	want := ending(e.all)
+	want := checksumLine(e.all)
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(e.in, got); err != nil {
-		return p, digest, e.short(err, "it ends in its last line")
+		return p, digest, e.readError(err, "it ends in its last line")
 	}
 	if !bytes.Equal(got, want) {
 		return p, digest, damaged("its checksum is wrong: the file was changed, for example on its way or by a broken disk")
@@ -395,7 +401,7 @@ func (e *Reader) Proof() (p Proof, digest [32]byte, err error) {
 	if _, err := e.in.ReadByte(); !errors.Is(err, io.EOF) {
 		return p, digest, damaged("there are bytes after its end")
 	}
-	if err := unline(b, &p); err != nil {
+	if err := decodeLine(b, &p); err != nil {
 		return p, digest, damaged("its proof cannot be read")
 	}
 	return p, e.digest, nil
@@ -441,7 +447,7 @@ func (b *body) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// open decrypts one chunk. It first reads the next one, because the last chunk is marked as such.
+// open decrypts one chunk. It reads one chunk ahead to find out whether this is the last.
 func (b *body) open() (err error) {
 	if b.ahead == nil {
 		if b.ahead, err = b.file.next(); err != nil {

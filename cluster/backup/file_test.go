@@ -65,7 +65,7 @@ func write(t testing.TB, body []byte) []byte {
 	if err != nil || size != uint64(out.Len()) || digest != sha256.Sum256(out.Bytes()) {
 		t.Fatalf("the digest is not of the %d bytes: %v", size, err)
 	}
-	if err := w.Prove(proof); err != nil {
+	if err := w.WriteProof(proof); err != nil {
 		t.Fatal(err)
 	}
 	return out.Bytes()

@@ -6,19 +6,19 @@ import (
 )
 
 const (
-	stint       = 500 * time.Microsecond // of work between two rests; a request waits about so long for the processor
-	restPerWork = 2
-	longestRest = 20 * time.Millisecond // work that took longer has mostly waited for a slow destination
+	workSlice  = 500 * time.Microsecond // work between two sleeps; about the longest that a request waits for the CPU
+	sleepRatio = 2
+	maxSleep   = 20 * time.Millisecond // longer steps were mostly spent waiting for a slow destination
 )
 
-// Pace returns a function that long work calls between its small steps, from one goroutine. The function rests twice as long as the
-// work took. So the work gets about a third of one processor or of the disk, and slows down when they are busy. The function
-// returns an error when ctx has ended.
+// Pace returns a function that throttles a long-running job. Call it between small steps, from one
+// goroutine. It sleeps twice as long as the work took, so the job uses about a third of one CPU or
+// of the disk, and slows down when they are busy. It returns an error once ctx is done.
 func Pace(ctx context.Context) func() error {
 	began := time.Now()
 	return func() error {
-		if worked := time.Since(began); worked >= stint {
-			time.Sleep(min(restPerWork*worked, longestRest))
+		if worked := time.Since(began); worked >= workSlice {
+			time.Sleep(min(sleepRatio*worked, maxSleep))
 			began = time.Now()
 		}
 		return context.Cause(ctx)

@@ -32,7 +32,7 @@ func BenchmarkLeasesExpire(b *testing.B) {
 func expire(b *testing.B, n int) {
 	w := start(b, 3)
 	before := w.restart()
-	quiet := w.ask(func(elapsed time.Duration) bool { return elapsed < 5*time.Second })
+	quiet := w.measureReads(func(elapsed time.Duration) bool { return elapsed < 5*time.Second })
 
 	expires := w.now() + (40 * time.Minute).Milliseconds()
 	begin := time.Now()
@@ -59,7 +59,7 @@ func expire(b *testing.B, n int) {
 	}
 	begin = time.Now()
 	var all time.Duration
-	busy := w.ask(func(time.Duration) bool {
+	busy := w.measureReads(func(time.Duration) bool {
 		if all == 0 && w.server.dropped.Load() >= int64(n) {
 			all = time.Since(begin)
 		}
@@ -103,8 +103,8 @@ func (l latencies) String() string {
 	return "p50 " + at(0.5).String() + ", p99 " + at(0.99).String() + ", longest " + at(1).String() + " of " + strconv.Itoa(len(l))
 }
 
-// ask lets callers read a secret as long as more returns true.
-func (w *fixture) ask(more func(elapsed time.Duration) bool) latencies {
+// measureReads lets callers read a secret as long as more returns true.
+func (w *fixture) measureReads(more func(elapsed time.Duration) bool) latencies {
 	begin := time.Now()
 	var mu sync.Mutex
 	var all latencies
@@ -123,7 +123,7 @@ func (w *fixture) ask(more func(elapsed time.Duration) bool) latencies {
 				}
 				cmd := w.command("user/test", &fsm.ReadVersions{Refs: []fsm.Ref{{Vault: "ml", Path: "admin"}}})
 				at := time.Now()
-				for { // as clients do: again at whoever leads
+				for { // retry at the current leader, as clients do
 					leader := w.Leader()
 					if r, err := leader.Propose(w.t.Context(), cmd); err == nil && r.Code == fsm.CodeOK {
 						break

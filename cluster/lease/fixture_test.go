@@ -48,7 +48,7 @@ type fixture struct {
 func start(t testing.TB, nodes int) *fixture {
 	t.Helper()
 	w := &fixture{t: t, clock: &clustertest.Clock{}, server: &server{}}
-	engine := lease.New(lease.Config{Users: map[string]target.Users{"stub": w.server}, Pause: 10 * time.Millisecond, Timeout: time.Second})
+	engine := lease.New(lease.Config{Users: map[string]target.Users{"stub": w.server}, MinInterval: 10 * time.Millisecond, DropTimeout: time.Second})
 	w.Cluster = clustertest.Start(t, clustertest.Options{
 		Nodes: nodes, Clock: w.clock, SnapshotBytes: 4 << 20, LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{engine.RunLeaderTask} },
 	})

@@ -1,13 +1,13 @@
-// Package lease makes and drops users of database servers. Each lease (fsm/lease.go) has one user,
-// who is dropped when the lease ends.
+// Package lease creates and drops the database users behind dynamic secrets. Each lease
+// (fsm/lease.go) has one user, which is dropped when the lease expires or is revoked.
 //
-// What a crash leaves behind:
+// Crash recovery:
 //
-//   - A user is made between two records, "creating" and "active". After a crash in between, the lease ends at its deadline, and
-//     the user is dropped then, whether or not it was made.
-//   - Dropping a user is repeated, by whichever node leads, until the outcome is on record.
-//   - A call that was under way when its leader stopped may reach the server late. So users whose making was never confirmed are
-//     dropped a second time, minutes later.
+//   - A user is created between two records, "creating" and "active". After a crash in between, the
+//     lease expires at its deadline, and the user is dropped whether or not it exists.
+//   - The current leader retries dropping a user until the outcome is committed.
+//   - A call that was in flight when its leader stopped may reach the server late. So a user whose
+//     creation was never confirmed is dropped a second time, minutes later.
 package lease
 
 import (
@@ -38,52 +38,52 @@ const (
 	ActionDrop  = "lease.drop"  // a user was dropped, or could not be dropped
 )
 
-// ErrAdmin says that the administrator's login for a role cannot be read.
+// ErrAdmin means that the administrator's credentials for a role cannot be read.
 var ErrAdmin = errors.New("the secret with the administrator's login cannot be read")
 
-// ErrKind says that this node does not know a kind of target.
+// ErrKind means that this node does not support the kind of target.
 var ErrKind = errors.New("no such kind of target")
 
-// Config of an Engine.
+// Config configures an Engine.
 type Config struct {
-	Users   map[string]target.Users // by kind
-	Logger  *slog.Logger
-	Timeout time.Duration // for dropping one user; default 10 s
-	Making  time.Duration // for making one user; default 4 s, which is less than clients wait for a response
-	Workers int           // calls to one server at the same time; default 4
-	Batch   int           // results in one record; default 64, at most fsm.MaxLeaseBatch
-	Pause   time.Duration // the shortest time between two checks of what is due; default 200 ms
+	Users         map[string]target.Users // by kind
+	Logger        *slog.Logger
+	DropTimeout   time.Duration // for dropping one user; default 10 s
+	CreateTimeout time.Duration // for creating one user; default 4 s, which is less than the client's timeout
+	Workers       int           // concurrent calls per server; default 4
+	BatchSize     int           // outcomes per log entry; default 64, at most fsm.MaxLeaseBatch
+	MinInterval   time.Duration // minimum time between two scans for due leases; default 200 ms
 }
 
-// Engine makes and drops users. It keeps nothing that the next leader would need.
+// Engine creates and drops users. It holds no state that the next leader would need.
 type Engine struct {
 	cfg Config
 	log *slog.Logger
 
 	mu    sync.Mutex
-	slots map[string]*slots // by server, while it has calls
+	slots map[string]*slots // by server; removed when the server has no calls
 }
 
-// slots limit the calls to one server.
+// slots is a semaphore that limits concurrent calls to one server.
 type slots struct {
-	taken chan struct{} // one slot for each user that is being made
+	taken chan struct{} // one element per running call
 	calls int           // running or waiting; Engine.mu guards it
 }
 
-// New makes an engine.
+// New returns an Engine.
 func New(cfg Config) *Engine {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	cfg.Timeout = cmp.Or(cfg.Timeout, 10*time.Second)
-	cfg.Making = cmp.Or(cfg.Making, 4*time.Second)
+	cfg.DropTimeout = cmp.Or(cfg.DropTimeout, 10*time.Second)
+	cfg.CreateTimeout = cmp.Or(cfg.CreateTimeout, 4*time.Second)
 	cfg.Workers = cmp.Or(cfg.Workers, 4)
-	cfg.Batch = min(cmp.Or(cfg.Batch, 64), fsm.MaxLeaseBatch)
-	cfg.Pause = cmp.Or(cfg.Pause, 200*time.Millisecond)
+	cfg.BatchSize = min(cmp.Or(cfg.BatchSize, 64), fsm.MaxLeaseBatch)
+	cfg.MinInterval = cmp.Or(cfg.MinInterval, 200*time.Millisecond)
 	return &Engine{cfg: cfg, log: cfg.Logger.With("component", "lease"), slots: map[string]*slots{}}
 }
 
-func (e *Engine) users(kind string) (target.Users, error) {
+func (e *Engine) usersOfKind(kind string) (target.Users, error) {
 	users, ok := e.cfg.Users[kind]
 	if !ok {
 		return nil, fmt.Errorf("%w: %q; possible are %s", ErrKind, kind, strings.Join(slices.Sorted(maps.Keys(e.cfg.Users)), ", "))
@@ -93,14 +93,15 @@ func (e *Engine) users(kind string) (target.Users, error) {
 
 // Check returns an error if the options are not valid for this kind of target.
 func (e *Engine) Check(kind string, config map[string]string) error {
-	users, err := e.users(kind)
+	users, err := e.usersOfKind(kind)
 	if err != nil {
 		return err
 	}
 	return users.Check(config)
 }
 
-// Server names the server of a role. Roles at the same server share one queue for dropping users.
+// Server returns the key that identifies a role's server. Roles at the same server share one
+// revocation queue.
 func Server(kind string, config map[string]string) string {
 	if socket := config["socket"]; socket != "" {
 		return kind + " " + socket
@@ -111,7 +112,7 @@ func Server(kind string, config map[string]string) string {
 	return kind + " " + net.JoinHostPort(config["host"], config["port"])
 }
 
-// NewUser makes a name and a password for the user of a lease.
+// NewUser generates the name and the password of a lease's user.
 func NewUser(id [16]byte) (username string, password secret.Bytes) {
 	var random [25]byte
 	rand.Read(random[:])
@@ -121,28 +122,31 @@ func NewUser(id [16]byte) (username string, password secret.Bytes) {
 	return Username(id), secret.New(text)
 }
 
-// Username makes the name of a lease's user from the lease's id. So a leader needs nothing but the lease to drop the user. The
-// name has 31 characters, which every server accepts.
+// Username derives the name of a lease's user from the lease ID, so a leader needs only the lease
+// to drop the user. The name has 31 characters, which every server accepts.
 func Username(id [16]byte) string { return "hizo_" + encoding.EncodeToString(id[:]) }
 
 // encoding uses letters and digits only. They have no special meaning to a server, in a shell or in a URL.
 var encoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
-// Admin is the administrator's login at the server of a role.
+// Admin holds the administrator's credentials for a role's server.
 type Admin struct {
 	Value   target.Value
 	Version uint32
 }
 
-// Wipe clears the login.
+// Wipe clears the credentials.
 func (a Admin) Wipe() { envelope.WipeValue(a.Value) }
 
-// Admin releases the administrator's login for a request. why goes into the audit record.
-func (e *Engine) Admin(ctx context.Context, n cluster.Leader, role fsm.LeaseRole, why string) (Admin, error) {
+// ReleaseAdmin decrypts the administrator's credentials for a request, after committing an audit
+// record with why as its detail. The error wraps ErrAdmin if the secret cannot be read. The caller
+// wipes the result.
+func (e *Engine) ReleaseAdmin(ctx context.Context, n cluster.Leader, role fsm.LeaseRole, why string) (Admin, error) {
 	return admin(ctx, cluster.NewTerm(n, 0, time.Now), role, why)
 }
 
-// admin releases the present login each time it is needed. So leases go on working when the login is rotated.
+// admin reads the current credentials on every use, so leases keep working when the administrator's
+// secret is rotated.
 func admin(ctx context.Context, t *cluster.Term, role fsm.LeaseRole, why string) (Admin, error) {
 	where := role.AdminVault + "/" + role.AdminPath
 	values, err := t.Release(ctx, &fsm.ReadVersions{Refs: []fsm.Ref{{Vault: role.AdminVault, Path: role.AdminPath}}},
@@ -156,41 +160,42 @@ func admin(ctx context.Context, t *cluster.Term, role fsm.LeaseRole, why string)
 	return Admin{Value: values[0].Value, Version: values[0].Ref.Version}, nil
 }
 
-// slack is how long after the end of a lease the server itself refuses the user. The server's clock may differ from the
-// cluster's.
-const slack = time.Minute
+// expiryMargin is added to a lease's expiry to get the time at which the server itself disables the
+// user. It allows for clock skew between the server and the cluster.
+const expiryMargin = time.Minute
 
 func userOf(role fsm.LeaseRole, l fsm.Lease, admin Admin) target.User {
 	return target.User{
-		Name: l.Username, Expires: time.UnixMilli(l.Expires).Add(slack), Config: role.Config.Map(), Admin: admin.Value,
+		Name: l.Username, Expires: time.UnixMilli(l.Expires).Add(expiryMargin), Config: role.Config.Map(), Admin: admin.Value,
 	}
 }
 
-// Create makes the user of a lease. After an error the user may exist nevertheless.
+// Create creates the user of a lease. The user may exist even if Create returns an error.
 func (e *Engine) Create(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, password secret.Bytes, admin Admin) error {
 	user := userOf(role, l, admin)
 	user.Password = password
 	return e.call(ctx, role, func(ctx context.Context, users target.Users) error { return users.Create(ctx, user) })
 }
 
-// Renew tells the server the new end of the lease.
+// Renew sets the lease's new expiry at the server.
 func (e *Engine) Renew(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admin Admin) error {
 	return e.call(ctx, role, func(ctx context.Context, users target.Users) error {
 		return users.Renew(ctx, userOf(role, l, admin))
 	})
 }
 
-// Drop drops the user of a lease at once. A request calls it if it has made the user but cannot record that.
+// Drop drops the user of a lease immediately. A request calls it if it has created the user but
+// cannot commit that.
 func (e *Engine) Drop(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admin Admin) error {
 	return e.call(ctx, role, func(ctx context.Context, users target.Users) error {
 		return users.Drop(ctx, userOf(role, l, admin))
 	})
 }
 
-// call makes one call to a server for a client. The number of such calls is limited for each server, so a server that hangs
-// holds up few clients.
+// call runs one call to a server on behalf of a client. Concurrent calls are limited per server, so
+// a hung server blocks only a few clients.
 func (e *Engine) call(ctx context.Context, role fsm.LeaseRole, do func(context.Context, target.Users) error) error {
-	users, err := e.users(role.Target)
+	users, err := e.usersOfKind(role.Target)
 	if err != nil {
 		return err
 	}
@@ -209,7 +214,7 @@ func (e *Engine) call(ctx context.Context, role fsm.LeaseRole, do func(context.C
 			delete(e.slots, role.Server)
 		}
 	}()
-	ctx, cancel := context.WithTimeout(ctx, e.cfg.Making)
+	ctx, cancel := context.WithTimeout(ctx, e.cfg.CreateTimeout)
 	defer cancel()
 	select {
 	case s.taken <- struct{}{}:
@@ -220,15 +225,16 @@ func (e *Engine) call(ctx context.Context, role fsm.LeaseRole, do func(context.C
 	return do(ctx, users)
 }
 
-// Told returns the part of an error that may be shown and stored. It never returns text of a server, which may hold a value.
-func (e *Engine) Told(err error) string {
+// SafeMessage returns a description of err that is safe to show and to store. It never includes
+// text from a server, which could contain a secret.
+func (e *Engine) SafeMessage(err error) string {
 	if t, ok := errors.AsType[*target.Error](err); ok {
 		return t.Error()
 	}
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
 		return "the server gave no answer in time"
-	case errors.Is(err, ErrAdmin), errors.Is(err, ErrKind), errors.Is(err, errChanged):
+	case errors.Is(err, ErrAdmin), errors.Is(err, ErrKind), errors.Is(err, errTampered):
 		return err.Error()
 	}
 	return "the call failed: the log of the leading node says more"

@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// errChanged says that the MAC of a lease or of its role is wrong.
-var errChanged = errors.New("the lease or its role was changed outside the cluster, so the cluster does not act on it: drop the user by hand, then run `hizo lease failed clear`")
+// errTampered means that the MAC of a lease or of its role is invalid.
+var errTampered = errors.New("the lease or its role was changed outside the cluster, so the cluster does not act on it: drop the user by hand, then run `hizo lease failed clear`")
 
 // RunLeaderTask expires the leases that are due and drops their users, until ctx ends.
 //
@@ -29,12 +29,13 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 	wg.Go(func() { e.dispatch(ctx, t) })
 }
 
-// pause waits until a time or the next notable log entry, whichever is first, and at least for Config.Pause.
-func (e *Engine) pause(ctx context.Context, t *cluster.Term, changed, ended <-chan struct{}, until int64, known bool) bool {
-	if !cluster.Pause(ctx, e.cfg.Pause) {
+// waitForWork waits at least Config.MinInterval, and then until the cluster time until (if known),
+// a signal on changed or ended, or one minute. It returns false if ctx is done.
+func (e *Engine) waitForWork(ctx context.Context, t *cluster.Term, changed, ended <-chan struct{}, until int64, known bool) bool {
+	if !cluster.Pause(ctx, e.cfg.MinInterval) {
 		return false
 	}
-	wait := time.Minute // cluster time moves with the clock even when nothing is written
+	wait := time.Minute // cluster time advances even when nothing is written
 	if known {
 		wait = min(wait, max(0, time.Duration(until-t.Now().UnixMilli())*time.Millisecond))
 	}
@@ -50,8 +51,9 @@ func (e *Engine) pause(ctx context.Context, t *cluster.Term, changed, ended <-ch
 	return true
 }
 
-// waitMinInterval waits as long as a batch took, so that a queue of any length takes at most half of the log's throughput.
-func waitMinInterval(ctx context.Context, since time.Time) bool {
+// throttle sleeps as long as the last batch took, so that a backlog uses at most half of the log's
+// throughput.
+func throttle(ctx context.Context, since time.Time) bool {
 	return cluster.Pause(ctx, min(time.Since(since), 250*time.Millisecond))
 }
 
@@ -60,23 +62,23 @@ func (e *Engine) sweep(ctx context.Context, t *cluster.Term) {
 		changed := t.Store().Notable()
 		due, known := t.Store().LeasesDue()
 		if begin := time.Now(); known && due <= t.Now().UnixMilli() && e.sweepOnce(ctx, t) {
-			if !waitMinInterval(ctx, begin) {
+			if !throttle(ctx, begin) {
 				return
 			}
 			continue
 		}
-		if !e.pause(ctx, t, changed, nil, due, known) {
+		if !e.waitForWork(ctx, t, changed, nil, due, known) {
 			return
 		}
 	}
 }
 
-// sweepOnce reports whether there is more to do at once.
+// sweepOnce queues one batch of due leases, and reports whether more are due.
 func (e *Engine) sweepOnce(ctx context.Context, t *cluster.Term) bool {
 	if _, err := t.Keyring(); err != nil {
 		return false // a sealed node could not drop the users
 	}
-	result, err := t.Propose(ctx, &fsm.LeaseSweep{Limit: uint32(e.cfg.Batch)})
+	result, err := t.Propose(ctx, &fsm.LeaseSweep{Limit: uint32(e.cfg.BatchSize)})
 	if err != nil {
 		if ctx.Err() == nil {
 			e.log.Info("leases that are due could not be queued", "error", err)
@@ -91,7 +93,7 @@ func (e *Engine) dispatch(ctx context.Context, t *cluster.Term) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	var mu sync.Mutex
-	busy := map[string]bool{} // servers with a goroutine
+	busy := map[string]bool{} // servers that a goroutine is draining
 	ended := make(chan struct{}, 1)
 	for {
 		changed := t.Store().Notable()
@@ -103,7 +105,7 @@ func (e *Engine) dispatch(ctx context.Context, t *cluster.Term) {
 			if !working && at <= t.Now().UnixMilli() {
 				busy[server], working = true, true
 				wg.Go(func() {
-					e.drain(ctx, t, server)
+					e.drainQueue(ctx, t, server)
 					mu.Lock()
 					delete(busy, server)
 					mu.Unlock()
@@ -118,26 +120,27 @@ func (e *Engine) dispatch(ctx context.Context, t *cluster.Term) {
 				next, known = at, true
 			}
 		}
-		if !e.pause(ctx, t, changed, ended, next, known) { // after ended, look again: the queue may have grown since that goroutine read it
+		if !e.waitForWork(ctx, t, changed, ended, next, known) { // rescan after ended: the queue may have grown since that goroutine read it
 			return
 		}
 	}
 }
 
-// drain drops the users that are due at one server. It reads the queue from front to back and then begins again, because a
-// dropped user leaves an entry in the index for a while, which would otherwise be read with each batch.
-func (e *Engine) drain(ctx context.Context, t *cluster.Term, server string) {
+// drainQueue drops the users that are due at one server. It scans the queue with a cursor, and
+// restarts only at the end. Reading each batch from the front would rescan the tombstones that
+// dropped users leave in the index.
+func (e *Engine) drainQueue(ctx context.Context, t *cluster.Term, server string) {
 	slot, handled := "", 0
 	down := map[[16]byte]outage{}
 	for ctx.Err() == nil {
-		leases, next := t.Store().LeaseQueue(server, t.Now().UnixMilli(), slot, e.cfg.Batch)
+		leases, next := t.Store().LeaseQueue(server, t.Now().UnixMilli(), slot, e.cfg.BatchSize)
 		if len(leases) > 0 {
 			begin := time.Now()
-			if !e.handle(ctx, t, server, leases, down) {
+			if !e.processBatch(ctx, t, server, leases, down) {
 				return
 			}
 			handled += len(leases)
-			if next != "" && !waitMinInterval(ctx, begin) {
+			if next != "" && !throttle(ctx, begin) {
 				return
 			}
 		}
@@ -150,11 +153,11 @@ func (e *Engine) drain(ctx context.Context, t *cluster.Term, server string) {
 	}
 }
 
-// handle drops the users of a batch and records the outcomes. It reports whether to go on.
-func (e *Engine) handle(ctx context.Context, t *cluster.Term, server string, leases []fsm.Lease, down map[[16]byte]outage) bool {
-	results := e.drop(ctx, t, leases, down)
+// processBatch drops the users of a batch and commits the outcomes. It reports whether to continue.
+func (e *Engine) processBatch(ctx context.Context, t *cluster.Term, server string, leases []fsm.Lease, down map[[16]byte]outage) bool {
+	results := e.dropBatch(ctx, t, leases, down)
 	if ctx.Err() != nil {
-		return false // another leader does it again
+		return false // the next leader repeats the batch
 	}
 	body := &fsm.LeaseOutcomes{}
 	var audits []fsm.Audit
@@ -168,7 +171,7 @@ func (e *Engine) handle(ctx context.Context, t *cluster.Term, server string, lea
 				Detail: fmt.Sprintf("lease %s user %s of %s", fsm.LeaseText(l.ID), l.Username, l.Principal),
 			})
 		} else {
-			o.Error, o.Permanent = e.Told(err), errors.Is(err, target.ErrPermanent) || errors.Is(err, errChanged)
+			o.Error, o.Permanent = e.SafeMessage(err), errors.Is(err, target.ErrPermanent) || errors.Is(err, errTampered)
 			failed, why = failed+1, o.Error
 		}
 		body.Outcomes = append(body.Outcomes, o)
@@ -186,23 +189,24 @@ func (e *Engine) handle(ctx context.Context, t *cluster.Term, server string, lea
 	return err == nil
 }
 
-// After this number of failed calls for one role without a success, the rest of the batch fails untried. So do the batches of
-// the next half minute.
+// A circuit breaker per role: after maxFailures failed calls without a success, the rest of the
+// batch fails without a call. So do further batches for outageDuration.
 const (
-	tries     = 3
-	outageFor = 30 * time.Second
+	maxFailures    = 3
+	outageDuration = 30 * time.Second
 )
 
-// outage says that the calls for a role have failed, and until when no more calls are made.
+// outage is an open circuit breaker: no calls are made for the role until it expires.
 type outage struct {
 	err   error
 	until time.Time
 }
 
-// drop drops the users of a batch, a few at a time. Users of one role share the credential, and the first failures decide for
-// the rest of them: a server that is down costs a few time-outs, not thousands. The order is random: otherwise three users that
-// cannot be dropped would block all others for ever.
-func (e *Engine) drop(ctx context.Context, t *cluster.Term, leases []fsm.Lease, down map[[16]byte]outage) []error {
+// dropBatch drops the users of a batch with a few concurrent calls. Users of one role share the
+// administrator's credentials and a circuit breaker, so a server that is down costs a few timeouts,
+// not thousands. The order is random, because otherwise three users that cannot be dropped would
+// block all others forever.
+func (e *Engine) dropBatch(ctx context.Context, t *cluster.Term, leases []fsm.Lease, down map[[16]byte]outage) []error {
 	results := make([]error, len(leases))
 	groups := map[[16]byte]*group{}
 	for _, l := range leases {
@@ -212,14 +216,14 @@ func (e *Engine) drop(ctx context.Context, t *cluster.Term, leases []fsm.Lease, 
 		if out, ok := down[l.Revision]; ok && time.Now().Before(out.until) {
 			groups[l.Revision] = &group{err: out.err}
 		} else {
-			groups[l.Revision] = e.group(ctx, t, l)
+			groups[l.Revision] = e.loadGroup(ctx, t, l)
 		}
 	}
 	defer func() {
 		for revision, g := range groups {
 			g.admin.Wipe()
-			if !g.succeeded && g.failures >= tries {
-				down[revision] = outage{g.last, time.Now().Add(outageFor)}
+			if !g.succeeded && g.failures >= maxFailures {
+				down[revision] = outage{g.last, time.Now().Add(outageDuration)}
 			}
 		}
 	}()
@@ -240,12 +244,12 @@ func (e *Engine) drop(ctx context.Context, t *cluster.Term, leases []fsm.Lease, 
 	return results
 }
 
-// group is what the leases of one role in a batch share.
+// group is the state that the leases of one role share within a batch.
 type group struct {
 	role  fsm.LeaseRole
 	users target.Users
 	admin Admin
-	err   error // why no user of the role can be dropped; nil: try
+	err   error // if set, every drop for the role fails with this error
 
 	mu        sync.Mutex
 	succeeded bool
@@ -253,32 +257,32 @@ type group struct {
 	last      error
 }
 
-func (e *Engine) group(ctx context.Context, t *cluster.Term, l fsm.Lease) *group {
+func (e *Engine) loadGroup(ctx context.Context, t *cluster.Term, l fsm.Lease) *group {
 	g := &group{}
 	var ok bool
 	if g.role, _, ok = t.Store().LeaseTerms(l.Revision); !ok {
-		g.err = errChanged
+		g.err = errTampered
 		return g
 	}
-	if g.err = verifyMAC(t, g.role, g.role.MAC); errors.Is(g.err, errChanged) {
+	if g.err = verifyMAC(t, g.role, g.role.MAC); errors.Is(g.err, errTampered) {
 		e.log.Error("a lease role was changed outside the cluster: its users are not dropped", "role", l.Vault+"/"+l.Role)
 	}
 	if g.err != nil {
 		return g
 	}
-	if g.users, g.err = e.users(g.role.Target); g.err != nil {
+	if g.users, g.err = e.usersOfKind(g.role.Target); g.err != nil {
 		return g
 	}
 	g.admin, g.err = admin(ctx, t, g.role, "to drop users of "+l.Vault+"/"+l.Role)
 	return g
 }
 
-// verifyMAC checks the MAC of a lease or of its role. They say which user is dropped, and where the administrator's login is
-// sent.
+// verifyMAC checks the MAC of a lease or of its role. These records determine which user is
+// dropped, and where the administrator's credentials are sent.
 func verifyMAC(t *cluster.Term, record fsm.MACed, mac []byte) error {
 	err := t.VerifyMAC(record, mac)
 	if errors.Is(err, keyring.ErrMAC) {
-		return fmt.Errorf("%w: %w", errChanged, err)
+		return fmt.Errorf("%w: %w", errTampered, err)
 	}
 	return err // for example because the node was sealed meanwhile
 }
@@ -288,18 +292,18 @@ func (g *group) drop(ctx context.Context, e *Engine, t *cluster.Term, l fsm.Leas
 		return g.err
 	}
 	if err := verifyMAC(t, l, l.MAC); err != nil {
-		if errors.Is(err, errChanged) {
+		if errors.Is(err, errTampered) {
 			e.log.Error("a lease was changed outside the cluster: its user is not dropped", "lease", fsm.LeaseText(l.ID))
 		}
 		return err
 	}
 	g.mu.Lock()
-	hopeless, last := !g.succeeded && g.failures >= tries, g.last
+	inOutage, last := !g.succeeded && g.failures >= maxFailures, g.last
 	g.mu.Unlock()
-	if hopeless {
+	if inOutage {
 		return last
 	}
-	ctx, cancel := context.WithTimeout(ctx, e.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, e.cfg.DropTimeout)
 	defer cancel()
 	err := g.users.Drop(ctx, userOf(g.role, l, g.admin))
 	g.mu.Lock()
@@ -307,7 +311,7 @@ func (g *group) drop(ctx context.Context, e *Engine, t *cluster.Term, l fsm.Leas
 	if err != nil {
 		g.failures++
 		g.last = err
-		g.succeeded = g.succeeded || errors.Is(err, target.ErrPartly)
+		g.succeeded = g.succeeded || errors.Is(err, target.ErrPartial)
 		return err
 	}
 	g.succeeded = true

@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// pass moves the clock, in steps that cluster time allows.
-func (w *fixture) pass(d time.Duration) {
+// advanceClock moves the clock, in steps that cluster time allows.
+func (w *fixture) advanceClock(d time.Duration) {
 	w.t.Helper()
 	for d > 0 {
 		step := min(d, 4*time.Minute)
@@ -49,7 +49,7 @@ func TestServerThatHangs(t *testing.T) {
 		return nil
 	}
 	w.server.response.Store(&response)
-	w.pass(11 * time.Minute)
+	w.advanceClock(11 * time.Minute)
 	w.Await("the other server's users to go", func() bool { return w.server.dropped.Load() == n })
 	w.Await("the tries to be on record", func() bool {
 		tried := 0
@@ -61,33 +61,34 @@ func TestServerThatHangs(t *testing.T) {
 		}
 		return tried == n
 	})
-	// Not a time-out for each: who finds the server down counts for those who wait with it.
+	// Not one timeout per lease: once the server is found to be down, the rest of the batch fails
+	// too.
 	if calls := calls.Load(); calls > n/3 {
 		t.Errorf("%d calls for %d users were made to the server that hangs", calls, n)
 	}
 	w.server.response.Store(nil)
-	w.pass(10 * time.Minute)
+	w.advanceClock(10 * time.Minute)
 	w.Await("all to be gone", func() bool {
-		w.pass(time.Minute)
+		w.advanceClock(time.Minute)
 		return w.left() == 0
 	})
 }
 
 // While one replica is down, each drop fails. The users still have to go at the other servers.
-func TestDropsGoOnBesideAServerThatIsDown(t *testing.T) {
+func TestDropsContinueWhileOneServerIsDown(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)
 	var called sync.Map
 	response := func(_ context.Context, u target.User) error {
 		called.Store(u.Name, true)
-		return target.ErrPartly
+		return target.ErrPartial
 	}
 	w.server.response.Store(&response)
 	var leases []fsm.Lease
 	for range 30 {
 		leases = append(leases, w.open("db", w.now()+time.Minute.Milliseconds()))
 	}
-	w.pass(2 * time.Minute)
+	w.advanceClock(2 * time.Minute)
 	for _, l := range leases {
 		w.Await("a failed try", func() bool {
 			l, _ := w.Leader().Store().Lease(l.ID)
@@ -108,7 +109,7 @@ func TestChangedOutsideTheCluster(t *testing.T) {
 	w.ok(w.command(l.Principal, &fsm.LeaseCreate{Lease: l}))
 	w.ok(w.command(l.Principal, &fsm.LeaseActivate{ID: l.ID}))
 	w.Await("a dead letter", func() bool {
-		w.pass(time.Minute)
+		w.advanceClock(time.Minute)
 		dead, _ := w.Leader().Store().IrrevocableLeases("", 10)
 		return len(dead) == 1 && strings.Contains(dead[0].LastError, "changed outside the cluster")
 	})
@@ -124,13 +125,13 @@ func TestAdminIsMissing(t *testing.T) {
 	w.roleOf("lost", "stub three", "elsewhere")
 	l := w.open("lost", w.now()+time.Minute.Milliseconds())
 	w.Await("a failed try", func() bool {
-		w.pass(10 * time.Second)
+		w.advanceClock(10 * time.Second)
 		l, ok := w.Leader().Store().Lease(l.ID)
 		return ok && l.Tries > 0 && strings.Contains(l.LastError, "ml/elsewhere")
 	})
 	w.put("elsewhere")
 	w.Await("the user to go", func() bool {
-		w.pass(time.Minute)
+		w.advanceClock(time.Minute)
 		return w.server.dropped.Load() == 1 && w.left() == 0
 	})
 }

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// measure reports the latency of write, and the processor time of the whole process.
+// measure reports the latency of write, and the CPU time of the whole process.
 func measure(b *testing.B, write func(i int) error) {
 	used := func() int64 {
 		var r unix.Rusage

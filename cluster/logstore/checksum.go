@@ -11,8 +11,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// bbolt checks only its two meta pages. If a bit of an entry flipped on the disk, this node alone would apply a wrong entry. So
-// entries and stable values have a CRC-32C. It finds accidents. Changes by people are found by the MACs of the records.
+// bbolt checksums only its two meta pages. If a bit of an entry flipped on disk, this node alone
+// would apply a wrong entry. So entries and stable values carry a CRC-32C. It detects accidental
+// corruption; the MACs of the records detect tampering.
 //
 //	entry         Extensions = caller's extensions ‖ crc (4 bytes, big endian) ‖ format (1 byte)
 //	stable value  value = caller's value ‖ crc (4 bytes, big endian) ‖ format (1 byte)
@@ -24,10 +25,10 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// CorruptError says that the file is damaged. The file was not changed.
+// CorruptError reports that the file is corrupt. The store has not modified it.
 type CorruptError struct {
 	Path  string
-	Index uint64 // of the damaged entry; 0: another part of the file
+	Index uint64 // index of the corrupt entry; 0 if the corruption is elsewhere
 	Err   error
 }
 
@@ -45,7 +46,8 @@ var errChecksum = errors.New("checksum does not match")
 
 func isNotFound(err error) bool { return errors.Is(err, raftboltdb.ErrKeyNotFound) }
 
-// entrySum makes the checksum of everything that raft uses. It leaves out AppendedAt, which only people read.
+// entrySum computes the checksum of all fields that raft uses. It omits AppendedAt, which is
+// informational.
 func entrySum(e *raft.Log, extensions []byte) uint32 {
 	head := make([]byte, 0, 33)
 	head = binary.BigEndian.AppendUint64(head, e.Index)
@@ -87,9 +89,9 @@ func seal(entries []*raft.Log) []*raft.Log {
 	return sealed
 }
 
-// unseal reads an entry with get, checks it, and removes its checksum. It returns raft.ErrLogNotFound unwrapped, because raft
+// readVerified reads an entry with get, checks it, and removes its checksum. It returns raft.ErrLogNotFound unwrapped, because raft
 // compares it with ==.
-func unseal(path string, index uint64, entry *raft.Log, get func(uint64, *raft.Log) error) error {
+func readVerified(path string, index uint64, entry *raft.Log, get func(uint64, *raft.Log) error) error {
 	var e raft.Log
 	if err := get(index, &e); err != nil {
 		if errors.Is(err, raft.ErrLogNotFound) {
@@ -112,7 +114,8 @@ func unseal(path string, index uint64, entry *raft.Log, get func(uint64, *raft.L
 	return nil
 }
 
-// stableSum makes the checksum of a value together with its key, so that values cannot change places.
+// stableSum computes the checksum of a value together with its key, so that swapped values are
+// detected.
 func stableSum(key, value []byte) uint32 {
 	sum := crc32.Update(0, castagnoli, binary.BigEndian.AppendUint64(nil, uint64(len(key))))
 	sum = crc32.Update(sum, castagnoli, key)

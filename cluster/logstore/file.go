@@ -24,39 +24,40 @@ import (
 )
 
 // openFile opens or creates the database, and returns which entries it holds.
-func openFile(path string, lock time.Duration) (backend, marks, error) {
+func openFile(path string, lock time.Duration) (backend, sizeIndex, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		if _, err := unusedJournal(path); err != nil {
-			return nil, marks{}, err
+			return nil, sizeIndex{}, err
 		}
 		if err := create(path, lock); err != nil {
-			return nil, marks{}, err
+			return nil, sizeIndex{}, err
 		}
 		info, err = os.Stat(path)
 	}
 	if err != nil {
-		return nil, marks{}, fmt.Errorf("open raft log: %w", err)
+		return nil, sizeIndex{}, fmt.Errorf("open raft log: %w", err)
 	}
 	held, err := inspect(path, info.Size(), lock)
 	if err != nil {
-		return nil, marks{}, err
+		return nil, sizeIndex{}, err
 	}
 	store, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: boltOptions(lock)})
 	if err != nil {
-		return nil, marks{}, openError(path, err)
+		return nil, sizeIndex{}, openError(path, err)
 	}
 	return store, held, nil
 }
 
-// boltOptions returns options for bbolt. Without NoFreelistSync, bbolt writes its whole free list with every commit. With the
-// default Timeout, it waits for ever for a file that another process uses.
+// boltOptions returns the options for bbolt. Without NoFreelistSync, bbolt writes its whole free
+// list with every commit. With the default Timeout, it waits forever for a file that another
+// process has locked.
 func boltOptions(lock time.Duration) *bbolt.Options {
 	return &bbolt.Options{Timeout: lock, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType}
 }
 
-// create makes an empty database. It makes the file under another name and renames it, so a crash never leaves half a database
-// at path.
+// create creates an empty database under a temporary name and renames it, so a crash never leaves a
+// partial database at path.
 func create(path string, lock time.Duration) error {
 	tmp := path + ".new"
 	if err := os.Remove(tmp); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -92,10 +93,10 @@ func HasOldFormat(path string) (old bool) {
 	return old
 }
 
-// viewFile calls view in a read-only transaction. bbolt itself does not handle damage: it panics on
-// a damaged page, partly in a goroutine of its own where the panic cannot be recovered. It causes a
-// memory fault on a page that is missing at the end of the file. And it takes an empty file for a
-// new database.
+// viewFile calls view in a read-only transaction, and guards against corruption, which bbolt does
+// not handle. bbolt panics on a corrupt page, sometimes in its own goroutine, where the panic
+// cannot be recovered. It faults on a page beyond the end of a truncated file. And it treats an
+// empty file as a new database.
 func viewFile(path string, size int64, lock time.Duration, view func(*bbolt.Tx) error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -120,7 +121,7 @@ func viewFile(path string, size int64, lock time.Duration, view func(*bbolt.Tx) 
 }
 
 // inspect reads and checks the database and its journal before either is written.
-func inspect(path string, size int64, lock time.Duration) (held marks, err error) {
+func inspect(path string, size int64, lock time.Duration) (held sizeIndex, err error) {
 	var anchored []byte
 	err = viewFile(path, size, lock, func(tx *bbolt.Tx) error {
 		return tx.ForEach(func(name []byte, bucket *bbolt.Bucket) error {
@@ -137,7 +138,7 @@ func inspect(path string, size int64, lock time.Duration) (held marks, err error
 					anchored = bytes.Clone(v)
 					return nil
 				}
-				_, err := openStable(path, k, v)
+				_, err := verifyStable(path, k, v)
 				return err
 			})
 		})
@@ -153,13 +154,13 @@ func inspect(path string, size int64, lock time.Duration) (held marks, err error
 	return held, err
 }
 
-func inspectEntry(path string, k, v []byte, held *marks) error {
+func inspectEntry(path string, k, v []byte, held *sizeIndex) error {
 	if len(k) != 8 {
 		return &CorruptError{Path: path, Err: fmt.Errorf("index of %d bytes", len(k))}
 	}
 	index := binary.BigEndian.Uint64(k)
 	var e raft.Log
-	err := unseal(path, index, &e, func(_ uint64, e *raft.Log) error {
+	err := readVerified(path, index, &e, func(_ uint64, e *raft.Log) error {
 		if err := codec.NewDecoderBytes(v, &codec.MsgpackHandle{}).Decode(e); err != nil {
 			return &CorruptError{Path: path, Index: index, Err: err}
 		}
@@ -172,7 +173,7 @@ func inspectEntry(path string, k, v []byte, held *marks) error {
 	return nil
 }
 
-// LockedError says that another process uses the file.
+// LockedError reports that another process has locked the file.
 type LockedError struct {
 	Path string
 	PID  int // 0: not known
@@ -234,27 +235,27 @@ func lockHolder(path string) (pid int, name string) {
 	return 0, ""
 }
 
-// checked is a backend that adds checksums to stable values, and checks them. It passes entries on with their checksums,
-// because the cache above it keeps them. unseal checks those.
-type checked struct {
+// checksumBackend adds checksums to stable values and verifies them. Log entries pass through with
+// their checksums, because the cache above stores them that way; readVerified verifies those.
+type checksumBackend struct {
 	backend
 	path string
 }
 
-func (c *checked) Set(key, value []byte) error {
+func (c *checksumBackend) Set(key, value []byte) error {
 	sealed := append(make([]byte, 0, len(value)+sumSize), value...)
 	return c.backend.Set(key, appendSum(sealed, stableSum(key, value)))
 }
 
-func (c *checked) Get(key []byte) ([]byte, error) {
+func (c *checksumBackend) Get(key []byte) ([]byte, error) {
 	sealed, err := c.backend.Get(key)
 	if err != nil {
 		return nil, err
 	}
-	return openStable(c.path, key, sealed)
+	return verifyStable(c.path, key, sealed)
 }
 
-func openStable(path string, key, sealed []byte) ([]byte, error) {
+func verifyStable(path string, key, sealed []byte) ([]byte, error) {
 	value, sum, err := cutSum(sealed)
 	if err == nil && stableSum(key, value) != sum {
 		err = errChecksum

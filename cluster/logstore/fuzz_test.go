@@ -21,7 +21,7 @@ func FuzzEntry(f *testing.F) {
 	f.Add([]byte{})
 	f.Add([]byte{0x86, 0xa4, 'D', 'a', 't', 'a', 0xc6, 0xff, 0xff, 0xff, 0xff})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		var held marks
+		var held sizeIndex
 		if err := inspectEntry("raft.db", binary.BigEndian.AppendUint64(nil, 7), b, &held); err != nil {
 			if len(held.list) != 0 {
 				t.Fatal("a refused entry was counted")
@@ -43,7 +43,7 @@ func FuzzStableValue(f *testing.F) {
 	f.Add([]byte("CurrentTerm"), appendSum([]byte("value"), stableSum([]byte("CurrentTerm"), []byte("value"))))
 	f.Add([]byte("LastVote"), []byte{1, 2, 3})
 	f.Fuzz(func(t *testing.T, key, sealed []byte) {
-		value, err := openStable("raft.db", key, sealed)
+		value, err := verifyStable("raft.db", key, sealed)
 		if err == nil && !bytes.Equal(appendSum(bytes.Clone(value), stableSum(key, value)), sealed) {
 			t.Fatalf("%q was accepted as %q", sealed, value)
 		}

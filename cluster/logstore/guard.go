@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// StalledError says that the process ended because a write to the log took too long.
+// StalledError is the reason for exiting after a write to the log exceeded its deadline.
 type StalledError struct {
 	Path  string
 	What  string
@@ -17,17 +17,18 @@ func (e *StalledError) Error() string {
 	return fmt.Sprintf("raft log %s: the disk did not finish a write (%s the log) within %s: this node stops so that another can lead; check the disk, then start it again", e.Path, e.What, e.After)
 }
 
-// guard runs a write, and ends the process if the write takes longer than the deadline.
+// guard runs a write, and exits the process if the write exceeds the deadline.
 //
-// If a leader's disk hangs, another goroutine of raft goes on sending heartbeats, so no other node is elected. Meanwhile raft's
-// main loop waits in StoreLogs and cannot step down (raft issues 503 and 666). guard cannot return an error instead: the write
-// would go on, and could put its entries behind newer ones later.
+// If a leader's disk hangs, another raft goroutine keeps sending heartbeats, so no other node is
+// elected. Meanwhile raft's main loop is blocked in StoreLogs and cannot step down (raft issues 503
+// and 666). guard cannot just return an error: the write would continue, and could later append its
+// entries after newer ones.
 //
-// The deadline is counted in steps. If the whole process is stopped (SIGSTOP, a frozen container), that takes one step at most,
-// because the disk is not the cause.
+// The deadline is counted in ten steps. A pause of the whole process (SIGSTOP, a frozen container)
+// is not the disk's fault, and uses up at most one step.
 func (s *Store) guard(what string, write func() error) error {
 	const steps = 10
-	var over atomic.Bool // set once: the write has ended in time, or the process ends
+	var over atomic.Bool // set once, by whichever comes first: the write or the deadline
 	timer := time.AfterFunc(s.deadline/steps, func() {
 		for range steps - 1 {
 			time.Sleep(s.deadline / steps)
@@ -42,12 +43,12 @@ func (s *Store) guard(what string, write func() error) error {
 	err := write()
 	timer.Stop()
 	if !over.CompareAndSwap(false, true) {
-		select {} // the process is ending
+		select {} // the process is exiting
 	}
 	return err
 }
 
-// fatal ends the process, and never returns to the write that calls it.
+// fatal exits the process. It never returns to the calling write.
 func (s *Store) fatal(err error) {
 	s.exit(err)
 	select {}

@@ -12,38 +12,40 @@ import (
 )
 
 const (
-	// JournalBytes is the size of both halves of a new journal. It bounds the memory and the disk space that unmoved entries need,
-	// and how long a move keeps the disk busy.
+	// JournalBytes is the combined size of both halves of a new journal. It bounds the memory and
+	// disk space for entries not yet moved to bbolt, and how long a move keeps the disk busy.
 	JournalBytes = 2 << 20
-	// leastBuffer is large enough that Go aligns the buffer to a page, as direct writes need it.
-	leastBuffer = 64 << 10
+	// minBufferSize is large enough for Go to page-align the buffer, which direct I/O requires.
+	minBufferSize = 64 << 10
 )
 
-// journal is a backend that appends with one write and one sync. bbolt needs two syncs, and writes the last entries again each time.
+// journal is a write-ahead backend that appends with one write and one sync. bbolt alone needs two
+// syncs, and rewrites the last entries each time.
 //
-// Appends fill one half of the file, while a goroutine moves the entries of the other half to bbolt. A move stores the entries
-// first and the anchor second. After a crash between the two, the next start stores the same entries again. That is harmless,
-// because no entry is deleted or replaced before the anchor has passed its record.
+// Appends fill one half of the file, while a goroutine moves the entries of the other half to
+// bbolt. A move stores the entries first and the anchor second. After a crash between the two, the
+// next start stores the same entries again. That is harmless, because no entry is deleted or
+// replaced until the anchor has advanced past its record.
 type journal struct {
 	backend
-	path  string // of the database
+	path  string // path of the database
 	log   *slog.Logger
 	guard func(what string, write func() error) error
 
 	// writing is held during an append, and guards these fields.
 	writing sync.Mutex
 	file    syncedFile
-	head    anchor     // its number is that of the next record
+	head    anchor     // head.next is the number of the next record
 	half    int        // 0 or 1: the half that appends fill
-	used    int        // bytes of that half
-	moving  chan error // gets the result of the last move; nil: no move is under way
+	used    int        // bytes used in that half
+	moving  chan error // receives the result of the running move; nil if there is none
 	behind  bool       // the last move failed, so the other half is not free
 	buffer  []byte
 
 	// mu guards these fields. It is not held during a write.
 	mu      sync.Mutex
-	unmoved []*raft.Log // entries of the records that count, by index
-	broken  error       // a failed append may still be in the file
+	unmoved []*raft.Log // entries not yet moved to bbolt, ordered by index
+	broken  error       // set if a failed append may still be in the file
 }
 
 // create gives a new database a journal of size bytes.
@@ -62,7 +64,7 @@ func (j *journal) create(size int) error {
 
 // open moves the entries of the database's journal to bbolt, and adds them to held. A new database
 // gets a journal of size bytes.
-func (j *journal) open(held *marks, size int) error {
+func (j *journal) open(held *sizeIndex, size int) error {
 	stored, err := j.backend.Get(keyAnchor)
 	if isNotFound(err) {
 		if err := j.create(size); err != nil {
@@ -86,8 +88,9 @@ func (j *journal) open(held *marks, size int) error {
 	return err
 }
 
-// skipRecord empties the journal and gives up the next number. Whatever an unfinished write has left under it never counts then.
-// No record may be written after an error, because it is unknown which anchor the disk has.
+// skipRecord flushes the journal and skips the next record number, so that replay ignores anything
+// that an incomplete write left under that number. After an error no further record may be written,
+// because it is unknown which anchor is on disk.
 func (j *journal) skipRecord() error {
 	_ = j.awaitMove() // the next move repeats a failed one
 	j.head.next++
@@ -97,7 +100,7 @@ func (j *journal) skipRecord() error {
 
 func (j *journal) StoreLog(e *raft.Log) error { return j.StoreLogs([]*raft.Log{e}) }
 
-// StoreLogs keeps the entries, so the caller must not change them.
+// StoreLogs retains the entries, so the caller must not modify them.
 func (j *journal) StoreLogs(entries []*raft.Log) error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
@@ -106,18 +109,18 @@ func (j *journal) StoreLogs(entries []*raft.Log) error {
 	}
 	size, half := recordSize(entries), (j.head.size-block)/2
 	if _, last := j.span(); j.file == nil || size > half || entries[0].Index <= last {
-		if err := j.empty(); err != nil {
+		if err := j.flush(); err != nil {
 			return err
 		}
 		return j.backend.StoreLogs(entries)
 	}
 	if j.used+size > half {
-		if err := j.changeHalves(); err != nil {
+		if err := j.switchHalves(); err != nil {
 			return err
 		}
 	}
 	if len(j.buffer) < size {
-		j.buffer = make([]byte, max(leastBuffer, min(2*size, half)))
+		j.buffer = make([]byte, max(minBufferSize, min(2*size, half)))
 	}
 	encodeRecord(j.buffer[:size], j.head.id, j.head.next, entries)
 	if _, err := j.file.WriteAt(j.buffer[:size], int64(block+j.half*half+j.used)); err != nil {
@@ -135,17 +138,19 @@ func (j *journal) StoreLogs(entries []*raft.Log) error {
 	return nil
 }
 
-// fits reports whether a record of this size can be written without help from bbolt, which may need more disk space.
+// fits reports whether a record of this size can be written without a write to bbolt, which may
+// need more disk space.
 func (j *journal) fits(size int) bool {
 	j.writing.Lock()
 	defer j.writing.Unlock()
 	return j.file != nil && j.used+size <= (j.head.size-block)/2
 }
 
-// changeHalves waits until the other half is free, and has the entries of this one moved.
-func (j *journal) changeHalves() error {
+// switchHalves waits until the other half is free, starts moving this half's entries to bbolt, and
+// directs appends to the other half.
+func (j *journal) switchHalves() error {
 	if _ = j.awaitMove(); j.behind {
-		if err := j.empty(); err != nil {
+		if err := j.flush(); err != nil {
 			return err
 		}
 	}
@@ -154,8 +159,8 @@ func (j *journal) changeHalves() error {
 	return nil
 }
 
-// empty moves all entries to bbolt, and waits for that.
-func (j *journal) empty() error {
+// flush moves all entries to bbolt and waits for the move to finish.
+func (j *journal) flush() error {
 	_ = j.awaitMove() // the next move repeats a failed one
 	if first, _ := j.span(); first == 0 {
 		return nil
@@ -164,7 +169,7 @@ func (j *journal) empty() error {
 	return j.awaitMove()
 }
 
-// startMove begins to move all entries. No other move is under way.
+// startMove starts moving all entries to bbolt. No other move may be running.
 func (j *journal) startMove() {
 	j.mu.Lock()
 	entries := j.unmoved
@@ -207,8 +212,8 @@ func (j *journal) move(entries []*raft.Log, head anchor) error {
 	return nil
 }
 
-// span returns the indexes of the first and the last unmoved entry, or zeros. Readers ask it before bbolt, so that they miss no
-// entry that is just being moved.
+// span returns the indexes of the first and the last unmoved entry, or zeros. Readers call it
+// before they read bbolt, so that they do not miss an entry that is being moved.
 func (j *journal) span() (first, last uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -250,11 +255,11 @@ func (j *journal) GetLog(index uint64, entry *raft.Log) error {
 	return j.backend.GetLog(index, entry)
 }
 
-// DeleteRange holds appends up only if the range reaches into the journal.
+// DeleteRange blocks appends only if the range overlaps the journal.
 func (j *journal) DeleteRange(from, to uint64) error {
 	if first, _ := j.span(); first != 0 && first <= to {
 		j.writing.Lock()
-		err := j.empty()
+		err := j.flush()
 		j.writing.Unlock()
 		if err != nil {
 			return err
@@ -263,12 +268,13 @@ func (j *journal) DeleteRange(from, to uint64) error {
 	return j.backend.DeleteRange(from, to)
 }
 
-// Close empties the journal, so that later damage to its last record can't pass for a torn write.
+// Close flushes the journal, so that later corruption of its last record cannot be mistaken for a
+// torn write.
 func (j *journal) Close() (err error) {
 	j.writing.Lock()
 	defer j.writing.Unlock()
 	if j.file != nil {
-		_ = j.empty() // the next start repeats a failed move
+		_ = j.flush() // the next start repeats a failed move
 		err, j.file = j.file.Close(), nil
 	}
 	return errors.Join(err, j.backend.Close())

@@ -25,8 +25,8 @@ type syncedFile interface {
 // JournalPath returns the path of the journal that belongs to the database at path: raft.journal for raft.db.
 func JournalPath(path string) string { return strings.TrimSuffix(path, ".db") + ".journal" }
 
-// readJournal checks and reads the journal of the database at path, whose anchor is stored. The anchor that it returns lies behind
-// the entries.
+// readJournal verifies and reads the journal of the database at path. stored is the encoded anchor
+// from the database. The returned anchor points past the returned entries.
 func readJournal(path string, stored []byte) ([]*raft.Log, anchor, error) {
 	a, err := decodeAnchor(stored)
 	if err != nil {
@@ -47,8 +47,9 @@ func readJournal(path string, stored []byte) ([]*raft.Log, anchor, error) {
 	return entries, a, nil
 }
 
-// unusedJournal is for a database without an anchor. It returns the anchor for a journal that was made and never written to, or nil
-// if there is no journal. Any other journal shows that the database was lost or replaced.
+// unusedJournal handles a database without an anchor. It returns the anchor of a journal that was
+// created but never written to, or nil if there is no journal. Any other journal means that the
+// database was lost or replaced, which is an error.
 func unusedJournal(path string) (*anchor, error) {
 	file, err := os.ReadFile(JournalPath(path))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -66,8 +67,8 @@ func unusedJournal(path string) (*anchor, error) {
 	return nil, &CorruptError{Path: path, Err: fmt.Errorf("it is missing, or does not belong to %s", JournalPath(path))}
 }
 
-// createJournal makes an empty journal for the database at path. It keeps the journal of an earlier attempt, whose anchor may have
-// reached the disk in spite of an error.
+// createJournal creates an empty journal for the database at path. It reuses the journal of an
+// earlier attempt, whose anchor may have reached the disk despite an error.
 func createJournal(path string, size int) (*anchor, error) {
 	a, err := unusedJournal(path)
 	if err != nil {

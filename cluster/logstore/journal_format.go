@@ -13,16 +13,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The journal is a file of a fixed size. Its first block is a label, and each append writes one record behind that. A record begins
-// with a block and is padded with zeros, so a torn write can't harm another record. Numbers are big endian; sizes are in bytes.
+// The journal is a file of fixed size. Its first block is a label, and each append writes one
+// record after it. A record starts at a block boundary and is padded with zeros, so a torn write
+// cannot damage another record. Integers are big endian; sizes are in bytes.
 //
 //	label   "hizo journal 1\n" ‖ id (16) ‖ zeros
 //	record  id (16) ‖ number (8) ‖ length of the entries (4) ‖ their CRC-32C (4) ‖ CRC-32C of these 32 bytes (4) ‖ entries
 //	entry   index (8) ‖ term (8) ‖ type (1) ‖ appended at (8, Unix ns or 0) ‖ length (4) ‖ data ‖ length (4) ‖ extensions
 //	anchor  id (16) ‖ size of the file (8) ‖ number of the first record that counts (8) ‖ CRC-32C (4) ‖ 2
 //
-// The anchor is a value in bbolt. Records with lower numbers than the anchor's wait to be overwritten. The id is random and never
-// leaves the node, so a client can't make its data look like a record.
+// The anchor is stored in bbolt. Records numbered below the anchor are obsolete and may be
+// overwritten. The id is random and never leaves the node, so a client cannot craft data that looks
+// like a record.
 const (
 	block        = 4096
 	journalMagic = "hizo journal 1\n"
@@ -119,13 +121,14 @@ func decodeEntries(b []byte) (entries []*raft.Log, err error) {
 	return entries, nil
 }
 
-// record is a record whose head is intact.
+// record is a journal record with an intact header.
 type record struct {
 	number  uint64
 	entries []byte // nil: torn or damaged
 }
 
-// findRecords returns the records that count, ordered by their numbers. It looks at every block, so damage hides no later record.
+// findRecords returns the records at or after the anchor, ordered by number. It scans every block,
+// so corruption does not hide later records.
 func findRecords(file []byte, a anchor) (found []record) {
 	for at := block; at+recordHead <= len(file); at += block {
 		head, rest := file[at:at+recordHead], file[at+recordHead:]
@@ -143,8 +146,9 @@ func findRecords(file []byte, a anchor) (found []record) {
 	return found
 }
 
-// replay returns the entries of a journal, and the number that follows its last whole record. A record is written only after the one
-// before it was synced. So only the last record can be torn, and a fault in any other is damage.
+// replay returns the entries of a journal, and the number that follows its last complete record. A
+// record is written only after the previous one was synced. So only the last record can be torn,
+// and an error in any other is corruption.
 func replay(file []byte, a anchor) (entries []*raft.Log, next uint64, err error) {
 	if len(file) != a.size {
 		return nil, 0, fmt.Errorf("the file has %d of %d bytes", len(file), a.size)

@@ -244,7 +244,7 @@ func TestSnapshotVoidsTheJournal(t *testing.T) {
 // A buffer that direct writes can't use is written nevertheless.
 func TestUnalignedWrite(t *testing.T) {
 	s, _ := openJournal(t, Config{})
-	s.journal.buffer = make([]byte, leastBuffer)[1:]
+	s.journal.buffer = make([]byte, minBufferSize)[1:]
 	appendEach(t, s, 1, 2)
 	assertLog(t, crashed(t, s), 1, 2, "1:1 2:1")
 }

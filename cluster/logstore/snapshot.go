@@ -6,57 +6,60 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The log may contradict the newest snapshot, which is at index S and term T.
+// The log may conflict with the newest snapshot, which is at index S and term T.
 //
-// They agree if the log's entry at S has term T. Then the log stays as it is. Deleting a prefix never deletes the entry at S,
-// because raft asks a follower whose log goes on behind S for the term at S (raft issue 697).
+// They match if the log's entry at S has term T. The log is then left as it is. Compaction never
+// deletes the entry at S, because raft needs the term at S from a follower whose log continues
+// after S (raft issue 697).
 //
-// They contradict each other if that entry is missing or has another term. This happens after InstallSnapshot over a shorter or
-// divergent log, and after raft.Restore. Then all entries up to S are void. GetLog hides them at once, and the next write
-// deletes them. Raft would keep them, and a later leader could send them to a follower with the same divergent log.
+// They conflict if that entry is missing or has another term. This happens after InstallSnapshot
+// over a shorter or divergent log, and after raft.Restore. All entries up to S are then invalid.
+// GetLog hides them immediately, and the next write deletes them. Raft would keep them, and a later
+// leader could send them to a follower with the same divergent log.
 //
-// The empty entry that GetLog returns for S answers the follower's own consistency check. A leader cannot send it to another
-// node. Before raft sends entry S, it reads entry S-1. That entry is hidden from the moment on in which the empty entry
-// appears, so raft sends the snapshot instead. Index 1 has no predecessor, so GetLog returns no empty entry for it.
+// For S, GetLog then returns an empty placeholder entry, which satisfies the follower's own
+// consistency check. A leader cannot replicate the placeholder: before raft sends entry S, it reads
+// entry S-1, which is hidden for as long as the placeholder exists, so raft sends the snapshot
+// instead. Index 1 has no predecessor, so GetLog returns no placeholder for it.
 
-// verdict remembers whether the log agrees with a snapshot.
-type verdict struct {
+// snapshotCheck caches whether the log matches a snapshot.
+type snapshotCheck struct {
 	index, term uint64
 	agrees      bool
-	purged      bool // the void entries are deleted
+	purged      bool // the invalid entries have been deleted
 }
 
-// agrees compares the log with a snapshot, once for each snapshot. The answer stays right: no entry up to S is appended later,
-// and the entry at S is not deleted if it agrees.
-func (s *Store) agrees(index, term uint64) (bool, error) {
+// matchesSnapshot compares the log with a snapshot, once per snapshot. The cached result stays
+// valid: no entry up to S is appended later, and a matching entry at S is never deleted.
+func (s *Store) matchesSnapshot(index, term uint64) (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.verdict.index == index && s.verdict.term == term {
-		return s.verdict.agrees, nil
+	if s.snapshotCheck.index == index && s.snapshotCheck.term == term {
+		return s.snapshotCheck.agrees, nil
 	}
 	var entry raft.Log
-	err := unseal(s.path, index, &entry, s.file.GetLog)
+	err := readVerified(s.path, index, &entry, s.file.GetLog)
 	if err != nil && !errors.Is(err, raft.ErrLogNotFound) {
 		return false, err
 	}
-	s.verdict = verdict{index: index, term: term, agrees: err == nil && entry.Term == term}
-	return s.verdict.agrees, nil
+	s.snapshotCheck = snapshotCheck{index: index, term: term, agrees: err == nil && entry.Term == term}
+	return s.snapshotCheck.agrees, nil
 }
 
-// settle deletes the entries that the newest snapshot has made void.
-func (s *Store) settle() error {
+// purgeInvalidated deletes the entries that the newest snapshot has invalidated.
+func (s *Store) purgeInvalidated() error {
 	index, term := s.cfg.Snapshot()
 	if index == 0 {
 		return nil
 	}
-	agrees, err := s.agrees(index, term)
+	agrees, err := s.matchesSnapshot(index, term)
 	if err != nil || agrees {
 		return err
 	}
 	s.purging.Lock()
 	defer s.purging.Unlock()
 	s.mu.Lock()
-	done := s.verdict.purged && s.verdict.index == index && s.verdict.term == term
+	done := s.snapshotCheck.purged && s.snapshotCheck.index == index && s.snapshotCheck.term == term
 	s.mu.Unlock()
 	if done {
 		return nil
@@ -66,8 +69,8 @@ func (s *Store) settle() error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.verdict.index == index && s.verdict.term == term {
-		s.verdict.purged = true
+	if s.snapshotCheck.index == index && s.snapshotCheck.term == term {
+		s.snapshotCheck.purged = true
 	}
 	return nil
 }

@@ -20,9 +20,10 @@ var (
 
 const voteFormat = 1
 
-// voteBuffer holds the term of a vote until its candidate arrives. Raft stores a vote as two values, first the term, then the
-// candidate. After a crash between the two writes, the new term would stand beside the old candidate, and the node could vote a
-// second time in that term (raft issue 661). So both are written as one value:
+// voteBuffer holds the term of a vote until its candidate arrives. Raft stores a vote as two
+// values, first the term, then the candidate. A crash between the two writes would pair the new
+// term with the old candidate, and the node could vote twice in that term (raft issue 661). So both
+// are written as one value:
 //
 //	LastVote -> format (1 byte) ‖ term (8 bytes, big endian) ‖ candidate
 //
@@ -32,11 +33,13 @@ type voteBuffer struct {
 	term *uint64
 }
 
-// errVoteOrder means that raft stores votes in another order than the version that this was written for.
+// errVoteOrder means that raft no longer stores a vote's term before its candidate, which
+// voteBuffer relies on.
 var errVoteOrder = errors.New("the candidate of a vote was stored before its term")
 
-// Set stores a value durably. If the current term cannot be written, Set ends the process with a message about the disk. Raft
-// would panic (raft.go, setCurrentTerm), and a stack trace does not name the disk. Raft can handle a vote that was not written.
+// Set stores a value durably. If the current term cannot be written, Set exits the process with a
+// message about the disk. Raft would panic instead (raft.go, setCurrentTerm), with a stack trace
+// that does not point to the disk. A failed write of a vote is returned, because raft handles it.
 func (s *Store) Set(key, value []byte) error {
 	switch string(key) {
 	case string(keyLastVoteTerm):
@@ -70,7 +73,8 @@ func (s *Store) Set(key, value []byte) error {
 	})
 }
 
-// Get reads a value. If there is none, the error is raft-boltdb's "not found". Raft compares its text.
+// Get reads a value. For a missing key it returns raft-boltdb's ErrKeyNotFound unwrapped, because
+// raft compares the error's text.
 func (s *Store) Get(key []byte) ([]byte, error) {
 	part := slices.Clone(key)
 	if string(key) == string(keyLastVoteTerm) || string(key) == string(keyLastVoteCand) {

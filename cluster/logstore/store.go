@@ -1,4 +1,5 @@
-// Package logstore is Raft's log and stable store. It wraps raft-boltdb, and works around faults of hashicorp/raft v1.7.3.
+// Package logstore implements Raft's log store and stable store. It wraps raft-boltdb, and works
+// around bugs in hashicorp/raft v1.7.3.
 //
 // The log is one bbolt database:
 //
@@ -9,11 +10,13 @@
 //
 // The newest entries are in a second file, until they are moved to the database (journal.go).
 //
-// What a crash leaves behind: each write is one bbolt transaction or one record of the journal, so all of it is there or nothing of
-// it. A prefix of the log is deleted in several transactions from the front: a crash leaves a shorter prefix, never a hole. A
-// suffix is deleted in one transaction, because half of a divergent tail would pass for the log.
+// Crash safety: each write is one bbolt transaction or one journal record, so it is atomic. A
+// prefix of the log is deleted front to back in several transactions, so a crash leaves a shorter
+// prefix, never a hole. A suffix is deleted in one transaction, because half of a divergent tail
+// would look like a valid log.
 //
-// StoreLogs and DeleteRange say what a failed write leaves behind. A write that does not end in time ends the process (guard).
+// StoreLogs and DeleteRange document the state after a failed write. A write that exceeds its
+// deadline exits the process (see guard).
 package logstore
 
 import (
@@ -29,7 +32,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Config of a Store. Every field has a default, but a node with snapshots must set Snapshot.
+// Config configures a Store. Every field has a default, but a node with snapshots must set
+// Snapshot.
 type Config struct {
 	// Snapshot returns the position of the newest published snapshot, or zeros if there is none. Nearly every method calls it,
 	// so it has to be fast. It must not call the Store.
@@ -37,12 +41,12 @@ type Config struct {
 
 	WriteDeadline time.Duration // how long a write may take (guard); default 5 s
 	LockTimeout   time.Duration // how long to wait for a file that another process uses; default 1 s
-	Exit          func(error)   // ends the process, and may return before that; default: exit code 1
+	Exit          func(error)   // exits the process, possibly asynchronously; default os.Exit(1)
 	Logger        *slog.Logger
-	Room          func(bytes int) error // returns an error if the disk has no room for commands of this size; nil: there always is
+	Room          func(bytes int) error // returns an error if the disk lacks space for commands of this size; nil disables the check
 	Metrics       prometheus.Registerer // nil: no metrics are registered
 
-	wrap        func(backend) backend // tests make writes fail
+	wrap        func(backend) backend // lets tests inject write failures
 	journalSize int                   // bytes of a new journal; tests make it small
 }
 
@@ -56,27 +60,27 @@ type backend interface {
 const (
 	// cacheEntries is small because an entry can have 256 KiB.
 	cacheEntries = 64
-	// deleteChunk is how many entries are deleted in one transaction. It bounds how long appends wait for bbolt's only writer
-	// lock.
+	// deleteChunk is the number of entries deleted per transaction. It bounds how long appends wait
+	// for bbolt's single writer lock.
 	deleteChunk = 128
 )
 
-// Store implements raft.LogStore and raft.StableStore. Do not put a raft.LogCache around it: the cache would answer for GetLog,
-// which hides some entries. Store has a cache of its own.
+// Store implements raft.LogStore and raft.StableStore. Do not wrap it in a raft.LogCache, which
+// would return entries that GetLog hides. Store has its own cache.
 type Store struct {
 	path     string
 	cfg      Config
 	log      *slog.Logger
 	file     backend        // with checksums, without the cache
-	cache    *raft.LogCache // of the log entries in file
-	journal  *journal       // below file
+	cache    *raft.LogCache // caches the log entries of file
+	journal  *journal       // the layer below file
 	vote     voteBuffer
 	deadline time.Duration
 
-	// mu guards marks and the verdict. It is not held during a write.
-	mu      sync.Mutex
-	marks   marks
-	verdict verdict
+	// mu guards the size index and the snapshot check. It is not held during a write.
+	mu            sync.Mutex
+	sizeIndex     sizeIndex
+	snapshotCheck snapshotCheck
 
 	purging sync.Mutex // one purge at a time
 
@@ -114,21 +118,21 @@ func Open(path string, cfg Config) (*Store, error) {
 		raw = cfg.wrap(raw)
 	}
 	s := &Store{
-		path:     path,
-		cfg:      cfg,
-		log:      cfg.Logger.With("component", "raft log"),
-		deadline: cfg.WriteDeadline,
-		marks:    held,
+		path:      path,
+		cfg:       cfg,
+		log:       cfg.Logger.With("component", "raft log"),
+		deadline:  cfg.WriteDeadline,
+		sizeIndex: held,
 	}
 	s.journal = &journal{backend: raw, path: path, log: s.log, guard: s.guard}
-	s.file = &checked{backend: s.journal, path: path}
-	if err := s.journal.open(&s.marks, cmp.Or(cfg.journalSize, block+JournalBytes)); err != nil {
+	s.file = &checksumBackend{backend: s.journal, path: path}
+	if err := s.journal.open(&s.sizeIndex, cmp.Or(cfg.journalSize, block+JournalBytes)); err != nil {
 		return nil, errors.Join(err, s.file.Close())
 	}
 	if s.cache, err = raft.NewLogCache(cacheEntries, s.file); err != nil {
 		return nil, errors.Join(err, s.file.Close())
 	}
-	if err := s.settle(); err != nil {
+	if err := s.purgeInvalidated(); err != nil {
 		return nil, errors.Join(err, s.file.Close())
 	}
 	s.registerMetrics(cfg.Metrics)
@@ -149,15 +153,17 @@ func (s *Store) FirstIndex() (uint64, error) { return s.cache.FirstIndex() }
 // LastIndex returns the last index in the log, or 0 if the log is empty.
 func (s *Store) LastIndex() (uint64, error) { return s.cache.LastIndex() }
 
-// GetLog reads one entry. If the log contradicts the newest snapshot, which is at index S, the snapshot is right: at S GetLog
-// returns an empty entry with the snapshot's term, and below S it returns raft.ErrLogNotFound.
+// GetLog reads one entry. If the log conflicts with the newest snapshot, which is at index S, the
+// snapshot wins: at S GetLog returns an empty entry with the snapshot's term, and below S it
+// returns raft.ErrLogNotFound.
 //
-// Without that, a follower could be stuck for ever (raft issue 697). After it has installed a snapshot, raft keeps the
-// divergent log, and asks it for the term at S. The wrong term has the follower refuse everything that follows, and the leader
-// sends the snapshot again. snapshot.go says why no leader can send the empty entry to others.
+// Otherwise a follower could be stuck forever (raft issue 697). After installing a snapshot, raft
+// keeps the divergent log and reads the term at S from it. With the wrong term, the follower
+// rejects all further entries, and the leader sends the snapshot again. snapshot.go explains why a
+// leader never replicates the empty entry.
 func (s *Store) GetLog(index uint64, entry *raft.Log) error {
 	if at, term := s.cfg.Snapshot(); at != 0 && index <= at {
-		agrees, err := s.agrees(at, term)
+		agrees, err := s.matchesSnapshot(at, term)
 		if err != nil {
 			return err
 		}
@@ -169,7 +175,7 @@ func (s *Store) GetLog(index uint64, entry *raft.Log) error {
 			return nil
 		}
 	}
-	return unseal(s.path, index, entry, s.cache.GetLog)
+	return readVerified(s.path, index, entry, s.cache.GetLog)
 }
 
 // StoreLog is StoreLogs for one entry.
@@ -177,10 +183,10 @@ func (s *Store) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log
 
 // StoreLogs appends entries. An error means that nothing was appended.
 //
-// A write can fail and leave its entries behind nevertheless. StoreLogs deletes them then. Raft goes on as if they did not
-// exist, and would write entries of a newer term before them. After a restart, the log would end in an older term than the node
-// has acknowledged, which breaks elections. If the entries cannot be deleted, the process ends, and the next start reads what
-// is really there.
+// A failed write may still have persisted its entries, so StoreLogs deletes them. Raft continues as
+// if they did not exist, and would write entries of a newer term before them. After a restart, the
+// log would end in an older term than the node has acknowledged, which breaks elections. If the
+// entries cannot be deleted, the process exits, and the next start reads what is really on disk.
 func (s *Store) StoreLogs(entries []*raft.Log) error {
 	if len(entries) == 0 {
 		return nil
@@ -191,13 +197,14 @@ func (s *Store) StoreLogs(entries []*raft.Log) error {
 	return s.StorePrepared(entries)
 }
 
-// Prepare is the first step of StoreLogs, for one or more entries. It appends nothing, and refuses entries for which the disk has no
-// room. It reports whether the journal has reserved space for them. Then only a fault of the disk lets StorePrepared fail.
+// Prepare is the first step of StoreLogs, for one or more entries. It appends nothing, and rejects
+// entries if the disk is full. It reports whether the journal has reserved space for them, in which
+// case StorePrepared fails only on a disk error.
 func (s *Store) Prepare(entries []*raft.Log) (reserved bool, err error) {
-	if err := s.settle(); err != nil {
+	if err := s.purgeInvalidated(); err != nil {
 		return false, err
 	}
-	if err := s.roomFor(entries); err != nil {
+	if err := s.checkDiskSpace(entries); err != nil {
 		return false, err
 	}
 	return s.journal.fits(recordSize(entries) + len(entries)*sumSize), nil
@@ -213,20 +220,20 @@ func (s *Store) StorePrepared(entries []*raft.Log) error {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			for _, e := range entries {
-				s.marks.push(e.Index, sizeOf(e))
+				s.sizeIndex.push(e.Index, sizeOf(e))
 			}
 			return nil
 		}
-		if undo := s.unappend(entries[0].Index); undo != nil {
+		if undo := s.undoAppend(entries[0].Index); undo != nil {
 			s.fatal(fmt.Errorf("raft log %s: an append failed (%w) and cannot be undone (%w): this node stops; check its disk, then start it again", s.path, err, undo))
 		}
 		return fmt.Errorf("append to raft log %s; check the disk: %w", s.path, err)
 	})
 }
 
-// roomFor refuses commands while the disk is full. It does not refuse the first entries of a term, which are small: without
-// them a new leader could not find out that it leads, and could not hand leadership over.
-func (s *Store) roomFor(entries []*raft.Log) error {
+// checkDiskSpace rejects commands while the disk is full. It accepts the first entries of a term,
+// which are small: without them a new leader could neither confirm its leadership nor transfer it.
+func (s *Store) checkDiskSpace(entries []*raft.Log) error {
 	if s.cfg.Room == nil {
 		return nil
 	}
@@ -241,8 +248,8 @@ func (s *Store) roomFor(entries []*raft.Log) error {
 	return s.cfg.Room(size)
 }
 
-// unappend deletes the entries from index on, which a failed append may have left behind.
-func (s *Store) unappend(index uint64) error {
+// undoAppend deletes the entries from index on, which a failed append may have left behind.
+func (s *Store) undoAppend(index uint64) error {
 	if err := s.journal.failure(); err != nil {
 		return err
 	}
@@ -256,14 +263,15 @@ func (s *Store) unappend(index uint64) error {
 	return s.cache.DeleteRange(index, last)
 }
 
-// DeleteRange deletes the entries from min to max, both included. It deletes a prefix of the log in chunks from the front, so
-// that appends get their turn, and keeps the entry at the newest snapshot's index (snapshot.go). It deletes a tail, which is
-// divergent, in one transaction. A tail begins behind the newest snapshot and ends with the log.
+// DeleteRange deletes the entries in [min, max]. A prefix of the log is deleted front to back in
+// chunks, so that appends can interleave, and the entry at the newest snapshot's index is kept
+// (snapshot.go). A divergent tail is deleted in one transaction. A tail is a range that starts
+// after the newest snapshot and extends to the end of the log.
 func (s *Store) DeleteRange(min, max uint64) error {
 	if min > max {
 		return nil
 	}
-	if err := s.settle(); err != nil {
+	if err := s.purgeInvalidated(); err != nil {
 		return err
 	}
 	last, err := s.LastIndex()
@@ -284,7 +292,7 @@ func (s *Store) DeleteRange(min, max uint64) error {
 func (s *Store) deleteChunks(min, max uint64) error {
 	for {
 		s.mu.Lock()
-		from, to, ok := s.marks.chunk(min, max, deleteChunk)
+		from, to, ok := s.sizeIndex.chunk(min, max, deleteChunk)
 		s.mu.Unlock()
 		if !ok {
 			return nil
@@ -294,7 +302,7 @@ func (s *Store) deleteChunks(min, max uint64) error {
 			return fmt.Errorf("compact raft log %s: %w", s.path, err)
 		}
 		s.mu.Lock()
-		s.marks.drop(from, to)
+		s.sizeIndex.drop(from, to)
 		s.mu.Unlock()
 	}
 }
@@ -310,7 +318,7 @@ func (s *Store) deleteTail(min, max uint64) error {
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.marks.dropFrom(min)
+		s.sizeIndex.dropFrom(min)
 		return nil
 	})
 }

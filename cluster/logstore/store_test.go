@@ -180,7 +180,7 @@ func TestVoteSurvivesCrashBetweenItsParts(t *testing.T) {
 	}
 }
 
-func TestSnapshotTermAnswersAtItsIndex(t *testing.T) {
+func TestSnapshotTermIsReturnedAtItsIndex(t *testing.T) {
 	tests := []struct {
 		name        string
 		log         []*raft.Log
@@ -209,7 +209,7 @@ func TestSnapshotTermAnswersAtItsIndex(t *testing.T) {
 			if got := held(t, s, 1, 8); got != tt.after {
 				t.Errorf("after an append:\n got %s\nwant %s", got, tt.after)
 			}
-			// Void entries are really gone, not only hidden.
+			// Invalidated entries are deleted, not only hidden.
 			must(t, s.Close())
 			s = open(t, p, Config{Snapshot: newest.newest})
 			if got := held(t, s, 1, 8); got != tt.after {
@@ -241,7 +241,7 @@ func TestOpenDropsWhatTheSnapshotMadeVoid(t *testing.T) {
 
 // A leader reads entry S-1 before it sends entry S. If it cannot read S-1, it must not get an empty entry for S. Otherwise it
 // would send that to its followers instead of the snapshot.
-func TestStandInIsNeverReachableFromItsPredecessor(t *testing.T) {
+func TestPlaceholderIsNeverReachableFromItsPredecessor(t *testing.T) {
 	var newest snap
 	s := open(t, path(t), Config{Snapshot: newest.newest})
 	must(t, s.StoreLogs(entries(1, 9, 1)))

@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// directFile writes past the page cache, and syncs in the same system call. That takes a little less processor time than a write and an
-// fdatasync (BenchmarkSyncedWrite).
+// directFile bypasses the page cache, and syncs in the same system call as the write. That takes
+// slightly less CPU time than a write and an fdatasync (BenchmarkSyncedWrite).
 type directFile struct{ *os.File }
 
 func openSynced(path string) (syncedFile, error) {
@@ -16,11 +16,12 @@ func openSynced(path string) (syncedFile, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, _ = unix.FcntlInt(f.Fd(), unix.F_SETFL, unix.O_DIRECT) // not every file system has it, and O_DSYNC alone is as safe
+	_, _ = unix.FcntlInt(f.Fd(), unix.F_SETFL, unix.O_DIRECT) // best effort: not every file system supports it, and O_DSYNC alone is just as safe
 	return directFile{f}, nil
 }
 
-// WriteAt goes over to the page cache if the file system wants another alignment (open(2), O_DIRECT). F_SETFL leaves O_DSYNC on.
+// WriteAt falls back to buffered I/O if the file system requires another alignment (open(2),
+// O_DIRECT). F_SETFL leaves O_DSYNC on.
 func (f directFile) WriteAt(b []byte, at int64) (int, error) {
 	n, err := f.File.WriteAt(b, at)
 	if !errors.Is(err, unix.EINVAL) {
@@ -32,7 +33,7 @@ func (f directFile) WriteAt(b []byte, at int64) (int, error) {
 	return f.File.WriteAt(b, at)
 }
 
-// allocate gives a file its size, and reserves the disk space if the file system can do that.
+// allocate sets a file's size, and preallocates the space if the file system supports that.
 func allocate(f *os.File, size int64) error {
 	if err := unix.Fallocate(int(f.Fd()), 0, 0, size); !errors.Is(err, errors.ErrUnsupported) {
 		return err

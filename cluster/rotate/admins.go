@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/crypto/envelope"
 )
 
-// otherAdmins returns the secrets that rotations and lease roles use as administrators at the servers of an attempt, each with one of
-// its users. It leaves out the attempt's own administrator, which the target compares.
+// otherAdmins returns the admin secrets that other rotations and lease roles use at this attempt's
+// servers, each mapped to a description of one such user. It omits the attempt's own admin secret,
+// which the target checks itself.
 func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt) map[string]string {
 	own := target.Endpoints(kind, a.Config)
 	if len(own) == 0 {
@@ -40,12 +41,13 @@ func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt)
 	return admins
 }
 
-// checkNotAdmin refuses an attempt that would change an account whose login the cluster takes from another secret. Names of accounts
-// are parts of values, so each comparison is a release on record.
+// checkNotAdmin rejects an attempt that would change an account whose credentials the cluster reads
+// from another secret. Account names are part of the secret values, so each comparison is an
+// audited read.
 func (t *runner) checkNotAdmin(ctx context.Context, kind string, a target.Attempt) error {
 	admins := t.otherAdmins(ctx, kind, a)
 	for _, admin := range slices.Sorted(maps.Keys(admins)) {
-		value, err := t.current(ctx, admin, fmt.Sprintf("compared with the account of %s/%s", a.Vault, a.Path))
+		value, err := t.releaseCurrent(ctx, admin, fmt.Sprintf("compared with the account of %s/%s", a.Vault, a.Path))
 		if err != nil {
 			return err
 		}

@@ -15,27 +15,28 @@ import (
 )
 
 const (
-	dryRunTimeout = 20 * time.Second // less than a client waits
+	dryRunTimeout = 20 * time.Second // less than the client's timeout
 	maxFindings   = 200
-	// gapRecords are committed between the change at the server and the promotion: apply, use, verify and promote.
+	// gapRecords is the number of log entries between the change at the server and the promotion:
+	// apply, use, verify and promote.
 	gapRecords = 4
 )
 
-// forRequest makes the tools for work that a client has asked for.
-func (e *Engine) forRequest(n cluster.Leader) *runner {
+// requestRunner returns a runner for a client's request, outside of the leader task.
+func (e *Engine) requestRunner(n cluster.Leader) *runner {
 	return &runner{Engine: e, Term: cluster.NewTerm(n, 0, time.Now)}
 }
 
 // DryRun checks a stored rotation without changing anything at its server. The caller has
-// authorized the request. Each use of a value is audited. Whatever would stop the rotation is a
-// finding; an error means that the cluster itself failed.
+// authorized the request. Each use of a value is audited. Anything that would block the rotation is
+// reported as a finding; an error means that the cluster itself failed.
 func (e *Engine) DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (target.Report, error) {
-	found, err := e.forRequest(n).dryRun(ctx, &r)
+	found, err := e.requestRunner(n).dryRun(ctx, &r)
 	add := func(result target.Result, text string) {
 		found.Findings = append(found.Findings, target.Finding{Result: result, Text: text})
 	}
 	if f, ok := errors.AsType[*failure](err); ok {
-		add(target.Fails, f.message)
+		add(target.Failed, f.message)
 		add(target.Unchecked, "everything else")
 	} else if err != nil {
 		return found, err
@@ -43,20 +44,20 @@ func (e *Engine) DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (
 	if r.Attempt.State != fsm.RotationIdle {
 		add(target.Warning, fmt.Sprintf("rotation %d is under way, so the server may differ from what the next one will find", r.Number))
 	}
-	if e.holdsOne(&r) && found.Gap == 0 {
+	if e.holdsOneValue(&r) && found.Gap == 0 {
 		add(target.Unchecked, "the gap: the account holds one value only, so jobs are refused for a moment at each rotation")
 	}
-	if e.holdsOne(&r) && r.Wait {
+	if e.holdsOneValue(&r) && r.Wait {
 		add(target.Warning, "--wait-for-consumers can't keep the old value, because the account holds one value only: "+
 			"a running job can't connect again until it has the new one; use mode=alternating")
 	}
 	if len(found.Findings) > maxFindings {
-		rank := map[target.Result]int{target.Fails: -2, target.Warning: -1, target.Passed: 1}
+		rank := map[target.Result]int{target.Failed: -2, target.Warning: -1, target.Passed: 1}
 		slices.SortStableFunc(found.Findings, func(a, b target.Finding) int { return rank[a.Result] - rank[b.Result] })
 		found.Findings = found.Findings[:maxFindings]
 	}
 	for i := range found.Findings {
-		found.Findings[i].Text = clip(found.Findings[i].Text, fsm.MaxRotationText)
+		found.Findings[i].Text = truncate(found.Findings[i].Text, fsm.MaxRotationText)
 	}
 	return found, nil
 }
@@ -75,7 +76,7 @@ func (t *runner) dryRun(ctx context.Context, r *fsm.Rotation) (none target.Repor
 	next := *r
 	next.Attempt, next.Reset = fsm.RotationAttempt{ID: t.attemptID(), Old: head.Current}, false
 	began := time.Now()
-	a, wipe, err := t.attempt(ctx, &next, stepDryRun)
+	a, wipe, err := t.releaseValues(ctx, &next, stepDryRun)
 	if err != nil {
 		return none, err
 	}
@@ -87,7 +88,7 @@ func (t *runner) dryRun(ctx context.Context, r *fsm.Rotation) (none target.Repor
 	found := target.Report{Findings: []target.Finding{{
 		Result: target.Unchecked, Text: "addresses, rights and the present value: the target " + r.Target + " has no dry run",
 	}}}
-	err = t.bounded(ctx, r.Target, "try "+r.Vault+"/"+r.Path, dryRunTimeout, wipe, func(ctx context.Context) error {
+	err = t.callWithTimeout(ctx, r.Target, "try "+r.Vault+"/"+r.Path, dryRunTimeout, wipe, func(ctx context.Context) error {
 		if to, ok := t.cfg.Targets[r.Target].(target.DryRunner); ok {
 			found = to.DryRun(ctx, a)
 		}
@@ -102,24 +103,25 @@ func (t *runner) dryRun(ctx context.Context, r *fsm.Rotation) (none target.Repor
 	return found, nil
 }
 
-// Complete returns the options to store for a rotation that a person sets now: those given, and the
-// target's defaults (target.Completer). The caller has authorized the request. If the options are
-// at fault, the error is a *target.Error.
+// Complete returns the options to store for a rotation that a user is setting: the given ones plus
+// the target's defaults (target.Completer). The caller has authorized the request. Invalid options
+// return a *target.Error.
 //
-// A rotation that is only changed keeps what it had in place of the defaults: a new schedule must not bring another mode.
+// An existing rotation keeps its stored mode and accounts instead of getting the defaults, so that
+// changing the schedule does not change the mode.
 func (e *Engine) Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation) (map[string]string, error) {
 	given := r.Options.Map()
 	to, ok := e.cfg.Targets[r.Target].(target.Completer)
 	if !ok {
 		return given, nil
 	}
-	t := e.forRequest(n)
+	t := e.requestRunner(n)
 	if old, ok := t.Store().Rotation(r.Vault, r.Path); ok && old.Target == r.Target && t.verifyMAC(&old) == nil {
 		if kept := keepMode(given, old.Options.Map()); kept != nil && e.Check(r.Target, kept) == nil {
 			return kept, nil
 		}
 	}
-	present, err := t.current(ctx, r.Vault+"/"+r.Path, "for the defaults of its rotation")
+	present, err := t.releaseCurrent(ctx, r.Vault+"/"+r.Path, "for the defaults of its rotation")
 	if err != nil {
 		return nil, err
 	}
@@ -131,7 +133,8 @@ func (e *Engine) Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation)
 	return options, err
 }
 
-// keepMode returns the given options with the stored mode and accounts, or nil if the person has chosen any of these.
+// keepMode returns the given options plus the stored mode and accounts, or nil if the user has set
+// any of these.
 func keepMode(given, stored map[string]string) map[string]string {
 	kept := maps.Clone(given)
 	for _, name := range []string{"mode", "roles", "users", "accounts"} {

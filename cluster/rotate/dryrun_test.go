@@ -28,7 +28,7 @@ func withOptions(text string) func(*fsm.Rotation) {
 	return func(r *fsm.Rotation) { r.Options = optionsOf(text) }
 }
 
-func TestAdministratorOfOthersIsSpared(t *testing.T) {
+func TestSharedAdministratorIsNotRotated(t *testing.T) {
 	for _, c := range []struct {
 		user, options string
 		want          fsm.RotationState
@@ -55,8 +55,8 @@ func TestAdministratorOfOthersIsSpared(t *testing.T) {
 			w.must(w.do(&fsm.RotationReset{Vault: "ml", Path: "db"}))
 			w.await("the end", func() bool { return len(w.history("db")) == 1 })
 			w.ended(c.want)
-			if why := w.history("db")[0].Detail; c.want == fsm.RotationGivenUp && (len(s.made()) > 0 || !strings.Contains(why, "rotate ml/admin instead")) {
-				t.Errorf("calls %v, reason %q", s.made(), why)
+			if why := w.history("db")[0].Detail; c.want == fsm.RotationGivenUp && (len(s.recordedCalls()) > 0 || !strings.Contains(why, "rotate ml/admin instead")) {
+				t.Errorf("calls %v, reason %q", s.recordedCalls(), why)
 			}
 			w.must(w.do(&fsm.RotationRun{Vault: "ml", Path: "admin"}))
 			w.await("the administrator's own rotation", func() bool { return len(w.history("admin")) == 1 })
@@ -71,7 +71,7 @@ func (onePassword) DryRun(context.Context, target.Attempt) target.Report {
 	return target.Report{Gap: 30 * time.Millisecond}
 }
 
-func TestTry(t *testing.T) {
+func TestDryRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
@@ -98,8 +98,8 @@ func TestTry(t *testing.T) {
 		forged.Options = optionsOf("host=db.example.net")
 		w.must(w.do(&fsm.RotationSet{Rotation: forged}))
 		try("fails the schedule was changed outside", 0)
-		if len(s.made()) > 0 {
-			t.Errorf("calls: %v", s.made())
+		if len(s.recordedCalls()) > 0 {
+			t.Errorf("calls: %v", s.recordedCalls())
 		}
 	})
 }

@@ -1,14 +1,13 @@
-// Package rotate rotates secrets: it changes a secret's value together with the server that knows
-// it, on schedule or when somebody asks. The leader does that as a leader task
-// (Engine.RunLeaderTask), in steps:
+// Package rotate rotates secrets: it changes a secret's value both in the cluster and at the server
+// that checks it, on a schedule or on request. It runs as a leader task (Engine.RunLeaderTask), in
+// these steps:
 //
 //	stage ─> apply ─> verify ─> promote ─> grace ─> retire
 //
-// How far an attempt has come is in the replicated state (fsm/rotation.go). Each pass reads it
-// there, does the one step that is due, and records the result. After a crash between the call at
-// the server and its record, the next leader makes the call again. That changes nothing: an
-// attempt's new value never changes, and a target does the same when it is called twice. DESIGN.md
-// says why.
+// An attempt's progress is in the replicated state (fsm/rotation.go). Each pass reads it, runs the
+// one step that is due, and commits the result. After a crash between the call to the server and
+// the commit, the next leader repeats the call. That is safe, because an attempt's new value never
+// changes and targets are idempotent. DESIGN.md gives the rationale.
 package rotate
 
 import (
@@ -24,13 +23,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Config of an Engine; the zero value of each field but Targets has a default.
+// Config configures an Engine. Every field but Targets has a default.
 type Config struct {
 	Targets map[string]target.Target // by kind
 	Logger  *slog.Logger
 
-	Workers     int           // how many secrets of one kind of target rotate at the same time; default 8
-	CallTimeout time.Duration // of one call to a target; default 30 s
+	Workers     int           // concurrent rotations per kind of target; default 8
+	CallTimeout time.Duration // for one call to a target; default 30 s
 	BackoffMin  time.Duration // after the first failure; default 2 s
 	BackoffMax  time.Duration // default 15 min
 }
@@ -43,7 +42,7 @@ type Engine struct {
 	calls calls
 }
 
-// New makes an engine.
+// New returns an Engine.
 func New(cfg Config) *Engine {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -76,35 +75,36 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, term *clust
 	t.run(ctx)
 }
 
-// runner is the work of one term. One goroutine owns the fields; the workers have goroutines of their own.
+// runner schedules rotations during one leadership term. One goroutine owns its fields; each worker
+// runs in its own goroutine.
 type runner struct {
 	*Engine
 	*cluster.Term
 
-	seen     uint64 // index of the last change by a person that was read
+	seen     uint64 // log index of the last user change that was loaded
 	entries  map[string]*entry
 	finished chan *entry
 	workers  sync.WaitGroup
-	busy     map[string]int // workers by kind of target
-	retrying map[string]int // of those, workers that repeat a step that has failed
+	busy     map[string]int // running workers, by kind of target
+	retrying map[string]int // how many of those are retrying a failed step
 }
 
 // entry is one secret's rotation as it was last read.
 type entry struct {
-	key      string
-	r        fsm.Rotation
-	out      bool      // a worker owns the entry
-	retry    bool      // retrying counts that worker
-	kind     string    // busy counts it under this kind
-	notUntil time.Time // the next try, after an error that is not in the state
-	up       int       // servers that responded to the last probe
+	key       string
+	r         fsm.Rotation
+	running   bool      // a worker owns the entry
+	retry     bool      // that worker is counted in runner.retrying
+	kind      string    // the key under which runner.busy counts that worker
+	notBefore time.Time // earliest retry after an error that was not committed
+	reachable int       // servers that responded to the last probe
 }
 
-// look is how often the state is read for changes that wake nobody, such as consumers that move on, or an unsealing. idle is
-// the longest sleep.
+// pollInterval is how often the state is polled for changes that trigger no notification, such as
+// consumers switching versions, or an unseal. maxSleep is the longest time between two passes.
 const (
-	look = time.Second
-	idle = time.Minute
+	pollInterval = time.Second
+	maxSleep     = time.Minute
 )
 
 func (t *runner) run(ctx context.Context) {
@@ -113,18 +113,18 @@ func (t *runner) run(ctx context.Context) {
 	defer timer.Stop()
 	for {
 		changed := t.Store().Notable()
-		t.read()
+		t.reload()
 		next := t.dispatch(ctx)
 		timer.Reset(next)
 		wake := t.Now().Add(next).UnixMilli()
 		for again := false; !again; {
 			select {
 			case e := <-t.finished:
-				t.back(e)
+				t.workerDone(e)
 				again = true
 			case <-changed:
-				// Most log entries have nothing to do with rotations. Changes by people show in one object, and a clock that
-				// was set shows in cluster time.
+				// Most log entries are unrelated to rotations. Wake up only if a user changed a
+				// rotation, or if cluster time jumped past the next due time.
 				changed = t.Store().Notable()
 				again = t.Store().Index(fsm.ObjRotations) != t.seen || t.Store().Time() >= wake
 			case <-timer.C:
@@ -137,7 +137,7 @@ func (t *runner) run(ctx context.Context) {
 	}
 }
 
-// drain waits for the workers. Their context has ended too.
+// drain waits for the workers, whose context is already done.
 func (t *runner) drain() {
 	go func() {
 		t.workers.Wait()
@@ -147,8 +147,8 @@ func (t *runner) drain() {
 	}
 }
 
-// read takes over what people have changed since the last read.
-func (t *runner) read() {
+// reload loads the rotations if a user has changed any since the last call.
+func (t *runner) reload() {
 	store := t.Store()
 	index := store.Index(fsm.ObjRotations) // read before the rotations, so that a change in between is read again
 	if index == t.seen {
@@ -164,78 +164,79 @@ func (t *runner) read() {
 			e = &entry{key: key}
 			t.entries[key] = e
 		}
-		if !e.out {
-			e.r, e.notUntil = r, time.Time{}
+		if !e.running {
+			e.r, e.notBefore = r, time.Time{}
 		}
 	}
 	for key, e := range t.entries {
-		if !there[key] && !e.out {
+		if !there[key] && !e.running {
 			delete(t.entries, key)
 		}
 	}
 }
 
-// dispatch starts workers for all steps that are due, and returns when to look again.
+// dispatch starts workers for all steps that are due, and returns the time until the next pass.
 func (t *runner) dispatch(ctx context.Context) time.Duration {
 	if _, err := t.Keyring(); err != nil {
-		return look // sealed
+		return pollInterval // sealed
 	}
-	wait := idle
+	wait := maxSleep
 	now := t.Now()
 	for _, e := range t.entries {
-		if e.out {
+		if e.running {
 			continue
 		}
-		at, ever := t.due(&e.r)
-		if !ever {
+		at, scheduled := t.nextDue(&e.r)
+		if !scheduled {
 			continue
 		}
-		if e.notUntil.After(at) {
-			at = e.notUntil
+		if e.notBefore.After(at) {
+			at = e.notBefore
 		}
 		if at.After(now) {
 			wait = min(wait, at.Sub(now))
 			continue
 		}
-		t.send(ctx, e)
+		t.startWorker(ctx, e)
 	}
 	return wait
 }
 
-// send starts a worker, if this kind of target has one left. Half of the workers take only rotations that have not failed yet,
-// so that servers that hang do not hold up all others.
-func (t *runner) send(ctx context.Context, e *entry) {
+// startWorker starts a worker unless this kind of target has reached its limit. Half of the workers
+// are reserved for rotations that have not failed, so that hung servers do not block all others.
+func (t *runner) startWorker(ctx context.Context, e *entry) {
 	kind := e.r.Target
 	retry := e.r.Tries > 0
-	if t.inGap(&e.r) { // jobs may be refused, so these have workers of their own
+	if t.inGap(&e.r) { // logins may be failing, so these rotations get their own worker pool
 		kind, retry = kind+" in a gap", false
 	}
 	if t.busy[kind] >= t.cfg.Workers || retry && t.retrying[kind] >= t.cfg.Workers/2 {
 		return
 	}
-	e.out, e.kind, e.retry = true, kind, retry
+	e.running, e.kind, e.retry = true, kind, retry
 	t.busy[kind]++
 	if retry {
 		t.retrying[kind]++
 	}
 	t.workers.Go(func() {
-		e.notUntil = time.Time{}
-		if err := t.work(ctx, e); err != nil && ctx.Err() == nil {
+		e.notBefore = time.Time{}
+		if err := t.runSteps(ctx, e); err != nil && ctx.Err() == nil {
 			t.log.Info("rotation is interrupted, and goes on", "secret", e.key, "error", err)
-			e.notUntil = t.Now().Add(look)
+			e.notBefore = t.Now().Add(pollInterval)
 		}
 		t.finished <- e
 	})
 }
 
-// back takes an entry back from its worker.
-func (t *runner) back(e *entry) {
-	e.out = false
+// workerDone takes back ownership of an entry from its worker.
+func (t *runner) workerDone(e *entry) {
+	e.running = false
 	t.busy[e.kind]--
 	if e.retry {
 		t.retrying[e.kind]--
 	}
-	// A person may have changed it while the worker had it: read skips such entries.
+	// A user may have changed the rotation while the worker owned it, and reload skips such
+	// entries.
 	r, ok := t.Store().Rotation(e.r.Vault, e.r.Path)
 	if !ok {
 		delete(t.entries, e.key)
@@ -244,8 +245,8 @@ func (t *runner) back(e *entry) {
 	e.r = r
 }
 
-// due says when the next step of a rotation is due, and whether there is one.
-func (t *runner) due(r *fsm.Rotation) (at time.Time, ever bool) {
+// nextDue returns when the next step of a rotation is due, and whether there is one.
+func (t *runner) nextDue(r *fsm.Rotation) (at time.Time, scheduled bool) {
 	ms := r.RetryAt
 	switch r.Attempt.State {
 	case fsm.RotationIdle:
@@ -265,17 +266,17 @@ func (t *runner) due(r *fsm.Rotation) (at time.Time, ever bool) {
 		if r.Wait && r.Attempt.Old != 0 && ms <= t.Now().UnixMilli() {
 			behind := len(t.Store().Lagging(r.Vault, r.Path, r.Attempt.Version))
 			if _, over := fsm.CanRetire(r, t.Now().UnixMilli(), behind); !over {
-				// Brokers move within milliseconds, so the first looks come soon.
+				// Brokers switch versions within milliseconds, so poll quickly at first.
 				waited := t.Now().Sub(time.UnixMilli(r.Attempt.Promoted))
-				return t.Now().Add(min(look, look/50+waited/4)), true
+				return t.Now().Add(min(pollInterval, pollInterval/50+waited/4)), true
 			}
 		}
 	}
 	return time.UnixMilli(ms), true
 }
 
-// work does the steps of one rotation that are due, one after the other.
-func (t *runner) work(ctx context.Context, e *entry) error {
+// runSteps runs the due steps of one rotation in sequence.
+func (t *runner) runSteps(ctx context.Context, e *entry) error {
 	const maxLost = 3
 	lost := 0
 	for ctx.Err() == nil {
@@ -284,16 +285,16 @@ func (t *runner) work(ctx context.Context, e *entry) error {
 			return nil
 		}
 		e.r = r
-		if at, ever := t.due(&r); !ever || at.After(t.Now()) {
+		if at, scheduled := t.nextDue(&r); !scheduled || at.After(t.Now()) {
 			return nil
 		}
-		if t.awaitsServer(ctx, e) {
-			e.notUntil = t.Now().Add(look)
+		if t.shouldSkipRetry(ctx, e) {
+			e.notBefore = t.Now().Add(pollInterval)
 			return nil
 		}
 		switch err := t.step(ctx, &r); {
-		case superseded(err) && lost < maxLost:
-			lost++ // a person has changed something in between: read it again
+		case isSuperseded(err) && lost < maxLost:
+			lost++ // a user changed the rotation concurrently: read it again
 		case err != nil:
 			return err
 		}
@@ -301,8 +302,8 @@ func (t *runner) work(ctx context.Context, e *entry) error {
 	return nil
 }
 
-// calls are the calls to targets that have not returned. A call that ignores its context may outlast its step, and its term.
-// Until it has returned, no other call is made for that secret.
+// calls tracks the calls to targets that have not returned. A call that ignores its context may
+// outlive its step and its term. No other call is made for that secret until it returns.
 type calls struct {
 	mu   sync.Mutex          // guards open
 	open map[string]struct{} // by secret
@@ -322,9 +323,10 @@ func (c *calls) end(key string) {
 	delete(c.open, key)
 }
 
-// bounded makes one call to a target and returns in time, whatever the target does. done is called when the call has returned.
-// Calls with the same key never overlap.
-func (t *runner) bounded(ctx context.Context, kind, key string, limit time.Duration, done func(), f func(ctx context.Context) error) error {
+// callWithTimeout runs one call to a target, and returns shortly after limit even if the call
+// ignores its context. done is called when the call has really returned. Calls with the same key
+// never overlap.
+func (t *runner) callWithTimeout(ctx context.Context, kind, key string, limit time.Duration, done func(), f func(ctx context.Context) error) error {
 	if !t.calls.begin(key) {
 		done()
 		return &target.Error{Kind: kind, Step: "call", Message: "an earlier call at the target has not returned yet"}
@@ -334,12 +336,12 @@ func (t *runner) bounded(ctx context.Context, kind, key string, limit time.Durat
 	go func() {
 		var err error
 		defer cancel()
-		defer func() { result <- err }() // after the key is free, because the next call may follow at once
+		defer func() { result <- err }() // after the key is released, because the next call may follow immediately
 		defer done()
 		defer t.calls.end(key)
 		defer func() {
 			if p := recover(); p != nil {
-				// The text of the panic may hold a value.
+				// The panic value may contain a secret.
 				err = &target.Error{Kind: kind, Step: "call", Message: "the target's code failed; this is a bug"}
 			}
 		}()
@@ -351,7 +353,7 @@ func (t *runner) bounded(ctx context.Context, kind, key string, limit time.Durat
 	case <-ctx.Done():
 	}
 	select {
-	case err := <-result: // the call has ended because of ctx, and its error says more
+	case err := <-result: // the call returned because of ctx, and its error is more specific
 		return err
 	case <-time.After(limit / 10):
 		return fmt.Errorf("the call has not returned: %w", ctx.Err())

@@ -56,7 +56,7 @@ func TestOneRotation(t *testing.T) {
 		defer stop()
 		time.Sleep(time.Hour - time.Second)
 		synctest.Wait()
-		if calls := s.made(); len(calls) != 0 {
+		if calls := s.recordedCalls(); len(calls) != 0 {
 			t.Errorf("before its time: %v", calls)
 		}
 		w.await("the new value", func() bool { return w.value("db", "password") != "first" })
@@ -128,7 +128,7 @@ func TestEveryGap(t *testing.T) {
 
 // A leader is suspended between two steps, and another leader finishes the rotation. Then the first one goes on. Its records
 // are refused, because its term is over, and its calls change nothing.
-func TestPausedLeaderGoesOn(t *testing.T) {
+func TestPausedLeaderResumes(t *testing.T) {
 	for _, at := range []string{
 		"before stage", "called stage", "before apply", "called apply", "before verify", "before promote", "before grace",
 		"before retire", "called retire",
@@ -151,11 +151,11 @@ func TestPausedLeaderGoesOn(t *testing.T) {
 				<-stopped
 				stop := w.elect(engine(targets))
 				w.await("the end", func() bool { return len(w.history("db")) == 1 })
-				calls := len(s.made())
+				calls := len(s.recordedCalls())
 				close(goOn)
 				time.Sleep(time.Minute)
 				synctest.Wait()
-				if now := s.made(); len(now) != calls {
+				if now := s.recordedCalls(); len(now) != calls {
 					t.Errorf("the leader of a term that is over called %v", now[calls:])
 				}
 				stopPaused()
@@ -398,14 +398,15 @@ func TestHangingTargets(t *testing.T) {
 					}
 					return true
 				})
-				// Eight workers, of which those that hang take some for one time-out each, the first time.
+				// There are eight workers. Each hung server occupies one for a single timeout on
+				// its first try.
 				if d := time.Since(start); d > 8*time.Minute {
 					t.Errorf("it took %v", d)
 				}
 				if n := hanging.Load(); heeds && n > 8 {
 					t.Errorf("%d calls hang", n)
 				}
-				// Once each of them has failed, what has not is never behind them.
+				// Once every hung server has failed, healthy rotations never queue behind them.
 				w.await("a failure of each that hangs", func() bool {
 					for i := range 30 {
 						if w.rotation(fmt.Sprintf("hangs-%d", i)).Failure == "" {
@@ -429,7 +430,7 @@ func TestHangingTargets(t *testing.T) {
 
 // However many servers hang, repeated steps use at most half of the workers. The other half is for rotations that have not
 // failed.
-func TestRetriesLeaveRoom(t *testing.T) {
+func TestRetriesUseHalfOfTheWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const many = 80
 		w, s := newFixture(t), newAccount("first")
@@ -547,7 +548,7 @@ func TestSchedules(t *testing.T) {
 			t.Errorf("%d rotations, want 6", n)
 		}
 
-		// Paused: only what somebody asks for.
+		// While paused, only manual runs happen.
 		w.must(w.do(&fsm.RotationPause{Vault: "ml", Path: "db", Paused: true}))
 		sleepUntil(at(12, 0))
 		if n := len(w.history("db")); n != 6 {
@@ -588,14 +589,14 @@ func TestForgedSchedule(t *testing.T) {
 		time.Sleep(time.Hour)
 		synctest.Wait()
 		stop()
-		if len(s.made()) != 0 || !strings.Contains(w.rotation("db").Failure, "outside the cluster") {
-			t.Errorf("calls %v, status %q", s.made(), w.rotation("db").Failure)
+		if len(s.recordedCalls()) != 0 || !strings.Contains(w.rotation("db").Failure, "outside the cluster") {
+			t.Errorf("calls %v, status %q", s.recordedCalls(), w.rotation("db").Failure)
 		}
 	})
 }
 
 // Each value that a step gives to a target has an audit record.
-func TestUseIsOnRecord(t *testing.T) {
+func TestUseIsAudited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")
 		w.put("db", "password", "first")
@@ -634,8 +635,8 @@ func TestSealedInTheMiddle(t *testing.T) {
 		defer stop()
 		time.Sleep(3 * time.Hour)
 		synctest.Wait()
-		if n := len(s.made()); n != 2 || w.rotation("db").Attempt.State != fsm.RotationStaged {
-			t.Errorf("while it is sealed: %v, %+v", s.made(), w.rotation("db").Attempt)
+		if n := len(s.recordedCalls()); n != 2 || w.rotation("db").Attempt.State != fsm.RotationStaged {
+			t.Errorf("while it is sealed: %v, %+v", s.recordedCalls(), w.rotation("db").Attempt)
 		}
 		cl, _ := w.store.Cluster()
 		w.must(w.do(&fsm.Unsealed{Node: "n1", Method: "operators", Changed: cl.Changed}))
@@ -645,8 +646,8 @@ func TestSealedInTheMiddle(t *testing.T) {
 	})
 }
 
-// The key of the vault is renewed during a rotation. Stored values stay readable. A value that was encrypted with the old key,
-// and not recorded yet, is made again.
+// The vault's key is rotated during a rotation. Stored values stay readable. A value that was
+// encrypted with the old key but not yet committed is generated again.
 func TestVaultKeyRotatedInTheMiddle(t *testing.T) {
 	for _, at := range []string{"called stage", "recorded stage", "recorded promote"} {
 		synctest.Test(t, func(t *testing.T) {

@@ -14,37 +14,40 @@ import (
 )
 
 const (
-	// gapLimit is how long Apply, and then Verify, may fail at an account that holds one value. Jobs may be refused meanwhile.
+	// gapLimit is how long Apply, and then Verify, may keep failing for an account that holds only
+	// one value. During this gap, jobs may be unable to log in.
 	gapLimit = 10 * time.Second
-	// verifyTries is how often a login is tried before its permanent error is believed.
+	// verifyTries is how many times a login is tried before a permanent error is accepted as final.
 	verifyTries = 3
-	// An attempt that reached gapLimit is followed by another after againAfter. The pause doubles, againTimes times in a row at most:
-	// each attempt may shut jobs out again.
-	againAfter = 5 * time.Minute
-	againTimes = 3
-	// eagerTries is how often the old value of an account with one value is put back in vain,
-	// before probes replace most tries.
-	eagerTries = 60
-	probeLimit = 3 * time.Second
-	// giveUpPause is the longest pause while an attempt is given up, and silentPause the one while
-	// no server responds to a probe.
-	giveUpPause = 30 * time.Second
-	silentPause = 5 * time.Minute
+	// An attempt that exceeded gapLimit is repeated after reattemptDelay. The delay doubles each
+	// time. There are at most maxReattempts in a row, because each attempt may lock jobs out again.
+	reattemptDelay = 5 * time.Minute
+	maxReattempts  = 3
+	// triesBeforeProbing is the number of failed tries to restore the old value of a single-valued
+	// account, after which probes replace most retries.
+	triesBeforeProbing = 60
+	probeTimeout       = 3 * time.Second
+	// giveUpBackoff is the longest backoff while an attempt is being given up. unreachableBackoff
+	// replaces it while no server responds to a probe.
+	giveUpBackoff      = 30 * time.Second
+	unreachableBackoff = 5 * time.Minute
 )
 
-// failure is an error at the server, or with the values for it. It is recorded, and the step is tried again later. Any other
-// error of a step means that the cluster could not be asked; the state then says how far the attempt is.
+// failure is an error from the server, or with the values needed for it. It is committed, and the
+// step is retried later. Any other error of a step means that the cluster was unavailable; the
+// replicated state then shows the attempt's progress.
 type failure struct {
 	message   string
 	permanent bool // target.ErrPermanent
 	refused   bool // target.ErrRefused
 	unchanged bool // target.ErrUnchanged
-	fenced    bool // the attempt is taken back at the server, and only the proof of that has failed
+	fenced    bool // the attempt was rolled back at the server, and only verifying that has failed
 }
 
 func (f *failure) Error() string { return f.message }
 
-// failureOf puts an error into words that hold no value. Only the text of a target.Error is safe.
+// failureOf converts an error to a failure whose message contains no secret. Only the text of a
+// target.Error is safe to keep.
 func failureOf(err error) *failure {
 	f := &failure{
 		permanent: errors.Is(err, target.ErrPermanent), refused: errors.Is(err, target.ErrRefused), unchanged: errors.Is(err, target.ErrUnchanged),
@@ -66,26 +69,26 @@ func permanent(err error) bool {
 	return ok && f.permanent
 }
 
-// holdsOne reports whether the old value ends when the new one is set.
-func (e *Engine) holdsOne(r *fsm.Rotation) bool {
-	s, ok := e.cfg.Targets[r.Target].(target.Single)
-	return ok && s.HoldsOne(r.Options.Map())
+// holdsOneValue reports whether setting the new value invalidates the old one.
+func (e *Engine) holdsOneValue(r *fsm.Rotation) bool {
+	s, ok := e.cfg.Targets[r.Target].(target.SingleValued)
+	return ok && s.HoldsOneValue(r.Options.Map())
 }
 
-// inGap reports whether the server may refuse the value that the cluster hands out.
-func (e *Engine) inGap(r *fsm.Rotation) bool { return r.Attempt.Pending() && e.holdsOne(r) }
+// inGap reports whether the server may currently reject the value that clients receive.
+func (e *Engine) inGap(r *fsm.Rotation) bool { return r.Attempt.Pending() && e.holdsOneValue(r) }
 
-// fail records a failed try, with the time of the next one or with the decision to give up.
-func (t *runner) fail(ctx context.Context, r *fsm.Rotation, f *failure) error {
+// recordFailure commits a failed try, with either the time of the retry or the decision to give up.
+func (t *runner) recordFailure(ctx context.Context, r *fsm.Rotation, f *failure) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
 	from := r.Attempt.State
 	body := fsm.RotationFail{
-		Vault: r.Vault, Path: r.Path, ID: r.Attempt.ID, From: from, Message: explain(r, f),
+		Vault: r.Vault, Path: r.Path, ID: r.Attempt.ID, From: from, Message: failureText(r, f),
 		RetryAt: t.Now().Add(t.backoff(r, f)).UnixMilli(),
 	}
-	body.GiveUp, body.NextRun = t.givesUp(r, f)
+	body.GiveUp, body.NextRun = t.shouldGiveUp(r, f)
 	t.log.Warn("a step of a rotation failed", "secret", r.Vault+"/"+r.Path, "step", stepAfter[from], "tries", r.Tries+1,
 		"gives_up", body.GiveUp, "error", f.message)
 	if err := t.record(ctx, r, ActionFail, stepAfter[from], &body); err != nil {
@@ -99,24 +102,27 @@ func (t *runner) fail(ctx context.Context, r *fsm.Rotation, f *failure) error {
 	return nil
 }
 
-// explain returns the text that is stored for a failure.
-func explain(r *fsm.Rotation, f *failure) string {
+// failureText returns the text that is stored for a failure.
+func failureText(r *fsm.Rotation, f *failure) string {
 	const then = "; while giving up: "
 	text := f.message
 	switch state := r.Attempt.State; {
 	case state == fsm.RotationGivingUp && r.Failure != "":
 		reason, _, _ := strings.Cut(r.Failure, then)
-		text = clip(reason, fsm.MaxRotationText/2) + then + text
+		text = truncate(reason, fsm.MaxRotationText/2) + then + text
 	case state == fsm.RotationIdle && f.refused && f.permanent && !r.Reset && !strings.Contains(text, "--reset"):
 		text += "; store the right value with `hizo secret put`, or set a new one with `hizo rotation run --reset`"
 	}
-	return clip(text, fsm.MaxRotationText)
+	return truncate(text, fsm.MaxRotationText)
 }
 
-func clip(text string, size int) string { return strings.ToValidUTF8(text[:min(len(text), size)], "") }
+func truncate(text string, size int) string {
+	return strings.ToValidUTF8(text[:min(len(text), size)], "")
+}
 
-// givesUp decides whether a failure ends the attempt. nextRun is the cluster time of the next attempt, or 0 if that stays.
-func (t *runner) givesUp(r *fsm.Rotation, f *failure) (yes bool, nextRun int64) {
+// shouldGiveUp decides whether a failure aborts the attempt. nextRun is the cluster time of the
+// next attempt, or 0 to leave it unchanged.
+func (t *runner) shouldGiveUp(r *fsm.Rotation, f *failure) (yes bool, nextRun int64) {
 	state, lasts := r.Attempt.State, t.Now().Sub(time.UnixMilli(r.Attempt.Since))
 	switch {
 	case state == fsm.RotationIdle && f.permanent:
@@ -129,16 +135,17 @@ func (t *runner) givesUp(r *fsm.Rotation, f *failure) (yes bool, nextRun int64) 
 		return false, 0
 	case state == fsm.RotationStaged && (f.permanent || f.unchanged):
 		return f.permanent, 0
-	case t.holdsOne(r) && lasts >= gapLimit:
-		return true, t.again(r)
+	case t.holdsOneValue(r) && lasts >= gapLimit:
+		return true, t.nextAttemptTime(r)
 	case f.refused: // a standby may lag, and waiting costs nothing while the old value is valid
-		return f.permanent && !t.holdsOne(r) && lasts >= 4*t.cfg.BackoffMax, 0
+		return f.permanent && !t.holdsOneValue(r) && lasts >= 4*t.cfg.BackoffMax, 0
 	}
 	return f.permanent && r.Tries+1 >= verifyTries, 0
 }
 
-// again returns the cluster time at which an attempt that ran out of time is repeated, or 0 if the schedule decides.
-func (t *runner) again(r *fsm.Rotation) int64 {
+// nextAttemptTime returns the cluster time at which to repeat an attempt that exceeded gapLimit, or
+// 0 to follow the schedule.
+func (t *runner) nextAttemptTime(r *fsm.Rotation) int64 {
 	failed := 0
 	for _, h := range slices.Backward(t.Store().RotationHistory(r.Vault, r.Path)) {
 		if h.State == fsm.RotationRetired {
@@ -148,10 +155,10 @@ func (t *runner) again(r *fsm.Rotation) int64 {
 			failed++
 		}
 	}
-	if failed >= againTimes {
+	if failed >= maxReattempts {
 		return 0
 	}
-	spec := schedule.Spec{Every: againAfter << failed}
+	spec := schedule.Spec{Every: reattemptDelay << failed}
 	if r.Window != "" {
 		spec.Zone, spec.Window = r.Zone, r.Window
 	}
@@ -165,15 +172,15 @@ func (t *runner) again(r *fsm.Rotation) int64 {
 	return 0
 }
 
-// backoff grows with the number of tries, up to a bound that is low while jobs may be refused. Half of it is random, so that
-// rotations that failed together do not come back together.
+// backoff returns an exponential backoff, with a low cap while jobs may be unable to log in. Half
+// of it is jitter, so that rotations that failed together do not retry together.
 func (t *runner) backoff(r *fsm.Rotation, f *failure) time.Duration {
 	d := t.cfg.BackoffMax
 	switch {
 	case t.inGap(r) && !f.unchanged && !f.fenced:
 		d = min(d, 2*time.Second)
 	case r.Attempt.State == fsm.RotationGivingUp:
-		d = min(d, giveUpPause)
+		d = min(d, giveUpBackoff)
 	}
 	if r.Tries < 30 {
 		d = min(d, t.cfg.BackoffMin<<r.Tries)
@@ -181,37 +188,40 @@ func (t *runner) backoff(r *fsm.Rotation, f *failure) time.Duration {
 	return d/2 + rand.N(d/2+1)
 }
 
-// awaitsServer reports whether a try to put the old value back can be left out, because no server has come back since the last look. A try
-// costs four audit records, and an outage can last for days. A probe does not see every repair, so some tries are made all the same.
-func (t *runner) awaitsServer(ctx context.Context, e *entry) bool {
+// shouldSkipRetry reports whether to skip a retry of restoring the old value, because no server has
+// come back since the last probe. Each retry costs four audit records, and an outage can last for
+// days. A probe cannot detect every kind of repair, so an occasional retry still runs.
+func (t *runner) shouldSkipRetry(ctx context.Context, e *entry) bool {
 	r := &e.r
 	to, ok := t.cfg.Targets[r.Target].(target.Prober)
 	asked := r.RetryAt == 0 // by `hizo rotation run`
-	if !ok || asked || r.Attempt.State != fsm.RotationGivingUp || !t.holdsOne(r) || r.Tries < eagerTries || t.VerifyMAC(r, r.MAC) != nil {
-		e.up = 0
+	if !ok || asked || r.Attempt.State != fsm.RotationGivingUp || !t.holdsOneValue(r) || r.Tries < triesBeforeProbing || t.VerifyMAC(r, r.MAC) != nil {
+		e.reachable = 0
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeLimit)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	before, pause := e.up, giveUpPause
-	if e.up = to.CountReachable(ctx, r.Options.Map()); e.up == 0 {
-		pause = silentPause
+	before, pause := e.reachable, giveUpBackoff
+	if e.reachable = to.CountReachable(ctx, r.Options.Map()); e.reachable == 0 {
+		pause = unreachableBackoff
 	}
-	return e.up <= before && t.Now().Sub(time.UnixMilli(r.FailedAt)) < pause
+	return e.reachable <= before && t.Now().Sub(time.UnixMilli(r.FailedAt)) < pause
 }
 
-// giveUp ends an attempt whose new value the server does not take. First the target takes the attempt back. Then the value that
-// logs in decides, so that no valid value is ever thrown away.
+// giveUp aborts an attempt whose new value the server does not accept. The target first rolls the
+// attempt back. The outcome then depends on which value logs in, so that a valid value is never
+// discarded.
 func (t *runner) giveUp(ctx context.Context, r *fsm.Rotation) error {
 	if err := t.call(ctx, r, "fence", target.Target.Fence); err != nil {
-		// A fence that can never succeed is not needed if the server shows nothing of the attempt. The new value is kept all the same.
-		if permanent(err) && (r.Attempt.Old == 0 || t.oldLogsIn(ctx, r) == nil) && permanent(t.newLogsIn(ctx, r)) {
+		// A permanently failing Fence can be skipped if the attempt has had no effect at the
+		// server. The new value is kept just in case.
+		if permanent(err) && (r.Attempt.Old == 0 || t.verifyOldValue(ctx, r) == nil) && permanent(t.verifyNewValue(ctx, r)) {
 			return t.advance(ctx, r, fsm.RotationDropped)
 		}
 		return err
 	}
 	t.hook("called give-up")
-	to, err := t.afterFence(ctx, r)
+	to, err := t.stateAfterFence(ctx, r)
 	if f, ok := errors.AsType[*failure](err); ok {
 		f.fenced = true
 	}
@@ -221,15 +231,15 @@ func (t *runner) giveUp(ctx context.Context, r *fsm.Rotation) error {
 	return t.advance(ctx, r, to)
 }
 
-// afterFence returns the state that follows from which value logs in.
-func (t *runner) afterFence(ctx context.Context, r *fsm.Rotation) (fsm.RotationState, error) {
+// stateAfterFence tests which value logs in, and returns the resulting state.
+func (t *runner) stateAfterFence(ctx context.Context, r *fsm.Rotation) (fsm.RotationState, error) {
 	var old error
 	if r.Attempt.Old != 0 {
-		if old = t.oldLogsIn(ctx, r); !permanent(old) {
+		if old = t.verifyOldValue(ctx, r); !permanent(old) {
 			return fsm.RotationGivenUp, old
 		}
 	}
-	if err := t.newLogsIn(ctx, r); !permanent(err) {
+	if err := t.verifyNewValue(ctx, r); !permanent(err) {
 		return fsm.RotationVerified, err
 	}
 	if old != nil && r.Tries+1 < verifyTries {
@@ -238,11 +248,11 @@ func (t *runner) afterFence(ctx context.Context, r *fsm.Rotation) (fsm.RotationS
 	return fsm.RotationDropped, nil
 }
 
-func (t *runner) oldLogsIn(ctx context.Context, r *fsm.Rotation) error {
+func (t *runner) verifyOldValue(ctx context.Context, r *fsm.Rotation) error {
 	return t.call(ctx, r, "verify the current value", verifyOld)
 }
 
-func (t *runner) newLogsIn(ctx context.Context, r *fsm.Rotation) error {
+func (t *runner) verifyNewValue(ctx context.Context, r *fsm.Rotation) error {
 	return t.call(ctx, r, "verify the new value", target.Target.Verify)
 }
 

@@ -22,7 +22,7 @@ var (
 // onePassword is an account whose old password ends when the new one is set.
 type onePassword struct{ *account }
 
-func (onePassword) HoldsOne(map[string]string) bool { return true }
+func (onePassword) HoldsOneValue(map[string]string) bool { return true }
 
 func (s onePassword) Apply(ctx context.Context, a target.Attempt) error {
 	return s.do(ctx, "apply", a, func() error { s.passwords = map[string]bool{password(a.New): true}; return nil })
@@ -84,7 +84,7 @@ func TestGapIsBounded(t *testing.T) {
 	}
 }
 
-// The secret is its own administrator here, so the way back needs the new password.
+// The secret is its own administrator here, so the rollback needs the new password.
 func TestGapsDoNotRepeatForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newAccount("first")
@@ -122,7 +122,7 @@ func TestOldValueIsBackWhenTheServerIs(t *testing.T) {
 	})
 }
 
-func TestGivingUpEndsWithoutTheRightToFence(t *testing.T) {
+func TestGivingUpEndsWithoutPermissionToFence(t *testing.T) {
 	for response, want := range map[error]fsm.RotationState{errNotBegun: fsm.RotationGivenUp, errNoRight: fsm.RotationDropped} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newAccount("first")
@@ -154,7 +154,8 @@ func TestRotationWaitsForAStandby(t *testing.T) {
 	})
 }
 
-// During the grace, a server that never got the new value takes over, or a person sets another password.
+// During the grace period, a server that never got the new value takes over, or someone sets
+// another password by hand.
 func TestFinishedOnlyIfTheNewValueLogsIn(t *testing.T) {
 	for _, has := range []string{"first", "by hand"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -169,7 +170,7 @@ func TestFinishedOnlyIfTheNewValueLogsIn(t *testing.T) {
 				return
 			}
 			if w.ended(); s.valid() != 1 || s.count("retire") != 0 {
-				t.Errorf("calls: %v", s.made())
+				t.Errorf("calls: %v", s.recordedCalls())
 			}
 			w.put("db", "password", has)
 			w.ended(fsm.RotationDropped)
@@ -191,11 +192,11 @@ func TestPutEndsAnAttemptThatIsStuck(t *testing.T) {
 		pass(time.Minute)
 		w.put("db", "password", "by hand")
 		w.ended(fsm.RotationDropped)
-		calls := len(s.made())
+		calls := len(s.recordedCalls())
 		repaired.Store(true)
 		pass(time.Hour)
-		if v := w.store.Versions("ml", "db"); v[1].Stage != fsm.StageOld || w.value("db", "password") != "by hand" || len(s.made()) != calls {
-			t.Errorf("versions %+v, later calls %v", v, s.made()[calls:])
+		if v := w.store.Versions("ml", "db"); v[1].Stage != fsm.StageOld || w.value("db", "password") != "by hand" || len(s.recordedCalls()) != calls {
+			t.Errorf("versions %+v, later calls %v", v, s.recordedCalls()[calls:])
 		}
 	})
 }
@@ -248,7 +249,7 @@ func TestOptionsChangeWhileTheValueIsProven(t *testing.T) {
 		pass(time.Second)
 		w.set("db", "account", withOptions("host=other"))
 		if pass(2 * time.Hour); s.count("apply") > 0 {
-			t.Errorf("a server was changed at which the old value does not log in: %v", s.made())
+			t.Errorf("a server was changed at which the old value does not log in: %v", s.recordedCalls())
 		}
 	})
 }

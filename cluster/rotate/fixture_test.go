@@ -34,8 +34,8 @@ type fixture struct {
 	real  bool // in real time, for real servers
 	mu    sync.Mutex
 	build fsmtest.Builder
-	// lose decides what becomes of a record: what Propose returns instead, and whether it applies
-	// all the same.
+	// lose injects faults into proposals: it returns the error for Propose, and whether the record
+	// is applied anyway.
 	lose func(body fsm.Body) (err error, applies bool)
 }
 
@@ -115,7 +115,7 @@ func (l leader) Keyring() (*keyring.Keyring, error) {
 func (w *fixture) do(body fsm.Body) fsm.Command {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.build.Time = time.Now().UnixMilli() // request ids have it inside
+	w.build.Time = time.Now().UnixMilli() // request IDs contain the time
 	return w.build.Command("user/alice", "test", "resource", body)
 }
 
@@ -317,8 +317,8 @@ func (s *account) count(call string) (n int) {
 	return n
 }
 
-// made returns the calls so far.
-func (s *account) made() []string {
+// recordedCalls returns the calls so far.
+func (s *account) recordedCalls() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.calls)

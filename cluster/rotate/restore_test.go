@@ -63,7 +63,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	}
 	var file bytes.Buffer
 	made, err := old.Leader().Backup(t.Context(), "b", "test", &file)
-	for errors.Is(err, cluster.ErrRootKeyRotated) { // shares were dealt meanwhile
+	for errors.Is(err, cluster.ErrRootKeyRotated) { // the key was reshared meanwhile
 		file.Reset()
 		made, err = old.Leader().Backup(t.Context(), "b", "test", &file)
 	}
@@ -117,7 +117,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 		t.Errorf("what was due was rotated although it is paused: %v", err)
 	}
 
-	// The person looks, and the schedule goes on.
+	// An operator checks the rotation and resumes the schedule.
 	w.must(&fsm.RotationPause{Vault: "ml", Path: "due", NextRun: time.Now().UnixMilli()})
 	fresh.Await("the rotation that was due", func() bool { return len(n.Store().RotationHistory("ml", "due")) == 1 })
 	if err := pg.Login("due", w.value("due", "password")); err != nil {

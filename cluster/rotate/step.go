@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Actions of the audit log: one record for each state that an attempt reaches, for each value that leaves, and for each
-// failure.
+// Audit actions. There is one record for each state that an attempt reaches, for each value sent to
+// a server, and for each failure.
 const (
 	ActionUse    = "rotation.use" // a value leaves for the server
 	ActionStage  = "rotation.stage"
@@ -31,21 +31,21 @@ var actionTo = map[fsm.RotationState]string{
 	fsm.RotationGivenUp: ActionGiveUp, fsm.RotationDropped: ActionGiveUp,
 }
 
-// stepAfter names the step that is due in each state, as people read it.
+// stepAfter maps each state to the user-visible name of the step that follows it.
 var stepAfter = map[fsm.RotationState]string{
 	fsm.RotationIdle: "stage", fsm.RotationStaged: "apply", fsm.RotationApplied: "verify", fsm.RotationVerified: "promote",
 	fsm.RotationPromoted: "grace", fsm.RotationRetiring: "retire", fsm.RotationGivingUp: "give-up",
 }
 
-// step does what is due next for one rotation, and records it.
+// step runs the next step of one rotation, and commits the result.
 func (t *runner) step(ctx context.Context, r *fsm.Rotation) error {
 	t.hook("before " + stepAfter[r.Attempt.State])
 	err := t.verifyMAC(r)
 	if err == nil {
-		err = t.next(ctx, r)
+		err = t.transition(ctx, r)
 	}
 	if f, ok := errors.AsType[*failure](err); ok {
-		return t.fail(ctx, r, f)
+		return t.recordFailure(ctx, r, f)
 	}
 	if err == nil {
 		t.hook("recorded " + stepAfter[r.Attempt.State])
@@ -53,35 +53,36 @@ func (t *runner) step(ctx context.Context, r *fsm.Rotation) error {
 	return err
 }
 
-// next is the state machine: one case for each state (fsm/rotation.go draws them).
-func (t *runner) next(ctx context.Context, r *fsm.Rotation) error {
+// transition runs the step for the attempt's current state. fsm/rotation.go has the state diagram.
+func (t *runner) transition(ctx context.Context, r *fsm.Rotation) error {
 	switch r.Attempt.State {
 	case fsm.RotationIdle:
 		return t.stage(ctx, r)
 	case fsm.RotationStaged:
-		return t.callThen(ctx, r, fsm.RotationApplied, target.Target.Apply)
+		return t.callAndAdvance(ctx, r, fsm.RotationApplied, target.Target.Apply)
 	case fsm.RotationApplied:
-		return t.callThen(ctx, r, fsm.RotationVerified, target.Target.Verify)
+		return t.callAndAdvance(ctx, r, fsm.RotationVerified, target.Target.Verify)
 	case fsm.RotationVerified:
 		return t.advance(ctx, r, fsm.RotationPromoted)
 	case fsm.RotationPromoted:
 		return t.advance(ctx, r, fsm.RotationRetiring)
 	case fsm.RotationRetiring:
-		return t.callThen(ctx, r, fsm.RotationRetired, retire)
+		return t.callAndAdvance(ctx, r, fsm.RotationRetired, retire)
 	case fsm.RotationGivingUp:
 		return t.giveUp(ctx, r)
 	}
 	return fmt.Errorf("unknown rotation state %d", r.Attempt.State)
 }
 
-// retire ends the old value, but only while the new one logs in: the grace may have been long.
+// retire revokes the old value, but only after verifying the new one again, because the grace
+// period may have been long.
 func retire(to target.Target, ctx context.Context, a target.Attempt) error {
 	err := to.Verify(ctx, a)
 	if a.Old == nil {
 		return err
 	}
 	if errors.Is(err, target.ErrRefused) && verifyOld(to, ctx, a) == nil {
-		// A restart or a fail-over has lost the change.
+		// A restart or a failover has lost the change.
 		if err = to.Apply(ctx, a); err == nil {
 			err = to.Verify(ctx, a)
 		}
@@ -92,7 +93,8 @@ func retire(to target.Target, ctx context.Context, a target.Attempt) error {
 	return to.Retire(ctx, a)
 }
 
-// verifyMAC checks that the cluster made the schedule, because it says to which server values are sent.
+// verifyMAC checks that the rotation record was not tampered with, because it determines which
+// server receives the values.
 func (t *runner) verifyMAC(r *fsm.Rotation) error {
 	err := t.VerifyMAC(r, r.MAC)
 	if errors.Is(err, keyring.ErrMAC) {
@@ -102,11 +104,11 @@ func (t *runner) verifyMAC(r *fsm.Rotation) error {
 	return err
 }
 
-// operation is a method of a target, or several of them.
+// operation is one method of a target, or a sequence of them.
 type operation func(target.Target, context.Context, target.Attempt) error
 
-// callThen calls the target and records the state that the call leads to.
-func (t *runner) callThen(ctx context.Context, r *fsm.Rotation, to fsm.RotationState, f operation) error {
+// callAndAdvance calls the target and, on success, commits the transition to the given state.
+func (t *runner) callAndAdvance(ctx context.Context, r *fsm.Rotation, to fsm.RotationState, f operation) error {
 	step := stepAfter[r.Attempt.State]
 	if err := t.call(ctx, r, step, f); err != nil {
 		return err
@@ -115,13 +117,13 @@ func (t *runner) callThen(ctx context.Context, r *fsm.Rotation, to fsm.RotationS
 	return t.advance(ctx, r, to)
 }
 
-// call calls a target with the values of the attempt, which are released on record for this step.
+// call calls a target with the attempt's values. Reading them for this step is audited.
 func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f operation) error {
 	kind, ok := t.cfg.Targets[r.Target]
 	if !ok {
 		return &failure{message: fmt.Sprintf("the node %s knows no target of the kind %s: check its version and configuration", t.ID(), r.Target)}
 	}
-	a, wipe, err := t.attempt(ctx, r, step)
+	a, wipe, err := t.releaseValues(ctx, r, step)
 	if err != nil {
 		return err
 	}
@@ -132,12 +134,12 @@ func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f opera
 		}
 	}
 	limit := t.cfg.CallTimeout
-	if r.Attempt.State == fsm.RotationApplied && t.holdsOne(r) {
+	if r.Attempt.State == fsm.RotationApplied && t.holdsOneValue(r) {
 		limit = min(limit, gapLimit)
 	}
 	secret := r.Vault + "/" + r.Path
 	ownAdmin := r.Attempt.Pending() && a.Config[target.OptionAdmin] == secret
-	err = t.bounded(ctx, r.Target, secret, limit, wipe, func(ctx context.Context) error {
+	err = t.callWithTimeout(ctx, r.Target, secret, limit, wipe, func(ctx context.Context) error {
 		err := f(kind, ctx, a)
 		if ownAdmin && errors.Is(err, target.ErrRefused) { // this attempt may have changed the administrator's password
 			a.Admin = a.New
@@ -154,14 +156,15 @@ func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f opera
 	return nil
 }
 
-// stage makes the new value and records it. From then on it is the value of this attempt, whichever node leads.
+// stage generates the new value and commits it. From then on the attempt uses this value, even if
+// the leader changes.
 func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	nextRun, err := t.nextRun(r)
 	if err != nil {
 		return &failure{message: err.Error(), permanent: true}
 	}
 	head, _ := t.Store().Secret(r.Vault, r.Path)
-	if head.Full() { // before a server makes a key that nobody could store
+	if head.Full() { // check first, so that a server does not generate a key that cannot be stored
 		return errFull()
 	}
 	body := fsm.RotationBegin{
@@ -173,7 +176,7 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	err = t.call(ctx, &staged, "stage", func(to target.Target, ctx context.Context, a target.Attempt) error {
 		made, err := to.Stage(ctx, a)
 		if err == nil {
-			value, err = whole(r.Target, made)
+			value, err = copyStagedValue(r.Target, made)
 		}
 		return err
 	})
@@ -183,7 +186,7 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	defer envelope.WipeValue(value)
 	t.hook("called stage")
 	if now, _ := t.Store().Rotation(r.Vault, r.Path); now.Target != r.Target || !slices.Equal(now.Options, r.Options) {
-		return nil // the value was made and the old one proven with other options, so the next step is this one again
+		return nil // the options changed during the call, so run this step again
 	}
 	keys, err := t.Keyring()
 	if err != nil {
@@ -206,8 +209,8 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	return t.record(ctx, r, ActionStage, detail, &body)
 }
 
-// attemptID is a UUIDv7 of cluster time (RFC 9562, section 5.7). Of two attempts at one secret, the later one has the larger
-// id, whichever nodes made them. By that a target recognises a call that comes late.
+// attemptID returns a UUIDv7 based on cluster time (RFC 9562, section 5.7). A later attempt for a
+// secret has a larger ID, whichever node started it. Targets use this to detect late calls.
 func (t *runner) attemptID() (id [16]byte) {
 	rand.Read(id[:])
 	binary.BigEndian.PutUint64(id[:8], uint64(t.Now().UnixMilli())<<16|uint64(binary.BigEndian.Uint16(id[6:8])))
@@ -215,7 +218,8 @@ func (t *runner) attemptID() (id [16]byte) {
 	return id
 }
 
-// nextRun is when the schedule is due after the attempt that begins now. One attempt makes up for all runs that were missed.
+// nextRun returns the next scheduled time after the attempt that starts now. One attempt makes up
+// for all missed runs.
 func (t *runner) nextRun(r *fsm.Rotation) (int64, error) {
 	s, err := schedule.Parse(schedule.Spec{
 		Every: time.Duration(r.Every) * time.Millisecond, Cron: r.Cron, Zone: r.Zone, Window: r.Window,
@@ -225,7 +229,7 @@ func (t *runner) nextRun(r *fsm.Rotation) (int64, error) {
 	}
 	now := t.Now()
 	if r.NextRun > now.UnixMilli() {
-		return r.NextRun, nil // somebody asked for this attempt, and the schedule stays
+		return r.NextRun, nil // a manual run leaves the schedule unchanged
 	}
 	next, ok := s.Next(time.UnixMilli(r.NextRun))
 	if ok && !next.After(now) {
@@ -237,7 +241,7 @@ func (t *runner) nextRun(r *fsm.Rotation) (int64, error) {
 	return next.UnixMilli(), nil
 }
 
-// advance records that the attempt has reached another state.
+// advance commits the attempt's transition to another state.
 func (t *runner) advance(ctx context.Context, r *fsm.Rotation, to fsm.RotationState) error {
 	return t.record(ctx, r, actionTo[to], "", &fsm.RotationStep{
 		Vault: r.Vault, Path: r.Path, ID: r.Attempt.ID, From: r.Attempt.State, To: to,

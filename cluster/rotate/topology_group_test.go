@@ -83,7 +83,7 @@ func (g *group[S]) finds(result target.Result, text string) {
 	findings, found := dryRunner.DryRun(g.t.Context(), g.attempt()).Findings, false
 	for _, f := range findings {
 		found = found || f.Result == result && strings.Contains(f.Text, text)
-		if f.Result == target.Fails && result != target.Fails || f.Result == target.Warning && result == target.Passed {
+		if f.Result == target.Failed && result != target.Failed || f.Result == target.Warning && result == target.Passed {
 			g.t.Errorf("the dry run finds %v", f)
 		}
 	}
@@ -95,15 +95,15 @@ func (g *group[S]) finds(result target.Result, text string) {
 // refused checks that both the dry run and the rotation name a reason.
 func (g *group[S]) refused(reason string) {
 	g.t.Helper()
-	g.finds(target.Fails, reason)
+	g.finds(target.Failed, reason)
 	g.refusal = reason
 	g.run(g.t)
 }
 
-// hindered checks that Stage names a reason, and does not blame the password.
-func (g *group[S]) hindered(reason string) {
+// stageFails checks that Stage names a reason, and does not blame the password.
+func (g *group[S]) stageFails(reason string) {
 	g.t.Helper()
-	g.finds(target.Fails, reason)
+	g.finds(target.Failed, reason)
 	if _, err := g.target.Stage(g.t.Context(), g.attempt()); !strings.Contains(fmt.Sprint(err), reason) || errors.Is(err, target.ErrRefused) {
 		g.t.Errorf("stage: %v, want %q", err, reason)
 	}
@@ -112,7 +112,7 @@ func (g *group[S]) hindered(reason string) {
 // resets checks that a secret that is out of step is refused, until a person asks for a reset.
 func (g *group[S]) resets() {
 	g.first = loginOf(g.user, "wrong")
-	g.finds(target.Fails, "--reset")
+	g.finds(target.Failed, "--reset")
 	a := g.attempt()
 	if _, err := g.target.Stage(g.t.Context(), a); !errors.Is(err, target.ErrRefused) || !errors.Is(err, target.ErrPermanent) {
 		g.t.Errorf("stage with a wrong value: %v", err)
@@ -146,7 +146,7 @@ func (g *group[S]) must(errs ...error) {
 	}
 }
 
-// lease makes a user whose password is "first".
+// lease creates a user whose password is "first".
 func (g *group[S]) lease(users target.Users) target.User {
 	g.t.Helper()
 	u := target.User{Name: "hizo_" + rand.Text(), Password: g.first["password"], Expires: time.Now().Add(time.Hour), Config: g.options, Admin: g.admin}

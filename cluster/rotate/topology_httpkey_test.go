@@ -52,7 +52,7 @@ func (s apiService) conforms(t *testing.T) {
 			Server: targettest.Server{
 				Port: s.server.Port, Log: s.server.Log, Stop: func(testing.TB) { proxy.Cut(0) }, Start: func(testing.TB) { proxy.Thaw() },
 			},
-			Overlap: true, External: true, Sessionless: true, ServerMakes: s.keys != nil, Count: func(t testing.TB) int { return s.keys(t, l) },
+			Overlap: true, External: true, Sessionless: true, ServerGenerates: s.keys != nil, Count: func(t testing.TB) int { return s.keys(t, l) },
 		}
 	})
 }
@@ -70,7 +70,7 @@ func (s apiService) leaderKilled(t *testing.T) {
 	for _, at := range points {
 		old, before := w.current("db"), newest(w.history("db")).Number
 		w.must(w.do(&fsm.RotationRun{Vault: "ml", Path: "db"}))
-		ctx, cancel := context.WithTimeout(t.Context(), servertest.Patience)
+		ctx, cancel := context.WithTimeout(t.Context(), servertest.Timeout)
 		first, term := engine(targets), w.newTerm()
 		dieAt(first, at, cancel)
 		first.RunLeaderTask(ctx, nil, cluster.NewTerm(leader{w, term}, term, time.Now))
@@ -117,7 +117,7 @@ func (s apiService) common(t *testing.T) {
 	t.Run("leader killed", s.leaderKilled)
 	t.Run("one server", func(t *testing.T) {
 		l := s.account(t)
-		if bad := apiFindings(t, l, target.Fails, target.Warning); bad != "" {
+		if bad := apiFindings(t, l, target.Failed, target.Warning); bad != "" {
 			t.Error(bad)
 		}
 		l.run(t)
@@ -165,7 +165,7 @@ func apiFindings(t *testing.T, l topology, results ...target.Result) string {
 // apiRefused checks that the dry run and the rotation both refuse, for this reason.
 func apiRefused(t *testing.T, l topology, reason string) {
 	t.Helper()
-	if found := apiFindings(t, l, target.Fails); !strings.Contains(found, reason) {
+	if found := apiFindings(t, l, target.Failed); !strings.Contains(found, reason) {
 		t.Errorf("the dry run finds %q, want %q", found, reason)
 	}
 	l.refusal = reason

@@ -20,7 +20,7 @@ type myGroup struct {
 	galera bool
 }
 
-// newMyGroup makes new accounts. The administrator has the rights that docs/targets.md lists.
+// newMyGroup creates new accounts. The administrator has the privileges that docs/targets.md lists.
 func newMyGroup(t *testing.T, servers []*servertest.MariaDB, galera bool) myGroup {
 	g := myGroup{newGroup(t, mariadb.New(), servers), servers[0], servers[1], galera}
 	g.exec("CREATE USER $user IDENTIFIED BY 'first', $user_b IDENTIFIED BY 'other', $rotator IDENTIFIED BY 'first'",
@@ -108,9 +108,9 @@ func TestTopologyMariaDB(t *testing.T) {
 		g.b.Exec(t, "STOP SLAVE")
 		g.refused("is a replica")
 		g.b.Exec(t, "SET SESSION sql_log_bin = 0", "REVOKE SLAVE MONITOR ON *.* FROM "+g.rotator)
-		g.hindered("SLAVE MONITOR")
+		g.stageFails("SLAVE MONITOR")
 		g.b.Exec(t, "START SLAVE SQL_THREAD")
-		g.hindered("is a replica")
+		g.stageFails("is a replica")
 		g.options["replica"] = "yes"
 		g.finds(target.Passed, "primary")
 	})
@@ -131,7 +131,7 @@ func TestTopologyMariaDB(t *testing.T) {
 		try("the node is shut out: "+reason, func(t *testing.T, g myGroup) {
 			g.exec(statement)
 			g.options["user_host"], g.login = g.a.Query(t, "SELECT Host FROM mysql.global_priv WHERE User = ?", g.user)[0], g.byHash
-			g.hindered(reason)
+			g.stageFails(reason)
 			g.refused(reason)
 			g.name("verify_at", g.b)
 			g.options["verify"], g.refusal = "no", ""
@@ -158,13 +158,13 @@ func TestTopologyMariaDB(t *testing.T) {
 		g.exec("GRANT REPLICATION SLAVE ON *.* TO $user")
 		g.finds(target.Warning, "MASTER_PASSWORD")
 		g.exec("ALTER USER $user ACCOUNT LOCK")
-		g.hindered("ACCOUNT UNLOCK")
+		g.stageFails("ACCOUNT UNLOCK")
 		g.b.Follow(t, g.b)
 		g.name("host", g.a, g.b)
-		g.hindered("look like a primary")
+		g.stageFails("look like a primary")
 		g.a.Exec(t, "SET GLOBAL read_only = 1")
 		g.name("host", g.a)
-		g.hindered("read_only")
+		g.stageFails("read_only")
 	})
 	try("a stale job has blocked the account", func(t *testing.T, g myGroup) {
 		g.exec("SET GLOBAL max_password_errors = 1")
@@ -187,7 +187,7 @@ func TestTopologyMariaDB(t *testing.T) {
 	try("lease", myLease)
 }
 
-// myLease checks that the end of a lease also ends its sessions at the other server.
+// myLease checks that revoking a lease also terminates its sessions at the other server.
 func myLease(t *testing.T, g myGroup) {
 	g.name("verify_at", g.b)
 	users := mariadb.NewUsers()
@@ -247,7 +247,7 @@ func TestTopologyMariaDBTrouble(t *testing.T) {
 		one, two := g.lease(users), g.lease(users)
 		rejoin := g.failOver()
 		later := g.lease(users)
-		g.drops(users, one, target.ErrPartly)
+		g.drops(users, one, target.ErrPartial)
 		g.startAll()
 		g.drops(users, one, nil)
 		rejoin()

@@ -46,7 +46,7 @@ func newPgTopology(t *testing.T, pg *servertest.Postgres, mode string) *pgTopolo
 	}
 	l.login = func(v target.Value) (results []error) {
 		for _, port := range l.ports {
-			ctx, cancel := context.WithTimeout(t.Context(), servertest.Patience)
+			ctx, cancel := context.WithTimeout(t.Context(), servertest.Timeout)
 			c, err := pgJob(ctx, port, v)
 			if err == nil {
 				err = c.Exec(ctx, "SELECT 1").Close()

@@ -20,7 +20,8 @@ import (
 
 type redisGroup = group[*servertest.Redis]
 
-// atRedis runs a subtest with new accounts. The administrator has the rights that docs/targets.md lists.
+// atRedis runs a subtest with new accounts. The administrator has the permissions that
+// docs/targets.md lists.
 func atRedis(t *testing.T, name string, servers []*servertest.Redis, test func(*testing.T, *redisGroup)) {
 	t.Run(name, func(t *testing.T) {
 		g := newGroup(t, redis.New(), servers)
@@ -107,21 +108,21 @@ func TestTopologyRedis(t *testing.T) {
 	try("no right to save", func(t *testing.T, g *redisGroup) {
 		g.at, g.trouble, g.refusal = "before apply", func() { a.Do(t, "ACL", "SETUSER", g.rotator, "-acl|save") }, "needs +acl|save"
 		g.run(t)
-		g.finds(target.Fails, g.refusal)
+		g.finds(target.Failed, g.refusal)
 	})
 	try("the administrator's account", func(_ *testing.T, g *redisGroup) { g.ownAccount() })
 	try("reset", func(_ *testing.T, g *redisGroup) { g.resets() })
 	try("reasons are told apart", func(t *testing.T, g *redisGroup) {
 		a.Do(t, "ACL", "SETUSER", g.user, "off")
-		g.hindered("switched off")
+		g.stageFails("switched off")
 		a.Do(t, "ACL", "SETUSER", g.user, "on", "nopass")
-		g.hindered("nopass")
+		g.stageFails("nopass")
 		c.Do(t, "ACL", "DELUSER", g.user)
-		g.hindered("there is no user")
+		g.stageFails("there is no user")
 		strict := servertest.StartRedis(t)
 		strict.Do(t, "CONFIG", "SET", "tls-auth-clients", "yes")
 		g.options = strict.Config()
-		g.hindered("tls-auth-clients")
+		g.stageFails("tls-auth-clients")
 	})
 	try("replicas store the password", func(_ *testing.T, g *redisGroup) {
 		g.first = loginOf(a.User, a.Password)
@@ -136,7 +137,7 @@ func TestTopologyRedis(t *testing.T) {
 		_, err := g.target.Stage(t.Context(), g.attempt())
 		g.must(err)
 		g.stop(c)
-		g.hindered("option ignore")
+		g.stageFails("option ignore")
 		g.name("ignore", c)
 		g.run(t)
 	})
@@ -144,7 +145,7 @@ func TestTopologyRedis(t *testing.T) {
 		g.name("host", a, b)
 		g.stop(a)
 		redisFollow(t, b, c)
-		g.hindered("option ignore")
+		g.stageFails("option ignore")
 		g.name("ignore", a)
 		g.run(t)
 	})
@@ -162,7 +163,7 @@ func TestTopologyRedis(t *testing.T) {
 		}
 		later := g.lease(users)
 		g.must(users.Renew(t.Context(), later))
-		g.drops(users, u, target.ErrPartly)
+		g.drops(users, u, target.ErrPartial)
 		g.startAll()
 		g.drops(users, u, nil)
 		g.drops(users, later, nil)
@@ -193,7 +194,7 @@ func TestTopologyRedisFoundAddresses(t *testing.T) {
 				return
 			}
 			b.Do(t, "CONFIG", "RESETSTAT")
-			g.hindered(test.reason)
+			g.stageFails(test.reason)
 			if calls := fmt.Sprintf("%s", b.Do(t, "INFO", "commandstats")); !strings.Contains(calls, "cmdstat_auth:calls=1,") {
 				t.Errorf("somebody other than this test has sent a password: %s", calls)
 			}
@@ -243,7 +244,7 @@ func TestTopologyRedisTrouble(t *testing.T) {
 		u.Config["host"] = fmt.Sprintf("%s:%d,%[1]s", servertest.Host, hanging.Port)
 		ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second)
 		defer cancel()
-		if err := redis.NewUsers().Drop(ctx, u); !errors.Is(err, target.ErrPartly) || slices.Contains(g.login(loginOf(u.Name, "first")), nil) {
+		if err := redis.NewUsers().Drop(ctx, u); !errors.Is(err, target.ErrPartial) || slices.Contains(g.login(loginOf(u.Name, "first")), nil) {
 			t.Errorf("the user is not dropped at the other servers: %v", err)
 		}
 	})
@@ -253,7 +254,7 @@ func TestTopologyRedisTrouble(t *testing.T) {
 		g.trouble = func() {
 			s.Hold(t, g.user, "first")
 			s.Do(t, "CONFIG", "SET", "maxclients", 1)
-			g.hindered("maxclients")
+			g.stageFails("maxclients")
 		}
 		g.repair = func() { g.stop(s); g.startAll() }
 		g.run(t)

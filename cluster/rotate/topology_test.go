@@ -14,8 +14,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// This file is the conformance suite for topologies: a server with whatever stands around it. The real engine rotates a secret there. Between
-// any two steps, a job logs in at every server with the value that the cluster hands out at that moment. Each kind of target has a file
+// This file is the conformance suite for topologies: a server with its replicas, poolers and
+// proxies. The real engine rotates a secret there. Between any two steps, a job logs in at every
+// server with the value that the cluster returns at that moment. Each kind of target has a file
 // topology_KIND_test.go.
 
 var allTopologies = flag.Bool("topologies", false, "run all topologies, not only the shortest of each kind (make e2e SUITE=topologies)")
@@ -65,8 +66,8 @@ func (l topology) run(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.set("db", "tested", func(r *fsm.Rotation) { r.Options = fsm.NewTargetOptions(options) })
-	one, single := l.target.(target.Single)
-	single = single && one.HoldsOne(options)
+	one, single := l.target.(target.SingleValued)
+	single = single && one.HoldsOneValue(options)
 	job := func(when string) {
 		if err := errors.Join(l.login(w.current("db"))...); err != nil {
 			t.Errorf("%s, a job can't log in: %v", when, err)

@@ -12,11 +12,12 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// stepDryRun is the step of a dry run. It belongs to no attempt and to no term.
+// stepDryRun is the step name of a dry run, which belongs to no attempt and no term.
 const stepDryRun = "try"
 
-// attempt releases the values that a step needs, with one audit record for each. wipe clears them.
-func (t *runner) attempt(ctx context.Context, r *fsm.Rotation, step string) (a target.Attempt, wipe func(), err error) {
+// releaseValues decrypts the values that a step needs, with one audit record for each. wipe clears
+// them.
+func (t *runner) releaseValues(ctx context.Context, r *fsm.Rotation, step string) (a target.Attempt, wipe func(), err error) {
 	cl, _ := t.Store().Cluster()
 	a = target.Attempt{ID: r.Attempt.ID, Cluster: cl.ID, Vault: r.Vault, Path: r.Path, Config: r.Options.Map(), Reset: r.Reset}
 	body := fsm.RotationUse{Vault: r.Vault, Path: r.Path}
@@ -50,7 +51,7 @@ func (t *runner) attempt(ctx context.Context, r *fsm.Rotation, step string) (a t
 		release = &fsm.ReadVersions{Refs: body.Refs}
 	}
 	values, err := t.Release(ctx, release, audits...)
-	if gone(err) {
+	if isValueMissing(err) {
 		err = &failure{
 			message:   "a value that it needs is missing, deleted or destroyed: the current version of the secret, or the admin secret",
 			permanent: r.Attempt.State == fsm.RotationIdle,
@@ -65,13 +66,14 @@ func (t *runner) attempt(ctx context.Context, r *fsm.Rotation, step string) (a t
 	return a, func() { cluster.WipeReleased(values) }, nil
 }
 
-// current releases the current value of the secret VAULT/PATH, on record. It returns nil if there is none. The caller wipes it.
-func (t *runner) current(ctx context.Context, secret, why string) (target.Value, error) {
+// releaseCurrent decrypts the current value of the secret VAULT/PATH, with an audit record. It
+// returns nil if there is none. The caller wipes the result.
+func (t *runner) releaseCurrent(ctx context.Context, secret, why string) (target.Value, error) {
 	vault, path, _ := strings.Cut(secret, "/")
 	values, err := t.Release(ctx, &fsm.ReadVersions{Refs: []fsm.Ref{{Vault: vault, Path: path}}},
 		fsm.Audit{Action: ActionUse, Resource: secret, Decision: fsm.Allowed, Detail: why})
 	switch {
-	case gone(err):
+	case isValueMissing(err):
 		return nil, nil
 	case err != nil:
 		return nil, err
@@ -79,18 +81,19 @@ func (t *runner) current(ctx context.Context, secret, why string) (target.Value,
 	return values[0].Value, nil
 }
 
-// gone says that a release has failed because a value is missing, deleted or destroyed.
-func gone(err error) bool {
+// isValueMissing reports whether a read failed because a value is missing, deleted or destroyed.
+func isValueMissing(err error) bool {
 	e, ok := errors.AsType[*cluster.CodeError](err)
 	return ok && (e.Code == fsm.CodeNotFound || e.Code == fsm.CodeDeleted || e.Code == fsm.CodeDestroyed)
 }
 
-// maxValue bounds the value that a target makes. It is the default bound of api.Limits for one version.
+// maxValue is the maximum size in bytes of a value from a target. It equals the API's default limit
+// for one version.
 const maxValue = 512 << 10
 
-// whole checks and copies a value that a target has made. The copy is needed because fields may be those of the old value,
-// which is wiped.
-func whole(kind string, made target.Value) (target.Value, error) {
+// copyStagedValue validates and copies a value that a target has generated. The copy is needed
+// because fields may alias the old value, which is wiped.
+func copyStagedValue(kind string, made target.Value) (target.Value, error) {
 	value := make(target.Value, len(made))
 	size := 0
 	for field, b := range made {
@@ -124,8 +127,9 @@ func errFull() error {
 	return &failure{permanent: true, message: "the secret has as many versions as are kept, all but one of attempts that were given up: mend the target, then put a version by hand"}
 }
 
-// superseded says that the state has changed since the step was decided. It is read again.
-func superseded(err error) bool {
+// isSuperseded reports whether the state changed after the step was chosen. The caller then reads
+// it again.
+func isSuperseded(err error) bool {
 	e, ok := errors.AsType[*cluster.CodeError](err)
 	return ok && e.Code == fsm.CodeSuperseded
 }

@@ -1,9 +1,10 @@
 // Package schedule computes when a rotation is due next: after an interval, or by a cron expression in a time zone. A schedule
 // may be limited to windows, such as the night. A Schedule has no clock: the caller passes the time.
 //
-// Wall clocks jump twice a year. A cron expression that names hours runs once on each of these days. If the jump skips the
-// time, it runs right after the jump. If clocks go back and the time comes twice on one day, it runs the first time only. An expression with * for the hour goes
-// by elapsed time instead.
+// Daylight saving time: a cron expression with fixed hours runs exactly once on the day of a
+// transition. If the transition skips the time, it runs right after the transition. If the time
+// occurs twice, it runs only the first time. An expression with * for the hour follows elapsed time
+// instead.
 package schedule
 
 import (
@@ -16,21 +17,21 @@ import (
 	"github.com/netresearch/go-cron"
 )
 
-// Limits of intervals, and of the length of texts in bytes.
+// Limits for the interval, and for the length in bytes of each text field.
 const (
 	MinEvery = 10 * time.Second
 	MaxEvery = 5 * 365 * 24 * time.Hour
 	MaxText  = 256
 )
 
-// ErrSpec marks the errors of schedules that users wrote.
+// ErrSpec is wrapped by all errors about an invalid Spec.
 var ErrSpec = errors.New("not a schedule")
 
 // Spec is a schedule as users write it. Exactly one of Every and Cron is set.
 type Spec struct {
 	Every  time.Duration
 	Cron   string // five fields of crontab(5), or @hourly, @daily, @weekly, @monthly, @yearly
-	Zone   string // of Cron and Window, for example Europe/Berlin; empty: UTC
+	Zone   string // time zone of Cron and Window, for example Europe/Berlin; empty: UTC
 	Window string // for example "Mon-Fri 02:00-05:00; Sat,Sun 00:00-24:00"; empty: always
 }
 
@@ -43,7 +44,7 @@ type Schedule struct {
 	windows []window
 }
 
-// Parse checks a Spec. Its errors are ErrSpec, and say what to write instead.
+// Parse validates a Spec. Its errors wrap ErrSpec and suggest a correction.
 func Parse(spec Spec) (*Schedule, error) {
 	s := &Schedule{every: spec.Every, zone: time.UTC}
 	if len(spec.Cron) > MaxText || len(spec.Zone) > MaxText || len(spec.Window) > MaxText {
@@ -105,7 +106,7 @@ func (s *Schedule) parseCron(text string) error {
 		return wrong("it names no times of day")
 	}
 	s.cron, s.hourly = spec, spec.Hour&starBit != 0
-	s.cron.Location = time.UTC // see due
+	s.cron.Location = time.UTC // see nextIgnoringWindows
 	if s.hourly {
 		s.cron.Location = s.zone
 	}
@@ -115,14 +116,14 @@ func (s *Schedule) parseCron(text string) error {
 // Next returns when the schedule is due next after a time. If that lies outside of the windows, Next returns when the next
 // window opens. ok is false if the schedule is not due within years.
 func (s *Schedule) Next(after time.Time) (next time.Time, ok bool) {
-	if next, ok = s.due(after); !ok || s.Open(next) {
+	if next, ok = s.nextIgnoringWindows(after); !ok || s.InWindow(next) {
 		return next, ok
 	}
-	return s.opens(next)
+	return s.nextWindow(next)
 }
 
-// due is Next without windows.
-func (s *Schedule) due(after time.Time) (time.Time, bool) {
+// nextIgnoringWindows is Next without windows.
+func (s *Schedule) nextIgnoringWindows(after time.Time) (time.Time, bool) {
 	if s.cron == nil {
 		return after.Add(s.every), true
 	}
@@ -130,31 +131,32 @@ func (s *Schedule) due(after time.Time) (time.Time, bool) {
 		next := s.cron.Next(after)
 		return next, !next.IsZero()
 	}
-	// The library is wrong about clocks that jump by other spans than an hour, and it runs twice if an hour comes twice. So it
-	// computes with UTC here, which never jumps, and instant translates the result to the time zone.
-	wall := onWall(after.In(s.zone))
+	// The library mishandles transitions that are not one hour long, and fires twice if an hour
+	// repeats. So it computes in UTC here, which has no transitions, and fromWallClock converts the
+	// result to the time zone.
+	wall := wallClock(after.In(s.zone))
 	for {
 		wall = s.cron.Next(wall)
 		if wall.IsZero() {
 			return wall, false
 		}
-		if at := instant(wall, s.zone); at.After(after) {
+		if at := fromWallClock(wall, s.zone); at.After(after) {
 			return at, true
 		}
 	}
 }
 
-// onWall returns the time that the wall clock shows, as if it were UTC.
-func onWall(t time.Time) time.Time {
+// wallClock returns the time that the wall clock shows, as if it were UTC.
+func wallClock(t time.Time) time.Time {
 	return time.Date(t.Year(), t.Month(), t.Day(), t.Hour(), t.Minute(), t.Second(), t.Nanosecond(), time.UTC)
 }
 
-// instant returns when the clock of a time zone shows wall. If it does so twice, that is the first time. If the clock skips
-// wall, it is the moment of the jump.
-func instant(wall time.Time, zone *time.Location) time.Time {
+// fromWallClock returns the instant at which a time zone's clock shows wall. If that happens twice,
+// it returns the first. If a transition skips wall, it returns the time of the transition.
+func fromWallClock(wall time.Time, zone *time.Location) time.Time {
 	t := time.Date(wall.Year(), wall.Month(), wall.Day(), wall.Hour(), wall.Minute(), wall.Second(), wall.Nanosecond(), zone)
 	start, end := t.ZoneBounds()
-	if onWall(t).Equal(wall) {
+	if wallClock(t).Equal(wall) {
 		if !start.IsZero() {
 			_, offset := start.Add(-1).Zone()
 			if before := wall.Add(-time.Duration(offset) * time.Second); before.Before(start) {
@@ -164,7 +166,7 @@ func instant(wall time.Time, zone *time.Location) time.Time {
 		return t
 	}
 	// The clock skips this time. time.Date then uses the offset either before or after the jump.
-	if onWall(t).After(wall) {
+	if wallClock(t).After(wall) {
 		return start
 	}
 	return end

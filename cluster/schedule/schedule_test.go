@@ -158,8 +158,8 @@ func FuzzNext(f *testing.F) {
 		}
 		after := time.Unix(at%(1<<33), 0)
 		next, ok := s.Next(after)
-		if ok && (!next.After(after) || !s.Open(next)) {
-			t.Fatalf("after %v comes %v, open: %t", after, next, s.Open(next))
+		if ok && (!next.After(after) || !s.InWindow(next)) {
+			t.Fatalf("after %v comes %v, open: %t", after, next, s.InWindow(next))
 		}
 	})
 }

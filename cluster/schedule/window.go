@@ -52,10 +52,10 @@ func parseWindow(words []string) (w window, err error) {
 	if !ok {
 		return w, fmt.Errorf("%q is not HH:MM-HH:MM", span)
 	}
-	if w.start, err = minutes(from); err != nil {
+	if w.start, err = parseMinutes(from); err != nil {
 		return w, err
 	}
-	if w.end, err = minutes(to); err != nil {
+	if w.end, err = parseMinutes(to); err != nil {
 		return w, err
 	}
 	if w.start == w.end || w.start == day {
@@ -88,8 +88,8 @@ func (w *window) parseDays(text string) error {
 	return nil
 }
 
-// minutes returns the minutes from midnight until HH:MM. 24:00 is the end of the day.
-func minutes(text string) (int, error) {
+// parseMinutes returns the minutes from midnight until HH:MM. 24:00 is the end of the day.
+func parseMinutes(text string) (int, error) {
 	if text == "24:00" {
 		return day, nil
 	}
@@ -100,24 +100,25 @@ func minutes(text string) (int, error) {
 	return t.Hour()*60 + t.Minute(), nil
 }
 
-// span returns when the window opens and closes that opens on the date of t. ok is false if it does not open on that date.
+// span returns the start and end of the window that opens on the date of t. ok is false if it does
+// not open on that date.
 func (w *window) span(t time.Time, zone *time.Location) (from, to time.Time, ok bool) {
 	if !w.days[t.Weekday()] {
 		return from, to, false
 	}
 	at := func(minute int) time.Time {
-		return instant(time.Date(t.Year(), t.Month(), t.Day(), 0, minute, 0, 0, time.UTC), zone)
+		return fromWallClock(time.Date(t.Year(), t.Month(), t.Day(), 0, minute, 0, 0, time.UTC), zone)
 	}
 	from, to = at(w.start), at(w.end)
 	return from, to, from.Before(to) // the clock may skip the whole window
 }
 
-// Open tells whether the time lies in a window, or there are no windows.
-func (s *Schedule) Open(t time.Time) bool {
+// InWindow reports whether t is inside a window. It is always true for a schedule without windows.
+func (s *Schedule) InWindow(t time.Time) bool {
 	if len(s.windows) == 0 {
 		return true
 	}
-	wall := onWall(t.In(s.zone))
+	wall := wallClock(t.In(s.zone))
 	for i := range s.windows {
 		for _, d := range []int{-1, 0} {
 			from, to, ok := s.windows[i].span(wall.AddDate(0, 0, d), s.zone)
@@ -129,9 +130,9 @@ func (s *Schedule) Open(t time.Time) bool {
 	return false
 }
 
-// opens returns when the next window after t opens.
-func (s *Schedule) opens(t time.Time) (next time.Time, ok bool) {
-	wall := onWall(t.In(s.zone))
+// nextWindow returns when the next window after t opens.
+func (s *Schedule) nextWindow(t time.Time) (next time.Time, ok bool) {
+	wall := wallClock(t.In(s.zone))
 	for d := range 15 { // one week, and another week if the clock skips a window
 		for i := range s.windows {
 			from, _, has := s.windows[i].span(wall.AddDate(0, 0, d), s.zone)

@@ -15,41 +15,46 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// An object ends at the last checkpoint within both limits, or at the first checkpoint if none is.
+// An object ends at the last checkpoint within both limits, or at the first checkpoint if even that
+// exceeds them.
 const (
 	objectSpan  = time.Hour
 	objectBytes = 64 << 20
 )
 
 const (
-	endLineBytes = 256  // room for the last line of an export
-	measureFirst = 4096 // so many records wait before their size is looked at
-	overlapLook  = 256  // so many objects are looked at to find those that hold a record
+	endLineBytes        = 256  // room for the last line of an export
+	minRecordsToMeasure = 4096 // pending records before their size is first measured
+	maxOverlapScan      = 256  // objects scanned to find those that contain a record
 )
 
-// objectStore keeps objects, and never replaces one: a directory or a bucket.
+// objectStore is a write-once store for archive objects: a directory or a bucket.
 type objectStore interface {
-	// put stores what write writes, and returns the version id, if there is one. It may call write several times.
+	// put stores the output of write, and returns the version ID, if any. It may call write several
+	// times.
 	put(ctx context.Context, name string, write func(io.Writer) error) (version string, err error)
 	open(ctx context.Context, o fsm.ArchiveObject) (io.ReadCloser, error)
-	// trial finds out whether the store does what the sink's settings need.
-	trial(ctx context.Context) error
-	// keeps returns an error unless the object may be the only copy of its records.
-	keeps(ctx context.Context, o fsm.ArchiveObject) error
+	// selfTest checks that the store supports what the sink's settings require.
+	selfTest(ctx context.Context) error
+	// checkDurable returns nil only if the object is safe to rely on as the only copy of its
+	// records.
+	checkDurable(ctx context.Context, o fsm.ArchiveObject) error
 	Close() error
 }
 
-// archiver stores the log as objects that can be verified offline. If its sink is an archive, it also prunes the log (archive_prune.go).
-// No object is ever held in memory. A crash between storing an object and recording it leaves a second object with the same records.
+// archiver stores the log as objects that can be verified offline. If its sink is an archive, it
+// also prunes the log (archive_prune.go). Objects are streamed, never buffered in memory. A crash
+// between storing an object and committing that leaves a second object with the same records.
 type archiver struct {
 	objectStore
 	sink fsm.Sink
 	term *cluster.Term
 
-	measureAt uint64    // the next object is not expected to be full before the log has this size
-	tried     time.Time // cluster time of the last trial that passed
-	shown     *sync.Map // see Engine.shown
-	// unrecorded is stored, but the state does not know it yet. A second copy could not be deleted before its lock ends.
+	measureAt    uint64    // log size at which the next object is expected to be full
+	selfTestedAt time.Time // cluster time of the last successful self-test
+	readBacks    *sync.Map // see Engine.readBacks
+	// unrecorded is an object that is stored but not yet committed. It is remembered because a
+	// duplicate could not be deleted until its lock expires.
 	unrecorded *fsm.ArchiveObject
 }
 
@@ -57,23 +62,24 @@ func newArchiver(s Settings, store objectStore) (Sender, error) {
 	if s.Sink.Archive && s.Sink.LockFor == 0 {
 		return nil, errors.New("say how long the objects of an archive are locked, for example --lock-for 365d")
 	}
-	return &archiver{objectStore: store, sink: s.Sink, term: s.Term, shown: cmp.Or(s.shown, new(sync.Map))}, nil
+	return &archiver{objectStore: store, sink: s.Sink, term: s.Term, readBacks: cmp.Or(s.readBacks, new(sync.Map))}, nil
 }
 
-// Send runs the trial.
-func (a *archiver) Send(ctx context.Context, _ Batch) error { return a.trial(ctx) }
+// Send runs the self-test.
+func (a *archiver) Send(ctx context.Context, _ Batch) error { return a.selfTest(ctx) }
 
-// Ship implements Shipper. It prunes only when no object is due, so a fault in an old object never keeps new records from the archive.
+// Ship implements Shipper. It prunes only when no object is due, so a damaged old object never
+// delays archiving new records.
 func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error) {
 	store := a.term.Store()
 	if stored := objectsWith(store, a.sink, from); until == 0 && len(stored) > 0 {
-		a.unrecorded = nil // a proposal of unknown outcome has committed
+		a.unrecorded = nil // an earlier proposal with an unknown outcome did commit
 		return stored[0].To, nil
 	}
 	if a.unrecorded != nil && a.unrecorded.From == from {
-		return a.record(ctx)
+		return a.commitObject(ctx)
 	}
-	to, err := a.due(from, until)
+	to, err := a.objectEnd(from, until)
 	if err != nil {
 		return from, err
 	}
@@ -100,11 +106,11 @@ func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error)
 		return from, err
 	}
 	a.measureAt, a.unrecorded = 0, &o
-	return a.record(ctx)
+	return a.commitObject(ctx)
 }
 
-// record commits the unrecorded object, and returns what Ship returns.
-func (a *archiver) record(ctx context.Context) (uint64, error) {
+// commitObject commits the unrecorded object. Its results are those of Ship.
+func (a *archiver) commitObject(ctx context.Context) (uint64, error) {
 	o := a.unrecorded
 	if _, err := a.term.Propose(ctx, o); err != nil {
 		return o.From, err
@@ -113,8 +119,9 @@ func (a *archiver) record(ctx context.Context) (uint64, error) {
 	return o.To, nil
 }
 
-// due returns the end of the object that begins at from, or from if the object has to wait for more records.
-func (a *archiver) due(from, until uint64) (uint64, error) {
+// objectEnd returns the end of the object that begins at from. It returns from if the object must
+// wait for more records.
+func (a *archiver) objectEnd(from, until uint64) (uint64, error) {
 	store := a.term.Store()
 	latest, _ := store.LatestCheckpoint()
 	if latest.Size <= from {
@@ -126,7 +133,7 @@ func (a *archiver) due(from, until uint64) (uint64, error) {
 	}
 	// The age is negative after a wrong clock was corrected.
 	now := until > 0 || a.term.Now().Sub(begins).Abs() >= objectSpan
-	if !now && latest.Size < max(a.measureAt, from+measureFirst) {
+	if !now && latest.Size < max(a.measureAt, from+minRecordsToMeasure) {
 		return from, nil
 	}
 	part := cluster.Export{From: from, WithStart: true}
@@ -177,7 +184,7 @@ func objectsWith(store *fsm.Store, s fsm.Sink, seq uint64) (found []fsm.ArchiveO
 		if o.From <= seq {
 			found = append(found, o)
 		}
-		if looked++; looked == overlapLook {
+		if looked++; looked == maxOverlapScan {
 			break
 		}
 	}

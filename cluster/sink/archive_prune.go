@@ -12,23 +12,25 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// ActionPrune is the action of the audit record that says which records the nodes have dropped.
+// ActionPrune is the audit action for pruning records from the nodes.
 const ActionPrune = "audit.prune"
 
 const (
-	trialEvery = 24 * time.Hour
-	pruneFor   = 5 * time.Second // after this time, new objects get their turn
-	shownFor   = time.Hour       // so long a read-back counts while another archive is waited for
+	selfTestInterval = 24 * time.Hour
+	pruneTimeSlice   = 5 * time.Second // after this long, pruning yields to shipping new objects
+	readBackValidity = time.Hour       // how long a read-back stays valid while waiting for another archive
 )
 
-// readMark says that an archive has shown its records from the oldest on the nodes to below a number.
+// readMark records that an archive was read back successfully, from the oldest record on the nodes
+// up to, but excluding, below.
 type readMark struct {
-	changed uint64 // of the sink
+	changed uint64 // Sink.Changed at the time
 	below   uint64
 	at      time.Time
 }
 
-// CheckLock returns an error if s is an archive whose locks end before the nodes drop its records. keep is in ms; 0: for ever.
+// CheckLock returns an error if s is an archive whose object locks expire before the nodes prune
+// the records. keep is the retention in milliseconds; 0 means forever.
 func CheckLock(s fsm.Sink, keep int64) error {
 	if s.Archive && s.LockFor <= keep {
 		return fmt.Errorf("the locks of the archive %s would end before the nodes drop its records: its --lock-for has to be longer than the retention", s.Name)
@@ -36,25 +38,26 @@ func CheckLock(s fsm.Sink, keep int64) error {
 	return nil
 }
 
-// prune drops the records that are older than the retention, one object at a time. It reads each object back just before, so nothing
-// rests on what an earlier leader has seen. An error becomes the sink's status and its alert.
+// prune drops the records that are older than the retention, one object at a time. It reads each
+// object back right before, so it never relies on a check by an earlier leader. An error becomes
+// the sink's status and raises its alert.
 func (a *archiver) prune(ctx context.Context) (err error) {
 	defer func() {
 		if err != nil {
-			a.shown.Delete(a.sink.Name)
+			a.readBacks.Delete(a.sink.Name)
 		}
 	}()
-	// A range that is sent again may repair the archive, and an error here would hold it up.
+	// A pending resend may repair the archive, and an error here would delay it.
 	if c := a.term.Store().SinkCursor(a.sink.Name); !a.sink.Archive || c.ResendFrom < c.ResendTo {
 		return nil
 	}
-	if now := a.term.Now(); now.Sub(a.tried).Abs() >= trialEvery {
-		if err := a.trial(ctx); err != nil {
+	if now := a.term.Now(); now.Sub(a.selfTestedAt).Abs() >= selfTestInterval {
+		if err := a.selfTest(ctx); err != nil {
 			return fmt.Errorf("no records are dropped, because the archive fails its trial: %w", err)
 		}
-		a.tried = now
+		a.selfTestedAt = now
 	}
-	for began := time.Now(); time.Since(began) < pruneFor; {
+	for began := time.Now(); time.Since(began) < pruneTimeSlice; {
 		dropped, err := a.pruneOldest(ctx)
 		if err != nil {
 			return fmt.Errorf("no records are dropped: %w", err)
@@ -77,7 +80,7 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 		return false, nil
 	}
 	defer func() {
-		if store.AuditFirst() > first { // possibly by another archive, in the middle of this look
+		if store.AuditFirst() > first { // another archive may have pruned concurrently
 			dropped, failed = true, nil
 		}
 	}()
@@ -100,18 +103,18 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 		if written, err := store.AuditRetentionStart(o.To-1, o.Time); err != nil || written > limit {
 			return false, cmp.Or(err, failed)
 		}
-		if a.hasShown(a.sink, o.To) && !a.allHaveShown(o.To) {
+		if a.wasReadBack(a.sink, o.To) && !a.allWereReadBack(o.To) {
 			return false, nil
 		}
-		if err := allHaveSigned(store, o.To); err != nil {
+		if err := checkAllSigned(store, o.To); err != nil {
 			return false, err
 		}
 		if err := a.readBack(ctx, o); err != nil {
 			failed = fmt.Errorf("read back %s: %w; %s --to %d` stores its records anew", o.Name, err, again, o.To-1)
 			continue
 		}
-		a.shown.Store(a.sink.Name, readMark{a.sink.Changed, o.To, a.term.Now()})
-		if !a.allHaveShown(o.To) {
+		a.readBacks.Store(a.sink.Name, readMark{a.sink.Changed, o.To, a.term.Now()})
+		if !a.allWereReadBack(o.To) {
 			return false, nil
 		}
 		reads := []fsm.Read{{Object: fsm.ObjRetention, Index: retention.Changed}, {Object: fsm.ObjSink(a.sink.Name), Index: a.sink.Changed}}
@@ -124,22 +127,23 @@ func (a *archiver) pruneOldest(ctx context.Context) (dropped bool, failed error)
 	return false, failed
 }
 
-// allHaveShown reports whether the records below a number were read back from every archive. A
-// damaged archive can be repaired only while the nodes have them. If the objects of two archives
-// end at different records, the one that ends first prunes.
-func (a *archiver) allHaveShown(below uint64) bool {
-	return !slices.ContainsFunc(a.term.Store().Sinks(), func(s fsm.Sink) bool { return s.Archive && !a.hasShown(s, below) })
+// allWereReadBack reports whether every archive has been read back up to, but excluding, record
+// below. A damaged archive can be repaired only while the nodes still have the records. If the
+// objects of two archives end at different records, the one that ends first prunes.
+func (a *archiver) allWereReadBack(below uint64) bool {
+	return !slices.ContainsFunc(a.term.Store().Sinks(), func(s fsm.Sink) bool { return s.Archive && !a.wasReadBack(s, below) })
 }
 
-func (a *archiver) hasShown(s fsm.Sink, below uint64) bool {
-	stored, _ := a.shown.Load(s.Name)
+func (a *archiver) wasReadBack(s fsm.Sink, below uint64) bool {
+	stored, _ := a.readBacks.Load(s.Name)
 	m, _ := stored.(readMark)
-	return m.changed == s.Changed && m.below >= below && a.term.Now().Sub(m.at).Abs() < shownFor
+	return m.changed == s.Changed && m.below >= below && a.term.Now().Sub(m.at).Abs() < readBackValidity
 }
 
-// allHaveSigned returns an error unless each member has signed a checkpoint of at least this size. A node signs only what continues its
-// last checkpoint, and needs the hashes at that checkpoint to tell.
-func allHaveSigned(store *fsm.Store, size uint64) error {
+// checkAllSigned returns an error unless every member has signed a checkpoint of at least this
+// size. A node signs only checkpoints that are consistent with its last one, and needs the hashes
+// at that checkpoint to check it.
+func checkAllSigned(store *fsm.Store, size uint64) error {
 	latest, _ := store.LatestCheckpoint()
 	missing := slices.Clone(store.SignersAt(latest.Size))
 	complete := func(cp fsm.Checkpoint) bool {
@@ -175,12 +179,12 @@ func (a *archiver) readBack(ctx context.Context, o fsm.ArchiveObject) error {
 		return err
 	}
 	defer r.Close()
-	report, err := audit.Verify(r, trust.Begin())
+	report, err := audit.Verify(r, trust.InitialState())
 	if err != nil {
 		return err
 	}
 	if report.First != o.From || report.Unsigned > 0 || report.State.Root() != root {
 		return fmt.Errorf("it holds other records than %d to %d of this log", o.From, o.To-1)
 	}
-	return a.keeps(ctx, o)
+	return a.checkDurable(ctx, o)
 }

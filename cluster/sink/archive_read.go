@@ -17,12 +17,12 @@ import (
 )
 
 const (
-	proofLeaves = 256     // the state keeps one hash for so many pruned records (fsm.Store.AuditHashes)
-	longestLine = 4 << 20 // bytes, of an export
+	proofLeaves   = 256     // the state keeps one hash per this many pruned records (fsm.Store.AuditHashes)
+	maxExportLine = 4 << 20 // bytes
 )
 
-// ProveArchived returns a pruned record from an archive, with the proof that it is in the tree of size records. It has checked the
-// proof. Only the leader can do this. People may see the error.
+// ProveArchived returns a pruned record from an archive, with a verified proof of its inclusion in
+// the tree of size records. It works only on the leader. The error is safe to show to users.
 func (e *Engine) ProveArchived(ctx context.Context, seq, size uint64) (leaf []byte, path tlog.RecordProof, err error) {
 	e.mu.Lock()
 	workers := slices.Collect(maps.Values(e.workers))
@@ -38,7 +38,7 @@ func (e *Engine) ProveArchived(ctx context.Context, seq, size uint64) (leaf []by
 	return leaf, path, err
 }
 
-// proveFrom makes a sender of its own, because that of the worker is in use.
+// proveFrom creates its own sender, because the worker's is in use.
 func (e *Engine) proveFrom(ctx context.Context, w *worker, seq, size uint64) ([]byte, tlog.RecordProof, error) {
 	credential, err := OpenCredential(ctx, w.term, w.sink)
 	if err != nil {
@@ -47,7 +47,7 @@ func (e *Engine) proveFrom(ctx context.Context, w *worker, seq, size uint64) ([]
 	defer credential.Wipe()
 	sender, err := e.sender(w.sink, credential, w.term)
 	if err != nil {
-		return nil, nil, shownError(err, credential)
+		return nil, nil, redactError(err, credential)
 	}
 	defer sender.Close()
 	a, ok := sender.(*archiver)
@@ -55,7 +55,7 @@ func (e *Engine) proveFrom(ctx context.Context, w *worker, seq, size uint64) ([]
 		return nil, nil, fmt.Errorf("sink %s can't be read", w.sink.Name)
 	}
 	leaf, path, err := a.prove(ctx, seq, size)
-	return leaf, path, shownError(err, credential)
+	return leaf, path, redactError(err, credential)
 }
 
 func (a *archiver) prove(ctx context.Context, seq, size uint64) ([]byte, tlog.RecordProof, error) {
@@ -76,7 +76,8 @@ func (a *archiver) prove(ctx context.Context, seq, size uint64) ([]byte, tlog.Re
 	return leaves[seq-from], path, err
 }
 
-// leaves reads the records [from, to) without verifying them. Of several objects with a record, it takes the first that can be read.
+// leaves reads the records [from, to) without verifying them. If several objects contain a record,
+// it uses the first readable one.
 func (a *archiver) leaves(ctx context.Context, from, to uint64) (all [][]byte, err error) {
 	for from < to {
 		var part [][]byte
@@ -102,7 +103,7 @@ func (a *archiver) leavesIn(ctx context.Context, o fsm.ArchiveObject, from, to u
 	}
 	defer r.Close()
 	lines := bufio.NewScanner(r)
-	lines.Buffer(make([]byte, 64<<10), longestLine)
+	lines.Buffer(make([]byte, 64<<10), maxExportLine)
 	for seq, bytes := o.From, 0; bytes < objectBytes && lines.Scan(); {
 		leaf, ok := audit.LeafOfLine(lines.Bytes())
 		if !ok {

@@ -16,7 +16,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// enactIfDue puts a change in effect. Only then does its result get a MAC, so an edit of a disk can't skip the delay.
+// enactIfDue puts a confirmed change into effect once its delay has passed. The result gets its MAC
+// only then, so editing a disk cannot skip the delay.
 func enactIfDue(ctx context.Context, t *cluster.Term, c fsm.SinkChange) error {
 	if !c.Confirmed() || t.Store().Time() < c.Confirmation.Due {
 		return nil
@@ -40,7 +41,7 @@ func enactIfDue(ctx context.Context, t *cluster.Term, c fsm.SinkChange) error {
 	return err
 }
 
-// Resource is what the audit records of a change name: "sink/NAME" or "retention".
+// Resource returns the audit resource of a change: "sink/NAME" or "retention".
 func Resource(c fsm.SinkChange) string {
 	if c.OfRetention() {
 		return fsm.ObjRetention
@@ -48,7 +49,7 @@ func Resource(c fsm.SinkChange) string {
 	return fsm.ObjSink(c.Sink.Name)
 }
 
-// Describe words a change for its audit records.
+// Describe formats a change for its audit records.
 func Describe(c fsm.SinkChange) string {
 	switch head := "change " + c.ID + ": "; {
 	case c.Delete:
@@ -62,7 +63,8 @@ func Describe(c fsm.SinkChange) string {
 	}
 }
 
-// DescribeSink words the settings of a sink for audit records. Of a long option it gives the beginning and a hash.
+// DescribeSink formats a sink's settings for audit records. A long option is truncated and followed
+// by its hash.
 func DescribeSink(s fsm.Sink) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "kind=%s from=%d", s.Kind, s.From)
@@ -84,8 +86,9 @@ func DescribeSink(s fsm.Sink) string {
 	return b.String()
 }
 
-// credentialBind ties a credential to its sink. It has two fields, and that of an audit record has three. So nobody can have a
-// credential shown as the private part of a record.
+// credentialBind returns the associated data that binds a credential to its sink. It has two
+// fields, while that of an audit record has three, so an attacker cannot get a credential decrypted
+// as the private part of a record.
 func credentialBind(s fsm.Sink) []byte {
 	return aad.AppendBytes(aad.AppendString(nil, "hizo/sink/credential/v1/"+s.Name), s.ID[:])
 }
@@ -98,7 +101,8 @@ func SealCredential(keys *keyring.Keyring, generation uint32, s fsm.Sink, creden
 	return envelope.SealAudit(keys, generation, credentialBind(s), credential.Reveal())
 }
 
-// OpenCredential checks the MAC of a sink, and decrypts its credential after an audit record of that. The caller wipes it.
+// OpenCredential verifies a sink's MAC, commits an audit record, and then decrypts the sink's
+// credential. The caller wipes it.
 func OpenCredential(ctx context.Context, t *cluster.Term, s fsm.Sink) (none secret.Bytes, err error) {
 	if err := t.VerifyMAC(s, s.MAC); err != nil || len(s.Credential) == 0 {
 		return none, err

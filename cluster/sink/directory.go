@@ -17,13 +17,14 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// directory is where a sink may write. A client chooses only below, and no symbolic link leads out of allowed.
+// directory is where a sink may write. A client chooses only the relative path, and symbolic links
+// cannot escape from the allowed directory.
 type directory struct {
 	allowed string // from the node's configuration
 	below   string // relative to allowed
 }
 
-// allowedDirectory finds the innermost of the node's directories that has path in it.
+// allowedDirectory finds the innermost configured directory that contains path.
 func allowedDirectory(allowed []string, path string) (d directory, err error) {
 	for _, dir := range allowed {
 		if below, err := filepath.Rel(dir, path); err == nil && filepath.IsAbs(dir) && filepath.IsLocal(below) && len(dir) > len(d.allowed) {
@@ -50,7 +51,7 @@ func (d directory) root() (*os.Root, error) {
 	return root, nil
 }
 
-// openRegular opens a file, and refuses pipes and devices without waiting for them.
+// openRegular opens a regular file. It rejects pipes and devices without blocking on them.
 func openRegular(root *os.Root, name string, flag int) (*os.File, int64, error) {
 	f, err := root.OpenFile(name, flag|syscall.O_NONBLOCK, 0o600)
 	if err != nil {
@@ -76,8 +77,9 @@ func syncDirectory(root *os.Root, name string) error {
 
 func nodeMark(dir, node string) string { return filepath.Join(dir, ".hizo-node-"+node) }
 
-// MarkDirectory leaves an empty file with the node's name in one of the node's sink directories. A leader that sees the files of all
-// other members knows that the directory is shared.
+// MarkDirectory creates an empty marker file with the node's name in one of the node's sink
+// directories. A leader that sees the markers of all other members knows that the directory is
+// shared.
 func MarkDirectory(dir, node string) error {
 	f, err := os.OpenFile(nodeMark(dir, node), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, fs.ErrExist) {
@@ -89,8 +91,8 @@ func MarkDirectory(dir, node string) error {
 	return f.Close()
 }
 
-// mount keeps the objects of an archive in a directory that all nodes share.
-type mount struct {
+// directoryStore stores archive objects in a directory that all nodes share.
+type directoryStore struct {
 	directory
 	lockFor time.Duration
 	term    *cluster.Term
@@ -99,8 +101,8 @@ type mount struct {
 // syncStep is how many bytes a sync of the Raft log may have to wait for, if both are on one disk.
 const syncStep = 4 << 20
 
-// put writes under another name first, so a crash leaves no part of an object.
-func (m mount) put(_ context.Context, name string, write func(io.Writer) error) (string, error) {
+// put writes to a temporary name first, so a crash leaves no partial object.
+func (m directoryStore) put(_ context.Context, name string, write func(io.Writer) error) (string, error) {
 	root, err := m.root()
 	if err != nil {
 		return "", err
@@ -120,12 +122,12 @@ func (m mount) put(_ context.Context, name string, write func(io.Writer) error) 
 	if err := root.Rename(unfinished, name); err != nil {
 		return "", err
 	}
-	// Write-once file servers lock a file until its access time when it becomes read-only.
+	// WORM file servers lock a file until its access time once it is made read-only.
 	return "", errors.Join(root.Chtimes(name, time.Now().Add(m.lockFor), time.Time{}), root.Chmod(name, 0o440),
 		syncDirectory(root, dir), syncDirectory(root, "."))
 }
 
-func (m mount) open(_ context.Context, o fsm.ArchiveObject) (io.ReadCloser, error) {
+func (m directoryStore) open(_ context.Context, o fsm.ArchiveObject) (io.ReadCloser, error) {
 	root, err := m.root()
 	if err != nil {
 		return nil, err
@@ -135,7 +137,7 @@ func (m mount) open(_ context.Context, o fsm.ArchiveObject) (io.ReadCloser, erro
 	return f, err
 }
 
-func (m mount) trial(ctx context.Context) error {
+func (m directoryStore) selfTest(ctx context.Context) error {
 	root, err := m.root()
 	if err != nil {
 		return err
@@ -149,11 +151,11 @@ func (m mount) trial(ctx context.Context) error {
 	if err := root.Remove(name); err != nil || m.term == nil {
 		return err
 	}
-	return m.keeps(ctx, fsm.ArchiveObject{})
+	return m.checkDurable(ctx, fsm.ArchiveObject{})
 }
 
-// keeps checks that the directory is not on this node alone.
-func (m mount) keeps(context.Context, fsm.ArchiveObject) error {
+// checkDurable checks that all members share the directory.
+func (m directoryStore) checkDurable(context.Context, fsm.ArchiveObject) error {
 	for _, member := range m.term.Store().Members() {
 		if _, err := os.Lstat(nodeMark(m.allowed, member.ID)); err != nil && member.Approved && member.ID != m.term.ID() {
 			return fmt.Errorf("node %s does not share %s: mount it there, name it in audit.sink_directories, and restart that node", member.ID, m.allowed)
@@ -162,4 +164,4 @@ func (m mount) keeps(context.Context, fsm.ArchiveObject) error {
 	return nil
 }
 
-func (mount) Close() error { return nil }
+func (directoryStore) Close() error { return nil }

@@ -8,16 +8,17 @@ import (
 	"net/http"
 )
 
-// NewElastic makes a sender for the bulk API of Elasticsearch. Its options are url (https://HOST:9200/INDEX/_bulk), ca, cert and
-// user.
+// NewElastic returns a sender for the Elasticsearch bulk API. Its options are url
+// (https://HOST:9200/INDEX/_bulk), ca, cert and user.
 func NewElastic(s Settings) (Sender, error) {
-	return newHTTPSSender(s, httpsShape{
+	return newHTTPSSender(s, httpsProtocol{
 		path: "/logs-hizo.audit-default/_bulk", contentType: "application/x-ndjson", scheme: "ApiKey",
 		encode: encodeBulk, check: checkBulk,
 	})
 }
 
-// encodeBulk uses the action create and adds @timestamp, because data streams need both. The key then needs no right to overwrite.
+// encodeBulk uses the create action and adds @timestamp, because data streams require both. The API
+// key then needs no permission to overwrite.
 func encodeBulk(_ Batch, lines []Line) (body []byte, _ error) {
 	for _, l := range lines {
 		body = fmt.Appendf(body, `{"create":{"_id":%q}}`+"\n"+`{"@timestamp":%q,%s`+"\n", l.ID, l.Time.Format(lineTime), l.Text[1:])
@@ -25,7 +26,8 @@ func encodeBulk(_ Batch, lines []Line) (body []byte, _ error) {
 	return body, nil
 }
 
-// checkBulk reads the status of each document, because that of the request is 200 even if all have failed.
+// checkBulk checks the status of each document, because the request returns 200 even if all of them
+// failed.
 func checkBulk(_ context.Context, a httpsResponse, lines []Line) error {
 	if err := statusError(a.status); err != nil {
 		return err
@@ -34,13 +36,13 @@ func checkBulk(_ context.Context, a httpsResponse, lines []Line) error {
 		Items []struct{ Create struct{ Status int } }
 	}
 	if json.Unmarshal(a.body, &response) != nil || len(response.Items) != len(lines) {
-		return foreignResponse("the bulk API")
+		return unexpectedResponse("the bulk API")
 	}
 	var refused error
 	for _, item := range response.Items {
 		switch err := statusError(item.Create.Status); {
 		case err == nil, item.Create.Status == http.StatusConflict: // 409: an earlier attempt has stored the document
-		case errors.Is(err, ErrRefused):
+		case errors.Is(err, ErrRejected):
 			refused = err
 		default:
 			return fmt.Errorf("a document has %w", err)

@@ -30,45 +30,46 @@ const (
 )
 
 const (
-	tryTimeout = 25 * time.Second
-	stopGrace  = 5 * time.Second // how long the end of a term waits for workers; no context ends a write to a file server
-	maxError   = 500             // bytes of an error that people see
+	testTimeout = 25 * time.Second
+	stopGrace   = 5 * time.Second // how long to wait for workers when a term ends; a write to a file server cannot be canceled
+	maxError    = 500             // maximum length in bytes of an error shown to users
 )
 
-// Config of an Engine.
+// Config configures an Engine.
 type Config struct {
-	Kinds       map[string]Kind
-	Dial        func(ctx context.Context, network, address string) (net.Conn, error) // nil: any address is allowed
-	Directories []string                                                             // see Settings
-	MayArchive  func(bucket string) bool                                             // see Settings
+	Kinds          map[string]Kind
+	Dial           func(ctx context.Context, network, address string) (net.Conn, error) // nil: any address is allowed
+	Directories    []string                                                             // see Settings
+	ArchiveAllowed func(bucket string) bool                                             // see Settings
 	// OpenPrivate decrypts the private part of a record. nil: no sink gets private parts.
 	OpenPrivate func(*keyring.Keyring, fsm.AuditRecord) (envelope.PrivatePart, error)
-	// Second is the unit of all pauses of the engine. Tests make it shorter. Default: time.Second.
+	// Second is the unit of all intervals of the engine. Tests shorten it. Default: time.Second.
 	Second time.Duration
 	Logger *slog.Logger
 
 	Metrics prometheus.Registerer // nil: no metrics are registered
 }
 
-// Engine runs the sinks while its node leads. It keeps nothing that the next leader would need.
+// Engine runs the sinks while its node is the leader. It holds no state that the next leader would
+// need.
 type Engine struct {
 	cfg Config
 	log *slog.Logger
 
-	shown sync.Map // by the name of an archive, its last readMark
+	readBacks sync.Map // archive name to its last readMark
 
 	mu      sync.Mutex
-	workers map[string]*worker // the newest of each sink, until it has ended
+	workers map[string]*worker // the newest worker of each sink, until it exits
 }
 
-// Status is what the leader knows of a sink beyond the state.
+// Status is the leader's in-memory status of a sink.
 type Status struct {
 	Cursor       fsm.SinkCursor // some seconds ahead of the replicated one
-	Error        string         // of the last attempt; empty if that worked
-	FailingSince int64          // cluster time of the first failure in a row, Unix milliseconds
+	Error        string         // error of the last attempt; empty if it succeeded
+	FailingSince int64          // cluster time of the first of the consecutive failures, Unix milliseconds
 }
 
-// New makes an engine. Register its RunLeaderTask with the node.
+// New returns an Engine. Register its RunLeaderTask with the node.
 func New(cfg Config) *Engine {
 	cfg.Second = cmp.Or(cfg.Second, time.Second)
 	if cfg.Dial == nil {
@@ -101,26 +102,26 @@ func (e *Engine) Failing() (n int) {
 	return n
 }
 
-// Check returns what is wrong with the settings of a sink. It does not contact the receiver.
+// Check validates the settings of a sink. It does not contact the receiver.
 func (e *Engine) Check(s fsm.Sink, credential secret.Bytes) error {
 	sender, err := e.sender(s, credential, nil)
 	if err == nil {
 		err = sender.Close()
 	}
-	return shownError(err, credential)
+	return redactError(err, credential)
 }
 
-// Try sends one record to the receiver of a sink that need not be in effect.
-func (e *Engine) Try(ctx context.Context, cl fsm.Cluster, s fsm.Sink, credential secret.Bytes, record fsm.AuditRecord) error {
+// SendTest sends one test record to a sink's receiver. The sink does not have to be in effect.
+func (e *Engine) SendTest(ctx context.Context, cl fsm.Cluster, s fsm.Sink, credential secret.Bytes, record fsm.AuditRecord) error {
 	sender, err := e.sender(s, credential, nil)
 	if err != nil {
-		return shownError(err, credential)
+		return redactError(err, credential)
 	}
-	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, testTimeout)
 	defer cancel()
 	b := emptyBatch(cl)
 	b.Records, b.Test = []Record{{AuditRecord: record}}, true
-	return shownError(errors.Join(sender.Send(ctx, b), sender.Close()), credential)
+	return redactError(errors.Join(sender.Send(ctx, b), sender.Close()), credential)
 }
 
 func emptyBatch(cl fsm.Cluster) Batch {
@@ -133,7 +134,7 @@ func (e *Engine) sender(s fsm.Sink, credential secret.Bytes, t *cluster.Term) (S
 		return nil, fmt.Errorf("there is no kind of sink %q: use one of %s", s.Kind, strings.Join(slices.Sorted(maps.Keys(e.cfg.Kinds)), ", "))
 	}
 	sender, err := kind(Settings{
-		Sink: s, Credential: credential, Dial: e.cfg.Dial, Directories: e.cfg.Directories, MayArchive: e.cfg.MayArchive, Term: t, shown: &e.shown,
+		Sink: s, Credential: credential, Dial: e.cfg.Dial, Directories: e.cfg.Directories, ArchiveAllowed: e.cfg.ArchiveAllowed, Term: t, readBacks: &e.readBacks,
 	})
 	if err != nil {
 		return nil, err
@@ -149,9 +150,9 @@ func (e *Engine) sender(s fsm.Sink, credential secret.Bytes, t *cluster.Term) (S
 	return nil, errors.Join(err, sender.Close())
 }
 
-// shownError bounds an error for people and logs. It removes the credential, which a receiver may
-// have quoted in its response.
-func shownError(err error, credential secret.Bytes) error {
+// redactError truncates an error for users and logs, and removes the credential, which a receiver
+// may have echoed in its response.
+func redactError(err error, credential secret.Bytes) error {
 	if err == nil {
 		return nil
 	}
@@ -177,7 +178,8 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 		}
 		e.reconcile(ctx, t, running, sinks)
 		for _, c := range changes {
-			// Other errors pass: the change was cancelled, or the cluster commits nothing for now.
+			// Other errors are transient: the change was canceled, or the cluster cannot commit
+			// right now.
 			if err := enactIfDue(ctx, t, c); errors.Is(err, keyring.ErrMAC) && !forged[c.ID] {
 				forged[c.ID] = true
 				e.log.Error("a stored record was changed outside the cluster and is not honoured", "change", c.ID)
@@ -239,7 +241,8 @@ func (e *Engine) start(ctx context.Context, t *cluster.Term, s fsm.Sink) *worker
 	return w
 }
 
-// Lag returns how long the oldest record from number next on has waited, by cluster time. It is 0 if there is none.
+// Lag returns the age, in cluster time, of the oldest record at or after sequence number next. It
+// is 0 if there is none.
 func Lag(store *fsm.Store, next uint64) time.Duration {
 	next = max(next, store.AuditFirst())
 	for r, err := range store.AuditRecords(next, min(next+1, store.AuditSize())) {

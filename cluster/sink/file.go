@@ -14,8 +14,9 @@ import (
 	"time"
 )
 
-// NewFile makes a sink that writes below the node's sink directories. The options are directory, max-mib (default 100) and keep (how
-// many rotated files; default 10). An archive has only directory, and gets objects instead of a rotated file.
+// NewFile returns a sender that writes below the node's sink directories. The options are
+// directory, max-mib (default 100) and keep (number of rotated files; default 10). An archive has
+// only the option directory, and stores objects instead of a rotated file.
 func NewFile(s Settings) (Sender, error) {
 	known := []string{"directory", "max-mib", "keep"}
 	if s.Sink.Archive {
@@ -32,7 +33,7 @@ func NewFile(s Settings) (Sender, error) {
 	case s.Credential.Len() > 0:
 		return nil, errors.New("a file needs no credential")
 	case s.Sink.Archive:
-		return newArchiver(s, mount{dir, time.Duration(s.Sink.LockFor) * time.Millisecond, s.Term})
+		return newArchiver(s, directoryStore{dir, time.Duration(s.Sink.LockFor) * time.Millisecond, s.Term})
 	case s.Sink.LockFor != 0:
 		return nil, errors.New("a rotated file can't be locked: add --archive, or leave out --lock-for")
 	}
@@ -76,7 +77,7 @@ func (r *rotatedFile) Send(_ context.Context, b Batch) error {
 		text = append(append(text, line.Text...), '\n')
 	}
 	name := r.name
-	if b.Test { // one person can try a sink, so a test must not rotate away the files of a sink in effect
+	if b.Test { // a test needs no second approval, so it must not rotate out the files of an active sink
 		name = "hizo-audit.test.jsonl"
 	}
 	if info, err := root.Lstat(name); err == nil {
@@ -99,11 +100,12 @@ func appendLines(root *os.Root, name string, text []byte) error {
 	}
 	last := []byte{'\n'}
 	if size == 0 {
-		err = errors.Join(f.Chmod(0o640), syncDirectory(root, ".")) // the log shipper reads as the group
+		err = errors.Join(f.Chmod(0o640), syncDirectory(root, ".")) // the log shipper reads through group permissions
 	} else {
 		_, err = f.ReadAt(last, size-1)
 	}
-	// A crash or a full disk has cut the last line. It stays, because shippers read a file anew that becomes shorter.
+	// A crash or a full disk left a partial last line. Keep it, because log shippers reread a file
+	// that shrinks.
 	if last[0] != '\n' {
 		text = append([]byte{'\n'}, text...)
 	}
@@ -113,7 +115,8 @@ func appendLines(root *os.Root, name string, text []byte) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// rotate renames NAME to NAME.1, that to NAME.2, and so on. It moves no file beyond a free number, so that trying again loses none.
+// rotate renames NAME to NAME.1, NAME.1 to NAME.2, and so on. It stops at the first unused number,
+// so a retry loses no file.
 func rotate(root *os.Root, name string, keep int) error {
 	names := []string{name}
 	for i := 1; i <= keep; i++ {

@@ -15,29 +15,29 @@ import (
 // attempt.
 const maxBodyBytes = 1 << 20
 
-// httpsShape is what differs between the receivers that take batches by POST.
-type httpsShape struct {
+// httpsProtocol describes how one kind of receiver accepts batches by POST.
+type httpsProtocol struct {
 	path        string   // used if the url has none
-	contentType string   // of requests
-	scheme      string   // stands before the token in the header Authorization
-	options     []string // beside url, ca, cert and user
+	contentType string   // Content-Type of requests
+	scheme      string   // scheme of the Authorization header
+	options     []string // options in addition to url, ca, cert and user
 
 	encode func(b Batch, lines []Line) ([]byte, error)
-	// check returns nil if the response says that the receiver has taken all lines. Its errors
-	// don't quote the response, which may repeat the token or the private part of a record.
+	// check returns nil if the response confirms that all lines were accepted. Its errors must not
+	// quote the response, which may echo the token or the private part of a record.
 	check func(ctx context.Context, a httpsResponse, lines []Line) error
 }
 
 type httpsSender struct {
 	*endpoint
-	shape     httpsShape
+	protocol  httpsProtocol
 	header    http.Header
-	transport *http.Transport // without a client around it, so that no redirection is followed
+	transport *http.Transport // used without an http.Client, so that redirects are not followed
 }
 
-// NewHTTPS makes a sender that posts JSON lines. Its options are url, ca, cert and user.
+// NewHTTPS returns a sender that posts JSON lines. Its options are url, ca, cert and user.
 func NewHTTPS(s Settings) (Sender, error) {
-	return newHTTPSSender(s, httpsShape{
+	return newHTTPSSender(s, httpsProtocol{
 		path: "/", contentType: "application/x-ndjson", scheme: "Bearer",
 		encode: func(_ Batch, lines []Line) (body []byte, _ error) {
 			for _, l := range lines {
@@ -49,25 +49,25 @@ func NewHTTPS(s Settings) (Sender, error) {
 	})
 }
 
-func newHTTPSSender(s Settings, shape httpsShape) (Sender, error) {
+func newHTTPSSender(s Settings, protocol httpsProtocol) (Sender, error) {
 	h := new(httpsSender)
-	if err := h.configure(s, shape); err != nil {
+	if err := h.configure(s, protocol); err != nil {
 		return nil, err
 	}
 	return h, nil
 }
 
-func (h *httpsSender) configure(s Settings, shape httpsShape) (err error) {
-	if h.endpoint, err = newEndpoint(s, "https", append(shape.options, "user")...); err != nil {
+func (h *httpsSender) configure(s Settings, protocol httpsProtocol) (err error) {
+	if h.endpoint, err = newEndpoint(s, "https", append(protocol.options, "user")...); err != nil {
 		return err
 	}
 	if h.options["user"] != "" && h.token.Len() == 0 {
 		return errors.New("option user needs a password; give it with --credential-file")
 	}
 	if strings.Trim(h.url.Path, "/") == "" {
-		h.url.Path = shape.path
+		h.url.Path = protocol.path
 	}
-	h.shape, h.header = shape, http.Header{"Content-Type": {shape.contentType}, "User-Agent": {"hizo"}}
+	h.protocol, h.header = protocol, http.Header{"Content-Type": {protocol.contentType}, "User-Agent": {"hizo"}}
 	h.transport = &http.Transport{
 		DialContext: h.dial, TLSClientConfig: h.tls, MaxResponseHeaderBytes: 16 << 10,
 		TLSHandshakeTimeout: networkTimeout, IdleConnTimeout: networkTimeout,
@@ -83,7 +83,7 @@ func (h *httpsSender) Close() error {
 func (h *httpsSender) Send(ctx context.Context, b Batch) error { return h.deliver(ctx, b, b.Lines()) }
 
 func (h *httpsSender) deliver(ctx context.Context, b Batch, lines []Line) error {
-	body, err := h.shape.encode(b, lines)
+	body, err := h.protocol.encode(b, lines)
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (h *httpsSender) deliver(ctx context.Context, b Batch, lines []Line) error 
 	}
 	response, err := h.post(ctx, h.url, body)
 	if err == nil {
-		err = h.shape.check(ctx, response, lines)
+		err = h.protocol.check(ctx, response, lines)
 	}
 	if err != nil {
 		return fmt.Errorf("send to %s: %w", h.url.Host, err)
@@ -119,7 +119,7 @@ func (h *httpsSender) post(ctx context.Context, to *url.URL, body []byte) (https
 	if user := h.options["user"]; user != "" {
 		request.SetBasicAuth(user, string(h.token.Reveal()))
 	} else if h.token.Len() > 0 {
-		request.Header.Set("Authorization", h.shape.scheme+" "+string(h.token.Reveal()))
+		request.Header.Set("Authorization", h.protocol.scheme+" "+string(h.token.Reveal()))
 	}
 	response, err := h.transport.RoundTrip(request)
 	if err != nil {
@@ -130,13 +130,14 @@ func (h *httpsSender) post(ctx context.Context, to *url.URL, body []byte) (https
 	return httpsResponse{response.StatusCode, body}, err
 }
 
-// statusError returns nil for 2xx, and wraps ErrRefused if the status blames the content of the request.
+// statusError returns nil for 2xx, and wraps ErrRejected if the status blames the content of the
+// request.
 func statusError(status int) error {
 	switch {
 	case status/100 == 2:
 		return nil
 	case status == http.StatusBadRequest, status == http.StatusRequestEntityTooLarge, status == http.StatusUnprocessableEntity:
-		return fmt.Errorf("%w with status %d", ErrRefused, status)
+		return fmt.Errorf("%w with status %d", ErrRejected, status)
 	case status == http.StatusUnauthorized, status == http.StatusForbidden:
 		return fmt.Errorf("status %d; check the credential and its rights", status)
 	case status/100 == 3, status == http.StatusNotFound, status == http.StatusMethodNotAllowed:
@@ -145,7 +146,8 @@ func statusError(status int) error {
 	return fmt.Errorf("status %d", status)
 }
 
-// foreignResponse is the error for a success that the receiver would not word so, for example the login page of a proxy.
-func foreignResponse(receiver string) error {
+// unexpectedResponse is the error for a 2xx response in the wrong format, for example the login
+// page of a proxy.
+func unexpectedResponse(receiver string) error {
 	return fmt.Errorf("the answer is not that of %s; check option url", receiver)
 }

@@ -1,6 +1,6 @@
 package sink
 
-// Kinds returns the kinds of sinks by the name that people type.
+// Kinds returns the supported kinds of sinks by their user-visible names.
 func Kinds() map[string]Kind {
 	return map[string]Kind{
 		"file":    NewFile,

@@ -9,22 +9,23 @@ import (
 	"strconv"
 )
 
-var errLokiBehind = fmt.Errorf("%w, because they are too far behind the newest of their stream", ErrRefused)
+var errLokiBehind = fmt.Errorf("%w, because they are too far behind the newest of their stream", ErrRejected)
 
-// lokiSender writes to three streams, because Loki refuses a line that is over an hour behind the newest of its stream:
+// lokiSender writes to three streams, because Loki rejects a line that is more than an hour older
+// than the newest line of its stream:
 //
 //	app="hizo"         records
 //	app="hizo-late"    records that came too late for the first stream, as when an operator sends a range again
 //	app="hizo-status"  heartbeats and tests; in the first stream they would shut out the backlog of an outage
 type lokiSender struct {
 	httpsSender
-	app string // of the request under way
+	app string // app label of the current request
 }
 
-// NewLoki makes a sender for Loki's push API. Its options are url, ca, cert, user and tenant.
+// NewLoki returns a sender for Loki's push API. Its options are url, ca, cert, user and tenant.
 func NewLoki(s Settings) (Sender, error) {
 	h := new(lokiSender)
-	err := h.configure(s, httpsShape{
+	err := h.configure(s, httpsProtocol{
 		path: "/loki/api/v1/push", contentType: "application/json", scheme: "Bearer", options: []string{"tenant"},
 		encode: h.encode, check: checkLoki,
 	})
@@ -65,7 +66,8 @@ func checkLoki(_ context.Context, a httpsResponse, _ []Line) error {
 	return statusError(a.status)
 }
 
-// appName keeps records apart from other lines. OTLP needs that too, because Loki may be its next hop.
+// appName returns the label that separates records from heartbeats and tests. OTLP uses it too,
+// because Loki may be its next hop.
 func appName(b Batch) string {
 	if len(b.Records) == 0 || b.Test {
 		return "hizo-status"

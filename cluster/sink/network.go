@@ -22,7 +22,7 @@ import (
 // minute and more.
 const networkTimeout = 10 * time.Second
 
-// endpoint is what all senders over the network know of their receiver.
+// endpoint holds the connection settings that all network senders share.
 type endpoint struct {
 	url     *url.URL
 	tls     *tls.Config
@@ -31,8 +31,8 @@ type endpoint struct {
 	dial    func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// newEndpoint checks the options url, ca and cert, and refuses all others except more. The credential is the PEM key of cert, a
-// token, or the key and then the token.
+// newEndpoint parses the options url, ca and cert, and rejects any other that is not listed in
+// more. The credential is the PEM key of cert, a token, or the key followed by the token.
 func newEndpoint(s Settings, scheme string, more ...string) (*endpoint, error) {
 	e := &endpoint{options: s.Sink.Options.Map(), dial: s.Dial}
 	known := append([]string{"url", "ca", "cert"}, more...)

@@ -11,10 +11,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// NewOTLP makes a sender of OpenTelemetry logs over HTTPS. Its options are url, ca, cert and user.
-// It sends protobuf, because the collector responds to JSON that it does not understand with 200.
+// NewOTLP returns a sender of OpenTelemetry logs over HTTPS. Its options are url, ca, cert and
+// user. It sends protobuf, because the collector returns 200 for JSON that it does not understand.
 func NewOTLP(s Settings) (Sender, error) {
-	return newHTTPSSender(s, httpsShape{
+	return newHTTPSSender(s, httpsProtocol{
 		path: "/v1/logs", contentType: "application/x-protobuf", scheme: "Bearer", encode: encodeOTLP, check: checkOTLP,
 	})
 }
@@ -39,18 +39,18 @@ func encodeOTLP(b Batch, lines []Line) ([]byte, error) {
 	}}})
 }
 
-// checkOTLP takes a partial success for a refusal. The response does not name the rejected records,
-// and splitting finds them.
+// checkOTLP treats a partial success as a rejection. The response does not identify the rejected
+// records, so the engine finds them by splitting the batch.
 func checkOTLP(_ context.Context, a httpsResponse, lines []Line) error {
 	if err := statusError(a.status); err != nil {
 		return err
 	}
 	var response collector.ExportLogsServiceResponse
 	if proto.Unmarshal(a.body, &response) != nil {
-		return foreignResponse("an OTLP receiver")
+		return unexpectedResponse("an OTLP receiver")
 	}
 	if rejected := response.GetPartialSuccess().GetRejectedLogRecords(); rejected > 0 {
-		return fmt.Errorf("%w: %d of %d", ErrRefused, rejected, len(lines))
+		return fmt.Errorf("%w: %d of %d", ErrRejected, rejected, len(lines))
 	}
 	return nil
 }

@@ -103,7 +103,7 @@ func verdict(err error) string {
 	switch {
 	case err == nil:
 		return "taken"
-	case errors.Is(err, sink.ErrRefused):
+	case errors.Is(err, sink.ErrRejected):
 		return "refused"
 	case errors.Is(err, sink.ErrLost):
 		return "lost"
@@ -161,7 +161,8 @@ func TestConformance(t *testing.T) {
 				}
 			}
 
-			// An outage is no refusal. Only syslog goes back, and only once. Afterwards duplicates are no error.
+			// An outage is not a rejection. Only syslog rewinds, and only once. Duplicates are
+			// allowed afterwards.
 			expectSend(t, sender, sampleBatch(1), map[bool]string{true: "lost", false: "again"}[kind == "syslog"])
 			expectSend(t, sender, sampleBatch(1), "again")
 			r.Start(t)

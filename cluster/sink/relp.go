@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	relpWindow      = 500  // commands under way at once; their responses must fit into the buffer of the socket
+	relpWindow      = 500  // commands in flight; their responses must fit into the socket buffer
 	relpMaxResponse = 4096 // bytes
 	relpOffer       = "relp_version=0\nrelp_software=hizo\ncommands=syslog"
 )
@@ -22,8 +22,8 @@ var errNotRELP = errors.New("the answer is not RELP; check the port")
 
 type relpSender struct{ *endpoint }
 
-// NewRELP makes a sender for rsyslog's Reliable Event Logging Protocol over TLS, in which each
-// message gets a response. Its options are url (tls://HOST:2514), ca and cert.
+// NewRELP returns a sender for rsyslog's Reliable Event Logging Protocol over TLS, which
+// acknowledges each message. Its options are url (tls://HOST:2514), ca and cert.
 func NewRELP(s Settings) (Sender, error) {
 	e, err := newStreamEndpoint(s, "2514")
 	if err != nil {
@@ -35,10 +35,10 @@ func NewRELP(s Settings) (Sender, error) {
 func (relpSender) Close() error { return nil }
 
 func (s relpSender) Send(ctx context.Context, b Batch) error {
-	return s.connected(ctx, func(conn *tls.Conn) error {
+	return s.withConnection(ctx, func(conn *tls.Conn) error {
 		session := relpSession{conn: conn, in: bufio.NewReader(conn)}
 		if err := session.call("open", []byte(relpOffer)); err != nil {
-			return fmt.Errorf("open a RELP session: %s", err.Error()) // never ErrRefused: no record is at fault
+			return fmt.Errorf("open a RELP session: %s", err.Error()) // never ErrRejected: no record is at fault
 		}
 		for window := range slices.Chunk(b.Lines(), relpWindow) {
 			var messages [][]byte
@@ -49,7 +49,8 @@ func (s relpSender) Send(ctx context.Context, b Batch) error {
 				return err
 			}
 		}
-		// All records are acknowledged. Closing in good order only keeps errors out of the receiver's log.
+		// All records are acknowledged. The clean shutdown only avoids errors in the receiver's
+		// log.
 		_ = session.call("close", nil)
 		_ = conn.CloseWrite()
 		return nil
@@ -91,7 +92,7 @@ func (s *relpSession) call(command string, data ...[]byte) error {
 		case !waiting[number]:
 			return errNotRELP
 		case !bytes.HasPrefix(response, []byte("200")):
-			return ErrRefused
+			return ErrRejected
 		}
 		delete(waiting, number)
 	}

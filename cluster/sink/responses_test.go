@@ -18,15 +18,16 @@ import (
 	"github.com/hizo/hizo/cluster/sink"
 )
 
-// These tests play responses that real receivers don't give on demand, or only after minutes. They
-// run in virtual time.
+// These tests simulate responses that real receivers don't give on demand, or only after minutes.
+// They run in virtual time.
 
 func authorityOf(s *httptest.Server) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}))
 }
 
-// played runs test with a sender whose connections end at serve. options are pairs of a name and a value.
-func played(t *testing.T, kind string, serve func(*testing.T, net.Conn), test func(*testing.T, sink.Sender), options ...string) {
+// withFakeReceiver runs test with a sender whose connections are handled by serve. options
+// alternates names and values.
+func withFakeReceiver(t *testing.T, kind string, serve func(*testing.T, net.Conn), test func(*testing.T, sink.Sender), options ...string) {
 	donor := httptest.NewTLSServer(nil) // gives its certificate
 	donor.Close()
 	all, token := map[string]string{"url": "https://example.com", "ca": authorityOf(donor)}, "s3cret"
@@ -85,7 +86,7 @@ func TestResponsesOverHTTPS(t *testing.T) {
 		{"otlp", 200, "", "taken"}, {"otlp", 200, page, "again"}, {"otlp", 503, "", "again"},
 		{"otlp", 200, "\x0a\x02\x08\x01", "refused"}, // partial_success { rejected_log_records: 1 }
 	} {
-		played(t, c.kind, respondWith(func(*http.Request, string) (int, string) { return c.status, c.body }),
+		withFakeReceiver(t, c.kind, respondWith(func(*http.Request, string) (int, string) { return c.status, c.body }),
 			func(t *testing.T, s sink.Sender) {
 				t.Log(c.status, c.body)
 				expectSend(t, s, sampleBatch(2), c.want)
@@ -104,7 +105,7 @@ func TestResponsesOfRELP(t *testing.T) {
 		opened + "2 rsp -5 200 OK\n":                      "again",
 		"1 rsp 6 500 no\n":                                "again",
 	} {
-		played(t, "relp", func(_ *testing.T, conn net.Conn) {
+		withFakeReceiver(t, "relp", func(_ *testing.T, conn net.Conn) {
 			conn.Read(make([]byte, 1000))
 			io.WriteString(conn, responses)
 			io.Copy(io.Discard, conn)
@@ -115,10 +116,10 @@ func TestResponsesOfRELP(t *testing.T) {
 	}
 }
 
-func TestSilentReceiverCostsTenSeconds(t *testing.T) {
+func TestUnresponsiveReceiverTimesOut(t *testing.T) {
 	for _, kind := range networkKinds {
 		for _, reads := range []int64{0, 1, 1 << 30} { // it stops before the handshake, within the batch, before the response
-			played(t, kind, func(t *testing.T, conn net.Conn) {
+			withFakeReceiver(t, kind, func(t *testing.T, conn net.Conn) {
 				io.CopyN(io.Discard, conn, reads)
 				<-t.Context().Done()
 			}, func(t *testing.T, s sink.Sender) {
@@ -136,9 +137,9 @@ func TestSilentReceiverCostsTenSeconds(t *testing.T) {
 }
 
 // rsyslog does this to a client whose certificate is valid but has a name that is not permitted.
-func TestSyslogNoticesThatItIsTurnedAway(t *testing.T) {
+func TestSyslogDetectsRejectedCertificate(t *testing.T) {
 	permitted := true
-	played(t, "syslog", func(_ *testing.T, conn net.Conn) {
+	withFakeReceiver(t, "syslog", func(_ *testing.T, conn net.Conn) {
 		if !permitted {
 			conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
 		}
@@ -154,7 +155,7 @@ func TestSyslogNoticesThatItIsTurnedAway(t *testing.T) {
 }
 
 func TestSplunkRefusesAfterFiveMinutesOf500(t *testing.T) {
-	played(t, "splunk", respondWith(func(_ *http.Request, body string) (int, string) {
+	withFakeReceiver(t, "splunk", respondWith(func(_ *http.Request, body string) (int, string) {
 		if strings.Contains(body, `"seq":42`) {
 			return 500, ""
 		}
@@ -175,7 +176,7 @@ func TestSplunkRefusesAfterFiveMinutesOf500(t *testing.T) {
 func TestSplunkWaitsForTheAcknowledgement(t *testing.T) {
 	for delay, want := range map[time.Duration]string{110 * time.Second: "taken", 130 * time.Second: "again"} {
 		var taken time.Time
-		played(t, "splunk", respondWith(func(r *http.Request, body string) (int, string) {
+		withFakeReceiver(t, "splunk", respondWith(func(r *http.Request, body string) (int, string) {
 			switch {
 			case r.Header.Get("Authorization") != "Splunk s3cret" || len(r.Header.Get("X-Splunk-Request-Channel")) != 36:
 			case r.URL.Path == "/services/collector/event" && strings.Contains(body, `"index":"audit"`):
@@ -191,7 +192,7 @@ func TestSplunkWaitsForTheAcknowledgement(t *testing.T) {
 
 func TestLokiGetsLateRecordsAndHeartbeatsInOtherStreams(t *testing.T) {
 	var apps []string
-	played(t, "loki", respondWith(func(r *http.Request, body string) (int, string) {
+	withFakeReceiver(t, "loki", respondWith(func(r *http.Request, body string) (int, string) {
 		if user, password, _ := r.BasicAuth(); user != "u" || password != "s3cret" || r.Header.Get("X-Scope-OrgID") != "team" {
 			return 401, ""
 		}

@@ -29,10 +29,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// trialLock is how long the object of a trial is locked. S3 lets clocks differ by 15 minutes.
-const trialLock = 20 * time.Minute
+// selfTestLock is how long the self-test's object is locked. S3 allows 15 minutes of clock skew.
+const selfTestLock = 20 * time.Minute
 
-// bucket keeps objects in an S3-compatible store.
+// bucket stores objects in an S3-compatible store.
 type bucket struct {
 	client    *minio.Core
 	transport *http.Transport
@@ -41,8 +41,9 @@ type bucket struct {
 	lockFor   time.Duration // 0: objects are not locked
 }
 
-// NewS3 makes a sink that stores objects in a bucket. The options are url, bucket, prefix, region, ca (PEM) and host-style. The credential
-// has the format of AWS's shared credentials file, with one profile.
+// NewS3 returns a sender that stores objects in a bucket. The options are url, bucket, prefix,
+// region, ca (PEM) and host-style. The credential has the format of AWS's shared credentials file,
+// with one profile.
 func NewS3(s Settings) (Sender, error) {
 	options, err := onlyOptions(s, "url", "bucket", "prefix", "region", "ca", "host-style")
 	if err != nil {
@@ -59,9 +60,10 @@ func NewS3(s Settings) (Sender, error) {
 	if strings.Contains(b.prefix, "..") { // a proxy may resolve it to another bucket
 		return nil, errors.New(`option prefix can't contain ".."`)
 	}
-	// One SecurityEngineer can make the Auditor who proposes. So those who run the nodes say where the only copy of a record may be.
-	if place := "https://" + u.Host + "/" + b.name; s.Sink.Archive && s.MayArchive != nil && !s.MayArchive(place) {
-		return nil, fmt.Errorf("this bucket may not be an archive: add %s to audit.archive_buckets in the configuration of all nodes", place)
+	// A single SecurityEngineer can create the Auditor who proposes a sink. So the node's
+	// configuration must also allow any bucket that may hold the only copy of a record.
+	if bucketURL := "https://" + u.Host + "/" + b.name; s.Sink.Archive && s.ArchiveAllowed != nil && !s.ArchiveAllowed(bucketURL) {
+		return nil, fmt.Errorf("this bucket may not be an archive: add %s to audit.archive_buckets in the configuration of all nodes", bucketURL)
 	}
 	b.transport = &http.Transport{
 		DialContext: s.Dial, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12}, DisableCompression: true,
@@ -90,7 +92,8 @@ func NewS3(s Settings) (Sender, error) {
 	return newArchiver(s, b)
 }
 
-// accessKey reads a credentials file. The library's own reader is not for files from clients, because the format can name a program to run.
+// accessKey parses a credentials file. The library's parser is unsafe for files from clients,
+// because the format can name a program to run.
 func accessKey(file string) (*credentials.Credentials, error) {
 	const id, key = "aws_access_key_id", "aws_secret_access_key"
 	values := map[string]string{}
@@ -104,13 +107,16 @@ func accessKey(file string) (*credentials.Credentials, error) {
 	return credentials.NewStaticV4(values[id], values[key], values["aws_session_token"]), nil
 }
 
-func (b *bucket) told(what string, err error) error { return s3.Told("bucket "+b.name, what, err) }
+func (b *bucket) describeError(what string, err error) error {
+	return s3.DescribeError("bucket "+b.name, what, err)
+}
 
 func (b *bucket) put(ctx context.Context, name string, write func(io.Writer) error) (string, error) {
 	return b.putLocked(ctx, name, b.lockFor, write)
 }
 
-// putLocked calls write twice, because a request needs the length and the checksums before the content. S3 asks for MD5 with a lock.
+// putLocked calls write twice, because the request needs the length and the checksums before the
+// content. S3 requires an MD5 checksum for locked objects.
 func (b *bucket) putLocked(ctx context.Context, name string, lockFor time.Duration, write func(io.Writer) error) (string, error) {
 	var size byteCount
 	weak, strong := md5.New(), sha256.New()
@@ -129,21 +135,22 @@ func (b *bucket) putLocked(ctx context.Context, name string, lockFor time.Durati
 	writer.Go(func() { w.CloseWithError(write(w)) })
 	info, err := b.client.PutObject(ctx, b.name, b.prefix+name, r, int64(size),
 		base64.StdEncoding.EncodeToString(weak.Sum(nil)), hex.EncodeToString(strong.Sum(nil)), options)
-	return info.VersionID, b.told("put "+name, err)
+	return info.VersionID, b.describeError("put "+name, err)
 }
 
-// open reads by the version id, because a lock does not keep others from hiding an object under a newer version.
+// open reads by version ID, because a lock does not prevent a newer version from hiding the object.
 func (b *bucket) open(ctx context.Context, o fsm.ArchiveObject) (io.ReadCloser, error) {
 	r, _, _, err := b.client.GetObject(ctx, b.name, b.prefix+o.Name, minio.GetObjectOptions{VersionID: o.Version})
-	return r, b.told("get the object", err)
+	return r, b.describeError("get the object", err)
 }
 
-func (b *bucket) keeps(ctx context.Context, o fsm.ArchiveObject) error {
+func (b *bucket) checkDurable(ctx context.Context, o fsm.ArchiveObject) error {
 	_, err := b.lockedUntil(ctx, o)
 	return err
 }
 
-// lockedUntil returns an error unless the store shows a lock that nobody can lift.
+// lockedUntil returns when the object's lock expires. It returns an error unless the object has an
+// unexpired lock in compliance mode.
 func (b *bucket) lockedUntil(ctx context.Context, o fsm.ArchiveObject) (time.Time, error) {
 	if o.Version == "" || o.Version == "null" {
 		return time.Time{}, errors.New("the store gave the object no version id")
@@ -151,7 +158,7 @@ func (b *bucket) lockedUntil(ctx context.Context, o fsm.ArchiveObject) (time.Tim
 	lock, err := b.retention(ctx, o)
 	switch {
 	case err != nil:
-		err = b.told("look at the lock", err)
+		err = b.describeError("look at the lock", err)
 	case lock.Mode != minio.Compliance:
 		err = errors.New("the store shows no lock in mode COMPLIANCE on the object")
 	case lock.RetainUntilDate.Before(time.Now()):
@@ -164,14 +171,14 @@ func (b *bucket) lockedUntil(ctx context.Context, o fsm.ArchiveObject) (time.Tim
 type objectLock struct {
 	Mode            minio.RetentionMode
 	RetainUntilDate time.Time
-	Code            string // of a refusal
+	Code            string // set in an error response
 }
 
-// retention calls GetObjectRetention. The library's own call refuses the root element of
-// versitygw's response, and HeadObject shows no lock there once the name has a newer version
+// retention calls GetObjectRetention directly. The library's method rejects the root element of
+// versitygw's response, and versitygw's HeadObject shows no lock once the key has a newer version
 // (findings/s3-lock-of-older-version.sh).
 func (b *bucket) retention(ctx context.Context, o fsm.ArchiveObject) (lock objectLock, err error) {
-	signed, err := b.client.Presign(ctx, http.MethodGet, b.name, b.prefix+o.Name, trialLock, url.Values{"retention": {""}, "versionId": {o.Version}})
+	signed, err := b.client.Presign(ctx, http.MethodGet, b.name, b.prefix+o.Name, selfTestLock, url.Values{"retention": {""}, "versionId": {o.Version}})
 	if err != nil {
 		return lock, err
 	}
@@ -188,38 +195,39 @@ func (b *bucket) retention(ctx context.Context, o fsm.ArchiveObject) (lock objec
 	return lock, err
 }
 
-// trial stores an object. If the sink locks its objects, it then tries to break the lock: some stores accept locks and don't hold them.
-func (b *bucket) trial(ctx context.Context) error {
+// selfTest stores a test object. If the sink locks its objects, it then tries to break the lock,
+// because some stores accept locks without enforcing them.
+func (b *bucket) selfTest(ctx context.Context) error {
 	if b.lockFor == 0 {
-		_, err := b.trialObject(ctx, 0)
+		_, err := b.putTestObject(ctx, 0)
 		return err
 	}
-	if err := b.canLock(ctx); err != nil {
+	if err := b.checkObjectLock(ctx); err != nil {
 		return err
 	}
 	remove := func(o fsm.ArchiveObject) error {
 		return b.client.RemoveObject(ctx, b.name, b.prefix+o.Name, minio.RemoveObjectOptions{VersionID: o.Version})
 	}
-	// A refusal proves nothing if this key may not delete at all.
-	o, err := b.trialObject(ctx, 0)
+	// A denied delete proves nothing if this key cannot delete at all.
+	o, err := b.putTestObject(ctx, 0)
 	if err != nil {
 		return err
 	}
 	if err := remove(o); err != nil {
-		return fmt.Errorf("%w: allow s3:DeleteObjectVersion below %strial/, and give the bucket no default retention", b.told("delete an object without a lock", err), b.prefix)
+		return fmt.Errorf("%w: allow s3:DeleteObjectVersion below %strial/, and give the bucket no default retention", b.describeError("delete an object without a lock", err), b.prefix)
 	}
-	if o, err = b.trialObject(ctx, trialLock); err != nil {
+	if o, err = b.putTestObject(ctx, selfTestLock); err != nil {
 		return err
 	}
 	until, err := b.lockedUntil(ctx, o)
 	if err != nil {
 		return err
 	}
-	if err := b.refused("delete a locked object", remove(o)); err != nil {
+	if err := b.expectDenied("delete a locked object", remove(o)); err != nil {
 		return err
 	}
 	shorter := minio.PutObjectRetentionOptions{Mode: new(minio.Compliance), RetainUntilDate: new(until.Add(-time.Minute)), VersionID: o.Version}
-	if err := b.refused("shorten a lock", b.client.PutObjectRetention(ctx, b.name, b.prefix+o.Name, shorter)); err != nil {
+	if err := b.expectDenied("shorten a lock", b.client.PutObjectRetention(ctx, b.name, b.prefix+o.Name, shorter)); err != nil {
 		return err
 	}
 	if still, err := b.lockedUntil(ctx, o); err != nil || !still.Equal(until) {
@@ -236,19 +244,19 @@ func (b *bucket) trial(ctx context.Context) error {
 	return nil
 }
 
-func (b *bucket) canLock(ctx context.Context) error {
+func (b *bucket) checkObjectLock(ctx context.Context) error {
 	lock, _, _, _, err := b.client.GetObjectLockConfig(ctx, b.name)
 	if err != nil && minio.ToErrorResponse(err).Code != "ObjectLockConfigurationNotFoundError" {
-		return b.told("ask for object lock", err)
+		return b.describeError("ask for object lock", err)
 	}
 	versioning, err := b.client.GetBucketVersioning(ctx, b.name)
 	if err == nil && (lock != "Enabled" || !versioning.Enabled()) {
 		return fmt.Errorf("bucket %s can't lock objects: create a bucket with object lock on", b.name)
 	}
-	return b.told("ask for versioning", err)
+	return b.describeError("ask for versioning", err)
 }
 
-func (b *bucket) trialObject(ctx context.Context, lockFor time.Duration) (o fsm.ArchiveObject, err error) {
+func (b *bucket) putTestObject(ctx context.Context, lockFor time.Duration) (o fsm.ArchiveObject, err error) {
 	o.Name = "trial/" + rand.Text()
 	o.Version, err = b.putLocked(ctx, o.Name, lockFor, func(w io.Writer) error {
 		_, err := io.WriteString(w, o.Name)
@@ -257,15 +265,16 @@ func (b *bucket) trialObject(ctx context.Context, lockFor time.Duration) (o fsm.
 	return o, err
 }
 
-// refused returns nil if response is the store's refusal. Stores differ in its code.
-func (b *bucket) refused(what string, response error) error {
+// expectDenied returns nil if the store denied an operation. Stores use different status codes for
+// that.
+func (b *bucket) expectDenied(what string, response error) error {
 	switch status := minio.ToErrorResponse(response).StatusCode; {
 	case response == nil:
 		return fmt.Errorf("bucket %s does not hold locks: it lets this key %s", b.name, what)
 	case status == http.StatusBadRequest || status == http.StatusForbidden:
 		return nil
 	}
-	return b.told("try to "+what, response)
+	return b.describeError("try to "+what, response)
 }
 
 func (b *bucket) Close() error {

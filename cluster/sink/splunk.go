@@ -13,21 +13,23 @@ import (
 )
 
 const (
-	hecAckWithin    = 2 * time.Minute // a batch without an acknowledgement is then sent again
-	hecRefusedAfter = 5 * time.Minute // of status 500, which means either a full queue or a refusal by the next hop
-	hecPath         = "/services/collector"
+	hecAckTimeout    = 2 * time.Minute // an unacknowledged batch is resent after this long
+	hecRejectedAfter = 5 * time.Minute // for status 500, which means either a full queue or a rejection by the next hop
+	hecPath          = "/services/collector"
 )
 
 type splunkSender struct {
 	httpsSender
-	// failing has the time of the first status 500 by Line.ID. The halves of a split batch so need not wait again.
+	// failing maps Line.ID to the time of its first status 500, so that the halves of a split batch
+	// do not wait again.
 	failing map[string]time.Time
 }
 
-// NewSplunk makes a sender for Splunk's HTTP Event Collector. Its options are url, ca, cert, user and index.
+// NewSplunk returns a sender for Splunk's HTTP Event Collector. Its options are url, ca, cert, user
+// and index.
 func NewSplunk(s Settings) (Sender, error) {
 	h := &splunkSender{failing: map[string]time.Time{}}
-	err := h.configure(s, httpsShape{
+	err := h.configure(s, httpsProtocol{
 		path: hecPath + "/event", contentType: "application/json", scheme: "Splunk", options: []string{"index"},
 		encode: h.encode, check: h.check,
 	})
@@ -51,7 +53,7 @@ func (h *splunkSender) encode(b Batch, lines []Line) (body []byte, _ error) {
 
 func (h *splunkSender) check(ctx context.Context, a httpsResponse, lines []Line) error {
 	if a.status == http.StatusInternalServerError && h.failsForLong(lines) {
-		return fmt.Errorf("%w with status 500 for five minutes", ErrRefused)
+		return fmt.Errorf("%w with status 500 for five minutes", ErrRejected)
 	}
 	var response struct {
 		Code  *int
@@ -64,7 +66,7 @@ func (h *splunkSender) check(ctx context.Context, a httpsResponse, lines []Line)
 	case err != nil:
 		return err
 	case !known:
-		return foreignResponse("an HTTP Event Collector")
+		return unexpectedResponse("an HTTP Event Collector")
 	}
 	for _, l := range lines {
 		delete(h.failing, l.ID)
@@ -75,9 +77,10 @@ func (h *splunkSender) check(ctx context.Context, a httpsResponse, lines []Line)
 	return h.awaitAck(ctx, *response.AckID)
 }
 
-// failsForLong notes a status 500, and reports whether the first line has been getting it for hecRefusedAfter.
+// failsForLong records a status 500, and reports whether the first line has been failing for
+// hecRejectedAfter.
 func (h *splunkSender) failsForLong(lines []Line) bool {
-	if len(h.failing) > 10_000 { // skipped records and heartbeats never come back to be deleted
+	if len(h.failing) > 10_000 { // entries for skipped records and heartbeats are never deleted otherwise
 		clear(h.failing)
 	}
 	for _, l := range lines {
@@ -85,12 +88,13 @@ func (h *splunkSender) failsForLong(lines []Line) bool {
 			h.failing[l.ID] = time.Now()
 		}
 	}
-	return len(lines) > 0 && time.Since(h.failing[lines[0].ID]) >= hecRefusedAfter
+	return len(lines) > 0 && time.Since(h.failing[lines[0].ID]) >= hecRejectedAfter
 }
 
-// awaitAck asks until the receiver has indexed a batch. The receiver says so only once.
+// awaitAck polls until the receiver has indexed a batch. The receiver reports each acknowledgment
+// only once.
 func (h *splunkSender) awaitAck(ctx context.Context, id uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, hecAckWithin)
+	ctx, cancel := context.WithTimeout(ctx, hecAckTimeout)
 	defer cancel()
 	to := *h.url
 	prefix, _, _ := strings.Cut(to.Path, hecPath)

@@ -12,22 +12,24 @@ import (
 	"time"
 )
 
-// rsyslog checks the name of a client after the handshake, and then closes the connection in good order. That looks like the end
-// of a batch that it has taken. So from time to time the sender waits before it writes, to see whether the connection stays open.
+// rsyslog checks the client's name after the handshake, and closes the connection cleanly if the
+// name is not permitted. That looks like the end of an accepted batch. So the sender periodically
+// waits before writing, to see whether the connection stays open.
 const (
 	syslogAdmitWait = 500 * time.Millisecond
-	syslogAdmitFor  = 30 * time.Second // less than the minute that the engine goes back after ErrLost
+	syslogAdmitFor  = 30 * time.Second // less than the minute that the engine resends after ErrLost
 )
 
-// syslogSender uses one connection for each batch, because the end of a connection is the only
-// response that syslog has.
+// syslogSender uses one connection per batch, because a clean close is the only acknowledgment that
+// syslog has.
 type syslogSender struct {
 	*endpoint
 	failing  bool      // ErrLost was returned for this outage
 	admitted time.Time // when a connection last stayed open for syslogAdmitWait
 }
 
-// NewSyslog makes a sender of RFC 5424 messages over TLS (RFC 5425). Its options are url (tls://HOST:6514), ca and cert.
+// NewSyslog returns a sender of RFC 5424 messages over TLS (RFC 5425). Its options are url
+// (tls://HOST:6514), ca and cert.
 func NewSyslog(s Settings) (Sender, error) {
 	e, err := newStreamEndpoint(s, "6514")
 	if err != nil {
@@ -39,17 +41,19 @@ func NewSyslog(s Settings) (Sender, error) {
 func (*syslogSender) Close() error { return nil }
 
 func (s *syslogSender) Send(ctx context.Context, b Batch) error {
-	err := s.connected(ctx, func(conn *tls.Conn) error { return s.write(conn, b) })
+	err := s.withConnection(ctx, func(conn *tls.Conn) error { return s.write(conn, b) })
 	first := !s.failing
 	if s.failing = err != nil; s.failing && first && !b.Test {
-		// A receiver that is being stopped ends connections in good order, although it has not stored what they brought.
+		// A receiver that is shutting down closes connections cleanly, even if it has not stored
+		// their messages.
 		return fmt.Errorf("%w; %w", err, ErrLost)
 	}
 	return err
 }
 
 func (s *syslogSender) write(conn *tls.Conn, b Batch) error {
-	// Read all the time. If session tickets lie unread, closing resets the connection, and the receiver drops the last records.
+	// Keep reading. With unread session tickets, closing resets the connection, and the receiver
+	// drops the last records.
 	ended := make(chan error, 1)
 	go func() {
 		_, err := io.Copy(io.Discard, conn)
@@ -82,8 +86,9 @@ func (s *syslogSender) write(conn *tls.Conn, b Batch) error {
 	return <-ended
 }
 
-// syslogMessage follows RFC 5424 section 6, with the facility "log audit" and the severity "informational". The host name stands
-// for the cluster, so that each node sends the same bytes. There is no structured data, because default formats leave it out.
+// syslogMessage follows RFC 5424 section 6, with the facility "log audit" and the severity
+// "informational". The host name identifies the cluster, so that every node sends the same bytes.
+// There is no structured data, because default output formats drop it.
 func syslogMessage(cluster string, l Line) []byte {
 	return fmt.Appendf(nil, "<110>1 %s hizo-%.8s hizo - audit - %s", l.Time.Format(lineTime), cluster, l.Text)
 }
@@ -103,8 +108,8 @@ func newStreamEndpoint(s Settings, port string) (*endpoint, error) {
 	return e, nil
 }
 
-// connected calls use with a new connection, and closes that when use returns or ctx ends.
-func (e *endpoint) connected(ctx context.Context, use func(*tls.Conn) error) error {
+// withConnection calls use with a new connection, and closes it when use returns or ctx is done.
+func (e *endpoint) withConnection(ctx context.Context, use func(*tls.Conn) error) error {
 	opening, cancel := context.WithTimeout(ctx, networkTimeout)
 	defer cancel()
 	raw, err := e.dial(opening, "tcp", e.url.Host)
@@ -114,7 +119,8 @@ func (e *endpoint) connected(ctx context.Context, use func(*tls.Conn) error) err
 	defer raw.Close()
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
 	if tcp, ok := raw.(*net.TCPConn); ok {
-		// With the default, megabytes count as written that the receiver has never seen.
+		// With the default buffer size, megabytes that the receiver never saw would count as
+		// written.
 		if err := tcp.SetWriteBuffer(64 << 10); err != nil {
 			return err
 		}

@@ -15,7 +15,8 @@ import (
 	"github.com/hizo/hizo/cluster/audit"
 )
 
-// maxLineBytes leaves room for a syslog header within 8,000 bytes. By default, rsyslog tears messages above 8,096 bytes apart.
+// maxLineBytes leaves room for a syslog header within 8,000 bytes. By default, rsyslog splits
+// messages larger than 8,096 bytes.
 const maxLineBytes = 7800
 
 // lineTime has milliseconds, as records do. RFC 5424 allows six digits at most.
@@ -26,10 +27,10 @@ const lineTime = "2006-01-02T15:04:05.000Z"
 type Line struct {
 	Text []byte    // one JSON object of at most 7,800 bytes, without any line break
 	Time time.Time // UTC
-	ID   string    // unique also after a restore, which uses numbers again
+	ID   string    // unique even after a restore, which reuses sequence numbers
 }
 
-// lineHead begins every line.
+// lineHead has the fields that every line starts with.
 type lineHead struct {
 	Type    string `json:"type"`
 	Cluster string `json:"cluster"`
@@ -104,7 +105,8 @@ func (r Record) line(cluster string) Line {
 	return Line{Text: text, Time: at, ID: fmt.Sprintf("%s-%d-%x", cluster, r.Seq, hash[:8])}
 }
 
-// halveLongest shortens only the longest field, so that a client can't push its name out of the line with a long reason.
+// halveLongest truncates only the longest field, so that a client cannot push its own name out of
+// the line with a long reason.
 func (l *recordLine) halveLongest() {
 	type field struct {
 		name  string
@@ -125,7 +127,7 @@ func (l *recordLine) halveLongest() {
 	}
 }
 
-// oneLine encodes texts, numbers, and structures of them as JSON, which can't fail.
+// oneLine encodes strings, numbers and structs of them as one line of JSON. That cannot fail.
 func oneLine(v any) []byte {
 	text, _ := json.Marshal(v)
 	return bytes.ReplaceAll(text, []byte("\u0085"), []byte(`\u0085`)) // the only line break that json leaves as it is

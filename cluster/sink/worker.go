@@ -17,17 +17,17 @@ import (
 
 const (
 	batchRecords = 500
-	batchSize    = 256 << 10 // bytes of the records' texts, before a sender encodes them
+	batchSize    = 256 << 10 // bytes of the records' text fields, before encoding
 	sendTimeout  = 3 * time.Minute
 	shipTimeout  = 10 * time.Minute
-	gapsInRecord = 100 // ranges that one audit record of skipped records names
+	gapsInRecord = 100 // maximum number of ranges in one sink.skip audit record
 )
 
 // In seconds (Config.Second).
 const (
 	saveEvery      = 5 // so a sink adds at most 12 records a minute to the Raft log
 	heartbeatEvery = 60
-	longestBackOff = 60
+	maxBackoff     = 60
 	rewindBy       = 60 // after ErrLost
 )
 
@@ -47,10 +47,10 @@ type worker struct {
 	savedAt       time.Time
 	heartbeatAt   time.Time
 	recent        []sentFrom      // the last minute of sending, oldest first
-	skipped       []fsm.AuditSpan // not on record yet
+	skipped       []fsm.AuditSpan // skipped ranges that are not audited yet
 }
 
-// sentFrom says where the cursor stood before a batch.
+// sentFrom is the cursor position before a batch was sent.
 type sentFrom struct {
 	fsm.SinkCursor
 	at time.Time
@@ -65,20 +65,20 @@ func (w *worker) run(ctx context.Context) {
 	}()
 	w.saved = w.term.Store().SinkCursor(w.sink.Name)
 	w.cursor = w.saved
-	w.inherit()
+	w.seedRewindWindow()
 	second := w.engine.cfg.Second
 	for backOff := second; ctx.Err() == nil; {
 		more, err := w.step(ctx)
 		if errors.Is(err, ErrLost) {
 			w.rewind()
 		}
-		if err = errors.Join(err, w.save(ctx)); ctx.Err() != nil {
+		if err = errors.Join(err, w.saveCursor(ctx)); ctx.Err() != nil {
 			return
 		}
-		w.report(err)
-		pause := second / 4 // records gather meanwhile, and no commit has to wake the worker
+		w.publishStatus(err)
+		pause := second / 4 // polling lets records accumulate, and saves commits from waking the worker
 		if err != nil {
-			pause, backOff = backOff, min(2*backOff, longestBackOff*second)
+			pause, backOff = backOff, min(2*backOff, maxBackoff*second)
 		} else if backOff = second; more {
 			continue
 		}
@@ -89,10 +89,10 @@ func (w *worker) run(ctx context.Context) {
 	}
 }
 
-// step sends one batch of new records, one of a range that an operator wants again, and the heartbeat if it is due. more says
-// that further records wait.
+// step sends one batch of new records, one batch of a range to resend, and the heartbeat if it is
+// due. more reports whether further records are pending.
 func (w *worker) step(ctx context.Context) (more bool, err error) {
-	if err := w.open(ctx); err != nil {
+	if err := w.openSender(ctx); err != nil {
 		return false, err
 	}
 	c := &w.cursor
@@ -109,11 +109,12 @@ func (w *worker) step(ctx context.Context) (more bool, err error) {
 		more = more || rest
 	}
 	if *c != before {
-		w.recent = slices.DeleteFunc(w.recent, func(s sentFrom) bool { return w.passed(s.at, rewindBy) })
+		w.recent = slices.DeleteFunc(w.recent, func(s sentFrom) bool { return w.hasElapsed(s.at, rewindBy) })
 		w.recent = append(w.recent, sentFrom{before, time.Now()})
 	}
-	// During a backlog there is no heartbeat. Loki would refuse records that are much older than the heartbeat.
-	if _, ships := w.sender.(Shipper); err == nil && !ships && !more && w.passed(w.heartbeatAt, heartbeatEvery) {
+	// Send no heartbeat during a backlog. Loki would reject records that are much older than the
+	// heartbeat.
+	if _, ships := w.sender.(Shipper); err == nil && !ships && !more && w.hasElapsed(w.heartbeatAt, heartbeatEvery) {
 		if err = w.heartbeat(ctx); errors.Is(err, errNoCheckpoint) {
 			err = nil
 		}
@@ -121,8 +122,9 @@ func (w *worker) step(ctx context.Context) (more bool, err error) {
 	return more, err
 }
 
-// inherit takes the records of the last minute as sent just now. The last leader's memory of what it sent is gone.
-func (w *worker) inherit() {
+// seedRewindWindow treats the records of the last minute as just sent, because it is unknown when
+// the previous leader sent them.
+func (w *worker) seedRewindWindow() {
 	store := w.term.Store()
 	spans, err := store.AuditSpans(store.Time()-(rewindBy*w.engine.cfg.Second).Milliseconds(), 0)
 	if err == nil && len(spans) > 0 {
@@ -130,7 +132,7 @@ func (w *worker) inherit() {
 	}
 }
 
-// rewind has everything of the last minute of sending sent again.
+// rewind moves the cursor back, to resend everything that was sent in the last minute.
 func (w *worker) rewind() {
 	c := &w.cursor
 	for _, sent := range w.recent {
@@ -144,11 +146,11 @@ func (w *worker) rewind() {
 	w.recent, w.savedAt = nil, time.Time{}
 }
 
-func (w *worker) passed(since time.Time, seconds int) bool {
+func (w *worker) hasElapsed(since time.Time, seconds int) bool {
 	return time.Since(since) >= time.Duration(seconds)*w.engine.cfg.Second
 }
 
-func (w *worker) open(ctx context.Context) (err error) {
+func (w *worker) openSender(ctx context.Context) (err error) {
 	if w.sender != nil {
 		return nil
 	}
@@ -161,7 +163,8 @@ func (w *worker) open(ctx context.Context) (err error) {
 	return err
 }
 
-// advance sends one batch from *next on, and moves *next behind what the receiver has taken. until is 0 or the end of a range.
+// advance sends one batch starting at *next, and moves *next past what the receiver accepted. until
+// is 0 or the end of a range to resend.
 func (w *worker) advance(ctx context.Context, next *uint64, until uint64) (more bool, err error) {
 	first, end := w.term.Store().AuditFirst(), until
 	if until == 0 {
@@ -169,7 +172,8 @@ func (w *worker) advance(ctx context.Context, next *uint64, until uint64) (more 
 	}
 	shipper, ships := w.sender.(Shipper)
 	if first = min(first, end); *next < first {
-		// A new sink has missed nothing. Nor has an archive, whose cursor may be saved later than its objects.
+		// Pruned records do not count as skipped for a new sink, or for an archive, whose saved
+		// cursor may lag behind its objects.
 		if *next > 0 && !w.sink.Archive {
 			w.skip(*next, first)
 		}
@@ -217,8 +221,9 @@ func (w *worker) readBatch(from, to uint64) (records []Record, err error) {
 	return records, nil
 }
 
-// deliver sends records in their order. It halves a refused batch until the refused record stands alone. It skips that record
-// if the receiver takes a heartbeat and then refuses the record again. Otherwise the receiver is full or set up wrongly.
+// deliver sends records in order. It bisects a rejected batch until it has isolated the rejected
+// record. It skips that record only if the receiver accepts a heartbeat and then rejects the record
+// again. Otherwise the receiver is full or misconfigured.
 func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) error {
 	for n, probed := len(records), false; len(records) > 0; {
 		n = min(n, len(records))
@@ -227,7 +232,7 @@ func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) er
 		switch err := w.send(ctx, b); {
 		case err == nil:
 			*next, records, n, probed = records[n-1].Seq+1, records[n:], 2*n, false
-		case !errors.Is(err, ErrRefused):
+		case !errors.Is(err, ErrRejected):
 			return err
 		case n > 1:
 			n /= 2
@@ -237,10 +242,10 @@ func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) er
 			}
 		default:
 			if len(w.skipped) == 0 {
-				w.engine.log.Warn("a sink skips a refused record", "sink", w.sink.Name, "sequence", *next, "error", shownError(err, w.credential))
+				w.engine.log.Warn("a sink skips a refused record", "sink", w.sink.Name, "sequence", *next, "error", redactError(err, w.credential))
 			}
 			if records[0].Action == ActionSkip {
-				w.cursor.Skipped++ // a record of this would be refused as well, and so on without end
+				w.cursor.Skipped++ // auditing this skip would produce another rejected record, endlessly
 			} else {
 				w.skip(*next, *next+1)
 			}
@@ -261,7 +266,8 @@ func (w *worker) skip(from, to uint64) {
 
 var errNoCheckpoint = errors.New("there is no checkpoint yet")
 
-// heartbeat sends the newest checkpoint. Only that shows a receiver that the end of the log is missing.
+// heartbeat sends the newest checkpoint, which lets a receiver detect that the end of the log is
+// missing.
 func (w *worker) heartbeat(ctx context.Context) error {
 	checkpoint, ok := w.term.Store().LatestCheckpoint()
 	if !ok {
@@ -287,9 +293,10 @@ func (w *worker) send(ctx context.Context, b Batch) error {
 	return w.sender.Send(ctx, b)
 }
 
-// save replicates the cursor, if it has moved and the last time is long enough ago. Skipped records are on record before that.
-func (w *worker) save(ctx context.Context) error {
-	if w.cursor == w.saved || !w.passed(w.savedAt, saveEvery) {
+// saveCursor replicates the cursor if it has moved, at most once per saveEvery. It audits skipped
+// records first.
+func (w *worker) saveCursor(ctx context.Context) error {
+	if w.cursor == w.saved || !w.hasElapsed(w.savedAt, saveEvery) {
 		return nil
 	}
 	for gaps := range slices.Chunk(w.skipped, gapsInRecord) {
@@ -308,18 +315,18 @@ func (w *worker) save(ctx context.Context) error {
 	switch {
 	case err == nil:
 		w.saved, w.savedAt = w.cursor, time.Now()
-	case result.Code != fsm.CodeConflict: // a conflict is a new range to send again, which the next step finds
+	case result.Code != fsm.CodeConflict: // a conflict means a new range to resend, which the next step picks up
 		return fmt.Errorf("save the cursor: %w", err)
 	}
 	return nil
 }
 
-// report publishes the status, and logs when a sink begins and ends to fail.
-func (w *worker) report(err error) {
+// publishStatus publishes the status, and logs when a sink starts failing or recovers.
+func (w *worker) publishStatus(err error) {
 	before, now := w.status.Load(), &Status{Cursor: w.cursor}
 	switch {
 	case err != nil:
-		now.Error, now.FailingSince = shownError(err, w.credential).Error(), before.FailingSince
+		now.Error, now.FailingSince = redactError(err, w.credential).Error(), before.FailingSince
 		if before.Error == "" {
 			now.FailingSince = w.term.Now().UnixMilli()
 			w.engine.log.Error("an audit sink fails, and is tried again: hizo audit sink status", "sink", w.sink.Name, "error", now.Error)

@@ -10,16 +10,16 @@ import (
 	"strings"
 )
 
-// Endpoint is a server that the options of a rotation or of a lease role name.
+// Endpoint is the address of a server in the options of a rotation or a lease role.
 type Endpoint struct{ host, port string }
 
-// defaultPorts are by kind of target or by scheme.
+// defaultPorts maps a kind of target or a URL scheme to its default port.
 var defaultPorts = map[string]string{
 	"postgresql": "5432", "mariadb": "3306", "redis": "6379", "http": "80", "https": "443", "ldap": "389", "ldaps": "636",
 }
 
-// Endpoints lists the servers that options name. Servers that a target finds by itself are not
-// among them.
+// Endpoints lists the servers in the options. It does not include servers that a target discovers
+// by itself.
 func Endpoints(kind string, config map[string]string) (list []Endpoint) {
 	if kind == "ldap" && config["tls"] != "disable" && config["starttls"] != "yes" {
 		kind = "ldaps"
@@ -32,7 +32,7 @@ func Endpoints(kind string, config map[string]string) (list []Endpoint) {
 			} else if host, port, err := net.SplitHostPort(e.host); err == nil {
 				e = Endpoint{host, port}
 			}
-			if option == "sentinels" { // they may watch several masters
+			if option == "sentinels" { // sentinels may monitor several masters
 				e.port += "/" + config["master"]
 			}
 			if e.host != "" {
@@ -43,7 +43,7 @@ func Endpoints(kind string, config map[string]string) (list []Endpoint) {
 	return list
 }
 
-// Hosts remembers the addresses of host names. It is not safe for concurrent use.
+// Hosts caches DNS lookups. It is not safe for concurrent use.
 type Hosts map[string][]string
 
 // Overlap reports whether two lists share a server: the same port, and the same name or address.
@@ -60,7 +60,7 @@ func (h Hosts) Overlap(ctx context.Context, some, others []Endpoint) bool {
 
 func (h Hosts) addresses(ctx context.Context, host string) []string {
 	if _, known := h[host]; !known {
-		h[host], _ = net.DefaultResolver.LookupHost(ctx, host) // a name that does not resolve is compared as a name only
+		h[host], _ = net.DefaultResolver.LookupHost(ctx, host) // an unresolvable host is compared by name only
 	}
 	return h[host]
 }
@@ -69,14 +69,14 @@ func intersect(a, b []string) bool {
 	return slices.ContainsFunc(a, func(s string) bool { return s != "" && slices.Contains(b, s) })
 }
 
-// Changes reports whether the attempt would change the account of an administrator at the same
-// server. config are the options with which the administrator's secret is rotated, or nil.
+// Changes reports whether the attempt would change the account in admin, an admin secret for the
+// same server. config holds the rotation options of that secret, or is nil.
 func (a Attempt) Changes(admin Value, config map[string]string) bool {
 	if holds(a.Old, admin) {
 		return true
 	}
 	if a.Config["description"] != "" && a.Config["accounts"] == "" {
-		return false // a user's API keys change without the user's password
+		return false // rotating a user's API keys leaves the user's password unchanged
 	}
 	return AdminLogin(admin).IsSet() && intersect(accountNames(a.Old, a.Config), accountNames(admin, config))
 }
@@ -87,7 +87,7 @@ func accountNames(v Value, config map[string]string) []string {
 	return append(strings.Split(config["roles"]+","+config["users"]+","+config["accounts"], ","), present)
 }
 
-// holds reports whether part has fields, and v has all of them with the same content.
+// holds reports whether part is not empty, and all of its fields are equal in v.
 func holds(v, part Value) bool {
 	for name, b := range part {
 		if subtle.ConstantTimeCompare(v[name].Reveal(), b.Reveal()) != 1 {

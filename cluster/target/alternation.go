@@ -5,21 +5,20 @@ import (
 	"slices"
 )
 
-// PasswordServer is a server whose accounts hold one password each, and which can't make a change
-// depend on a condition.
+// PasswordServer is a server that holds one password per account, and has no conditional updates.
 type PasswordServer interface {
 	// VerifyLogin returns nil if the value logs in, and ErrRefused if it is wrong. Any other error
-	// says nothing about the value.
+	// is inconclusive.
 	VerifyLogin(ctx context.Context, v Value) error
-	// Grant gives the value's account the value's password.
+	// Grant sets the password in v for the account in v.
 	Grant(ctx context.Context, v Value) error
-	// Revoke leaves the value's account without a password that anybody knows.
+	// Revoke invalidates the password of the account in v.
 	Revoke(ctx context.Context, v Value) error
 }
 
-// Alternation has the steps for two accounts that take turns at a PasswordServer. Each change
-// follows a login which shows that the server is still where this attempt left it. So a call that
-// begins after a later rotation changes nothing.
+// Alternation implements the rotation steps for two alternating accounts at a PasswordServer.
+// Before each change it logs in to confirm that the server is still in the state that this attempt
+// left. So a late call that starts after a later rotation changes nothing.
 type Alternation struct {
 	*PasswordCall
 	Server PasswordServer
@@ -45,7 +44,7 @@ func (t Alternation) CheckNotAdmin() error {
 	return nil
 }
 
-// VerifyOld logs in with the current value, if there is one that has to log in.
+// VerifyOld logs in with the current value, unless there is none or the attempt is a reset.
 func (t Alternation) VerifyOld(ctx context.Context) error {
 	if t.Attempt.Old == nil || t.Attempt.Reset {
 		return nil
@@ -110,7 +109,7 @@ func (t Alternation) VerifyRevoked(ctx context.Context, v Value) error {
 	return err
 }
 
-// IsValid reports whether a value logs in. It returns an error if the server does not say.
+// IsValid reports whether a value logs in. It returns an error if the response is inconclusive.
 func (t Alternation) IsValid(ctx context.Context, v Value) (bool, error) {
 	if t.LoginOf(v).Password.Len() == 0 {
 		return false, nil

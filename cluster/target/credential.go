@@ -17,7 +17,7 @@ const Alphanumeric = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz012345
 // or configuration file.
 func NewPassword(n int) secret.Bytes { return RandomText(n, Alphanumeric) }
 
-// Login is a user's name with the password.
+// Login is a user name and its password.
 type Login struct {
 	Username string
 	Password secret.Bytes
@@ -26,8 +26,8 @@ type Login struct {
 // IsSet reports whether the login has both a name and a password.
 func (l Login) IsSet() bool { return l.Username != "" && l.Password.Len() > 0 }
 
-// Fields are the names of the two fields of a secret that hold a login. The other fields stay as
-// they are.
+// Fields names the two fields of a secret that hold a login. Rotation leaves the other fields
+// unchanged.
 type Fields struct{ UsernameField, PasswordField string }
 
 // Fields reads the options username_field and password_field.
@@ -58,14 +58,14 @@ func (f Fields) WithNewPassword(old Value, username string, length int) Value {
 	return v
 }
 
-// PasswordCall is one call about an attempt to change a password. PostgreSQL, MariaDB and Redis
-// embed it in theirs.
+// PasswordCall is the state of one step of a password rotation. Password targets embed it in their
+// own call types.
 type PasswordCall struct {
 	Step
 	Fields
 	InitialUsername string   // for a secret that has no version yet
-	Accounts        []string // two accounts, whose passwords are changed in turn; nil: one account
-	Length          int      // of the password
+	Accounts        []string // two alternating accounts; nil for a single account
+	Length          int      // length of generated passwords
 
 	Attempt  Attempt
 	Old, New Login
@@ -79,8 +79,8 @@ func (o *Options) PasswordCall() PasswordCall {
 // PasswordLength reads the option length: 16 to 128 characters.
 func (o *Options) PasswordLength() int { return o.Number("length", PasswordLength, 16, 128) }
 
-// ReadMode reads the option mode. In mode=alternating, the option with this name lists two
-// accounts. single is the name of the other mode, which is the default.
+// ReadMode reads the option mode, which is either single (the default) or "alternating". In
+// mode=alternating, the option called name lists the two accounts.
 func (c *PasswordCall) ReadMode(o *Options, single, name string) {
 	c.Accounts = o.List(name)
 	if o.Choice("mode", single, "alternating") != "alternating" {
@@ -97,7 +97,8 @@ func (c *PasswordCall) ReadMode(o *Options, single, name string) {
 	}
 }
 
-// Begin starts a call. wrong is the error from reading the options; it becomes a permanent error.
+// Begin initializes the call. If wrong, the error from parsing the options, is not nil, Begin
+// returns it as a permanent error.
 func (c *PasswordCall) Begin(kind, name string, a Attempt, wrong error) error {
 	c.Step, c.Attempt, c.Old, c.New = Step{kind, name}, a, c.LoginOf(a.Old), c.LoginOf(a.New)
 	if wrong != nil {
@@ -106,11 +107,11 @@ func (c *PasswordCall) Begin(kind, name string, a Attempt, wrong error) error {
 	return nil
 }
 
-// SessionName is the name by which the server knows the connections of this attempt.
+// SessionName returns the name that identifies this attempt's connections at the server.
 func (c *PasswordCall) SessionName() string { return "hizo/" + hex.EncodeToString(c.Attempt.ID[:]) }
 
-// NextValue generates the next value. Its account is the one whose turn it is, or the one that the
-// secret names already.
+// NextValue generates the next value. With alternating accounts it is for the other account, and
+// otherwise for the current one.
 func (c *PasswordCall) NextValue() (Value, error) {
 	username := c.Old.Username
 	switch {
@@ -139,8 +140,8 @@ func RevealFields(v Value) map[string][]byte {
 	return out
 }
 
-// RandomText draws characters that are all equally likely. It leaves out bytes above the largest
-// multiple of the alphabet's size, because they would make the first characters likelier.
+// RandomText returns length characters drawn uniformly from alphabet. It uses rejection sampling to
+// avoid modulo bias.
 func RandomText(length int, alphabet string) secret.Bytes {
 	out := make([]byte, 0, length)
 	limit := 256 - 256%len(alphabet)

@@ -7,36 +7,36 @@ import (
 	"time"
 )
 
-// DryRunner is a Target that can look at its servers without changing anything.
+// DryRunner is a Target that can check its servers without changing anything.
 type DryRunner interface {
-	// DryRun checks what a rotation needs: addresses, rights, limits, host rules. a.New is nil. An
-	// unreachable server is a finding like any other.
+	// DryRun checks the prerequisites of a rotation: addresses, privileges, limits and host rules.
+	// a.New is nil. An unreachable server is reported as a finding.
 	DryRun(ctx context.Context, a Attempt) Report
 }
 
 // Report is the result of a dry run.
 type Report struct {
 	Findings []Finding
-	// Gap is set if the account holds one value only: the measured time from a change until the new
-	// value is proven at all servers. The leader adds the time of its records.
+	// Gap is set if the account holds only one value. It is the measured time from a change until
+	// the new value is verified at all servers. The leader adds the time for its own commits.
 	Gap time.Duration
 }
 
-// Finding is the result of one check. Like the message of an Error, Text holds neither a value nor
-// the text of a server.
+// Finding is the result of one check. Like the message of an Error, Text contains neither a secret
+// nor text from a server.
 type Finding struct {
 	Result Result
 	Text   string
 }
 
-// Result says what a Finding means for the next rotation.
+// Result is the severity of a Finding for the next rotation.
 type Result string
 
-// The results.
+// Values of Result.
 const (
 	Passed    Result = "ok"
 	Warning   Result = "warning"     // the rotation would finish, but jobs may suffer
-	Fails     Result = "fails"       // the rotation would not finish
+	Failed    Result = "fails"       // the rotation would not finish
 	Unchecked Result = "not checked" // only a change would show it, or the administrator may not look
 )
 
@@ -51,9 +51,9 @@ func (r *Report) Check(err error, format string, args ...any) bool {
 	case err == nil:
 		r.Add(Passed, format, args...)
 	case ok:
-		r.Add(Fails, "%s", known.Message)
+		r.Add(Failed, "%s", known.Message)
 	default:
-		r.Add(Fails, "could not show that "+format, args...)
+		r.Add(Failed, "could not show that "+format, args...)
 	}
 	return err == nil
 }

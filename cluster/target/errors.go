@@ -11,23 +11,23 @@ import (
 	"time"
 )
 
-// Step is one call at one kind of target. Its methods make the errors of that call.
+// Step identifies one call to one kind of target. Its methods build the errors of that call.
 type Step struct{ Kind, Name string }
 
-// Permanent returns an error with ErrPermanent: a retry would fail until a person corrects
-// something.
+// Permanent returns an error that wraps ErrPermanent: retries would fail until an operator fixes
+// the cause.
 func (s Step) Permanent(format string, args ...any) error {
 	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: ErrPermanent}
 }
 
-// Transient returns an error that wraps err, which may be nil. It is retried unless err has
+// Transient returns an error that wraps err, which may be nil. It is retried unless err wraps
 // ErrPermanent.
 func (s Step) Transient(err error, format string, args ...any) error {
 	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: err}
 }
 
-// NetworkError describes a failed connection. It repeats the text of an error only if the error is
-// from dialing: such a text holds addresses, never what was sent or received.
+// NetworkError describes a failed connection. It includes the original text only for dial errors,
+// which contain addresses but never transferred data.
 func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 	var (
 		unknown x509.UnknownAuthorityError
@@ -49,12 +49,12 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 	return s.Transient(nil, "the connection to %s broke", a)
 }
 
-// IsRefused reports whether a password was refused. The administrator's login may work at the next
-// try, because that password may be rotating too.
+// IsRefused reports whether err wraps ErrRefused. A refused administrator login may succeed on
+// retry, because that password may be rotating too.
 func IsRefused(err error) bool { return errors.Is(err, ErrRefused) }
 
-// PermanentIfRefused makes a refused login permanent. Verify uses it: the new password had been
-// set, so no further try helps.
+// PermanentIfRefused marks a refused login as permanent. Verify uses it: the new password has been
+// set, so retrying does not help.
 func PermanentIfRefused(err error) error {
 	if e, ok := errors.AsType[*Error](err); ok && IsRefused(err) {
 		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(ErrPermanent, ErrRefused)}

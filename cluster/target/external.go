@@ -5,11 +5,11 @@ import (
 	"errors"
 )
 
-// This file has what the targets webhook and command share. Their servers are reached by code of
-// the user's, whose step verify is the only way to look without a change.
+// This file has the code that the webhook and command targets share. Both reach their servers
+// through user-supplied code, whose verify step is the only read-only operation.
 
-// VerifyCurrent asks the user's code whether the current value is valid. A secret without the field
-// has nothing to verify.
+// VerifyCurrent asks the user-supplied code whether the current value is valid. It returns nil for
+// a reset, or if the secret does not have the field yet.
 func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) error {
 	if a.Reset || a.Old[field].Len() == 0 {
 		return nil
@@ -27,9 +27,8 @@ func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) erro
 	return &Error{Kind: e.Kind, Step: "stage", Message: message, Err: e.Err}
 }
 
-// AttemptForVerify gives a check of the current value an attempt ID of its own, just below the real
-// one. The user's code may rely on one value for each id, and may repeat the response that it gave
-// for an id before.
+// AttemptForVerify gives the verification of the current value its own attempt ID, just below the
+// real one. User-supplied code may assume one value per ID, and may cache its responses by ID.
 func AttemptForVerify(a Attempt) Attempt {
 	if holds(a.Old, a.New) {
 		clear(a.ID[12:])
@@ -37,7 +36,8 @@ func AttemptForVerify(a Attempt) Attempt {
 	return a
 }
 
-// DryRunByVerify is the dry run of a target that calls the user's code, which who names.
+// DryRunByVerify implements the dry run of a target that calls user-supplied code. who names that
+// code in the findings.
 func DryRunByVerify(ctx context.Context, to Target, a Attempt, field, who string) (r Report) {
 	if a.Old[field].Len() == 0 {
 		r.Add(Unchecked, "whether %s answers: the secret has no field %s to verify yet", who, field)

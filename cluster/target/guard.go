@@ -15,13 +15,12 @@ import (
 	"time"
 )
 
-// People who set a rotation choose where a node sends requests. A node can reach addresses that
-// these people cannot reach: the node itself, its neighbors on the link, the metadata services of
-// clouds, and the members of the cluster. The guard refuses these. It checks the address that is
-// about to be dialled. So it does not help an attacker if a name resolves to another address the
-// second time.
+// Users who configure a rotation choose where a node sends requests. A node can reach addresses
+// that they cannot: the node itself, link-local addresses, cloud metadata services and the members
+// of the cluster. The guard blocks these. It checks the address that is about to be dialed, so DNS
+// rebinding does not bypass it.
 
-// blockedNetworks are refused unless the node's configuration allows them.
+// blockedNetworks are blocked unless the node's configuration allows them.
 var blockedNetworks = func() []netip.Prefix {
 	var all []netip.Prefix
 	for _, text := range []string{
@@ -30,7 +29,7 @@ var blockedNetworks = func() []netip.Prefix {
 		"169.254.0.0/16", "fe80::/10", // link-local: most metadata services
 		"fd00:ec2::/32", "100.100.100.200/32", "192.0.0.192/32", "168.63.129.16/32", // metadata services of AWS, Alibaba, Oracle and Azure
 		"224.0.0.0/4", "ff00::/8", "255.255.255.255/32", // multicast and broadcast
-		"64:ff9b::/96", "64:ff9b:1::/48", "2002::/16", "2001::/32", "::/96", // IPv4 in IPv6 (NAT64, 6to4, Teredo), which can stand for any of the above
+		"64:ff9b::/96", "64:ff9b:1::/48", "2002::/16", "2001::/32", "::/96", // IPv4 embedded in IPv6 (NAT64, 6to4, Teredo), which can encode any of the above
 	} {
 		all = append(all, netip.MustParsePrefix(text))
 	}
@@ -90,9 +89,9 @@ func (g Guard) check(ctx context.Context, a netip.Addr) error {
 	return nil
 }
 
-// GuardedDialer returns a dialer that refuses what webhooks must not reach, except in the networks
-// of allow. members gives the hosts of the cluster. setting is the key of the node's configuration
-// that allow is from, for the error.
+// GuardedDialer returns a dialer that applies a Guard with the allowed networks allow. members
+// returns the hosts of the cluster. setting is the configuration key that allow comes from, and is
+// named in errors.
 func GuardedDialer(allow []netip.Prefix, members func() []string, setting string) *net.Dialer {
 	g := Guard{Allow: allow, Cluster: members}
 	return &net.Dialer{ControlContext: func(ctx context.Context, network, address string, c syscall.RawConn) error {
@@ -103,7 +102,8 @@ func GuardedDialer(allow []netip.Prefix, members func() []string, setting string
 	}}
 }
 
-// CheckURL checks the value of option url, if its host is an address.
+// CheckURL checks the value of option url if its host is an IP address. Host names are checked when
+// they are dialed.
 func (g Guard) CheckURL(u *url.URL) error {
 	if a, err := netip.ParseAddr(u.Hostname()); err == nil {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
@@ -133,7 +133,7 @@ func (s Step) HTTPError(ctx context.Context, u *url.URL, err error) error {
 		port = p
 	}
 	if errors.Is(err, errBlocked) {
-		// Not permanent: the attempt goes on when the url or the node's configuration has changed.
+		// Not permanent: the attempt resumes once the url or the node's configuration is changed.
 		return s.Transient(nil, "%s has an address that this node does not send requests to; rotation.webhook_allow in the node's configuration can allow it", u.Host)
 	}
 	return s.NetworkError(ctx, Address{Host: u.Hostname(), Port: port}, err)

@@ -8,15 +8,16 @@ import (
 	"time"
 )
 
-// This file has what MariaDB and Redis share: accounts with two passwords, at several servers.
+// This file has the code that MariaDB and Redis share: accounts with two passwords, at several
+// servers.
 
-// loginTimeout is how long one of several servers may take for a login. A server that hangs must
-// leave time for the others.
+// loginTimeout limits the login at one of several servers, so that a hung server leaves time for
+// the others.
 const loginTimeout = 5 * time.Second
 
-// VisitAll calls visit for all addresses at once, and returns their errors. A visit has
-// loginTimeout, and at most half of the time that ctx has left. Its context stays valid after it
-// has returned, until ctx ends.
+// VisitAll calls visit concurrently for all addresses, and returns their errors. Each visit is
+// limited to loginTimeout, and to half of the time that ctx has left. The context of a visit that
+// returned in time stays valid until ctx is done.
 func (s Step) VisitAll(ctx context.Context, all []Address, visit func(ctx context.Context, i int) error) []error {
 	timeout := loginTimeout
 	if end, ok := ctx.Deadline(); ok {
@@ -49,7 +50,7 @@ func Annotate(err, mark error, text string) error {
 	return err
 }
 
-// WrongPassword returns the permanent error that a server does not have the password of a login.
+// WrongPassword returns the permanent error for a server that does not have the password of l.
 func (c *PasswordCall) WrongPassword(l Login, at Address) error {
 	marks := errors.Join(ErrPermanent, ErrRefused)
 	if !l.Password.Equal(c.Old.Password) {
@@ -62,8 +63,8 @@ func (c *PasswordCall) WrongPassword(l Login, at Address) error {
 // MustVerifyOld reports whether the old value has to be valid before anything is changed.
 func (c *PasswordCall) MustVerifyOld() bool { return c.Old.IsSet() && !c.Attempt.Reset }
 
-// NextAccount returns the name of the account that the next value is for. Only its own secret may
-// rotate the administrator.
+// NextAccount returns the name of the account that the next value is for. It returns an error for
+// the administrator's account, unless the admin secret itself is being rotated.
 func (c *PasswordCall) NextAccount() (string, error) {
 	v, err := c.NextValue()
 	name := c.LoginOf(v).Username

@@ -12,12 +12,12 @@ import (
 	"strings"
 )
 
-// OptionAdmin names the secret that holds the administrator's login: VAULT/PATH. The engine of
-// rotations reads that secret, and gives it to the target as Attempt.Admin.
+// OptionAdmin is the option that names the secret with the administrator's credentials, as
+// VAULT/PATH. The rotation engine reads that secret, and passes it to the target as Attempt.Admin.
 const OptionAdmin = "admin"
 
-// Options reads the options of a target, and collects what is wrong with them. An option that no
-// code has asked for is wrong too: otherwise a misspelled option would be ignored.
+// Options parses the options of a target, and collects validation errors. An option that is never
+// read is an error too, so that misspellings are not ignored.
 type Options struct {
 	config map[string]string
 	known  []string
@@ -38,18 +38,18 @@ func (o *Options) Lookup(name string) (string, bool) {
 // Accept marks an option as known without reading it.
 func (o *Options) Accept(name string) { o.known = append(o.known, name) }
 
-// Text reads an option. It returns byDefault if the option is missing or empty.
-func (o *Options) Text(name, byDefault string) string {
+// Text reads an option. It returns fallback if the option is missing or empty.
+func (o *Options) Text(name, fallback string) string {
 	o.Accept(name)
 	if v := o.config[name]; v != "" {
 		return v
 	}
-	return byDefault
+	return fallback
 }
 
 // Number reads an integer option that must be from low to high, inclusive.
-func (o *Options) Number(name string, byDefault, low, high int) int {
-	text := o.Text(name, strconv.Itoa(byDefault))
+func (o *Options) Number(name string, fallback, low, high int) int {
+	text := o.Text(name, strconv.Itoa(fallback))
 	n, err := strconv.Atoi(text)
 	if err != nil || n < low || n > high {
 		o.Fail("option %s: %q is not a number from %d to %d", name, text, low, high)
@@ -137,8 +137,8 @@ func (o *Options) OptionalAddress(port int) Address {
 	return a
 }
 
-// Addresses reads an option that lists HOST or HOST:PORT, such as verify_at. like is what Address
-// has returned: it gives the default port and the settings of TLS.
+// Addresses reads an option that lists HOST or HOST:PORT, such as verify_at. like, a result of
+// Address, supplies the default port and the TLS settings.
 func (o *Options) Addresses(name string, like Address) []Address {
 	var all []Address
 	for _, text := range o.List(name) {
@@ -157,7 +157,7 @@ func (a Address) WithHost(text string) (_ Address, ok bool) {
 	a.Host = strings.Trim(text, "[]")
 	if host, port, err := net.SplitHostPort(text); err == nil {
 		a.Host = host
-		a.Port, _ = strconv.Atoi(port) // 0 is refused below
+		a.Port, _ = strconv.Atoi(port) // 0 is rejected below
 	}
 	if a.TLS != nil {
 		a.TLS = a.TLS.Clone()
@@ -166,7 +166,8 @@ func (a Address) WithHost(text string) (_ Address, ok bool) {
 	return a, a.Host != "" && a.Port >= 1 && a.Port <= 65535
 }
 
-// RootCAs parses the value of option ca. It returns nil for the authorities of the node's system.
+// RootCAs parses the value of option ca. If it is empty, RootCAs returns nil, which selects the
+// system's CAs.
 func (o *Options) RootCAs(ca string) *x509.CertPool {
 	if ca == "" {
 		return nil

@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// SignRequest signs a request with a shared key, by RFC 9421 (HTTP Message Signatures) with
+// SignRequest signs a request with a shared key, following RFC 9421 (HTTP Message Signatures) with
 // hmac-sha256. The signature covers the method, the whole target URI, the digest of the body (RFC
-// 9530), the attempt and the action. It also covers the time, so the receiver can refuse a request
-// that somebody recorded and sends again later.
+// 9530), the attempt and the action. It also covers the time, so the receiver can reject replayed
+// requests.
 func SignRequest(r *http.Request, body, key []byte, keyID string, now time.Time) {
 	digest := sha256.Sum256(body)
 	r.Header.Set("Content-Digest", "sha-256=:"+base64.StdEncoding.EncodeToString(digest[:])+":")
@@ -24,7 +24,7 @@ func SignRequest(r *http.Request, body, key []byte, keyID string, now time.Time)
 	r.Header.Set("Signature", "hizo=:"+signature+":")
 }
 
-// sign makes the signature base of RFC 9421, section 2.5, and returns its MAC. input is the value
+// sign builds the signature base of RFC 9421, section 2.5, and returns its MAC. input is the value
 // of @signature-params.
 func sign(r *http.Request, covered []string, params string, key []byte) (signature, input string) {
 	var base, list strings.Builder

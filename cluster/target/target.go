@@ -2,8 +2,8 @@
 // credential of an existing account. Users creates and drops accounts for leases. Each kind of
 // server has a subpackage, and this package has the steps that they share.
 //
-// A target keeps nothing between two calls. So the next leader goes on where the last one stopped.
-// DESIGN.md says how to add a target, and why the targets are as they are.
+// Targets keep no state between calls, so the next leader can resume where the last one stopped.
+// DESIGN.md explains the design, and how to add a target.
 package target
 
 import (
@@ -19,49 +19,48 @@ import (
 type Value = map[string]secret.Bytes
 
 // Attempt is one attempt to rotate one secret. Its New value never changes once it is staged. So a
-// call that is repeated, or that arrives late from a leader that had been stopped, sets only what
-// is there already.
+// repeated call, or a late call from a paused leader, can only set the same value again.
 type Attempt struct {
 	ID          [16]byte // later attempts have larger ids
 	Cluster     [16]byte // id of the cluster
 	Vault, Path string
-	Config      map[string]string // the options that people gave with the rotation; they hold no secrets
+	Config      map[string]string // the rotation's options, which contain no secrets
 	Admin       Value             // login of the administrator; nil: the account changes its own password
 	Old         Value             // the current version; nil: there is none yet
 	New         Value             // the staged version; nil in Stage
-	Reset       bool              // a person has said that Old need not log in
+	Reset       bool              // the user asked to skip verifying Old
 }
 
-// Target changes the value of a secret together with the server that checks it. Each call ends when
-// its context does, and may be repeated: the leader calls again after a crash, an error or a
-// time-out.
+// Target changes the value of a secret at the server that checks it. Each call must return when its
+// context is done, and must be idempotent: the leader repeats it after a crash, an error or a
+// timeout.
 type Target interface {
-	// Check returns an error if the options are not valid. People get its text before a rotation is
-	// stored.
+	// Check validates the options before a rotation is stored. The error is shown to the user.
 	Check(config map[string]string) error
-	// Stage proves that the old value logs in, unless Reset is set, and makes the next value. It
-	// changes nothing that a job uses. Where the server makes the value, Stage asks for it, and
-	// first ends values of earlier calls whose responses were lost.
+	// Stage verifies that the old value logs in, unless Reset is set, and generates the next value.
+	// It changes nothing that a job uses. If the server generates values, Stage requests one, after
+	// revoking any values from earlier calls whose responses were lost.
 	Stage(ctx context.Context, a Attempt) (Value, error)
-	// Apply has the server accept the new value, beside the old one where the server can hold both.
+	// Apply sets the new value at the server, in addition to the old one if the server can hold
+	// both.
 	Apply(ctx context.Context, a Attempt) error
-	// Verify logs in with the new value, at every server that is named or found.
+	// Verify logs in with the new value at every configured or discovered server.
 	Verify(ctx context.Context, a Attempt) error
-	// Retire has the server refuse the old value.
+	// Retire revokes the old value at the server.
 	Retire(ctx context.Context, a Attempt) error
-	// Fence gives the attempt up: it ends everything that still runs for the attempt, and takes
-	// back what the attempt did. Afterwards another attempt may begin.
+	// Fence aborts the attempt: it terminates everything that is still running for the attempt, and
+	// rolls back its changes. Another attempt may begin afterwards.
 	Fence(ctx context.Context, a Attempt) error
 }
 
-// Single is a Target whose accounts hold one value only with some options. Jobs are refused from
-// Apply until the promotion then, so the leader gives up early if Verify fails.
-type Single interface {
-	HoldsOne(config map[string]string) bool
+// SingleValued is a Target whose accounts, with some options, hold only one value at a time. Logins
+// then fail from Apply until the promotion, so the leader gives up early if Verify fails.
+type SingleValued interface {
+	HoldsOneValue(config map[string]string) bool
 }
 
-// Prober is a Target that can see without any value whether its servers are up. So the leader can
-// look often, without audit records.
+// Prober is a Target that can check whether its servers are up without using any secret. The leader
+// can thus poll often without writing audit records.
 type Prober interface {
 	// CountReachable returns how many of the servers that Fence needs are ready for a login. It
 	// returns when ctx ends.
@@ -70,49 +69,48 @@ type Prober interface {
 
 // Completer is a Target whose default options are stored with the rotation when it is set.
 type Completer interface {
-	// Complete returns the options to store for a rotation that is set now. present is the current
-	// value, or nil.
+	// Complete returns the options to store for a rotation that is being set. present is the
+	// current value, or nil.
 	Complete(config map[string]string, present Value) (map[string]string, error)
 }
 
 // User is an account that exists as long as a lease does.
 type User struct {
-	Name     string // made from the lease's id
+	Name     string // derived from the lease ID
 	Password secret.Bytes
-	Expires  time.Time         // the server refuses the user from then on, if it can do that by itself
+	Expires  time.Time         // when the server disables the user, if it supports expiry
 	Config   map[string]string // the options of the lease role
 	Admin    Value             // login of the administrator
 }
 
-// Users makes and drops accounts. Each call may be repeated: creating a user that exists sets its
-// password again, and dropping a user that does not exist is no error.
+// Users creates and drops accounts. Each call is idempotent: creating an existing user sets its
+// password again, and dropping a missing user succeeds.
 type Users interface {
 	Check(config map[string]string) error
 	Create(ctx context.Context, u User) error
-	Renew(ctx context.Context, u User) error // tells the server the new u.Expires
-	Drop(ctx context.Context, u User) error  // ends the user's sessions too
+	Renew(ctx context.Context, u User) error // sets the new u.Expires at the server
+	Drop(ctx context.Context, u User) error  // also terminates the user's sessions
 }
 
-// ErrPermanent marks errors that a repeated call would meet again, because a person has to change
-// something.
+// ErrPermanent marks errors that retries cannot fix, because an operator has to change something.
 var ErrPermanent = errors.New("trying again does not help")
 
-// ErrRefused marks a login at which the server said that the password is wrong. A limit, a host
-// rule or a missing right is no such error.
+// ErrRefused marks a login that the server rejected because of a wrong password. It is not used for
+// connection limits, host rules or missing privileges.
 var ErrRefused = errors.New("the password is refused")
 
 // ErrUnchanged marks an error of Apply after which the target knows that no call of this attempt
-// has changed anything, and that none can still do so. The attempt needs no Fence then.
+// has changed anything, or still can. The attempt then needs no Fence.
 var ErrUnchanged = errors.New("nothing was changed")
 
-// ErrPartly marks an error of Drop after which the user is gone or shut out at some of several
-// servers. Calls for other users are worth making.
-var ErrPartly = errors.New("done at some servers only")
+// ErrPartial marks an error of Drop after which the user is dropped or disabled at some servers,
+// but not at all of them. Calls for other users are still worth trying.
+var ErrPartial = errors.New("done at some servers only")
 
-// Error says what went wrong in a call. It is stored in the state and shown to people. So Message
-// holds neither a value nor the text of a server, which could repeat a value.
+// Error describes a failed call. It is stored in the replicated state and shown to users. So
+// Message contains neither a secret nor text from a server, which could echo a secret.
 type Error struct {
-	Kind    string // of the target
+	Kind    string // kind of target
 	Step    string // "stage", "apply", "verify", "retire", "fence"; for users "create", "renew", "drop"
 	Message string // what went wrong, and what to do
 	Err     error  // some of ErrPermanent, ErrRefused and ErrUnchanged, the error of a context, or nil

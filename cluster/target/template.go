@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// People who may write lease roles can add statements to the making and the dropping of a user. Two
-// placeholders stand for values, and each is replaced by text that is quoted as a whole:
+// A lease role can have SQL statements that run when a user is created or dropped. They can contain
+// two placeholders, each of which is replaced by fully quoted text:
 //
 //	{{name}}      the user, as an identifier
 //	{{expires}}   when the lease ends at the latest, as a literal
 //
-// There is none for the password, because this program sets the password as a hash.
+// There is no placeholder for the password, because Hizo sets the password as a hash.
 
 var (
 	placeholder = regexp.MustCompile(`\{\{[^}]*\}\}|\{\{|\}\}`)
@@ -44,14 +44,16 @@ func FillTemplate(text, name, expires string) string {
 	return strings.NewReplacer("{{name}}", name, "{{expires}}", expires).Replace(text)
 }
 
-// UserCall is one call about the user of a lease. The calls for each kind of server embed it.
+// UserCall is the state of one call for a lease's user. Each kind of server embeds it in its own
+// call type.
 type UserCall struct {
 	Step
 	User  User
 	Admin Login
 }
 
-// Begin starts a call. wrong is the error from reading the options; it becomes a permanent error.
+// Begin initializes the call. If wrong, the error from parsing the options, is not nil, Begin
+// returns it as a permanent error.
 func (c *UserCall) Begin(kind, name string, u User, wrong error) error {
 	c.Step, c.User, c.Admin = Step{kind, name}, u, AdminLogin(u.Admin)
 	switch {
@@ -67,8 +69,8 @@ func (c *UserCall) Begin(kind, name string, u User, wrong error) error {
 	return nil
 }
 
-// SessionName is the name by which the server knows the connections for this user.
+// SessionName returns the name that identifies the connections for this user at the server.
 func (c *UserCall) SessionName() string { return "hizo/" + c.User.Name }
 
-// SQLTimestamp writes a time, in UTC, as PostgreSQL and MariaDB read it.
+// SQLTimestamp formats a time as a UTC literal for PostgreSQL and MariaDB.
 func SQLTimestamp(t time.Time) string { return "'" + t.UTC().Format("2006-01-02 15:04:05") + "'" }

@@ -22,7 +22,7 @@ func newSinks(c config.Audit, development bool, members *cluster.Directory, log 
 	dialer := target.GuardedDialer(allow, func() []string { return memberHosts(members) }, "audit.sink_allow")
 	return sink.New(sink.Config{
 		Kinds: sink.Kinds(), Dial: dialer.DialContext, Directories: c.SinkDirectories, OpenPrivate: gate.OpenPrivate, Logger: log, Metrics: metrics,
-		MayArchive: func(bucket string) bool { return development || slices.Contains(c.ArchiveBuckets, bucket) },
+		ArchiveAllowed: func(bucket string) bool { return development || slices.Contains(c.ArchiveBuckets, bucket) },
 	}), nil
 }
 

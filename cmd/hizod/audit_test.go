@@ -41,7 +41,7 @@ func TestSinksReachOnlyWhatTheNodeAllows(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := engine.Try(t.Context(), fsm.Cluster{}, local, secret.Bytes{}, fsm.AuditRecord{}); err == nil || !strings.Contains(err.Error(), want) {
+		if err := engine.SendTest(t.Context(), fsm.Cluster{}, local, secret.Bytes{}, fsm.AuditRecord{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("with %s allowed: %v, want %q", network, err, want)
 		}
 	}

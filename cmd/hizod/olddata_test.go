@@ -294,7 +294,7 @@ func (c *oldCluster) verifyAudit(t *testing.T, cl *client.Client) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if report, err := audit.Verify(&log, trust.Begin()); err != nil || report.Records < 70 {
+	if report, err := audit.Verify(&log, trust.InitialState()); err != nil || report.Records < 70 {
 		t.Errorf("audit log of %d records: %v", report.Records, err)
 	}
 }

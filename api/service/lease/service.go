@@ -58,7 +58,7 @@ func New(c Config) *Service {
 		log:    c.Logger,
 		engine: c.Engine,
 		admin: func(ctx context.Context, role fsm.LeaseRole, why string) (lease.Admin, error) {
-			return c.Engine.Admin(ctx, c.Leader, role, why)
+			return c.Engine.ReleaseAdmin(ctx, c.Leader, role, why)
 		},
 	}
 }
@@ -288,10 +288,10 @@ func (s *Service) targetError(l fsm.Lease, what string, err error) error {
 	if errors.Is(err, context.Canceled) {
 		return err
 	}
-	s.log.Warn("a lease target failed", "server", l.Server, "lease", fsm.LeaseText(l.ID), "what", what, "error", s.engine.Told(err))
+	s.log.Warn("a lease target failed", "server", l.Server, "lease", fsm.LeaseText(l.ID), "what", what, "error", s.engine.SafeMessage(err))
 	return &apierror.Error{
 		Reason: hizov1.ReasonTarget, Cause: err,
-		Message: fmt.Sprintf("%s/%s: the %s at its server: %s", l.Vault, l.Role, what, s.engine.Told(err)),
+		Message: fmt.Sprintf("%s/%s: the %s at its server: %s", l.Vault, l.Role, what, s.engine.SafeMessage(err)),
 	}
 }
 

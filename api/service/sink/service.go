@@ -103,7 +103,7 @@ func (s *Service) TestSink(ctx context.Context, req *hizov1.TestSinkRequest) (*h
 		if err != nil {
 			return nil, err
 		}
-		if err := s.engine.Try(ctx, res.Cluster, tried, credential, record); err != nil {
+		if err := s.engine.SendTest(ctx, res.Cluster, tried, credential, record); err != nil {
 			return nil, apierror.Newf(hizov1.ReasonTarget, "the receiver did not take the test record: %v", err)
 		}
 	}

@@ -1,10 +1,10 @@
-// Package s3 keeps backups in a bucket of an S3-compatible store.
+// Package s3 stores backups in a bucket of an S3-compatible object store.
 //
 // The client is minio-go. It has the Apache 2.0 licence, is released several times a year, works with all S3-compatible
 // servers, and needs a third of the packages that the AWS SDK needs.
 //
-// Backups are encrypted before they reach this package. The credential needs the right to put, get, list and delete objects
-// below the prefix, and no other.
+// Backups are encrypted before they reach this package. The credential needs only the permissions
+// to put, get, list and delete objects below the prefix.
 package s3
 
 import (
@@ -26,12 +26,12 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// Config says where the bucket is, and with which credential to use it.
+// Config locates the bucket and its credential.
 type Config struct {
 	Endpoint string // https://HOST[:PORT]
 	Region   string
 	Bucket   string
-	Prefix   string // begins the names of all objects, for example "hizo/"
+	Prefix   string // prepended to all object names, for example "hizo/"
 	// Credentials names a file of mode 0600 in the format of AWS's shared credentials file: a section [default] with
 	// aws_access_key_id, aws_secret_access_key and, if there is one, aws_session_token. The file is read for each backup, so a
 	// new credential takes effect without a restart.
@@ -44,7 +44,7 @@ type Config struct {
 // partSize is the memory that an upload needs. S3 allows 10,000 parts, so a backup may have 160 GiB.
 const partSize = 16 << 20
 
-// Bucket keeps backups in one bucket. It is a backup.Destination.
+// Bucket is a backup.Destination that stores backups in one bucket.
 type Bucket struct {
 	cfg       Config
 	host      string
@@ -86,7 +86,7 @@ func (b *Bucket) String() string {
 	return fmt.Sprintf("s3 bucket %s/%s at %s", b.cfg.Bucket, b.cfg.Prefix, b.host)
 }
 
-// connect makes a client with the credential that the file holds now.
+// connect creates a client with the current content of the credentials file.
 func (b *Bucket) connect() (*minio.Client, error) {
 	secret, err := seal.ReadSecretFile(b.cfg.Credentials) // fails if other users can read the file
 	if err != nil {
@@ -102,21 +102,24 @@ func (b *Bucket) connect() (*minio.Client, error) {
 		BucketLookup: lookup, Transport: b.transport,
 	})
 	if err != nil {
-		return nil, b.told("connect", err)
+		return nil, b.describeError("connect", err)
 	}
 	return c, nil
 }
 
-func (b *Bucket) told(what string, err error) error { return Told(b.String(), what, err) }
+func (b *Bucket) describeError(what string, err error) error {
+	return DescribeError(b.String(), what, err)
+}
 
-// Told describes an error of the S3 client; nil stays nil. Of a store's response it repeats only
-// the code, because the rest may be any text.
-func Told(bucket, what string, err error) error {
+// DescribeError converts an error of the S3 client to one that is safe to show. From the store's
+// response it keeps only the error code, because the rest is untrusted text. It returns nil if err
+// is nil.
+func DescribeError(bucket, what string, err error) error {
 	if err == nil || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	if r, ok := errors.AsType[minio.ErrorResponse](err); ok {
-		return fmt.Errorf("%s: %s: the store answers %s (HTTP %d)", bucket, what, word(r.Code), r.StatusCode)
+		return fmt.Errorf("%s: %s: the store answers %s (HTTP %d)", bucket, what, sanitizeCode(r.Code), r.StatusCode)
 	}
 	if _, ok := errors.AsType[*url.Error](err); ok {
 		return fmt.Errorf("%s: %s: %w", bucket, what, err)
@@ -124,8 +127,9 @@ func Told(bucket, what string, err error) error {
 	return fmt.Errorf("%s: %s failed: %T", bucket, what, err)
 }
 
-// word returns a code such as AccessDenied. It returns another text if the code has other characters than letters.
-func word(code string) string {
+// sanitizeCode returns an error code such as AccessDenied, or a fixed text if the code contains
+// anything but letters.
+func sanitizeCode(code string) string {
 	for _, c := range code {
 		if (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') {
 			return "an unknown error"
@@ -147,7 +151,7 @@ func (b *Bucket) Create(ctx context.Context, name string) (backup.File, error) {
 		_, err := c.PutObject(ctx, b.cfg.Bucket, b.cfg.Prefix+name, r, -1, minio.PutObjectOptions{
 			ContentType: "application/octet-stream", PartSize: partSize,
 		})
-		err = b.told("put "+name, err)
+		err = b.describeError("put "+name, err)
 		if err != nil {
 			r.CloseWithError(err)
 		}
@@ -178,8 +182,8 @@ func (u *upload) Commit() error {
 
 var errAborted = errors.New("the backup was aborted")
 
-// Abort implements backup.File. The client deletes the parts that it has sent. If that fails, the store's rule for unfinished
-// uploads deletes them later.
+// Abort implements backup.File. The client deletes the uploaded parts. If that fails, the store's
+// lifecycle rule for incomplete uploads deletes them later.
 func (u *upload) Abort() {
 	if u.ended {
 		return
@@ -198,7 +202,7 @@ func (b *Bucket) Open(ctx context.Context, name string) (io.ReadCloser, error) {
 	}
 	o, err := c.GetObject(ctx, b.cfg.Bucket, b.cfg.Prefix+name, minio.GetObjectOptions{})
 	if err != nil {
-		return nil, b.told("get "+name, err)
+		return nil, b.describeError("get "+name, err)
 	}
 	return object{o, b, name}, nil
 }
@@ -212,7 +216,7 @@ type object struct {
 func (o object) Read(p []byte) (int, error) {
 	n, err := o.Object.Read(p)
 	if err != nil && !errors.Is(err, io.EOF) {
-		err = o.b.told("get "+o.name, err)
+		err = o.b.describeError("get "+o.name, err)
 	}
 	return n, err
 }
@@ -226,7 +230,7 @@ func (b *Bucket) List(ctx context.Context) ([]backup.Entry, error) {
 	var out []backup.Entry
 	for o := range c.ListObjects(ctx, b.cfg.Bucket, minio.ListObjectsOptions{Prefix: b.cfg.Prefix}) {
 		if o.Err != nil {
-			return nil, b.told("list", o.Err)
+			return nil, b.describeError("list", o.Err)
 		}
 		name := strings.TrimPrefix(o.Key, b.cfg.Prefix)
 		if strings.HasSuffix(name, backup.Suffix) && !strings.Contains(name, "/") {
@@ -242,5 +246,5 @@ func (b *Bucket) Remove(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	return b.told("delete "+name, c.RemoveObject(ctx, b.cfg.Bucket, b.cfg.Prefix+name, minio.RemoveObjectOptions{}))
+	return b.describeError("delete "+name, c.RemoveObject(ctx, b.cfg.Bucket, b.cfg.Prefix+name, minio.RemoveObjectOptions{}))
 }

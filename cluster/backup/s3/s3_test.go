@@ -175,7 +175,7 @@ func TestBucket(t *testing.T) {
 		t.Errorf("removed, and listed: %v, %v", list, err)
 	}
 
-	// What the store says is passed on by its code, and no more.
+	// Errors include the store's error code, and nothing else from its response.
 	for what, change := range map[string]func(*s3.Config){
 		"NoSuchBucket": func(c *s3.Config) { c.Bucket = "none-such" },
 		"SignatureDoesNotMatch": func(c *s3.Config) {

@@ -1,10 +1,10 @@
-// Package scheduler creates backups on request, and on schedule while its node is the leader. It
-// stores them in one destination, reads each back after it was written, and removes old ones.
+// Package scheduler creates backups on request, and on a schedule while its node is the leader. It
+// stores them in one destination, reads each one back to verify it, and removes old ones.
 //
-// The state says when the newest backup was made (fsm.Backup), so a new leader knows that. But the
-// file is in the destination that is configured on the node that created it. So the best
-// destination is one that all nodes share: a bucket, or a mounted directory. A crash leaves at most
-// an unfinished file, never one with the name of a backup.
+// The time of the newest backup is replicated (fsm.Backup), so a new leader knows it. The file,
+// however, is in the destination configured on the node that created it. Prefer a destination that
+// all nodes share: a bucket or a network mount. A crash leaves at most a temporary file, never a
+// partial file under a backup's name.
 package scheduler
 
 import (
@@ -29,33 +29,34 @@ import (
 // Config configures a Scheduler.
 type Config struct {
 	Destination backup.Destination
-	// Schedule says when the leader makes backups by itself; the zero Spec: never.
+	// Schedule sets when the leader creates backups. The zero Spec disables scheduled backups.
 	Schedule schedule.Spec
-	// The scheduler removes a backup that is older than KeepFor if there are Keep newer ones of
-	// this cluster. Both 0: it removes none.
+	// A backup is removed if it is older than KeepFor and this cluster has Keep newer ones. If both
+	// are 0, none is removed.
 	Keep    int
 	KeepFor time.Duration
 
-	// Check reads a backup to its end, and returns an error if the backup is not what the cluster wrote. nil: no check.
+	// Check reads a whole backup, and returns an error if it is not what the cluster wrote. If
+	// Check is nil, backups are not verified.
 	Check   func(r io.Reader, store *fsm.Store) error
-	Version string // of this program; the files name it
+	Version string // version of this program, written to each backup's header
 	Clock   func() time.Time
 	Logger  *slog.Logger
 
 	Metrics prometheus.Registerer // nil: no metrics are registered
 }
 
-// ErrBusy says that another backup is under way.
+// ErrBusy means that another backup is in progress.
 var ErrBusy = errors.New("a backup is being made already: wait for it (hizo backup list)")
 
-// DestinationError says that the backup destination failed, and not the cluster.
+// DestinationError is a failure of the backup destination rather than of the cluster.
 type DestinationError struct{ Err error }
 
 func (e *DestinationError) Error() string { return e.Err.Error() }
 
 func (e *DestinationError) Unwrap() error { return e.Err }
 
-// destinationFile marks errors of the destination while the cluster writes a backup.
+// destinationFile wraps write errors in a DestinationError.
 type destinationFile struct{ backup.File }
 
 func (p destinationFile) Write(b []byte) (int, error) {
@@ -72,7 +73,7 @@ type Scheduler struct {
 	cfg      Config
 	log      *slog.Logger
 	schedule *schedule.Schedule // nil: none
-	busy     sync.Mutex         // held while a backup is made
+	busy     sync.Mutex         // held during a backup
 }
 
 // New returns a Scheduler. It returns an error if the schedule is not valid.
@@ -98,7 +99,8 @@ func New(cfg Config) (*Scheduler, error) {
 // Destination describes where backups are stored.
 func (s *Scheduler) Destination() string { return s.cfg.Destination.String() }
 
-// Create makes a backup now.
+// Create creates and verifies a backup, and then prunes old ones. It returns ErrBusy if another
+// backup is in progress.
 func (s *Scheduler) Create(ctx context.Context, n *cluster.Node) (fsm.Backup, error) {
 	if !s.busy.TryLock() {
 		return fsm.Backup{}, ErrBusy
@@ -143,14 +145,14 @@ func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 		err = errors.Join(err, s.cfg.Destination.Remove(context.WithoutCancel(ctx), name))
 		return fsm.Backup{}, &DestinationError{fmt.Errorf("the backup %s was written, but it could not be read back and verified: %w", name, err)}
 	}
-	// The schedule and the metrics go by this record.
+	// The schedule and the metrics are based on this record.
 	if _, err := n.Term().Propose(ctx, &fsm.BackupVerified{Seq: made.Seq}); err != nil {
 		return fsm.Backup{}, fmt.Errorf("the backup %s was written and verified, but its record could not be committed: %w", name, err)
 	}
 	return made, nil
 }
 
-// prefix begins the names of a cluster's backups.
+// prefix returns the name prefix of a cluster's backups.
 func prefix(cl fsm.Cluster) string { return fmt.Sprintf("hizo-%x-", cl.ID[:4]) }
 
 func (s *Scheduler) verify(ctx context.Context, n *cluster.Node, name string) error {
@@ -161,16 +163,16 @@ func (s *Scheduler) verify(ctx context.Context, n *cluster.Node, name string) er
 	if err != nil {
 		return err
 	}
-	return errors.Join(s.cfg.Check(paced{r, backup.Pace(ctx)}, n.Store()), r.Close())
+	return errors.Join(s.cfg.Check(pacedReader{r, backup.Pace(ctx)}, n.Store()), r.Close())
 }
 
-// paced reads at the pace of a backup.
-type paced struct {
+// pacedReader is a reader that is throttled by backup.Pace.
+type pacedReader struct {
 	io.Reader
 	pace func() error
 }
 
-func (p paced) Read(b []byte) (int, error) {
+func (p pacedReader) Read(b []byte) (int, error) {
 	if err := p.pace(); err != nil {
 		return 0, err
 	}
@@ -195,7 +197,7 @@ func (s *Scheduler) List(ctx context.Context) ([]Stored, error) {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
-		h, err := s.header(ctx, e.Name)
+		h, err := s.readHeader(ctx, e.Name)
 		out = append(out, Stored{Entry: e, Header: h, Err: err})
 	}
 	slices.SortFunc(out, func(a, b Stored) int {
@@ -207,7 +209,7 @@ func (s *Scheduler) List(ctx context.Context) ([]Stored, error) {
 	return out, nil
 }
 
-func (s *Scheduler) header(ctx context.Context, name string) (backup.Header, error) {
+func (s *Scheduler) readHeader(ctx context.Context, name string) (backup.Header, error) {
 	r, err := s.cfg.Destination.Open(ctx, name)
 	if err != nil {
 		return backup.Header{}, err
@@ -220,9 +222,10 @@ func (s *Scheduler) header(ctx context.Context, name string) (backup.Header, err
 	return in.Header(), nil
 }
 
-// prune removes backups that are too old, each after an audit record. It never removes the backup that was just made, nor a
-// file whose name or header names another cluster. It also leaves backups from before a restore: a cluster that was restored
-// for a drill has the name and the bucket of the real cluster.
+// prune removes expired backups, and writes an audit record before each removal. It never removes
+// the backup that was just created, or a file whose name or header belongs to another cluster. It
+// also keeps backups from before a restore, because a cluster restored for a drill has the ID and
+// the bucket of the production cluster.
 func (s *Scheduler) prune(ctx context.Context, n *cluster.Node, made string) error {
 	if s.cfg.Keep <= 0 && s.cfg.KeepFor <= 0 {
 		return nil

@@ -17,16 +17,16 @@ const (
 
 var _ cluster.LeaderTask = (*Scheduler)(nil).RunLeaderTask
 
-// RunLeaderTask creates backups on schedule until ctx ends. The state contains the time of the
-// newest verified backup. So a new leader neither repeats a backup nor leaves one out.
+// RunLeaderTask creates scheduled backups until ctx is done. The time of the newest verified backup
+// is replicated, so a new leader neither repeats nor skips a backup.
 func (s *Scheduler) RunLeaderTask(ctx context.Context, n *cluster.Node, _ *cluster.Term) {
 	if s.schedule == nil {
 		return
 	}
 	began := s.cfg.Clock()
-	pause, next := minBackoff, time.Time{} // next: the earliest time for another try
+	pause, next := minBackoff, time.Time{} // next is the earliest time of a retry
 	for range cluster.Every(ctx, pollInterval) {
-		if !n.Leading() || n.Status().Sealed || s.cfg.Clock().Before(next) || !s.due(n, began) {
+		if !n.Leading() || n.Status().Sealed || s.cfg.Clock().Before(next) || !s.isDue(n, began) {
 			continue
 		}
 		_, err := s.Create(ctx, n)
@@ -43,9 +43,9 @@ func (s *Scheduler) RunLeaderTask(ctx context.Context, n *cluster.Node, _ *clust
 	}
 }
 
-// due says whether the schedule asks for a backup since the newest one that is kept. A cluster without a backup gets one at
-// once.
-func (s *Scheduler) due(n *cluster.Node, began time.Time) bool {
+// isDue reports whether a scheduled backup has come due since the newest verified one. A cluster
+// without any backup gets one right away.
+func (s *Scheduler) isDue(n *cluster.Node, began time.Time) bool {
 	now := s.cfg.Clock()
 	last, _ := n.Store().LastBackup()
 	if last.Verified == 0 {

@@ -1,13 +1,12 @@
-// Package command changes a value by running a program, once for each step. The new value is made
-// as for the target "generated".
+// Package command rotates a value by running a program once per step. The new value is generated as
+// for the target "generated".
 //
 // The program reads one JSON object (input) from standard input. Its arguments and its environment
-// hold no values. Its exit code is the result: 0 for success, 65 (EX_DATAERR) for a permanent
-// failure, any other for a transient one. What the program prints is thrown away, because it may
-// hold a value.
+// contain no secrets. Its exit code is the result: 0 for success, 65 (EX_DATAERR) for a permanent
+// failure, any other for a transient one. Its output is discarded, because it may contain a secret.
 //
-// The program runs in a process group of its own, with an empty environment, only its three descriptors, and no supplementary
-// groups. When its time is over, it is killed with everything that it has started.
+// The program runs in its own process group, with a minimal environment, only the three standard
+// descriptors, and no supplementary groups. On timeout, the whole process group is killed.
 package command
 
 import (
@@ -34,15 +33,15 @@ import (
 	"github.com/hizo/hizo/cluster/target/generated"
 )
 
-// Program is a program that a node's configuration allows. Users who set a rotation can only choose such a program, by its
-// name.
+// Program is an entry in the node's allowlist of programs. A rotation can only select one of these,
+// by name.
 type Program struct {
 	Path    string        // absolute; a file that only its owner may write
 	Args    []string      // after the path
-	User    string        // the user that the program runs as; needed where hizod runs as root
+	User    string        // the user to run as; required if hizod runs as root
 	Timeout time.Duration // default 20 s
-	// SameUser lets the program run as hizod's own user, where hizod is not root. The program can then read everything that
-	// hizod can read, the PIN file included.
+	// SameUser lets the program run as hizod's own user if hizod is not root. The program can then
+	// read everything that hizod can, including the PIN file.
 	SameUser bool
 }
 
@@ -99,7 +98,7 @@ func credentialOf(name string) (*syscall.Credential, error) {
 	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid), Groups: []uint32{}}, nil
 }
 
-// paramPrefix begins the names of options that are for the program itself.
+// paramPrefix is the prefix of options that are passed to the program.
 const paramPrefix = "param_"
 
 func (c *rotator) read(config map[string]string) (Program, generated.Spec, error) {
@@ -117,7 +116,7 @@ func (c *rotator) read(config map[string]string) (Program, generated.Spec, error
 	return run, g, o.Err()
 }
 
-// Check reads the options and looks at the program's file.
+// Check validates the options and the permissions of the program's file.
 func (c *rotator) Check(config map[string]string) error {
 	run, _, err := c.read(config)
 	if err != nil {
@@ -126,7 +125,7 @@ func (c *rotator) Check(config map[string]string) error {
 	return run.check()
 }
 
-// check returns an error if somebody other than the node's administrator may have changed the program.
+// check returns an error if anyone but the node's administrator could have modified the program.
 func (c *Program) check() error {
 	info, err := os.Stat(c.Path)
 	switch {
@@ -146,7 +145,7 @@ func (c *Program) check() error {
 func (c *rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 	_, g, err := c.read(a.Config)
 	if err != nil {
-		r.Add(target.Fails, "%v", err)
+		r.Add(target.Failed, "%v", err)
 		return r
 	}
 	r = target.DryRunByVerify(ctx, c, a, g.Field, "the command")
@@ -154,7 +153,7 @@ func (c *rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report
 	return r
 }
 
-// Stage has the program verify the present value, and makes the next one.
+// Stage has the program verify the current value, and generates the next one.
 func (c *rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, error) {
 	s := target.Step{Kind: "command", Name: "stage"}
 	_, g, err := c.read(a.Config)
@@ -187,7 +186,7 @@ type input struct {
 	New     map[string][]byte `json:"new"`
 }
 
-// exitRefused is the exit code by which a program says that it will never accept this value.
+// exitRefused is the exit code for a permanent failure (EX_DATAERR).
 const exitRefused = 65
 
 func (c *rotator) run(ctx context.Context, name string, a target.Attempt) error {
@@ -237,7 +236,7 @@ func (c *rotator) run(ctx context.Context, name string, a target.Attempt) error 
 	return s.Transient(nil, "the command could not be started: check that its user can run %s", run.Path)
 }
 
-// prepare makes the process without starting it.
+// prepare builds the command without starting it.
 func (c *Program) prepare(ctx context.Context, stdin []byte) (*exec.Cmd, error) {
 	cmd := exec.CommandContext(ctx, c.Path, c.Args...)
 	cmd.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8"}

@@ -2,5 +2,6 @@
 
 package command
 
-// closeOnExec does nothing here. Go opens every file so that it closes; files that C libraries open cannot be found.
+// closeOnExec does nothing on this platform. Go opens every file with close-on-exec, and there is
+// no way to find the files that C libraries open.
 func closeOnExec() error { return nil }

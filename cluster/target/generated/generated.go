@@ -1,9 +1,10 @@
-// Package generated is for values that no server has to accept: for example an API key that a
-// service compares with the secret, or a signing key whose public half is read from the secret. So
-// only Stage does something.
+// Package generated rotates values that no server has to be told about: for example an API key that
+// a service compares with the secret, or a signing key whose public key is read from the secret.
+// Only Stage has an effect.
 //
-// The value goes to the field that option field names. It is random text (options length and alphabet) or a private key (option
-// key), whose public half goes to the same name with "_public". The other fields of the secret stay as they are.
+// The value is stored in the field named by the option field. It is random text (options length and
+// alphabet) or a private key (option key). The public key is stored under the same name with the
+// suffix "_public". The secret's other fields are unchanged.
 package generated
 
 import (
@@ -40,7 +41,7 @@ func (rotator) DryRun(context.Context, target.Attempt) (r target.Report) {
 	return r
 }
 
-// alphabets are the characters that random text is made of.
+// alphabets are the character sets for random text, by name.
 var alphabets = map[string]string{
 	"alphanumeric": target.Alphanumeric,
 	"hex":          "0123456789abcdef",
@@ -49,7 +50,7 @@ var alphabets = map[string]string{
 	"printable":    "!#$%&()*+,-./0123456789:;<=>?@ABCDEFGHIJKLMNOPQRSTUVWXYZ[]^_abcdefghijklmnopqrstuvwxyz{|}~",
 }
 
-// keyPairs make the private and the public half of a key, as text.
+// keyPairs are the key generators, by name. Each returns the private and the public key as text.
 var keyPairs = map[string]func() (private, public []byte, err error){
 	"ed25519": func() ([]byte, []byte, error) {
 		_, key, err := ed25519.GenerateKey(rand.Reader)
@@ -87,7 +88,7 @@ var keyPairs = map[string]func() (private, public []byte, err error){
 	},
 }
 
-// pemPair encodes a key as PKCS #8 (RFC 5958), and its public half as PKIX (RFC 5280).
+// pemPair encodes a private key as PKCS #8 (RFC 5958), and its public key as PKIX (RFC 5280).
 func pemPair(key crypto.Signer, err error) (private, public []byte, _ error) {
 	if err != nil {
 		return nil, nil, err
@@ -105,7 +106,7 @@ func pemPair(key crypto.Signer, err error) (private, public []byte, _ error) {
 		pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: pub}), nil
 }
 
-// Spec says how to make a value.
+// Spec describes how to generate a value.
 type Spec struct {
 	Field    string
 	key      string // kind of key pair; "": random text
@@ -130,7 +131,7 @@ func ReadSpec(o *target.Options) Spec {
 		return g
 	}
 	g.alphabet = alphabets[o.Choice("alphabet", "alphanumeric", "hex", "base64url", "digits", "printable")]
-	// A character has log2 of the alphabet's size in bits. Rounded down, that never promises too much.
+	// Each character has log2(alphabet size) bits of entropy. Rounding down never overestimates it.
 	each := max(1, bits.Len(uint(len(g.alphabet)))-1)
 	g.length = o.Number("length", 32, (leastBits+each-1)/each, longest)
 	return g

@@ -22,7 +22,7 @@ func TestGenerated(t *testing.T) {
 			return targettest.Subject{
 				Kind: "generated", Target: generated.New(), Config: config,
 				First: target.Value{"value": secret.Copy([]byte("first-value")), "password": secret.Copy([]byte("first-password"))},
-				Login: func(target.Value) error { return nil }, // nothing outside to try it at
+				Login: func(target.Value) error { return nil }, // there is no server to log in to
 			}
 		})
 	}

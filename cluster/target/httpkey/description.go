@@ -15,12 +15,13 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// Stored rotations name these files, so a change to one must keep its meaning.
+// Stored rotations refer to these files by name, so changes must be backward compatible.
 //
 //go:embed descriptions/*.yaml
 var shippedDescriptions embed.FS
 
-// description says which requests change a key at a service. docs/api-keys.md describes the format.
+// description lists the HTTP requests that rotate a key at a service. docs/api-keys.md describes
+// the format.
 type description struct {
 	URL      string            // default of option url
 	Accounts []string          // default of option accounts
@@ -28,9 +29,9 @@ type description struct {
 
 	Login *keyRequest // gets a short-lived token for Admin; optional
 	Check *keyRequest // succeeds if {account.username} can be rotated; optional
-	Make  *keyRequest // makes {new.password} valid, or takes it from the response
-	Proof *keyRequest // uses {key.password}, and changes nothing
-	End   *keyRequest // ends {old.…}
+	Make  *keyRequest // sets {new.password}, or extracts it from the response
+	Proof *keyRequest // a read-only request that authenticates with {key.password}
+	End   *keyRequest // revokes {old.…}
 	Left  *keyRequest // lists the keys of an account; nil: an account has one key
 }
 
@@ -42,12 +43,12 @@ type keyRequest struct {
 	OK, Refused []string          // responses: "404", or "401 /reason=Login failed"
 	Take        map[string]string // placeholder: JSON pointer into the response
 
-	Items, Name, ID string // of Left: pointers to the list, and into each of its items
+	Items, Name, ID string // for Left: JSON pointers to the list, and to the name and ID within each item
 }
 
 var (
 	keyPlaceholder = regexp.MustCompile(`\{(\w+)(?:\.([\w.-]+))?\}`)
-	// Servers and proxies log URLs, so only names and ids may stand in them.
+	// Servers and proxies log URLs, so only names and IDs are allowed in them.
 	requestLine     = regexp.MustCompile(`^(GET|POST|PUT|PATCH|DELETE) /([\w./?=&:,~@-]|%[[:xdigit:]]{2}|\{(admin|account|now|new|old|key)\.(username|id)\})*$`)
 	responsePattern = regexp.MustCompile(`^[2-5]\d\d( /[^=]*=.*)?$`)
 	headerName      = regexp.MustCompile(`^[\w-]+$`)
@@ -91,7 +92,7 @@ func (d *description) validate() error {
 	for _, part := range []struct {
 		name    string
 		request *keyRequest
-		scopes  string // of the placeholders that have a value there
+		scopes  string // placeholder scopes that are available in this request
 	}{
 		{"admin", &keyRequest{Do: "GET /", Headers: d.Admin}, "admin now login"},
 		{"login", d.Login, "admin now"},
@@ -187,7 +188,8 @@ func (r *keyRequest) uses(text string) bool {
 	return slices.ContainsFunc(r.placeholders(), func(match []string) bool { return match[0] == text })
 }
 
-// mapStrings copies a JSON tree with f applied to its strings. The names in objects stay, so f can't change the form of the tree.
+// mapStrings copies a JSON tree with f applied to its string values. Object keys are unchanged, so
+// f cannot alter the tree's structure.
 func mapStrings(tree any, f func(string) string) any {
 	switch v := tree.(type) {
 	case string:

@@ -1,6 +1,6 @@
-// Package httpkey changes a key at a service, with the requests that a description lists
-// (description.go). Either an account has several keys, which the service lists, or two accounts
-// with one key each take turns (target.Alternation).
+// Package httpkey rotates an API key at a service, using the requests listed in a description
+// (description.go). Either one account has several keys that the service can list, or two accounts
+// with one key each alternate (target.Alternation).
 package httpkey
 
 import (
@@ -22,19 +22,19 @@ import (
 // rotator implements target.Target.
 type rotator struct{ guard target.Guard }
 
-// New returns the target of kind "http-key". It may reach the addresses that a webhook may reach.
+// New returns the target of kind "http-key". It connects only to addresses that guard allows.
 func New(guard target.Guard) target.Target { return rotator{guard} }
 
-// call is one call of rotator.
+// call is the state of one rotation step.
 type call struct {
 	target.Alternation
 	service *description
 	url     *url.URL
 	tls     *tls.Config
-	idField string // of the secret: the id by which the service knows the key
+	idField string // the secret's field that holds the service's ID for the key
 
 	api    jsonapi.Client
-	scopes map[string]target.Value // what {scope.field} stands for
+	scopes map[string]target.Value // values of the {scope.field} placeholders
 }
 
 func readOptions(config map[string]string) (*call, error) {
@@ -93,7 +93,7 @@ func (h rotator) Stage(ctx context.Context, a target.Attempt) (next target.Value
 		if next, keys, err = c.prepare(ctx); err != nil || !c.service.serviceGenerates() {
 			return err
 		}
-		if err := c.revokeAll(ctx, c.lost(keys)); err != nil {
+		if err := c.revokeAll(ctx, c.orphanedKeys(keys)); err != nil {
 			return err
 		}
 		return c.Grant(ctx, next)
@@ -101,12 +101,13 @@ func (h rotator) Stage(ctx context.Context, a target.Attempt) (next target.Value
 	return next, err
 }
 
-// prepare checks what a rotation needs, and changes nothing. It returns a proposal for the next value, and the keys of the account.
+// prepare checks the prerequisites of a rotation without changing anything. It returns a candidate
+// for the next value, and the account's keys.
 func (c *call) prepare(ctx context.Context) (next target.Value, keys []listedKey, err error) {
 	if err := c.CheckNotAdmin(); err != nil {
 		return nil, nil, err
 	}
-	if next, err = c.NextValue(); err != nil { // there is no name, and not every service needs one
+	if next, err = c.NextValue(); err != nil { // there is no user name, but not every service needs one
 		next = c.WithNewPassword(c.Attempt.Old, "", c.Length)
 		delete(next, c.Fields.UsernameField)
 	}
@@ -158,13 +159,14 @@ func (h rotator) Retire(ctx context.Context, a target.Attempt) error {
 		if err != nil {
 			return err
 		}
-		// A service may give the id of an ended key to another key. So the old id counts only while the old key is valid.
+		// A service may reuse the ID of a revoked key. So the old ID is trusted only while the old
+		// key is valid.
 		valid, err := c.IsValid(ctx, a.Old)
 		if err != nil {
 			return err
 		}
 		keys = slices.DeleteFunc(keys, func(k listedKey) bool {
-			ends := c.earlier(k) || valid && c.isOld(k)
+			ends := c.isEarlier(k) || valid && c.isOld(k)
 			return !ends || k.name == c.keyName()
 		})
 		if err := c.revokeAll(ctx, keys); err != nil {
@@ -186,7 +188,7 @@ func (h rotator) Fence(ctx context.Context, a target.Attempt) error {
 		if err != nil {
 			return err
 		}
-		lost := c.lost(keys)
+		lost := c.orphanedKeys(keys)
 		own := slices.DeleteFunc(keys, func(k listedKey) bool { return k.name != c.keyName() })
 		return c.revokeAll(ctx, append(lost, own...))
 	})
@@ -206,7 +208,7 @@ func (h rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 				r.Add(target.Passed, "%s succeeds", request.Do)
 			}
 		}
-		if lost := c.lost(keys); len(lost) > 0 {
+		if lost := c.orphanedKeys(keys); len(lost) > 0 {
 			r.Add(target.Warning, "the next rotation ends %d more keys of this secret, which earlier attempts have made", len(lost))
 		}
 		r.Add(target.Unchecked, "the right to make and end keys: only a change would show it")
@@ -226,27 +228,30 @@ func (h rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report)
 // listedKey is a key as the service lists it.
 type listedKey struct{ name, id string }
 
-// mark is how the names of all keys of this secret begin. Other secrets and other clusters have other marks.
-func (c *call) mark() string {
+// keyPrefix returns the name prefix of this secret's keys. It differs between secrets and between
+// clusters.
+func (c *call) keyPrefix() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%x/%s/%s", c.Attempt.Cluster, c.Attempt.Vault, c.Attempt.Path))
 	return fmt.Sprintf("hizo-%x-", sum[:8])
 }
 
-// keyName is the name of this attempt's key. Names sort as attempts do, so a late call can spare the keys of later attempts.
-func (c *call) keyName() string { return fmt.Sprintf("%s%x", c.mark(), c.Attempt.ID) }
+// keyName returns the name of this attempt's key. Names sort in the order of attempts, so a late
+// call can leave the keys of later attempts alone.
+func (c *call) keyName() string { return fmt.Sprintf("%s%x", c.keyPrefix(), c.Attempt.ID) }
 
-func (c *call) earlier(k listedKey) bool {
-	return strings.HasPrefix(k.name, c.mark()) && k.name < c.keyName()
+func (c *call) isEarlier(k listedKey) bool {
+	return strings.HasPrefix(k.name, c.keyPrefix()) && k.name < c.keyName()
 }
 
 func (c *call) isOld(k listedKey) bool { return k.id == string(c.Attempt.Old[c.idField].Reveal()) }
 
-// lost returns the keys of earlier attempts that nobody is given. It returns none if it can't tell them from the current key.
-func (c *call) lost(keys []listedKey) []listedKey {
+// orphanedKeys returns the keys that earlier attempts created but that never became current. It
+// returns nil if it cannot identify the current key.
+func (c *call) orphanedKeys(keys []listedKey) []listedKey {
 	if c.Attempt.Old != nil && !slices.ContainsFunc(keys, c.isOld) {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(keys), func(k listedKey) bool { return !c.earlier(k) || c.isOld(k) })
+	return slices.DeleteFunc(slices.Clone(keys), func(k listedKey) bool { return !c.isEarlier(k) || c.isOld(k) })
 }
 
 func (c *call) list(ctx context.Context) ([]listedKey, error) {

@@ -143,7 +143,7 @@ func TestDryRunFindsAProofThatAcceptsAnyKey(t *testing.T) {
 	a.Old, a.New = a.New, nil
 	found := httpkey.New(targettest.Loopback).(target.DryRunner).DryRun(t.Context(), a).Findings
 	if !slices.ContainsFunc(found, func(f target.Finding) bool {
-		return f.Result == target.Fails && strings.Contains(f.Text, "proves nothing")
+		return f.Result == target.Failed && strings.Contains(f.Text, "proves nothing")
 	}) {
 		t.Errorf("found %v", found)
 	}

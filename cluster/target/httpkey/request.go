@@ -17,7 +17,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// fieldFor returns the field that {scope.name} stands for. Options can rename the fields of the rotated secret.
+// fieldFor returns the field that {scope.name} refers to. Options can rename the fields of the
+// rotated secret.
 func (c *call) fieldFor(scope, name string) string {
 	if scope == "admin" || scope == "login" {
 		return name
@@ -25,19 +26,19 @@ func (c *call) fieldFor(scope, name string) string {
 	return cmp.Or(map[string]string{"username": c.Fields.UsernameField, "password": c.Fields.PasswordField, "id": c.idField}[name], name)
 }
 
-// filling puts values into one request, and keeps the first error.
-type filling struct {
+// templateFiller substitutes values into one request, and remembers the first error.
+type templateFiller struct {
 	call    *call
 	request *keyRequest
 	err     error
 }
 
-func (f *filling) fail(text string) {
+func (f *templateFiller) fail(text string) {
 	f.err = cmp.Or(f.err, f.call.Permanent("%s: %s", f.request.Do, text))
 }
 
 // fill replaces the placeholders in one pass, so a value that looks like a placeholder stays as it is.
-func (f *filling) fill(template string, escape func(string) string) string {
+func (f *templateFiller) fill(template string, escape func(string) string) string {
 	return keyPlaceholder.ReplaceAllStringFunc(template, func(text string) string {
 		match := keyPlaceholder.FindStringSubmatch(text)
 		scope, field := match[1], f.call.fieldFor(match[1], match[2])
@@ -60,11 +61,11 @@ func (f *filling) fill(template string, escape func(string) string) string {
 	})
 }
 
-func (f *filling) text(template string) string {
+func (f *templateFiller) text(template string) string {
 	return f.fill(template, func(value string) string { return value })
 }
 
-func (f *filling) path(template string) string {
+func (f *templateFiller) path(template string) string {
 	return f.fill(template, func(value string) string {
 		// A proxy may decode an escaped slash before it resolves the dots.
 		parts := strings.Split(strings.ReplaceAll(value, `\`, "/"), "/")
@@ -80,7 +81,7 @@ func (f *filling) path(template string) string {
 	})
 }
 
-func (f *filling) headers(templates map[string]string) map[string]string {
+func (f *templateFiller) headers(templates map[string]string) map[string]string {
 	headers := make(map[string]string)
 	for name, template := range templates {
 		if name = http.CanonicalHeaderKey(name); name != "Basic" {
@@ -98,7 +99,7 @@ func (f *filling) headers(templates map[string]string) map[string]string {
 
 // send fills a request and sends it. Its own headers replace the common ones.
 func (c *call) send(ctx context.Context, r *keyRequest, common map[string]string) (jsonapi.Response, error) {
-	f := &filling{call: c, request: r}
+	f := &templateFiller{call: c, request: r}
 	method, template, _ := strings.Cut(r.Do, " ")
 	path, headers, body := f.path(template), f.headers(common), mapStrings(r.JSON, f.text)
 	maps.Copy(headers, f.headers(r.Headers))
@@ -146,7 +147,7 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 	return nil
 }
 
-// Grant sends make. If the service makes the key, grant writes it into v.
+// Grant sends the make request. If the service generates the key, Grant stores it in v.
 func (c *call) Grant(ctx context.Context, v target.Value) error {
 	c.scopes["new"] = v
 	_, err := c.do(ctx, c.service.Make, c.service.Admin)

@@ -20,7 +20,7 @@ type session struct {
 	conn  *ldap.Conn
 	close func()
 
-	values []string // of userPassword
+	values []string // values of userPassword
 	csn    string   // entryCSN, which changes with each write; empty if the server shows none
 }
 
@@ -40,7 +40,7 @@ func (c limitedConn) Read(p []byte) (int, error) { return c.limited.Read(p) }
 
 // connect logs in by a simple bind (RFC 4513, section 5.1.3).
 func (c *call) connect(ctx context.Context, at target.Address, as target.Login) (*session, error) {
-	if !as.IsSet() { // a bind without a password succeeds and proves nothing
+	if !as.IsSet() { // a bind without a password is anonymous, and always succeeds
 		return nil, c.Permanent("a login is missing: the secret and the administrator's secret need a DN as username, and a password")
 	}
 	raw, err := (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, "tcp", at.String())
@@ -141,7 +141,8 @@ func (s *session) read(ctx context.Context) error {
 	return nil
 }
 
-// change adds and removes values of userPassword, if the entry is as it was read. Without any values, only entryCSN changes.
+// change adds and removes values of userPassword, provided that the entry is unchanged since it was
+// read. Without any values, only entryCSN changes.
 func (s *session) change(ctx context.Context, add, remove []string) error {
 	r := ldap.NewModifyRequest(s.dn, nil)
 	if len(add) > 0 {
@@ -163,8 +164,8 @@ func (s *session) modifyIf(ctx context.Context, filter string, r *ldap.ModifyReq
 	return s.describeError(ctx, s.dn, s.conn.Modify(r))
 }
 
-// primary opens a session at the first host that takes changes. It sends each a change whose condition is never true: a replica refuses the
-// change before it looks at the condition.
+// primary opens a session at the first writable host. It probes each host with a modification whose
+// assertion is always false: a replica rejects the write before it evaluates the assertion.
 func (c *call) primary(ctx context.Context) (*session, error) {
 	var why error
 	replicas := 0
@@ -189,8 +190,9 @@ func (c *call) primary(ctx context.Context) (*session, error) {
 	return nil, why
 }
 
-// everywhere calls f with a session at each server. It leaves out hosts that are down, as long as one runs: they copy the entry when they return.
-func (c *call) everywhere(ctx context.Context, f func(*session) error) error {
+// forEachServer calls f with a session at each server. It skips hosts that are down as long as one
+// is up, because they replicate the entry when they return.
+func (c *call) forEachServer(ctx context.Context, f func(*session) error) error {
 	down := 0
 	for i, at := range c.servers {
 		s, err := c.open(ctx, at)
@@ -207,14 +209,14 @@ func (c *call) everywhere(ctx context.Context, f func(*session) error) error {
 	return nil
 }
 
-// holds reports whether the entry shows a value for the password.
-func (s *session) holds(l target.Login) bool {
+// hasPassword reports whether a value of the entry's userPassword matches the password.
+func (s *session) hasPassword(l target.Login) bool {
 	same, _ := matchPassword(s.values, l.Password)
 	return len(same) > 0
 }
 
-// verifyLogin logs in at the session's server, as a job does. It sends no password that the entry shows to be wrong, because failed logins can lock
-// the account (pwdLockout).
+// verifyLogin logs in at the session's server, as a job would. It does not try a password that the
+// entry shows to be wrong, because failed logins can lock the account (pwdLockout).
 func (s *session) verifyLogin(ctx context.Context, l target.Login) error {
 	same, unknown := matchPassword(s.values, l.Password)
 	if len(s.values) > 0 && len(same)+len(unknown) == 0 {
@@ -230,7 +232,8 @@ func (s *session) verifyLogin(ctx context.Context, l target.Login) error {
 	return err
 }
 
-// oldValues returns the values of userPassword that stand for the old password, or none if that password is not valid.
+// oldValues returns the values of userPassword that match the old password, or nil if that password
+// is not valid.
 func (s *session) oldValues(ctx context.Context) ([]string, error) {
 	if !s.Old.IsSet() {
 		return nil, nil

@@ -30,14 +30,15 @@ func salted(h hash.Hash, password secret.Bytes, salt []byte) []byte {
 	return append(h.Sum(nil), salt...)
 }
 
-// hashPassword makes a value of userPassword.
+// hashPassword returns a salted hash in the format of userPassword.
 func hashPassword(scheme string, password secret.Bytes) string {
 	salt := make([]byte, 8)
 	rand.Read(salt)
 	return "{" + scheme + "}" + base64.StdEncoding.EncodeToString(salted(hashSchemes[scheme](), password, salt))
 }
 
-// matchPassword returns the values of userPassword that stand for a password, and those that only the server can compare, such as {ARGON2}.
+// matchPassword returns the values of userPassword that match a password, and those that only the
+// server can compare, such as {ARGON2}.
 func matchPassword(values []string, password secret.Bytes) (same, unknown []string) {
 	for _, value := range values {
 		stored, want := []byte(value), password.Reveal()

@@ -1,7 +1,8 @@
-// Package ldap changes the password of an entry in OpenLDAP. Its attribute userPassword holds the
-// hashes of both passwords until the old one is retired. Values of other passwords stay.
+// Package ldap rotates the password of an OpenLDAP entry. The userPassword attribute holds the
+// hashes of both passwords until the old one is retired. Other passwords of the entry are kept.
 //
-// Each change holds only if the entry is still as it was read. So the server refuses a change that arrives late.
+// Each change is conditional on the entry being unchanged since it was read, so the server rejects
+// a change that arrives late.
 package ldap
 
 import (
@@ -21,15 +22,15 @@ type rotator struct{}
 // New returns the target of kind "ldap".
 func New() target.Target { return rotator{} }
 
-// call is one call.
+// call is the state of one rotation step.
 type call struct {
 	target.PasswordCall
-	hosts    []target.Address // one of them takes changes
+	hosts    []target.Address // one of them is writable
 	servers  []target.Address // hosts, then those of option verify_at
 	startTLS bool
 	scheme   string
 
-	dn     string       // of the account
+	dn     string       // DN of the account
 	caller target.Login // reads and changes the entry
 	self   bool         // there is no administrator
 }
@@ -81,7 +82,8 @@ func sameDN(a, b string) bool {
 	return errA == nil && errB == nil && x.EqualFold(y)
 }
 
-// atPrimary calls f with a session at the primary, and with the values that stand for the old password there.
+// atPrimary calls f with a session at the primary, and with the values of userPassword that match
+// the old password there.
 func (c *call) atPrimary(ctx context.Context, f func(s *session, old []string) error) error {
 	s, err := c.primary(ctx)
 	if err != nil {
@@ -98,7 +100,7 @@ func (c *call) atPrimary(ctx context.Context, f func(s *session, old []string) e
 	return f(s, old)
 }
 
-// verifyOld logs in with the current value, if it has to log in.
+// verifyOld logs in with the current value, unless there is none or the attempt is a reset.
 func (s *session) verifyOld(ctx context.Context) error {
 	if !s.Old.IsSet() || s.Attempt.Reset {
 		return nil
@@ -126,7 +128,7 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 		switch {
 		case !c.New.IsSet():
 			return c.Permanent("the new value has no field %s", c.Fields.PasswordField)
-		case s.holds(c.New):
+		case s.hasPassword(c.New):
 			return nil
 		case c.Old.IsSet() && !a.Reset && len(old) == 0: // or this call is late, and would bring back a retired password
 			return c.Permanent("the current value of the secret is no longer a password of %s", c.dn)
@@ -145,8 +147,8 @@ func (rotator) Verify(ctx context.Context, a target.Attempt) error {
 		return err
 	}
 	primary.close()
-	return c.everywhere(ctx, func(s *session) error {
-		if primary.holds(c.New) && len(s.values) > 0 && !s.holds(c.New) {
+	return c.forEachServer(ctx, func(s *session) error {
+		if primary.hasPassword(c.New) && len(s.values) > 0 && !s.hasPassword(c.New) {
 			return c.Transient(nil, "the password has not reached %s yet: check its replication", s.at)
 		}
 		return target.PermanentIfRefused(s.verifyLogin(ctx, c.New))
@@ -160,7 +162,7 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	}
 	err = c.atPrimary(ctx, func(s *session, old []string) error {
 		switch {
-		case !s.holds(c.New):
+		case !s.hasPassword(c.New):
 			return c.Permanent("the new value is not a password of %s, so the old one stays", c.dn)
 		case len(old) == 0:
 			return nil
@@ -170,7 +172,7 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	if err != nil {
 		return err
 	}
-	return c.everywhere(ctx, func(s *session) error {
+	return c.forEachServer(ctx, func(s *session) error {
 		if err := s.verifyLogin(ctx, c.Old); err == nil {
 			return c.Transient(nil, "%s still accepts the old password: check its replication", s.at)
 		} else if !target.IsRefused(err) {
@@ -180,8 +182,9 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	})
 }
 
-// Fence removes the new password, unless the old one is not valid: then nobody could log in. It writes even if there is nothing to remove, so
-// that the server refuses an Apply that is still on its way.
+// Fence removes the new password, unless the old one is invalid, which would lock the account out.
+// It writes even if there is nothing to remove, so that the server rejects an Apply that is still
+// in flight.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil || !c.New.IsSet() {
@@ -195,7 +198,7 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 		if err := s.change(ctx, nil, remove); len(remove) > 0 || !errors.Is(err, target.ErrPermanent) {
 			return err
 		}
-		return nil // the server allows no change, so it allows no late one either
+		return nil // the server denies all changes, so a late Apply fails too
 	})
 	if c.self && target.IsRefused(err) {
 		return nil // neither password is valid

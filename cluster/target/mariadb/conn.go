@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// Marks of errors.
+// Sentinel errors that classify failures.
 var (
 	errRejected      = errors.New("the server runs, and has turned the login away")
 	errAuthenticated = errors.New("the server has accepted the password, and then ended the login")
@@ -33,7 +33,8 @@ type accountName struct{ user, host string }
 
 func (a accountName) String() string { return a.user + "@" + a.host }
 
-// quoted writes the account as an identifier. Backticks are escaped in the same way in every sql_mode.
+// quoted returns the account as a quoted identifier. Backticks are escaped the same way in every
+// sql_mode.
 func (a accountName) quoted() string { return quoteName(a.user) + "@" + quoteName(a.host) }
 
 func quoteName(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
@@ -46,18 +47,17 @@ type session struct {
 	target.Step
 }
 
-// openSession logs in. With several, one text may hold several statements. A password is never sent
-// itself, only the response to a challenge: the methods that would send a password are switched
-// off.
-func openSession(ctx context.Context, s target.Step, a target.Address, l target.Login, name string, several bool) (*session, error) {
+// openSession logs in. multiStatements allows several statements per query. Authentication methods
+// that would send the password itself are disabled, so only challenge responses are sent.
+func openSession(ctx context.Context, s target.Step, a target.Address, l target.Login, name string, multiStatements bool) (*session, error) {
 	c := mysql.NewConfig()
 	c.Net, c.Addr, c.TLS = "tcp", a.String(), a.TLS
 	c.User, c.Passwd = l.Username, string(l.Password.Reveal())
 	c.AllowCleartextPasswords, c.AllowOldPasswords, c.AllowFallbackToPlaintext = false, false, false
-	c.MultiStatements = several
+	c.MultiStatements = multiStatements
 	c.ConnectionAttributes = "program_name:" + name
 	c.Logger = log.New(io.Discard, "", 0) // the driver would log text of the server
-	// The server ends a session that does nothing. So a leader that was stopped does not keep its lock for ever.
+	// The server closes idle sessions, so a paused leader does not hold its lock forever.
 	c.Params = map[string]string{"wait_timeout": "15", "lock_wait_timeout": "5", "max_statement_time": "10"}
 	connector, err := mysql.NewConnector(c)
 	if err != nil {
@@ -65,8 +65,9 @@ func openSession(ctx context.Context, s target.Step, a target.Address, l target.
 	}
 	db := sql.OpenDB(connector)
 	conn, err := db.Conn(ctx)
-	// If the server's question ends in a zero byte, the driver (v1.10.1) cuts that byte off and the login fails. The question
-	// for ed25519 is random, so this happens once in 256 logins, and another try helps.
+	// If the server's challenge ends in a zero byte, the driver (v1.10.1) strips that byte and the
+	// login fails. The ed25519 challenge is random, so this affects one in 256 logins, and a retry
+	// helps.
 	for tries := 0; errors.Is(err, mysql.ErrMalformPkt) && tries < 3; tries++ {
 		conn, err = db.Conn(ctx)
 	}
@@ -116,8 +117,8 @@ func (m *session) column(ctx context.Context, query string, args ...any) (all []
 
 var versionPattern = regexp.MustCompile(`^(?:5\.5\.5-)?(\d+)\.(\d+)\.`)
 
-// supported returns an error unless the server is a MariaDB whose accounts can have several passwords.
-func (m *session) supported(ctx context.Context) error {
+// checkVersion returns an error unless the server is a MariaDB whose accounts can have several passwords.
+func (m *session) checkVersion(ctx context.Context) error {
 	var version string
 	if err := m.QueryRowContext(ctx, "SELECT VERSION()").Scan(&version); err != nil {
 		return describeError(ctx, m.Step, m.addr, err, "")
@@ -134,8 +135,9 @@ func (m *session) supported(ctx context.Context) error {
 	return nil
 }
 
-// lock takes the named lock for changes of an account. It ends the session that holds the lock: that session belongs to this
-// attempt or to one that is over, and its leader was stopped.
+// lock takes the named lock that serializes changes to an account. It kills any session that holds
+// the lock, because such a session was left by a stopped leader, for this attempt or an earlier
+// one.
 func (m *session) lock(ctx context.Context, a accountName) error {
 	sum := sha256.Sum256([]byte("hizo/" + a.quoted()))
 	name := "hizo/" + hex.EncodeToString(sum[:16])
@@ -162,7 +164,7 @@ func (m *session) lock(ctx context.Context, a accountName) error {
 	}
 }
 
-// authRule is one rule of an account. A login that passes any of the rules gets in.
+// authRule is one authentication rule of an account. A login succeeds if any rule accepts it.
 type authRule struct {
 	Plugin string `json:"plugin"`
 	Auth   string `json:"authentication_string"`
@@ -175,8 +177,8 @@ func (r authRule) clause() string {
 	return quoteName(r.Plugin) + " USING '" + strings.ReplaceAll(r.Auth, "'", "''") + "'"
 }
 
-// passes says whether a login passes this rule.
-func (r authRule) passes(l target.Login) bool {
+// accepts reports whether this rule accepts the login.
+func (r authRule) accepts(l target.Login) bool {
 	switch r.Plugin {
 	case pluginNative:
 		return r.Auth == nativeHash(l.Password)
@@ -186,11 +188,13 @@ func (r authRule) passes(l target.Login) bool {
 	return false
 }
 
-// isPassword says whether this program could have set the rule.
+// isPassword reports whether the rule uses one of the password plugins that Hizo sets.
 func (r authRule) isPassword() bool { return r.Plugin == pluginNative || r.Plugin == pluginEd25519 }
 
-// placeholder says whether the rule stands for no password.
-func (r authRule) placeholder() bool { return r.isPassword() && (r.Auth == "" || r.Auth == "invalid") }
+// isPlaceholder reports whether the rule is a password rule without a usable password.
+func (r authRule) isPlaceholder() bool {
+	return r.isPassword() && (r.Auth == "" || r.Auth == "invalid")
+}
 
 // rules reads the rules of an account, in the server's order. mysql.global_priv holds them as
 //
@@ -237,9 +241,10 @@ func parseRules(text []byte) ([]authRule, error) {
 	return priv.Or, nil
 }
 
-// set stores the rules of an account. An account without rules would need no password, so it gets one that nobody passes.
+// set stores the rules of an account. An account without rules would need no password, so it gets a
+// rule that accepts no login.
 func (m *session) set(ctx context.Context, a accountName, rules []authRule) error {
-	rules = slices.DeleteFunc(slices.Clone(rules), authRule.placeholder)
+	rules = slices.DeleteFunc(slices.Clone(rules), authRule.isPlaceholder)
 	if len(rules) == 0 {
 		rules = []authRule{{pluginNative, "invalid"}}
 	}

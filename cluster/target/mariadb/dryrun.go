@@ -28,12 +28,12 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		return r
 	}
 	p, account := g.primary, accountName{name, c.userHost}
-	priv, err := p.settings(ctx, account)
+	priv, err := p.readSettings(ctx, account)
 	if !r.Check(err, "the administrator logs in at the primary %s, and finds the account %s", p.addr, account) {
 		return r
 	}
 	if string(priv["account_locked"]) == "true" {
-		r.Add(target.Fails, "%s is locked (ACCOUNT LOCK)", account)
+		r.Add(target.Failed, "%s is locked (ACCOUNT LOCK)", account)
 	}
 	checkPrivileges(ctx, &r, p)
 	named := map[string]bool{}
@@ -83,7 +83,7 @@ func (c *call) checkServer(ctx context.Context, r *target.Report, g *group, s *s
 		return
 	}
 	if s.number("SLAVES_RUNNING") == 0 {
-		r.Add(target.Fails, "%s does not replicate, so it would not get the new password", s.addr)
+		r.Add(target.Failed, "%s does not replicate, so it would not get the new password", s.addr)
 	}
 	filters, err := s.column(ctx, "SELECT 1 FROM DUAL WHERE CONCAT_WS('', @@replicate_do_db, @@replicate_do_table, @@replicate_wild_do_table, "+
 		"@@replicate_ignore_db, @@replicate_ignore_table, @@replicate_wild_ignore_table) <> ''")
@@ -104,12 +104,12 @@ func checkPrivileges(ctx context.Context, r *target.Report, s *server) {
 	case slices.ContainsFunc(grants, alterUserGrant.MatchString):
 		r.Add(target.Passed, "the administrator may change accounts")
 	default:
-		r.Add(target.Fails, "the administrator needs CREATE USER on *.*")
+		r.Add(target.Failed, "the administrator needs CREATE USER on *.*")
 	}
 }
 
-// settings reads the members of an account's JSON in mysql.global_priv.
-func (m *session) settings(ctx context.Context, a accountName) (members map[string]json.RawMessage, _ error) {
+// readSettings reads the members of an account's JSON in mysql.global_priv.
+func (m *session) readSettings(ctx context.Context, a accountName) (members map[string]json.RawMessage, _ error) {
 	text, err := m.priv(ctx, a)
 	if err == nil && json.Unmarshal(text, &members) != nil {
 		err = m.Permanent("mysql.global_priv of %s holds what this program does not know", a)
@@ -117,12 +117,13 @@ func (m *session) settings(ctx context.Context, a accountName) (members map[stri
 	return members, err
 }
 
-// compareAccounts says what a job would notice when the accounts take turns. Tables belong to no account.
+// compareAccounts reports differences between the two accounts that a job would notice. Ownership
+// is not compared, because tables have no owner.
 func (c *call) compareAccounts(ctx context.Context, r *target.Report, s *server) {
 	var settings [2]map[string]json.RawMessage
 	for i, name := range c.Accounts {
 		var err error
-		if settings[i], err = s.settings(ctx, accountName{name, c.userHost}); err != nil {
+		if settings[i], err = s.readSettings(ctx, accountName{name, c.userHost}); err != nil {
 			r.Check(err, "the account %s exists", name)
 			return
 		}

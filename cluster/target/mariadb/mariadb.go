@@ -3,17 +3,18 @@
 //	mode=dual          one account, which accepts both passwords until the old one is retired
 //	mode=alternating   two accounts in turn, for a proxy between client and server that knows one password per account
 //
-// Since 10.4 an account can have several rules, each of which lets a login in (IDENTIFIED VIA … OR …). Apply adds a rule for
-// the new password, Retire removes the old one's, and Fence removes the new one's. These changes may be repeated or arrive
-// late, and undo nothing. Apply also checks that the old password is valid. So a call that arrives after another rotation does
-// not bring back a retired password. A session that changes an account holds a named lock on it, and the next session ends the
-// one that holds the lock.
+// Since 10.4, an account can have several authentication rules (IDENTIFIED VIA … OR …). Apply adds
+// a rule for the new password, Retire removes the old password's rule, and Fence removes the new
+// one's. These changes are idempotent and safe if they arrive late. Apply also checks that the old
+// password is valid, so a call that arrives after another rotation does not restore a retired
+// password. A session holds a named lock while it changes an account, and the next session kills
+// the lock's holder.
 //
-// The order of the rules matters to clients. The server tries the first rule with what the client
-// sent unasked, and asks the client again for each further rule. go-sql-driver, PyMySQL and older C
-// libraries respond to only one such request. So the new password comes first and the old one
-// second, and both are of the kind that clients send unasked. The server always asks for ed25519,
-// so that is only for two accounts.
+// The order of the rules matters to clients. The server tries the first rule with the client's
+// initial response, and sends an authentication switch request for each further rule.
+// go-sql-driver, PyMySQL and older C libraries handle only one such request. So the new password
+// comes first and the old one second, and both use mysql_native_password, which clients send
+// initially. ed25519 always needs a switch request, so it is supported only with two accounts.
 //
 // NewUsers creates and drops accounts for leases.
 package mariadb
@@ -33,11 +34,11 @@ type rotator struct{}
 // New returns the target of kind "mariadb".
 func New() target.Target { return rotator{} }
 
-// call is one call.
+// call is the state of one rotation step.
 type call struct {
 	target.PasswordCall
 	serverOptions
-	verify   bool   // false: nodes can't log in as the account, so its stored hash is the proof
+	verify   bool   // if false, nodes cannot log in as the account, so only its stored hash is checked
 	userHost string // the hosts that the account may come from
 	plugin   string
 }
@@ -90,14 +91,14 @@ func (rotator) Stage(ctx context.Context, a target.Attempt) (v target.Value, err
 }
 
 // verifyLogin checks that the account has the password at a server, and then logs in. The server
-// reports a wrong password, a wrong host and a missing certificate alike. The stored hash tells
-// them apart.
+// returns the same error for a wrong password, a wrong host and a missing certificate. The stored
+// hash distinguishes them.
 func (c *call) verifyLogin(ctx context.Context, g *group, s *server, l target.Login) error {
 	if s == g.primary {
-		if err := c.has(ctx, s.session, l); err != nil {
+		if err := c.checkStoredPassword(ctx, s.session, l); err != nil {
 			return err
 		}
-	} else if err := g.await(ctx, s, c.account(l), func(rules []authRule) bool { return admits(rules, l) }); err != nil {
+	} else if err := g.waitForRules(ctx, s, c.account(l), func(rules []authRule) bool { return admits(rules, l) }); err != nil {
 		return err
 	}
 	if !c.verify {
@@ -108,14 +109,14 @@ func (c *call) verifyLogin(ctx context.Context, g *group, s *server, l target.Lo
 		return err
 	}
 	why := "the host part of the account, or another account with this name,"
-	if priv, _ := s.settings(ctx, c.account(l)); strings.Trim(string(priv["ssl_type"]), "0") != "" && (s.addr.TLS == nil || string(priv["ssl_type"]) != "1") {
+	if priv, _ := s.readSettings(ctx, c.account(l)); strings.Trim(string(priv["ssl_type"]), "0") != "" && (s.addr.TLS == nil || string(priv["ssl_type"]) != "1") {
 		why = "its demand for TLS or a client certificate (REQUIRE)"
 	}
 	return c.Permanent("%s has this password at %s, but %s keeps this node out: let the nodes in, or set verify=no", c.account(l), s.addr, why)
 }
 
-// has returns nil if the stored rules of the account accept a login.
-func (c *call) has(ctx context.Context, s *session, l target.Login) error {
+// checkStoredPassword returns nil if the stored rules of the account accept a login.
+func (c *call) checkStoredPassword(ctx context.Context, s *session, l target.Login) error {
 	rules, err := s.rules(ctx, c.account(l))
 	if err == nil && !admits(rules, l) {
 		return c.WrongPassword(l, s.addr)
@@ -150,17 +151,17 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 			return err
 		}
 		if c.MustVerifyOld() {
-			if err := c.has(ctx, s, c.Old); err != nil {
+			if err := c.checkStoredPassword(ctx, s, c.Old); err != nil {
 				return err
 			}
 		}
 		next := []authRule{passwordRule(c.plugin, c.New.Password)}
 		for _, r := range rules {
-			if r.passes(c.Old) {
+			if r.accepts(c.Old) {
 				next = append(next, r)
 			}
 		}
-		next = append(next, slices.DeleteFunc(rules, func(r authRule) bool { return r.passes(c.Old) })...)
+		next = append(next, slices.DeleteFunc(rules, func(r authRule) bool { return r.accepts(c.Old) })...)
 		return s.set(ctx, c.account(c.New), next)
 	})
 }
@@ -171,23 +172,24 @@ func (rotator) Verify(ctx context.Context, a target.Attempt) error {
 		if err := logsIn(g.primary); err != nil {
 			return err
 		}
-		return g.others(logsIn)
+		return g.forEachOther(logsIn)
 	})
 }
 
-// Retire removes the old password, and waits until the other servers have followed.
+// Retire removes the old password, and waits until the other servers have replicated that.
 func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	return runStep(ctx, a, "retire", func(c *call, g *group) error {
 		if err := c.retire(ctx, g.primary.session); err != nil || !c.Old.IsSet() {
 			return err
 		}
-		return g.others(func(s *server) error {
-			return g.await(ctx, s, c.account(c.Old), func(rules []authRule) bool { return !admits(rules, c.Old) })
+		return g.forEachOther(func(s *server) error {
+			return g.waitForRules(ctx, s, c.account(c.Old), func(rules []authRule) bool { return !admits(rules, c.Old) })
 		})
 	})
 }
 
-// retire also removes every other password of the new account, if there are two accounts.
+// retire removes the old password. With two accounts, it also removes all other passwords of the
+// new account.
 func (c *call) retire(ctx context.Context, s *session) error {
 	if err := c.lock(ctx, s); err != nil {
 		return err
@@ -200,7 +202,7 @@ func (c *call) retire(ctx context.Context, s *session) error {
 		return c.WrongPassword(c.New, s.addr)
 	}
 	if c.Old.Username != c.New.Username {
-		err = c.without(ctx, s, c.account(c.New), rules, func(r authRule) bool { return r.isPassword() && !r.passes(c.New) })
+		err = c.removeRules(ctx, s, c.account(c.New), rules, func(r authRule) bool { return r.isPassword() && !r.accepts(c.New) })
 		if err != nil || c.Old.Username == "" {
 			return err
 		}
@@ -208,10 +210,11 @@ func (c *call) retire(ctx context.Context, s *session) error {
 			return err
 		}
 	}
-	return c.without(ctx, s, c.account(c.Old), rules, func(r authRule) bool { return r.passes(c.Old) })
+	return c.removeRules(ctx, s, c.account(c.Old), rules, func(r authRule) bool { return r.accepts(c.Old) })
 }
 
-// Fence ends the attempt's session and removes the new password, unless the old one is not valid: then nobody could log in.
+// Fence kills the attempt's session and removes the new password, unless the old one is invalid,
+// which would lock the account out.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil || c.New.Username == "" { // without a new value, the attempt has changed nothing
@@ -223,7 +226,8 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	if err = g.err; err == nil {
 		at, err = g.primary, c.fence(ctx, g.primary.session)
 	}
-	// What made Apply fail, such as a missing right, fails here too. It does not matter if the new password is not valid.
+	// Whatever made Apply fail, such as a missing privilege, fails here too. That is harmless as
+	// long as the new password is not valid.
 	if errors.Is(err, errNoAccount) || target.IsPermanent(err) && c.verify && target.IsRefused(c.login(ctx, at, c.New)) {
 		return nil
 	}
@@ -238,7 +242,7 @@ func (c *call) fence(ctx context.Context, s *session) error {
 	if err != nil || c.account(c.Old) == c.account(c.New) && !admits(rules, c.Old) {
 		return err
 	}
-	return c.without(ctx, s, c.account(c.New), rules, func(r authRule) bool { return r.passes(c.New) })
+	return c.removeRules(ctx, s, c.account(c.New), rules, func(r authRule) bool { return r.accepts(c.New) })
 }
 
 // runStep logs in as the administrator, finds the primary and runs f.
@@ -272,15 +276,15 @@ func (c *call) lock(ctx context.Context, s *session) error {
 
 func (c *call) account(l target.Login) accountName { return accountName{l.Username, c.userHost} }
 
-// without removes the rules for which a condition holds. It changes nothing if there are none.
-func (c *call) without(ctx context.Context, s *session, a accountName, rules []authRule, which func(authRule) bool) error {
+// removeRules removes the rules for which a condition holds. It changes nothing if there are none.
+func (c *call) removeRules(ctx context.Context, s *session, a accountName, rules []authRule, which func(authRule) bool) error {
 	if !slices.ContainsFunc(rules, which) {
 		return nil
 	}
 	return s.set(ctx, a, slices.DeleteFunc(slices.Clone(rules), which))
 }
 
-// admits says whether an account with these rules accepts a login.
+// admits reports whether an account with these rules accepts a login.
 func admits(rules []authRule, l target.Login) bool {
-	return l.IsSet() && slices.ContainsFunc(rules, func(r authRule) bool { return r.passes(l) })
+	return l.IsSet() && slices.ContainsFunc(rules, func(r authRule) bool { return r.accepts(l) })
 }

@@ -12,17 +12,18 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// MariaDB replicates accounts. So a call changes the primary alone, and then waits until the other servers have the change. A replica accepts
-// ALTER USER too, unless it is read-only, and the primary never learns of that.
+// MariaDB replicates accounts. So a call changes only the primary, and then waits until the other
+// servers have the change. A replica that is not read-only also accepts ALTER USER, but that change
+// would never reach the primary.
 
 // replicaLagTimeout is how long one call waits for a replica. The leader calls again later.
 const replicaLagTimeout = 2 * time.Second
 
-// serverOptions name the servers.
+// serverOptions are the options that list the servers.
 type serverOptions struct {
 	hosts    []target.Address // one is the primary; the others may be down
 	verifyAt []target.Address // must be reachable
-	replica  bool             // a server that replicates from another may be changed
+	replica  bool             // allow changes at a server that is itself a replica
 }
 
 func readServerOptions(o *target.Options) serverOptions {
@@ -30,14 +31,14 @@ func readServerOptions(o *target.Options) serverOptions {
 	return serverOptions{o.Addresses("host", like), o.Addresses("verify_at", like), o.Choice("replica", "no", "yes") == "yes"}
 }
 
-// server is a named server.
+// server is one of the configured servers.
 type server struct {
-	*session       // of the administrator; only addr is valid if err is set
-	err      error // why there is no session
-	required bool  // it is in option verify_at
-	state    map[string]string
-	replica  bool
-	doubtful bool // it has been a replica since it started, and the administrator may not see whether it still is one
+	*session           // the administrator's session; only addr is valid if err is set
+	err          error // why there is no session
+	required     bool  // it is in option verify_at
+	state        map[string]string
+	replica      bool
+	maybeReplica bool // it has replicated since it started, and the administrator lacks the privilege to see whether it still does
 }
 
 // number returns a variable that readState has read.
@@ -48,9 +49,10 @@ func (s *server) number(name string) float64 {
 
 func (s *server) galera() bool { return s.state["WSREP_ON"] == "ON" }
 
-// readState finds out the server's role. Slave_running does not tell it: that is OFF as soon as the replica loses its primary.
+// readState determines the server's role. Slave_running is not enough, because it turns OFF as soon
+// as a replica loses its primary.
 func (s *server) readState(ctx context.Context) error {
-	if err := s.supported(ctx); err != nil {
+	if err := s.checkVersion(ctx); err != nil {
 		return err
 	}
 	lines, err := s.column(ctx, `SELECT CONCAT(VARIABLE_NAME, '=', VARIABLE_VALUE) FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME IN
@@ -70,13 +72,14 @@ func (s *server) readState(ctx context.Context) error {
 	}
 	sources, err := s.column(ctx, "SHOW ALL SLAVES STATUS") // also lists replication that is stopped
 	if hasErrorNumber(err, 1227) {
-		s.doubtful, err = s.number("SLAVE_HEARTBEAT_PERIOD") > 0 && s.number("SLAVES_CONNECTED") == 0, nil
+		s.maybeReplica, err = s.number("SLAVE_HEARTBEAT_PERIOD") > 0 && s.number("SLAVES_CONNECTED") == 0, nil
 	}
 	s.replica = len(sources) > 0
 	return describeError(ctx, s.Step, s.addr, err, "")
 }
 
-// identity is the same for two addresses of one server, and for the nodes of one Galera cluster.
+// identity returns a key that is equal for two addresses of one server, and for the nodes of one
+// Galera cluster.
 func (s *server) identity() string {
 	if s.galera() {
 		return s.state["WSREP_CLUSTER_STATE_UUID"]
@@ -99,8 +102,9 @@ func (g *group) close() {
 	}
 }
 
-// connect logs in at all servers, and finds the primary. name and several are those of openSession.
-func (m serverOptions) connect(ctx context.Context, s target.Step, admin target.Login, name string, several bool) *group {
+// connect logs in at all servers, and finds the primary. name and multiStatements are passed to
+// openSession.
+func (m serverOptions) connect(ctx context.Context, s target.Step, admin target.Login, name string, multiStatements bool) *group {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // the sessions outlast the context of their login
 	all := slices.Concat(m.hosts, m.verifyAt)
@@ -109,7 +113,7 @@ func (m serverOptions) connect(ctx context.Context, s target.Step, admin target.
 		g.servers = append(g.servers, &server{session: &session{addr: a}, required: i >= len(m.hosts)})
 	}
 	visit := func(ctx context.Context, i int) error {
-		session, err := openSession(ctx, s, all[i], admin, name, several)
+		session, err := openSession(ctx, s, all[i], admin, name, multiStatements)
 		if err != nil {
 			return err
 		}
@@ -123,13 +127,13 @@ func (m serverOptions) connect(ctx context.Context, s target.Step, admin target.
 			g.servers[i].err = err
 		}
 	}
-	g.primary, g.err = m.choose(s, g.servers[:len(m.hosts)])
+	g.primary, g.err = m.choosePrimary(s, g.servers[:len(m.hosts)])
 	return g
 }
 
-// writable returns nil if accounts may be changed at a server.
-func (m serverOptions) writable(s *server) error {
-	var mark error // in a list, a fail-over may be under way
+// checkWritable returns nil if accounts may be changed at a server.
+func (m serverOptions) checkWritable(s *server) error {
+	var mark error // with several hosts the error is transient, because a failover may be in progress
 	if len(m.hosts) == 1 {
 		mark = target.ErrPermanent
 	}
@@ -140,16 +144,16 @@ func (m serverOptions) writable(s *server) error {
 		return s.Transient(mark, "%s is a replica: name the primary in option host too (host=a,b,c); in a chain or a ring, set replica=yes", s.addr)
 	case s.state["READ_ONLY"] != "OFF":
 		return s.Transient(nil, "%s is read-only (read_only): name the primary in option host too (host=a,b,c)", s.addr)
-	case s.doubtful && !m.replica && len(m.hosts) == 1:
+	case s.maybeReplica && !m.replica && len(m.hosts) == 1:
 		return s.Transient(nil, "%s may be a replica whose replication is stopped: the administrator needs SLAVE MONITOR on *.* to see that", s.addr)
 	}
 	return nil
 }
 
-func (m serverOptions) choose(s target.Step, hosts []*server) (primary *server, _ error) {
+func (m serverOptions) choosePrimary(s target.Step, hosts []*server) (primary *server, _ error) {
 	var unreached, unfit error
 	for _, host := range hosts {
-		switch err := m.writable(host); {
+		switch err := m.checkWritable(host); {
 		case err != nil:
 			unreached, unfit = cmp.Or(unreached, host.err), cmp.Or(unfit, err)
 		case primary == nil:
@@ -164,9 +168,9 @@ func (m serverOptions) choose(s target.Step, hosts []*server) (primary *server, 
 	return primary, nil
 }
 
-// others calls f for each server beside the primary, until there is an error. It leaves out a server of option host that is down: that
-// server gets the changes from the primary when it is back.
-func (g *group) others(f func(*server) error) error {
+// forEachOther calls f for each server except the primary, and stops at the first error. It skips
+// servers of option host that are down, because they replicate the changes when they return.
+func (g *group) forEachOther(f func(*server) error) error {
 	for _, s := range g.servers {
 		switch {
 		case s == g.primary || s.down() && !s.required:
@@ -185,9 +189,10 @@ func (s *server) down() bool {
 	return s.err != nil && !errors.Is(s.err, errRejected) && !target.IsPermanent(s.err)
 }
 
-// await waits until the rules of an account at a server are as wanted. The rules are nil if there is no such account. Logins would not
-// do for this: with max_password_errors, they would block the account.
-func (g *group) await(ctx context.Context, s *server, a accountName, wanted func([]authRule) bool) error {
+// waitForRules waits until an account's rules at a server satisfy wanted. The rules are nil if the
+// account does not exist. It does not poll with logins, because max_password_errors would block the
+// account.
+func (g *group) waitForRules(ctx context.Context, s *server, a accountName, wanted func([]authRule) bool) error {
 	for end := time.Now().Add(replicaLagTimeout); ; {
 		last := time.Now().After(end)
 		caughtUp := last && g.caughtUp(ctx, s)
@@ -208,7 +213,7 @@ func (g *group) await(ctx context.Context, s *server, a accountName, wanted func
 	}
 }
 
-// caughtUp reports whether a replica is known to have handled all that the primary has logged.
+// caughtUp reports whether a replica is known to have applied the primary's whole binary log.
 func (g *group) caughtUp(ctx context.Context, s *server) bool {
 	var position string
 	var behind int

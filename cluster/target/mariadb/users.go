@@ -11,20 +11,21 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// users makes MariaDB accounts for leases.
+// users manages MariaDB accounts for leases.
 //
-// MariaDB commits each statement by itself, so a crash can leave an account without all its rights. Then Create begins again.
-// So the statements of option creation must be repeatable, as GRANT is. The server can end a password by itself, but only after
-// whole days (PASSWORD EXPIRE INTERVAL): shorter leases are ended by the cluster alone.
+// MariaDB commits each statement separately, so a crash can leave an account with only some of its
+// privileges. Create then starts over, so the statements of option creation must be idempotent, as
+// GRANT is. The server can expire a password only after whole days (PASSWORD EXPIRE INTERVAL), so
+// only the cluster enforces shorter leases.
 //
-// Drop begins with ACCOUNT LOCK: if it stops in the middle, nobody can log in all the same. Tables stay, because they belong to
-// databases and not to accounts.
+// Drop begins with ACCOUNT LOCK, so logins fail even if it is interrupted. Tables are kept, because
+// they belong to databases and not to accounts.
 type users struct{}
 
 // NewUsers returns the manager of lease users of kind "mariadb".
 func NewUsers() target.Users { return users{} }
 
-// UserCall is one call.
+// userCall is the state of one call for a lease's user.
 type userCall struct {
 	target.UserCall
 	serverOptions
@@ -57,22 +58,22 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 	return c, c.connect(ctx, c.Step, c.Admin, c.SessionName(), true), nil
 }
 
-// locked returns the primary, with the lock of the account.
-func (c *userCall) locked(ctx context.Context, g *group) (*server, error) {
+// lockPrimary takes the account's lock at the primary, and returns the primary.
+func (c *userCall) lockPrimary(ctx context.Context, g *group) (*server, error) {
 	if g.err != nil {
 		return nil, g.err
 	}
 	return g.primary, g.primary.lock(ctx, c.account)
 }
 
-// Create makes the user at the primary, and waits for the servers in option verify_at.
+// Create creates the user at the primary, and waits for the servers in option verify_at.
 func (users) Create(ctx context.Context, u target.User) error {
 	c, g, err := beginUserCall(ctx, u, "create")
 	if err != nil {
 		return err
 	}
 	defer g.close()
-	s, err := c.locked(ctx, g)
+	s, err := c.lockPrimary(ctx, g)
 	if err != nil {
 		return err
 	}
@@ -80,7 +81,7 @@ func (users) Create(ctx context.Context, u target.User) error {
 	for _, statement := range []string{
 		"CREATE USER IF NOT EXISTS " + account + " IDENTIFIED VIA mysql_native_password USING 'invalid'",
 		c.fill(c.creation),
-		"ALTER USER " + account + " IDENTIFIED VIA " + passwordRule(c.plugin, u.Password).clause() + " " + expire(time.Now(), u.Expires) + " ACCOUNT UNLOCK",
+		"ALTER USER " + account + " IDENTIFIED VIA " + passwordRule(c.plugin, u.Password).clause() + " " + expiryClause(time.Now(), u.Expires) + " ACCOUNT UNLOCK",
 	} {
 		if statement == "" {
 			continue
@@ -93,7 +94,7 @@ func (users) Create(ctx context.Context, u target.User) error {
 		if s.err != nil {
 			return s.err
 		}
-		if err := g.await(ctx, s, c.account, func(rules []authRule) bool {
+		if err := g.waitForRules(ctx, s, c.account, func(rules []authRule) bool {
 			return admits(rules, target.Login{Username: u.Name, Password: u.Password})
 		}); err != nil {
 			return err
@@ -108,7 +109,7 @@ func (users) Renew(ctx context.Context, u target.User) error {
 		return err
 	}
 	defer g.close()
-	s, err := c.locked(ctx, g)
+	s, err := c.lockPrimary(ctx, g)
 	if err != nil {
 		return err
 	}
@@ -122,12 +123,12 @@ func (users) Renew(ctx context.Context, u target.User) error {
 	if err := json.Unmarshal(text, &priv); err != nil {
 		return c.Permanent("mysql.global_priv of %s holds what this program does not know", c.account)
 	}
-	return s.exec(ctx, c.account.String(), "ALTER USER "+c.account.quoted()+" "+expire(time.Unix(priv.Changed, 0), u.Expires))
+	return s.exec(ctx, c.account.String(), "ALTER USER "+c.account.quoted()+" "+expiryClause(time.Unix(priv.Changed, 0), u.Expires))
 }
 
-// Drop drops the user at each named server that is no replica, because a former primary may have it
-// alone. At the replicas it waits until the user is gone, and ends the user's sessions. It fails as
-// long as a named server is unreachable.
+// Drop drops the user at every configured server that is not a replica, because the user may exist
+// only at a former primary. At the replicas it waits until the user is gone, and kills the user's
+// sessions. It fails as long as a configured server is unreachable.
 func (users) Drop(ctx context.Context, u target.User) error {
 	c, g, err := beginUserCall(ctx, u, "drop")
 	if err != nil {
@@ -137,14 +138,14 @@ func (users) Drop(ctx context.Context, u target.User) error {
 	var mark error
 	done := map[string]bool{} // by identity
 	for _, s := range g.servers {
-		if s != g.primary && (c.writable(s) != nil || s.replica || s.required || done[s.identity()]) {
+		if s != g.primary && (c.checkWritable(s) != nil || s.replica || s.required || done[s.identity()]) {
 			continue
 		}
 		done[s.identity()] = true
 		if failed := c.drop(ctx, s); failed != nil {
 			err = cmp.Or(err, failed)
 		} else {
-			mark = target.ErrPartly
+			mark = target.ErrPartial
 		}
 	}
 	if len(done) == 0 {
@@ -155,7 +156,7 @@ func (users) Drop(ctx context.Context, u target.User) error {
 			continue
 		}
 		if mark != nil {
-			err = cmp.Or(err, g.await(ctx, s, c.account, func(rules []authRule) bool { return rules == nil }))
+			err = cmp.Or(err, g.waitForRules(ctx, s, c.account, func(rules []authRule) bool { return rules == nil }))
 		}
 		err = cmp.Or(err, c.kill(ctx, s))
 	}
@@ -183,7 +184,7 @@ func (c *userCall) drop(ctx context.Context, s *server) error {
 	return s.exec(ctx, c.account.String(), "DROP USER IF EXISTS "+account)
 }
 
-// kill ends the user's sessions at one server. KILL is not replicated.
+// kill kills the user's sessions at one server. KILL is not replicated.
 func (c *userCall) kill(ctx context.Context, s *server) error {
 	for {
 		result, err := s.ExecContext(ctx, "KILL HARD USER "+quoteName(c.User.Name))
@@ -203,8 +204,9 @@ func (c *userCall) fill(text string) string {
 	return target.FillTemplate(text, c.account.quoted(), target.SQLTimestamp(c.User.Expires))
 }
 
-// expire writes how many days after a time the password ends. The server counts whole days only.
-func expire(set, end time.Time) string {
+// expiryClause returns the clause that expires a password at end, given that it was set at set. It
+// rounds up to whole days, which is all that the server supports.
+func expiryClause(set, end time.Time) string {
 	const day = 24 * time.Hour
 	days := max(1, (end.Sub(set)+day-1)/day)
 	return "PASSWORD EXPIRE INTERVAL " + strconv.Itoa(int(days)) + " DAY"

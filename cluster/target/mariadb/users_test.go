@@ -16,8 +16,8 @@ func TestMariaDBUsers(t *testing.T) {
 	db.Exec(t, `SET SESSION sql_log_off = 1`, `CREATE DATABASE iris`, `CREATE TABLE iris.measurements AS SELECT 42 AS sepal`,
 		`CREATE USER maker IDENTIFIED BY 'maker-password'`, `GRANT CREATE USER, CONNECTION ADMIN ON *.* TO maker`,
 		`GRANT SELECT ON mysql.global_priv TO maker`, `GRANT SELECT ON iris.* TO maker WITH GRANT OPTION`)
-	targettest.Users(t, func(t *testing.T) targettest.Maker {
-		return targettest.Maker{
+	targettest.Users(t, func(t *testing.T) targettest.UsersSubject {
+		return targettest.UsersSubject{
 			Kind: "mariadb", Users: mariadb.NewUsers(), Admin: targettest.Login("maker", "maker-password"),
 			Config: targettest.With(db.Config(), "creation", `GRANT SELECT ON iris.* TO {{name}}; ALTER USER {{name}} WITH MAX_USER_CONNECTIONS 5`),
 			Server: targettest.Server{Port: db.Port, Stop: db.Stop, Start: db.Start, Log: db.Log},

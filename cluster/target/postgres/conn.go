@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// transactionLimits bounds how long a transaction may last at the server. So a leader that was stopped in the middle does not keep its
-// lock for ever: its session ends, and the server rolls back what was not committed.
+// transactionLimits bounds the duration of a transaction at the server, so that a paused leader
+// does not hold its lock forever. The server closes its session and rolls back.
 const transactionLimits = `SET LOCAL statement_timeout = '10s'; SET LOCAL lock_timeout = '5s'; SET LOCAL idle_in_transaction_session_timeout = '10s'`
 
 // maxMessageBytes bounds the memory that a response of the server can take.
@@ -27,7 +27,7 @@ const maxMessageBytes = 1 << 20
 type server struct {
 	target.Address
 	database     string
-	loginTimeout time.Duration // with a login
+	loginTimeout time.Duration // timeout for connecting and logging in
 }
 
 // session is one connection of one call.
@@ -39,7 +39,7 @@ type session struct {
 	target.Step
 }
 
-// These mark errors of a login.
+// Sentinel errors that classify failed logins.
 var (
 	errDown          = errors.New("the server does not answer")
 	errAuthenticated = errors.New("the server has accepted the password, and refused the session for another reason")
@@ -58,7 +58,7 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 	c.RuntimeParams = map[string]string{"application_name": name, "client_encoding": "UTF8"}
 	c.MaxProtocolMessageBodyLen = maxMessageBytes
 	c.RequireAuth = "scram-sha-256"                      // the server gets no password, and one that accepts any password is refused
-	c.OnNotice = func(*pgconn.PgConn, *pgconn.Notice) {} // notices are text of the server
+	c.OnNotice = func(*pgconn.PgConn, *pgconn.Notice) {} // discard notices, which are untrusted text
 	var exchange exchangeTracker
 	c.BuildFrontend = exchange.begin
 	conn, err := pgconn.ConnectConfig(ctx, c)
@@ -68,11 +68,11 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 	return &session{conn: conn, server: server, user: l.Username, Step: s}, nil
 }
 
-// exchangeTracker notes how far a login has come, which the errors of the driver do not say.
+// exchangeTracker tracks the progress of authentication, which the driver's errors do not reveal.
 type exchangeTracker struct {
 	to        io.Writer
 	front     *pgproto3.Frontend
-	responded bool // the server's SCRAM challenge
+	responded bool // the client has responded to the SCRAM challenge
 }
 
 func (e *exchangeTracker) begin(r io.Reader, w io.Writer) *pgproto3.Frontend {
@@ -91,10 +91,11 @@ func (e *exchangeTracker) authenticated() bool {
 	return e.responded && e.front.GetAuthType() == pgproto3.AuthTypeOk
 }
 
-// loginError names the setting that keeps a role out. proven says that the server had accepted the password by then.
+// loginError describes a failed login, and names the server setting that caused it. proven is true
+// if the server had already accepted the password.
 func loginError(ctx context.Context, s target.Step, at server, err error, role string, proven bool) error {
-	// A wrong setting ends an attempt that can still end. Other calls wait until the setting is
-	// corrected.
+	// A misconfiguration aborts the attempt in stage and verify. Other steps retry until it is
+	// fixed.
 	var setting error
 	if s.Name == "stage" || s.Name == "verify" {
 		setting = target.ErrPermanent
@@ -119,7 +120,7 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 		return s.Transient(target.ErrRefused, "%s refuses the login of %s: the password is wrong (SQLSTATE %s)", at, role, code)
 	case code == "28000" && proven:
 		return s.Transient(setting, "the role %s has NOLOGIN at %s (SQLSTATE %s): give it LOGIN", role, at, code)
-	case code == "28000" && strings.Contains(e.Message, "pg_hba.conf"): // the file has this name in every language
+	case code == "28000" && strings.Contains(e.Message, "pg_hba.conf"): // the file name is the same in every locale
 		return s.Transient(setting, "pg_hba.conf of %s does not let %s into database %s from this node (SQLSTATE %s): add a line for the nodes of the cluster", at, role, at.database, code)
 	case code == "28000":
 		return s.Transient(setting, "%s asks %s for a client certificate or another proof that a node does not have (SQLSTATE %s): add a line for the nodes to pg_hba.conf, with scram-sha-256 and without clientcert", at, role, code)
@@ -137,7 +138,7 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 	return describeError(ctx, s, at.Address, err, role)
 }
 
-// markError adds a mark to an Error.
+// markError adds a sentinel error to a *target.Error.
 func markError(err, mark error) error {
 	if e, ok := errors.AsType[*target.Error](err); ok {
 		return &target.Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(e.Err, mark)}
@@ -157,8 +158,8 @@ func (p *session) exec(ctx context.Context, statements string) error {
 	return p.conn.Exec(ctx, statements).Close()
 }
 
-// value returns the only column of a query's first row, as text, and whether there is a row. The statement has no name, because
-// a pooler between us and the server may give the next one to another session.
+// value returns the only column of a query's first row, as text, and whether there is a row. It
+// uses an unnamed statement, because a pooler may route the next one to another session.
 func (p *session) value(ctx context.Context, query, arg string) (string, bool, error) {
 	response := p.conn.ExecParams(ctx, query, [][]byte{[]byte(arg)}, nil, nil, nil).Read()
 	if response.Err != nil || len(response.Rows) == 0 {
@@ -167,8 +168,8 @@ func (p *session) value(ctx context.Context, query, arg string) (string, bool, e
 	return string(response.Rows[0][0]), true, nil
 }
 
-// locked runs f in a transaction. Only one such transaction about the same role runs at a time.
-func (p *session) locked(ctx context.Context, role string, f func() error) error {
+// withRoleLock runs f in a transaction that holds an advisory lock for the role.
+func (p *session) withRoleLock(ctx context.Context, role string, f func() error) error {
 	err := p.exec(ctx, `BEGIN; `+transactionLimits)
 	if err == nil {
 		_, _, err = p.value(ctx, `SELECT pg_advisory_xact_lock(hashtextextended('hizo/' || $1, 0))`, role)
@@ -203,7 +204,8 @@ func (p *session) row(ctx context.Context, query string, args ...string) ([]stri
 
 const maxColumns = 8
 
-// terminate ends all other sessions for which a condition holds, and waits until they are gone.
+// terminate terminates all other sessions that match an SQL condition, and waits until they are
+// gone.
 func (p *session) terminate(ctx context.Context, which string, arg string) error {
 	for {
 		left, _, err := p.value(ctx, `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND `+which, arg)
@@ -261,7 +263,7 @@ var scramText = regexp.MustCompile(`^SCRAM-SHA-256\$4096:[A-Za-z0-9+/=]+\$[A-Za-
 // passwordClause is the clause that sets a password.
 func passwordClause(v string) string {
 	if !scramText.MatchString(v) {
-		panic("target: not a SCRAM verifier") // the server would log the text, and take it for a password
+		panic("target: not a SCRAM verifier") // the server would log the text, and treat it as a plaintext password
 	}
 	return fmt.Sprintf("PASSWORD '%s'", v)
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// preflight looks at the servers before a change. Stage and DryRun run the same checks, so a dry
-// run fails where a rotation would.
+// preflight checks the servers before a change. Stage and DryRun run the same checks, so a dry run
+// fails where a rotation would.
 type preflight struct {
 	*call
 	found discovery // the servers of option host
@@ -21,7 +21,7 @@ type preflight struct {
 	next  string    // the role that gets the new password
 
 	proof, replay time.Duration // how long these checks took
-	down          []server      // of option host
+	down          []server      // unreachable servers of option host
 }
 
 // beginPreflight finds the primary. The caller closes found.
@@ -43,7 +43,8 @@ func (c *call) beginPreflight(ctx context.Context) (*preflight, error) {
 	}
 	v.s = v.found.primaries[0]
 	if err = v.s.rejectPooler(); err == nil {
-		// Otherwise a role that may make functions could have the administrator run them.
+		// Otherwise a role that can create functions could trick the administrator into running
+		// them.
 		_, err = v.s.row(ctx, `SET search_path = pg_catalog, pg_temp`)
 	}
 	if err != nil {
@@ -103,7 +104,8 @@ func (v *preflight) checkOnePrimary(context.Context) error {
 	return nil
 }
 
-// checkPrivileges follows the documentation of ALTER ROLE. Apply finds out about further rules that a server has.
+// checkPrivileges applies the rules in the documentation of ALTER ROLE. Any further restrictions of
+// a server show up only in Apply.
 func (v *preflight) checkPrivileges(ctx context.Context) error {
 	for _, role := range v.roles() {
 		row, err := v.s.row(ctx, `SELECT me.rolsuper OR NOT r.rolsuper AND CASE WHEN current_setting('server_version_num')::int < 160000
@@ -135,9 +137,10 @@ func (v *preflight) checkPrivileges(ctx context.Context) error {
 	return nil
 }
 
-// checkHostRules begins a login as the next role everywhere. A server applies pg_hba.conf before it asks for the password.
+// checkHostRules starts a login as the next role at every server. A server applies pg_hba.conf
+// before it asks for the password.
 func (v *preflight) checkHostRules(ctx context.Context) error {
-	for i, err := range v.atEach(func(at server) error {
+	for i, err := range v.forEachServer(func(at server) error {
 		if _, err := at.salt(ctx, v.next); err != nil {
 			return loginError(ctx, v.Step, at, err, v.next, false)
 		}
@@ -165,7 +168,8 @@ func (v *preflight) staleValueError(condition string) error {
 	return target.PermanentIfRefused(v.Transient(target.ErrRefused, "the current value of the secret is not the password of %s (SQLSTATE 28P01): store the right one with `hizo secret put`; or, %sset a new one with `hizo rotation run --reset`", v.Old.Username, condition))
 }
 
-// checkDatabases is needed because Verify takes the password for proven even if the role may not connect.
+// checkDatabases checks the CONNECT privileges, because Verify accepts a correct password even if
+// the role is not allowed to connect.
 func (v *preflight) checkDatabases(ctx context.Context) error {
 	row, err := v.s.row(ctx, `SELECT datname FROM pg_database, pg_roles a, pg_roles b WHERE a.rolname = $1 AND b.rolname = $2 AND datallowconn AND NOT datistemplate
 		AND has_database_privilege(a.oid, datname, 'CONNECT') AND NOT has_database_privilege(b.oid, datname, 'CONNECT')`, v.Old.Username, v.next)
@@ -175,7 +179,8 @@ func (v *preflight) checkDatabases(ctx context.Context) error {
 	return err
 }
 
-// checkStandbys waits until the standbys have replayed what the primary has written. With one role, jobs are refused for as long as that takes.
+// checkStandbys waits until the standbys have replayed the primary's WAL. With one role, logins
+// fail for as long as that takes.
 func (v *preflight) checkStandbys(ctx context.Context) error {
 	more := v.find(ctx, v.verifyAt, true, "hizo check")
 	defer more.close()
@@ -186,7 +191,7 @@ func (v *preflight) checkStandbys(ctx context.Context) error {
 	defer func(began time.Time) { v.replay = time.Since(began) }(time.Now())
 	for _, s := range slices.Concat(v.found.standbys, more.standbys, more.primaries) {
 		if s.pooler && v.s.user == v.next && v.companions == nil {
-			// Without a comment, the way back changes the salt (see roleNote).
+			// Without a role comment, a rollback changes the salt (see roleNote).
 			return v.Permanent("%s is a connection pooler, whose auth_file would not work again after a failed attempt: set option admin to another role", s.server)
 		}
 		err := retryWhileBehind(ctx, func() error {
@@ -203,7 +208,8 @@ func (v *preflight) checkStandbys(ctx context.Context) error {
 	return nil
 }
 
-// DryRun runs the checks of Stage, and looks for what would hurt jobs although the rotation finishes.
+// DryRun runs the checks of Stage, and also warns about what could affect jobs even if the rotation
+// succeeds.
 func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 	c, err := beginCall(a, "stage")
 	var v *preflight
@@ -280,8 +286,9 @@ func (v *preflight) namedStandbys(ctx context.Context) int {
 	return len(servers)
 }
 
-// differencesQuery compares the roles $1 and $2, in all databases. It returns no value of a setting, because one could be a secret. A role
-// "acts as" the role in its setting role, or else as itself. It has that role's rights, and that role owns what it makes.
+// differencesQuery compares the roles $1 and $2 across all databases. It returns no setting values,
+// because they could be secret. A role "acts as" the role in its `role` setting, or else as itself:
+// it has that role's privileges, and that role owns the objects it creates.
 const differencesQuery = `WITH two AS (
 		SELECT r.oid, r.rolconnlimit, coalesce((SELECT g.oid FROM pg_roles g WHERE 'role=' || g.rolname = ANY (r.rolconfig) AND pg_has_role(r.oid, g.oid, 'MEMBER')), r.oid) AS acts
 		FROM pg_roles r WHERE rolname IN ($1, $2)),

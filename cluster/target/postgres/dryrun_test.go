@@ -57,23 +57,23 @@ func TestPostgresChecks_Slow(t *testing.T) {
 		text             string
 	}{
 		{"single", "", target.Passed, "the current value logs in"},
-		{"single", "ALTER ROLE $a PASSWORD 'other'", target.Fails, "is not the password of $a"},
-		{"single", "GRANT shut_out TO $a; GRANT let_in TO $r", target.Fails, "does not let $a into"},
-		{"single", "GRANT shut_out TO $r", target.Fails, "does not let $r into"},
-		{"single", "GRANT certified TO $a; GRANT let_in TO $r", target.Fails, "asks $a for a client certificate"},
-		{"single", "GRANT trusted TO $a; GRANT let_in TO $r", target.Fails, "does not ask $a for a SCRAM password"},
-		{"single", "GRANT trusted TO $r", target.Fails, "does not ask $r for a SCRAM password"},
-		{"single", "ALTER ROLE $a VALID UNTIL '2001-01-01'", target.Fails, "VALID UNTIL of the role $a"},
-		{"single", "ALTER ROLE $r NOLOGIN", target.Fails, "$r has NOLOGIN"},
-		{"single", "ALTER ROLE $r NOCREATEROLE", target.Fails, "needs CREATEROLE"},
-		{"single", "ALTER ROLE $r CONNECTION LIMIT 0", target.Fails, "no connection left for $r"},
-		{"single", "ALTER ROLE $r SET default_transaction_read_only = on", target.Fails, "default_transaction_read_only"},
+		{"single", "ALTER ROLE $a PASSWORD 'other'", target.Failed, "is not the password of $a"},
+		{"single", "GRANT shut_out TO $a; GRANT let_in TO $r", target.Failed, "does not let $a into"},
+		{"single", "GRANT shut_out TO $r", target.Failed, "does not let $r into"},
+		{"single", "GRANT certified TO $a; GRANT let_in TO $r", target.Failed, "asks $a for a client certificate"},
+		{"single", "GRANT trusted TO $a; GRANT let_in TO $r", target.Failed, "does not ask $a for a SCRAM password"},
+		{"single", "GRANT trusted TO $r", target.Failed, "does not ask $r for a SCRAM password"},
+		{"single", "ALTER ROLE $a VALID UNTIL '2001-01-01'", target.Failed, "VALID UNTIL of the role $a"},
+		{"single", "ALTER ROLE $r NOLOGIN", target.Failed, "$r has NOLOGIN"},
+		{"single", "ALTER ROLE $r NOCREATEROLE", target.Failed, "needs CREATEROLE"},
+		{"single", "ALTER ROLE $r CONNECTION LIMIT 0", target.Failed, "no connection left for $r"},
+		{"single", "ALTER ROLE $r SET default_transaction_read_only = on", target.Failed, "default_transaction_read_only"},
 		{"single", "ALTER ROLE $a CONNECTION LIMIT 0", target.Warning, "CONNECTION LIMIT"},
 		{"single", "ALTER ROLE $a REPLICATION; ALTER ROLE $r SUPERUSER", target.Warning, "primary_conninfo"},
-		{"alternating", "DROP ROLE $b", target.Fails, "there is no role $b"},
-		{"alternating", "ALTER ROLE $b NOLOGIN", target.Fails, "$b has NOLOGIN"},
-		{"alternating", "ALTER ROLE $b CONNECTION LIMIT 0", target.Fails, "$b has CONNECTION LIMIT 0"},
-		{"alternating", "GRANT CONNECT ON DATABASE closed TO $a", target.Fails, "$b lacks the right CONNECT"},
+		{"alternating", "DROP ROLE $b", target.Failed, "there is no role $b"},
+		{"alternating", "ALTER ROLE $b NOLOGIN", target.Failed, "$b has NOLOGIN"},
+		{"alternating", "ALTER ROLE $b CONNECTION LIMIT 0", target.Failed, "$b has CONNECTION LIMIT 0"},
+		{"alternating", "GRANT CONNECT ON DATABASE closed TO $a", target.Failed, "$b lacks the right CONNECT"},
 		{"alternating", "CREATE TABLE $a (); ALTER TABLE $a OWNER TO $a", target.Warning, "differ in ownership"},
 		{"alternating", "CREATE TABLE $a (); GRANT SELECT ON $a TO $a", target.Warning, "differ in rights"},
 		{"alternating", "ALTER ROLE $a SET statement_timeout = '1h'", target.Warning, "differ in settings"},
@@ -87,7 +87,7 @@ func TestPostgresChecks_Slow(t *testing.T) {
 			a, named := pgAttempt(t, db, c.mode, c.statements)
 			before := db.Query(t, roles)
 			_, err := pg.Stage(t.Context(), a)
-			if (err != nil) != (c.result == target.Fails) || err != nil && !strings.Contains(err.Error(), named(c.text)) {
+			if (err != nil) != (c.result == target.Failed) || err != nil && !strings.Contains(err.Error(), named(c.text)) {
 				t.Errorf("stage: %v", err)
 			}
 			if errors.Is(err, target.ErrRefused) != strings.Contains(c.statements, "PASSWORD") {
@@ -102,7 +102,7 @@ func TestPostgresChecks_Slow(t *testing.T) {
 				t.Errorf("the dry run: %+v", r)
 			}
 			if c.result == target.Passed && ((r.Gap > 0) != (c.mode == "single") ||
-				slices.ContainsFunc(r.Findings, func(f target.Finding) bool { return f.Result == target.Fails || f.Result == target.Warning })) {
+				slices.ContainsFunc(r.Findings, func(f target.Finding) bool { return f.Result == target.Failed || f.Result == target.Warning })) {
 				t.Errorf("the dry run of sound roles: %+v", r)
 			}
 			if !slices.Equal(before, db.Query(t, roles)) {
@@ -227,7 +227,7 @@ func TestPostgresHostList_Slow(t *testing.T) {
 	db.Exec(t, "CREATE TABLE later ()")
 	a.Config["host"] = list
 	refuses("the replay at the standby")
-	if err := users.Drop(t.Context(), lagging); !errors.Is(err, target.ErrPartly) || db.Login("lagging", "first") == nil {
+	if err := users.Drop(t.Context(), lagging); !errors.Is(err, target.ErrPartial) || db.Login("lagging", "first") == nil {
 		t.Errorf("a standby that lags would keep other leases from ending at the primary: %v", err)
 	}
 	respondWith(2)

@@ -15,7 +15,8 @@ import (
 
 const defaultPort = 5432
 
-// readServers reads an option that lists servers. A call may meet a dead server of a list several times, so it waits less for each.
+// readServers reads an option that lists servers. With several servers the login timeout is
+// shorter, because one call may hit a dead server several times.
 func readServers(o *target.Options, name string, like target.Address) []server {
 	list, database, timeout := o.Addresses(name, like), o.Text("database", "postgres"), 10*time.Second
 	if len(list) > 1 {
@@ -32,7 +33,7 @@ func readServers(o *target.Options, name string, like target.Address) []server {
 type discovery struct {
 	target.Step
 	primaries, standbys []*session
-	errs                []error // of the other servers
+	errs                []error // errors of the servers without a session
 }
 
 // discover connects to servers in their order, and asks each whether it takes writes, as libpq does for target_session_attrs=read-write.
@@ -64,16 +65,16 @@ func discover(ctx context.Context, s target.Step, servers []server, all bool, co
 	return found
 }
 
-// identity says what is at the other end of a session.
+// identity describes the server at the other end of a session.
 type identity struct {
 	pooler, recovering, readOnly bool
-	started                      string // when, to the microsecond: it tells servers apart
+	started                      string // start time in microseconds, which distinguishes servers
 }
 
 func (p *session) identify(ctx context.Context) error {
 	row, err := p.row(ctx, `SELECT pg_backend_pid(), pg_is_in_recovery(), current_setting('transaction_read_only'), extract(epoch FROM pg_postmaster_start_time())`)
 	if row != nil {
-		// A pooler makes up the process id that it announces at the login.
+		// A pooler announces a fake process ID at login.
 		p.identity = identity{row[0] != strconv.FormatUint(uint64(p.conn.PID()), 10), row[1] == "t", row[2] == "on", row[3]}
 	}
 	return err
@@ -85,8 +86,8 @@ func (f discovery) close() {
 	}
 }
 
-// only returns the session at the first primary, and closes all others.
-func (f discovery) only() (*session, error) {
+// firstPrimary returns the session at the first primary, and closes all others.
+func (f discovery) firstPrimary() (*session, error) {
 	if len(f.primaries) == 0 {
 		f.close()
 		return nil, f.failure()
@@ -95,8 +96,8 @@ func (f discovery) only() (*session, error) {
 	return f.primaries[0], nil
 }
 
-// failure says why no primary was found. The response of a server says more than the silence of
-// another.
+// failure explains why no primary was found. It prefers an error that a server returned over an
+// unreachable server.
 func (f discovery) failure() error {
 	if len(f.errs) > 0 {
 		return f.errs[max(0, slices.IndexFunc(f.errs, func(err error) bool { return !errors.Is(err, errDown) }))]
@@ -109,7 +110,8 @@ func (f discovery) failure() error {
 	return f.Transient(nil, "%s is a read-only standby: add the primary to option host", f.standbys[0].server)
 }
 
-// CountReachable begins a login at each server, because a server that is starting accepts connections already.
+// CountReachable starts a login at each server, because a server that is still starting up already
+// accepts TCP connections.
 func (rotator) CountReachable(ctx context.Context, config map[string]string) int {
 	c, _ := readOptions(config) // Fence reports wrong options
 	var n atomic.Int32
@@ -137,8 +139,8 @@ func (rotator) CountReachable(ctx context.Context, config map[string]string) int
 // errBehind marks the error of a standby or a pooler that does not have a change yet.
 var errBehind = errors.New("behind the primary")
 
-// retryWhileBehind repeats f while it returns errBehind, with pauses of 1.3 s in all. That is enough for a healthy standby. For others the leader
-// records the error and calls again.
+// retryWhileBehind retries f while it returns errBehind, for about 1.3 s in total. That is enough
+// for a healthy standby. Otherwise the leader commits the error and retries later.
 func retryWhileBehind(ctx context.Context, f func() error) error {
 	for wait := 10 * time.Millisecond; ; wait *= 2 {
 		err := f()
@@ -156,12 +158,13 @@ func retryWhileBehind(ctx context.Context, f func() error) error {
 // servers returns the servers of option host, and then those of option verify_at.
 func (c *call) servers() []server { return slices.Concat(c.hosts, c.verifyAt) }
 
-// canSkip reports whether an error of servers()[i] may be passed over. A server of option host may be down, or no rotation would finish
-// after a fail-over. It replays the change when it comes back as a standby.
+// canSkip reports whether an error from servers()[i] can be ignored. A server of option host is
+// allowed to be down, because otherwise no rotation would finish after a failover. It replays the
+// change when it returns as a standby.
 func (c *call) canSkip(i int, err error) bool { return i < len(c.hosts) && errors.Is(err, errDown) }
 
-// atEach calls f for all servers at the same time, and returns the results in the order of servers.
-func (c *call) atEach(f func(server) error) []error {
+// forEachServer calls f for all servers at the same time, and returns the results in the order of servers.
+func (c *call) forEachServer(f func(server) error) []error {
 	servers := c.servers()
 	errs := make([]error, len(servers))
 	var all sync.WaitGroup
@@ -172,9 +175,11 @@ func (c *call) atEach(f func(server) error) []error {
 	return errs
 }
 
-// verifyLogin returns nil if a server accepts a password. A limit or a missing right that ends the session afterwards does not count.
+// verifyLogin returns nil if a server accepts a password, even if a connection limit or a missing
+// privilege closes the session afterwards.
 func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error {
-	// This session does not have the attempt's name: it changes nothing, and the administrator may not be allowed to end it.
+	// This session does not use the attempt's name: it changes nothing, and the administrator might
+	// lack the privilege to terminate it.
 	s, err := openSession(ctx, c.Step, at, l, "hizo verify")
 	if errors.Is(err, errAuthenticated) {
 		return nil
@@ -187,8 +192,8 @@ func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error
 	return describeError(ctx, c.Step, at.Address, s.exec(ctx, `SELECT 1`), l.Username) // a pooler logs in at the server only for a query
 }
 
-// verifyEverywhere checks a password at all servers. Only the primary's refusal is ErrRefused: a
-// standby may be behind.
+// verifyEverywhere checks a password at all servers. It returns ErrRefused only if the primary
+// rejects the password, because a standby may lag.
 func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
 	primary := sync.OnceValues(func() (int, error) {
 		if len(c.hosts) == 1 {
@@ -205,7 +210,7 @@ func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
 		return slices.Index(c.hosts, s.server), nil
 	})
 	return retryWhileBehind(ctx, func() error {
-		errs := c.atEach(func(at server) error { return c.verifyLogin(ctx, at, l) })
+		errs := c.forEachServer(func(at server) error { return c.verifyLogin(ctx, at, l) })
 		if slices.ContainsFunc(errs, target.IsRefused) {
 			if i, err := primary(); err != nil {
 				return err
@@ -234,7 +239,7 @@ func (c *call) awaitRefusal(ctx context.Context, l target.Login) error {
 		return nil
 	}
 	return retryWhileBehind(ctx, func() error {
-		if i := slices.Index(c.atEach(func(at server) error { return c.verifyLogin(ctx, at, l) }), nil); i >= 0 {
+		if i := slices.Index(c.forEachServer(func(at server) error { return c.verifyLogin(ctx, at, l) }), nil); i >= 0 {
 			return c.Transient(errBehind, "%s still accepts the old password of %s: it is behind the primary", c.servers()[i], l.Username)
 		}
 		return nil

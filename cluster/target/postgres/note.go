@@ -14,43 +14,47 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// roleNote says which attempt has changed a role last, and how it left the role.
+// roleNote records which attempt last changed a role, and in which state it left the role.
 //
-// The salt of the password says so (scram.go), but pg_hba.conf may keep a node from reading it. So an administrator also keeps a line in
-// the role's comment, in the transaction that sets the password:
+// The password's salt encodes this (scram.go), but pg_hba.conf may keep a node from reading the
+// salt. So an administrator also writes a line to the role's comment, in the transaction that sets
+// the password:
 //
 //	hizo: attempt=ID mark=a|u|r back=SALT by=OID/HASH
 //
-// ID and SALT are hexadecimal. OID is the administrator's, and HASH stands for the name of its secret (secretTag). Every role can read
-// comments. The line holds nothing that the server does not show to everybody who begins a login.
+// ID and SALT are hexadecimal. OID identifies the administrator, and HASH the name of its secret
+// (secretTag). Every role can read comments, but the line contains nothing that the server does not
+// already show to anyone who starts a login.
 type roleNote struct {
 	id   [saltIDLen]byte
 	mark mark
-	// back is the salt with which the old password is set again. It is the salt from before the attempt, because a pooler that has a
-	// copy of the verifier can log in at the server only while both are the same.
-	back []byte
+	// restoreSalt is the salt to use when the old password is restored. It is the salt from before
+	// the attempt, because a pooler with a copy of the verifier can log in at the server only while
+	// both verifiers are identical.
+	restoreSalt []byte
 }
 
 var noteLine = regexp.MustCompile(`(?m)\n?^hizo: attempt=([0-9a-f]{24}) mark=([aur]) back=((?:[0-9a-f]{2})*) by=\S*`)
 
-// age is negative if the note is from before an attempt, 0 if it is the attempt's own, and positive if it is from a later one.
-func (n roleNote) age(attempt [16]byte) int {
+// compareAttempt returns a negative number if the note is from an earlier attempt or from none, 0
+// if it is from this attempt, and a positive number if it is from a later one.
+func (n roleNote) compareAttempt(attempt [16]byte) int {
 	if n.mark == markNone {
 		return -1
 	}
 	return bytes.Compare(n.id[:], attempt[:saltIDLen])
 }
 
-// secretTag stands for the name of a secret, VAULT/PATH, at a server.
+// secretTag returns the hash that identifies the secret VAULT/PATH at a server.
 func (c *call) secretTag(name string) string {
 	sum := sha256.Sum256(append(c.Attempt.Cluster[:], name...))
 	return hex.EncodeToString(sum[:6])
 }
 
-// roleState is what a change finds.
+// roleState is the state of a role before a change.
 type roleState struct {
 	roleNote
-	salt     []byte // of the present password; nil: not known
+	salt     []byte // salt of the current password; nil if unknown
 	comment  string // without the note
 	adminOID string
 }
@@ -66,11 +70,11 @@ func (p *session) readRole(ctx context.Context, name string) (r roleState, err e
 	r.comment, r.adminOID = noteLine.ReplaceAllString(row[0], ""), row[2]
 	if m := noteLine.FindStringSubmatch(row[0]); m != nil {
 		_, _ = hex.Decode(r.id[:], []byte(m[1])) // the pattern has checked both
-		r.back, _ = hex.DecodeString(m[3])
+		r.restoreSalt, _ = hex.DecodeString(m[3])
 		r.mark = mark(m[2][0])
 	}
 	if row[1] == "t" || p.pooler {
-		return r, nil // the salt that a login is shown need not be the stored one
+		return r, nil // the salt shown at login might not be the stored one
 	}
 	r.salt, err = p.server.salt(ctx, name)
 	if p.user != name && (errors.Is(err, errNotScram) || sqlState(err) != "") {
@@ -83,7 +87,7 @@ func (p *session) readRole(ctx context.Context, name string) (r roleState, err e
 	case m != markNone && bytes.Compare(id[:], r.id[:]) >= 0:
 		r.roleNote = roleNote{id: id, mark: m} // the role has set its own password, or its comment was replaced
 	case r.mark == markApplied:
-		r.roleNote = roleNote{} // a person has replaced the attempt's password
+		r.roleNote = roleNote{} // someone has replaced the attempt's password by hand
 	}
 	return r, nil
 }
@@ -92,26 +96,26 @@ var errNoRole = errors.New("there is no such role")
 
 // setting is a change of a role. The zero setting changes nothing.
 type setting struct {
-	mark     mark
-	password secret.Bytes // empty: only the note changes
-	back     []byte       // see roleNote
+	mark        mark
+	password    secret.Bytes // empty: only the note changes
+	restoreSalt []byte       // see roleNote
 }
 
 // salt returns the salt of the password that an attempt sets.
 func (s setting) salt(attempt [16]byte) []byte {
-	if s.mark == markUndone && len(s.back) > 0 {
-		return s.back
+	if s.mark == markUndone && len(s.restoreSalt) > 0 {
+		return s.restoreSalt
 	}
 	return markedSalt(attempt, s.mark)
 }
 
-// change sets a role's password and note in one transaction, and returns the note that the role has then. If the server says that a
-// right is missing, the error has ErrUnchanged.
+// change sets a role's password and note in one transaction, and returns the resulting note. If the
+// server reports a missing privilege, the error wraps ErrUnchanged.
 func (c *call) change(ctx context.Context, s *session, role string, decide func(roleState) (setting, error)) (note roleNote, err error) {
 	if role == "" {
 		return note, c.Permanent("the secret has no field %s", c.Fields.UsernameField)
 	}
-	err = s.locked(ctx, role, func() error {
+	err = s.withRoleLock(ctx, role, func() error {
 		found, err := s.readRole(ctx, role)
 		if err != nil {
 			return err
@@ -122,9 +126,9 @@ func (c *call) change(ctx context.Context, s *session, role string, decide func(
 			return err
 		}
 		if s.user == role {
-			next.back = nil // a role may not comment on itself, so the salt has to be the note
+			next.restoreSalt = nil // a role cannot comment on itself, so only the salt carries the note
 		}
-		note = roleNote{[saltIDLen]byte(c.Attempt.ID[:]), next.mark, next.back}
+		note = roleNote{[saltIDLen]byte(c.Attempt.ID[:]), next.mark, next.restoreSalt}
 		var statements string
 		if next.password.Len() > 0 {
 			v, err := verifier(next.password, next.salt(c.Attempt.ID))
@@ -134,10 +138,10 @@ func (c *call) change(ctx context.Context, s *session, role string, decide func(
 			statements = `ALTER ROLE ` + quoteName(role) + ` ` + passwordClause(v) + `;`
 		}
 		if s.user != role {
-			line := fmt.Sprintf("hizo: attempt=%x mark=%c back=%x by=%s/%s", note.id, note.mark, note.back, found.adminOID, c.secretTag(c.Attempt.Config[target.OptionAdmin]))
+			line := fmt.Sprintf("hizo: attempt=%x mark=%c back=%x by=%s/%s", note.id, note.mark, note.restoreSalt, found.adminOID, c.secretTag(c.Attempt.Config[target.OptionAdmin]))
 			statements += `COMMENT ON ROLE ` + quoteName(role) + ` IS ` + quoteText(strings.TrimPrefix(found.comment+"\n"+line, "\n"))
 		}
-		if err = s.exec(ctx, statements); sqlState(err) == "42501" && (found.age(c.Attempt.ID) != 0 || found.mark != markApplied) {
+		if err = s.exec(ctx, statements); sqlState(err) == "42501" && (found.compareAttempt(c.Attempt.ID) != 0 || found.mark != markApplied) {
 			return target.MarkUnchanged(describeError(ctx, c.Step, s.server.Address, err, role))
 		}
 		return err
@@ -145,7 +149,8 @@ func (c *call) change(ctx context.Context, s *session, role string, decide func(
 	return note, err
 }
 
-// quoteText quotes a text for a statement. The session's client_encoding is UTF8, in which no character hides a quote.
+// quoteText quotes a string literal. The session's client_encoding is UTF8, in which no multibyte
+// character contains a quote byte.
 func quoteText(text string) string {
 	return `E'` + strings.NewReplacer(`\`, `\\`, `'`, `''`).Replace(text) + `'`
 }

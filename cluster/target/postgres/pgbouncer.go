@@ -23,15 +23,16 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// A companion runs beside a PgBouncer, and keeps the verifiers in its auth_file the same as the server's. The target "postgresql" sends it
-// one signed request (target.SignRequest) after each change of a role. This file has both ends.
+// A companion is a sidecar of PgBouncer that keeps the verifiers in its auth_file in sync with the
+// server. The "postgresql" target sends it one signed request (target.SignRequest) after each
+// change of a role. This file has both the client and the server.
 
 const (
 	companionPort     = 6433
 	companionPath     = "/hizo/pgbouncer/1"
 	companionKeyField = "pgbouncer_key" // of the administrator's secret
 
-	// CompanionKeySize is the least number of bytes in a companion's key.
+	// CompanionKeySize is the minimum length in bytes of a companion's key.
 	CompanionKeySize = 16
 )
 
@@ -42,7 +43,7 @@ type companionRequest struct {
 	Change   string `json:"change"`   // the attempt's id in hexadecimal, and its mark; later changes of a role sort later
 }
 
-// publish gives a role's verifier to all companions. One that fails does not keep it from the others.
+// publish sends a role's verifier to all companions, even if some of them fail.
 func (c *call) publish(ctx context.Context, role string, s setting) (failed error) {
 	for _, at := range c.companions {
 		v, err := verifier(s.password, s.salt(c.Attempt.ID))
@@ -83,7 +84,7 @@ func (c *call) sendToCompanion(ctx context.Context, at target.Address, request c
 		return err
 	}
 	r.Header.Set("Content-Type", "application/json")
-	target.SignRequest(r, body, key, "hizo", time.Now()) // over the path alone: a companion does not know by which address it is reached
+	target.SignRequest(r, body, key, "hizo", time.Now()) // sign only the path: a companion does not know its external address
 	r.URL.Scheme, r.URL.Host = "https", at.String()
 	if at.TLS == nil {
 		r.URL.Scheme = "http"
@@ -108,15 +109,15 @@ func (c *call) sendToCompanion(ctx context.Context, at target.Address, request c
 // Companion is the http.Handler of `hizod pgbouncer`. It runs as PgBouncer's user. A request names no file, and can only set the SCRAM
 // verifier of one of Roles. A crash leaves the old file or the new one.
 //
-// PgBouncer ignores what follows the second field of a line. The companion notes the change there, and passes over requests for earlier
-// ones:
+// PgBouncer ignores anything after the second field of a line. The companion records the change
+// there, and ignores requests for earlier changes:
 //
 //	"train_a" "SCRAM-SHA-256$4096:…" hizo=CHANGE
 type Companion struct {
 	AuthFile, PIDFile string // PgBouncer's auth_file and pidfile
 	Roles             []string
 	Key               secret.Bytes                 // at least CompanionKeySize bytes
-	Report            func(role string, err error) // gets each change, and each error with the files
+	Report            func(role string, err error) // called for each change, and for each file error
 
 	mu sync.Mutex // held while AuthFile is read and replaced
 }

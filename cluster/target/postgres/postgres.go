@@ -6,9 +6,10 @@
 //
 // The administrator changes the password. Without an administrator, the role changes its own.
 //
-// A note on the role names the attempt that set the password (note.go). Each change is one transaction under a
-// lock: it reads the note, decides, and sets password and note. So a crash leaves the whole change or nothing, and a repeated call
-// finds that its change is done. A late call of a leader that had been stopped finds a younger attempt, and is refused.
+// A note on the role identifies the attempt that set the password (note.go). Each change is one
+// transaction under a lock: it reads the note, decides, and sets both password and note. So changes
+// are atomic and idempotent. A late call from a paused leader finds a newer attempt's note, and
+// fails.
 //
 // NewUsers creates and drops accounts for leases.
 package postgres
@@ -30,13 +31,13 @@ type rotator struct{}
 // New returns the target of kind "postgresql".
 func New() target.Target { return rotator{} }
 
-// call is one call.
+// call is the state of one rotation step.
 type call struct {
 	target.PasswordCall
 	hosts      []server         // one of them is the primary
 	verifyAt   []server         // standbys and poolers, all of which must be reachable
-	companions []target.Address // of PgBouncer (pgbouncer.go)
-	disconnect bool             // end the old role's sessions when it is retired
+	companions []target.Address // PgBouncer companions (pgbouncer.go)
+	disconnect bool             // terminate the old role's sessions when it is retired
 }
 
 func readOptions(config map[string]string) (*call, error) {
@@ -62,8 +63,8 @@ func (rotator) Check(config map[string]string) error {
 	return err
 }
 
-// Complete makes two roles the default where there is an administrator. It guesses no name for the second role: a role of that name
-// could be somebody else's, and would lose its password.
+// Complete defaults to two alternating roles if there is an administrator. It does not guess the
+// second role's name, because an unrelated role with that name would lose its password.
 func (rotator) Complete(config map[string]string, _ target.Value) (map[string]string, error) {
 	if config["mode"] != "" || config[target.OptionAdmin] == "" {
 		return config, nil
@@ -78,7 +79,7 @@ func (rotator) Complete(config map[string]string, _ target.Value) (map[string]st
 	return config, nil
 }
 
-func (rotator) HoldsOne(config map[string]string) bool { return config["mode"] != "alternating" }
+func (rotator) HoldsOneValue(config map[string]string) bool { return config["mode"] != "alternating" }
 
 func beginCall(a target.Attempt, name string) (*call, error) {
 	c, err := readOptions(a.Config)
@@ -123,14 +124,14 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 	switch note, err := c.set(ctx, s); {
 	case err != nil:
 		return err
-	case note.age(a.ID) > 0:
+	case note.compareAttempt(a.ID) > 0:
 		return c.Permanent("a later attempt has set the password of %s", c.New.Username)
 	case note.mark != markApplied:
 		return c.Permanent("this attempt has been given up")
 	}
 	err = c.publish(ctx, c.New.Username, setting{mark: markApplied, password: c.New.Password})
 	if c.Accounts == nil {
-		return markError(err, target.ErrPermanent) // jobs are refused by now, and can't wait for a companion
+		return markError(err, target.ErrPermanent) // logins are already failing, so do not wait for a companion
 	}
 	return err
 }
@@ -138,7 +139,7 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 // set sets the new password, unless this attempt or a later one has changed the role.
 func (c *call) set(ctx context.Context, s *session) (roleNote, error) {
 	return c.change(ctx, s, c.New.Username, func(r roleState) (setting, error) {
-		if r.age(c.Attempt.ID) >= 0 {
+		if r.compareAttempt(c.Attempt.ID) >= 0 {
 			return setting{}, nil
 		}
 		return setting{markApplied, c.New.Password, r.salt}, nil
@@ -153,7 +154,8 @@ func (rotator) Verify(ctx context.Context, a target.Attempt) error {
 	return c.verifyEverywhere(ctx, c.New)
 }
 
-// Retire gives the old role a password that nobody knows. With one role, the old password has ended already.
+// Retire sets a random password for the old role. With one role, Apply has already replaced the old
+// password.
 func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "retire")
 	if err != nil {
@@ -169,12 +171,12 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	defer s.close()
 	end := setting{mark: markRetired, password: target.NewPassword(target.PasswordLength)}
 	note, err := c.change(ctx, s, c.Old.Username, func(r roleState) (setting, error) {
-		if r.age(a.ID) >= 0 {
-			return setting{}, nil // this was done before, or it is the role's turn again
+		if r.compareAttempt(a.ID) >= 0 {
+			return setting{}, nil // already done, or a later attempt is using the role again
 		}
 		return end, nil
 	})
-	if err != nil || note.age(a.ID) > 0 {
+	if err != nil || note.compareAttempt(a.ID) > 0 {
 		return err
 	}
 	if err := c.publish(ctx, c.Old.Username, end); err != nil {
@@ -193,15 +195,16 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	return nil
 }
 
-// Fence ends the attempt's sessions and takes its change back. With one role it sets the old password again, with two it gives
-// the new role a password that nobody knows. The note then says that the attempt was given up, and so stops late calls of the
-// attempt. That is why Fence changes the role even if the attempt had changed nothing yet.
+// Fence terminates the attempt's sessions and rolls back its change. With one role it restores the
+// old password; with two it sets a random password for the new role. The note then marks the
+// attempt as given up, which blocks its late calls. That is why Fence changes the role even if the
+// attempt had not changed anything yet.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil {
 		return err
 	}
-	// A former primary may have come back beside the one that was changed.
+	// A former primary may be running again next to the one that was changed.
 	found := c.find(ctx, c.hosts, true, "hizo fence "+hex.EncodeToString(a.ID[:]))
 	defer found.close()
 	if len(found.primaries) == 0 {
@@ -222,7 +225,7 @@ func (c *call) undo(ctx context.Context, s *session) error {
 		undo.password = target.NewPassword(target.PasswordLength)
 	}
 	note, err := c.change(ctx, s, c.New.Username, func(r roleState) (setting, error) {
-		switch age := r.age(c.Attempt.ID); {
+		switch age := r.compareAttempt(c.Attempt.ID); {
 		case age > 0, age == 0 && r.mark == markUndone:
 			return setting{}, nil
 		case c.Accounts != nil:
@@ -230,21 +233,21 @@ func (c *call) undo(ctx context.Context, s *session) error {
 		case !c.Old.IsSet():
 			return setting{}, nil
 		case age == 0:
-			return setting{markUndone, c.Old.Password, r.back}, nil
+			return setting{markUndone, c.Old.Password, r.restoreSalt}, nil
 		case r.salt != nil && target.IsRefused(c.verifyLogin(ctx, s.server, c.Old)):
-			return setting{mark: markUndone}, nil // a person has changed the password meanwhile: it stays
+			return setting{mark: markUndone}, nil // someone has changed the password by hand: keep it
 		}
 		return setting{markUndone, c.Old.Password, r.salt}, nil
 	})
 	switch {
 	case errors.Is(err, target.ErrUnchanged), errors.Is(err, errNoRole):
-		return nil // there is nothing to take back, and a late Apply would fail likewise
-	case err != nil, note.age(c.Attempt.ID) != 0, note.mark != markUndone, c.companions == nil:
+		return nil // there is nothing to roll back, and a late Apply would fail the same way
+	case err != nil, note.compareAttempt(c.Attempt.ID) != 0, note.mark != markUndone, c.companions == nil:
 		return err
 	case c.Accounts == nil && (!c.Old.IsSet() || target.IsRefused(c.verifyLogin(ctx, s.server, c.Old))):
-		return nil // PgBouncer must not accept a password that a person has replaced
+		return nil // PgBouncer must not accept a password that was replaced by hand
 	}
-	undo.back = note.back
+	undo.restoreSalt = note.restoreSalt
 	return c.publish(ctx, c.New.Username, undo)
 }
 
@@ -267,7 +270,8 @@ func (c *call) logins() ([]target.Login, error) {
 	return logins, nil
 }
 
-// find calls discover as the administrator. Without one it logs in as the role, with the password that the role has now.
+// find calls discover as the administrator. Without one, it logs in as the role, with whichever
+// password is currently valid.
 func (c *call) find(ctx context.Context, servers []server, all bool, name string) discovery {
 	return discover(ctx, c.Step, servers, all, func(ctx context.Context, at server) (s *session, err error) {
 		logins, err := c.logins()
@@ -281,10 +285,11 @@ func (c *call) find(ctx context.Context, servers []server, all bool, name string
 }
 
 func (c *call) primary(ctx context.Context, name string) (*session, error) {
-	return c.find(ctx, c.hosts, false, name).only()
+	return c.find(ctx, c.hosts, false, name).firstPrimary()
 }
 
-// openExclusive logs in at the primary, and ends the attempt's other sessions. They are of a leader that was stopped, and may hold the lock.
+// openExclusive logs in at the primary, and terminates the attempt's other sessions. A stopped
+// leader left them, and they may hold the lock.
 func (c *call) openExclusive(ctx context.Context) (*session, error) {
 	s, err := c.primary(ctx, c.SessionName())
 	if err != nil {

@@ -19,7 +19,7 @@ var quietly = []string{`SET log_statement = 'none'`, `SET log_min_duration_state
 func TestPostgres_Slow(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartPostgres(t)
-	// The least that an administrator needs.
+	// The minimum privileges of an administrator.
 	db.Exec(t, append(quietly, `CREATE ROLE rotator LOGIN CREATEROLE PASSWORD 'rotator-password'`)...)
 	admin := targettest.Login("rotator", "rotator-password")
 	subject := func(config map[string]string, username string, admin target.Value) targettest.Subject {

@@ -21,19 +21,21 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// PostgreSQL stores a SCRAM-SHA-256 verifier (RFC 5802, RFC 7677), and accepts a verifier in place of a password. So the
-// server's log gets neither the password nor anything that logs in by itself.
+// PostgreSQL stores a SCRAM-SHA-256 verifier (RFC 5802, RFC 7677), and accepts a verifier instead
+// of a password. So the server's log contains neither the password nor anything that is enough to
+// log in.
 //
-// This program chooses the salt in the verifier, and the server shows the salt to everybody who begins to log in. So the salt
-// also says which attempt set the password. No other note about a password can be written without a privilege, and is changed in
-// the same statement as the password. An administrator keeps a second note (note.go).
+// Hizo chooses the verifier's salt, and the server shows the salt to anyone who starts a login. So
+// the salt also encodes which attempt set the password. It is the only metadata that needs no
+// privilege to write and that changes atomically with the password. An administrator keeps a second
+// note (note.go).
 //
 //	salt = first 12 bytes of the attempt's id (UUIDv7: 6 of time, 42 random bits) ‖ mark ‖ first 3 of SHA-256(label ‖ those 13)
 
 // scramIterations is PostgreSQL's own default. It is enough because generated passwords have 190 bits.
 const scramIterations = 4096
 
-// mark says how an attempt left a password.
+// mark is the state in which an attempt left a password.
 type mark byte
 
 const (
@@ -45,7 +47,7 @@ const (
 
 const saltIDLen = 12
 
-// markedSalt makes the salt for a password that an attempt sets.
+// markedSalt returns the salt for a password that an attempt sets.
 func markedSalt(id [16]byte, m mark) []byte {
 	salt := append(bytes.Clone(id[:saltIDLen]), byte(m))
 	sum := sha256.Sum256(append([]byte("hizo/scram-salt/1"), salt...))
@@ -65,10 +67,11 @@ func readSalt(salt []byte) (id [saltIDLen]byte, m mark) {
 	return [saltIDLen]byte(salt), m
 }
 
-// verifier makes the text that PostgreSQL stores for a password (pg_authid.rolpassword).
+// verifier returns the SCRAM verifier that PostgreSQL stores for a password
+// (pg_authid.rolpassword).
 func verifier(password secret.Bytes, salt []byte) (string, error) {
 	text := string(password.Reveal())
-	// If RFC 4013 does not allow a password, PostgreSQL and pgx use it without preparing it.
+	// If SASLprep (RFC 4013) rejects a password, PostgreSQL and pgx use it unmodified.
 	if prepared, err := precis.OpaqueString.String(text); err == nil {
 		text = prepared
 	}
@@ -105,8 +108,9 @@ func (s server) salt(ctx context.Context, role string) ([]byte, error) {
 	return saltOf(ctx, conn, s.TLS, role, s.database)
 }
 
-// saltOf gets the salt of a role's password: it begins to log in, and stops when the server has sent the salt. For a role
-// without a password, the server makes up a salt. A password that is stored as MD5 has none. A refusal is a *pgconn.PgError.
+// saltOf returns the salt of a role's password. It starts a login, and stops once the server has
+// sent the salt. For a role without a password, the server invents a salt. An MD5 password has
+// none. If the server rejects the login, the error is a *pgconn.PgError.
 func saltOf(ctx context.Context, conn net.Conn, config *tls.Config, role, database string) ([]byte, error) {
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // ends the reads and writes below
 	defer stop()

@@ -10,25 +10,27 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// users makes PostgreSQL roles for leases.
+// users manages PostgreSQL roles for leases.
 //
-// Create makes the role and runs the statements of option creation in one transaction. So the role exists with all its rights
-// or not at all. VALID UNTIL has the server refuse new logins after the lease, even if the cluster is down.
+// Create creates the role and runs the statements of option creation in one transaction, so the
+// role exists with all its privileges or not at all. With VALID UNTIL, the server rejects new
+// logins after the lease expires, even if the cluster is down.
 //
-// Drop begins with NOLOGIN: if it stops in the middle, nobody can log in all the same. Then it ends the role's sessions. What
-// the role owns goes to the administrator (or to option owner), and its rights are taken back, in every database that option
-// databases names. Option revocation replaces this last part.
+// Drop begins with NOLOGIN, so logins fail even if it is interrupted. It then terminates the role's
+// sessions. In every database of option databases, it reassigns the role's objects to the
+// administrator (or to option owner) and revokes the role's privileges. Option revocation replaces
+// this last part.
 type users struct{}
 
 // NewUsers returns the manager of lease users of kind "postgresql".
 func NewUsers() target.Users { return users{} }
 
-// UserCall is one call.
+// userCall is the state of one call for a lease's user.
 type userCall struct {
 	target.UserCall
 	hosts      []server
-	databases  []string // where the role may own objects, beside the database that is connected to
-	owner      string   // who gets the objects
+	databases  []string // further databases in which the role may own objects
+	owner      string   // new owner of the role's objects
 	creation   string
 	revocation string
 }
@@ -56,11 +58,11 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 		return nil, nil, err
 	}
 	found := discover(ctx, c.Step, c.hosts, false, c.connect)
-	s, err := found.only()
+	s, err := found.firstPrimary()
 	if err != nil {
 		return nil, nil, err
 	}
-	// Other sessions for this user are of a leader that was stopped, and may hold the lock.
+	// Other sessions for this user were left by a stopped leader, and may hold the lock.
 	if err := s.terminate(ctx, `application_name = $1`, c.SessionName()); err != nil {
 		s.close()
 		return nil, nil, err
@@ -84,7 +86,7 @@ func (users) Create(ctx context.Context, u target.User) error {
 	if err != nil {
 		return c.Permanent("the password does not make a SCRAM verifier")
 	}
-	return s.locked(ctx, u.Name, func() error {
+	return s.withRoleLock(ctx, u.Name, func() error {
 		exists, open, err := s.role(ctx, u.Name)
 		if err != nil {
 			return err
@@ -94,9 +96,9 @@ func (users) Create(ctx context.Context, u target.User) error {
 			verb = `ALTER ROLE `
 		}
 		if err := s.exec(ctx, verb+quoteName(u.Name)+` LOGIN `+passwordClause(v)+` VALID UNTIL `+validUntil(u)); err != nil || open || c.creation == "" {
-			return err // a role that may log in has got its rights already
+			return err // a role that can log in already has its privileges
 		}
-		return c.statements(s.exec(ctx, c.fill(c.creation)), "creation")
+		return c.describeStatementError(s.exec(ctx, c.fill(c.creation)), "creation")
 	})
 }
 
@@ -106,12 +108,13 @@ func (users) Renew(ctx context.Context, u target.User) error {
 		return err
 	}
 	defer s.close()
-	return s.locked(ctx, u.Name, func() error {
+	return s.withRoleLock(ctx, u.Name, func() error {
 		return s.exec(ctx, `ALTER ROLE `+quoteName(u.Name)+` VALID UNTIL `+validUntil(u))
 	})
 }
 
-// Drop drops the role at every server that takes writes: after a fail-over, the former primary may run beside the new one.
+// Drop drops the role at every writable server, because the former primary may still be running
+// after a failover.
 func (users) Drop(ctx context.Context, u target.User) error {
 	c, err := readUserOptions(u.Config)
 	if err := c.Begin("postgresql", "drop", u, err); err != nil {
@@ -127,7 +130,7 @@ func (users) Drop(ctx context.Context, u target.User) error {
 	for _, s := range found.primaries {
 		exists, failed := c.disableRole(ctx, s)
 		if err = cmp.Or(err, failed); failed == nil {
-			mark = target.ErrPartly
+			mark = target.ErrPartial
 		}
 		if exists {
 			holders = append(holders, s)
@@ -139,7 +142,8 @@ func (users) Drop(ctx context.Context, u target.User) error {
 	return target.Annotate(err, mark, "")
 }
 
-// finishDrop ends the role's sessions at the standbys, and drops it at the primaries that have it.
+// finishDrop terminates the role's sessions at the standbys, and drops it at the primaries that
+// have it.
 func (c *userCall) finishDrop(ctx context.Context, found discovery, holders []*session) (err error) {
 	for _, s := range found.standbys {
 		err = cmp.Or(err, c.disableRoleAtStandby(ctx, s))
@@ -148,7 +152,8 @@ func (c *userCall) finishDrop(ctx context.Context, found discovery, holders []*s
 		return err
 	}
 	for _, err := range found.errs {
-		// A server that runs may have sessions of the role. A server that is down may have made the role just before a fail-over.
+		// A running server may have sessions of the role. A server that is down may have created
+		// the role just before a failover.
 		if !errors.Is(err, errDown) || holders == nil {
 			return err
 		}
@@ -161,16 +166,17 @@ func (c *userCall) finishDrop(ctx context.Context, found discovery, holders []*s
 	return nil
 }
 
-// disableRole forbids the role to log in, and ends its sessions.
+// disableRole sets NOLOGIN for the role, and terminates its sessions.
 func (c *userCall) disableRole(ctx context.Context, s *session) (exists bool, err error) {
 	if err := s.terminate(ctx, `application_name = $1`, c.SessionName()); err != nil {
 		return false, err
 	}
-	err = s.locked(ctx, c.User.Name, func() error {
+	err = s.withRoleLock(ctx, c.User.Name, func() error {
 		if exists, _, err = s.role(ctx, c.User.Name); err != nil || !exists {
 			return err
 		}
-		// Without this membership, only a superuser could end the role's sessions and reassign its objects.
+		// Without this membership, only a superuser could terminate the role's sessions and
+		// reassign its objects.
 		return s.exec(ctx, c.fill(`ALTER ROLE {{name}} NOLOGIN; GRANT {{name}} TO CURRENT_USER`))
 	})
 	if err != nil || !exists {
@@ -179,7 +185,8 @@ func (c *userCall) disableRole(ctx context.Context, s *session) (exists bool, er
 	return true, s.terminate(ctx, `usename = $1`, c.User.Name)
 }
 
-// disableRoleAtStandby waits until a standby has replayed disableRole, and ends the role's sessions there. They would outlive the role.
+// disableRoleAtStandby waits until a standby has replayed disableRole, and terminates the role's
+// sessions there, which would otherwise outlive the role.
 func (c *userCall) disableRoleAtStandby(ctx context.Context, s *session) error {
 	err := retryWhileBehind(ctx, func() error {
 		_, open, err := s.role(ctx, c.User.Name)
@@ -206,7 +213,7 @@ func (c *userCall) drop(ctx context.Context, s *session) error {
 			return err
 		}
 	}
-	return s.locked(ctx, u.Name, func() error {
+	return s.withRoleLock(ctx, u.Name, func() error {
 		if exists, _, err := s.role(ctx, u.Name); err != nil || !exists {
 			return err
 		}
@@ -217,25 +224,26 @@ func (c *userCall) drop(ctx context.Context, s *session) error {
 	})
 }
 
-// revokeInDatabase takes everything that the role has in another database.
+// revokeInDatabase removes the role's objects and privileges in another database.
 func (c *userCall) revokeInDatabase(ctx context.Context, server server) error {
 	s, err := c.connect(ctx, server)
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	return s.locked(ctx, c.User.Name, func() error { return c.revoke(ctx, s) })
+	return s.withRoleLock(ctx, c.User.Name, func() error { return c.revoke(ctx, s) })
 }
 
 func (c *userCall) revoke(ctx context.Context, s *session) error {
 	if c.revocation != "" {
-		return c.statements(s.exec(ctx, c.fill(c.revocation)), "revocation")
+		return c.describeStatementError(s.exec(ctx, c.fill(c.revocation)), "revocation")
 	}
 	name, owner := quoteName(c.User.Name), `CURRENT_USER`
 	if c.owner != "" {
 		owner = quoteName(c.owner)
 	}
-	// DROP OWNED would drop objects. After REASSIGN OWNED there are none, so it takes back rights only.
+	// DROP OWNED would drop objects. After REASSIGN OWNED there are none, so it only revokes
+	// privileges.
 	return s.exec(ctx, `REASSIGN OWNED BY `+name+` TO `+owner+`; DROP OWNED BY `+name)
 }
 
@@ -243,8 +251,9 @@ func (c *userCall) fill(text string) string {
 	return target.FillTemplate(text, quoteName(c.User.Name), validUntil(c.User))
 }
 
-// statements describes the error of an option's statements. If the server refuses a statement, the error names the option.
-func (c *userCall) statements(err error, option string) error {
+// describeStatementError describes an error from the SQL in an option. If the server rejects a
+// statement, the error names the option.
+func (c *userCall) describeStatementError(err error, option string) error {
 	classes := []string{"42", "3D", "3F", "22", "0L", "0P"} // syntax and access, names, data, grants, roles
 	if e := sqlState(err); e != "" && slices.Contains(classes, e[:2]) {
 		return c.Permanent("the server refuses a statement of option %s (SQLSTATE %s)", option, e)
@@ -252,7 +261,7 @@ func (c *userCall) statements(err error, option string) error {
 	return err
 }
 
-// role says whether a role exists, and whether it may log in.
+// role reports whether a role exists, and whether it can log in.
 func (p *session) role(ctx context.Context, name string) (exists, open bool, err error) {
 	login, exists, err := p.value(ctx, `SELECT rolcanlogin FROM pg_roles WHERE rolname = $1`, name)
 	return exists, login == "t", err

@@ -20,7 +20,7 @@ func TestPostgresUsers(t *testing.T) {
 		`CREATE SCHEMA iris`, `CREATE TABLE iris.measurements AS SELECT 42 AS sepal`, `GRANT ALL ON SCHEMA iris TO maker WITH GRANT OPTION`,
 		`GRANT SELECT ON iris.measurements TO maker WITH GRANT OPTION`)...)
 	ask := func(name, password, query string) error {
-		ctx, cancel := context.WithTimeout(context.Background(), servertest.Patience)
+		ctx, cancel := context.WithTimeout(context.Background(), servertest.Timeout)
 		defer cancel()
 		c, err := pgconn.Connect(ctx, db.URL(name, password, "postgres"))
 		if err != nil {
@@ -29,8 +29,8 @@ func TestPostgresUsers(t *testing.T) {
 		defer func() { _ = c.Close(ctx) }() // the query is done
 		return c.Exec(ctx, query).Close()
 	}
-	maker := func(t *testing.T) targettest.Maker {
-		return targettest.Maker{
+	maker := func(t *testing.T) targettest.UsersSubject {
+		return targettest.UsersSubject{
 			Kind: "postgresql", Users: postgres.NewUsers(), Admin: targettest.Login("maker", "maker-password"),
 			Config: targettest.With(db.Config(), "creation", `GRANT USAGE, CREATE ON SCHEMA iris TO {{name}}; GRANT SELECT ON iris.measurements TO {{name}}`),
 			Server: targettest.Server{Port: db.Port, Stop: db.Stop, Start: db.Start, Log: db.Log},
@@ -49,7 +49,7 @@ func TestPostgresUsers(t *testing.T) {
 				t.Cleanup(func() { _ = c.Close(context.Background()) }) // most are dead by then
 				return func() error { return c.Ping(t.Context()) }
 			},
-			Bounded: true, Renews: true, Stride: 3,
+			ServerExpires: true, Renews: true, Stride: 3,
 		}
 	}
 	targettest.Users(t, maker)

@@ -1,5 +1,5 @@
-// Package rabbitmq changes the passwords of two users in turn, through the management API. It never
-// deletes a user, because the user's permissions and connections would go too.
+// Package rabbitmq rotates the passwords of two alternating users through the management API. It
+// never deletes a user, because that would also delete the user's permissions and connections.
 package rabbitmq
 
 import (
@@ -28,13 +28,13 @@ type rotator struct{}
 // New returns the target of kind "rabbitmq".
 func New() target.Target { return rotator{} }
 
-// call is one call of rotator.
+// call is the state of one rotation step.
 type call struct {
 	target.Alternation
 	hosts, verifyAt []target.Address
 
 	nodes []jsonapi.Client // one for each of hosts and verifyAt
-	node  jsonapi.Client   // gets the requests
+	node  jsonapi.Client   // the node that requests are sent to
 }
 
 func readOptions(config map[string]string) (*call, error) {
@@ -72,8 +72,8 @@ func (rotator) call(name string, a target.Attempt, f func(*call) error) error {
 	return f(c)
 }
 
-// administer runs f at the first reachable node. The nodes of a cluster share their users.
-func (m rotator) administer(ctx context.Context, name string, a target.Attempt, f func(*call) error) error {
+// withAdmin runs f at the first reachable node. The nodes of a cluster share their users.
+func (m rotator) withAdmin(ctx context.Context, name string, a target.Attempt, f func(*call) error) error {
 	return m.call(name, a, func(c *call) (err error) {
 		admin := target.AdminLogin(a.Admin)
 		if !admin.IsSet() {
@@ -88,8 +88,9 @@ func (m rotator) administer(ctx context.Context, name string, a target.Attempt, 
 	})
 }
 
-// everywhere runs f at each node that is not passed over, and at least at one.
-func (c *call) everywhere(ctx context.Context, f func() error) (err error) {
+// forEachServer runs f at every node that cannot be skipped (see canSkip). It fails unless f
+// succeeds at least once.
+func (c *call) forEachServer(ctx context.Context, f func() error) (err error) {
 	done := false
 	for i, node := range c.nodes {
 		c.node = node
@@ -104,7 +105,8 @@ func (c *call) everywhere(ctx context.Context, f func() error) (err error) {
 	return err
 }
 
-// canSkip reports whether node i is of option host and takes no connections. Such a node gets the users from its cluster when it returns.
+// canSkip reports whether node i is listed in option host and accepts no connections. Such a node
+// syncs the users from its cluster when it returns.
 func (c *call) canSkip(ctx context.Context, i int) bool {
 	if i >= len(c.hosts) {
 		return false
@@ -117,14 +119,15 @@ func (c *call) canSkip(ctx context.Context, i int) bool {
 }
 
 func (m rotator) Stage(ctx context.Context, a target.Attempt) (next target.Value, err error) {
-	err = m.administer(ctx, "stage", a, func(c *call) error {
+	err = m.withAdmin(ctx, "stage", a, func(c *call) error {
 		next, err = c.prepare(ctx)
 		return err
 	})
 	return next, err
 }
 
-// prepare makes the next value. It refuses an account that can't enter all virtual hosts of the current one.
+// prepare generates the next value. It rejects an account that lacks access to a virtual host of
+// the current account.
 func (c *call) prepare(ctx context.Context) (target.Value, error) {
 	if err := c.CheckNotAdmin(); err != nil {
 		return nil, err
@@ -149,27 +152,27 @@ func (c *call) prepare(ctx context.Context) (target.Value, error) {
 }
 
 func (m rotator) Apply(ctx context.Context, a target.Attempt) error {
-	return m.administer(ctx, "apply", a, func(c *call) error { return c.Apply(ctx) })
+	return m.withAdmin(ctx, "apply", a, func(c *call) error { return c.Apply(ctx) })
 }
 
 func (m rotator) Verify(ctx context.Context, a target.Attempt) error {
 	return m.call("verify", a, func(c *call) error {
-		return target.PermanentIfRefused(c.everywhere(ctx, func() error { return c.VerifyLogin(ctx, a.New) }))
+		return target.PermanentIfRefused(c.forEachServer(ctx, func() error { return c.VerifyLogin(ctx, a.New) }))
 	})
 }
 
 func (m rotator) Retire(ctx context.Context, a target.Attempt) error {
 	return m.call("retire", a, func(c *call) error {
-		return c.everywhere(ctx, func() error { return c.Retire(ctx) })
+		return c.forEachServer(ctx, func() error { return c.Retire(ctx) })
 	})
 }
 
 func (m rotator) Fence(ctx context.Context, a target.Attempt) error {
-	return m.administer(ctx, "fence", a, func(c *call) error { return c.Fence(ctx) })
+	return m.withAdmin(ctx, "fence", a, func(c *call) error { return c.Fence(ctx) })
 }
 
 func (m rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
-	err := m.administer(ctx, "try", a, func(c *call) error {
+	err := m.withAdmin(ctx, "try", a, func(c *call) error {
 		if _, err := c.prepare(ctx); err != nil {
 			return err
 		}
@@ -214,7 +217,8 @@ func (c *call) compare(ctx context.Context, r *target.Report) error {
 	return nil
 }
 
-// settings returns a part of each item of a list about a user: as JSON, sorted, and without the user's name. list and part are JSON pointers.
+// settings fetches a list about a user, and returns one part of each item as JSON, sorted and
+// without the user's name. list and part are JSON pointers.
 func (c *call) settings(ctx context.Context, path, username, list, part string) ([]string, error) {
 	body, err := c.adminRequest(ctx, http.MethodGet, path, username, nil)
 	items, _ := jsonapi.At(body, list).([]any)
@@ -255,7 +259,7 @@ func (c *call) send(ctx context.Context, as target.Login, method, path string, b
 	return response, err
 }
 
-// Responses to a correct password.
+// 401 responses that imply that the password is correct.
 const (
 	responseNoTag    = "401 /reason=Not management user"
 	responseLoopback = "401 /reason=User can only log in via localhost"
@@ -269,10 +273,10 @@ func (c *call) VerifyLogin(ctx context.Context, v target.Value) error {
 	response, err := c.send(ctx, user, http.MethodGet, "/api/whoami", nil)
 	switch {
 	case response.Matches(responseLoopback) && c.Name == "fence":
-		return nil // jobs can't use the password, but it is set and has to end
+		return nil // jobs cannot use the password, but it is set and must be revoked
 	case err != nil, response.Matches("200 /name="+user.Username, responseNoTag):
 		return err
-	case response.Matches("401 /reason=Login failed", "401 /reason=Not_Authorized"): // the words depend on the version
+	case response.Matches("401 /reason=Login failed", "401 /reason=Not_Authorized"): // the text depends on the version
 		return c.Transient(target.ErrRefused, "%s refuses the password of %s", c.node.Base.Host, user.Username)
 	}
 	return c.Transient(nil, "the answer of %s, with status %d, does not say whether the password is valid", c.node.Base.Host, response.Status)
@@ -289,7 +293,7 @@ func (c *call) Grant(ctx context.Context, v target.Value) error {
 	return c.setHash(ctx, c.LoginOf(v).Username, base64.StdEncoding.EncodeToString(hash.Sum(salt)))
 }
 
-// Revoke sets the empty hash, which no password has.
+// Revoke sets an empty hash, which matches no password.
 func (c *call) Revoke(ctx context.Context, v target.Value) error {
 	return c.setHash(ctx, c.LoginOf(v).Username, "")
 }

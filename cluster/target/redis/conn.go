@@ -65,7 +65,8 @@ func (r *connection) auth(ctx context.Context, l target.Login) error {
 	return loginError(ctx, r.Step, r.addr, err, l.Username)
 }
 
-// loginError is describeError until the login has succeeded. Over TLS, a server can't say why it turns a client away.
+// loginError is like describeError, for errors before the login has succeeded. Over TLS, a server
+// cannot report why it rejects a client.
 func loginError(ctx context.Context, s target.Step, a target.Address, err error, user string) error {
 	op, _ := errors.AsType[*net.OpError](err)
 	switch {
@@ -83,7 +84,7 @@ func (r *connection) close() {
 	_ = r.conn.Close() // no response is outstanding
 }
 
-// do runs one command. An error names about, which is what the command reads or changes.
+// do runs one command. about describes what the command reads or changes, for error messages.
 func (r *connection) do(ctx context.Context, about, command string, args ...any) (any, error) {
 	response, err := r.conn.Do(command, args...)
 	if e, ok := errors.AsType[redis.Error](err); ok && strings.HasPrefix(e.Error(), "NOPERM ") {
@@ -106,8 +107,8 @@ func (u *aclUser) sameAs(other *aclUser) bool {
 	return slices.Equal(u.passwords, other.passwords) && u.rights == other.rights
 }
 
-// replyFields reads a response that has names and values in turn. A list of texts is joined with
-// blanks. Other values are empty.
+// replyFields parses a reply of alternating names and values. A list of strings is joined with
+// spaces. Values of other types are empty.
 func replyFields(response any) map[string]string {
 	list, _ := response.([]any)
 	all := map[string]string{}
@@ -146,7 +147,7 @@ func hashPassword(password secret.Bytes) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// kill ends the connections with this name, and waits until they are gone.
+// kill kills the connections with this name, and waits until they are gone.
 func (r *connection) kill(ctx context.Context, name string) error {
 	for {
 		response, err := r.do(ctx, "connections", "CLIENT", "LIST")
@@ -200,8 +201,8 @@ func (r *connection) save(ctx context.Context, how string) error {
 	return err
 }
 
-// describeError describes an error without repeating the server's text, except its first word, by which Redis tells errors apart.
-// about is what the command reads or changes.
+// describeError describes an error without including the server's text, except for its first word,
+// which is the Redis error code. about describes what the command reads or changes.
 func describeError(ctx context.Context, s target.Step, a target.Address, err error, about string) error {
 	if err == nil {
 		return nil

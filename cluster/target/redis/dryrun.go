@@ -39,7 +39,7 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		case !s.primary && !s.account.admits(c.Old):
 			r.Add(target.Warning, "the replica %s does not have the current value: the rotation adds it", s.addr)
 		default:
-			r.Check(c.logsIn(ctx, s, c.Old), "the current value logs in at %s", s.addr)
+			r.Check(c.verifyLoginAt(ctx, s, c.Old), "the current value logs in at %s", s.addr)
 		}
 		c.checkPermissions(ctx, &r, s)
 		c.checkPersistence(ctx, &r, s)
@@ -70,7 +70,7 @@ func (c *call) checkPermissions(ctx context.Context, r *target.Report, s *node) 
 			return
 		}
 		if response != "OK" {
-			r.Add(target.Fails, "the administrator needs +%s|%s at %s", command[0], command[1], s.addr)
+			r.Add(target.Failed, "the administrator needs +%s|%s at %s", command[0], command[1], s.addr)
 			return
 		}
 	}
@@ -84,7 +84,7 @@ func (c *call) checkPersistence(ctx context.Context, r *target.Report, s *node) 
 	response, err := s.do(ctx, "the configuration", "CONFIG", "GET", "aclfile")
 	switch file := replyFields(response)["aclfile"]; {
 	case err == nil && file == "" && c.save == saveACLFile:
-		r.Add(target.Fails, "%s has no aclfile: give it one, or set option save to config or none", s.addr)
+		r.Add(target.Failed, "%s has no aclfile: give it one, or set option save to config or none", s.addr)
 	case file != "" && c.save == saveConfig:
 		r.Add(target.Warning, "%s has an aclfile, which save=config does not write: a restart loses the new password", s.addr)
 	default:
@@ -92,7 +92,8 @@ func (c *call) checkPersistence(ctx context.Context, r *target.Report, s *node) 
 	}
 }
 
-// checkClients looks for servers that log in with the account. They store its password, and follow no rotation.
+// checkClients looks for replicas and sentinels that log in with the account. They store its
+// password, and would not pick up a new one.
 func checkClients(ctx context.Context, r *target.Report, s *node, name string) {
 	list, err := redis.String(s.do(ctx, "connections", "CLIENT", "LIST"))
 	if err != nil {

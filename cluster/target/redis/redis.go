@@ -1,9 +1,10 @@
-// Package redis changes the password of a Redis ACL user, who can have both passwords until the old
-// one is retired. Redis gets and stores passwords as SHA-256 hashes. So no log holds a password;
-// but this hash is fast to try, so passwords have to be random.
+// Package redis rotates the password of a Redis ACL user, which has both passwords until the old
+// one is retired. Passwords are set and stored as SHA-256 hashes, so no log contains one. That hash
+// is fast to brute-force, so passwords must be random.
 //
-// Adding one password and removing another may be repeated or arrive late, and undo nothing. Apply also checks that the old
-// password is valid. So a call that arrives after another rotation does not bring back a retired password.
+// Adding one password and removing another are idempotent, and safe if they arrive late. Apply also
+// checks that the old password is valid, so a call that arrives after another rotation does not
+// restore a retired password.
 //
 // NewUsers creates and drops accounts for leases.
 package redis
@@ -24,7 +25,7 @@ type rotator struct{}
 // New returns the target of kind "redis".
 func New() target.Target { return rotator{} }
 
-// call is one call.
+// call is the state of one rotation step.
 type call struct {
 	target.PasswordCall
 	serverOptions
@@ -61,7 +62,7 @@ func (rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, error
 	if err != nil {
 		return nil, err
 	}
-	err = c.atAll(ctx, name, func(_ *call, g *group) error {
+	err = c.withAllServers(ctx, name, func(_ *call, g *group) error {
 		if !c.MustVerifyOld() {
 			return nil
 		}
@@ -99,7 +100,8 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	})
 }
 
-// Fence ends the attempt's connections and removes the new password, unless the old one is not valid: then nobody could log in.
+// Fence kills the attempt's connections and removes the new password, unless the old one is
+// invalid, which would lock the account out.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil {
@@ -109,13 +111,15 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	defer g.close()
 	err = g.each(func(s *node) error {
 		err := c.fence(ctx, s)
-		// What made Apply fail, such as a missing right, fails here too. It does not matter if the new password is not valid.
+		// Whatever made Apply fail, such as a missing privilege, fails here too. That is harmless
+		// as long as the new password is not valid.
 		if errors.Is(err, target.ErrPermanent) && target.IsRefused(c.login(ctx, s, c.New)) {
 			return nil
 		}
 		return err
 	})
-	// Only a server that is down is waited for. Apply changes nothing while there is a server that it may not ask.
+	// Retry only for servers that are down. Permanent errors can be ignored, because Apply changes
+	// nothing while they persist.
 	return cmp.Or(err, cmp.Or(slices.DeleteFunc(g.errs, target.IsPermanent)...))
 }
 
@@ -134,11 +138,12 @@ func runStep(ctx context.Context, a target.Attempt, name string, f func(*call, *
 	if err != nil {
 		return err
 	}
-	return c.atAll(ctx, c.New.Username, f)
+	return c.withAllServers(ctx, c.New.Username, f)
 }
 
-// atAll logs in as the administrator at all servers, reads an account there, and calls f. If a server is missing, it changes nothing.
-func (c *call) atAll(ctx context.Context, account string, f func(*call, *group) error) error {
+// withAllServers logs in as the administrator at all servers, reads an account there, and calls f.
+// If any server is unreachable, it changes nothing.
+func (c *call) withAllServers(ctx context.Context, account string, f func(*call, *group) error) error {
 	g := c.connect(ctx, c.Step, c.Attempt.Admin)
 	defer g.close()
 	if err := cmp.Or(g.errs...); err != nil {
@@ -155,7 +160,7 @@ func (c *call) atAll(ctx context.Context, account string, f func(*call, *group) 
 	if err := f(c, g); err != nil {
 		return err
 	}
-	return c.store(ctx, g)
+	return c.storeAddresses(ctx, g)
 }
 
 // read sets s.account.
@@ -166,7 +171,8 @@ func (s *node) read(ctx context.Context, name string) (err error) {
 	return err
 }
 
-// verifyLogin logs in at all servers. A replica that lacks the password of its primary gets it: the replica is new, or has lost the password.
+// verifyLogin logs in at all servers. It first adds the password to any replica that lacks it,
+// because the replica is new or has lost it.
 func (c *call) verifyLogin(ctx context.Context, g *group, l target.Login) error {
 	for _, primaries := range []bool{true, false} {
 		for _, s := range g.servers {
@@ -178,7 +184,7 @@ func (c *call) verifyLogin(ctx context.Context, g *group, l target.Login) error 
 					return err
 				}
 			}
-			if err := c.logsIn(ctx, s, l); err != nil {
+			if err := c.verifyLoginAt(ctx, s, l); err != nil {
 				return err
 			}
 		}
@@ -186,9 +192,9 @@ func (c *call) verifyLogin(ctx context.Context, g *group, l target.Login) error 
 	return nil
 }
 
-// logsIn tells a wrong password from the other reasons for which Redis returns WRONGPASS, or
-// accepts any password.
-func (c *call) logsIn(ctx context.Context, s *node, l target.Login) error {
+// verifyLoginAt logs in at one server. It first rules out a disabled user, which also gets
+// WRONGPASS, and a nopass user, which accepts any password.
+func (c *call) verifyLoginAt(ctx context.Context, s *node, l target.Login) error {
 	switch {
 	case slices.Contains(s.account.flags, "off"):
 		return c.Permanent("the user %s is switched off at %s: ACL SETUSER with the rule on switches it on", l.Username, s.addr)
@@ -210,7 +216,8 @@ func (c *call) login(ctx context.Context, s *node, l target.Login) error {
 	return err
 }
 
-// add and remove save even if there was nothing to change: an earlier call may have ended between its change and the saving.
+// add and remove save even if nothing changed, because an earlier call may have been interrupted
+// before saving.
 func (c *call) add(ctx context.Context, s *node, l target.Login) error {
 	if !s.account.admits(l) {
 		if _, err := s.do(ctx, l.Username, "ACL", "SETUSER", l.Username, "#"+hashPassword(l.Password)); err != nil {
@@ -222,7 +229,8 @@ func (c *call) add(ctx context.Context, s *node, l target.Login) error {
 
 func (c *call) remove(ctx context.Context, s *node, l target.Login) error {
 	if s.account.admits(l) {
-		// Two addresses may lead to one server, and removing a password that is gone is an error. The two rules take effect together.
+		// Two addresses may lead to one server, and removing a missing password is an error. So add
+		// and remove it in one atomic command.
 		hash := hashPassword(l.Password)
 		if _, err := s.do(ctx, l.Username, "ACL", "SETUSER", l.Username, "#"+hash, "!"+hash); err != nil {
 			return err

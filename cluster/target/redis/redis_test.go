@@ -13,7 +13,7 @@ import (
 func TestRedis(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartRedis(t)
-	// The least that an administrator needs.
+	// The minimum privileges of an administrator.
 	db.Do(t, "ACL", "SETUSER", "rotator", "on", ">rotator-password",
 		"+acl|getuser", "+acl|setuser", "+acl|deluser", "+acl|save", "+client|list", "+client|kill", "+client|setname")
 	db.Do(t, "ACL", "SAVE")

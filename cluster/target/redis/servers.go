@@ -17,19 +17,22 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// Redis does not replicate accounts. So each call finds all servers that belong together, and changes each of them.
+// Redis does not replicate accounts. So each call discovers all servers of the deployment, and
+// changes each of them.
 //
-// A primary forgets a replica that is down, and a target keeps nothing between calls. So the addresses that were found are stored at the servers
-// themselves, as the key patterns of a user that can't log in and has no commands:
+// A primary forgets a replica that is down, and a target keeps no state between calls. So the
+// discovered addresses are stored at the servers themselves, as the key patterns of a disabled user
+// without commands:
 //
 //	user hizo-servers-1a2b3c4d off ~10.0.0.1:6379 ~10.0.0.2:6379 -@all
 //
-// The name depends on the options that lead to the servers. So an ACL file that is copied to other servers does not lead back to these.
+// The user's name is derived from the configured addresses, so an ACL file that is copied to other
+// servers does not lead back to these.
 
 // maxServers bounds the connections of one call.
 const maxServers = 1000
 
-// serverOptions say how the servers are found, and how their accounts are saved.
+// serverOptions configure how the servers are discovered, and how their accounts are persisted.
 type serverOptions struct {
 	like             target.Address // the default port and the settings of TLS
 	named, sentinels []target.Address
@@ -37,7 +40,7 @@ type serverOptions struct {
 	find             bool
 	ignored          []target.Address
 	networks         []netip.Prefix
-	listUser         string // stores the addresses that were found
+	listUser         string // the user that stores the discovered addresses
 	save             string
 }
 
@@ -74,15 +77,15 @@ type node struct {
 	*connection
 	primary   bool
 	neighbors []string // HOST:PORT of the servers that it knows now
-	stored    []string // HOST:PORT of the servers that earlier calls have found
-	account   *aclUser // of the rotation, once it has been read
+	stored    []string // HOST:PORT of the servers that earlier calls discovered
+	account   *aclUser // the rotated account, once it has been read
 }
 
 // group is the servers of one call.
 type group struct {
 	servers []*node
 	found   []string // HOST:PORT
-	errs    []error  // about each server that is missing, or that could not name the others
+	errs    []error  // one for each server that is unreachable or could not list its neighbors
 	cancel  func()
 }
 
@@ -105,7 +108,8 @@ func (g *group) each(f func(*node) error) (first error) {
 	return first
 }
 
-// connect logs in at the named servers, then at the servers that these know, and so on. The group has a primary or an error.
+// connect logs in at the configured servers, then at their neighbors, and so on. The returned group
+// has a primary or an error.
 func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.Value) *group {
 	ctx, cancel := context.WithCancel(ctx)
 	g := &group{cancel: cancel}
@@ -113,7 +117,7 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 	for _, a := range r.named {
 		seen[a.String()] = true
 	}
-	heard, err := r.askSentinels(ctx, s, target.Fields{UsernameField: "sentinel_username", PasswordField: "sentinel_password"}.LoginOf(admin))
+	discovered, err := r.askSentinels(ctx, s, target.Fields{UsernameField: "sentinel_username", PasswordField: "sentinel_password"}.LoginOf(admin))
 	if err != nil {
 		g.errs = append(g.errs, err)
 	}
@@ -125,14 +129,14 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 		}
 		var errs []error
 		if len(all) == 1 && !found && r.sentinels == nil {
-			errs = []error{one(ctx, 0)} // there is nobody else to ask, so it has all the time
+			errs = []error{one(ctx, 0)} // the only server, so it gets the whole timeout
 		} else {
 			errs = s.VisitAll(ctx, all, one)
 		}
 		for i, err := range errs {
 			if server := servers[i]; server != nil {
 				g.servers, seen[server.remote] = append(g.servers, server), true
-				heard = slices.Concat(heard, server.neighbors, server.stored)
+				discovered = slices.Concat(discovered, server.neighbors, server.stored)
 			} else if found || len(all) > 1 {
 				err = target.Annotate(err, nil, fmt.Sprintf("; if no job uses %s any more, add it to option ignore", all[i]))
 			}
@@ -142,9 +146,9 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 		}
 	}
 	visit(slices.DeleteFunc(slices.Clone(r.named), r.ignores), false)
-	for len(heard) > 0 {
+	for len(discovered) > 0 {
 		var next []target.Address
-		for _, text := range heard {
+		for _, text := range discovered {
 			a, ok := r.like.WithHost(text)
 			if r.ignores(a) || slices.Contains(g.found, a.String()) {
 				continue
@@ -157,7 +161,7 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 				next = append(next, a)
 			}
 		}
-		heard = nil
+		discovered = nil
 		visit(next, true)
 	}
 	if g.errs == nil && !g.hasPrimary() {
@@ -166,16 +170,18 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 	return g
 }
 
-// hostPattern matches the hosts that a server may name. They are repeated in messages.
+// hostPattern matches the host names that are accepted from a server. They appear in error
+// messages.
 var hostPattern = regexp.MustCompile(`^[A-Za-z0-9_.:-]{1,253}$`)
 
 func (r serverOptions) ignores(a target.Address) bool {
 	return slices.ContainsFunc(r.ignored, func(b target.Address) bool { return a.String() == b.String() })
 }
 
-// trusted decides whether an address that a server has named may get the administrator's password: a replica announces any address it likes.
-// It returns the address to connect to. If the IP address has decided, that is the IP address, so the name is not looked up a second time.
-func (r serverOptions) trusted(ctx context.Context, s target.Step, a target.Address) (target.Address, error) {
+// resolveTrusted decides whether a discovered address may receive the administrator's password,
+// because a replica can announce any address. It returns the address to connect to. If the decision
+// was based on the IP address, it returns that address, so that the name is not resolved again.
+func (r serverOptions) resolveTrusted(ctx context.Context, s target.Step, a target.Address) (target.Address, error) {
 	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", a.Host)
 	if err != nil {
 		return a, s.Transient(ctx.Err(), "the name of %s has no IP address", a)
@@ -196,17 +202,18 @@ func (r serverOptions) trusted(ctx context.Context, s target.Step, a target.Addr
 			return a, nil
 		}
 	}
-	// Anybody gets a certificate from a public authority, but not for the name in option server_name.
+	// Anyone can get a certificate from a public CA, but not for the name in option server_name.
 	if r.networks == nil && a.TLS != nil && !a.TLS.InsecureSkipVerify && (a.TLS.RootCAs != nil || a.ServerName != "") {
 		return a, nil
 	}
 	return a, s.Permanent("the server %s was found, but gets no password until option host or option networks names it", a)
 }
 
-// visit logs in at a server, and asks for its role and for the other servers. If only a question fails, it returns the server with the error.
+// visit logs in at a server, and queries its role and its neighbors. If only a query fails, it
+// returns both the server and the error.
 func (r serverOptions) visit(ctx context.Context, s target.Step, a target.Address, found bool, admin target.Login) (_ *node, err error) {
 	if found {
-		if a, err = r.trusted(ctx, s, a); err != nil {
+		if a, err = r.resolveTrusted(ctx, s, a); err != nil {
 			return nil, err
 		}
 	}
@@ -215,7 +222,7 @@ func (r serverOptions) visit(ctx context.Context, s target.Step, a target.Addres
 		return nil, err
 	}
 	server := &node{connection: session}
-	response, err := server.do(ctx, "the connection", "HELLO", 2) // needs no right
+	response, err := server.do(ctx, "the connection", "HELLO", 2) // needs no permission
 	hello := replyFields(response)
 	server.primary = hello["role"] == "master"
 	switch {
@@ -255,7 +262,8 @@ func (s *node) findNodes(ctx context.Context) error {
 // replicationLink matches the primary and the replicas in INFO. A client that only fetches a backup has the port 0.
 var replicationLink = regexp.MustCompile(`(?m)^(?:master_host:|slave\d+:ip=)([^,\r]*)(?:\r\nmaster_port:|,port=)([1-9]\d*)`)
 
-// findReplicas reads INFO, which unlike ROLE also lists replicas that still load their data. A server that is alone needs no right to INFO.
+// findReplicas reads INFO, which unlike ROLE also lists replicas that are still syncing. A
+// standalone server needs no permission for INFO.
 func (s *node) findReplicas(ctx context.Context) error {
 	if s.primary {
 		if list, err := redis.String(s.do(ctx, "connections", "CLIENT", "LIST", "TYPE", "replica")); list == "" {
@@ -272,7 +280,7 @@ func (s *node) findReplicas(ctx context.Context) error {
 // askSentinels returns HOST:PORT of all servers that any sentinel knows. One sentinel must be
 // reachable.
 func (r serverOptions) askSentinels(ctx context.Context, s target.Step, l target.Login) ([]string, error) {
-	heard := make([][]string, len(r.sentinels))
+	discovered := make([][]string, len(r.sentinels))
 	errs := s.VisitAll(ctx, r.sentinels, func(ctx context.Context, i int) error {
 		session, err := dial(ctx, s, r.sentinels[i])
 		if err != nil {
@@ -291,12 +299,12 @@ func (r serverOptions) askSentinels(ctx context.Context, s target.Step, l target
 		replicas, err := redis.Values(session.do(ctx, r.master, "SENTINEL", "REPLICAS", r.master))
 		for _, server := range append(replicas, primary) {
 			f := replyFields(server)
-			heard[i] = append(heard[i], net.JoinHostPort(f["ip"], f["port"]))
+			discovered[i] = append(discovered[i], net.JoinHostPort(f["ip"], f["port"]))
 		}
 		return err
 	})
 	if slices.Contains(errs, nil) {
-		return slices.Concat(heard...), nil
+		return slices.Concat(discovered...), nil
 	}
 	err := cmp.Or(errs...)
 	if errors.Is(err, target.ErrRefused) {
@@ -305,8 +313,8 @@ func (r serverOptions) askSentinels(ctx context.Context, s target.Step, l target
 	return nil, err
 }
 
-// store writes the addresses that were found to the servers, where they differ.
-func (r serverOptions) store(ctx context.Context, g *group) error {
+// storeAddresses writes the discovered addresses to each server whose stored list differs.
+func (r serverOptions) storeAddresses(ctx context.Context, g *group) error {
 	slices.Sort(g.found)
 	rules := []any{"SETUSER", r.listUser, "reset"}
 	for _, a := range g.found {

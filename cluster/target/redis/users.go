@@ -9,15 +9,15 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// users makes Redis ACL users for leases. Option rules says what they may do: key patterns, channels and commands, as ACL
-// SETUSER takes them. Redis cannot end a user by itself, so only the cluster ends a lease. Dropping a user ends its
-// connections.
+// users manages Redis ACL users for leases. Option rules sets their permissions: key patterns,
+// channels and commands, in the syntax of ACL SETUSER. Redis cannot expire a user, so only the
+// cluster enforces the lease. Dropping a user closes its connections.
 type users struct{}
 
 // NewUsers returns the manager of lease users of kind "redis".
 func NewUsers() target.Users { return users{} }
 
-// UserCall is one call.
+// userCall is the state of one call for a lease's user.
 type userCall struct {
 	target.UserCall
 	serverOptions
@@ -57,7 +57,7 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 
 // change runs one ACL command about the user, and saves the users.
 func (c *userCall) change(ctx context.Context, s *node, args ...any) error {
-	// End the connection of a leader that was stopped, before this connection takes the name.
+	// Kill any connection left by a stopped leader before this connection takes its name.
 	if err := s.kill(ctx, c.SessionName()); err != nil {
 		return err
 	}
@@ -70,8 +70,8 @@ func (c *userCall) change(ctx context.Context, s *node, args ...any) error {
 	return s.save(ctx, c.save)
 }
 
-// Create makes the user at all reachable servers. Jobs get leases while a replica or a former
-// primary is down.
+// Create creates the user at all reachable servers, so jobs still get leases while a replica or a
+// former primary is down.
 func (users) Create(ctx context.Context, u target.User) error {
 	c, g, err := beginUserCall(ctx, u, "create")
 	if err != nil {
@@ -83,7 +83,7 @@ func (users) Create(ctx context.Context, u target.User) error {
 			return err
 		}
 	}
-	if err := c.store(ctx, g); err != nil { // first, so that Drop knows each server that may have the user
+	if err := c.storeAddresses(ctx, g); err != nil { // first, so that Drop knows each server that may have the user
 		return err
 	}
 	args := []any{"SETUSER", u.Name, "reset", "on", "#" + hashPassword(u.Password)}
@@ -121,7 +121,7 @@ func (users) Drop(ctx context.Context, u target.User) error {
 	err = g.each(func(s *node) error {
 		err := c.change(ctx, s, "DELUSER", u.Name)
 		if err == nil {
-			mark = target.ErrPartly
+			mark = target.ErrPartial
 		}
 		return err
 	})

@@ -14,8 +14,8 @@ func TestRedisUsers(t *testing.T) {
 	db.Do(t, "ACL", "SETUSER", "maker", "on", ">maker-password",
 		"+acl|getuser", "+acl|setuser", "+acl|deluser", "+acl|save", "+client|list", "+client|kill", "+client|setname")
 	db.Do(t, "ACL", "SAVE")
-	targettest.Users(t, func(t *testing.T) targettest.Maker {
-		return targettest.Maker{
+	targettest.Users(t, func(t *testing.T) targettest.UsersSubject {
+		return targettest.UsersSubject{
 			Kind: "redis", Users: redis.NewUsers(), Admin: targettest.Login("maker", "maker-password"),
 			Config: targettest.With(db.Config(), "rules", "~iris:* ~{{name}}:* +@read +@connection"),
 			Server: targettest.Server{Port: db.Port, Stop: db.Stop, Start: db.Start, Log: db.Log},

@@ -18,7 +18,7 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// awsResponse has the parts that we read of all responses of S3 and IAM.
+// awsResponse has the fields that are read from any S3 or IAM response.
 type awsResponse struct {
 	status int
 	date   time.Time // by the server's clock
@@ -52,17 +52,18 @@ func (a awsResponse) key(id string) accessKey {
 
 var awsWord = regexp.MustCompile(`^\w{1,32}$`)
 
-// shownWord returns an error code or the id of a key for a message, unless the server has sent some other text in its place.
-func shownWord(text string) string {
+// sanitizeWord returns an error code or a key ID for use in a message, or "?" if the server sent
+// anything else.
+func sanitizeWord(text string) string {
 	if !awsWord.MatchString(text) {
 		return "?"
 	}
 	return text
 }
 
-// send makes one request, signed by AWS Signature Version 4: a call of IAM with this form, or
-// ListBuckets if the form is nil. A status other than 200 is an error, which comes with the
-// response.
+// send sends one request, signed with AWS Signature Version 4: an IAM call with this form, or
+// ListBuckets if form is nil. For a status other than 200 it returns both the response and an
+// error.
 func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url.Values) (a awsResponse, err error) {
 	if !key.IsSet() {
 		return a, c.Permanent("a key is missing: the secret and the administrator's secret need the fields %s and %s", keyFields.UsernameField, keyFields.PasswordField)
@@ -104,7 +105,7 @@ func (c *call) send(ctx context.Context, to *url.URL, key target.Login, form url
 	return a, c.describeError(to, key, action, a)
 }
 
-// describeError returns the error that a response stands for, or nil.
+// describeError converts a response to an error, or to nil on success.
 func (c *call) describeError(to *url.URL, key target.Login, action string, a awsResponse) error {
 	who := "the administrator's key"
 	switch key.Username {
@@ -116,7 +117,7 @@ func (c *call) describeError(to *url.URL, key target.Login, action string, a aws
 	switch {
 	case a.status == http.StatusOK:
 		return nil
-	case time.Since(a.date).Abs() > 15*time.Minute: // IAM calls that SignatureDoesNotMatch
+	case time.Since(a.date).Abs() > 15*time.Minute: // IAM reports clock skew as SignatureDoesNotMatch
 		return c.Transient(nil, "the clocks of %s and of this node differ by more than 15 minutes, so signatures are refused", to.Host)
 	case a.Code == "InvalidAccessKeyId", a.Code == "InvalidClientTokenId", a.Code == "SignatureDoesNotMatch":
 		return c.Transient(target.ErrRefused, "%s refuses %s (%s)", to.Host, who, a.Code)
@@ -130,10 +131,10 @@ func (c *call) describeError(to *url.URL, key target.Login, action string, a aws
 	case a.status == http.StatusNotImplemented, a.status == http.StatusMethodNotAllowed, a.Code == "InvalidAction":
 		return c.Permanent("%s does not know the call %s: check the options iam and endpoint", to.Host, action)
 	}
-	return c.Transient(nil, "%s answers %s with status %d (%s)", to.Host, action, a.status, shownWord(a.Code))
+	return c.Transient(nil, "%s answers %s with status %d (%s)", to.Host, action, a.status, sanitizeWord(a.Code))
 }
 
-// callIAM makes a call of IAM about the user. params are names and values in turn.
+// callIAM calls an IAM action for the user. params alternates names and values.
 func (c *call) callIAM(ctx context.Context, action string, params ...string) (awsResponse, error) {
 	form := url.Values{"Action": {action}, "Version": {"2010-05-08"}}
 	if c.user != "" {
@@ -162,7 +163,8 @@ func (c *call) delete(ctx context.Context, id string) error {
 	return nil
 }
 
-// verifyKeyAt returns nil if an endpoint accepts a key. Rights are checked after the signature, so AccessDenied proves the key too.
+// verifyKeyAt returns nil if an endpoint accepts a key. Permissions are checked after the
+// signature, so AccessDenied also shows that the key is valid.
 func (c *call) verifyKeyAt(ctx context.Context, endpoint *url.URL, key target.Login) error {
 	if a, err := c.send(ctx, endpoint, key, nil); a.Code != "AccessDenied" {
 		return err
@@ -180,9 +182,9 @@ func (c *call) verifyKey(ctx context.Context, key target.Login) error {
 	return nil
 }
 
-// checksKeys returns nil if an endpoint refuses a key that does not exist. Otherwise its responses
-// prove nothing.
-func (c *call) checksKeys(ctx context.Context, endpoint *url.URL) error {
+// checkRejectsUnknownKey returns nil if an endpoint rejects a nonexistent key. Otherwise the
+// endpoint cannot be used to verify keys.
+func (c *call) checkRejectsUnknownKey(ctx context.Context, endpoint *url.URL) error {
 	err := c.verifyKeyAt(ctx, endpoint, target.Login{Username: "AKIA0HIZO0NO0KEY0000", Password: target.NewPassword(40)})
 	switch {
 	case err == nil:

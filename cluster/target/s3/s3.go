@@ -1,8 +1,9 @@
-// Package s3 rotates the access keys of an IAM user, who has two of them. The server makes the key,
-// so it is valid from Stage on. Retire sets the old key inactive, which a person can take back. The
-// next Stage deletes it.
+// Package s3 rotates the access keys of an IAM user, which can have two. The server generates the
+// key, so it is valid from Stage on. Retire deactivates the old key, which an operator can undo.
+// The next Stage deletes it.
 //
-// Every change names one key by its id, and no call makes a key active. So a late call undoes nothing.
+// Every change addresses one key by its ID, and no call activates a key. So late calls are
+// harmless.
 package s3
 
 import (
@@ -21,18 +22,18 @@ import (
 // rotator implements target.Target.
 type rotator struct{ guard target.Guard }
 
-// New returns the target of kind "s3". It sends no requests to addresses that a webhook may not reach.
+// New returns the target of kind "s3". It connects only to addresses that guard allows.
 func New(guard target.Guard) target.Target { return rotator{guard} }
 
 var keyFields = target.Fields{UsernameField: "access_key_id", PasswordField: "secret_access_key"}
 
-// previousKeyField is the field of a value with the id of the key that the value has replaced.
+// previousKeyField is the field that holds the ID of the key that this value replaced.
 const previousKeyField = "previous_access_key_id"
 
 // propagationDelay is how long a new key may take to reach all endpoints.
 const propagationDelay = time.Minute
 
-// call is one call.
+// call is the state of one rotation step.
 type call struct {
 	target.Step
 	iam               *url.URL
@@ -44,7 +45,7 @@ type call struct {
 
 	a        target.Attempt
 	old, new target.Login
-	caller   target.Login // signs the calls of IAM
+	caller   target.Login // signs the IAM calls
 	self     bool         // there is no administrator
 }
 
@@ -94,7 +95,7 @@ func (t rotator) begin(a target.Attempt, name string) (*call, error) {
 
 // checkEndpoint checks an endpoint before anything is changed.
 func (c *call) checkEndpoint(ctx context.Context, endpoint *url.URL) error {
-	if err := c.checksKeys(ctx, endpoint); err != nil || c.a.Old == nil || c.a.Reset && !c.self {
+	if err := c.checkRejectsUnknownKey(ctx, endpoint); err != nil || c.a.Old == nil || c.a.Reset && !c.self {
 		return err
 	}
 	err := c.verifyKeyAt(ctx, endpoint, c.old)
@@ -105,8 +106,9 @@ func (c *call) checkEndpoint(ctx context.Context, endpoint *url.URL) error {
 	return err
 }
 
-// plan returns the keys that Stage deletes before it makes one, and the server's time. It fails if that would leave no room.
-func (c *call) plan(ctx context.Context) (spent []string, now time.Time, err error) {
+// plan returns the keys that Stage must delete before it creates one, and the server's time. It
+// fails if the user would still have two keys.
+func (c *call) plan(ctx context.Context) (obsolete []string, now time.Time, err error) {
 	list, err := c.list(ctx)
 	switch {
 	case err != nil:
@@ -117,7 +119,7 @@ func (c *call) plan(ctx context.Context) (spent []string, now time.Time, err err
 		return nil, now, c.Permanent("the current key does not belong to this user at %s: check the options username and iam", c.iam.Host)
 	}
 	tag, err := c.readTag(ctx)
-	if unlessTagless(err) != nil {
+	if ignoreUnsupportedTags(err) != nil {
 		return nil, now, err
 	}
 	if c.Name == "stage" && tag.attempt > c.attempt() {
@@ -127,20 +129,20 @@ func (c *call) plan(ctx context.Context) (spent []string, now time.Time, err err
 	for _, k := range list.Keys {
 		switch {
 		case k.ID == c.old.Username:
-		case k.ID == string(c.a.Old[previousKeyField].Reveal()) && k.Status == "Inactive", tag.made(k), c.deleteLost && tag.asked(k):
-			spent = append(spent, k.ID)
+		case k.ID == string(c.a.Old[previousKeyField].Reveal()) && k.Status == "Inactive", tag.createdKey(k), c.deleteLost && tag.probablyCreatedKey(k):
+			obsolete = append(obsolete, k.ID)
 		default:
 			other = k
 		}
 	}
 	switch {
-	case len(list.Keys)-len(spent) < 2:
-		return spent, list.date, nil
-	case tag.asked(other):
+	case len(list.Keys)-len(obsolete) < 2:
+		return obsolete, list.date, nil
+	case tag.probablyCreatedKey(other):
 		return nil, now, c.Permanent("the user has two keys already. %s was made just when an answer of CreateAccessKey was lost, so probably nobody has it: "+
-			"delete it, or set option lost_key=delete", shownWord(other.ID))
+			"delete it, or set option lost_key=delete", sanitizeWord(other.ID))
 	}
-	return nil, now, c.Permanent("the user has two keys already, and somebody else may use %s: Hizo leaves it alone, its owner has to delete it", shownWord(other.ID))
+	return nil, now, c.Permanent("the user has two keys already, and somebody else may use %s: Hizo leaves it alone, its owner has to delete it", sanitizeWord(other.ID))
 }
 
 func (t rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, error) {
@@ -153,11 +155,11 @@ func (t rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, err
 			return nil, err
 		}
 	}
-	spent, now, err := c.plan(ctx)
+	obsolete, now, err := c.plan(ctx)
 	if err != nil {
 		return nil, err
 	}
-	for _, id := range spent {
+	for _, id := range obsolete {
 		if err := c.delete(ctx, id); err != nil {
 			return nil, err
 		}
@@ -178,8 +180,8 @@ func (t rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, err
 	return v, nil
 }
 
-// create asks for a key, and writes the tag before and after. The second write may fail, because
-// the response matters more than the tag.
+// create requests a key, and writes the tag before and after. An error of the second write is
+// ignored, because the new key must not be lost.
 func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
 	if err := c.writeTag(ctx, "asked", strconv.FormatInt(now.Unix(), 10)); err != nil {
 		return accessKey{}, err
@@ -199,7 +201,8 @@ func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
 	return response.Made, err
 }
 
-// Apply takes the key out of the tag. Jobs will get the key, so no Stage may delete it as lost, not even in a cluster restored from a backup.
+// Apply removes the key from the tag. Jobs will receive this key, so no Stage may delete it as
+// orphaned, not even in a cluster restored from a backup.
 func (t rotator) Apply(ctx context.Context, a target.Attempt) error {
 	c, err := t.begin(a, "apply")
 	if err != nil {
@@ -212,7 +215,7 @@ func (t rotator) Apply(ctx context.Context, a target.Attempt) error {
 		return err
 	}
 	if tag, err := c.readTag(ctx); err != nil || tag.attempt > c.attempt() {
-		return unlessTagless(err)
+		return ignoreUnsupportedTags(err)
 	}
 	return c.writeTag(ctx, "done", "-")
 }
@@ -266,7 +269,7 @@ func (t rotator) Retire(ctx context.Context, a target.Attempt) error {
 	return nil
 }
 
-// Fence deletes the new key, unless the old one has ended: then nobody could log in.
+// Fence deletes the new key, unless the old one is no longer active, which would lock the user out.
 func (t rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := t.begin(a, "fence")
 	if err != nil || !c.new.IsSet() {

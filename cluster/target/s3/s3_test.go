@@ -41,7 +41,7 @@ func TestS3(t *testing.T) {
 	t.Parallel()
 	s := servertest.StartS3(t, 1)
 	rotator := s.User(t, "rotator")
-	s.MayRotate(t, "rotator", "train*")
+	s.AllowRotation(t, "rotator", "train*")
 	for name, admin := range map[string]target.Value{"administrator": s3Value(rotator), "itself": nil} {
 		t.Run(name, func(t *testing.T) {
 			targettest.Target(t, func(t *testing.T) targettest.Subject {
@@ -52,7 +52,7 @@ func TestS3(t *testing.T) {
 					Count: func(t testing.TB) int {
 						return strings.Count(string(s.IAM(t, "ListAccessKeys", "UserName", user)), ">Active<")
 					},
-					Through: throughIAM, Overlap: true, External: true, ServerMakes: true, Stride: 3,
+					Through: throughIAM, Overlap: true, External: true, ServerGenerates: true, Stride: 3,
 				}
 				if admin != nil {
 					subject.Config["username"], subject.Config["lost_key"] = user, "delete"

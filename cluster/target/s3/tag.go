@@ -13,8 +13,9 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// tagName is the tag of the IAM user in which Stage says how far it has come. Access keys have no names. So without the tag, nobody could
-// tell the key of a leader that crashed from a key that a person made. The value is one of:
+// tagName is the IAM user tag in which Stage records its progress. Access keys have no names, so
+// without the tag a key from a crashed leader would be indistinguishable from one created by hand.
+// The value is one of:
 //
 //	SECRET ATTEMPT asked TIME   CreateAccessKey is sent next; TIME is in Unix seconds by the server's clock
 //	SECRET ATTEMPT made KEY     the response has come, but the cluster may not have recorded it
@@ -23,17 +24,19 @@ import (
 // SECRET is a hash of cluster, vault and path. ATTEMPT is the attempt's id in hexadecimal.
 const tagName = "hizo-rotation"
 
-// requestWindow is how soon after "asked" a key has to be made to count as the probable result of that request.
+// requestWindow is how soon after "asked" a key must have been created to count as the probable
+// result of that request.
 const requestWindow = 10 * time.Second
 
 // progressTag is the value of the tag. It is zero if there is none for this secret.
 type progressTag struct{ attempt, state, detail string }
 
-// made reports whether Hizo has certainly made the key.
-func (t progressTag) made(k accessKey) bool { return t.state == "made" && t.detail == k.ID }
+// createdKey reports whether Hizo is known to have created the key.
+func (t progressTag) createdKey(k accessKey) bool { return t.state == "made" && t.detail == k.ID }
 
-// asked reports whether the key was made just when Hizo asked for one and got no response.
-func (t progressTag) asked(k accessKey) bool {
+// probablyCreatedKey reports whether the key was created right after a request of Hizo whose
+// response was lost.
+func (t progressTag) probablyCreatedKey(k accessKey) bool {
 	at, err := strconv.ParseInt(t.detail, 10, 64)
 	after := k.Created.Sub(time.Unix(at, 0))
 	return t.state == "asked" && err == nil && after >= 0 && after <= requestWindow
@@ -59,11 +62,12 @@ func (c *call) readTag(ctx context.Context) (progressTag, error) {
 func (c *call) writeTag(ctx context.Context, state, detail string) error {
 	value := strings.Join([]string{c.secretHash(), c.attempt(), state, detail}, " ")
 	_, err := c.callIAM(ctx, "TagUser", "Tags.member.1.Key", tagName, "Tags.member.1.Value", value)
-	return unlessTagless(err)
+	return ignoreUnsupportedTags(err)
 }
 
-// unlessTagless drops the error of a server that has no tags or does not allow them. Rotations work without the tag.
-func unlessTagless(err error) error {
+// ignoreUnsupportedTags returns nil for the error of a server that does not support or allow tags.
+// Rotation works without the tag.
+func ignoreUnsupportedTags(err error) error {
 	if errors.Is(err, target.ErrPermanent) {
 		return nil
 	}

@@ -11,10 +11,12 @@ import (
 	"time"
 )
 
-// This file has the handshake of AMQP 0-9-1 (section 2.2.4 of its specification). RabbitMQ's Go client can't announce the capability
-// authentication_failure_close, without which the server lets each wrong password wait for three seconds.
+// This file implements the AMQP 0-9-1 handshake (section 2.2.4 of the specification). RabbitMQ's Go
+// client cannot announce the capability authentication_failure_close, without which the server
+// delays each failed login by three seconds.
 
-// Login returns nil if the user can enter the default virtual host over AMQP, else the refusal.
+// Login returns nil if the user can open the default virtual host over AMQP, and otherwise the
+// server's error.
 func (s *RabbitMQ) Login(user, password string) error {
 	c, err := s.dial(user, password)
 	if err != nil {
@@ -27,7 +29,7 @@ func (s *RabbitMQ) Login(user, password string) error {
 func (s *RabbitMQ) Hold(t testing.TB, user, password string) func() error {
 	t.Helper()
 	c, err := s.dial(user, password)
-	need(t, err)
+	must(t, err)
 	t.Cleanup(func() { _ = c.Close() }) // the server may have closed it before
 	var channel byte
 	return func() error {
@@ -55,7 +57,7 @@ func (s *RabbitMQ) dial(user, password string) (net.Conn, error) {
 
 // amqpCall sends a request and reads one frame. The response connection.close is an error.
 func amqpCall(c net.Conn, request string) error {
-	if err := c.SetDeadline(time.Now().Add(Patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(Timeout)); err != nil {
 		return err
 	}
 	if _, err := io.WriteString(c, request); err != nil {

@@ -53,7 +53,7 @@ func (s *API) request(authorization, method, path string, body map[string]any) (
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM([]byte(s.CA))
-	client := http.Client{Timeout: Patience, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
+	client := http.Client{Timeout: Timeout, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
 	response, err := client.Do(request)
 	if err != nil {
 		return nil, err
@@ -66,17 +66,17 @@ func (s *API) request(authorization, method, path string, body map[string]any) (
 	return result, errors.Join(err, response.Body.Close())
 }
 
-// apiTemplate makes a template with only a certificate, for the servers of one test.
+// apiTemplate creates a template that holds only a certificate, for the servers of one test.
 func apiTemplate(t testing.TB, pkg, name string, patterns ...string) *template {
 	t.Helper()
 	testenv.Integration(t, pkg)
 	bin, err := program(pkg, name, patterns...)
-	need(t, err)
+	must(t, err)
 	a, err := accountFor("nobody")
-	need(t, err)
+	must(t, err)
 	tpl, err := newTemplate(name, a, func(tpl *template) error { tpl.bin = bin; return nil })
-	need(t, err)
-	t.Cleanup(func() { need(t, tpl.supervisorScript.close()) })
+	must(t, err)
+	t.Cleanup(func() { must(t, tpl.supervisorScript.close()) })
 	return tpl
 }
 
@@ -88,7 +88,7 @@ func (s *API) launch(t testing.TB, tpl *template, name string, command func(dir 
 		s.Port = port
 		return command(dir)
 	}, func(int) error { return ready() })
-	need(t, err)
+	must(t, err)
 	s.server = *inner
 	s.closeAfter(t)
 }
@@ -97,6 +97,6 @@ func (s *API) launch(t testing.TB, tpl *template, name string, command func(dir 
 func sidePort(t testing.TB) int {
 	t.Helper()
 	port, err := freePort()
-	need(t, err)
+	must(t, err)
 	return port
 }

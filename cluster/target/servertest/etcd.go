@@ -7,10 +7,10 @@ import (
 	"testing"
 )
 
-// Etcd is a member of an etcd cluster that asks for logins.
+// Etcd is a member of an etcd cluster with authentication enabled.
 type Etcd struct {
 	API
-	User, Password string // of an administrator
+	User, Password string // an administrator's credentials
 }
 
 // StartEtcd starts a cluster for one test.
@@ -54,7 +54,7 @@ func StartEtcd(t testing.TB, members int) []*Etcd {
 	return all
 }
 
-// Login returns nil if the member lets the user in, else its refusal.
+// Login returns nil if the member accepts the login, and otherwise its error.
 func (s *Etcd) Login(user, password string) error {
 	_, err := s.token(user, password)
 	return err

@@ -11,19 +11,19 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// This file makes Redis and MariaDB servers that belong together.
+// This file sets up replicated groups of Redis and MariaDB servers.
 
-func sparePort(t testing.TB) string {
+func freePortText(t testing.TB) string {
 	t.Helper()
 	port, err := freePort()
-	need(t, err)
+	must(t, err)
 	return strconv.Itoa(port)
 }
 
 // Await waits until the response to a command contains a text.
 func (s *Redis) Await(t testing.TB, text, command string, args ...any) {
 	t.Helper()
-	for deadline := time.Now().Add(Patience); !strings.Contains(fmt.Sprintf("%s", s.Do(t, command, args...)), text); {
+	for deadline := time.Now().Add(Timeout); !strings.Contains(fmt.Sprintf("%s", s.Do(t, command, args...)), text); {
 		if time.Now().After(deadline) {
 			t.Fatalf("%s never answers with %q", command, text)
 		}
@@ -64,7 +64,7 @@ func StartRedisCluster(t testing.TB) []*Redis {
 	const slots, primaries = 16384, 3
 	var all []*Redis
 	for i := range primaries + 1 {
-		bus := sparePort(t)
+		bus := freePortText(t)
 		s := StartRedis(t, "--cluster-enabled", "yes", "--cluster-port", bus)
 		if i < primaries {
 			s.Do(t, "CLUSTER", "ADDSLOTSRANGE", i*slots/primaries, (i+1)*slots/primaries-1)
@@ -119,15 +119,15 @@ func StartGalera(t testing.TB) []*MariaDB {
 	testenv.Integration(t, "mariadb-server")
 	const provider = "/usr/lib/galera/libgalera_smm.so"
 	if _, err := os.Stat(provider); err != nil {
-		need(t, missing{"galera-4"})
+		must(t, missing{"galera-4"})
 	}
 	var all []*MariaDB
 	join := ""
 	for range 2 {
-		at := Host + ":" + sparePort(t)
+		at := Host + ":" + freePortText(t)
 		s := StartMariaDB(t, "--wsrep-on", "--wsrep-provider="+provider, "--binlog-format=ROW", "--innodb-autoinc-lock-mode=2",
-			"--wsrep-cluster-address=gcomm://"+join, "--wsrep-node-address="+at, "--wsrep-sst-receive-address="+Host+":"+sparePort(t),
-			"--wsrep-provider-options=gcache.size=4M;gmcast.listen_addr=tcp://"+at+";ist.recv_addr="+Host+":"+sparePort(t))
+			"--wsrep-cluster-address=gcomm://"+join, "--wsrep-node-address="+at, "--wsrep-sst-receive-address="+Host+":"+freePortText(t),
+			"--wsrep-provider-options=gcache.size=4M;gmcast.listen_addr=tcp://"+at+";ist.recv_addr="+Host+":"+freePortText(t))
 		all, join = append(all, s), at
 	}
 	return all

@@ -32,13 +32,13 @@ func StartJupyterHub(t testing.TB) *JupyterHub {
 	s, own := &JupyterHub{Token: rand.Text()}, rand.Text()
 	s.authorization = func() string { return "token " + own }
 	s.launch(t, tpl, "jupyterhub", func(dir string) []string {
-		need(t, tpl.write(in(dir, "jupyterhub_config.py"), fmt.Appendf(nil, hubConfig, URL(s.Port), sidePort(t), sidePort(t), s.Token, own)))
+		must(t, tpl.write(in(dir, "jupyterhub_config.py"), fmt.Appendf(nil, hubConfig, URL(s.Port), sidePort(t), sidePort(t), s.Token, own)))
 		return []string{"env", "-C", dir, "PATH=/usr/bin:/bin", "NODE_PATH=/usr/share/nodejs", tpl.bin}
 	}, func() error { return s.Login(own) })
 	return s
 }
 
-// Login returns nil if the hub accepts the token, else its refusal.
+// Login returns nil if the hub accepts the token, and otherwise its error.
 func (s *JupyterHub) Login(token string) error {
 	_, err := s.request("token "+token, "GET", "/hub/api/user", nil)
 	return err

@@ -69,7 +69,8 @@ var ldapTemplate = sync.OnceValues(func() (*template, error) {
 	})
 })
 
-// StartLDAP starts a primary for one test. Its port speaks TLS at once, or after StartTLS.
+// StartLDAP starts a primary for one test. Its port uses StartTLS if startTLS is set, and implicit
+// TLS otherwise.
 func StartLDAP(t testing.TB, startTLS bool) *LDAP {
 	t.Helper()
 	testenv.Integration(t, "slapd")
@@ -91,16 +92,16 @@ func (s *LDAP) Replica(t testing.TB) *LDAP {
 func launchLDAP(t testing.TB, startTLS bool, primary *LDAP) *LDAP {
 	t.Helper()
 	tpl, err := ldapTemplate()
-	need(t, err)
+	must(t, err)
 	s := &LDAP{startTLS: startTLS}
 	s.CA = tpl.ca
 	inner, err := tpl.launch("ldap", "TERM", func(dir string, port int) []string {
 		s.Port = port
-		need(t, tpl.write(in(dir, "slapd.conf"), []byte(strings.ReplaceAll(slapdConfig, "DIR", dir))))
+		must(t, tpl.write(in(dir, "slapd.conf"), []byte(strings.ReplaceAll(slapdConfig, "DIR", dir))))
 		ldapRole(t, dir, primary)
 		return []string{tpl.bin, "-f", in(dir, "slapd.conf"), "-h", s.url(), "-d", "stats"}
 	}, func(int) error { return s.Login(ldapRoot, LDAPPassword) })
-	need(t, err)
+	must(t, err)
 	s.server = *inner
 	s.closeAfter(t)
 	return s
@@ -113,7 +114,7 @@ func ldapRole(t testing.TB, dir string, primary *LDAP) {
 		text = fmt.Appendf(nil, "syncrepl rid=1 provider=%s type=refreshAndPersist retry=\"1 +\" searchbase=o=test bindmethod=simple binddn=%s credentials=%s tls_cacert=%s\n",
 			primary.url(), ldapRoot, LDAPPassword, in(dir, "ca.crt"))
 	}
-	need(t, os.WriteFile(in(dir, "role.conf"), text, 0o600))
+	must(t, os.WriteFile(in(dir, "role.conf"), text, 0o600))
 }
 
 // Follow starts the server again as a replica of another one, or as a primary if that is nil.
@@ -124,7 +125,7 @@ func (s *LDAP) Follow(t testing.TB, primary *LDAP) {
 	s.Start(t)
 }
 
-// Lag starts the server again as a replica that does not reach its primary. Follow ends that.
+// Lag restarts the server as a replica that cannot reach its primary. Follow undoes that.
 func (s *LDAP) Lag(t testing.TB) {
 	t.Helper()
 	s.Follow(t, &LDAP{server: server{Port: 1}})
@@ -149,7 +150,8 @@ func (s *LDAP) Config() map[string]string {
 	return config
 }
 
-// Account makes an account with these values of userPassword, and returns its DN. policy is LDAPLockout or empty.
+// Account creates an account with these values of userPassword, and returns its DN. policy is
+// LDAPLockout or empty.
 func (s *LDAP) Account(t testing.TB, name, policy string, values ...string) string {
 	t.Helper()
 	dn := "cn=" + ldap.EscapeDN(name) + ",o=test"
@@ -161,7 +163,7 @@ func (s *LDAP) Account(t testing.TB, name, policy string, values ...string) stri
 	for _, value := range values { // ppolicy takes one at a time
 		r := ldap.NewModifyRequest(dn, nil)
 		r.Add("userPassword", []string{value})
-		need(t, s.do(Host, ldapRoot, LDAPPassword, func(c *ldap.Conn) error { return c.Modify(r) }))
+		must(t, s.do(Host, ldapRoot, LDAPPassword, func(c *ldap.Conn) error { return c.Modify(r) }))
 	}
 	return dn
 }
@@ -172,13 +174,13 @@ func (s *LDAP) add(t testing.TB, dn string, attributes map[string][]string) {
 	for name, values := range attributes {
 		r.Attribute(name, values)
 	}
-	need(t, s.do(Host, ldapRoot, LDAPPassword, func(c *ldap.Conn) error { return c.Add(r) }))
+	must(t, s.do(Host, ldapRoot, LDAPPassword, func(c *ldap.Conn) error { return c.Add(r) }))
 }
 
 // Values returns an attribute of an entry, or nil if there is no such entry.
 func (s *LDAP) Values(t testing.TB, dn, attribute string) (values []string) {
 	t.Helper()
-	need(t, s.do(Host, ldapRoot, LDAPPassword, func(c *ldap.Conn) error {
+	must(t, s.do(Host, ldapRoot, LDAPPassword, func(c *ldap.Conn) error {
 		found, err := c.Search(&ldap.SearchRequest{BaseDN: dn, Filter: "(objectClass=*)", Attributes: []string{attribute}})
 		if err == nil {
 			values = found.Entries[0].GetAttributeValues(attribute)
@@ -193,17 +195,17 @@ func (s *LDAP) Values(t testing.TB, dn, attribute string) (values []string) {
 // Await waits until a replica has a password of an account.
 func (s *LDAP) Await(t testing.TB, dn string) {
 	t.Helper()
-	for deadline := time.Now().Add(Patience); len(s.Values(t, dn, "userPassword")) == 0; time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(Timeout); len(s.Values(t, dn, "userPassword")) == 0; time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("%s does not reach the replica\n%s", dn, s.process.tail())
 		}
 	}
 }
 
-// Login returns nil if the server lets the account in, else its refusal.
+// Login returns nil if the server accepts the login, and otherwise its error.
 func (s *LDAP) Login(dn, password string) error { return s.LoginFrom(Host, dn, password) }
 
-// LDAPRemote stands for the network of jobs.
+// LDAPRemote is the source address that simulates the network of jobs.
 const LDAPRemote = "127.0.0.2"
 
 // LoginFrom is Login from another loopback address.
@@ -214,13 +216,13 @@ func (s *LDAP) LoginFrom(from, dn, password string) error {
 func (s *LDAP) do(from, dn, password string, f func(*ldap.Conn) error) error {
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM([]byte(s.CA))
-	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: Patience}
+	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: Timeout}
 	c, err := ldap.DialURL(s.url(), ldap.DialWithDialer(dialer), ldap.DialWithTLSConfig(&tls.Config{RootCAs: pool, ServerName: Name}))
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	c.SetTimeout(Patience)
+	c.SetTimeout(Timeout)
 	if err := c.Bind(dn, password); err != nil {
 		return err
 	}

@@ -21,7 +21,7 @@ import (
 // MariaDB is a MariaDB server. It accepts connections with and without TLS, and logs every statement.
 type MariaDB struct {
 	server
-	User, Password string // of an administrator
+	User, Password string // an administrator's credentials
 }
 
 var mariadbTemplate = sync.OnceValues(func() (*template, error) {
@@ -57,7 +57,7 @@ func StartMariaDB(t testing.TB, args ...string) *MariaDB {
 	t.Helper()
 	testenv.Integration(t, "mariadb-server")
 	tpl, err := mariadbTemplate()
-	need(t, err)
+	must(t, err)
 	s := &MariaDB{User: "admin", Password: tpl.password}
 	inner, err := tpl.launch("mariadb", "TERM", func(dir string, port int) []string {
 		return append([]string{
@@ -72,11 +72,11 @@ func StartMariaDB(t testing.TB, args ...string) *MariaDB {
 		}, args...)
 	}, func(port int) error {
 		return s.with(port, func(ctx context.Context, db *sql.DB) error {
-			_, err := db.ExecContext(ctx, "SELECT 1 FROM mysql.global_priv") // a Galera node lets clients in before it serves tables
+			_, err := db.ExecContext(ctx, "SELECT 1 FROM mysql.global_priv") // a Galera node accepts clients before it serves tables
 			return err
 		})
 	})
-	need(t, err)
+	must(t, err)
 	s.server = *inner
 	s.logs = []string{"general.log"}
 	s.closeAfter(t)
@@ -129,7 +129,7 @@ func (s *MariaDB) Query(t testing.TB, query string, args ...any) []string {
 	return all
 }
 
-// Login returns nil if the server lets the user in, else its refusal.
+// Login returns nil if the server accepts the login, and otherwise its error.
 func (s *MariaDB) Login(user, password string) error {
 	return s.Try(user, password, func(ctx context.Context, db *sql.DB) error { return db.PingContext(ctx) })
 }
@@ -140,7 +140,7 @@ func (s *MariaDB) Try(user, password string, f func(context.Context, *sql.DB) er
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
 	err = f(ctx, db)
 	for tries := 0; errors.Is(err, mysql.ErrMalformPkt) && tries < 3; tries++ {
@@ -169,7 +169,7 @@ func (s *MariaDB) with(port int, f func(context.Context, *sql.DB) error) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
 	return errors.Join(f(ctx, db), db.Close())
 }

@@ -15,22 +15,22 @@ type PgBouncer struct {
 	AuthFile, PIDFile, CertFile, KeyFile string
 }
 
-// StartPgBouncer starts a pooler before the server's database postgres. settings are lines of the section [pgbouncer], and users is the
-// content of auth_file.
+// StartPgBouncer starts a pooler in front of the server's database postgres. settings are lines of
+// the section [pgbouncer], and users is the content of auth_file.
 func (s *Postgres) StartPgBouncer(t testing.TB, settings, users string) *PgBouncer {
 	t.Helper()
 	testenv.Integration(t, "pgbouncer")
 	bin, err := program("pgbouncer", "pgbouncer", "/usr/sbin")
-	need(t, err)
+	must(t, err)
 	a, err := accountFor("postgres")
-	need(t, err)
+	must(t, err)
 	tpl, err := newTemplate("pgbouncer", a, func(t *template) error { return a.write(in(t.dir, "users"), []byte(users)) })
-	need(t, err)
-	defer func() { need(t, tpl.supervisorScript.close()) }()
+	must(t, err)
+	defer func() { must(t, tpl.supervisorScript.close()) }()
 	b := &PgBouncer{CertFile: in(s.process.dir, "server.crt"), KeyFile: in(s.process.dir, "server.key")}
 	inner, err := tpl.launch("pgbouncer", "KILL", func(dir string, port int) []string {
 		b.AuthFile, b.PIDFile = in(dir, "users"), in(dir, "pid")
-		need(t, a.write(in(dir, "ini"), fmt.Appendf(nil, `[databases]
+		must(t, a.write(in(dir, "ini"), fmt.Appendf(nil, `[databases]
 postgres = host=%s port=%d
 [pgbouncer]
 %s
@@ -51,7 +51,7 @@ client_tls_key_file = %s
 		}
 		return c.Close()
 	})
-	need(t, err)
+	must(t, err)
 	b.server = *inner
 	b.CA = s.CA
 	b.closeAfter(t)

@@ -63,13 +63,13 @@ func (s *Postgres) CatchUp(t testing.TB, primary *Postgres) {
 	s.Exec(t, `DO $$ BEGIN WHILE pg_last_wal_replay_lsn() < '`+primary.Query(t, `SELECT pg_current_wal_flush_lsn()`)[0]+`' LOOP PERFORM pg_sleep(0.01); END LOOP; END $$`)
 }
 
-// HostRules puts lines before those of pg_hba.conf, and restarts the server.
+// HostRules prepends lines to pg_hba.conf, and restarts the server.
 func (s *Postgres) HostRules(t testing.TB, lines ...string) {
 	t.Helper()
 	path := in(s.process.dir, "data/pg_hba.conf")
 	text, err := os.ReadFile(path)
-	need(t, err)
-	need(t, os.WriteFile(path, append([]byte(strings.Join(lines, "\n")+"\n"), text...), 0o600))
+	must(t, err)
+	must(t, os.WriteFile(path, append([]byte(strings.Join(lines, "\n")+"\n"), text...), 0o600))
 	s.Stop(t)
 	s.Start(t)
 }
@@ -77,13 +77,13 @@ func (s *Postgres) HostRules(t testing.TB, lines ...string) {
 func startPostgres(t testing.TB, primary *Postgres) *Postgres {
 	t.Helper()
 	tpl, err := postgresTemplate()
-	need(t, err)
+	must(t, err)
 	s := &Postgres{User: "postgres", Password: tpl.password}
 	inner, err := tpl.launch("postgresql", "INT", func(dir string, port int) []string {
 		var follows string
 		if primary != nil {
 			follows = primary.URL(s.User, s.Password, "postgres")
-			need(t, tpl.write(in(dir, "data/standby.signal"), nil))
+			must(t, tpl.write(in(dir, "data/standby.signal"), nil))
 		}
 		return []string{
 			in(tpl.bin, "postgres"), "-D", in(dir, "data"), "-p", strconv.Itoa(port),
@@ -99,7 +99,7 @@ func startPostgres(t testing.TB, primary *Postgres) *Postgres {
 	}, func(port int) error {
 		return s.with(port, "postgres", func(context.Context, *pgconn.PgConn) error { return nil })
 	})
-	need(t, err)
+	must(t, err)
 	s.server = *inner
 	s.closeAfter(t)
 	return s
@@ -160,9 +160,9 @@ func (s *Postgres) Query(t testing.TB, sql string, args ...string) []string {
 	return all
 }
 
-// Login returns nil if the server lets the user in, else its refusal.
+// Login returns nil if the server accepts the login, and otherwise its error.
 func (s *Postgres) Login(user, password string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
 	c, err := pgconn.Connect(ctx, s.URL(user, password, "postgres"))
 	if err != nil {
@@ -172,7 +172,7 @@ func (s *Postgres) Login(user, password string) error {
 }
 
 func (s *Postgres) with(port int, database string, f func(context.Context, *pgconn.PgConn) error) error {
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
 	c, err := pgconn.Connect(ctx, postgresURL(port, s.User, s.Password, database))
 	if err != nil {

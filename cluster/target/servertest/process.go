@@ -13,9 +13,9 @@ import (
 	"time"
 )
 
-// supervisorScript is the script of the shell that starts and stops a server. $1 is the server's
+// supervisorScript is the shell script that starts and stops a server. $1 is the server's
 // directory, $2 the signal that stops it, and the rest its command line. The shell responds to each
-// command with one line. It ends when its input ends.
+// command with one line, and exits when its input is closed.
 const supervisorScript = `
 dir=$1 signal=$2; shift 2
 pid=
@@ -60,8 +60,8 @@ func (a account) supervise(dir, signal string, command ...string) (*process, err
 	return &process{dir: dir, cmd: cmd, stdin: stdin, stdout: bufio.NewReader(stdout)}, nil
 }
 
-// say sends one command to the supervisor and returns its response.
-func (p *process) say(word string) (string, error) {
+// command sends one command to the supervisor and returns its response.
+func (p *process) command(word string) (string, error) {
 	if _, err := io.WriteString(p.stdin, word+"\n"); err != nil {
 		return "", err
 	}
@@ -69,24 +69,25 @@ func (p *process) say(word string) (string, error) {
 	return strings.TrimSpace(line), err
 }
 
-// errEnded says that a server ended before it was ready, perhaps because another process had taken its port.
-var errEnded = errors.New("the server has ended")
+// errExited means that a server exited before it was ready, perhaps because another process took
+// its port.
+var errExited = errors.New("the server has ended")
 
 // start starts the server and waits until ready returns nil.
 func (p *process) start(ready func() error) error {
-	if _, err := p.say("start"); err != nil {
+	if _, err := p.command("start"); err != nil {
 		return err
 	}
-	const timeout = 4 * Patience // RabbitMQ needs many seconds of processor time
+	const timeout = 4 * Timeout // RabbitMQ needs many seconds of CPU time
 	deadline := time.Now().Add(timeout)
 	for {
 		err := ready()
-		alive, sayErr := p.say("alive")
+		alive, sayErr := p.command("alive")
 		switch {
 		case sayErr != nil:
 			return sayErr
 		case alive != "yes":
-			return fmt.Errorf("%w: %v\n%s", errEnded, err, p.tail())
+			return fmt.Errorf("%w: %v\n%s", errExited, err, p.tail())
 		case err == nil:
 			return nil
 		case time.Now().After(deadline):
@@ -97,11 +98,11 @@ func (p *process) start(ready func() error) error {
 }
 
 func (p *process) stop() error {
-	_, err := p.say("stop")
+	_, err := p.command("stop")
 	return err
 }
 
-// close ends the server, and waits until its directory is deleted.
+// close stops the server, and waits until its directory is deleted.
 func (p *process) close() error {
 	if err := p.stdin.Close(); err != nil {
 		return err
@@ -124,7 +125,7 @@ func (p *process) tail() string {
 	return strings.Join(lines[max(0, len(lines)-10):], "\n")
 }
 
-// server has what the three kinds of servers have in common.
+// server has the state that all kinds of servers share.
 type server struct {
 	Port    int
 	CA      string // PEM of the authority that signed the server's certificate
@@ -169,7 +170,7 @@ func (s *server) Log(t testing.TB) string {
 	return text
 }
 
-// closeAfter ends the server with the test.
+// closeAfter stops the server when the test finishes.
 func (s *server) closeAfter(t testing.TB) {
 	t.Helper()
 	t.Cleanup(func() {

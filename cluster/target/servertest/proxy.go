@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// Proxy stands between a client and a server. It counts the pieces of data that one of them sends,
-// over all connections, and cuts or freezes the connections after a chosen number. So a test can
-// disturb a call at each of its responses.
+// Proxy is a fault-injecting TCP proxy. It counts the chunks that one side sends, across all
+// connections, and cuts or freezes the connections after a chosen number. A test can thus interrupt
+// a call at each of its responses.
 type Proxy struct {
 	Port     int
 	upstream string
@@ -19,14 +19,14 @@ type Proxy struct {
 	listener net.Listener
 	all      sync.WaitGroup
 
-	mu     sync.Mutex
-	conns  map[net.Conn]bool
-	left   int // number of pieces that still pass; negative: all
-	freeze bool
-	asked  bool          // count the client's pieces, not the server's
-	met    chan struct{} // closed when the chosen moment comes
-	thaw   chan struct{} // closed when frozen connections go on
-	closed bool
+	mu         sync.Mutex
+	conns      map[net.Conn]bool
+	left       int // chunks to pass before the fault; negative: no limit
+	freeze     bool
+	fromClient bool          // count the client's chunks, not the server's
+	triggered  chan struct{} // closed when the fault is injected
+	thaw       chan struct{} // closed when frozen connections resume
+	closed     bool
 }
 
 // StartProxy starts a proxy in front of a port on this machine.
@@ -35,11 +35,12 @@ func StartProxy(t testing.TB, port int) *Proxy {
 	return startProxy(t, port, nil)
 }
 
-// StartRemoteProxy starts a proxy whose connections do not come from a loopback address, so the server takes it for another host.
+// StartRemoteProxy starts a proxy that connects from a non-loopback address, so the server treats
+// it as a remote host.
 func StartRemoteProxy(t testing.TB, port int) *Proxy {
 	t.Helper()
 	own, err := net.InterfaceAddrs()
-	need(t, err)
+	must(t, err)
 	for _, a := range own {
 		if n, ok := a.(*net.IPNet); ok && n.IP.To4() != nil && !n.IP.IsLoopback() {
 			return startProxy(t, port, &net.TCPAddr{IP: n.IP})
@@ -58,7 +59,7 @@ func startProxy(t testing.TB, port int, from net.Addr) *Proxy {
 	p := &Proxy{
 		Port: l.Addr().(*net.TCPAddr).Port, upstream: net.JoinHostPort(Host, strconv.Itoa(port)), listener: l,
 		conns: make(map[net.Conn]bool), left: -1, dialer: net.Dialer{LocalAddr: from},
-		met: make(chan struct{}), thaw: make(chan struct{}),
+		triggered: make(chan struct{}), thaw: make(chan struct{}),
 	}
 	p.all.Go(p.serve)
 	t.Cleanup(func() {
@@ -88,19 +89,21 @@ func (p *Proxy) Config(config map[string]string) map[string]string {
 	return through
 }
 
-// Cut lets the next n pieces of the server pass. When the piece after them comes, it closes met and all connections.
+// Cut passes the server's next n chunks. When another one arrives, it closes all connections and
+// the channel met.
 func (p *Proxy) Cut(n int) (met <-chan struct{}) { return p.arm(n, false, false) }
 
-// Freeze lets the next n pieces of the server pass. It holds back all data after them, in both directions, and closes the channel met. The
-// connections to the server stay open, even if the client closes its own: as if the client's machine had stopped.
+// Freeze passes the server's next n chunks. It then holds back all data in both directions, and
+// closes the channel met. The connections to the server stay open even if the client closes its
+// own, as if the client's machine were paused.
 func (p *Proxy) Freeze(n int) (met <-chan struct{}) { return p.arm(n, true, false) }
 
-// FreezeRequest is like Freeze, but counts the pieces of the client. The request that it holds back reaches the server after
-// Thaw.
+// FreezeRequest is like Freeze, but counts the client's chunks. The request that it holds back
+// reaches the server after Thaw.
 func (p *Proxy) FreezeRequest(n int) (met <-chan struct{}) { return p.arm(n, true, true) }
 
-// happened tells whether a channel is closed.
-func happened(c <-chan struct{}) bool {
+// isClosed reports whether a channel is closed.
+func isClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:
 		return true
@@ -112,15 +115,15 @@ func happened(c <-chan struct{}) bool {
 func (p *Proxy) arm(n int, freeze, asked bool) <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.left, p.freeze, p.asked, p.met = n, freeze, asked, make(chan struct{})
-	return p.met
+	p.left, p.freeze, p.fromClient, p.triggered = n, freeze, asked, make(chan struct{})
+	return p.triggered
 }
 
 // Thaw lets all data pass again, beginning with what was held back.
 func (p *Proxy) Thaw() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.left, p.met = -1, make(chan struct{})
+	p.left, p.triggered = -1, make(chan struct{})
 	close(p.thaw)
 	p.thaw = make(chan struct{})
 }
@@ -157,15 +160,16 @@ func (p *Proxy) add(conns ...net.Conn) bool {
 	return !p.closed
 }
 
-// pass tells whether a piece may pass. It waits while the connections are frozen. The end of a connection is not counted.
+// pass reports whether a chunk may be forwarded. It blocks while the connections are frozen. EOF
+// does not count as a chunk.
 func (p *Proxy) pass(piece, asked bool) bool {
 	for {
 		p.mu.Lock()
-		met, freeze, thaw := happened(p.met), p.freeze, p.thaw
-		if !met && piece && asked == p.asked && p.left >= 0 {
+		met, freeze, thaw := isClosed(p.triggered), p.freeze, p.thaw
+		if !met && piece && asked == p.fromClient && p.left >= 0 {
 			if p.left == 0 {
 				met = true
-				close(p.met)
+				close(p.triggered)
 				if !freeze {
 					for c := range p.conns {
 						_ = c.Close() // this is the cut

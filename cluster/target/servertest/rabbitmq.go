@@ -13,7 +13,7 @@ import (
 // RabbitMQ is a node of a RabbitMQ cluster. Port is that of its management API. A start takes several seconds.
 type RabbitMQ struct {
 	API
-	User, Password string // of an administrator
+	User, Password string // an administrator's credentials
 
 	amqpPort int
 	mapper   int // port of epmd, through which the nodes of a cluster find each other
@@ -42,8 +42,8 @@ log.file = false
 func StartRabbitMQ(t testing.TB) *RabbitMQ {
 	t.Helper()
 	tpl := apiTemplate(t, "rabbitmq-server", "rabbitmq-server", "/usr/lib/rabbitmq/bin")
-	need(t, tpl.write(in(tpl.dir, ".erlang.cookie"), []byte(rand.Text())))
-	need(t, tpl.write(in(tpl.dir, "plugins"), []byte("[rabbitmq_management].\n")))
+	must(t, tpl.write(in(tpl.dir, ".erlang.cookie"), []byte(rand.Text())))
+	must(t, tpl.write(in(tpl.dir, "plugins"), []byte("[rabbitmq_management].\n")))
 	// Without a running epmd, Erlang starts one that outlives the test.
 	mapper, err := tpl.launch("epmd", "TERM", func(_ string, port int) []string {
 		return []string{"epmd", "-address", Host, "-port", strconv.Itoa(port)}
@@ -54,7 +54,7 @@ func StartRabbitMQ(t testing.TB) *RabbitMQ {
 		}
 		return c.Close()
 	})
-	need(t, err)
+	must(t, err)
 	mapper.closeAfter(t)
 	return (&RabbitMQ{User: "admin", Password: rand.Text(), mapper: mapper.Port, template: tpl}).Join(t, "first")
 }
@@ -67,7 +67,7 @@ func (s *RabbitMQ) Join(t testing.TB, name string) *RabbitMQ {
 	node.authorization = func() string { return "Basic " + base64.StdEncoding.EncodeToString([]byte(s.User+":"+s.Password)) }
 	node.launch(t, tpl, "rabbitmq", func(dir string) []string {
 		node.amqpPort = sidePort(t)
-		need(t, tpl.write(in(dir, "rabbitmq.conf"), fmt.Appendf(nil, rabbitConfig, node.amqpPort, node.Port, dir, s.User, s.Password)))
+		must(t, tpl.write(in(dir, "rabbitmq.conf"), fmt.Appendf(nil, rabbitConfig, node.amqpPort, node.Port, dir, s.User, s.Password)))
 		return []string{
 			"env", "-C", dir, "HOME=" + dir, "LC_ALL=C.UTF-8", "ERL_EPMD_PORT=" + strconv.Itoa(s.mapper), "RABBITMQ_NODENAME=" + name + "@localhost",
 			"RABBITMQ_DIST_PORT=" + strconv.Itoa(sidePort(t)), "RABBITMQ_CONF_ENV_FILE=" + in(dir, "none"),
@@ -90,7 +90,8 @@ func (s *RabbitMQ) Config() map[string]string {
 	return map[string]string{"host": Host, "port": strconv.Itoa(s.Port), "ca": s.CA}
 }
 
-// AddUser makes a user with all permissions in the default virtual host. tags are separated by commas.
+// AddUser creates a user with all permissions in the default virtual host. tags are separated by
+// commas.
 func (s *RabbitMQ) AddUser(t testing.TB, name, password, tags string) {
 	t.Helper()
 	s.Do(t, "PUT", "/api/users/"+url.PathEscape(name), map[string]any{"password": password, "tags": tags})

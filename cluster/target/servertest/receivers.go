@@ -15,18 +15,18 @@ type Receiver struct {
 	Cert, Key string // PEM, for a client
 }
 
-// StartRsyslog starts rsyslog. config returns its configuration, for a directory with ca.crt, server.crt and server.key. The
-// messages belong into audit.log there.
+// StartRsyslog starts rsyslog. config returns its configuration, for a directory with ca.crt,
+// server.crt and server.key. It must write the messages to audit.log in that directory.
 func StartRsyslog(t testing.TB, config func(dir string, port int) string) *Receiver {
 	t.Helper()
 	testenv.Integration(t, "rsyslog")
 	for pkg, module := range map[string]string{"rsyslog-relp": "imrelp.so", "rsyslog-openssl": "lmnsd_ossl.so"} {
 		_, err := program(pkg, module, "/usr/lib/*/rsyslog")
-		need(t, err)
+		must(t, err)
 	}
 	tpl := apiTemplate(t, "rsyslog", "rsyslogd", "/usr/sbin")
 	return startReceiver(t, tpl, func(dir string, port int) []string {
-		need(t, tpl.write(in(dir, "rsyslog.conf"), []byte(config(dir, port))))
+		must(t, tpl.write(in(dir, "rsyslog.conf"), []byte(config(dir, port))))
 		return []string{tpl.bin, "-n", "-iNONE", "-f", in(dir, "rsyslog.conf")}
 	})
 }
@@ -36,8 +36,8 @@ func StartRsyslog(t testing.TB, config func(dir string, port int) string) *Recei
 func StartCollector(t testing.TB, bin, kind string) *Receiver {
 	t.Helper()
 	tpl, err := newTemplate("collector", account{os.Getuid(), os.Getgid()}, func(*template) error { return nil })
-	need(t, err)
-	t.Cleanup(func() { need(t, tpl.supervisorScript.close()) })
+	must(t, err)
+	t.Cleanup(func() { must(t, tpl.supervisorScript.close()) })
 	return startReceiver(t, tpl, func(dir string, port int) []string {
 		settings := fmt.Sprintf(`{"endpoint":"%s:%d","tls":{"cert_file":%q,"key_file":%q,"client_ca_file":%q}}`,
 			Host, port, in(dir, "server.crt"), in(dir, "server.key"), in(dir, "ca.crt"))
@@ -55,8 +55,8 @@ func StartCollector(t testing.TB, bin, kind string) *Receiver {
 
 func startReceiver(t testing.TB, tpl *template, command func(dir string, port int) []string) *Receiver {
 	t.Helper()
-	need(t, tpl.write(in(tpl.dir, "ca.crt"), []byte(tpl.ca)))
-	need(t, tpl.write(in(tpl.dir, "audit.log"), nil))
+	must(t, tpl.write(in(tpl.dir, "ca.crt"), []byte(tpl.ca)))
+	must(t, tpl.write(in(tpl.dir, "audit.log"), nil))
 	s := new(Receiver)
 	s.launch(t, tpl, "receiver", func(dir string) []string { return command(dir, s.Port) }, func() error { return listening(s.Port) })
 	s.Cert, s.Key = s.file(t, "server.crt"), s.file(t, "server.key")
@@ -84,6 +84,6 @@ func (s *Receiver) Lines(t testing.TB) []string {
 func (s *Receiver) file(t testing.TB, name string) string {
 	t.Helper()
 	text, err := os.ReadFile(in(s.process.dir, name))
-	need(t, err)
+	must(t, err)
 	return string(text)
 }

@@ -20,7 +20,7 @@ import (
 // Redis is a Redis server. It accepts only TLS connections, keeps its users in an ACL file, and logs at the level debug.
 type Redis struct {
 	server
-	User, Password string // of an administrator
+	User, Password string // an administrator's credentials
 }
 
 var redisTemplate = sync.OnceValues(func() (*template, error) {
@@ -46,7 +46,7 @@ func StartRedis(t testing.TB, args ...string) *Redis {
 	t.Helper()
 	testenv.Integration(t, "redis-server")
 	tpl, err := redisTemplate()
-	need(t, err)
+	must(t, err)
 	s := &Redis{User: "admin", Password: tpl.password}
 	s.CA = tpl.ca
 	inner, err := tpl.launch("redis", "TERM", func(dir string, port int) []string {
@@ -60,7 +60,7 @@ func StartRedis(t testing.TB, args ...string) *Redis {
 	}, func(port int) error {
 		return s.do(context.Background(), port, s.User, s.Password, func(redis.Conn) error { return nil })
 	})
-	need(t, err)
+	must(t, err)
 	s.server = *inner
 	s.closeAfter(t)
 	return s
@@ -85,7 +85,7 @@ func (s *Redis) Do(t testing.TB, command string, args ...any) any {
 	return response
 }
 
-// Login returns nil if the server lets the user in, else its refusal.
+// Login returns nil if the server accepts the login, and otherwise its error.
 func (s *Redis) Login(user, password string) error {
 	return s.do(context.Background(), s.Port, user, password, func(redis.Conn) error { return nil })
 }
@@ -114,7 +114,7 @@ func (s *Redis) Hold(t testing.TB, user, password string) func() error {
 
 // do runs f on a connection of its own.
 func (s *Redis) do(ctx context.Context, port int, user, password string, f func(redis.Conn) error) error {
-	ctx, cancel := context.WithTimeout(ctx, Patience)
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	c, err := s.dial(ctx, port, user, password)
 	if err != nil {
@@ -128,5 +128,5 @@ func (s *Redis) dial(ctx context.Context, port int, user, password string) (redi
 	pool.AppendCertsFromPEM([]byte(s.CA))
 	return redis.DialContext(ctx, "tcp4", Host+":"+strconv.Itoa(port),
 		redis.DialUseTLS(true), redis.DialTLSConfig(&tls.Config{RootCAs: pool, ServerName: Name}),
-		redis.DialUsername(user), redis.DialPassword(password), redis.DialReadTimeout(Patience))
+		redis.DialUsername(user), redis.DialPassword(password), redis.DialReadTimeout(Timeout))
 }

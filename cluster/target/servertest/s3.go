@@ -60,9 +60,9 @@ func StartS3(t testing.TB, gateways int) *S3 {
 	t.Helper()
 	testenv.Integration(t, "versitygw")
 	bin, err := versitygw()
-	need(t, err)
+	must(t, err)
 	tpl, err := s3Template()
-	need(t, err)
+	must(t, err)
 	s := &S3{Root: AccessKey{"ROOT" + rand.Text(), rand.Text()}}
 	command := func(dir string, port int, rest ...string) []string {
 		return append([]string{
@@ -76,7 +76,7 @@ func StartS3(t testing.TB, gateways int) *S3 {
 		_, err := s.Root.send(tpl.ca, port, "ListUsers")
 		return err
 	})
-	need(t, err)
+	must(t, err)
 	s.server = *iam
 	s.closeAfter(t)
 	for range gateways {
@@ -87,7 +87,7 @@ func StartS3(t testing.TB, gateways int) *S3 {
 			_, err := s.Root.send(tpl.ca, port, "")
 			return err
 		})
-		need(t, err)
+		must(t, err)
 		g.closeAfter(t)
 		s.Gateways = append(s.Gateways, &Gateway{*g})
 	}
@@ -106,26 +106,27 @@ func (s *S3) Config() map[string]string {
 	return map[string]string{"iam": HTTPS(s.Port), "endpoint": strings.Join(endpoints, ","), "ca": s.CA}
 }
 
-// IAM makes a call as root, and returns the XML of the response. params are names and values in
-// turn.
+// IAM calls an IAM action as root, and returns the XML response. params alternates names and
+// values.
 func (s *S3) IAM(t testing.TB, action string, params ...string) []byte {
 	t.Helper()
 	response, err := s.Root.send(s.CA, s.Port, action, params...)
-	need(t, err)
+	must(t, err)
 	return response
 }
 
-// User makes a user who may use S3 and rotate the user's own keys, with the policy of docs/targets.md. It returns the first key.
+// User creates a user that can use S3 and rotate its own keys, with the policy of docs/targets.md.
+// It returns the first key.
 func (s *S3) User(t testing.TB, name string) AccessKey {
 	t.Helper()
 	s.IAM(t, "CreateUser", "UserName", name)
 	s.Policy(t, name, "s3", `"Effect": "Allow", "Action": "s3:*", "Resource": "*"`)
-	s.MayRotate(t, name, name)
+	s.AllowRotation(t, name, name)
 	return s.Key(t, name)
 }
 
-// MayRotate lets a user rotate the keys of the users who match a pattern, and no others.
-func (s *S3) MayRotate(t testing.TB, user, pattern string) {
+// AllowRotation lets a user rotate the keys of the users who match a pattern, and no others.
+func (s *S3) AllowRotation(t testing.TB, user, pattern string) {
 	t.Helper()
 	allow := `"Effect": "Allow", "Resource": "arn:aws:iam::*:user/` + pattern + `", `
 	s.Policy(t, user, "keys", allow+`"Action": ["iam:ListAccessKeys", "iam:CreateAccessKey", "iam:UpdateAccessKey", "iam:DeleteAccessKey", "iam:ListUserTags"]`)
@@ -138,13 +139,13 @@ func (s *S3) Policy(t testing.TB, user, name, statement string) {
 	s.IAM(t, "PutUserPolicy", "UserName", user, "PolicyName", name, "PolicyDocument", `{"Version": "2012-10-17", "Statement": [{`+statement+`}]}`)
 }
 
-// Key makes another key for a user.
+// Key creates another key for a user.
 func (s *S3) Key(t testing.TB, user string) AccessKey {
 	t.Helper()
 	var response struct {
 		Key AccessKey `xml:"CreateAccessKeyResult>AccessKey"`
 	}
-	need(t, xml.Unmarshal(s.IAM(t, "CreateAccessKey", "UserName", user), &response))
+	must(t, xml.Unmarshal(s.IAM(t, "CreateAccessKey", "UserName", user), &response))
 	return response.Key
 }
 
@@ -154,17 +155,17 @@ func (s *S3) Keys(t testing.TB, user string) []string {
 	var response struct {
 		IDs []string `xml:"ListAccessKeysResult>AccessKeyMetadata>member>AccessKeyId"`
 	}
-	need(t, xml.Unmarshal(s.IAM(t, "ListAccessKeys", "UserName", user), &response))
+	must(t, xml.Unmarshal(s.IAM(t, "ListAccessKeys", "UserName", user), &response))
 	return response.IDs
 }
 
-// Login returns nil if the key can list the buckets, else the gateway's refusal.
+// Login returns nil if the key can list the buckets, and otherwise the gateway's error.
 func (g *Gateway) Login(key AccessKey) error {
 	_, err := key.send(g.CA, g.Port, "")
 	return err
 }
 
-// send makes a call of IAM, or ListBuckets if action is empty.
+// send calls an IAM action, or ListBuckets if action is empty.
 func (k AccessKey) send(ca string, port int, action string, params ...string) ([]byte, error) {
 	method, service, body := http.MethodGet, "s3", ""
 	if action != "" {
@@ -182,7 +183,7 @@ func (k AccessKey) send(ca string, port int, action string, params ...string) ([
 	r.Header.Set("X-Amz-Content-Sha256", fmt.Sprintf("%x", sha256.Sum256([]byte(body))))
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM([]byte(ca))
-	client := http.Client{Timeout: Patience, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: pool}}}
+	client := http.Client{Timeout: Timeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: pool}}}
 	response, err := client.Do(signer.SignV4WithServiceType(*r, k.ID, k.Secret, "", "us-east-1", service))
 	if err != nil {
 		return nil, err

@@ -1,6 +1,6 @@
-// Package servertest starts real PostgreSQL, MariaDB and Redis servers for tests. It uses the
-// programs of Debian's packages. Each server has a loopback port, a directory and a TLS certificate
-// of its own, and ends with the test.
+// Package servertest starts real servers for tests, such as PostgreSQL, MariaDB and Redis. It uses
+// the programs of Debian's packages. Each server has its own loopback port, directory and TLS
+// certificate, and stops with the test.
 //
 //	db := servertest.StartPostgres(t)
 //	db.Exec(t, `CREATE ROLE train LOGIN PASSWORD 'old'`)
@@ -11,12 +11,13 @@
 // Tests with any server but PostgreSQL are in the integration tier. If a server is not installed, its tests are skipped and name
 // the missing package (see package testenv).
 //
-// A server ends even if the test panics or is killed. It is the child of a shell, which reads commands from a pipe. Only the
-// process of the test holds the other end of that pipe. When the pipe ends, the shell stops the server and deletes its
-// directory. The shell has a process group of its own, so that an interrupt at the terminal does not end it before the test.
+// A server stops even if the test panics or is killed. It is the child of a shell that reads
+// commands from a pipe, whose other end only the test process holds. When the pipe closes, the
+// shell stops the server and deletes its directory. The shell has its own process group, so that an
+// interrupt at the terminal does not kill it before the test.
 //
-// The data of a new server is made once for each test binary, and then copied. So Redis and PostgreSQL start in about 0.1 s,
-// and MariaDB in 0.5 s.
+// A server's initial data is created once per test binary, and then copied. So Redis and PostgreSQL
+// start in about 0.1 s, and MariaDB in 0.5 s.
 package servertest
 
 import (
@@ -36,8 +37,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// Patience limits each wait. It is long, because machines that run many tests at once are slow.
-const Patience = 60 * time.Second
+// Timeout limits each wait. It is long, because machines that run many tests at once are slow.
+const Timeout = 60 * time.Second
 
 // All servers listen at Host. Their certificates are valid for Host and Name.
 const (
@@ -45,15 +46,15 @@ const (
 	Name = "localhost"
 )
 
-// missing says that the package of a server is not installed.
+// missing is the error for a server whose package is not installed.
 type missing struct{ pkg string }
 
 func (m missing) Error() string {
 	return m.pkg + " is not installed (Debian: apt-get install " + m.pkg + ")"
 }
 
-// need skips the test if a server is not installed, and fails it on any other error.
-func need(t testing.TB, err error) {
+// must skips the test if a server is not installed, and fails it on any other error.
+func must(t testing.TB, err error) {
 	t.Helper()
 	if _, absent := errors.AsType[missing](err); absent {
 		testenv.Missing(t, err)
@@ -109,8 +110,9 @@ func (a account) attr() *syscall.SysProcAttr {
 	return attr
 }
 
-// dir makes a directory that the account owns. It may be below /tmp instead of $TMPDIR: other users may have no access to
-// root's $TMPDIR, and the path of a Unix socket may have only 107 bytes.
+// dir creates a directory that the account owns. It may be below /tmp instead of $TMPDIR, because
+// root's $TMPDIR may be inaccessible to other users, and the path of a Unix socket is limited to
+// 107 bytes.
 func (a account) dir(name string) (string, error) {
 	parent := os.TempDir()
 	if os.Getuid() == 0 && parent != "/dev/shm" || len(parent) > 40 {
@@ -130,7 +132,7 @@ func (a account) own(path string) error {
 	return os.Chown(path, a.uid, a.gid)
 }
 
-// write makes a file of mode 0600 that the account owns.
+// write creates a file of mode 0600 that the account owns.
 func (a account) write(path string, data []byte) error {
 	if err := os.WriteFile(path, data, 0o600); err != nil {
 		return err
@@ -138,7 +140,7 @@ func (a account) write(path string, data []byte) error {
 	return a.own(path)
 }
 
-// run runs a program to its end as the account.
+// run runs a program as the account, and waits for it to exit.
 func (a account) run(path string, args ...string) error {
 	cmd := exec.Command(path, args...)
 	cmd.SysProcAttr = a.attr()

@@ -27,7 +27,7 @@ func TestServers(t *testing.T) {
 	kinds := []struct {
 		name  string
 		start func(testing.TB) running
-		user  func(running) // makes the user train with the password p
+		user  func(running) // creates the user train with the password p
 		log   string        // what that leaves in the server's log
 	}{
 		{"postgresql", func(t testing.TB) running { return servertest.StartPostgres(t) },
@@ -104,7 +104,7 @@ func TestServersDieWithTheTest(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = cmd.Wait() // it was killed
-	deadline := time.Now().Add(servertest.Patience)
+	deadline := time.Now().Add(servertest.Timeout)
 	for _, dir := range dirs {
 		for {
 			if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {

@@ -18,7 +18,7 @@ type template struct {
 	supervisorScript *process
 }
 
-// newTemplate makes a template with a certificate. fill adds the data of the server.
+// newTemplate creates a template with a certificate. fill adds the server's data.
 func newTemplate(name string, a account, fill func(*template) error) (*template, error) {
 	dir, err := a.dir(name + "-template")
 	if err != nil {
@@ -70,7 +70,7 @@ func (t *template) launch(name, signal string, command func(dir string, port int
 		if last = p.start(s.ready); last == nil {
 			return s, nil
 		}
-		if err := p.close(); err != nil || !errors.Is(last, errEnded) {
+		if err := p.close(); err != nil || !errors.Is(last, errExited) {
 			return nil, errors.Join(last, err)
 		}
 	}

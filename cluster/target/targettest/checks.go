@@ -32,8 +32,8 @@ func Options(t *testing.T, to target.Target, cases map[string]string) {
 	}
 }
 
-// VerifiesCurrent checks that a target that calls the user's code has that code verify a.Old in
-// Stage and in a dry run, but not in a reset. valid says whether the code accepts a.Old.
+// VerifiesCurrent tests a target that calls user-supplied code. The code must be asked to verify
+// a.Old in Stage and in a dry run, but not in a reset. valid is whether the code accepts a.Old.
 func VerifiesCurrent(t *testing.T, to target.Target, a target.Attempt, valid bool) {
 	t.Helper()
 	a.New = nil
@@ -41,7 +41,7 @@ func VerifiesCurrent(t *testing.T, to target.Target, a target.Attempt, valid boo
 		t.Errorf("valid %t: %v", valid, err)
 	}
 	found := to.(target.DryRunner).DryRun(t.Context(), a).Findings
-	if (found[0].Result == target.Fails) == valid || found[1].Result != target.Unchecked {
+	if (found[0].Result == target.Failed) == valid || found[1].Result != target.Unchecked {
 		t.Errorf("valid %t: %v", valid, found)
 	}
 	a.Reset = true
@@ -56,7 +56,7 @@ func DryRunAndStage(t *testing.T, to target.Target, a *target.Attempt, refusal s
 	t.Helper()
 	a.New = nil
 	found := to.(target.DryRunner).DryRun(t.Context(), *a).Findings
-	if slices.ContainsFunc(found, func(f target.Finding) bool { return f.Result == target.Fails && strings.Contains(f.Text, refusal) }) != (refusal != "") {
+	if slices.ContainsFunc(found, func(f target.Finding) bool { return f.Result == target.Failed && strings.Contains(f.Text, refusal) }) != (refusal != "") {
 		t.Errorf("the dry run found %v, want the refusal %q", found, refusal)
 	}
 	a.New, err = to.Stage(t.Context(), *a)

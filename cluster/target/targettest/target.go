@@ -30,12 +30,14 @@ type Subject struct {
 	External bool // the target changes a server: Login fails with values that are not valid, and Fence undoes an attempt
 	Stride   int  // cut and freeze at each Stride-th response (integration tier); 0, or HIZO_TEST_ALL=1: at each
 
-	// Sessionless says that the server has no sessions that Fence could end. A request that is under way may take effect after Fence.
+	// Sessionless is set if the server has no sessions that Fence could terminate. A request in
+	// flight may then take effect after Fence.
 	Sessionless bool
-	// ServerMakes says that the server makes the value in Stage. The value is valid from then on, and Apply need not call the server.
-	ServerMakes bool
-	// Count returns how many values the account has at the server. With ServerMakes it shows values
-	// whose responses were lost. It may be nil.
+	// ServerGenerates is set if the server generates the value in Stage. The value is valid from
+	// then on, and Apply need not call the server.
+	ServerGenerates bool
+	// Count returns how many values the account has at the server. With ServerGenerates it reveals
+	// values whose responses were lost. It may be nil.
 	Count func(testing.TB) int
 }
 
@@ -45,7 +47,7 @@ func Target(t *testing.T, start func(*testing.T) Subject) {
 	proxied, admin := like.Server.reached(), like.Admin != nil
 	for _, test := range []struct {
 		name    string
-		f       func(*testing.T, *trial)
+		f       func(*testing.T, *rotationTest)
 		applies bool
 	}{
 		{"rotates", rotates, true},
@@ -54,7 +56,7 @@ func Target(t *testing.T, start func(*testing.T) Subject) {
 		{"first value", first, admin || !like.External},
 		{"late calls change nothing", late, true},
 		{"given up", givenUp, true},
-		{"answers lost in stage", lostInStage, proxied && like.ServerMakes},
+		{"answers lost in stage", lostInStage, proxied && like.ServerGenerates},
 		{"answers lost in apply", lost(applying), proxied},
 		{"answers lost in retire", lost(retiring), proxied},
 		{"answers lost in fence", lost(fencing), proxied},
@@ -68,9 +70,9 @@ func Target(t *testing.T, start func(*testing.T) Subject) {
 		}
 		t.Run(test.name, func(t *testing.T) {
 			s := start(t)
-			x := &trial{Subject: s}
-			x.value(s.Admin)
-			x.value(s.First)
+			x := &rotationTest{Subject: s}
+			x.addSecret(s.Admin)
+			x.addSecret(s.First)
 			test.f(t, x)
 			x.check(t, s.Server.Log)
 		})
@@ -85,24 +87,24 @@ func (s Subject) through(config map[string]string, p *servertest.Proxy) map[stri
 	return p.Config(config)
 }
 
-// trial makes the calls to a subject.
-type trial struct {
+// rotationTest runs calls against a Subject, and watches for leaked secrets.
+type rotationTest struct {
 	Subject
-	watch
+	leakDetector
 }
 
 // attempt begins a rotation and stages its new value.
-func (x *trial) attempt(t *testing.T, old target.Value) target.Attempt {
+func (x *rotationTest) attempt(t *testing.T, old target.Value) target.Attempt {
 	t.Helper()
 	a := target.Attempt{ID: id(), Vault: "ml", Path: "db/train", Config: x.Config, Admin: x.Admin, Old: old}
 	v, err := x.Target.Stage(t.Context(), a)
-	if x.seen(err) != nil {
+	if x.recordError(err) != nil {
 		t.Fatal(err)
 	}
 	if maps.EqualFunc(v, old, secret.Bytes.Equal) {
 		t.Fatal("the old value was staged again")
 	}
-	x.value(v)
+	x.addSecret(v)
 	a.New = v
 	return a
 }
@@ -119,7 +121,7 @@ var (
 	retire = step{"retire", target.Target.Retire}
 	fence  = step{"fence", target.Target.Fence}
 
-	// stage forgets the value, as a leader does whose record is lost.
+	// stage discards the value, like a leader whose commit is lost.
 	stage = step{"stage", func(to target.Target, ctx context.Context, a target.Attempt) error {
 		a.New = nil
 		_, err := to.Stage(ctx, a)
@@ -127,22 +129,22 @@ var (
 	}}
 )
 
-// making returns the step that makes the new value valid.
-func (x *trial) making() step {
-	if x.ServerMakes {
+// validatingStep returns the step after which the new value is valid.
+func (x *rotationTest) validatingStep() step {
+	if x.ServerGenerates {
 		return stage
 	}
 	return apply
 }
 
 // try makes a call and returns its error.
-func (x *trial) try(t *testing.T, s step, a target.Attempt, bound time.Duration) error {
+func (x *rotationTest) try(t *testing.T, s step, a target.Attempt, bound time.Duration) error {
 	t.Helper()
-	return x.seen(within(t, bound, func(ctx context.Context) error { return s.call(x.Target, ctx, a) }))
+	return x.recordError(within(t, bound, func(ctx context.Context) error { return s.call(x.Target, ctx, a) }))
 }
 
 // do makes calls that must succeed.
-func (x *trial) do(t *testing.T, a target.Attempt, steps ...step) {
+func (x *rotationTest) do(t *testing.T, a target.Attempt, steps ...step) {
 	t.Helper()
 	for _, s := range steps {
 		if err := x.try(t, s, a, callTimeout); err != nil {
@@ -151,14 +153,14 @@ func (x *trial) do(t *testing.T, a target.Attempt, steps ...step) {
 	}
 }
 
-func (x *trial) valid(t *testing.T, what string, v target.Value) {
+func (x *rotationTest) valid(t *testing.T, what string, v target.Value) {
 	t.Helper()
 	if err := x.Login(v); err != nil {
 		t.Fatalf("%s does not log in: %v", what, err)
 	}
 }
 
-func (x *trial) refused(t *testing.T, what string, v target.Value) {
+func (x *rotationTest) refused(t *testing.T, what string, v target.Value) {
 	t.Helper()
 	if x.External && v != nil && x.Login(v) == nil {
 		t.Fatalf("%s still logs in", what)
@@ -166,14 +168,14 @@ func (x *trial) refused(t *testing.T, what string, v target.Value) {
 }
 
 // notApplied checks that a staged value is not valid yet, unless the server has made it.
-func (x *trial) notApplied(t *testing.T, a target.Attempt) {
+func (x *rotationTest) notApplied(t *testing.T, a target.Attempt) {
 	t.Helper()
-	if !x.ServerMakes {
+	if !x.ServerGenerates {
 		x.refused(t, "a staged value", a.New)
 	}
 }
 
-func rotates(t *testing.T, x *trial) {
+func rotates(t *testing.T, x *rotationTest) {
 	if err := x.Target.Check(x.Config); err != nil {
 		t.Fatal(err)
 	}
@@ -198,7 +200,7 @@ func rotates(t *testing.T, x *trial) {
 	}
 }
 
-func twice(t *testing.T, x *trial) {
+func twice(t *testing.T, x *rotationTest) {
 	a := x.attempt(t, x.First)
 	x.do(t, a, apply, apply, verify, apply, verify, verify, retire, retire)
 	x.valid(t, "the new value", a.New)
@@ -209,7 +211,7 @@ func twice(t *testing.T, x *trial) {
 	x.refused(t, "the old value", x.First)
 }
 
-func together(t *testing.T, x *trial) {
+func together(t *testing.T, x *rotationTest) {
 	a := x.attempt(t, x.First)
 	for _, s := range []step{apply, retire} {
 		done := make(chan error)
@@ -226,7 +228,7 @@ func together(t *testing.T, x *trial) {
 }
 
 // first rotates a secret that has no version yet.
-func first(t *testing.T, x *trial) {
+func first(t *testing.T, x *rotationTest) {
 	config := make(map[string]string)
 	for k, v := range x.Config {
 		config[k] = v
@@ -240,8 +242,8 @@ func first(t *testing.T, x *trial) {
 	x.valid(t, "the first value", a.New)
 }
 
-// late repeats the calls of an attempt after a later attempt, as a leader does that was stopped for a while.
-func late(t *testing.T, x *trial) {
+// late repeats the calls of an attempt after a later attempt, as a paused leader would.
+func late(t *testing.T, x *rotationTest) {
 	one := x.attempt(t, x.First)
 	x.do(t, one, apply, verify, retire)
 	two := x.attempt(t, one.New)
@@ -270,8 +272,8 @@ func late(t *testing.T, x *trial) {
 	x.refused(t, "the second value", two.New)
 }
 
-// givenUp gives attempts up after each step that comes before the promotion of the new value.
-func givenUp(t *testing.T, x *trial) {
+// givenUp aborts an attempt after each step that precedes the promotion of the new value.
+func givenUp(t *testing.T, x *rotationTest) {
 	for _, steps := range [][]step{{}, {apply}, {apply, verify}} {
 		a := x.attempt(t, x.First)
 		x.do(t, a, steps...)
@@ -297,40 +299,41 @@ func givenUp(t *testing.T, x *trial) {
 	x.refused(t, "the old value", x.First)
 }
 
-// losing is a call that changes the server, with the steps before it, and a check of its effect.
+// losing is a scenario for lost responses: a call that changes the server, the steps before it, and
+// a check of its effect.
 type losing struct {
 	call   step
 	before []step
-	after  func(*testing.T, *trial, target.Attempt)
+	after  func(*testing.T, *rotationTest, target.Attempt)
 }
 
 var (
-	applying = losing{apply, nil, func(t *testing.T, x *trial, a target.Attempt) { x.valid(t, "the new value", a.New) }}
-	retiring = losing{retire, []step{apply, verify}, func(t *testing.T, x *trial, a target.Attempt) {
+	applying = losing{apply, nil, func(t *testing.T, x *rotationTest, a target.Attempt) { x.valid(t, "the new value", a.New) }}
+	retiring = losing{retire, []step{apply, verify}, func(t *testing.T, x *rotationTest, a target.Attempt) {
 		x.valid(t, "the new value", a.New)
 		x.refused(t, "the old value", a.Old)
 	}}
-	fencing = losing{fence, []step{apply}, func(t *testing.T, x *trial, a target.Attempt) {
+	fencing = losing{fence, []step{apply}, func(t *testing.T, x *rotationTest, a target.Attempt) {
 		x.valid(t, "the old value", a.Old)
 		x.refused(t, "the value that was given up", a.New)
 	}}
 )
 
 // lost cuts the connection at each response of the server in turn, and repeats the call.
-func lost(l losing) func(*testing.T, *trial) {
-	return func(t *testing.T, x *trial) {
+func lost(l losing) func(*testing.T, *rotationTest) {
+	return func(t *testing.T, x *rotationTest) {
 		old := x.First
-		atEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
+		forEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
 			a := x.attempt(t, old)
 			x.do(t, a, l.before...)
 			through := a
 			through.Config = x.through(a.Config, proxy)
 			cut := proxy.Cut(n)
 			err := x.try(t, l.call, through, callTimeout)
-			met := happened(cut)
+			met := isClosed(cut)
 			proxy.Thaw()
 			if err != nil {
-				described(t, err, x.Kind)
+				checkTargetError(t, err, x.Kind)
 				if !met || errors.Is(err, target.ErrPermanent) {
 					t.Fatalf("answer %d lost: %v", n, err)
 				}
@@ -349,14 +352,14 @@ func lost(l losing) func(*testing.T, *trial) {
 }
 
 // lostInStage cuts the connection at each response to Stage in turn. The next attempt must leave no
-// value that nobody knows.
-func lostInStage(t *testing.T, x *trial) {
+// orphaned value.
+func lostInStage(t *testing.T, x *rotationTest) {
 	old := x.First
-	atEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
+	forEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
 		cut := proxy.Cut(n)
 		through := target.Attempt{ID: id(), Vault: "ml", Path: "db/train", Config: x.through(x.Config, proxy), Admin: x.Admin, Old: old}
 		err := x.try(t, stage, through, callTimeout)
-		met := happened(cut)
+		met := isClosed(cut)
 		proxy.Thaw()
 		if err != nil && (!met || errors.Is(err, target.ErrPermanent)) {
 			t.Fatalf("answer %d lost: %v", n, err)
@@ -376,7 +379,7 @@ func lostInStage(t *testing.T, x *trial) {
 
 // frozen freezes a caller at each response of the server in turn, with open connections. Meanwhile
 // another caller finishes the rotation.
-func frozen(t *testing.T, x *trial) {
+func frozen(t *testing.T, x *rotationTest) {
 	freezing(t, x, (*servertest.Proxy).Freeze, func(t *testing.T, a target.Attempt, thaw func()) target.Value {
 		x.do(t, a, apply, verify)
 		thaw()
@@ -386,8 +389,9 @@ func frozen(t *testing.T, x *trial) {
 	})
 }
 
-// fencedOff freezes a caller likewise, also at each of its requests. Meanwhile another caller gives the attempt up.
-func fencedOff(t *testing.T, x *trial) {
+// fencedOff freezes a caller at each response and at each request in turn. Meanwhile another caller
+// aborts the attempt.
+func fencedOff(t *testing.T, x *rotationTest) {
 	old := givingUp(t, x, (*servertest.Proxy).Freeze)
 	x.First = old
 	if !x.Sessionless {
@@ -395,7 +399,7 @@ func fencedOff(t *testing.T, x *trial) {
 	}
 }
 
-func givingUp(t *testing.T, x *trial, freeze freezer) target.Value {
+func givingUp(t *testing.T, x *rotationTest, freeze freezer) target.Value {
 	return freezing(t, x, freeze, func(t *testing.T, a target.Attempt, thaw func()) target.Value {
 		x.do(t, a, fence)
 		thaw()
@@ -410,20 +414,20 @@ func givingUp(t *testing.T, x *trial, freeze freezer) target.Value {
 
 // freezing freezes a caller of Apply at each response in turn, and runs meanwhile, which returns
 // the value that is valid then.
-func freezing(t *testing.T, x *trial, freeze freezer, meanwhile func(*testing.T, target.Attempt, func()) target.Value) target.Value {
+func freezing(t *testing.T, x *rotationTest, freeze freezer, meanwhile func(*testing.T, target.Attempt, func()) target.Value) target.Value {
 	old := x.First
-	atEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
+	forEachResponse(t, x.Server, x.Stride, func(proxy *servertest.Proxy, n int) bool {
 		a := x.attempt(t, old)
 		through := a
 		through.Config = x.through(a.Config, proxy)
 		frozen := freeze(proxy, n)
-		err := x.seen(until(t, frozen, func(ctx context.Context) error { return x.Target.Apply(ctx, through) }))
-		met := happened(frozen)
-		if err != nil { // nil: the target does not wait for the last response, to its goodbye
+		err := x.recordError(until(t, frozen, func(ctx context.Context) error { return x.Target.Apply(ctx, through) }))
+		met := isClosed(frozen)
+		if err != nil { // nil if only the response to the disconnect was frozen, which the target does not wait for
 			if !met || !errors.Is(err, context.Canceled) {
 				t.Fatalf("frozen at answer %d: %v", n, err)
 			}
-			described(t, err, x.Kind)
+			checkTargetError(t, err, x.Kind)
 		}
 		old = meanwhile(t, a, proxy.Thaw)
 		x.valid(t, fmt.Sprintf("the value, frozen at answer %d", n), old)
@@ -432,7 +436,7 @@ func freezing(t *testing.T, x *trial, freeze freezer, meanwhile func(*testing.T,
 	return old
 }
 
-func wrongAdmin(t *testing.T, x *trial) {
+func wrongAdmin(t *testing.T, x *rotationTest) {
 	a := x.attempt(t, x.First)
 	wrong, empty := a, a
 	wrong.Admin, empty.Admin = target.Value{}, target.Value{}
@@ -443,8 +447,8 @@ func wrongAdmin(t *testing.T, x *trial) {
 			wrong.Admin[name] = secret.Copy([]byte("wrong-administrator-password"))
 		}
 	}
-	x.value(wrong.Admin)
-	for _, s := range []step{x.making(), retire, fence} {
+	x.addSecret(wrong.Admin)
+	for _, s := range []step{x.validatingStep(), retire, fence} {
 		if s.name == retire.name && !x.Overlap {
 			continue // nothing to do
 		}
@@ -452,20 +456,20 @@ func wrongAdmin(t *testing.T, x *trial) {
 		if err == nil || errors.Is(err, target.ErrPermanent) {
 			t.Fatalf("%s with a wrong administrator: %v", s.name, err)
 		}
-		described(t, err, x.Kind)
+		checkTargetError(t, err, x.Kind)
 		x.valid(t, "the old value", x.First)
 		x.notApplied(t, a)
 	}
-	if err := x.try(t, x.making(), empty, callTimeout); !errors.Is(err, target.ErrPermanent) {
+	if err := x.try(t, x.validatingStep(), empty, callTimeout); !errors.Is(err, target.ErrPermanent) {
 		t.Fatalf("apply with an administrator without password: %v", err)
 	}
 	x.do(t, a, apply, verify, retire)
 	x.valid(t, "the new value", a.New)
 }
 
-func down(t *testing.T, x *trial) {
+func down(t *testing.T, x *rotationTest) {
 	a := x.attempt(t, x.First)
-	for _, s := range []step{x.making(), verify, retire, fence} {
+	for _, s := range []step{x.validatingStep(), verify, retire, fence} {
 		if s.name == retire.name && !x.Overlap {
 			continue
 		}
@@ -475,7 +479,7 @@ func down(t *testing.T, x *trial) {
 		if err == nil || errors.Is(err, target.ErrPermanent) {
 			t.Fatalf("%s without a server: %v", s.name, err)
 		}
-		described(t, err, x.Kind)
+		checkTargetError(t, err, x.Kind)
 		if s.name == apply.name {
 			x.do(t, a, apply)
 		} else {

@@ -1,11 +1,11 @@
-// Package targettest tests rotation targets (Target) and makers of users for leases (Users) against
-// real servers.
+// Package targettest has the conformance tests for implementations of target.Target and
+// target.Users. They run against real servers.
 //
 //	targettest.Target(t, func(t *testing.T) targettest.Subject { … })   // the function makes a new account
 //	targettest.Users(t, func(t *testing.T) targettest.Maker { … })
 //
-// If a proxy can stand before the server, the tests also cut and freeze the connection at each of
-// the server's responses.
+// If the server can be proxied, the tests also cut and freeze the connection at each of the
+// server's responses.
 package targettest
 
 import (
@@ -27,9 +27,10 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// Server lets the tests stop a server, read its log, and put a proxy before it. With the zero Server they do none of that.
+// Server lets the tests stop a server, read its log, and put a proxy in front of it. The zero
+// Server disables all of that.
 type Server struct {
-	Port        int // 0: no proxy can stand before the server
+	Port        int // 0 if the server cannot be proxied
 	Stop, Start func(testing.TB)
 	Log         func(testing.TB) string
 }
@@ -37,20 +38,20 @@ type Server struct {
 func (s Server) reached() bool { return s.Port != 0 }
 
 // callTimeout bounds every call.
-const callTimeout = servertest.Patience
+const callTimeout = servertest.Timeout
 
 // maxResponses is the number of responses after which a test gives up.
 const maxResponses = 100
 
-// watch remembers secret values, and the errors that must not contain them.
-type watch struct {
+// leakDetector remembers secret values, and the errors that must not contain them.
+type leakDetector struct {
 	mu     sync.Mutex
 	values []secret.Bytes
 	errors []string
 }
 
-// value remembers the password of a value.
-func (w *watch) value(v target.Value) {
+// addSecret remembers the password of a value.
+func (w *leakDetector) addSecret(v target.Value) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for name, b := range v {
@@ -60,8 +61,8 @@ func (w *watch) value(v target.Value) {
 	}
 }
 
-// seen remembers an error, and returns it. The error may be nil.
-func (w *watch) seen(err error) error {
+// recordError remembers an error, and returns it. The error may be nil.
+func (w *leakDetector) recordError(err error) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err != nil {
@@ -71,7 +72,7 @@ func (w *watch) seen(err error) error {
 }
 
 // check fails the test if an error or the server's log contains a value, in any usual encoding.
-func (w *watch) check(t testing.TB, log func(testing.TB) string) {
+func (w *leakDetector) check(t testing.TB, log func(testing.TB) string) {
 	t.Helper()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -101,7 +102,7 @@ func within(t testing.TB, d time.Duration, call func(context.Context) error) err
 	return call(ctx)
 }
 
-// until makes one call, and cancels it when the moment comes.
+// until runs one call, and cancels it when moment is closed.
 func until(t testing.TB, moment <-chan struct{}, call func(context.Context) error) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), callTimeout)
@@ -118,7 +119,7 @@ func until(t testing.TB, moment <-chan struct{}, call func(context.Context) erro
 	return call(ctx)
 }
 
-func happened(moment <-chan struct{}) bool {
+func isClosed(moment <-chan struct{}) bool {
 	select {
 	case <-moment:
 		return true
@@ -130,10 +131,10 @@ func happened(moment <-chan struct{}) bool {
 // freezer is a method of Proxy: Freeze or FreezeRequest.
 type freezer func(p *servertest.Proxy, n int) (frozen <-chan struct{})
 
-// atEachResponse runs round for the first response of a server, for the second, and so on. round
-// makes a call through the proxy, and disturbs it after n responses. It returns false when the call
-// had no more responses than that.
-func atEachResponse(t *testing.T, server Server, stride int, round func(p *servertest.Proxy, n int) bool) {
+// forEachResponse runs round for the first response of a server, for the second, and so on. round
+// makes a call through the proxy, and injects a fault after n responses. It returns false if the
+// call finished before the fault.
+func forEachResponse(t *testing.T, server Server, stride int, round func(p *servertest.Proxy, n int) bool) {
 	t.Helper()
 	first := 0
 	switch {
@@ -151,8 +152,8 @@ func atEachResponse(t *testing.T, server Server, stride int, round func(p *serve
 	t.Fatalf("the call did not succeed within %d answers", maxResponses)
 }
 
-// described fails the test unless the error is a *target.Error, which can be stored and shown.
-func described(t testing.TB, err error, kind string) {
+// checkTargetError fails the test unless the error is a *target.Error, which can be stored and shown.
+func checkTargetError(t testing.TB, err error, kind string) {
 	t.Helper()
 	e, ok := errors.AsType[*target.Error](err)
 	if !ok {
@@ -163,5 +164,5 @@ func described(t testing.TB, err error, kind string) {
 	}
 }
 
-// id makes the id of an attempt. Later ids are greater.
+// id returns a new attempt ID. Later IDs are greater.
 func id() [16]byte { return uuid.Must(uuid.NewV7()) }

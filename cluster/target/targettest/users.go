@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Maker is a target that makes users for leases, with what the tests need to check them.
-type Maker struct {
+// UsersSubject is a target.Users under test, with what the tests need to check its users.
+type UsersSubject struct {
 	Kind   string
 	Users  target.Users
 	Config map[string]string
@@ -28,13 +28,13 @@ type Maker struct {
 	// Hold opens a session that stays open, and returns a function that tells whether it still works.
 	Hold func(t testing.TB, name, password string) func() error
 
-	Bounded bool // the server itself refuses users whose time is over
-	Renews  bool // Renew changes the user at the server, so it fails if there is none
-	Stride  int  // as Subject.Stride
+	ServerExpires bool // the server itself rejects expired users
+	Renews        bool // Renew changes the user at the server, so it fails if there is none
+	Stride        int  // as Subject.Stride
 }
 
-// Users tests a maker of users.
-func Users(t *testing.T, start func(*testing.T) Maker) {
+// Users tests an implementation of target.Users.
+func Users(t *testing.T, start func(*testing.T) UsersSubject) {
 	for _, test := range []struct {
 		name string
 		f    func(*testing.T, *making)
@@ -51,18 +51,18 @@ func Users(t *testing.T, start func(*testing.T) Maker) {
 		{"server down, users", usersDown},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			m := &making{Maker: start(t)}
-			m.value(m.Admin)
+			m := &making{UsersSubject: start(t)}
+			m.addSecret(m.Admin)
 			test.f(t, m)
 			m.check(t, m.Server.Log)
 		})
 	}
 }
 
-// making makes the calls to a Maker.
+// making runs calls against a UsersSubject, and watches for leaked secrets.
 type making struct {
-	Maker
-	watch
+	UsersSubject
+	leakDetector
 }
 
 // user returns a new user, which the server does not know yet.
@@ -71,7 +71,7 @@ func (m *making) user() target.User {
 		Name: "hizo_" + uuid.NewString(), Password: secret.Copy([]byte("password-" + uuid.NewString())),
 		Expires: time.Now().Add(time.Hour), Config: m.Config, Admin: m.Admin,
 	}
-	m.value(target.Value{"password": u.Password})
+	m.addSecret(target.Value{"password": u.Password})
 	return u
 }
 
@@ -89,7 +89,7 @@ var (
 
 func (m *making) try(t *testing.T, a act, u target.User) error {
 	t.Helper()
-	return m.seen(within(t, callTimeout, func(ctx context.Context) error { return a.call(m.Users, ctx, u) }))
+	return m.recordError(within(t, callTimeout, func(ctx context.Context) error { return a.call(m.Users, ctx, u) }))
 }
 
 func (m *making) do(t *testing.T, u target.User, acts ...act) {
@@ -171,7 +171,7 @@ func dropsUsed(t *testing.T, m *making) {
 }
 
 func timeOver(t *testing.T, m *making) {
-	if !m.Bounded {
+	if !m.ServerExpires {
 		t.Skip("this server knows no such bound")
 	}
 	u := m.user()
@@ -190,7 +190,7 @@ func renews(t *testing.T, m *making) {
 	if m.Known(t, u.Name) {
 		t.Fatal("renew has made a user")
 	}
-	if m.Bounded {
+	if m.ServerExpires {
 		u.Expires = time.Now().Add(-time.Minute)
 	}
 	m.do(t, u, create)
@@ -249,17 +249,17 @@ func lostInDrop(t *testing.T, m *making) {
 
 func (m *making) losing(t *testing.T, a act, before []act, after func(target.User)) {
 	t.Helper()
-	atEachResponse(t, m.Server, m.Stride, func(proxy *servertest.Proxy, n int) bool {
+	forEachResponse(t, m.Server, m.Stride, func(proxy *servertest.Proxy, n int) bool {
 		u := m.user()
 		m.do(t, u, before...)
 		through := u
 		through.Config = proxy.Config(u.Config)
 		cut := proxy.Cut(n)
 		err := m.try(t, a, through)
-		met := happened(cut)
+		met := isClosed(cut)
 		proxy.Thaw()
 		if err != nil {
-			described(t, err, m.Kind)
+			checkTargetError(t, err, m.Kind)
 			if !met || errors.Is(err, target.ErrPermanent) {
 				t.Fatalf("answer %d lost: %v", n, err)
 			}
@@ -270,8 +270,8 @@ func (m *making) losing(t *testing.T, a act, before []act, after func(target.Use
 	})
 }
 
-// overtaken freezes a maker at each response in turn, and at each of its requests. Meanwhile
-// another caller drops the user.
+// overtaken freezes a Create at each response and at each request in turn. Meanwhile another caller
+// drops the user.
 func overtaken(t *testing.T, m *making) {
 	m.overtake(t, (*servertest.Proxy).Freeze)
 	m.overtake(t, (*servertest.Proxy).FreezeRequest)
@@ -279,15 +279,15 @@ func overtaken(t *testing.T, m *making) {
 
 func (m *making) overtake(t *testing.T, freeze freezer) {
 	t.Helper()
-	atEachResponse(t, m.Server, m.Stride, func(proxy *servertest.Proxy, n int) bool {
+	forEachResponse(t, m.Server, m.Stride, func(proxy *servertest.Proxy, n int) bool {
 		u := m.user()
 		through := u
 		through.Config = proxy.Config(u.Config)
 		frozen := freeze(proxy, n)
-		err := m.seen(until(t, frozen, func(ctx context.Context) error { return m.Users.Create(ctx, through) }))
-		met := happened(frozen)
-		if err != nil { // nil: the maker does not wait for the last response, to its goodbye
-			described(t, err, m.Kind)
+		err := m.recordError(until(t, frozen, func(ctx context.Context) error { return m.Users.Create(ctx, through) }))
+		met := isClosed(frozen)
+		if err != nil { // nil if only the response to the disconnect was frozen, which Create does not wait for
+			checkTargetError(t, err, m.Kind)
 			if !met {
 				t.Fatal(err)
 			}
@@ -304,12 +304,12 @@ func wrongUsersAdmin(t *testing.T, m *making) {
 	u := m.user()
 	wrong := u
 	wrong.Admin = target.Value{"username": u.Admin["username"], "password": secret.Copy([]byte("wrong-administrator-password"))}
-	m.value(wrong.Admin)
+	m.addSecret(wrong.Admin)
 	for _, a := range []act{create, drop} {
 		if err := m.try(t, a, wrong); err == nil || errors.Is(err, target.ErrPermanent) {
 			t.Fatalf("%s with a wrong administrator: %v", a.name, err)
 		} else {
-			described(t, err, m.Kind)
+			checkTargetError(t, err, m.Kind)
 		}
 	}
 	m.gone(t, "never made", u)
@@ -332,7 +332,7 @@ func usersDown(t *testing.T, m *making) {
 		if err == nil || errors.Is(err, target.ErrPermanent) {
 			t.Fatalf("without a server: %v", err)
 		}
-		described(t, err, m.Kind)
+		checkTargetError(t, err, m.Kind)
 	}
 	m.works(t, "after the server's restart", u)
 	m.do(t, u, drop)

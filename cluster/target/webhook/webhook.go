@@ -1,7 +1,7 @@
-// Package webhook asks a service of the user's own to change a value. It sends one POST over HTTPS
-// for each step, signed with a key that both sides have (target.SignRequest). The service has to
-// behave as Target says. If a request may have been lost, the same request is sent again. The
-// response is the status code:
+// Package webhook rotates a value through a user-supplied service. It sends one HTTPS POST per
+// step, signed with a shared key (target.SignRequest). The service must follow the contract of
+// target.Target. A request that may have been lost is sent again unchanged. Only the response's
+// status code matters:
 //
 //	2xx                  done
 //	401, 403             try again: the key may be rotating too
@@ -80,7 +80,8 @@ func readOptions(config map[string]string) (options, error) {
 	return c, o.Err()
 }
 
-// Check also refuses an address that the guard would refuse. The addresses of a name are checked when a request is sent.
+// Check also rejects an IP address that the guard blocks. Host names are checked when a request is
+// sent.
 func (w rotator) Check(config map[string]string) error {
 	c, err := readOptions(config)
 	if err != nil {
@@ -92,7 +93,7 @@ func (w rotator) Check(config map[string]string) error {
 func (w rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 	switch c, err := readOptions(a.Config); {
 	case err != nil:
-		r.Add(target.Fails, "%v", err)
+		r.Add(target.Failed, "%v", err)
 	case !slices.Contains(c.actions, "verify"):
 		r.Add(target.Warning, "option actions has no verify: a rotation finishes without proof that the new value is valid")
 		r.Add(target.Unchecked, "whether %s answers: only verify asks without a change", c.url.Host)
@@ -185,7 +186,7 @@ func (w rotator) post(ctx context.Context, a target.Attempt, action string) erro
 	if err != nil {
 		return s.HTTPError(ctx, c.url, err)
 	}
-	_ = response.Body.Close() // not read: it could repeat a value
+	_ = response.Body.Close() // not read: it could echo a secret
 	switch code := response.StatusCode; {
 	case code >= 200 && code < 300:
 		return nil

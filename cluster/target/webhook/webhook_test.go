@@ -270,8 +270,8 @@ func TestWebhookBounds(t *testing.T) {
 	})
 }
 
-// TestWebhookStaysOut checks that webhooks cannot reach addresses that only the node can reach, such as its own.
-func TestWebhookStaysOut(t *testing.T) {
+// TestWebhookBlocksInternalAddresses checks that webhooks cannot reach addresses that only the node can reach, such as its own.
+func TestWebhookBlocksInternalAddresses(t *testing.T) {
 	server := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("a request came through") }))
 	defer server.Close()
 	port := server.Listener.Addr().(*net.TCPAddr).Port

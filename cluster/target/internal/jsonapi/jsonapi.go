@@ -45,8 +45,8 @@ func NewClient(s target.Step, base *url.URL, config *tls.Config, dialer *net.Dia
 // Close closes the idle connections.
 func (h Client) Close() { h.transport.CloseIdleConnections() }
 
-// Send makes one request. path is escaped and begins with a slash. body is sent as JSON unless it
-// is nil. No status is an error.
+// Send sends one request. path is escaped and begins with a slash. body is sent as JSON unless it
+// is nil. An HTTP error status is returned in the Response, not as an error.
 func (h Client) Send(ctx context.Context, method, path string, headers map[string]string, body any) (Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -85,7 +85,8 @@ func (h Client) Send(ctx context.Context, method, path string, headers map[strin
 	return result, nil
 }
 
-// StatusError makes the error for a response to the administrator. call must hold no value.
+// StatusError returns the error for an unexpected status of an administrator's request. call names
+// the request, and must not contain a secret.
 func (h Client) StatusError(call string, status int) error {
 	switch {
 	case status == http.StatusUnauthorized, status == http.StatusForbidden:

@@ -30,7 +30,7 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 	}
 	report, err := c.verify(s, from)
 	if err != nil {
-		if _, forged := errors.AsType[*audit.Fault](err); forged {
+		if _, forged := errors.AsType[*audit.VerifyError](err); forged {
 			return fmt.Errorf("NOT VERIFIED: %w", err)
 		}
 		return err
@@ -115,7 +115,7 @@ func (c *verifyCmd) begin() (audit.State, error) {
 		return audit.State{}, errors.New("nothing is trusted yet: pass --trust FILE, which `hizo cluster init` wrote")
 	}
 	trust, err := cli.ReadTrust(c.Trust)
-	return trust.Begin(), err
+	return trust.InitialState(), err
 }
 
 func readState(path string) (audit.State, error) {
@@ -144,7 +144,7 @@ func (c *verifyCmd) verify(s *cli.Session, from audit.State) (audit.Report, erro
 		defer r.Close()
 		// Only the cluster can send the rest from any record. A file is verified as a whole.
 		p := progress{cmd: c, written: time.Now()}
-		report, err := audit.VerifyInSteps(r, from, p.reached)
+		report, err := audit.VerifyWithProgress(r, from, p.reached)
 		if err == nil {
 			return report, nil
 		}

@@ -35,7 +35,7 @@ func (p *progress) reached(state audit.State) error {
 
 // cutOff keeps the newest state, and adds to an error how far the verification came.
 func (p *progress) cutOff(why error) error {
-	if _, forged := errors.AsType[*audit.Fault](why); forged || p.state.Size == 0 {
+	if _, forged := errors.AsType[*audit.VerifyError](why); forged || p.state.Size == 0 {
 		return why
 	}
 	if err := p.cmd.keep(p.state); err != nil {

@@ -14,24 +14,24 @@ func sizeOf(e *raft.Log) int64 {
 	return int64(len(e.Data)+len(e.Extensions)) + entryOverhead
 }
 
-// marks knows which entries the log holds, and how large they are. It takes 16 bytes of memory for each entry. Indexes may have
-// gaps.
-type marks struct {
-	list   []mark // by index
-	origin int64  // end of the entry before the first one
+// sizeIndex tracks the index and size of every entry in the log, at 16 bytes of memory per entry.
+// Indexes may have gaps.
+type sizeIndex struct {
+	list   []sizeEntry // by index
+	origin int64       // cumulative size before the first entry
 }
 
-type mark struct {
+type sizeEntry struct {
 	index uint64
-	end   int64 // size of all entries up to this one and with it, counted from some earlier entry
+	end   int64 // cumulative size up to and including this entry
 }
 
-func (m *marks) push(index uint64, size int64) {
+func (m *sizeIndex) push(index uint64, size int64) {
 	m.dropFrom(index)
-	m.list = append(m.list, mark{index: index, end: m.end() + size})
+	m.list = append(m.list, sizeEntry{index: index, end: m.end() + size})
 }
 
-func (m *marks) end() int64 {
+func (m *sizeIndex) end() int64 {
 	if len(m.list) == 0 {
 		return m.origin
 	}
@@ -39,25 +39,25 @@ func (m *marks) end() int64 {
 }
 
 // at returns the position of the first entry whose index is at least index.
-func (m *marks) at(index uint64) int {
+func (m *sizeIndex) at(index uint64) int {
 	return sort.Search(len(m.list), func(i int) bool { return m.list[i].index >= index })
 }
 
-// before returns the end of the entry before position i.
-func (m *marks) before(i int) int64 {
+// before returns the cumulative size before position i.
+func (m *sizeIndex) before(i int) int64 {
 	if i == 0 {
 		return m.origin
 	}
 	return m.list[i-1].end
 }
 
-func (m *marks) dropFrom(index uint64) { m.list = m.list[:m.at(index)] }
+func (m *sizeIndex) dropFrom(index uint64) { m.list = m.list[:m.at(index)] }
 
-// drop forgets the entries from index from to index to.
-func (m *marks) drop(from, to uint64) {
+// drop removes the entries with indexes in [from, to].
+func (m *sizeIndex) drop(from, to uint64) {
 	i, j := m.at(from), m.at(to+1)
 	gone := m.before(j) - m.before(i)
-	if i == 0 { // the usual case, so the rest must not be moved
+	if i == 0 { // the common case, which must not copy the remaining entries
 		m.origin += gone
 		m.list = m.list[j:]
 		return
@@ -69,7 +69,7 @@ func (m *marks) drop(from, to uint64) {
 }
 
 // chunk returns the indexes of the first and the last of the next n entries between min and max.
-func (m *marks) chunk(min, max uint64, n int) (from, to uint64, ok bool) {
+func (m *sizeIndex) chunk(min, max uint64, n int) (from, to uint64, ok bool) {
 	i, j := m.at(min), m.at(max+1)
 	if i >= j {
 		return 0, 0, false
@@ -84,14 +84,15 @@ func (m *marks) chunk(min, max uint64, n int) (from, to uint64, ok bool) {
 func (s *Store) Bytes() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.marks.end() - s.marks.origin
+	return s.sizeIndex.end() - s.sizeIndex.origin
 }
 
-// BytesAfter returns about how many bytes the log holds behind an index, for example behind the newest snapshot.
+// BytesAfter returns the approximate size in bytes of the entries after index, for example after
+// the newest snapshot.
 func (s *Store) BytesAfter(index uint64) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.marks.end() - s.marks.before(s.marks.at(index+1))
+	return s.sizeIndex.end() - s.sizeIndex.before(s.sizeIndex.at(index+1))
 }
 
 // EntriesWithin returns how many of the newest entries fit into limit bytes, and at least 1. If raft's TrailingLogs has this
@@ -99,7 +100,7 @@ func (s *Store) BytesAfter(index uint64) int64 {
 func (s *Store) EntriesWithin(limit int64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m := &s.marks
+	m := &s.sizeIndex
 	if len(m.list) == 0 {
 		return 1
 	}
