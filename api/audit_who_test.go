@@ -189,7 +189,7 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 		"cluster/rotate/values.go":           2, // rotation
 		"cluster/backup.go":                  1, // backup
 		"api/gate/call.go":                   2, // serves the calls above
-		"cluster/duty.go":                    1, // the same
+		"cluster/internal/replica/term.go":   1, // the same
 		"api/gate/draft.go":                  2, // gives only ciphertext and the names of fields
 		"api/service/policy/service.go":      1, // says only whether a field exists
 		"api/service/pipeline/seal.go":       1, // seals again

@@ -20,6 +20,7 @@ import (
 	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/backup"
 	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/cluster/recovery"
 	"github.com/hizo/hizo/crypto/seal/software"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/crypto/shares"
@@ -66,9 +67,9 @@ func seedOf(t *testing.T, h backup.Header, list ...shares.Share) secret.Bytes {
 }
 
 // restoreInto restores into the directory of a node that waited to be initialised and was stopped.
-func restoreInto(t *testing.T, n *clustertest.Node, file []byte, report audit.BackupReport, seed secret.Bytes, change func(*cluster.RestoreRequest)) (cluster.Restored, error) {
+func restoreInto(t *testing.T, n *clustertest.Node, file []byte, report audit.BackupReport, seed secret.Bytes, change func(*recovery.RestoreRequest)) (recovery.Restored, error) {
 	t.Helper()
-	req := cluster.RestoreRequest{
+	req := recovery.RestoreRequest{
 		Open:   func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(file)), nil },
 		Digest: report.Digest, Seed: seed, Shares: []int{1, 2}, Waiver: "a test",
 	}
@@ -80,7 +81,7 @@ func restoreInto(t *testing.T, n *clustertest.Node, file []byte, report audit.Ba
 		t.Fatal(err)
 	}
 	defer s.Close()
-	return cluster.Restore(t.Context(), cluster.Config{
+	return recovery.Restore(t.Context(), cluster.Config{
 		ID: n.ID, DataDir: filepath.Join(n.Dir, "data"), AdvertisePeer: n.Addr(), AdvertiseClient: "x:1", Seal: s,
 	}, req)
 }
@@ -262,8 +263,8 @@ func TestRestoreRefuses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	head := &cluster.Head{Size: report.Header.Records, Root: root[:]}
-	tomorrow := &cluster.Head{Size: head.Size, Root: head.Root, Time: time.Now().Add(24 * time.Hour).UnixMilli()}
+	head := &recovery.Head{Size: report.Header.Records, Root: root[:]}
+	tomorrow := &recovery.Head{Size: head.Size, Root: head.Root, Time: time.Now().Add(24 * time.Hour).UnixMilli()}
 
 	fresh := clustertest.New(t, clustertest.Options{Nodes: 1})
 	n := fresh.Nodes[0]
@@ -272,26 +273,26 @@ func TestRestoreRefuses(t *testing.T) {
 		name   string
 		file   []byte
 		report audit.BackupReport
-		change func(*cluster.RestoreRequest)
+		change func(*recovery.RestoreRequest)
 		want   error
 	}{
-		{"nothing kept outside, no waiver", file, report, func(r *cluster.RestoreRequest) { r.Waiver = "" }, cluster.ErrRolledBack},
-		{"older than the checkpoint, no waiver", first, before, func(r *cluster.RestoreRequest) { r.Waiver, r.Outside = "", head }, cluster.ErrRolledBack},
-		{"another log than the checkpoint's, in spite of the waiver", file, report, func(r *cluster.RestoreRequest) {
-			r.Outside = &cluster.Head{Size: head.Size, Root: make([]byte, 32)}
-		}, cluster.ErrNotThisBackup},
-		{"another file than the one that was verified", first, report, nil, cluster.ErrNotThisBackup},
-		{"another seed", file, report, func(r *cluster.RestoreRequest) { r.Seed = secret.Random(r.Seed.Len()) }, cluster.ErrNotThisBackup},
-		{"a checkpoint of tomorrow", file, report, func(r *cluster.RestoreRequest) { r.Outside = tomorrow }, cluster.ErrRestoreTime},
-		{"another time than the clock's", file, report, func(r *cluster.RestoreRequest) { r.Said = time.Now().Add(time.Hour) }, cluster.ErrRestoreTime},
-		{"a waiver of two lines", file, report, func(r *cluster.RestoreRequest) { r.Waiver = "a\nb" }, cluster.ErrNotThisBackup},
-		{"its MAC is of another root key", withMAC(t, file), report, nil, cluster.ErrNotThisBackup},
+		{"nothing kept outside, no waiver", file, report, func(r *recovery.RestoreRequest) { r.Waiver = "" }, recovery.ErrRolledBack},
+		{"older than the checkpoint, no waiver", first, before, func(r *recovery.RestoreRequest) { r.Waiver, r.Checkpoint = "", head }, recovery.ErrRolledBack},
+		{"another log than the checkpoint's, in spite of the waiver", file, report, func(r *recovery.RestoreRequest) {
+			r.Checkpoint = &recovery.Head{Size: head.Size, Root: make([]byte, 32)}
+		}, recovery.ErrInvalidBackup},
+		{"another file than the one that was verified", first, report, nil, recovery.ErrInvalidBackup},
+		{"another seed", file, report, func(r *recovery.RestoreRequest) { r.Seed = secret.Random(r.Seed.Len()) }, recovery.ErrInvalidBackup},
+		{"a checkpoint of tomorrow", file, report, func(r *recovery.RestoreRequest) { r.Checkpoint = tomorrow }, recovery.ErrRestoreTime},
+		{"another time than the clock's", file, report, func(r *recovery.RestoreRequest) { r.ConfirmedTime = time.Now().Add(time.Hour) }, recovery.ErrRestoreTime},
+		{"a waiver of two lines", file, report, func(r *recovery.RestoreRequest) { r.Waiver = "a\nb" }, recovery.ErrInvalidBackup},
+		{"its MAC is of another root key", withMAC(t, file), report, nil, recovery.ErrInvalidBackup},
 		{"a file that ends", file[:len(file)/2], report, nil, backup.ErrDamaged},
 	} {
 		if _, err := restoreInto(t, n, test.file, test.report, seed, test.change); !errors.Is(err, test.want) {
 			t.Errorf("%s: %v, want %v", test.name, err, test.want)
 		}
-		if err := cluster.Restorable(filepath.Join(n.Dir, "data")); err != nil {
+		if err := recovery.CheckRestorable(filepath.Join(n.Dir, "data")); err != nil {
 			t.Fatalf("%s: it left something: %v", test.name, err)
 		}
 	}
@@ -310,18 +311,18 @@ func TestRestoreRefuses(t *testing.T) {
 		}
 	}
 	// The same node is a cluster's own: refused.
-	if err := cluster.Restorable(filepath.Join(c.Nodes[0].Dir, "data")); err == nil {
+	if err := recovery.CheckRestorable(filepath.Join(c.Nodes[0].Dir, "data")); err == nil {
 		t.Error("a node that runs may be overwritten")
 	}
 
 	// As new as the checkpoint: no waiver is needed. Behind it: the loss is counted and on record.
-	if _, err := restoreInto(t, n, file, report, seed, func(r *cluster.RestoreRequest) { r.Waiver, r.Outside = "", head }); err != nil {
+	if _, err := restoreInto(t, n, file, report, seed, func(r *recovery.RestoreRequest) { r.Waiver, r.Checkpoint = "", head }); err != nil {
 		t.Fatal(err)
 	}
 	another := clustertest.New(t, clustertest.Options{Nodes: 1})
 	another.Stop(another.Nodes[0])
-	done, err := restoreInto(t, another.Nodes[0], first, before, seed, func(r *cluster.RestoreRequest) {
-		r.Outside, r.Said = tomorrow, time.Now()
+	done, err := restoreInto(t, another.Nodes[0], first, before, seed, func(r *recovery.RestoreRequest) {
+		r.Checkpoint, r.ConfirmedTime = tomorrow, time.Now()
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -373,11 +374,11 @@ func TestInterruptedRestore(t *testing.T) {
 		os.Rename(filepath.Join(data, "raft.db"), filepath.Join(data, "restore", "raft.db"))); err != nil {
 		t.Fatal(err)
 	}
-	if err := fresh.TryRestart(n); !errors.Is(err, cluster.ErrInterrupted) {
+	if err := fresh.TryRestart(n); !errors.Is(err, recovery.ErrInterrupted) {
 		t.Errorf("a node starts on half a restore: %v", err)
 	}
 	fresh.Stop(n)
-	if _, err := restoreInto(t, n, file, report, seed, func(r *cluster.RestoreRequest) { r.Digest[0]++ }); !errors.Is(err, cluster.ErrNotThisBackup) {
+	if _, err := restoreInto(t, n, file, report, seed, func(r *recovery.RestoreRequest) { r.Digest[0]++ }); !errors.Is(err, recovery.ErrInvalidBackup) {
 		t.Errorf("another file: %v", err)
 	}
 	// The one that failed left nothing of the one that was interrupted.
@@ -429,13 +430,13 @@ func TestBackupAfterRecovery(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o, err := cluster.OpenOffline(t.Context(), keep.ID, filepath.Join(keep.Dir, "data"), key, nil)
+	o, err := recovery.OpenOffline(t.Context(), keep.ID, filepath.Join(keep.Dir, "data"), key, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	plan, err := o.Plan(cluster.RecoverRequest{GiveUp: lost, By: "alice", Reason: "fire"})
+	plan, err := o.Plan(recovery.Request{GiveUp: lost, By: "alice", Reason: "fire"})
 	if err == nil {
-		err = o.Carry(t.Context(), plan, time.Now())
+		err = o.Apply(t.Context(), plan, time.Now())
 	}
 	if err := errors.Join(err, o.Close(), key.Close()); err != nil {
 		t.Fatal(err)

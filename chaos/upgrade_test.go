@@ -30,7 +30,7 @@ var nextLevel = []overlay.Edit{
 	{File: "fsm/level.go", Old: "const HighestLevel = 1", New: "const HighestLevel = 2"},
 	{File: "fsm/kinds.go", Old: "	{Number: 180,", New: "	{Number: 179, Body: &LevelTest{}, Since: 2},\n	{Number: 180,"},
 	{File: "fsm/level.go", Old: "// ObjLevel is", New: "type LevelTest struct{ N uint64 }\n\nfunc (*LevelTest) apply(*tx) outcome { return done() }\n\n// ObjLevel is"},
-	{File: "cluster/leader.go", Old: "	wg.Go(func() { n.levelDuty(ctx, term) })\n", New: `	wg.Go(func() { n.levelDuty(ctx, term) })
+	{File: "cluster/leader.go", Old: "	wg.Go(func() { n.runLevelTask(ctx, term) })\n", New: `	wg.Go(func() { n.runLevelTask(ctx, term) })
 	wg.Go(func() {
 		for said := ""; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
 			_, err := term.Propose(ctx, &fsm.LevelTest{N: 1}, fsm.Audit{

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/mod/sumdb/tlog"
 
 	"github.com/hizo/hizo/cluster/audit"
+	"github.com/hizo/hizo/cluster/internal/checkpoint"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -27,7 +28,7 @@ func (e Export) Write(out io.Writer, store *fsm.Store) error {
 	if err != nil {
 		return err
 	}
-	w, proven, err := e.begin(out, store)
+	w, proven, err := e.writeHeader(out, store)
 	if err != nil {
 		return err
 	}
@@ -47,7 +48,7 @@ func (e Export) Write(out io.Writer, store *fsm.Store) error {
 		}
 		note := proven.Format()
 		if cp.Size != proven.Size {
-			if note, err = known.note(cp); err != nil {
+			if note, err = known.formatNote(cp); err != nil {
 				return err
 			}
 		}
@@ -62,8 +63,8 @@ func (e Export) Write(out io.Writer, store *fsm.Store) error {
 	return w.Close()
 }
 
-// begin writes the header. proven is the checkpoint that the proof in the header leads to, if there is a proof.
-func (e Export) begin(out io.Writer, store *fsm.Store) (w *audit.Writer, proven audit.Note, err error) {
+// writeHeader writes the header. proven is the checkpoint that the proof in the header leads to, if there is a proof.
+func (e Export) writeHeader(out io.Writer, store *fsm.Store) (w *audit.Writer, proven audit.Note, err error) {
 	trust, err := TrustOf(store)
 	if err != nil {
 		return nil, proven, err
@@ -86,7 +87,7 @@ func (e Export) begin(out io.Writer, store *fsm.Store) (w *audit.Writer, proven 
 	if start.Edge, err = store.AuditHashes(nil).ReadHashes(subtrees); err != nil {
 		return nil, proven, err
 	}
-	if start.Chain, err = chainTo(store, cp); err != nil {
+	if start.Chain, err = checkpoint.ChainTo(store, cp); err != nil {
 		return nil, proven, err
 	}
 	if proven, err = audit.NoteOfLink(cp.Origin, start.Chain[len(start.Chain)-1]); err != nil {
@@ -106,9 +107,9 @@ func (k signers) add(rec *fsm.AuditRecord) {
 	}
 }
 
-// note writes a checkpoint with the signatures whose keys are known. If a node had several keys, the note names the key that has
+// formatNote writes a checkpoint with the signatures whose keys are known. If a node had several keys, the note names the key that has
 // signed.
-func (k signers) note(c fsm.Checkpoint) (string, error) {
+func (k signers) formatNote(c fsm.Checkpoint) (string, error) {
 	n := audit.Note{Checkpoint: audit.Checkpoint{Origin: c.Origin, Size: c.Size, Time: c.Time}}
 	if copy(n.Root[:], c.Root) != len(n.Root) {
 		return "", fmt.Errorf("checkpoint over %d records has a root of %d bytes", c.Size, len(c.Root))
@@ -145,7 +146,7 @@ func NoteOf(store *fsm.Store, c fsm.Checkpoint) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return known.note(c)
+	return known.formatNote(c)
 }
 
 // TrustOf returns what an offline verification of the audit log has to trust: the first record, and the records of events after
@@ -173,8 +174,8 @@ func TrustAt(store *fsm.Store, from uint64) (audit.Trust, error) {
 			first = seq
 		}
 	}
-	recovery, _ := store.Recovery()
-	records = append(append(records, recovery.Records...), store.SignerGaps(first)...)
+	recovered, _ := store.Recovery()
+	records = append(append(records, recovered.Records...), store.SignerGaps(first)...)
 	for _, seq := range records {
 		if leaf, err = store.AuditLeaf(seq); err != nil {
 			return audit.Trust{}, fmt.Errorf("record %d, which a verification has to trust: %w", seq, err)

@@ -204,7 +204,7 @@ func TestOldSignersVouchForNewOnes_Slow(t *testing.T) {
 
 // If the file "head" of a node was deleted or replaced by an old copy, the node signs nothing, because the state shows newer
 // signatures of it. After it was removed and has joined again, it signs.
-func TestForgottenHead(t *testing.T) {
+func TestRolledBackHeadFile(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{CheckpointEvery: 50 * time.Millisecond})
 	n := c.Nodes[2]

@@ -2,30 +2,27 @@ package cluster
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 
 	"github.com/hizo/hizo/cluster/backup"
+	"github.com/hizo/hizo/cluster/internal/checkpoint"
 	"github.com/hizo/hizo/fsm"
 )
-
-// ErrRootKeyRotated says that a backup failed, because the root key was renewed meanwhile.
-var ErrRootKeyRotated = errors.New("the root key or the operators' shares were renewed while the backup was made: repeat the backup")
 
 // Backup writes the state to w as a backup file (package backup). Only the leader can do that. The file is complete when its
 // audit record is committed, and a majority of the members has signed a checkpoint that covers this record. After an error, the
 // data in w is useless.
 func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (fsm.Backup, error) {
 	if !n.Leading() {
-		return fsm.Backup{}, &NotLeaderError{Leader: n.leaderInfo()}
+		return fsm.Backup{}, &NotLeaderError{Leader: n.replica.Leader()}
 	}
 	term := n.Term()
-	cl, deal, err := n.keys.backupKeys()
+	cl, deal, err := n.keys.BackupKeys()
 	if err != nil {
 		return fsm.Backup{}, err
 	}
-	e, err := n.store.Export(fsm.ExportOptions{Snapshots: n.snaps, Pace: backup.Pace(ctx)})
+	e, err := n.store.Export(fsm.ExportOptions{Snapshots: n.replica.Snapshots, Pace: backup.Pace(ctx)})
 	if err != nil {
 		return fsm.Backup{}, err
 	}
@@ -35,7 +32,7 @@ func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (f
 		return fsm.Backup{}, err
 	}
 	out, err := backup.NewWriter(w, backup.Header{
-		Cluster: fmt.Sprintf("%x", cl.ID), Name: cl.Name, Origin: OriginOf(cl), Created: e.Time, Version: version, Development: cl.Development,
+		Cluster: fmt.Sprintf("%x", cl.ID), Name: cl.Name, Origin: checkpoint.OriginOf(cl), Created: e.Time, Version: version, Development: cl.Development,
 		Index: e.At.Index, Term: e.At.Term, Records: e.Records, Root: root[:], Bytes: e.Bytes,
 		Threshold: int(deal.Threshold), Operators: int(deal.Count), Deal: cl.OperatorDeal,
 	}, cl.OperatorKey)
@@ -50,7 +47,7 @@ func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (f
 		return fsm.Backup{}, fmt.Errorf("write the backup: %w", err)
 	}
 	made := fsm.Backup{Name: name, Digest: digest[:], Bytes: size, Index: e.At.Index, Records: e.Records}
-	if made.MAC, err = n.keys.backupMAC(cl, digest[:]); err != nil {
+	if made.MAC, err = n.keys.BackupMAC(cl, digest[:]); err != nil {
 		return fsm.Backup{}, err
 	}
 	result, err := term.Propose(ctx, &made, fsm.Audit{Action: fsm.ActionBackup, Resource: "cluster", Decision: fsm.Allowed})
@@ -58,7 +55,7 @@ func (n *Node) Backup(ctx context.Context, name, version string, w io.Writer) (f
 		return fsm.Backup{}, fmt.Errorf("record the backup: %w", err)
 	}
 	made = result.Value.(fsm.Backup)
-	proof, err := n.checkpoints.prove(ctx, made)
+	proof, err := n.checkpoints.ProveBackup(ctx, made)
 	if err != nil {
 		return fsm.Backup{}, err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hizo/hizo/chaos/history"
+	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
@@ -45,7 +46,7 @@ func TestExact(t *testing.T) {
 			once := func(t *testing.T) {
 				x := newExact(t, seed)
 				defer func() { trace = x.trace }()
-				x.live()
+				x.run()
 				mu.Lock()
 				defer mu.Unlock()
 				calls, linear, refused = calls+len(x.events), linear+x.linear, refused+x.refused
@@ -92,7 +93,7 @@ type exactNode struct {
 	name     string
 	fs       *vfs.MemFS
 	store    *fsm.Store
-	proposer *proposer
+	proposer *replica.Proposer
 	leads    bool // as far as it knows
 	held     *exactEntry
 }
@@ -118,8 +119,13 @@ type exactClient struct {
 	name    string
 	seen    map[string]uint32
 	call    *exactCall
-	waiting chan answer // nil: between two tries
+	waiting chan callResult // nil: between two tries
 	cancel  context.CancelFunc
+}
+
+type callResult struct {
+	result fsm.Result
+	err    error
 }
 
 type exactCall struct {
@@ -143,7 +149,7 @@ func newExact(t *testing.T, seed uint64) *exact {
 	return x
 }
 
-func (x *exact) note(format string, args ...any) {
+func (x *exact) logf(format string, args ...any) {
 	x.trace = append(x.trace, fmt.Sprintf(format, args...))
 }
 
@@ -156,7 +162,7 @@ func (x *exact) open(n *exactNode) {
 		x.t.Fatal(err)
 	}
 	n.held, n.leads = nil, false
-	n.proposer = newProposer(n, func() int64 { return time.Now().UnixMilli() }, func() LeaderInfo { return LeaderInfo{} }, func() bool { return n.leads }, nil)
+	n.proposer = replica.NewProposer(n, func() int64 { return time.Now().UnixMilli() }, func() LeaderInfo { return LeaderInfo{} }, func() bool { return n.leads }, nil)
 }
 
 // catchUp applies the committed entries up to an index. The node itself skips those that it had applied before a crash.
@@ -188,12 +194,12 @@ func (x *exact) commit() {
 	}
 	x.append(raft.LogCommand, n.held.data)
 	n.held.response = x.catchUp(n, x.last)
-	x.note("%s commits %d", n.name, x.last)
-	x.answer(n, nil)
+	x.logf("%s commits %d", n.name, x.last)
+	x.completeEntry(n, nil)
 }
 
-// answer tells the proposer of a node the outcome of its entry.
-func (x *exact) answer(n *exactNode, err error) {
+// completeEntry tells the proposer of a node the outcome of its entry.
+func (x *exact) completeEntry(n *exactNode, err error) {
 	held := n.held
 	n.held = nil
 	held.answer <- err
@@ -213,50 +219,50 @@ func (x *exact) elect() {
 		return
 	}
 	if x.leader != nil && x.leader.held != nil {
-		x.carry(x.leader)
+		x.resolveOrphanedEntry(x.leader)
 	}
 	n := others[x.rng.IntN(len(others))]
 	x.term++
 	x.leader, n.leads = n, true
-	n.proposer.hold()
+	n.proposer.Hold()
 	x.append(raft.LogNoop, nil)
-	x.note("%s leads term %d from %d", n.name, x.term, x.last)
+	x.logf("%s leads term %d from %d", n.name, x.term, x.last)
 }
 
-// carry decides about an entry of a deposed leader: the new leader has it and commits it, or the entry is lost. The old
+// resolveOrphanedEntry decides about an entry of a deposed leader: the new leader has it and commits it, or the entry is lost. The old
 // leader's proposer does not learn which.
-func (x *exact) carry(n *exactNode) {
+func (x *exact) resolveOrphanedEntry(n *exactNode) {
 	if x.rng.IntN(2) == 0 {
 		x.append(raft.LogCommand, n.held.data)
-		x.note("the entry of %s outlives it as %d", n.name, x.last)
+		x.logf("the entry of %s outlives it as %d", n.name, x.last)
 	}
 	n.held.data = nil
 }
 
-// learn tells a node that it was deposed.
-func (x *exact) learn(n *exactNode) {
+// notifyDeposed tells a node that it was deposed.
+func (x *exact) notifyDeposed(n *exactNode) {
 	n.leads = false
 	for n.held != nil { // answering one lets the next one come
 		err := raft.ErrLeadershipLost
 		if n.held.data != nil { // Raft had stepped down before it came
 			err = raft.ErrNotLeader
 		}
-		x.answer(n, err)
+		x.completeEntry(n, err)
 	}
-	n.proposer.closeWith(errNotLeading)
-	x.note("%s knows that it does not lead", n.name)
+	n.proposer.CloseWith(replica.ErrNotLeading)
+	x.logf("%s knows that it does not lead", n.name)
 }
 
 // crash stops a node as a power cut does. Data that was not synced is lost.
 func (x *exact) crash(n *exactNode) {
 	if n == x.leader {
 		if n.held != nil {
-			x.carry(n)
+			x.resolveOrphanedEntry(n)
 		}
 		x.leader = nil
 	}
 	held := n.held
-	n.proposer.shutdown()
+	n.proposer.Shutdown()
 	if held != nil {
 		held.answer <- raft.ErrRaftShutdown
 	}
@@ -266,7 +272,7 @@ func (x *exact) crash(n *exactNode) {
 	}
 	n.fs = after
 	x.open(n)
-	x.note("%s loses its power", n.name)
+	x.logf("%s loses its power", n.name)
 }
 
 // step lets one random thing happen.
@@ -274,7 +280,7 @@ func (x *exact) step() {
 	n := x.nodes[x.rng.IntN(len(x.nodes))]
 	switch k := x.rng.IntN(100); {
 	case k < 45:
-		x.ask(x.clients[x.rng.IntN(len(x.clients))])
+		x.startCall(x.clients[x.rng.IntN(len(x.clients))])
 	case k < 80:
 		x.commit()
 	case k < 84:
@@ -286,20 +292,20 @@ func (x *exact) step() {
 			x.elect()
 		}
 	case k < 93: // a new leader has applied everything before its term, and opens
-		if l := x.leader; l != nil && !l.proposer.accepts() {
+		if l := x.leader; l != nil && !l.proposer.Accepting() {
 			x.catchUp(l, x.last)
-			l.proposer.openAt(l.store.Time(), nil)
-			x.note("%s takes calls", l.name)
+			l.proposer.OpenAt(l.store.Time(), nil)
+			x.logf("%s takes calls", l.name)
 		}
 	case k < 96:
 		if n != x.leader && n.leads {
-			x.learn(n)
+			x.notifyDeposed(n)
 		}
 	case k < 97:
 		x.crash(n)
 	case k < 98:
 		if c := x.clients[x.rng.IntN(len(x.clients))]; c.waiting != nil {
-			x.note("%s waits no longer", c.name)
+			x.logf("%s waits no longer", c.name)
 			c.cancel()
 		}
 	default:
@@ -319,8 +325,8 @@ func (x *exact) requestID() [16]byte {
 	return fsmtest.RequestID(time.Now().UnixMilli(), x.ids)
 }
 
-// ask begins the next call of a client, or repeats the last one at another node.
-func (x *exact) ask(c *exactClient) {
+// startCall begins the next call of a client, or repeats the last one at another node.
+func (x *exact) startCall(c *exactClient) {
 	if c.waiting != nil {
 		return
 	}
@@ -330,15 +336,15 @@ func (x *exact) ask(c *exactClient) {
 	}
 	c.call.tries++
 	n := x.nodes[x.rng.IntN(len(x.nodes))]
-	record, err := encodeRecord(c.call.command(n.store))
+	record, err := replica.EncodeRecord(c.call.command(n.store))
 	if err != nil {
 		x.t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(x.t.Context())
-	c.waiting, c.cancel = make(chan answer, 1), cancel
+	c.waiting, c.cancel = make(chan callResult, 1), cancel
 	go func() {
-		r, err := n.proposer.propose(ctx, record, nil)
-		c.waiting <- answer{r, err}
+		r, err := n.proposer.Propose(ctx, record, nil)
+		c.waiting <- callResult{r, err}
 	}()
 }
 
@@ -388,7 +394,7 @@ func (x *exact) next(c *exactClient) *exactCall {
 // collect takes the answers that have arrived, in the order of the clients.
 func (x *exact) collect() {
 	for _, c := range x.clients {
-		var a answer
+		var a callResult
 		select {
 		case a = <-c.waiting:
 		default:
@@ -418,16 +424,16 @@ func (x *exact) collect() {
 			x.login = e.Token
 		}
 		x.events = append(x.events, e)
-		x.note("%s %s %s%s cas %d: v%d %q %s %s", c.name, e.Kind, e.Key, e.Token, e.CAS, e.Version, e.Value, e.Outcome, e.Reason)
+		x.logf("%s %s %s%s cas %d: v%d %q %s %s", c.name, e.Kind, e.Key, e.Token, e.CAS, e.Version, e.Value, e.Outcome, e.Reason)
 		c.call = nil
 	}
 }
 
-// live runs a cluster from its beginning to its end, and then checks the answers.
-func (x *exact) live() {
+// run runs a cluster from its beginning to its end, and then checks the answers.
+func (x *exact) run() {
 	x.append(raft.LogNoop, nil)
 	var records [][]byte
-	for _, cmd := range simFounding(time.Now().UnixMilli()) {
+	for _, cmd := range simSetup(time.Now().UnixMilli()) {
 		records = append(records, fsm.EncodeCommand(cmd))
 	}
 	x.term = 1
@@ -453,15 +459,15 @@ func (x *exact) live() {
 	if err != nil {
 		x.t.Error(err)
 	}
-	x.note("state %x", hash)
+	x.logf("state %x", hash)
 	var violations []string
-	x.linear, x.refused, violations = simJudge(stores[0], x.events)
+	x.linear, x.refused, violations = simVerify(stores[0], x.events)
 	for _, v := range violations {
 		x.t.Error(v)
 	}
 	for _, n := range x.nodes {
 		held := n.held
-		n.proposer.shutdown()
+		n.proposer.Shutdown()
 		if held != nil {
 			held.answer <- raft.ErrRaftShutdown
 		}

@@ -4,10 +4,12 @@ import (
 	"context"
 	"crypto/rand"
 	"log/slog"
-	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hizo/hizo/cluster/internal/checkpoint"
+	"github.com/hizo/hizo/cluster/internal/membership"
+	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/cluster/peerpb"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/crypto/shares"
@@ -16,12 +18,12 @@ import (
 
 // TokenWithOtherSecret returns a join token for the same members, with a secret that the cluster does not know.
 func TokenWithOtherSecret(text string) (string, error) {
-	t, err := parseJoinToken(text)
+	t, err := membership.ParseJoinToken(text)
 	if err != nil {
 		return "", err
 	}
-	rand.Read(t.secret[:])
-	return t.text(), nil
+	rand.Read(t.Secret[:])
+	return t.Text(), nil
 }
 
 // AskForShare asks a member for its share of the current deal, even if this node may not have it.
@@ -35,33 +37,33 @@ func (n *Node) AskForShare(ctx context.Context, holder string) error {
 	if err := deal.UnmarshalBinary(stored.Body); err != nil {
 		return err
 	}
-	share, err := n.keys.askShare(ctx, holder, cl.Deal, deal)
+	share, err := n.keys.RequestShare(ctx, holder, cl.Deal, deal)
 	share.Wipe()
 	return err
 }
 
 // SignCheckpoint signs a checkpoint, as this node does when the leader asks.
 func (n *Node) SignCheckpoint(ctx context.Context, cp fsm.Checkpoint) ([]byte, error) {
-	return n.checkpoints.sign(ctx, cp)
+	return n.checkpoints.Sign(ctx, cp)
 }
 
 // CollectSignatures asks the members to sign a checkpoint of the whole audit log, as the leader does after a checkpoint of this
 // size.
 func (n *Node) CollectSignatures(ctx context.Context, size uint64) ([]fsm.Signature, error) {
 	cl, _ := n.store.Cluster()
-	cp := fsm.Checkpoint{Origin: OriginOf(cl), Size: n.store.AuditSize(), Time: n.store.Time()}
+	cp := fsm.Checkpoint{Origin: checkpoint.OriginOf(cl), Size: n.store.AuditSize(), Time: n.store.Time()}
 	root, err := n.store.TreeRoot(cp.Size)
 	if err != nil {
 		return nil, err
 	}
 	cp.Root = root[:]
-	return n.checkpoints.collect(ctx, cp, n.store.SignersAt(size), n.store.SignersAt(cp.Size))
+	return n.checkpoints.CollectSignatures(ctx, cp, n.store.SignersAt(size), n.store.SignersAt(cp.Size))
 }
 
 // ProposeDeal proposes a deal and does not finish it, like a leader that crashes meanwhile.
 func (n *Node) ProposeDeal(ctx context.Context) (uint64, error) {
 	cl, _ := n.store.Cluster()
-	ids := n.voters()
+	ids := n.replica.Voters()
 	secret, deal, list, err := shares.Split(cl.ID, shares.NodeSet, len(ids)/2+1, len(ids))
 	if err != nil {
 		return 0, err
@@ -71,112 +73,109 @@ func (n *Node) ProposeDeal(ctx context.Context) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	cmd := nodeCommand(n.cfg.ID, &fsm.DealPropose{Deal: fsm.Deal{
+	cmd := replica.NodeCommand(n.cfg.ID, &fsm.DealPropose{Deal: fsm.Deal{
 		Body: body, Members: ids, Threshold: len(ids)/2 + 1, Root: []byte{1}, RootGeneration: cl.RootGeneration,
 	}})
 	result, err := n.Propose(ctx, cmd)
 	if err == nil {
-		err = codeError(result)
+		err = replica.ResultError(result)
 	}
 	if err != nil {
 		return 0, err
 	}
 	for i, id := range ids {
 		if id == n.cfg.ID {
-			_, err = n.keys.files.put(ctx, result.Index, deal, list[i])
+			_, err = n.keys.Shares.Put(ctx, result.Index, deal, list[i])
 		}
 	}
 	return result.Index, err
 }
 
 // HeldDeals returns the numbers of the deals of which this node has a share.
-func (n *Node) HeldDeals() ([]uint64, error) { return n.keys.files.deals() }
+func (n *Node) HeldDeals() ([]uint64, error) { return n.keys.Shares.Deals() }
 
 // Compact takes a snapshot, and deletes the log before it as far as Raft allows.
 func (n *Node) Compact() error {
-	reload := n.raft.ReloadableConfig()
+	reload := n.replica.Raft.ReloadableConfig()
 	reload.TrailingLogs = 1
-	if err := n.raft.ReloadConfig(reload); err != nil {
+	if err := n.replica.Raft.ReloadConfig(reload); err != nil {
 		return err
 	}
-	return n.raft.Snapshot().Error()
+	return n.replica.Raft.Snapshot().Error()
 }
 
 // FirstLog returns the first index in this node's log.
 func (n *Node) FirstLog() uint64 {
-	first, _ := n.logs.FirstIndex()
+	first, _ := n.replica.Logs.FirstIndex()
 	return first
 }
 
 // ForwardTo forwards a record to a node, as members do.
 func (n *Node) ForwardTo(ctx context.Context, to string, cmd fsm.Command) error {
-	_, err := n.peers.of(to).Forward(ctx, &peerpb.ForwardRequest{Command: fsm.EncodeCommand(cmd)})
-	return peerError(err)
+	_, err := n.peers.Client(to).Forward(ctx, &peerpb.ForwardRequest{Command: fsm.EncodeCommand(cmd)})
+	return replica.FromStatusError(err)
 }
 
 // PushShare sends an invalid share to a node, as a leader does with valid ones.
 func (n *Node) PushShare(ctx context.Context, to string, deal uint64) error {
-	call, err := n.peers.of(to).CallKey(ctx, &peerpb.CallKeyRequest{})
+	call, err := n.peers.Client(to).CallKey(ctx, &peerpb.CallKeyRequest{})
 	if err != nil {
-		return peerError(err)
+		return replica.FromStatusError(err)
 	}
-	_, err = n.peers.of(to).StoreShare(ctx, &peerpb.StoreShareRequest{
+	_, err = n.peers.Client(to).StoreShare(ctx, &peerpb.StoreShareRequest{
 		Deal: deal, CallKey: call.Id, Sealed: []byte{1}, Nonce: make([]byte, 32),
 	})
-	return peerError(err)
+	return replica.FromStatusError(err)
 }
 
 // PushRoot sends a new root key, which is not the cluster's, to a sealed node.
 func (n *Node) PushRoot(ctx context.Context, to string) error {
 	cl, _ := n.store.Cluster()
-	call, err := n.peers.of(to).CallKey(ctx, &peerpb.CallKeyRequest{})
+	call, err := n.peers.Client(to).CallKey(ctx, &peerpb.CallKeyRequest{})
 	if err != nil {
-		return peerError(err)
+		return replica.FromStatusError(err)
 	}
 	sealed, err := keyring.SealRootTo(call.PublicKey, keyring.NewRoot(), keyring.Context{Cluster: cl.ID, Generation: cl.RootGeneration}, to)
 	if err != nil {
 		return err
 	}
-	_, err = n.peers.of(to).TakeRoot(ctx, &peerpb.TakeRootRequest{CallKey: call.Id, Sealed: sealed})
-	return peerError(err)
+	_, err = n.peers.Client(to).TakeRoot(ctx, &peerpb.TakeRootRequest{CallKey: call.Id, Sealed: sealed})
+	return replica.FromStatusError(err)
 }
 
-// DutyCommand makes a record of this node itself.
-func (n *Node) DutyCommand(body fsm.Body, audits ...fsm.Audit) fsm.Command {
-	return nodeCommand(n.cfg.ID, body, audits...)
+// OwnCommand makes a record of this node itself.
+func (n *Node) OwnCommand(body fsm.Body, audits ...fsm.Audit) fsm.Command {
+	return replica.NodeCommand(n.cfg.ID, body, audits...)
 }
 
-// HandRootOver gives the root key to the other members, as after an unsealing by operators, and waits for that.
-func (n *Node) HandRootOver(ctx context.Context) { n.keys.handRootOver(ctx) }
+// DistributeRootKey gives the root key to the other members, as after an unsealing by operators, and waits for that.
+func (n *Node) DistributeRootKey(ctx context.Context) { n.keys.DistributeRootKey(ctx) }
 
 // TransferRaw has Raft transfer the leadership to a node that TransferLeadership would refuse. An election can choose such a
 // node too.
 func (n *Node) TransferRaw(to string) error {
-	return n.raft.LeadershipTransferToServer(raft.ServerID(to), raft.ServerAddress(to)).Error()
+	return n.replica.Raft.LeadershipTransferToServer(raft.ServerID(to), raft.ServerAddress(to)).Error()
 }
-
-// Begin begins a recovery, and stops before the rewrite, as after a crash.
-func (o *Offline) Begin(ctx context.Context, p *Plan) error { return o.begin(ctx, p, time.Now()) }
 
 // RaftTransport returns Raft's transport over a peer port, as nodes use it.
 func RaftTransport(stream raft.StreamLayer) interface {
 	raft.Transport
 	raft.WithClose
 } {
-	return raftTransport(stream, noSnapshot, slog.New(slog.DiscardHandler))
+	return replica.NewRaftTransport(stream, func() (index, term uint64) { return 0, 0 }, slog.New(slog.DiscardHandler))
 }
 
 // Joining is the service that nodes call which want to join.
 func (n *Node) Joining() peerpb.JoiningServer { return n.joins }
 
 // DropKeys seals this node alone, as a renewal of the root key can.
-func (n *Node) DropKeys() { n.keys.seal() }
+func (n *Node) DropKeys() { n.keys.Seal() }
 
-// EndRest ends the pause of a preferred leader after a short term. It reports whether there was one.
-func (n *Node) EndRest() bool { return n.preference.rests.Swap(nil) != nil }
+// EndCooldown ends the pause of a preferred leader after a short term. It reports whether there was one.
+func (n *Node) EndCooldown() bool { return n.preference.cooldownUntil.Swap(nil) != nil }
 
 // Reaches reports whether another member answers this node.
 func (n *Node) Reaches(id string) bool {
-	_, err := n.catchUp.applied(n.ctx, id)
+	_, err := n.replica.CatchUp.FetchApplied(n.replica.Ctx, id)
 	return err == nil
 }

@@ -11,6 +11,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/hizo/hizo/cluster/internal/keys"
+	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/cluster/peerpb"
 	"github.com/hizo/hizo/fsm"
 )
@@ -25,17 +27,17 @@ import (
 
 // Bounds of what a member may forward. Rates are in bytes, because bytes fill the log.
 const (
-	maxForwarded     = 128 << 10 // one record of clients
-	maxForwardedDuty = 4096      // one record of the member's own
-	maxForwardLeaf   = 64        // audits of one record
-	maxForwardText   = 16 << 10  // the encrypted part of one audit
-	forwardLeast     = 1 << 10   // a smaller record counts as this
-	forwardRate      = 512 << 10 // a second
-	forwardBurst     = 2 << 20
+	maxForwarded       = 128 << 10 // one record of clients
+	maxForwardedOwn    = 4096      // one record of the member's own
+	maxForwardedAudits = 64        // audits of one record
+	maxForwardText     = 16 << 10  // the encrypted part of one audit
+	forwardMinCost     = 1 << 10   // a smaller record counts as this
+	forwardRate        = 512 << 10 // a second
+	forwardBurst       = 2 << 20
 )
 
-// via stands at the end of a record's readable detail, before the member that forwarded the record.
-const via = "via="
+// viaPrefix stands at the end of a record's readable detail, before the member that forwarded the record.
+const viaPrefix = "via="
 
 // forwardedActions are the actions that a member may report as allowed. It may report any action as refused.
 var forwardedActions = []string{"watch"}
@@ -46,17 +48,17 @@ var errNoRecord = errors.New("the leader said that the record is committed, but 
 // forward sends a record to the leader, and returns once this node has found it in its own log with these audits. It makes one
 // try of at most five seconds.
 func (n *Node) forward(ctx context.Context, encoded []byte, principal string, audits []fsm.Audit) (fsm.Result, error) {
-	leader := n.leaderInfo().ID
+	leader := n.replica.Leader().ID
 	if leader == "" || leader == n.cfg.ID {
 		return fsm.Result{}, &NotLeaderError{}
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	after := n.store.Position().Index
-	reply, err := n.peers.of(leader).Forward(ctx, &peerpb.ForwardRequest{Command: encoded})
+	reply, err := n.peers.Client(leader).Forward(ctx, &peerpb.ForwardRequest{Command: encoded})
 	if err != nil {
-		err = peerError(err)
-		_, refused := errors.AsType[*remoteError](err)
+		err = replica.FromStatusError(err)
+		_, refused := errors.AsType[*replica.RemoteError](err)
 		if _, unknown := errors.AsType[*UnknownOutcomeError](err); refused || unknown {
 			return fsm.Result{}, err
 		}
@@ -66,14 +68,14 @@ func (n *Node) forward(ctx context.Context, encoded []byte, principal string, au
 	if result.Code != fsm.CodeOK {
 		return result, nil
 	}
-	if err := n.found(ctx, after, result, principal, audits); err != nil {
+	if err := n.waitForAuditRecords(ctx, after, result, principal, audits); err != nil {
 		return fsm.Result{}, &UnknownOutcomeError{Err: err}
 	}
 	return result, nil
 }
 
-// found waits for an entry here and looks for all these audits in it. after is a position from before the record was sent.
-func (n *Node) found(ctx context.Context, after uint64, result fsm.Result, principal string, audits []fsm.Audit) error {
+// waitForAuditRecords waits for an entry here and looks for all these audits in it. after is a position from before the record was sent.
+func (n *Node) waitForAuditRecords(ctx context.Context, after uint64, result fsm.Result, principal string, audits []fsm.Audit) error {
 	if result.Index <= after {
 		return errNoRecord
 	}
@@ -101,12 +103,12 @@ func (n *Node) found(ctx context.Context, after uint64, result fsm.Result, princ
 	return errNoRecord
 }
 
-// record commits a record of this node's own through whoever leads, and returns the index of its entry. It tries until ctx
+// commitOwnRecord commits a record of this node's own through whoever leads, and returns the index of its entry. It tries until ctx
 // ends, because leadership may be moving. It also tries again after an unknown outcome, so a second copy of the record must do
 // no harm.
-func (n *Node) record(ctx context.Context, cmd fsm.Command) (index uint64, err error) {
+func (n *Node) commitOwnRecord(ctx context.Context, cmd fsm.Command) (index uint64, err error) {
 	const first, slowest = 20 * time.Millisecond, 500 * time.Millisecond
-	encoded, err := encodeRecord(cmd)
+	encoded, err := replica.EncodeRecord(cmd)
 	if err != nil {
 		return 0, err
 	}
@@ -120,7 +122,7 @@ func (n *Node) record(ctx context.Context, cmd fsm.Command) (index uint64, err e
 		}
 		switch {
 		case err == nil:
-			return result.Index, codeError(result)
+			return result.Index, replica.ResultError(result)
 		case errors.Is(err, ErrNotAllowed), errors.Is(err, ErrTooLarge), errors.Is(err, errNoRecord):
 			return 0, err
 		case ctx.Err() == nil:
@@ -130,7 +132,7 @@ func (n *Node) record(ctx context.Context, cmd fsm.Command) (index uint64, err e
 		case <-time.After(wait):
 		case <-ctx.Done():
 			return 0, errors.Join(ctx.Err(), last)
-		case <-n.ctx.Done():
+		case <-n.replica.Ctx.Done():
 			return 0, ErrShutdown
 		}
 	}
@@ -149,12 +151,12 @@ func (n *Node) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, 
 	if !n.Initialised() {
 		return fsm.Result{}, ErrNotInitialised
 	}
-	if n.keys.sealed() && !anonymousFailure(cmd) {
+	if n.keys.Sealed() && !isAnonymousFailure(cmd) {
 		return fsm.Result{}, ErrSealed
 	}
-	encoded, err := encodeRecord(cmd)
+	encoded, err := replica.EncodeRecord(cmd)
 	if err == nil {
-		err = forwardable(n.cfg.ID, len(encoded), cmd)
+		err = checkForwardable(n.cfg.ID, len(encoded), cmd)
 	}
 	if err != nil {
 		return fsm.Result{}, err
@@ -162,7 +164,7 @@ func (n *Node) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Result, 
 	return n.forward(ctx, encoded, cmd.Principal, markForwarded(cmd.Audits, n.cfg.ID))
 }
 
-func anonymousFailure(cmd fsm.Command) bool {
+func isAnonymousFailure(cmd fsm.Command) bool {
 	return cmd.Principal == "anonymous" && !slices.ContainsFunc(cmd.Audits, func(a fsm.Audit) bool { return a.Decision != fsm.Failed })
 }
 
@@ -170,14 +172,14 @@ func anonymousFailure(cmd fsm.Command) bool {
 func markForwarded(audits []fsm.Audit, from string) []fsm.Audit {
 	audits = slices.Clone(audits)
 	for i := range audits {
-		audits[i].Detail = strings.TrimLeft(audits[i].Detail+" "+via+from, " ")
+		audits[i].Detail = strings.TrimLeft(audits[i].Detail+" "+viaPrefix+from, " ")
 	}
 	return audits
 }
 
-// forwardable says why a member may not forward a record of its clients. The leader asks because it trusts no member with more,
+// checkForwardable says why a member may not forward a record of its clients. The leader asks because it trusts no member with more,
 // and the member to find its own mistakes before it sends them.
-func forwardable(from string, size int, cmd fsm.Command) error {
+func checkForwardable(from string, size int, cmd fsm.Command) error {
 	no := func(what string) error { return fmt.Errorf("%s forwards %s: %w", from, what, ErrNotAllowed) }
 	kind, name, _ := strings.Cut(cmd.Principal, "/")
 	switch {
@@ -189,9 +191,9 @@ func forwardable(from string, size int, cmd fsm.Command) error {
 		return no("a record that changes something")
 	case cmd.Principal != "anonymous" && (name == "" || kind != "user" && kind != "workload"):
 		return no("a record of " + kind)
-	case !plain(cmd.Principal, fsm.MaxName):
+	case !isPrintable(cmd.Principal, fsm.MaxName):
 		return no("an unreadable principal")
-	case len(cmd.Audits) == 0 || len(cmd.Audits) > maxForwardLeaf:
+	case len(cmd.Audits) == 0 || len(cmd.Audits) > maxForwardedAudits:
 		return no(fmt.Sprintf("%d audits", len(cmd.Audits)))
 	}
 	for _, a := range cmd.Audits {
@@ -200,11 +202,11 @@ func forwardable(from string, size int, cmd fsm.Command) error {
 			return no("a record without a decision")
 		case a.Decision == fsm.Allowed && !slices.Contains(forwardedActions, a.Action):
 			return no("an allowed " + a.Action)
-		case a.Action == "" || !plain(a.Action, 64) || !plain(a.Resource, fsm.MaxName) || !plain(a.Detail, 256):
+		case a.Action == "" || !isPrintable(a.Action, 64) || !isPrintable(a.Resource, fsm.MaxName) || !isPrintable(a.Detail, 256):
 			return no("unreadable text")
-		case strings.Contains(a.Detail, via):
+		case strings.Contains(a.Detail, viaPrefix):
 			return no("a record that names its forwarder")
-		case len(a.Policies) > 32 || slices.ContainsFunc(a.Policies, func(p string) bool { return !plain(p, 256) }):
+		case len(a.Policies) > 32 || slices.ContainsFunc(a.Policies, func(p string) bool { return !isPrintable(p, 256) }):
 			return no("unreadable policies")
 		case len(a.Private) == 0 || len(a.Private) > maxForwardText:
 			return no("an encrypted part of the wrong size")
@@ -213,30 +215,30 @@ func forwardable(from string, size int, cmd fsm.Command) error {
 	return nil
 }
 
-func plain(s string, most int) bool {
+func isPrintable(s string, most int) bool {
 	return len(s) <= most && utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
-// takeForwarded is the leader's end. It takes the audits of a member's clients as they are, and adds who forwarded them. Of a
+// handleForwarded is the leader's end. It takes the audits of a member's clients as they are, and adds who forwarded them. Of a
 // member's own record it takes the body only, and writes the audit itself: the stream says which member calls.
-func (n *Node) takeForwarded(ctx context.Context, from fsm.Member, size int, cmd fsm.Command) (fsm.Result, error) {
-	if !trusted(from) {
+func (n *Node) handleForwarded(ctx context.Context, from fsm.Member, size int, cmd fsm.Command) (fsm.Result, error) {
+	if !replica.IsTrusted(from) {
 		return fsm.Result{}, fmt.Errorf("%s is not approved: %w", from.ID, ErrNotAllowed)
 	}
 	if !n.IsLeader() {
-		return fsm.Result{}, &NotLeaderError{Leader: n.leaderInfo()}
+		return fsm.Result{}, &NotLeaderError{Leader: n.replica.Leader()}
 	}
 	var err error
 	if cmd.Body == nil {
-		if err = forwardable(from.ID, size, cmd); err == nil && n.keys.sealed() { // sealed, it cannot check the member
+		if err = checkForwardable(from.ID, size, cmd); err == nil && n.keys.Sealed() { // sealed, it cannot check the member
 			err = ErrSealed
 		}
 		cmd = fsm.Command{Principal: cmd.Principal, Reads: cmd.Reads, Audits: markForwarded(cmd.Audits, from.ID)}
 	} else {
-		cmd, err = ownRecord(from.ID, size, cmd)
+		cmd, err = rebuildMemberRecord(from.ID, size, cmd)
 	}
 	if err == nil {
-		err = n.keys.checkMember(from)
+		err = n.keys.VerifyMember(from)
 	}
 	if err != nil {
 		return fsm.Result{}, err
@@ -244,9 +246,9 @@ func (n *Node) takeForwarded(ctx context.Context, from fsm.Member, size int, cmd
 	return n.Propose(ctx, cmd)
 }
 
-// ownRecord makes the record anew that a member has sent of itself.
-func ownRecord(from string, size int, cmd fsm.Command) (fsm.Command, error) {
-	if size > maxForwardedDuty {
+// rebuildMemberRecord makes the record anew that a member has sent of itself.
+func rebuildMemberRecord(from string, size int, cmd fsm.Command) (fsm.Command, error) {
+	if size > maxForwardedOwn {
 		return fsm.Command{}, ErrTooLarge
 	}
 	switch b := cmd.Body.(type) {
@@ -254,17 +256,17 @@ func ownRecord(from string, size int, cmd fsm.Command) (fsm.Command, error) {
 		if b.Holder != from {
 			return fsm.Command{}, fmt.Errorf("%s forwarded the release of a share of %s: %w", from, b.Holder, ErrNotAllowed)
 		}
-		if len(b.Nonce) != releaseNonce {
+		if len(b.Nonce) != keys.ReleaseNonceSize {
 			return fsm.Command{}, ErrNotAllowed
 		}
-		return nodeCommand(from, b, shareReleaseAudit(*b)), nil
+		return replica.NodeCommand(from, b, keys.ShareReleaseAudit(*b)), nil
 	case *fsm.Unsealed:
 		// A member may speak of another member only right after operators unsealed it (handRootOver).
-		own := b.Node == from && (b.Method == byQuorum || b.Method == byOperators)
-		if !own && (b.Node == from || b.Method != byHandOver) {
+		own := b.Node == from && (b.Method == keys.MethodQuorum || b.Method == keys.MethodOperators)
+		if !own && (b.Node == from || b.Method != keys.MethodRootTransfer) {
 			return fsm.Command{}, fmt.Errorf("%s forwarded the unsealing of %s: %w", from, b.Node, ErrNotAllowed)
 		}
-		return nodeCommand(from, b, unsealAudit(b.Node, b.Method)), nil
+		return replica.NodeCommand(from, b, keys.UnsealAudit(b.Node, b.Method)), nil
 	}
 	return fsm.Command{}, fmt.Errorf("%s forwarded a record that it may not forward, %T: %w", from, cmd.Body, ErrNotAllowed)
 }

@@ -5,17 +5,18 @@ import (
 	"errors"
 	"time"
 
+	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// healthDuty hands leadership over when this leader's seal does not answer. Such a leader goes on replicating over the streams
+// runSealHealthTask hands leadership over when this leader's seal does not answer. Such a leader goes on replicating over the streams
 // that it has, but it can sign no checkpoint and no new stream: nodes that come back could not reach it.
 //
 // If all nodes have lost their HSMs, no successor is better. So a node hands over for this reason once a minute at most.
-func (n *Node) healthDuty(ctx context.Context) {
+func (n *Node) runSealHealthTask(ctx context.Context) {
 	const pause, limit, between = time.Second, 2 * time.Second, time.Minute
 	failed := 0
-	for range Every(ctx, pause) {
+	for range replica.Every(ctx, pause) {
 		check, cancel := context.WithTimeout(ctx, limit)
 		err := n.cfg.Seal.Healthy(check)
 		cancel()
@@ -24,11 +25,11 @@ func (n *Node) healthDuty(ctx context.Context) {
 			continue
 		}
 		// Only the second failure in a row counts: a session that was lost is opened again.
-		if failed++; failed < 2 || time.Since(n.unhealthy) < between {
+		if failed++; failed < 2 || time.Since(n.lastSealTransfer) < between {
 			continue
 		}
-		n.unhealthy = time.Now()
+		n.lastSealTransfer = time.Now()
 		n.log.Warn("this leader's seal does not answer; another node has to lead", "error", err)
-		n.handover.try(ctx, "the seal does not answer", "")
+		n.membership.Leadership.TryTransfer(ctx, "the seal does not answer", "")
 	}
 }

@@ -17,27 +17,27 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// pulled is a seal whose HSM can be removed.
-type pulled struct {
+// unpluggedSeal is a seal whose HSM can be removed.
+type unpluggedSeal struct {
 	seal.Seal
 	out *atomic.Bool
 }
 
-func (p pulled) Healthy(ctx context.Context) error {
+func (p unpluggedSeal) Healthy(ctx context.Context) error {
 	if p.out.Load() {
 		return seal.ErrDevice
 	}
 	return p.Seal.Healthy(ctx)
 }
 
-func (p pulled) Identity() crypto.Signer { return pulledKey{p.Seal.Identity(), p.out} }
+func (p unpluggedSeal) Identity() crypto.Signer { return unpluggedKey{p.Seal.Identity(), p.out} }
 
-type pulledKey struct {
+type unpluggedKey struct {
 	crypto.Signer
 	out *atomic.Bool
 }
 
-func (k pulledKey) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
+func (k unpluggedKey) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
 	if k.out.Load() {
 		return nil, seal.ErrDevice
 	}
@@ -58,7 +58,7 @@ func TestLeaderWithoutHSMDoesNotBlock(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		out[id] = &atomic.Bool{}
-		return pulled{s, out[id]}
+		return unpluggedSeal{s, out[id]}
 	}})
 	from := c.Leader()
 	to := c.Nodes[1]

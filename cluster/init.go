@@ -10,6 +10,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hizo/hizo/cluster/internal/keys"
+	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/shares"
@@ -51,9 +53,9 @@ var errInitBadRequest = errors.New("init: bad request")
 // changes nothing and returns ErrAlreadyInitialised. After a crash before the first record is committed, the node can be
 // initialised again. The shares of the first attempt are then useless.
 func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
-	n.roster.joining.Lock()
-	defer n.roster.joining.Unlock()
-	if n.Initialised() || n.roster.seeds.Load() != nil {
+	n.membership.JoinMu.Lock()
+	defer n.membership.JoinMu.Unlock()
+	if n.Initialised() || n.membership.WasAdmitted() {
 		return InitResult{}, ErrAlreadyInitialised
 	}
 	if req.Development && !n.cfg.Development {
@@ -62,13 +64,13 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	if req.RequireHardware && n.cfg.Seal.Kind() == seal.Software {
 		return InitResult{}, fmt.Errorf("%w: the cluster is to require seals in hardware, and this node has a software seal", errInitBadRequest)
 	}
-	if err := probeSeal(ctx, n.cfg.Seal); err != nil { // the node may have waited for days since Open
+	if err := replica.ProbeSeal(ctx, n.cfg.Seal); err != nil { // the node may have waited for days since Open
 		return InitResult{}, fmt.Errorf("%w: %w", ErrInitSeal, err)
 	}
 	if len(req.EnrolmentRoles) == 0 {
 		req.EnrolmentRoles = []string{fsm.RoleSecurityEngineer}
 	}
-	serving, err := n.keys.serving.first(ctx)
+	serving, err := n.keys.Serving.SaveAndOffer(ctx)
 	if err != nil {
 		return InitResult{}, fmt.Errorf("%w: %w", ErrInitSeal, err)
 	}
@@ -78,13 +80,13 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	}
 	fail := func(err error) (InitResult, error) {
 		root.Wipe()
-		wipeShares(list)
+		keys.WipeShares(list)
 		return InitResult{}, err
 	}
 	if err := n.bootstrap(ctx); err != nil {
 		return fail(err)
 	}
-	result, err := n.proposeAsLeader(ctx, nodeCommand(n.cfg.ID, genesis, fsm.Audit{
+	result, err := n.proposeAsLeader(ctx, replica.NodeCommand(n.cfg.ID, genesis, fsm.Audit{
 		Action: "genesis", Resource: "cluster", Decision: fsm.Allowed,
 	}))
 	if err != nil {
@@ -93,17 +95,17 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	if result.Code == fsm.CodeInitialised {
 		return fail(ErrAlreadyInitialised)
 	}
-	if err := codeError(result); err != nil {
+	if err := replica.ResultError(result); err != nil {
 		return fail(fmt.Errorf("genesis: %w", err))
 	}
 	cl, _ := n.store.Cluster()
-	ring, err := openRing(root, cl, storedKeys(n.store))
+	ring, err := keys.OpenKeyring(root, cl, keys.KeyLoader(n.store))
 	if err != nil {
 		return fail(err)
 	}
-	n.keys.install(ring, root, cl.RootGeneration)
-	n.roster.refreshDirectory()
-	n.keys.keepMembers()
+	n.keys.Install(ring, root, cl.RootGeneration)
+	n.membership.RefreshDirectory()
+	n.keys.SyncVerifiedMembers()
 	n.log.Info("initialised", "cluster", fmt.Sprintf("%x", cl.ID))
 	return InitResult{ClusterID: cl.ID, Shares: list, CA: cl.CA}, nil
 }
@@ -150,7 +152,7 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 			return fail(err)
 		}
 		wrapped = append(wrapped, w)
-		genesis.Keys = append(genesis.Keys, storedKey(w, now))
+		genesis.Keys = append(genesis.Keys, keys.ToStoredKey(w, now))
 	}
 	ring, err := keyring.Open(root, 1, id, keyring.Static(wrapped...))
 	if err != nil {
@@ -161,7 +163,7 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 	if err != nil {
 		return fail(err)
 	}
-	ca, err := makeCA(ring, 1, id, req.Name, cfg.Clock())
+	ca, err := keys.NewCA(ring, 1, id, req.Name, cfg.Clock())
 	if err != nil {
 		return fail(err)
 	}
@@ -181,7 +183,7 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 		Key: public, SealKind: string(cfg.Seal.Kind()), Approved: true, Level: level,
 	}
 	// Clients trust the CA from now on, so this node needs a certificate from it at once.
-	genesis.Member.ClientCert, err = nodeCertificates(ring, ca, genesis.Member, serving, cfg.ClientNames, cfg.Clock())
+	genesis.Member.ClientCert, err = keys.SignNodeCertificates(ring, ca, genesis.Member, serving, cfg.ClientNames, cfg.Clock())
 	if err != nil {
 		return fail(err)
 	}
@@ -204,11 +206,11 @@ func makeGenesis(cfg Config, level uint32, serving []byte, req InitRequest) (*fs
 // bootstrap makes this node the only voter of a new Raft cluster. Raft returns ErrCantBootstrap if there is a log already. If
 // this node is its only voter, an earlier Init left it in a crash, and the new one can go on with it.
 func (n *Node) bootstrap(ctx context.Context) error {
-	err := n.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
+	err := n.replica.Raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
 		Suffrage: raft.Voter, ID: raft.ServerID(n.cfg.ID), Address: raft.ServerAddress(n.cfg.ID),
 	}}}).Error()
 	if errors.Is(err, raft.ErrCantBootstrap) {
-		servers := n.raft.GetConfiguration().Configuration().Servers
+		servers := n.replica.Raft.GetConfiguration().Configuration().Servers
 		if len(servers) != 1 || servers[0].ID != raft.ServerID(n.cfg.ID) {
 			return ErrAlreadyInitialised
 		}
@@ -227,7 +229,7 @@ func (n *Node) proposeAsLeader(ctx context.Context, cmd fsm.Command) (fsm.Result
 		if _, notLeader := errors.AsType[*NotLeaderError](err); !notLeader {
 			return result, err
 		}
-		if !Pause(ctx, 20*time.Millisecond) {
+		if !replica.Pause(ctx, 20*time.Millisecond) {
 			return fsm.Result{}, ctx.Err()
 		}
 	}

@@ -235,7 +235,7 @@ func TestQuarantinedNodeGetsNoShare(t *testing.T) {
 }
 
 // A sealed leader hands its leadership to an unsealed voter. Two voters have no shares, so the restarted one stays sealed.
-func TestSealedLeaderHandsOver(t *testing.T) {
+func TestSealedLeaderTransfersLeadership(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 2})
 	c.Init()

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,9 +13,6 @@ import (
 // announces the highest level that its build knows, and the leader raises the cluster's level once every member has announced a
 // higher one. No record of a higher level is proposed before that, so no node gets a record that it does not know. The level
 // never falls: an older build refuses to start, to join, and to apply the raise.
-
-// ErrTooOld says that this node's build does not know the cluster's level.
-var ErrTooOld = errors.New("this hizod is older than the cluster's feature level: install the hizod that the other nodes run")
 
 // LevelError says that a command needs a feature level that the cluster is not at. Nothing was proposed.
 type LevelError struct {
@@ -32,9 +28,9 @@ func (e *LevelError) Error() string {
 	return fmt.Sprintf("this needs feature level %d, and the cluster is at %d: %s", e.Needs, e.Has, who)
 }
 
-// mayPropose refuses records of a higher level than the cluster's. The level that this node has applied is at most the
+// checkLevel refuses records of a higher level than the cluster's. The level that this node has applied is at most the
 // committed one, so no record gets through that a member's build does not know.
-func (n *Node) mayPropose(cmd fsm.Command) error {
+func (n *Node) checkLevel(cmd fsm.Command) error {
 	needs, has := cmd.Since(), n.store.Level()
 	if _, first := cmd.Body.(*fsm.Genesis); needs <= has || first {
 		return nil
@@ -48,12 +44,12 @@ func (n *Node) mayPropose(cmd fsm.Command) error {
 	return e
 }
 
-// levelDuty raises the cluster's level when every member knows a higher one. Members that are down or wait for approval count
+// runLevelTask raises the cluster's level when every member knows a higher one. Members that are down or wait for approval count
 // too, because they will apply the log.
-func (n *Node) levelDuty(ctx context.Context, t *Term) {
-	n.reconcile(ctx, func() error {
+func (n *Node) runLevelTask(ctx context.Context, t *Term) {
+	n.replica.Reconcile(ctx, func() error {
 		members := n.store.Members()
-		if len(members) == 0 || n.keys.sealed() {
+		if len(members) == 0 || n.keys.Sealed() {
 			return nil
 		}
 		to := n.store.HighestLevel()

@@ -26,21 +26,21 @@ func TestForwardedRecords(t *testing.T) {
 	cl, _ := leader.Store().Cluster()
 	lie := fsm.Audit{Action: "reveal", Resource: "vault/x", Decision: fsm.Allowed}
 	for name, cmd := range map[string]fsm.Command{
-		"a share of another holder": member.DutyCommand(&fsm.ShareRelease{Deal: cl.Deal, Holder: other.ID, Node: member.ID}, lie),
-		"another's unsealing":       member.DutyCommand(&fsm.Unsealed{Node: other.ID, Method: "quorum"}, lie),
-		"operators at another node": member.DutyCommand(&fsm.Unsealed{Node: other.ID, Method: "operators", Changed: cl.Changed}, lie),
-		"a hand-over to itself":     member.DutyCommand(&fsm.Unsealed{Node: member.ID, Method: "handover"}, lie),
-		"a release without a nonce": member.DutyCommand(&fsm.ShareRelease{Deal: cl.Deal, Holder: member.ID, Node: other.ID}, lie),
-		"a made-up method":          member.DutyCommand(&fsm.Unsealed{Node: member.ID, Method: "magic"}, lie),
-		"the seal flag":             member.DutyCommand(&fsm.SealFlag{Sealed: true}, lie),
-		"a removal":                 member.DutyCommand(&fsm.MemberRemove{ID: other.ID}, lie),
+		"a share of another holder": member.OwnCommand(&fsm.ShareRelease{Deal: cl.Deal, Holder: other.ID, Node: member.ID}, lie),
+		"another's unsealing":       member.OwnCommand(&fsm.Unsealed{Node: other.ID, Method: "quorum"}, lie),
+		"operators at another node": member.OwnCommand(&fsm.Unsealed{Node: other.ID, Method: "operators", Changed: cl.Changed}, lie),
+		"a hand-over to itself":     member.OwnCommand(&fsm.Unsealed{Node: member.ID, Method: "handover"}, lie),
+		"a release without a nonce": member.OwnCommand(&fsm.ShareRelease{Deal: cl.Deal, Holder: member.ID, Node: other.ID}, lie),
+		"a made-up method":          member.OwnCommand(&fsm.Unsealed{Node: member.ID, Method: "magic"}, lie),
+		"the seal flag":             member.OwnCommand(&fsm.SealFlag{Sealed: true}, lie),
+		"a removal":                 member.OwnCommand(&fsm.MemberRemove{ID: other.ID}, lie),
 		"an audit record":           {Principal: "user/alice", Audits: []fsm.Audit{lie}},
 	} {
 		if err := member.ForwardTo(t.Context(), leader.ID, cmd); !errors.Is(err, cluster.ErrNotAllowed) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	own := member.DutyCommand(&fsm.Unsealed{Node: member.ID, Method: "quorum"}, lie)
+	own := member.OwnCommand(&fsm.Unsealed{Node: member.ID, Method: "quorum"}, lie)
 	own.Principal = "user/alice"
 	if err := member.ForwardTo(t.Context(), leader.ID, own); err != nil {
 		t.Fatal(err)
@@ -48,7 +48,7 @@ func TestForwardedRecords(t *testing.T) {
 	if audited(t, leader, func(r fsm.AuditRecord) bool { return r.Action == "reveal" || r.Principal == "user/alice" }) {
 		t.Error("the member's own words are in the audit log")
 	}
-	if err := leader.ForwardTo(t.Context(), member.ID, leader.DutyCommand(&fsm.Unsealed{Node: leader.ID, Method: "quorum"}, lie)); err == nil {
+	if err := leader.ForwardTo(t.Context(), member.ID, leader.OwnCommand(&fsm.Unsealed{Node: leader.ID, Method: "quorum"}, lie)); err == nil {
 		t.Error("a follower took a record")
 	}
 }
@@ -79,7 +79,7 @@ func TestSealStands(t *testing.T) {
 			leader := c.Leader()
 			followers := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *clustertest.Node) bool { return n == leader })
 			record := body(followers[0], followers[1])
-			err := followers[0].ForwardTo(t.Context(), leader.ID, followers[0].DutyCommand(&record))
+			err := followers[0].ForwardTo(t.Context(), leader.ID, followers[0].OwnCommand(&record))
 			if _, moved := errors.AsType[*cluster.NotLeaderError](err); err != nil && !moved {
 				t.Fatal(err)
 			}
@@ -112,7 +112,7 @@ func TestPushedShares(t *testing.T) {
 }
 
 // When operators unseal one node, all approved members get the root key. A root key that is not the cluster's unseals no node.
-func TestHandOver(t *testing.T) {
+func TestRootKeyDistribution(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 2})
 	c.Init()
@@ -136,7 +136,7 @@ func TestHandOver(t *testing.T) {
 		}
 	}
 	unseal()
-	first.HandRootOver(t.Context())
+	first.DistributeRootKey(t.Context())
 	if !second.Status().Sealed {
 		t.Fatal("an unapproved member was handed the root key")
 	}
@@ -244,7 +244,7 @@ func TestForwardRecord(t *testing.T) {
 }
 
 // Members that may not have keys may not forward records of clients either.
-func TestForwardRecordNeedsStanding(t *testing.T) {
+func TestForwardRecordNeedsTrustedMember(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 2}) // no node set: who restarts stays sealed
 	c.Init()

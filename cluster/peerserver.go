@@ -14,33 +14,36 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
+	"github.com/hizo/hizo/cluster/internal/membership"
+	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/cluster/peerpb"
+	"github.com/hizo/hizo/crypto/seal/attest"
 	"github.com/hizo/hizo/fsm"
 )
 
-// serve starts both services of the peer port: one for members, one for nodes that want to join.
-func (n *Node) serve() {
+// startPeerServers starts both services of the peer port: one for members, one for nodes that want to join.
+func (n *Node) startPeerServers() {
 	options := func(streams uint32, message int) []grpc.ServerOption {
 		return []grpc.ServerOption{
 			grpc.Creds(n.cfg.Transport.Credentials()),
-			grpc.MaxRecvMsgSize(message), grpc.MaxSendMsgSize(maxPeerMessage),
+			grpc.MaxRecvMsgSize(message), grpc.MaxSendMsgSize(replica.MaxPeerMessage),
 			grpc.MaxConcurrentStreams(streams),
 			grpc.KeepaliveParams(keepalive.ServerParameters{Time: 20 * time.Second, Timeout: 10 * time.Second}),
 			grpc.WaitForHandlers(true),
 			grpc.UnaryInterceptor(withStatus),
 		}
 	}
-	peers := grpc.NewServer(options(64, maxPeerMessage)...)
+	peers := grpc.NewServer(options(64, replica.MaxPeerMessage)...)
 	peerpb.RegisterPeersServer(peers, &peerServer{n: n})
-	joiners := grpc.NewServer(append(options(4, maxJoinMessage), // what a stranger can make this node hold
+	joiners := grpc.NewServer(append(options(4, membership.MaxJoinMessage), // what a stranger can make this node hold
 		grpc.MaxHeaderListSize(8<<10), grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10))...)
-	n.joins = newJoinServer(n.roster, n.ForwardRecord)
+	n.joins = membership.NewJoinServer(n.membership, n.ForwardRecord)
 	peerpb.RegisterJoiningServer(joiners, n.joins)
-	n.wg.Go(func() { n.joins.countLoop(n.ctx) })
+	n.replica.Background.Go(func() { n.joins.RunSummaryLoop(n.replica.Ctx) })
 	n.servers = []*grpc.Server{peers, joiners}
 	for s, l := range map[*grpc.Server]net.Listener{peers: n.cfg.Transport.Peers(), joiners: n.cfg.Transport.Joiners()} {
-		n.wg.Go(func() {
-			if err := s.Serve(l); err != nil && !errors.Is(err, grpc.ErrServerStopped) && n.ctx.Err() == nil {
+		n.replica.Background.Go(func() {
+			if err := s.Serve(l); err != nil && !errors.Is(err, grpc.ErrServerStopped) && n.replica.Ctx.Err() == nil {
 				n.log.Error("the peer service ended", "error", err)
 			}
 		})
@@ -50,7 +53,7 @@ func (n *Node) serve() {
 // withStatus turns the error of a handler into a gRPC status.
 func withStatus(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	reply, err := handler(ctx, req)
-	return reply, statusOf(err)
+	return reply, replica.ToStatusError(err)
 }
 
 // peerServer answers members. Transport has checked the key of the stream against the Directory. Every handler checks the
@@ -59,11 +62,11 @@ type peerServer struct {
 	peerpb.UnimplementedPeersServer
 	n *Node
 
-	records, work, forwards limits
+	records, hsmCalls, forwards memberLimiter
 }
 
-// identify returns the member that calls.
-func (s *peerServer) identify(ctx context.Context) (fsm.Member, error) {
+// authenticate returns the member that calls.
+func (s *peerServer) authenticate(ctx context.Context) (fsm.Member, error) {
 	p, ok := s.n.cfg.Transport.PeerOf(ctx)
 	if !ok || p.ID == "" {
 		return fsm.Member{}, ErrNotAllowed
@@ -81,20 +84,20 @@ func (s *peerServer) identify(ctx context.Context) (fsm.Member, error) {
 	return m, nil
 }
 
-// caller returns the calling member, for calls that every member may make. It may announce its addresses and ask for a share,
+// authorizeMember returns the calling member, for calls that every member may make. It may announce its addresses and ask for a share,
 // which releaseShare refuses to members that are not trusted.
-func (s *peerServer) caller(ctx context.Context) (fsm.Member, error) {
-	m, err := s.identify(ctx)
+func (s *peerServer) authorizeMember(ctx context.Context) (fsm.Member, error) {
+	m, err := s.authenticate(ctx)
 	if err == nil {
 		err = s.throttle(m.ID)
 	}
 	return m, err
 }
 
-// trusted returns the calling member, for calls that only members may make that are approved and not quarantined.
-func (s *peerServer) trusted(ctx context.Context) (fsm.Member, error) {
-	m, err := s.identify(ctx)
-	if err == nil && !trusted(m) {
+// authorizeTrusted returns the calling member, for calls that only members may make that are approved and not quarantined.
+func (s *peerServer) authorizeTrusted(ctx context.Context) (fsm.Member, error) {
+	m, err := s.authenticate(ctx)
+	if err == nil && !replica.IsTrusted(m) {
 		err = fmt.Errorf("%s is not approved: %w", m.ID, ErrNotAllowed)
 	}
 	return m, err
@@ -103,27 +106,27 @@ func (s *peerServer) trusted(ctx context.Context) (fsm.Member, error) {
 // Limits for each member, a second and at once: records in the log, and calls that need the HSM.
 const (
 	recordRate, recordBurst = 2, 20
-	workRate, workBurst     = 20, 100
+	hsmRate, hsmBurst       = 20, 100
 )
 
-// limits limits the calls of each member.
-type limits struct {
-	mu   sync.Mutex
-	each map[string]*rate.Limiter
+// memberLimiter limits the calls of each member.
+type memberLimiter struct {
+	mu      sync.Mutex
+	buckets map[string]*rate.Limiter
 }
 
-func (l *limits) allow(id string, every rate.Limit, burst, cost int) error {
+func (l *memberLimiter) allow(id string, every rate.Limit, burst, cost int) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.each == nil {
-		l.each = make(map[string]*rate.Limiter)
+	if l.buckets == nil {
+		l.buckets = make(map[string]*rate.Limiter)
 	}
-	limiter := l.each[id]
+	limiter := l.buckets[id]
 	if limiter == nil {
 		// A full bucket is the same as none. So members that were removed don't stay here.
-		maps.DeleteFunc(l.each, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
+		maps.DeleteFunc(l.buckets, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
 		limiter = rate.NewLimiter(every, burst)
-		l.each[id] = limiter
+		l.buckets[id] = limiter
 	}
 	if !limiter.AllowN(time.Now(), cost) {
 		return ErrOverloaded
@@ -136,11 +139,11 @@ func (s *peerServer) throttle(id string) error {
 	return s.records.allow(id, recordRate, recordBurst, 1)
 }
 
-// worker returns the calling member, for calls of trusted members that need the HSM or make a key.
-func (s *peerServer) worker(ctx context.Context) (fsm.Member, error) {
-	m, err := s.trusted(ctx)
+// authorizeHSMCall returns the calling member, for calls of trusted members that need the HSM or make a key.
+func (s *peerServer) authorizeHSMCall(ctx context.Context) (fsm.Member, error) {
+	m, err := s.authorizeTrusted(ctx)
 	if err == nil {
-		err = s.work.allow(m.ID, workRate, workBurst, 1)
+		err = s.hsmCalls.allow(m.ID, hsmRate, hsmBurst, 1)
 	}
 	return m, err
 }
@@ -151,34 +154,34 @@ func (s *peerServer) Status(ctx context.Context, req *peerpb.StatusRequest) (*pe
 	if now, ok := s.n.cfg.Directory.ByKey(p.Key); !ok || !now.Raft && !req.GetBrief() {
 		return nil, ErrNotAllowed
 	}
-	reply := &peerpb.StatusReply{Sealed: s.n.keys.sealed(), Applied: s.n.store.Position().Index, DiskLow: s.n.disk.Status().Low}
-	reply.ServingKey = s.n.keys.serving.offer()
-	reply.Preferred = s.n.preferred()
+	reply := &peerpb.StatusReply{Sealed: s.n.keys.Sealed(), Applied: s.n.store.Position().Index, DiskLow: s.n.replica.Disk.Status().Low}
+	reply.ServingKey = s.n.keys.Serving.Offer()
+	reply.Preferred = s.n.isPreferred()
 	if req.GetBrief() {
 		return reply, nil
 	}
 	var err error
-	reply.Deals, err = s.n.keys.heldShares(ctx)
+	reply.Deals, err = s.n.keys.HeldShares(ctx)
 	return reply, err
 }
 
 func (s *peerServer) Clock(ctx context.Context, req *peerpb.ClockRequest) (*peerpb.ClockReply, error) {
-	if _, err := s.worker(ctx); err != nil {
+	if _, err := s.authorizeHSMCall(ctx); err != nil {
 		return nil, err
 	}
-	reading, err := s.n.clock.read(ctx, req.GetState())
+	reading, err := s.n.clock.Read(ctx, req.GetState())
 	return &peerpb.ClockReply{Time: reading.Time, Signature: reading.Signature}, err
 }
 
 func (s *peerServer) WantsLead(ctx context.Context, _ *peerpb.WantsLeadRequest) (*peerpb.WantsLeadReply, error) {
-	if _, err := s.worker(ctx); err != nil {
+	if _, err := s.authorizeHSMCall(ctx); err != nil {
 		return nil, err
 	}
-	return &peerpb.WantsLeadReply{Wants: s.n.preferred() && s.n.couldLead(ctx)}, nil
+	return &peerpb.WantsLeadReply{Wants: s.n.isPreferred() && s.n.couldLead(ctx)}, nil
 }
 
 func (s *peerServer) KeepLead(ctx context.Context, _ *peerpb.KeepLeadRequest) (*peerpb.KeepLeadReply, error) {
-	if _, err := s.trusted(ctx); err != nil {
+	if _, err := s.authorizeTrusted(ctx); err != nil {
 		return nil, err
 	}
 	s.n.KeepLeadership()
@@ -186,9 +189,9 @@ func (s *peerServer) KeepLead(ctx context.Context, _ *peerpb.KeepLeadRequest) (*
 }
 
 func (s *peerServer) Announce(ctx context.Context, req *peerpb.AnnounceRequest) (*peerpb.AnnounceReply, error) {
-	m, err := s.caller(ctx)
+	m, err := s.authorizeMember(ctx)
 	if err == nil {
-		err = s.n.roster.takeAnnouncement(ctx, m, req)
+		err = s.n.membership.HandleAnnouncement(ctx, m, req)
 	}
 	if elsewhere, ok := errors.AsType[*NotLeaderError](err); ok { // the caller may not know the leader
 		return &peerpb.AnnounceReply{Leader: elsewhere.Leader.ID}, nil
@@ -197,20 +200,20 @@ func (s *peerServer) Announce(ctx context.Context, req *peerpb.AnnounceRequest) 
 }
 
 func (s *peerServer) Forward(ctx context.Context, req *peerpb.ForwardRequest) (*peerpb.ForwardReply, error) {
-	m, err := s.trusted(ctx)
+	m, err := s.authorizeTrusted(ctx)
 	var cmd fsm.Command
 	if err == nil {
-		cmd, err = s.forwarded(m.ID, req.Command)
+		cmd, err = s.decodeForwarded(m.ID, req.Command)
 	}
 	if err != nil {
 		return nil, err
 	}
-	result, err := s.n.takeForwarded(ctx, m, len(req.Command), cmd)
+	result, err := s.n.handleForwarded(ctx, m, len(req.Command), cmd)
 	return &peerpb.ForwardReply{Code: uint32(result.Code), Index: result.Index, Time: result.Time, Changed: result.Changed}, err
 }
 
-// forwarded decodes a record, and counts it against the member's limits before anything else is done.
-func (s *peerServer) forwarded(id string, encoded []byte) (fsm.Command, error) {
+// decodeForwarded decodes a record, and counts it against the member's limits before anything else is done.
+func (s *peerServer) decodeForwarded(id string, encoded []byte) (fsm.Command, error) {
 	if len(encoded) > maxForwarded {
 		return fsm.Command{}, ErrTooLarge
 	}
@@ -218,15 +221,15 @@ func (s *peerServer) forwarded(id string, encoded []byte) (fsm.Command, error) {
 	if err != nil || cmd.Body != nil {
 		return cmd, errors.Join(err, s.throttle(id))
 	}
-	return cmd, s.forwards.allow(id, forwardRate, forwardBurst, max(forwardLeast, len(encoded)))
+	return cmd, s.forwards.allow(id, forwardRate, forwardBurst, max(forwardMinCost, len(encoded)))
 }
 
 func (s *peerServer) Share(ctx context.Context, req *peerpb.ShareRequest) (*peerpb.ShareReply, error) {
-	m, err := s.caller(ctx)
+	m, err := s.authorizeMember(ctx)
 	if err != nil {
 		return nil, err
 	}
-	sealed, err := s.n.keys.releaseShare(ctx, m, req.Deal, req.PublicKey)
+	sealed, err := s.n.keys.ReleaseShare(ctx, m, req.Deal, req.PublicKey)
 	if err != nil {
 		s.n.log.Warn("refused a share", "to", m.ID, "deal", req.Deal, "error", err)
 	}
@@ -234,20 +237,20 @@ func (s *peerServer) Share(ctx context.Context, req *peerpb.ShareRequest) (*peer
 }
 
 func (s *peerServer) CallKey(ctx context.Context, _ *peerpb.CallKeyRequest) (*peerpb.CallKeyReply, error) {
-	m, err := s.worker(ctx)
+	m, err := s.authorizeHSMCall(ctx)
 	if err != nil {
 		return nil, err
 	}
-	id, public, err := s.n.keys.calls.make(m.ID)
+	id, public, err := s.n.keys.NewCallKey(m.ID)
 	return &peerpb.CallKeyReply{Id: id, PublicKey: public}, err
 }
 
 func (s *peerServer) StoreShare(ctx context.Context, req *peerpb.StoreShareRequest) (*peerpb.StoreShareReply, error) {
-	m, err := s.worker(ctx)
+	m, err := s.authorizeHSMCall(ctx)
 	if err != nil {
 		return nil, err
 	}
-	proof, err := s.n.keys.storeShare(ctx, m, req)
+	proof, err := s.n.keys.StoreShare(ctx, m, req)
 	if err != nil {
 		s.n.log.Warn("refused to store a share", "from", m.ID, "deal", req.Deal, "error", err)
 	}
@@ -255,17 +258,46 @@ func (s *peerServer) StoreShare(ctx context.Context, req *peerpb.StoreShareReque
 }
 
 func (s *peerServer) TakeRoot(ctx context.Context, req *peerpb.TakeRootRequest) (*peerpb.TakeRootReply, error) {
-	m, err := s.worker(ctx)
+	m, err := s.authorizeHSMCall(ctx)
 	if err == nil {
-		err = s.n.keys.takeRoot(ctx, m, req)
+		err = s.n.keys.ReceiveRootKey(ctx, m, req)
 	}
 	return &peerpb.TakeRootReply{}, err
 }
 
 func (s *peerServer) SignCheckpoint(ctx context.Context, req *peerpb.SignCheckpointRequest) (*peerpb.SignCheckpointReply, error) {
-	if _, err := s.worker(ctx); err != nil {
+	if _, err := s.authorizeHSMCall(ctx); err != nil {
 		return nil, err
 	}
-	signature, err := s.n.checkpoints.sign(ctx, fsm.Checkpoint{Origin: req.Origin, Size: req.Size, Root: req.Root, Time: req.Time})
+	signature, err := s.n.checkpoints.Sign(ctx, fsm.Checkpoint{Origin: req.Origin, Size: req.Size, Root: req.Root, Time: req.Time})
 	return &peerpb.SignCheckpointReply{Signature: signature}, err
+}
+
+// prover returns this node's TPM, if the caller may give it work.
+func (s *peerServer) prover(ctx context.Context) (attest.Prover, error) {
+	if _, err := s.authorizeHSMCall(ctx); err != nil {
+		return nil, err
+	}
+	return s.n.membership.Prover(s.n.cfg.ID)
+}
+
+func (s *peerServer) Certify(ctx context.Context, req *peerpb.CertifyRequest) (*peerpb.CertifyReply, error) {
+	p, err := s.prover(ctx)
+	if err != nil {
+		return nil, err
+	}
+	e, err := p.Certify(ctx, req.GetNonce())
+	key := func(k attest.CertifiedKey) *peerpb.CertifiedKey {
+		return &peerpb.CertifiedKey{Public: k.Public, Statement: k.Statement, Signature: k.Signature}
+	}
+	return &peerpb.CertifyReply{Certificate: e.Certificate, AttestationKey: e.AttestationKey, Identity: key(e.Identity), Wrapping: key(e.Wrapping)}, err
+}
+
+func (s *peerServer) Activate(ctx context.Context, req *peerpb.ActivateRequest) (*peerpb.ActivateReply, error) {
+	p, err := s.prover(ctx)
+	if err != nil {
+		return nil, err
+	}
+	secret, err := p.Activate(ctx, attest.Credential{Blob: req.GetBlob(), Seed: req.GetSeed()})
+	return &peerpb.ActivateReply{Secret: secret}, err
 }

@@ -14,13 +14,13 @@ import (
 
 const returnAfter = 650 * time.Millisecond
 
-// sickSeal signs, but fails its health check.
-type sickSeal struct {
+// unhealthySeal signs, but fails its health check.
+type unhealthySeal struct {
 	seal.Seal
 	sick *atomic.Bool
 }
 
-func (s sickSeal) Healthy(ctx context.Context) error {
+func (s unhealthySeal) Healthy(ctx context.Context) error {
 	if s.sick.Load() {
 		return errors.New("the token is gone")
 	}
@@ -45,7 +45,7 @@ func TestLeadershipReturnsToAFitNode_Slow(t *testing.T) {
 	c := clustertest.Start(t, clustertest.Options{
 		Profile: cluster.WAN, Preferred: preferred, ReturnAfter: returnAfter, Clocks: map[string]*clustertest.Clock{"n3": clock},
 		OpenSeal: func(t testing.TB, dir, id string) seal.Seal {
-			return sickSeal{new(sealFaults).open(t, dir, id), sick[id]}
+			return unhealthySeal{new(sealFaults).open(t, dir, id), sick[id]}
 		},
 	})
 	home := c.Nodes[2]
@@ -90,7 +90,7 @@ func TestOperatorOverrulesThePreferredLeader_Slow(t *testing.T) {
 		if err := home.TransferLeadership(t.Context(), to); err != nil {
 			t.Fatal(err)
 		}
-		c.Await("the end of its term", home.EndRest)
+		c.Await("the end of its term", home.EndCooldown)
 	}
 	leave("n1")
 	noElection(c, "an operator has named it")

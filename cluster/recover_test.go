@@ -15,16 +15,16 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/logstore"
+	"github.com/hizo/hizo/cluster/recovery"
 	"github.com/hizo/hizo/crypto/seal/software"
 	"github.com/hizo/hizo/fsm"
 )
 
 // stopped is the data of a stopped node, opened as hizod recover does.
 type stopped struct {
-	*cluster.Offline
+	*recovery.Offline
 	close func()
 }
 
@@ -35,7 +35,7 @@ func offline(t *testing.T, n *clustertest.Node) stopped {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o, err := cluster.OpenOffline(t.Context(), n.ID, filepath.Join(n.Dir, "data"), s, nil)
+	o, err := recovery.OpenOffline(t.Context(), n.ID, filepath.Join(n.Dir, "data"), s, nil)
 	if err != nil {
 		t.Fatalf("open %s: %v", n.ID, err)
 	}
@@ -96,8 +96,8 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 
 	behind := offline(t, other)
 	ahead := offline(t, newest)
-	if f := ahead.Found; f.Node != "n1" || len(f.Voters) != 5 || len(f.Members) != 5 || f.LastIndex <= behind.Found.LastIndex {
-		t.Fatalf("found %+v, and on the other %+v", f, behind.Found)
+	if f := ahead.State; f.Node != "n1" || len(f.Voters) != 5 || len(f.Members) != 5 || f.LastIndex <= behind.State.LastIndex {
+		t.Fatalf("found %+v, and on the other %+v", f, behind.State)
 	}
 	reportOf := func(o stopped) string {
 		t.Helper()
@@ -107,28 +107,28 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 		}
 		return text
 	}
-	good := cluster.RecoverRequest{Reports: []string{reportOf(behind)}, GiveUp: []string{"n3", "n4", "n5"}, By: "alice", Reason: "fire in hall 2", Now: time.Now()}
+	good := recovery.Request{Reports: []string{reportOf(behind)}, GiveUp: []string{"n3", "n4", "n5"}, By: "alice", Reason: "fire in hall 2", Now: time.Now()}
 	ofLost := offline(t, lost[0])
 	for what, step := range map[string]struct {
 		on     stopped
-		change func(*cluster.RecoverRequest)
+		change func(*recovery.Request)
 		want   error
 	}{
-		"another log is newer":  {behind, func(r *cluster.RecoverRequest) { r.Reports = []string{reportOf(ahead)} }, cluster.ErrNotNewest},
-		"a member is not named": {ahead, func(r *cluster.RecoverRequest) { r.GiveUp = r.GiveUp[1:] }, cluster.ErrRecoveryPlan},
-		"a majority is left": {ahead, func(r *cluster.RecoverRequest) {
+		"another log is newer":  {behind, func(r *recovery.Request) { r.Reports = []string{reportOf(ahead)} }, recovery.ErrNotNewest},
+		"a member is not named": {ahead, func(r *recovery.Request) { r.GiveUp = r.GiveUp[1:] }, recovery.ErrPlan},
+		"a majority is left": {ahead, func(r *recovery.Request) {
 			r.Reports, r.GiveUp = append(r.Reports, reportOf(ofLost)), r.GiveUp[1:]
-		}, cluster.ErrQuorumThere},
-		"nobody is given up":       {ahead, func(r *cluster.RecoverRequest) { r.GiveUp = nil }, cluster.ErrRecoveryPlan},
-		"a stranger is given up":   {ahead, func(r *cluster.RecoverRequest) { r.GiveUp = append(r.GiveUp, "n9") }, cluster.ErrRecoveryPlan},
-		"a survivor is given up":   {ahead, func(r *cluster.RecoverRequest) { r.GiveUp = append(r.GiveUp, "n2") }, cluster.ErrRecoveryPlan},
-		"nobody says who":          {ahead, func(r *cluster.RecoverRequest) { r.By = "" }, cluster.ErrRecoveryPlan},
-		"a report of this node":    {ahead, func(r *cluster.RecoverRequest) { r.Reports = []string{reportOf(ahead)} }, cluster.ErrReport},
-		"a report of yesterday":    {ahead, func(r *cluster.RecoverRequest) { r.Now = r.Now.Add(24 * time.Hour) }, cluster.ErrRecoveryPlan},
-		"a report of tomorrow":     {ahead, func(r *cluster.RecoverRequest) { r.Now = r.Now.Add(-24 * time.Hour) }, cluster.ErrRecoveryPlan},
-		"a report that is changed": {ahead, func(r *cluster.RecoverRequest) { r.Reports[0] = strings.ToUpper(r.Reports[0]) }, cluster.ErrReport},
-		"a report that lies":       {ahead, func(r *cluster.RecoverRequest) { r.Reports[0] = lie(t, r.Reports[0]) }, cluster.ErrReport},
-		"a report cut short":       {ahead, func(r *cluster.RecoverRequest) { r.Reports[0] = r.Reports[0][:40] }, cluster.ErrReport},
+		}, recovery.ErrQuorumIntact},
+		"nobody is given up":       {ahead, func(r *recovery.Request) { r.GiveUp = nil }, recovery.ErrPlan},
+		"a stranger is given up":   {ahead, func(r *recovery.Request) { r.GiveUp = append(r.GiveUp, "n9") }, recovery.ErrPlan},
+		"a survivor is given up":   {ahead, func(r *recovery.Request) { r.GiveUp = append(r.GiveUp, "n2") }, recovery.ErrPlan},
+		"nobody says who":          {ahead, func(r *recovery.Request) { r.By = "" }, recovery.ErrPlan},
+		"a report of this node":    {ahead, func(r *recovery.Request) { r.Reports = []string{reportOf(ahead)} }, recovery.ErrReport},
+		"a report of yesterday":    {ahead, func(r *recovery.Request) { r.Now = r.Now.Add(24 * time.Hour) }, recovery.ErrPlan},
+		"a report of tomorrow":     {ahead, func(r *recovery.Request) { r.Now = r.Now.Add(-24 * time.Hour) }, recovery.ErrPlan},
+		"a report that is changed": {ahead, func(r *recovery.Request) { r.Reports[0] = strings.ToUpper(r.Reports[0]) }, recovery.ErrReport},
+		"a report that lies":       {ahead, func(r *recovery.Request) { r.Reports[0] = lie(t, r.Reports[0]) }, recovery.ErrReport},
+		"a report cut short":       {ahead, func(r *recovery.Request) { r.Reports[0] = r.Reports[0][:40] }, recovery.ErrReport},
 	} {
 		req := good
 		req.Reports, req.GiveUp = slices.Clone(good.Reports), slices.Clone(good.GiveUp)
@@ -143,12 +143,12 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	}
 	// The process dies after it has begun: the node does not start on that, and the recovery goes on. It dies again before it
 	// could note that it is through: it goes on once more.
-	end := ahead.Found
-	if err := ahead.Begin(t.Context(), plan); err != nil {
+	end := ahead.State
+	if err := ahead.Begin(t.Context(), plan, time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	ahead.close()
-	if err := c.TryRestart(newest); !errors.Is(err, cluster.ErrRecoveryBegun) {
+	if err := c.TryRestart(newest); !errors.Is(err, recovery.ErrUnfinished) {
 		t.Errorf("the node starts on half a recovery: %v", err)
 	}
 	ahead = offline(t, newest)
@@ -156,7 +156,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	if begun == nil || begun.Code != plan.Code || len(begun.Lost) != 3 || begun.Lost[0].PeerAddr != lost[0].Addr() {
 		t.Fatalf("the plan that was begun: %+v, it was %+v", begun, plan)
 	}
-	if err := ahead.Finish(t.Context(), ""); !errors.Is(err, cluster.ErrRecoveryPlan) || ahead.Found.LastIndex != end.LastIndex {
+	if err := ahead.Finish(t.Context(), ""); !errors.Is(err, recovery.ErrPlan) || ahead.State.LastIndex != end.LastIndex {
 		t.Errorf("it goes on although nobody confirmed it: %v", err)
 	}
 	for range 2 {
@@ -169,10 +169,10 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	}
 	// Somebody who thinks that it did not work goes on at the other survivor: two would lead.
 	ahead = offline(t, newest)
-	if _, err := ahead.Report(time.Now()); !errors.Is(err, cluster.ErrRecoveredHere) {
+	if _, err := ahead.Report(time.Now()); !errors.Is(err, recovery.ErrRecoveredHere) {
 		t.Errorf("a node that goes on alone reports to another one: %v", err)
 	}
-	if _, err := ahead.Plan(good); !errors.Is(err, cluster.ErrRecoveredHere) {
+	if _, err := ahead.Plan(good); !errors.Is(err, recovery.ErrRecoveredHere) {
 		t.Errorf("it is recovered twice: %v", err)
 	}
 	ahead.close()
@@ -224,7 +224,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 
 	// One comes back from the dead, with its old disk: no member, no votes, no shares.
 	stale := lost[0]
-	position := ofLost.Found.LastIndex
+	position := ofLost.State.LastIndex
 	err = c.TryRestart(stale)
 	if err == nil {
 		c.Nodes = append(c.Nodes, stale)
@@ -244,9 +244,9 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 func recovered(t *testing.T, c *clustertest.Cluster, keep *clustertest.Node, giveUp []string) {
 	t.Helper()
 	o := offline(t, keep)
-	p, err := o.Plan(cluster.RecoverRequest{GiveUp: giveUp, By: "alice", Reason: "fire"})
+	p, err := o.Plan(recovery.Request{GiveUp: giveUp, By: "alice", Reason: "fire"})
 	if err == nil {
-		err = o.Carry(t.Context(), p, time.Now())
+		err = o.Apply(t.Context(), p, time.Now())
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -272,7 +272,7 @@ func TestRecoverBehindAnUnappliedRemoval(t *testing.T) {
 			lost = append(lost, n.ID)
 		}
 	}
-	removal := keep.DutyCommand(&fsm.MemberRemove{ID: lost[0]},
+	removal := keep.OwnCommand(&fsm.MemberRemove{ID: lost[0]},
 		fsm.Audit{Action: fsm.ActionRemove, Resource: "node/" + lost[0], Decision: fsm.Allowed})
 	killAndAppend(t, c, keep, removal)
 	recovered(t, c, keep, lost)
@@ -311,7 +311,7 @@ func TestRecoverOnANodeWithoutAVote(t *testing.T) {
 		v.close()
 	}
 	o := offline(t, n)
-	if _, err := o.Plan(cluster.RecoverRequest{Reports: reports, GiveUp: []string{voters[2].ID}, By: "alice", Reason: "fire", Now: time.Now()}); !errors.Is(err, cluster.ErrQuorumThere) {
+	if _, err := o.Plan(recovery.Request{Reports: reports, GiveUp: []string{voters[2].ID}, By: "alice", Reason: "fire", Now: time.Now()}); !errors.Is(err, recovery.ErrQuorumIntact) {
 		t.Errorf("two of three voters are left: %v", err)
 	}
 	o.close()

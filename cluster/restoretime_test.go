@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/recovery"
 )
 
 // A clock may be up to two days ahead of the newest known time. Beyond that, the operator has to confirm it with another clock.
@@ -37,16 +37,16 @@ func TestCheckRestoreTime(t *testing.T) {
 		"years ahead, and nobody knows better": {clock: 4000 * day, refused: true},
 	} {
 		clock := backup.Add(test.clock)
-		var head *cluster.Head
+		var head *recovery.Head
 		if test.outside != 0 {
-			head = &cluster.Head{Time: backup.Add(test.outside).UnixMilli()}
+			head = &recovery.Head{Time: backup.Add(test.outside).UnixMilli()}
 		}
 		var said time.Time
 		if test.said != 0 {
 			said = backup.Add(test.said)
 		}
-		got, err := cluster.CheckRestoreTime(clock, backup.UnixMilli(), head, said)
-		if errors.Is(err, cluster.ErrRestoreTime) != test.refused || err != nil && !test.refused {
+		got, err := recovery.CheckRestoreTime(clock, backup.UnixMilli(), head, said)
+		if errors.Is(err, recovery.ErrRestoreTime) != test.refused || err != nil && !test.refused {
 			t.Errorf("%s: %v", name, err)
 		}
 		if err == nil && !got.Begins.Equal(backup.Add(test.begins)) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/cluster/recovery"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/software"
 )
@@ -71,10 +72,10 @@ func TestSealThatCannotWrap(t *testing.T) {
 	faults.noWrap.Store(true)
 	_, err := first.Init(t.Context(), cluster.InitRequest{})
 	stops("init", err)
-	_, err = cluster.Restore(t.Context(), cluster.Config{ID: "n9", DataDir: t.TempDir(), Seal: first.Seal}, cluster.RestoreRequest{})
+	_, err = recovery.Restore(t.Context(), cluster.Config{ID: "n9", DataDir: t.TempDir(), Seal: first.Seal}, recovery.RestoreRequest{})
 	stops("restore", err)
 	stops("start", c.TryRestart(second))
-	_, err = cluster.OpenOffline(t.Context(), second.ID, filepath.Join(second.Dir, "data"), first.Seal, nil)
+	_, err = recovery.OpenOffline(t.Context(), second.ID, filepath.Join(second.Dir, "data"), first.Seal, nil)
 	stops("recover", err)
 
 	faults.noWrap.Store(false)

@@ -17,8 +17,8 @@ import (
 
 const simPrincipal = "user/alice"
 
-// simFounding returns the records that make the cluster, its user and its vault.
-func simFounding(now int64) []fsm.Command {
+// simSetup returns the records that make the cluster, its user and its vault.
+func simSetup(now int64) []fsm.Command {
 	b := fsmtest.Builder{Time: now}
 	return []fsm.Command{b.Genesis(), b.Enrol("alice", "enrolled"), b.Vault("v")}
 }
@@ -127,8 +127,8 @@ func simOutcome(e history.Event, err error) history.Event {
 	return e
 }
 
-// simJudge compares the answers of the clients with each other, and with a store that has applied all entries.
-func simJudge(store *fsm.Store, events []history.Event) (linear, refused int, violations []string) {
+// simVerify compares the answers of the clients with each other, and with a store that has applied all entries.
+func simVerify(store *fsm.Store, events []history.Event) (linear, refused int, violations []string) {
 	violations = check.Requests(events)
 	linear, more := check.Linearizable(events, time.Minute)
 	violations = append(violations, more...)

@@ -14,6 +14,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hizo/hizo/cluster/internal/clock"
+	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
@@ -26,7 +28,7 @@ func TestSimClocks_Slow(t *testing.T) {
 			t.Run(fmt.Sprintf("%d voters, %v", size, by), func(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) {
-					w := newClockWorld(t, size)
+					w := newClockSim(t, size)
 					for wrong := uint(1); wrong < 1<<size; wrong++ {
 						for dead := range uint(1) << size {
 							if wrong&dead == 0 && bits.OnesCount(wrong|dead) <= size/2 {
@@ -43,13 +45,13 @@ func TestSimClocks_Slow(t *testing.T) {
 // When all clocks have moved on, a bare majority of the voters is enough for the jump.
 func TestSimClocksJump(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newClockWorld(t, 5)
+		w := newClockSim(t, 5)
 		w.crash(w.nodes[3])
 		w.crash(w.nodes[4])
 		for _, n := range w.nodes {
 			n.ahead.Store(int64(time.Hour))
 		}
-		if ahead := w.tick(); (ahead - time.Hour).Abs() > maxClockSkew {
+		if ahead := w.tick(); (ahead - time.Hour).Abs() > clock.MaxSkew {
 			t.Errorf("cluster time has moved by %v", ahead)
 		}
 	})
@@ -58,34 +60,34 @@ func TestSimClocksJump(t *testing.T) {
 // A leader must not get readings for a state that it could bring about later.
 func TestSimClocksSignOwnStateOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newClockWorld(t, 3)
+		w := newClockSim(t, 3)
 		state := w.nodes[0].store.ClockState()
-		if _, err := w.clocks(w.nodes[1]).read(t.Context(), state); err != nil {
+		if _, err := w.clocks(w.nodes[1]).Read(t.Context(), state); err != nil {
 			t.Error(err)
 		}
 		state[len(state)-4]++
-		if _, err := w.clocks(w.nodes[1]).read(t.Context(), state); err == nil {
+		if _, err := w.clocks(w.nodes[1]).Read(t.Context(), state); err == nil {
 			t.Error("a follower has signed a state that is not its own")
 		}
 	})
 }
 
-// newClockWorld starts a cluster whose leaders run clockDuty. n1 leads.
-func newClockWorld(t *testing.T, size int) *world {
-	w := newWorld(t, 1, size)
-	w.dutyOpens = true
-	w.duty = func(ctx context.Context, n *simNode, term uint64) {
+// newClockSim starts a cluster whose leaders run clockDuty. n1 leads.
+func newClockSim(t *testing.T, size int) *simCluster {
+	w := newSimCluster(t, 1, size)
+	w.taskOpens = true
+	w.task = func(ctx context.Context, n *simNode, term uint64) {
 		// The term needs no Leader: that is for ticks, and this world is never idle.
-		d := newClockDuty(w.clocks(n), n.proposer, &Term{number: term}, func(to string) { n.handOver(raft.ServerID(to)) })
-		if d.open(ctx) == nil {
-			d.run(ctx)
+		d := clock.NewTask(w.clocks(n), n.proposer, NewTerm(nil, term, nil), func(to string) { n.transferTo(raft.ServerID(to)) })
+		if d.Open(ctx) == nil {
+			d.Run(ctx)
 		}
 	}
 	for _, n := range w.nodes {
 		w.start(n, true)
 		t.Cleanup(func() { w.crash(n) })
 	}
-	w.firstLeads()
+	w.makeFirstLeader()
 	b := fsmtest.Builder{Time: time.Now().UnixMilli()}
 	founding := []fsm.Command{b.Genesis()}
 	founding[0].Body.(*fsm.Genesis).Level = fsm.HighestLevel
@@ -111,19 +113,19 @@ func newClockWorld(t *testing.T, size int) *world {
 	return w
 }
 
-// handOver tries once. Its callers try again.
-func (n *simNode) handOver(to raft.ServerID) {
+// transferTo tries once. Its callers try again.
+func (n *simNode) transferTo(to raft.ServerID) {
 	n.raft.LeadershipTransferToServer(to, raft.ServerAddress(to))
 }
 
-func (w *world) firstLeads() {
+func (w *simCluster) makeFirstLeader() {
 	for range 100 {
 		if w.nodes[0].raft.State() == raft.Leader {
 			return
 		}
 		for _, n := range w.nodes[1:] {
 			if n.raft.State() == raft.Leader {
-				n.handOver("n1")
+				n.transferTo("n1")
 			}
 		}
 		time.Sleep(200 * time.Millisecond) // virtual
@@ -132,14 +134,14 @@ func (w *world) firstLeads() {
 }
 
 // clocks returns the clocks of a node. Wrong clocks answer first, and dead nodes never.
-func (w *world) clocks(n *simNode) *clocks {
+func (w *simCluster) clocks(n *simNode) *clock.Monitor {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	c := newClocks(&common{cfg: Config{ID: string(n.id), Clock: n.now}, log: w.log, store: n.store, raft: n.raft})
-	c.sign = func(message []byte) ([]byte, error) {
+	c := clock.NewMonitor(&replica.Replica{Config: Config{ID: string(n.id), Clock: n.now}, Log: w.log, Store: n.store, Raft: n.raft})
+	c.Sign = func(message []byte) ([]byte, error) {
 		return crypto.SignMessage(fsmtest.NodeKey(string(n.id)), nil, message, crypto.SHA256)
 	}
-	c.ask = func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) {
+	c.Fetch = func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error) {
 		other := w.nodes[slices.IndexFunc(w.nodes, func(o *simNode) bool { return string(o.id) == id })]
 		w.mu.Lock()
 		up := other.up
@@ -148,9 +150,9 @@ func (w *world) clocks(n *simNode) *clocks {
 			<-ctx.Done()
 			return fsm.ClockReading{}, errors.New("no answer")
 		}
-		r, err := w.clocks(other).read(ctx, state)
+		r, err := w.clocks(other).Read(ctx, state)
 		if other.ahead.Load() == 0 {
-			Pause(ctx, time.Duration(1+rand.IntN(20))*time.Millisecond)
+			replica.Pause(ctx, time.Duration(1+rand.IntN(20))*time.Millisecond)
 		}
 		return r, err
 	}
@@ -158,9 +160,9 @@ func (w *world) clocks(n *simNode) *clocks {
 }
 
 // tick commits an entry, and returns how far cluster time is ahead of the right time.
-func (w *world) tick() time.Duration {
+func (w *simCluster) tick() time.Duration {
 	for range 5 {
-		r, err := w.call(w.t.Context(), func(*fsm.Store) fsm.Command { return nodeCommand("n1", &fsm.Tick{}) })
+		r, err := w.call(w.t.Context(), func(*fsm.Store) fsm.Command { return replica.NodeCommand("n1", &fsm.Tick{}) })
 		if err == nil {
 			return time.Until(time.UnixMilli(r.Time))
 		}
@@ -170,8 +172,8 @@ func (w *world) tick() time.Duration {
 }
 
 // wrongClocks sets clocks and stops nodes for a while. wrong and dead have a bit for each node.
-func (w *world) wrongClocks(wrong, dead uint, by time.Duration) {
-	w.firstLeads()
+func (w *simCluster) wrongClocks(wrong, dead uint, by time.Duration) {
+	w.makeFirstLeader()
 	w.tick()
 	for i, n := range w.nodes {
 		if dead>>i&1 == 1 {
@@ -181,11 +183,11 @@ func (w *world) wrongClocks(wrong, dead uint, by time.Duration) {
 			n.ahead.Store(int64(by))
 		}
 	}
-	if ahead := w.tick(); ahead > maxClockSkew {
+	if ahead := w.tick(); ahead > clock.MaxSkew {
 		w.t.Fatalf("wrong clocks %05b, dead %05b: cluster time is %v ahead", wrong, dead, ahead)
 	}
-	time.Sleep(clockEvery + 2*clockAnswers) // virtual
-	if ahead := w.tick(); ahead.Abs() > maxClockSkew {
+	time.Sleep(clock.CheckInterval + 2*clock.ReadTimeout) // virtual
+	if ahead := w.tick(); ahead.Abs() > clock.MaxSkew {
 		w.t.Fatalf("wrong clocks %05b, dead %05b: after a comparison, cluster time is off by %v", wrong, dead, ahead)
 	}
 	for _, n := range w.nodes {

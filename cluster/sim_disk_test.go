@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -80,10 +81,10 @@ func (l *simLog) StoreLogs(entries []*raft.Log) error {
 	return l.InmemStore.StoreLogs(entries)
 }
 
-// mortalLog ends a goroutine that waited for an entry when the power was cut. Raft would panic, and end the other nodes too.
-type mortalLog struct{ raft.LogStore }
+// crashableLog ends a goroutine that waited for an entry when the power was cut. Raft would panic, and end the other nodes too.
+type crashableLog struct{ raft.LogStore }
 
-func (l mortalLog) GetLog(index uint64, entry *raft.Log) error {
+func (l crashableLog) GetLog(index uint64, entry *raft.Log) error {
 	err := l.LogStore.GetLog(index, entry)
 	if errors.Is(err, errPowerCut) {
 		runtime.Goexit()
@@ -105,13 +106,13 @@ func (s checkedState) Apply(e *raft.Log) any {
 	return s.Store.Apply(e)
 }
 
-type checkedAnswers struct {
-	raftRPC
-	w *world
+type checkedTransport struct {
+	replica.RaftTransport
+	w *simCluster
 }
 
-func (c checkedAnswers) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	err := c.raftRPC.AppendEntries(id, to, args, resp)
+func (c checkedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	err := c.RaftTransport.AppendEntries(id, to, args, resp)
 	for _, n := range c.w.nodes {
 		for _, e := range args.Entries {
 			if n.id == id && err == nil && resp.Success && !n.log.had(e) {
@@ -123,9 +124,9 @@ func (c checkedAnswers) AppendEntries(id raft.ServerID, to raft.ServerAddress, a
 }
 
 // InstallSnapshot takes time. Otherwise a leader that sends one snapshot again and again would stop the simulated clock.
-func (c checkedAnswers) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (c checkedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	time.Sleep(10 * time.Millisecond)
-	err := c.raftRPC.InstallSnapshot(id, to, args, resp, data)
+	err := c.RaftTransport.InstallSnapshot(id, to, args, resp, data)
 	if err == nil && resp.Success {
 		c.w.hmu.Lock()
 		defer c.w.hmu.Unlock()
@@ -140,22 +141,22 @@ func (c checkedAnswers) InstallSnapshot(id raft.ServerID, to raft.ServerAddress,
 // TestSimLeadersDisk brings about the moments that the rules of parallelLog are for, and that random faults rarely hit. In each,
 // the leader's next append takes a second.
 func TestSimLeadersDisk(t *testing.T) {
-	for name, scene := range map[string]func(diskScene){
-		"followers write meanwhile": diskScene.followersWrite,
-		"power cut":                 diskScene.powerCut,
-		"one voter":                 diskScene.oneVoter,
-		"deposed":                   diskScene.deposed,
-		"snapshot":                  diskScene.snapshot,
-		"full":                      diskScene.full,
+	for name, scene := range map[string]func(diskScenario){
+		"followers write meanwhile": diskScenario.followersWrite,
+		"power cut":                 diskScenario.powerCut,
+		"one voter":                 diskScenario.oneVoter,
+		"deposed":                   diskScenario.deposed,
+		"snapshot":                  diskScenario.snapshot,
+		"full":                      diskScenario.full,
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := diskScene{world: newWorld(t, 1, 3)}
+				s := diskScenario{simCluster: newSimCluster(t, 1, 3)}
 				for _, n := range s.nodes {
 					s.start(n, true)
 					defer s.crash(n)
 				}
-				s.found()
+				s.initialize()
 				time.Sleep(100 * time.Millisecond)
 				for _, n := range s.nodes {
 					if n.raft.State() == raft.Leader {
@@ -171,14 +172,14 @@ func TestSimLeadersDisk(t *testing.T) {
 	}
 }
 
-type diskScene struct {
-	*world
+type diskScenario struct {
+	*simCluster
 	leader *simNode
 	others []*simNode
 }
 
 // propose returns when the followers have had the time to store the entry.
-func (s diskScene) propose() (*raft.Log, raft.ApplyFuture) {
+func (s diskScenario) propose() (*raft.Log, raft.ApplyFuture) {
 	r, record := s.leader.raft, fsm.EncodeCommand(simLogin(s.requestID(), "s"))
 	e := &raft.Log{Index: r.LastIndex() + 1, Term: r.CurrentTerm(), Data: fsm.EncodeEntry(fsm.Entry{Time: time.Now().UnixMilli(), Records: [][]byte{record}})}
 	future := r.Apply(e.Data, 0)
@@ -186,7 +187,7 @@ func (s diskScene) propose() (*raft.Log, raft.ApplyFuture) {
 	return e, future
 }
 
-func (s diskScene) followersWrite() {
+func (s diskScenario) followersWrite() {
 	e, future := s.propose()
 	if !s.others[0].log.had(e) || s.leader.log.had(e) {
 		s.t.Error("the followers wait for the leader's disk")
@@ -197,7 +198,7 @@ func (s diskScene) followersWrite() {
 }
 
 // The leader comes back without an entry that it has sent, and gets it from its successor.
-func (s diskScene) powerCut() {
+func (s diskScenario) powerCut() {
 	e, future := s.propose()
 	s.leader.log.off.Store(true)
 	time.Sleep(2 * time.Second)
@@ -210,11 +211,11 @@ func (s diskScene) powerCut() {
 	if !s.leader.log.had(e) {
 		s.t.Error("the former leader did not get its entry back")
 	}
-	s.judge()
+	s.verify()
 }
 
 // The others stay as members without a vote. So the leader commits alone, beginning with the entry that takes the last vote away.
-func (s diskScene) oneVoter() {
+func (s diskScenario) oneVoter() {
 	for _, n := range s.others {
 		if err := s.leader.raft.DemoteVoter(n.id, 0, 0).Error(); err != nil ||
 			!s.leader.log.had(&raft.Log{Index: s.leader.raft.LastIndex(), Term: s.leader.raft.CurrentTerm()}) {
@@ -229,13 +230,13 @@ func (s diskScene) oneVoter() {
 }
 
 // A successor sends the leader the entry that it is still writing.
-func (s diskScene) deposed() {
+func (s diskScenario) deposed() {
 	e, _ := s.propose()
 	id, to := []byte(s.others[0].id), s.leader.trans.LocalAddr()
 	_, successor := raft.NewInmemTransportWithTimeout("", time.Minute)
 	successor.Connect(to, s.leader.trans)
 	var resp raft.AppendEntriesResponse
-	err := checkedAnswers{successor, s.world}.AppendEntries(s.leader.id, to, &raft.AppendEntriesRequest{
+	err := checkedTransport{successor, s.simCluster}.AppendEntries(s.leader.id, to, &raft.AppendEntriesRequest{
 		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: id, Addr: id},
 		Term:      e.Term + 1, PrevLogEntry: e.Index - 1, PrevLogTerm: e.Term, Entries: []*raft.Log{e},
 	}, &resp)
@@ -244,14 +245,14 @@ func (s diskScene) deposed() {
 	}
 }
 
-func (s diskScene) snapshot() {
+func (s diskScenario) snapshot() {
 	e, _ := s.propose()
 	if err := s.leader.raft.Snapshot().Error(); err != nil || !s.leader.log.had(e) {
 		s.t.Errorf("durability: a snapshot has overtaken an append: %v", err)
 	}
 }
 
-func (s diskScene) full() {
+func (s diskScenario) full() {
 	s.leader.log.full.Store(true)
 	if e, future := s.propose(); s.others[0].log.had(e) || s.leader.halted.Load() || !errors.Is(future.Error(), ErrDiskFull) {
 		s.t.Error("durability: the leader has taken an entry for which it has no room")

@@ -12,6 +12,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/hizo/hizo/cluster/internal/membership"
+	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
@@ -31,9 +33,9 @@ func TestSimCleanUp_Slow(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				v := &village{world: newWorld(t, seed, 5), apart: map[[2]int]time.Time{}, mended: map[[2]int]mending{}}
-				v.duty, v.pin = v.care, v.pinned
-				v.live()
+				v := &cleanUpSim{simCluster: newSimCluster(t, seed, 5), partitionedSince: map[[2]int]time.Time{}, lastPartition: map[[2]int]partition{}}
+				v.task, v.admits = v.runLeaderTask, v.isMember
+				v.run()
 				mu.Lock()
 				defer mu.Unlock()
 				removed += v.removed
@@ -42,18 +44,18 @@ func TestSimCleanUp_Slow(t *testing.T) {
 	}
 }
 
-// village is a world whose members are removed and join again. Its first node is never cut off for long, so it is still a
+// cleanUpSim is a world whose members are removed and join again. Its first node is never cut off for long, so it is still a
 // member at the end.
-type village struct {
-	*world
-	apart   map[[2]int]time.Time // since when a pair has not reached each other
-	mended  map[[2]int]mending   // the last time that it was so, and is no more
-	founded bool
-	removed int
+type cleanUpSim struct {
+	*simCluster
+	partitionedSince map[[2]int]time.Time // since when a pair has not reached each other
+	lastPartition    map[[2]int]partition // the last time that it was so, and is no more
+	initialized      bool
+	removed          int
 }
 
-// pinned tells whether another node is a member in the state of a node. Transport refuses all other nodes.
-func (v *village) pinned(at, of *simNode) bool {
+// isMember tells whether another node is a member in the state of a node. Transport refuses all other nodes.
+func (v *cleanUpSim) isMember(at, of *simNode) bool {
 	if _, founded := at.store.Cluster(); !founded || !at.up {
 		return true
 	}
@@ -69,38 +71,38 @@ func (v *village) pinned(at, of *simNode) bool {
 	return false
 }
 
-func (v *village) reach(a, b *simNode) bool {
+func (v *cleanUpSim) canReach(a, b *simNode) bool {
 	return a.up && b.up && !v.cut[[2]int{a.number, b.number}] && !v.cut[[2]int{b.number, a.number}]
 }
 
-// look remembers since when two nodes are cut off from each other, connects the nodes that are members in each other's state,
+// monitor remembers since when two nodes are cut off from each other, connects the nodes that are members in each other's state,
 // and checks that there are three voters.
-func (v *village) look(ctx context.Context) {
+func (v *cleanUpSim) monitor(ctx context.Context) {
 	for ctx.Err() == nil {
 		v.mu.Lock()
 		for _, a := range v.nodes {
 			for _, b := range v.nodes {
 				pair := [2]int{a.number, b.number}
-				if v.reach(a, b) {
-					if since, known := v.apart[pair]; known {
-						v.mended[pair] = mending{since, time.Now()}
+				if v.canReach(a, b) {
+					if since, known := v.partitionedSince[pair]; known {
+						v.lastPartition[pair] = partition{since, time.Now()}
 					}
-					delete(v.apart, pair)
-				} else if _, known := v.apart[pair]; !known {
-					v.apart[pair] = time.Now()
+					delete(v.partitionedSince, pair)
+				} else if _, known := v.partitionedSince[pair]; !known {
+					v.partitionedSince[pair] = time.Now()
 				}
 			}
-			if a.up && v.founded && len(v.votersAt(a)) < fewestCleanUp {
+			if a.up && v.initialized && len(v.votersAt(a)) < membership.MinVotersAfterCleanUp {
 				v.t.Errorf("%s knows %v as the voters", a.id, v.votersAt(a))
 			}
 		}
 		v.mu.Unlock()
-		v.wire()
+		v.updateLinks()
 		time.Sleep(50 * time.Millisecond)
 	}
 }
 
-func (v *village) votersAt(n *simNode) (ids []string) {
+func (v *cleanUpSim) votersAt(n *simNode) (ids []string) {
 	for _, s := range n.raft.GetConfiguration().Configuration().Servers {
 		if s.Suffrage == raft.Voter {
 			ids = append(ids, string(s.ID))
@@ -109,12 +111,12 @@ func (v *village) votersAt(n *simNode) (ids []string) {
 	return ids
 }
 
-// care does the work of censusDuty and reconcileServers in this world.
-func (v *village) care(ctx context.Context, n *simNode, term uint64) {
-	census := &census{probe: func(ctx context.Context, id string) (uint64, error) {
+// runLeaderTask does the work of censusDuty and reconcileServers in this world.
+func (v *cleanUpSim) runLeaderTask(ctx context.Context, n *simNode, term uint64) {
+	census := &membership.HealthTracker{Probe: func(ctx context.Context, id string) (uint64, error) {
 		for _, o := range v.nodes {
 			v.mu.Lock()
-			reached, store := string(o.id) == id && v.reach(n, o), o.store
+			reached, store := string(o.id) == id && v.canReach(n, o), o.store
 			v.mu.Unlock()
 			if reached {
 				return store.Position().Index, nil
@@ -126,7 +128,7 @@ func (v *village) care(ctx context.Context, n *simNode, term uint64) {
 		}
 		return 0, errors.New("silent")
 	}}
-	census.begin()
+	census.Reset()
 	for ctx.Err() == nil {
 		var ids []string
 		members := n.store.Members()
@@ -135,31 +137,31 @@ func (v *village) care(ctx context.Context, n *simNode, term uint64) {
 				ids = append(ids, m.ID)
 			}
 		}
-		census.round(ctx, ids, n.store.Position().Index)
+		census.Poll(ctx, ids, n.store.Position().Index)
 		settings, _ := n.store.Membership()
-		e := &electorate{self: string(n.id), members: members, servers: map[string]raft.ServerSuffrage{}, settled: true, settings: settings, census: census, now: time.Now()}
+		e := &membership.VoterPlanner{Self: string(n.id), Members: members, Servers: map[string]raft.ServerSuffrage{}, Settled: true, Settings: settings, Health: census, Now: time.Now()}
 		for _, s := range n.raft.GetConfiguration().Configuration().Servers {
-			e.servers[string(s.ID)] = s.Suffrage
+			e.Servers[string(s.ID)] = s.Suffrage
 		}
 		if members != nil {
-			v.take(ctx, n, term, e.next())
+			v.applyChange(ctx, n, term, e.NextChange())
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
 }
 
-func (v *village) take(ctx context.Context, n *simNode, term uint64, c voterChange) {
-	switch c.do {
-	case voterForget:
-		_ = n.raft.RemoveServer(raft.ServerID(c.id), 0, time.Second).Error()
-	case voterCleanUp:
-		v.innocent(n, c.id)
-		m, _ := n.store.Member(c.id)
-		record, err := encodeRecord(fsm.Command{
+func (v *cleanUpSim) applyChange(ctx context.Context, n *simNode, term uint64, c membership.VoterChange) {
+	switch c.Step {
+	case membership.StepRemoveServer:
+		_ = n.raft.RemoveServer(raft.ServerID(c.ID), 0, time.Second).Error()
+	case membership.StepCleanUp:
+		v.checkRemoval(n, c.ID)
+		m, _ := n.store.Member(c.ID)
+		record, err := replica.EncodeRecord(fsm.Command{
 			Principal: "node/" + string(n.id), Term: term,
-			Reads:  []fsm.Read{{Object: fsm.ObjMember(c.id), Index: m.Changed}, {Object: fsm.ObjMembership, Index: n.store.Index(fsm.ObjMembership)}},
-			Body:   &fsm.MemberRemove{ID: c.id},
-			Audits: []fsm.Audit{{Action: "cluster.remove", Resource: "node/" + c.id, Decision: fsm.Allowed}},
+			Reads:  []fsm.Read{{Object: fsm.ObjMember(c.ID), Index: m.Changed}, {Object: fsm.ObjMembership, Index: n.store.Index(fsm.ObjMembership)}},
+			Body:   &fsm.MemberRemove{ID: c.ID},
+			Audits: []fsm.Audit{{Action: "cluster.remove", Resource: "node/" + c.ID, Decision: fsm.Allowed}},
 		})
 		if err != nil {
 			v.t.Error(err)
@@ -167,16 +169,16 @@ func (v *village) take(ctx context.Context, n *simNode, term uint64, c voterChan
 		}
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		_, _ = n.proposer.propose(ctx, record, nil)
-	case voterNothing, voterAdd, voterPromote, voterDemote, voterYield:
+		_, _ = n.proposer.Propose(ctx, record, nil)
+	case membership.StepNone, membership.StepAddNonvoter, membership.StepPromote, membership.StepDemote, membership.StepTransferLeadership:
 	}
 }
 
-// mending is a time for which two nodes were cut off from each other.
-type mending struct{ since, until time.Time }
+// partition is a time for which two nodes were cut off from each other.
+type partition struct{ since, until time.Time }
 
-// innocent returns the members that the leader could have reached within the time, so that they may not be removed.
-func (v *village) innocent(n *simNode, id string) {
+// checkRemoval returns the members that the leader could have reached within the time, so that they may not be removed.
+func (v *cleanUpSim) checkRemoval(n *simNode, id string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, o := range v.nodes {
@@ -186,8 +188,8 @@ func (v *village) innocent(n *simNode, id string) {
 		const grain = 200 * time.Millisecond
 		const unheard = 300*time.Millisecond + grain // a call that began before it was mended is given up, and decided on
 		pair := [2]int{n.number, o.number}
-		since, apart := v.apart[pair]
-		if last := v.mended[pair]; !apart && time.Since(last.until) <= unheard {
+		since, apart := v.partitionedSince[pair]
+		if last := v.lastPartition[pair]; !apart && time.Since(last.until) <= unheard {
 			since, apart = last.since, true
 		}
 		if !apart || time.Since(since) < simCleanUp-grain {
@@ -197,8 +199,8 @@ func (v *village) innocent(n *simNode, id string) {
 }
 
 // populate makes all nodes members, and switches clean-up on.
-func (v *village) populate() {
-	v.found()
+func (v *cleanUpSim) populate() {
+	v.initialize()
 	b := fsmtest.Builder{Time: time.Now().UnixMilli()}
 	commands := make([]fsm.Command, 0, 16)
 	for _, n := range v.nodes[1:] {
@@ -223,9 +225,9 @@ func (v *village) populate() {
 	}
 }
 
-func (v *village) live() {
-	pin, duty := v.pin, v.duty
-	v.world.pin, v.world.duty = nil, nil // nobody is a member yet
+func (v *cleanUpSim) run() {
+	pin, duty := v.admits, v.task
+	v.simCluster.admits, v.simCluster.task = nil, nil // nobody is a member yet
 	for _, n := range v.nodes {
 		v.start(n, true)
 	}
@@ -233,32 +235,32 @@ func (v *village) live() {
 	for _, n := range v.nodes {
 		v.crash(n)
 	}
-	v.world.pin, v.world.duty, v.founded = pin, duty, true
+	v.simCluster.admits, v.simCluster.task, v.initialized = pin, duty, true
 	for _, n := range v.nodes {
 		v.start(n, false)
 	}
 	ctx, stop := context.WithCancel(v.t.Context())
 	var others sync.WaitGroup
-	others.Go(func() { v.look(ctx) })
+	others.Go(func() { v.monitor(ctx) })
 	for i := range 3 {
-		others.Go(func() { v.registers(ctx, fmt.Sprintf("c%d", i), rand.New(rand.NewPCG(v.seed, 100+uint64(i)))) })
+		others.Go(func() { v.runRegisterClient(ctx, fmt.Sprintf("c%d", i), rand.New(rand.NewPCG(v.seed, 100+uint64(i)))) })
 	}
 	for range 5 {
-		v.disturb()
+		v.injectFault()
 	}
 	time.Sleep(5 * time.Second)
-	v.demandProgress(3, 3*time.Second)
+	v.requireProgress(3, 3*time.Second)
 	stop()
 	others.Wait()
-	v.judge()
+	v.verify()
 	v.removed = len(v.nodes) - len(v.nodes[0].store.Members())
 	for _, n := range v.nodes {
 		v.crash(n)
 	}
 }
 
-// disturb cuts off one or two nodes for a while, or kills them, or cuts and restores the network of one again and again.
-func (v *village) disturb() {
+// injectFault cuts off one or two nodes for a while, or kills them, or cuts and restores the network of one again and again.
+func (v *cleanUpSim) injectFault() {
 	hold := time.Duration(500+v.rng.IntN(9000)) * time.Millisecond
 	first := 1 + v.rng.IntN(4)
 	out := map[int]bool{first: true}

@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hizo/hizo/chaos/history"
+	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/crypto/testenv"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/fsmtest"
@@ -41,8 +42,8 @@ func TestSim(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, seed, 3)
-				w.live()
+				w := newSimCluster(t, seed, 3)
+				w.run()
 				mu.Lock()
 				defer mu.Unlock()
 				calls, linear, refused = calls+w.calls, linear+w.linear, refused+w.refused
@@ -51,8 +52,8 @@ func TestSim(t *testing.T) {
 	}
 }
 
-// world is a cluster and its network.
-type world struct {
+// simCluster is a cluster and its network.
+type simCluster struct {
 	t    *testing.T
 	rng  *rand.Rand // of the faults
 	seed uint64
@@ -71,10 +72,10 @@ type world struct {
 
 	calls, linear, refused int
 
-	duty func(ctx context.Context, n *simNode, term uint64) // of a leader; nil: none
-	pin  func(at, of *simNode) bool                         // does a node let another one in; nil: all
+	task   func(ctx context.Context, n *simNode, term uint64) // of a leader; nil: none
+	admits func(at, of *simNode) bool                         // does a node let another one in; nil: all
 
-	dutyOpens bool // duty opens the proposer
+	taskOpens bool // duty opens the proposer
 }
 
 // simNode is a node. Of its log, the finished appends survive a crash. Of its state, the synced data survives,
@@ -89,9 +90,9 @@ type simNode struct {
 
 	store    *fsm.Store
 	raft     *raft.Raft
-	parallel *parallelLog
+	parallel *replica.ParallelLog
 	trans    *raft.InmemTransport
-	proposer *proposer
+	proposer *replica.Proposer
 	stop     chan struct{}
 	wg       sync.WaitGroup
 	up       bool
@@ -99,8 +100,8 @@ type simNode struct {
 
 func (n *simNode) now() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) }
 
-func newWorld(t *testing.T, seed uint64, size int) *world {
-	w := &world{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), log: slog.New(slog.DiscardHandler), cut: map[[2]int]bool{}, begun: time.Now(), installed: map[string]int{}}
+func newSimCluster(t *testing.T, seed uint64, size int) *simCluster {
+	w := &simCluster{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), log: slog.New(slog.DiscardHandler), cut: map[[2]int]bool{}, begun: time.Now(), installed: map[string]int{}}
 	for i := range size {
 		w.nodes = append(w.nodes, &simNode{number: i, id: raft.ServerID(fmt.Sprintf("n%d", i+1)), fs: vfs.NewCrashableMem(), log: &simLog{InmemStore: raft.NewInmemStore()}})
 	}
@@ -108,7 +109,7 @@ func newWorld(t *testing.T, seed uint64, size int) *world {
 }
 
 // start starts a node with the data that it has. Clients see it when it is ready.
-func (w *world) start(n *simNode, bootstrap bool) {
+func (w *simCluster) start(n *simNode, bootstrap bool) {
 	n.log.off.Store(false)
 	halt := func(err error) { w.t.Errorf("%s halts: %v", n.id, err) }
 	store, err := fsm.Open(fsm.Options{Dir: "state", FS: n.fs, Logger: w.log, Halt: halt})
@@ -121,7 +122,7 @@ func (w *world) start(n *simNode, bootstrap bool) {
 	}
 	n.log.open(snaps.Newest)
 	notify := make(chan bool, 8)
-	rc, err := raftConfig(Config{ID: string(n.id), Profile: LAN, Logger: w.log}, notify)
+	rc, err := replica.RaftConfig(Config{ID: string(n.id), Profile: replica.LAN, Logger: w.log}, notify)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -139,14 +140,14 @@ func (w *world) start(n *simNode, bootstrap bool) {
 			w.t.Fatal(err)
 		}
 	}
-	n.parallel = &parallelLog{twoStepLog: n.log, halt: func(error) { n.halted.Store(true) }}
-	sender := parallelTransport{newAppendGuard(checkedAnswers{trans, w}, snaps.Newest), n.parallel}
-	r, err := raft.NewRaft(rc, checkedState{store, w.t, n}, mortalLog{n.parallel}, n.log, parallelSnapshots{snaps, n.parallel}, sender)
+	n.parallel = replica.NewParallelLog(n.log, func(error) { n.halted.Store(true) })
+	sender := n.parallel.WrapTransport(replica.NewAppendGuard(checkedTransport{trans, w}, snaps.Newest))
+	r, err := raft.NewRaft(rc, checkedState{store, w.t, n}, crashableLog{n.parallel}, n.log, n.parallel.WrapSnapshots(snaps), sender)
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	n.parallel.raft.Store(r)
-	p := newProposer(r, func() int64 { return n.now().UnixMilli() }, func() LeaderInfo {
+	n.parallel.SetRaft(r)
+	p := replica.NewProposer(r, func() int64 { return n.now().UnixMilli() }, func() LeaderInfo {
 		_, id := r.LeaderWithID()
 		return LeaderInfo{ID: string(id)}
 	}, func() bool { return r.State() == raft.Leader }, nil)
@@ -154,12 +155,12 @@ func (w *world) start(n *simNode, bootstrap bool) {
 	w.mu.Lock()
 	n.store, n.raft, n.trans, n.proposer, n.stop, n.up = store, r, trans, p, stop, true
 	w.mu.Unlock()
-	n.wg.Go(func() { w.follow(n, notify, stop) })
-	w.wire()
+	n.wg.Go(func() { w.followLeadership(n, notify, stop) })
+	w.updateLinks()
 }
 
-// follow opens and closes the proposer with each term, as Node.lead does.
-func (w *world) follow(n *simNode, notify <-chan bool, stop <-chan struct{}) {
+// followLeadership opens and closes the proposer with each term, as Node.lead does.
+func (w *simCluster) followLeadership(n *simNode, notify <-chan bool, stop <-chan struct{}) {
 	end := func() {}
 	defer func() { end() }()
 	for {
@@ -168,19 +169,19 @@ func (w *world) follow(n *simNode, notify <-chan bool, stop <-chan struct{}) {
 			end()
 			end = func() {}
 			if !up {
-				n.proposer.closeWith(errNotLeading)
+				n.proposer.CloseWith(replica.ErrNotLeading)
 				continue
 			}
-			n.proposer.hold()
+			n.proposer.Hold()
 			term := n.raft.CurrentTerm()
 			if n.raft.Barrier(0).Error() == nil {
-				if !w.dutyOpens {
-					n.proposer.openAt(n.store.Time(), nil)
+				if !w.taskOpens {
+					n.proposer.OpenAt(n.store.Time(), nil)
 				}
-				if w.duty != nil {
+				if w.task != nil {
 					ctx, cancel := context.WithCancel(context.Background())
 					var wg sync.WaitGroup
-					wg.Go(func() { w.duty(ctx, n, term) })
+					wg.Go(func() { w.task(ctx, n, term) })
 					end = func() {
 						cancel()
 						wg.Wait()
@@ -193,8 +194,8 @@ func (w *world) follow(n *simNode, notify <-chan bool, stop <-chan struct{}) {
 	}
 }
 
-// wire connects the nodes that may talk to each other.
-func (w *world) wire() {
+// updateLinks connects the nodes that may talk to each other.
+func (w *simCluster) updateLinks() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, a := range w.nodes {
@@ -202,7 +203,7 @@ func (w *world) wire() {
 			if a == b || !a.up {
 				continue
 			}
-			if b.up && !w.cut[[2]int{a.number, b.number}] && (w.pin == nil || w.pin(a, b) && w.pin(b, a)) {
+			if b.up && !w.cut[[2]int{a.number, b.number}] && (w.admits == nil || w.admits(a, b) && w.admits(b, a)) {
 				a.trans.Connect(b.trans.LocalAddr(), b.trans)
 			} else {
 				a.trans.Disconnect(raft.ServerAddress(b.id))
@@ -211,16 +212,16 @@ func (w *world) wire() {
 	}
 }
 
-func (w *world) setCut(cut map[[2]int]bool) {
+func (w *simCluster) setCut(cut map[[2]int]bool) {
 	w.mu.Lock()
 	w.cut = cut
 	w.mu.Unlock()
-	w.wire()
+	w.updateLinks()
 }
 
 // crash stops a node as a power cut does. It cuts the node off first, and waits until Raft has answered all callers, because
 // Raft does not do that after a shutdown. Then it deletes the data that was not synced.
-func (w *world) crash(n *simNode) {
+func (w *simCluster) crash(n *simNode) {
 	w.mu.Lock()
 	if !n.up {
 		w.mu.Unlock()
@@ -241,8 +242,8 @@ func (w *world) crash(n *simNode) {
 	if err := n.raft.Shutdown().Error(); err != nil {
 		w.t.Error(err)
 	}
-	_ = n.parallel.flush() // an append that was under way is lost
-	n.proposer.shutdown()
+	_ = n.parallel.Flush() // an append that was under way is lost
+	n.proposer.Shutdown()
 	close(n.stop)
 	n.wg.Wait()
 	after := n.fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 30 + w.rng.IntN(50), RNG: w.rng})
@@ -254,18 +255,18 @@ func (w *world) crash(n *simNode) {
 
 const registerClients = 4
 
-// live runs a world from its beginning to its end.
-func (w *world) live() {
+// run runs a world from its beginning to its end.
+func (w *simCluster) run() {
 	for _, n := range w.nodes {
 		w.start(n, true)
 	}
-	w.found()
+	w.initialize()
 	ctx, stop := context.WithCancel(w.t.Context())
 	var clients sync.WaitGroup
 	for i := range registerClients {
-		clients.Go(func() { w.registers(ctx, fmt.Sprintf("c%d", i), rand.New(rand.NewPCG(w.seed, 100+uint64(i)))) })
+		clients.Go(func() { w.runRegisterClient(ctx, fmt.Sprintf("c%d", i), rand.New(rand.NewPCG(w.seed, 100+uint64(i)))) })
 	}
-	clients.Go(func() { w.sessions(ctx, rand.New(rand.NewPCG(w.seed, 200))) })
+	clients.Go(func() { w.runSessionClient(ctx, rand.New(rand.NewPCG(w.seed, 200))) })
 	for range 1 + w.rng.IntN(5) {
 		w.fault()
 	}
@@ -276,17 +277,17 @@ func (w *world) live() {
 			w.start(n, false)
 		}
 	}
-	w.demandProgress(registerClients, 5*time.Second)
+	w.requireProgress(registerClients, 5*time.Second)
 	stop()
 	clients.Wait()
-	w.judge()
+	w.verify()
 	for _, n := range w.nodes {
 		w.crash(n)
 	}
 }
 
-// demandProgress waits until this many clients each have begun a call and got its answer.
-func (w *world) demandProgress(clients int, within time.Duration) {
+// requireProgress waits until this many clients each have begun a call and got its answer.
+func (w *simCluster) requireProgress(clients int, within time.Duration) {
 	healed := time.Since(w.begun)
 	served := func() int {
 		w.hmu.Lock()
@@ -309,7 +310,7 @@ func (w *world) demandProgress(clients int, within time.Duration) {
 }
 
 // fault causes a random fault for a while.
-func (w *world) fault() {
+func (w *simCluster) fault() {
 	i := w.rng.IntN(3)
 	n, hold := w.nodes[i], time.Duration(200+w.rng.IntN(1500))*time.Millisecond
 	if w.rng.IntN(2) == 0 {
@@ -358,9 +359,9 @@ func (w *world) fault() {
 	time.Sleep(time.Duration(100+w.rng.IntN(1200)) * time.Millisecond)
 }
 
-// found initialises the cluster, and makes its user and its vault.
-func (w *world) found() {
-	for _, cmd := range simFounding(time.Now().UnixMilli()) {
+// initialize initialises the cluster, and makes its user and its vault.
+func (w *simCluster) initialize() {
+	for _, cmd := range simSetup(time.Now().UnixMilli()) {
 		r, err := w.call(w.t.Context(), func(*fsm.Store) fsm.Command { return cmd })
 		if err != nil || r.Code != fsm.CodeOK {
 			w.t.Fatalf("set-up: %v, code %d", err, r.Code)
@@ -368,14 +369,14 @@ func (w *world) found() {
 	}
 }
 
-func (w *world) requestID() [16]byte {
+func (w *simCluster) requestID() [16]byte {
 	w.hmu.Lock()
 	defer w.hmu.Unlock()
 	w.ids++
 	return fsmtest.RequestID(time.Now().UnixMilli(), w.ids)
 }
 
-func (w *world) record(e history.Event) {
+func (w *simCluster) record(e history.Event) {
 	e.Return = time.Since(w.begun)
 	w.hmu.Lock()
 	defer w.hmu.Unlock()
@@ -387,12 +388,12 @@ var errGaveUp = errors.New("gave up; nothing was proposed")
 
 // call makes a call as a client does. It makes the command from the state of a node that may lead, and proposes it there. If
 // that fails, it repeats the same request at other nodes until the deadline.
-func (w *world) call(ctx context.Context, make func(store *fsm.Store) fsm.Command) (fsm.Result, error) {
-	return w.tries(ctx, 1<<20, make)
+func (w *simCluster) call(ctx context.Context, make func(store *fsm.Store) fsm.Command) (fsm.Result, error) {
+	return w.callWithLimit(ctx, 1<<20, make)
 }
 
-// tries is like call, but gives up after this many failures.
-func (w *world) tries(ctx context.Context, most int, make func(store *fsm.Store) fsm.Command) (fsm.Result, error) {
+// callWithLimit is like call, but gives up after this many failures.
+func (w *simCluster) callWithLimit(ctx context.Context, most int, make func(store *fsm.Store) fsm.Command) (fsm.Result, error) {
 	deadline := time.Now().Add(3 * time.Second)
 	unknown := false
 	for try := 0; ; try++ {
@@ -410,13 +411,13 @@ func (w *world) tries(ctx context.Context, most int, make func(store *fsm.Store)
 			time.Sleep(10 * time.Millisecond)
 			continue
 		}
-		record, err := encodeRecord(make(store))
+		record, err := replica.EncodeRecord(make(store))
 		if err != nil {
 			w.t.Error(err)
 			return fsm.Result{}, err
 		}
 		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), 700*time.Millisecond)
-		r, err := p.propose(attempt, record, nil)
+		r, err := p.Propose(attempt, record, nil)
 		cancel()
 		var maybe *UnknownOutcomeError
 		switch {
@@ -431,8 +432,8 @@ func (w *world) tries(ctx context.Context, most int, make func(store *fsm.Store)
 	}
 }
 
-// registers writes secrets, with and without a condition on the version, and reads them.
-func (w *world) registers(ctx context.Context, client string, rng *rand.Rand) {
+// runRegisterClient writes secrets, with and without a condition on the version, and reads them.
+func (w *simCluster) runRegisterClient(ctx context.Context, client string, rng *rand.Rand) {
 	seen := map[string]uint32{}
 	for i := 0; ctx.Err() == nil; i++ {
 		path := fmt.Sprintf("k%d", rng.IntN(3))
@@ -457,18 +458,18 @@ func (w *world) registers(ctx context.Context, client string, rng *rand.Rand) {
 	}
 }
 
-func (w *world) put(ctx context.Context, e history.Event, path string, cas int64) history.Event {
+func (w *simCluster) put(ctx context.Context, e history.Event, path string, cas int64) history.Event {
 	request := w.requestID()
 	most := 1 << 20
 	if len(e.Value)%2 == 0 {
 		most = 3 // a client that gives up early learns from a definite no that it may
 	}
-	r, err := w.tries(ctx, most, func(store *fsm.Store) fsm.Command { return simPut(store, request, path, e.Value, cas) })
+	r, err := w.callWithLimit(ctx, most, func(store *fsm.Store) fsm.Command { return simPut(store, request, path, e.Value, cas) })
 	return simWritten(e, r, err)
 }
 
 // reveal reads a secret, with a login if there is one.
-func (w *world) reveal(ctx context.Context, e history.Event, path, login string) history.Event {
+func (w *simCluster) reveal(ctx context.Context, e history.Event, path, login string) history.Event {
 	refused := false
 	r, err := w.call(ctx, func(store *fsm.Store) (cmd fsm.Command) {
 		cmd, refused = simReveal(store, path, login)
@@ -477,8 +478,8 @@ func (w *world) reveal(ctx context.Context, e history.Event, path, login string)
 	return simReleased(e, r, refused, err)
 }
 
-// sessions logs in, lets two clients use the token, revokes it, and lets them try to go on.
-func (w *world) sessions(ctx context.Context, rng *rand.Rand) {
+// runSessionClient logs in, lets two clients use the token, revokes it, and lets them try to go on.
+func (w *simCluster) runSessionClient(ctx context.Context, rng *rand.Rand) {
 	for n := 0; ctx.Err() == nil; n++ {
 		name := fmt.Sprintf("s%d", n)
 		request := w.requestID()
@@ -510,21 +511,21 @@ func (w *world) sessions(ctx context.Context, rng *rand.Rand) {
 	}
 }
 
-// whole returns the nodes that are members at the end.
-func (w *world) whole() (list []*simNode) {
+// finalMembers returns the nodes that are members at the end.
+func (w *simCluster) finalMembers() (list []*simNode) {
 	for _, n := range w.nodes {
-		if w.pin == nil || w.nodes[0] == n || w.pin(w.nodes[0], n) {
+		if w.admits == nil || w.nodes[0] == n || w.admits(w.nodes[0], n) {
 			list = append(list, n)
 		}
 	}
 	return list
 }
 
-// judge waits until all nodes have applied the same index, and then makes all checks.
-func (w *world) judge() {
+// verify waits until all nodes have applied the same index, and then makes all checks.
+func (w *simCluster) verify() {
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(20 * time.Millisecond) {
 		at := map[uint64]bool{}
-		for _, n := range w.whole() {
+		for _, n := range w.finalMembers() {
 			at[n.store.Position().Index] = true
 		}
 		if len(at) == 1 {
@@ -536,13 +537,13 @@ func (w *world) judge() {
 		}
 	}
 	var stores []*fsm.Store
-	for _, n := range w.whole() {
+	for _, n := range w.finalMembers() {
 		stores = append(stores, n.store)
 	}
 	fsmtest.Check(w.t, stores...)
 	w.calls = len(w.events)
 	var violations []string
-	w.linear, w.refused, violations = simJudge(w.nodes[0].store, w.events)
+	w.linear, w.refused, violations = simVerify(w.nodes[0].store, w.events)
 	for _, v := range violations {
 		w.t.Error(v)
 	}

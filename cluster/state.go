@@ -7,23 +7,23 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// followEvery is the shortest time between two looks at the state: under load, entries apply by the thousand.
-const followEvery = 10 * time.Millisecond
+// minFollowInterval is the shortest time between two looks at the state: under load, entries apply by the thousand.
+const minFollowInterval = 10 * time.Millisecond
 
 // followState has this node follow its state: which nodes transport lets in, the seal flag, and a new root key. It never waits
 // for the HSM: while one hangs, removed members must still be cut off and keys dropped.
 func (n *Node) followState() {
 	var members, cluster uint64
 	var voters []string
-	seeded := n.roster.seeded()
-	n.eachChange(func() {
+	seeded := n.membership.UsesSeeds()
+	n.onStateChange(func() {
 		if c := n.store.Index(fsm.ObjCluster); c != cluster {
 			cluster = c
-			n.keys.clusterChanged()
+			n.keys.HandleClusterChange()
 		}
-		if m, v, s := membersIndex(n.store), n.voters(), n.roster.seeded(); m != members || !slices.Equal(v, voters) || s != seeded {
+		if m, v, s := membersIndex(n.store), n.replica.Voters(), n.membership.UsesSeeds(); m != members || !slices.Equal(v, voters) || s != seeded {
 			members, voters, seeded = m, v, s
-			n.roster.refreshDirectory()
+			n.membership.RefreshDirectory()
 		}
 	})
 }
@@ -32,33 +32,33 @@ func (n *Node) followState() {
 // the members whose MACs are right.
 func (n *Node) followFiles() {
 	var members, cluster uint64
-	n.eachChange(func() {
+	n.onStateChange(func() {
 		if c := n.store.Index(fsm.ObjCluster); c != cluster {
 			cluster = c
-			n.keys.retireShares()
+			n.keys.RetireShares()
 		}
 		if m := membersIndex(n.store); m != members {
 			members = m
-			n.keys.keepMembers()
+			n.keys.SyncVerifiedMembers()
 		}
 	})
 }
 
-// eachChange calls step now and after each notable change of the state, until the node closes.
-func (n *Node) eachChange(step func()) {
-	tick := time.NewTicker(followEvery)
+// onStateChange calls step now and after each notable change of the state, until the node closes.
+func (n *Node) onStateChange(step func()) {
+	tick := time.NewTicker(minFollowInterval)
 	defer tick.Stop()
 	for {
 		changed := n.store.Notable()
 		step()
 		select {
 		case <-changed:
-		case <-n.ctx.Done():
+		case <-n.replica.Ctx.Done():
 			return
 		}
 		select {
 		case <-tick.C:
-		case <-n.ctx.Done():
+		case <-n.replica.Ctx.Done():
 			return
 		}
 	}

@@ -48,9 +48,9 @@ type MemberStatus struct {
 // Status returns what this node knows. It makes no calls to other nodes.
 func (n *Node) Status() Status {
 	s := Status{
-		ID: n.cfg.ID, Sealed: n.keys.sealed(), SealKind: n.cfg.Seal.Kind(),
-		Leader: n.leaderInfo(), IsLeader: n.IsLeader(), Term: n.raft.CurrentTerm(), LastIndex: n.raft.LastIndex(),
-		Disk: n.disk.Status(), Applied: n.store.Position().Index, ClockSkew: time.Duration(n.clock.offset.Load()) * time.Millisecond,
+		ID: n.cfg.ID, Sealed: n.keys.Sealed(), SealKind: n.cfg.Seal.Kind(),
+		Leader: n.replica.Leader(), IsLeader: n.IsLeader(), Term: n.replica.Raft.CurrentTerm(), LastIndex: n.replica.Raft.LastIndex(),
+		Disk: n.replica.Disk.Status(), Applied: n.store.Position().Index, ClockSkew: n.clock.Offset(),
 	}
 	cl, ok := n.store.Cluster()
 	if !ok {
@@ -66,19 +66,17 @@ func (n *Node) Status() Status {
 		}
 	}
 	voters := make(map[string]bool)
-	for _, server := range n.raft.GetConfiguration().Configuration().Servers {
+	for _, server := range n.replica.Raft.GetConfiguration().Configuration().Servers {
 		voters[string(server.ID)] = server.Suffrage == raft.Voter
 	}
 	for _, m := range n.store.Members() {
 		one := MemberStatus{Member: m, Voter: voters[m.ID], HasShare: provers[m.ID]}
-		if alive := n.gossip.hints.Load(); alive != nil && m.ID != n.cfg.ID {
-			one.MissingFromGossip = (*alive)[m.ID] == ""
-		}
+		one.MissingFromGossip = m.ID != n.cfg.ID && n.membership.Gossip.IsMissing(m.ID)
 		if m.ID == n.cfg.ID {
 			one.AppliedIndex = s.Applied
-		} else if seen, ok := n.roster.census.of(m.ID); ok && s.IsLeader {
+		} else if seen, ok := n.membership.Health.Get(m.ID); ok && s.IsLeader {
 			now := time.Now()
-			one.AppliedIndex, one.UnreachableFor, one.Behind = seen.applied, n.roster.census.silentFor(m.ID, now), n.roster.census.behind(m.ID, now)
+			one.AppliedIndex, one.UnreachableFor, one.Behind = seen.Applied, n.membership.Health.UnreachableFor(m.ID, now), n.membership.Health.LagOf(m.ID, now)
 		}
 		s.Members = append(s.Members, one)
 	}

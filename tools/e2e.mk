@@ -37,10 +37,10 @@ e2e-agent-load: ## Run 10,000 processes against one agent, and 1,000 agents (nee
 
 # The race detector slows tests down several times, so this suite runs only the tests that are about
 # concurrency. `make test ARGS=-race` runs the others.
-RACE_TESTS := TestSim$$|TestConcurrentRecords|TestGroupCommit|TestProposalOutcomes|TestHolding|TestShutdownAnswers|TestKillLeader|TestTransferUnderLoad|TestForwardedRecords|TestColdRestart$$|TestReadersDuringSwap|TestUnderRaft
+RACE_TESTS := TestSim$$|TestConcurrentRecords|TestGroupCommit|TestProposalOutcomes|TestHolding|TestShutdownCompletesProposals|TestKillLeader|TestTransferUnderLoad|TestForwardedRecords|TestColdRestart$$|TestReadersDuringSwap|TestUnderRaft
 e2e-race: ## Run the concurrency tests with the race detector
 	$(GOTEST) -race ./cluster/lease ./transport/limit ./cluster/logstore ./transport ./api/client/... ./api/auth ./crypto/... $(ARGS)
-	$(GOTEST) -race ./cluster ./fsm -run '$(RACE_TESTS)' $(ARGS)
+	$(GOTEST) -race ./cluster ./cluster/internal/replica ./fsm -run '$(RACE_TESTS)' $(ARGS)
 
 ##@ Servers and devices
 

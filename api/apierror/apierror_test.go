@@ -96,11 +96,9 @@ func TestEveryReasonIsInTheTable(t *testing.T) {
 var internal = map[string][]string{
 	"../../cluster": {
 		"ErrCommand", "ErrCheckpoint", "ErrTooOld", "ErrOldFormat",
-		"ErrInitSeal",                                                              // Init words it itself
-		"ErrInterrupted", "ErrNotThisBackup", "ErrRolledBack", "ErrRootKeyRotated", // of backups and hizod restore
-		"ErrRecoveryBegun", "ErrQuorumThere", "ErrNotNewest", "ErrReport", "ErrRecoveryPlan", "ErrRecoveredHere", // of hizod recover
+		"ErrInitSeal", // Init words it itself
+		"ErrRootKeyRotated",
 		"ErrNoNodeShares", "ErrRootRotation", // of duties and node-to-node calls
-		"ErrNotThisBackup", "ErrRolledBack", "ErrInterrupted", "ErrRestoreTime", // of hizod restore
 	},
 	"../auth":              {"ErrPasswordHash"},
 	"../name":              {},

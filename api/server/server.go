@@ -33,7 +33,7 @@ import (
 type Node interface {
 	gate.Node
 	LeaderChanged() <-chan struct{}
-	Keys() *cluster.KeyManager
+	Keys() cluster.KeyManager
 }
 
 // Config of a Server.

@@ -33,7 +33,7 @@ var table = []bug{
 	},
 	{
 		name: "reply-before-commit", promise: "3: an acknowledged write is durable",
-		edits: []edit{{"cluster/propose.go", "	go p.await(f, future)\n", `	early := make([]fsm.Result, len(f.batch))
+		edits: []edit{{"cluster/internal/replica/propose.go", "	go p.await(f, future)\n", `	early := make([]fsm.Result, len(f.batch))
 	puts := true
 	for i, record := range f.records {
 		cmd, err := fsm.DecodeCommand(record)
@@ -94,7 +94,7 @@ var table = []bug{
 	{
 		name: "backup-proof-with-a-gap", promise: "an acknowledged backup verifies without the cluster",
 		edits: []edit{
-			{"cluster/checkpoints_backup.go", "	changes := store.SignerChanges(first)\n", "	changes := store.SignerChanges(first)[:1]\n"},
+			{"cluster/internal/checkpoint/backup.go", "	changes := store.SignerChanges(first)\n", "	changes := store.SignerChanges(first)[:1]\n"},
 			{"cluster/backup/scheduler/scheduler.go", "	if err := s.verify(ctx, n, name); err != nil {\n", "	if err := error(nil); err != nil {\n"},
 		},
 		faults: "gossip-only", seeds: 1, says: `backup: .* does not verify`,
@@ -187,7 +187,7 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 	},
 	{
 		name: "log-not-kept", promise: "a node that was away comes back after one installation",
-		edits: []edit{{"cluster/catchup.go", "to > at || c.disk", "at > 0 || c.disk"}},
+		edits: []edit{{"cluster/internal/replica/catchup.go", "to > at || c.Disk", "at > 0 || c.Disk"}},
 		test:  []string{"./cluster", "-run", "TestOneInstallationIsEnough_Slow"}, says: `2 installations`,
 	},
 	{
@@ -209,23 +209,23 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 		// The pause lies between the two moments at which raft (replication.go) reads the end of the leader's log and its commit index.
 		name: "uncommitted-tail-applied", promise: "replicas are equal",
 		edits: []edit{
-			{"cluster/appendguard.go", "	if req.LeaderCommitIndex <= last {\n", "	if true || req.LeaderCommitIndex <= last {\n"},
-			{"cluster/appendguard.go", "// AppendEntriesPipeline refuses", `// EncodePeer holds a leader now and then.
-func (g *appendGuard) EncodePeer(id raft.ServerID, address raft.ServerAddress) []byte {
+			{"cluster/internal/replica/appendguard.go", "	if req.LeaderCommitIndex <= last {\n", "	if true || req.LeaderCommitIndex <= last {\n"},
+			{"cluster/internal/replica/appendguard.go", "// AppendEntriesPipeline ", `// EncodePeer holds a leader now and then.
+func (g *AppendGuard) EncodePeer(id raft.ServerID, address raft.ServerAddress) []byte {
 	if rand.IntN(4) == 0 {
 		time.Sleep(30 * time.Millisecond)
 	}
-	return g.raftRPC.EncodePeer(id, address)
+	return g.RaftTransport.EncodePeer(id, address)
 }
 
-// AppendEntriesPipeline refuses`},
-			{"cluster/appendguard.go", "import (\n", "import (\n	\"math/rand/v2\"\n	\"time\"\n"},
+// AppendEntriesPipeline `},
+			{"cluster/internal/replica/appendguard.go", "import (\n", "import (\n	\"math/rand/v2\"\n	\"time\"\n"},
 		},
 		test: []string{"./cluster", "-run", "TestSim$", "-sim.seeds=200"}, says: `differ`,
 	},
 	{
 		name: "unknown-called-no-by-proposer", promise: "3: an unknown outcome is called unknown",
-		edits: []edit{{"cluster/errors.go", "	case errors.Is(err, raft.ErrNotLeader),\n", "	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipLost),\n"}},
+		edits: []edit{{"cluster/internal/replica/errors.go", "	case errors.Is(err, raft.ErrNotLeader),\n", "	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipLost),\n"}},
 		test:  []string{"./cluster", "-run", "TestSim$", "-sim.seeds=3000"}, says: `linearizability`,
 	},
 	{
@@ -240,47 +240,47 @@ func (g *appendGuard) EncodePeer(id raft.ServerID, address raft.ServerAddress) [
 	},
 	{
 		name: "follower-answers-early", promise: "3: an acknowledged write is durable",
-		edits: []edit{{"cluster/parallellog.go", "len(entries) == 0 || !l.leads()", "len(entries) == 0 || l.raft.Load() == nil"}},
+		edits: []edit{{"cluster/internal/replica/parallellog.go", "len(entries) == 0 || !l.isLeader()", "len(entries) == 0 || l.raft.Load() == nil"}},
 		test:  []string{"./cluster", "-run", "TestSim$", "-sim.seeds=20"}, says: `durability`,
 	},
 	{
 		name: "only-voter-commits-early", promise: "3: an acknowledged write is durable",
-		edits: []edit{{"cluster/parallellog.go", "voters >= 2", "voters >= 1"}},
+		edits: []edit{{"cluster/internal/replica/parallellog.go", "voters >= 2", "voters >= 1"}},
 		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
 	},
 	{
 		name: "configuration-commits-early", promise: "3: an acknowledged write is durable",
-		edits: []edit{{"cluster/parallellog.go", "return e.Type != raft.LogCommand", "return false"}},
+		edits: []edit{{"cluster/internal/replica/parallellog.go", "return e.Type != raft.LogCommand", "return false"}},
 		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
 	},
 	{
 		name: "answer-before-own-disk", promise: "3: an acknowledged write is durable",
-		edits: []edit{{"cluster/parallellog.go", "return t.log.await(args.Entries[len(args.Entries)-1].Index)", "return nil"}},
+		edits: []edit{{"cluster/internal/replica/parallellog.go", "return t.log.waitForWrite(args.Entries[len(args.Entries)-1].Index)", "return nil"}},
 		test:  []string{"./cluster", "-run", "TestSim$", "-sim.seeds=20"}, says: `durability`,
 	},
 	{
 		name: "deposed-reads-unwritten", promise: "3: an acknowledged write is durable",
-		edits: []edit{{"cluster/parallellog.go", "w != nil && l.leads()", "w != nil"}},
+		edits: []edit{{"cluster/internal/replica/parallellog.go", "w != nil && l.isLeader()", "w != nil"}},
 		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
 	},
 	{
 		name: "room-not-checked", promise: "3: an acknowledged write is durable",
-		edits: []edit{{"cluster/parallellog.go", "l.Prepare(entries)", "true, error(nil)"}},
+		edits: []edit{{"cluster/internal/replica/parallellog.go", "l.Prepare(entries)", "true, error(nil)"}},
 		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
 	},
 	{
 		name: "lost-write-ignored", promise: "3: an acknowledged write is durable",
-		edits: []edit{{"cluster/parallellog.go", "w.err = l.StorePrepared(entries);", "_ = l.StorePrepared(entries);"}},
+		edits: []edit{{"cluster/internal/replica/parallellog.go", "w.err = l.StorePrepared(entries);", "_ = l.StorePrepared(entries);"}},
 		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
 	},
 	{
 		name: "appends-pipelined", promise: "3: an acknowledged write is durable",
-		edits: []edit{{"cluster/appendguard.go", "(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {\n\treturn nil, raft.ErrPipelineReplicationNotSupported", "(id raft.ServerID, to raft.ServerAddress) (raft.AppendPipeline, error) {\n\treturn g.raftRPC.AppendEntriesPipeline(id, to)"}},
+		edits: []edit{{"cluster/internal/replica/appendguard.go", "(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {\n\treturn nil, raft.ErrPipelineReplicationNotSupported", "(id raft.ServerID, to raft.ServerAddress) (raft.AppendPipeline, error) {\n\treturn g.RaftTransport.AppendEntriesPipeline(id, to)"}},
 		test:  []string{"./cluster", "-run", "TestSim$", "-sim.seeds=20"}, says: `durability`,
 	},
 	{
 		name: "snapshot-overtakes-append", promise: "3: an acknowledged write is durable",
-		edits: []edit{{"cluster/parallellog.go", "s.log.flush()", "s.log.await(0)"}},
+		edits: []edit{{"cluster/internal/replica/parallellog.go", "s.log.Flush()", "s.log.waitForWrite(0)"}},
 		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
 	},
 	{

@@ -27,16 +27,16 @@ var edits = []overlay.Edit{
 		New:  "	" + hit("apply/before-batch") + "\n	s.mu.Lock()\n	t.must(pebbleOf(s.db).Apply(batchOf(t), pebble.NoSync))\n	" + hit("apply/after-batch") + "\n",
 	},
 
-	imports("cluster/propose.go"),
+	imports("cluster/internal/replica/propose.go"),
 	{
-		File: "cluster/propose.go",
+		File: "cluster/internal/replica/propose.go",
 		Old:  "	future := p.raft.ApplyLog(raft.Log{Data: data}, 0)\n	go p.await(f, future)\n",
 		New:  "	" + hit("propose/before-raft") + "\n	future := p.raft.ApplyLog(raft.Log{Data: data}, 0)\n	go p.await(f, future)\n",
 	},
 	{
-		File: "cluster/propose.go",
-		Old:  "	err := future.Error()\n	p.land(f)\n",
-		New:  "	err := future.Error()\n	" + hit("propose/committed") + "\n	p.land(f)\n",
+		File: "cluster/internal/replica/propose.go",
+		Old:  "	err := future.Error()\n	p.releaseSlot(f)\n",
+		New:  "	err := future.Error()\n	" + hit("propose/committed") + "\n	p.releaseSlot(f)\n",
 	},
 
 	imports("fsm/snapshot_persist.go"),
@@ -74,40 +74,40 @@ var edits = []overlay.Edit{
 		New:  "	" + hit("restore/adopted") + "\n	old.retire()\n",
 	},
 
-	imports("cluster/keys_sharefile.go"),
+	imports("cluster/internal/keys/sharefile.go"),
 	{
-		File: "cluster/keys_sharefile.go",
+		File: "cluster/internal/keys/sharefile.go",
 		Old:  "	if err := durable.WriteFile(f.file(number), append(data, wrapped...)); err != nil {\n		return shares.Share{}, err\n	}\n",
 		New:  "	" + hit("share/before-write") + "\n	if err := durable.WriteFile(f.file(number), append(data, wrapped...)); err != nil {\n		return shares.Share{}, err\n	}\n	" + hit("share/written") + "\n",
 	},
 	{
-		File: "cluster/keys_sharefile.go",
+		File: "cluster/internal/keys/sharefile.go",
 		Old:  "	if err := os.Remove(f.file(number)); err != nil && !errors.Is(err, fs.ErrNotExist) {\n		return fmt.Errorf(\"remove the share file",
 		New:  "	" + hit("share/key-destroyed") + "\n	if err := os.Remove(f.file(number)); err != nil && !errors.Is(err, fs.ErrNotExist) {\n		return fmt.Errorf(\"remove the share file",
 	},
 
-	imports("cluster/keys_deal.go"),
+	imports("cluster/internal/keys/reshare.go"),
 	{
-		File: "cluster/keys_deal.go",
-		Old:  "	number := result.Index\n	provers, why := d.giveShares(ctx, cl, number, deal, ids, list)\n",
-		New:  "	number := result.Index\n	" + hit("deal/proposed") + "\n	provers, why := d.giveShares(ctx, cl, number, deal, ids, list)\n	" + hit("deal/proven") + "\n",
+		File: "cluster/internal/keys/reshare.go",
+		Old:  "	number := result.Index\n	provers, why := d.distributeShares(ctx, cl, number, deal, ids, list)\n",
+		New:  "	number := result.Index\n	" + hit("deal/proposed") + "\n	provers, why := d.distributeShares(ctx, cl, number, deal, ids, list)\n	" + hit("deal/proven") + "\n",
 	},
 	{
-		File: "cluster/keys_deal.go",
+		File: "cluster/internal/keys/reshare.go",
 		Old:  "	d.log.Info(\"dealt node shares\",",
 		New:  "	" + hit("deal/committed") + "\n	d.log.Info(\"dealt node shares\",",
 	},
 
-	imports("cluster/keys_renew_root.go"),
+	imports("cluster/internal/keys/rotate_root.go"),
 	{
-		File: "cluster/keys_renew_root.go",
+		File: "cluster/internal/keys/rotate_root.go",
 		Old:  "	_, err = d.term.ProposeOn(ctx, reads, &body,",
 		New:  "	" + hit("root/before-commit") + "\n	_, err = d.term.ProposeOn(ctx, reads, &body,",
 	},
 	{
-		File: "cluster/keys_renew_root.go",
-		Old:  "	now, _ := d.store.Cluster()\n	d.rootRenewed(now)\n",
-		New:  "	" + hit("root/committed") + "\n	now, _ := d.store.Cluster()\n	d.rootRenewed(now)\n",
+		File: "cluster/internal/keys/rotate_root.go",
+		Old:  "	now, _ := d.store.Cluster()\n	d.adoptRootKey(now)\n",
+		New:  "	" + hit("root/committed") + "\n	now, _ := d.store.Cluster()\n	d.adoptRootKey(now)\n",
 	},
 
 	imports("cluster/rotate/engine.go"),
@@ -125,6 +125,6 @@ var edits = []overlay.Edit{
 	{File: "api/service/cluster/members.go", Old: "	minCleanUp   = 30 * time.Second ", New: "	minCleanUp   = time.Second "},
 
 	// Most of the log is deleted after a snapshot.
-	{File: "cluster/raft.go", Old: "	trailingBytes = 32 << 20\n", New: "	trailingBytes = 256 << 10\n"},
-	{File: "cluster/raft.go", Old: "	maxTrailing   = 10240\n", New: "	maxTrailing   = 8\n"},
+	{File: "cluster/internal/replica/raft.go", Old: "	trailingBytes = 32 << 20\n", New: "	trailingBytes = 256 << 10\n"},
+	{File: "cluster/internal/replica/raft.go", Old: "	maxTrailing   = 10240\n", New: "	maxTrailing   = 8\n"},
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/audit"
+	"github.com/hizo/hizo/cluster/recovery"
 	"github.com/hizo/hizo/crypto/seal/software"
 	"github.com/hizo/hizo/crypto/shares"
 	"github.com/hizo/hizo/fsm"
@@ -222,12 +223,12 @@ func (w *world) backUpAndRestore() int64 {
 	check(t, os.RemoveAll(data))
 	seal, err := software.Open(filepath.Join(n.Dir, "seal"))
 	check(t, err)
-	_, err = cluster.Restore(t.Context(), cluster.Config{
+	_, err = recovery.Restore(t.Context(), cluster.Config{
 		ID: n.ID, DataDir: data, AdvertisePeer: n.Addr(), AdvertiseClient: w.Addr(n.ID), Seal: seal, Clock: w.clock.Now, Development: true,
-	}, cluster.RestoreRequest{
+	}, recovery.RestoreRequest{
 		Open:   func() (io.ReadCloser, error) { return os.Open(file.Name()) },
 		Digest: report.Digest, Seed: seed, Shares: []int{1, 2},
-		Outside: &cluster.Head{Size: report.Header.Records, Root: report.Header.Root, Time: report.Time},
+		Checkpoint: &recovery.Head{Size: report.Header.Records, Root: report.Header.Root, Time: report.Time},
 	})
 	check(t, errors.Join(err, seal.Close()))
 	w.Restart(n)

@@ -470,9 +470,9 @@ func (c *Cluster) TryRestart(n *Node) error {
 	if c.opts.ClientAddr != nil {
 		client = c.opts.ClientAddr(n.ID)
 	}
-	var duties []cluster.LeaderTask
+	var tasks []cluster.LeaderTask
 	if c.opts.LeaderTasks != nil {
-		duties = c.opts.LeaderTasks(n.ID)
+		tasks = c.opts.LeaderTasks(n.ID)
 	}
 	var seeds func() []string
 	if c.opts.Seeds {
@@ -485,10 +485,10 @@ func (c *Cluster) TryRestart(n *Node) error {
 		Seal: n.Seal, Directory: directory, Transport: n.Mux, Gossip: c.opts.Gossip,
 		Profile: c.opts.Profile, Development: c.opts.Development, Clock: clock.Now, Logger: log,
 		Stabilise: c.opts.Stabilise, DiskReserve: c.opts.DiskReserve, CheckpointEvery: c.opts.CheckpointEvery,
-		CatchUpBytes: c.opts.CatchUpBytes, SnapshotBytes: c.opts.SnapshotBytes, LeaderTasks: duties, Level: c.opts.Levels[n.ID],
+		CatchUpBytes: c.opts.CatchUpBytes, SnapshotBytes: c.opts.SnapshotBytes, Level: c.opts.Levels[n.ID],
 		PreferredLeader: c.opts.Preferred[n.ID], ReturnAfter: c.opts.ReturnAfter, Metrics: n.Metrics,
 		Exit: func(_ int, why error) { panic(fmt.Sprintf("%s: %v", n.ID, why)) },
-	})
+	}, tasks...)
 	if err != nil {
 		return errors.Join(err, n.Mux.Close(), n.Seal.Close())
 	}

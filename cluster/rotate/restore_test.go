@@ -12,6 +12,7 @@ import (
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/cluster/recovery"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/servertest"
@@ -79,7 +80,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	}})
 	n := fresh.Nodes[0]
 	fresh.Stop(n)
-	restore(t, n, cl, old.Shares[:2], cluster.RestoreRequest{
+	restore(t, n, cl, old.Shares[:2], recovery.RestoreRequest{
 		Open:   func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(file.Bytes())), nil },
 		Digest: [32]byte(made.Digest), Shares: []int{1, 2}, Waiver: "a test",
 	})
@@ -126,7 +127,7 @@ func TestRestoredInTheMiddle_Slow(t *testing.T) {
 }
 
 // restore restores a backup at a node without a cluster.
-func restore(t *testing.T, n *clustertest.Node, cl fsm.Cluster, given []shares.Share, req cluster.RestoreRequest) {
+func restore(t *testing.T, n *clustertest.Node, cl fsm.Cluster, given []shares.Share, req recovery.RestoreRequest) {
 	t.Helper()
 	var deal shares.Deal
 	if err := deal.UnmarshalBinary(cl.OperatorDeal); err != nil {
@@ -143,7 +144,7 @@ func restore(t *testing.T, n *clustertest.Node, cl fsm.Cluster, given []shares.S
 		t.Fatal(err)
 	}
 	defer s.Close()
-	if _, err := cluster.Restore(t.Context(), cluster.Config{
+	if _, err := recovery.Restore(t.Context(), cluster.Config{
 		ID: n.ID, DataDir: filepath.Join(n.Dir, "data"), AdvertisePeer: n.Addr(), AdvertiseClient: "x:1", Seal: s,
 	}, req); err != nil {
 		t.Fatal(err)

@@ -23,8 +23,8 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
-	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/audit"
+	"github.com/hizo/hizo/cluster/recovery"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/cmd/hizod/internal/dev"
 	"github.com/hizo/hizo/cmd/hizod/internal/sharefile"
@@ -69,7 +69,7 @@ func TestPrereleaseDataIsRefused(t *testing.T) {
 		"server":                     serve(t.Context(), c.config, log),
 		"recover":                    new(recoverCmd).recover(t.Context(), c.config, log, io.Discard),
 		"restore of the backup":      restore.restore(t.Context(), c.nodeConfig(t, c.path("restored")), log),
-		"restore into the directory": cluster.Restorable(c.config.DataDir),
+		"restore into the directory": recovery.CheckRestorable(c.config.DataDir),
 	} {
 		if text := fmt.Sprint(err); !strings.Contains(text, "`hizo secret export`") || !strings.Contains(text, "`hizo secret import`") {
 			t.Errorf("%s: %v", name, err)

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/recovery"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/fsm"
 )
@@ -52,13 +52,13 @@ func (c *recoverCmd) recover(ctx context.Context, cfg *config.Config, log *slog.
 		return err
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
-	o, err := cluster.OpenOffline(ctx, cfg.Node, cfg.DataDir, s, log)
+	o, err := recovery.OpenOffline(ctx, cfg.Node, cfg.DataDir, s, log)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, o.Close()) }()
 	if plan := o.Unfinished(); plan != nil {
-		return c.finish(ctx, o, plan, *o.Found.Begun, out)
+		return c.finish(ctx, o, plan, *o.State.Begun, out)
 	}
 	if len(c.GiveUp) == 0 && len(c.Report) == 0 {
 		return c.look(o, out)
@@ -71,16 +71,16 @@ func (c *recoverCmd) recover(ctx context.Context, cfg *config.Config, log *slog.
 		return err
 	}
 	if c.Confirm != plan.Code {
-		printPlan(out, o.Found, plan)
+		printPlan(out, o.State, plan)
 		if c.Confirm != "" {
 			return fmt.Errorf("--confirm %s belongs to another plan: nothing was changed; use the code of the plan above", c.Confirm)
 		}
 		return nil
 	}
-	if err := o.Carry(ctx, plan, time.Now()); err != nil {
+	if err := o.Apply(ctx, plan, time.Now()); err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "%s is the only voter of %s now, with its log up to entry %d.\n", o.Found.Node, o.Found.ClusterName, o.Found.LastIndex)
+	fmt.Fprintf(out, "%s is the only voter of %s now, with its log up to entry %d.\n", o.State.Node, o.State.ClusterName, o.State.LastIndex)
 	return c.next(out, c.GiveUp)
 }
 
@@ -90,7 +90,7 @@ type finisher interface {
 }
 
 // finish continues a recovery that was interrupted, perhaps days ago. The nodes that were given up then must still be gone.
-func (c *recoverCmd) finish(ctx context.Context, o finisher, plan *cluster.Plan, begun fsm.Recovered, out io.Writer) error {
+func (c *recoverCmd) finish(ctx context.Context, o finisher, plan *recovery.Plan, begun fsm.Recovered, out io.Writer) error {
 	if err := gone(ctx, plan); err != nil {
 		return fmt.Errorf("a recovery was begun here and is not finished: %w. If those nodes are a cluster again without this node, "+
 			"wipe this node and let it join as a new one", err)
@@ -117,12 +117,12 @@ func (c *recoverCmd) finish(ctx context.Context, o finisher, plan *cluster.Plan,
 }
 
 // look prints the state of the node, and a report for the command on another node.
-func (c *recoverCmd) look(o *cluster.Offline, out io.Writer) error {
+func (c *recoverCmd) look(o *recovery.Offline, out io.Writer) error {
 	report, err := o.Report(time.Now())
 	if err != nil {
 		return err
 	}
-	f := o.Found
+	f := o.State
 	fmt.Fprintf(out, "node      %s of %s (%x)\n", f.Node, f.ClusterName, f.Cluster)
 	fmt.Fprintf(out, "log       ends at entry %d of term %d\n", f.LastIndex, f.LastTerm)
 	fmt.Fprintf(out, "voters    %s; it takes %d of them to go on\n", strings.Join(f.Voters, " "), len(f.Voters)/2+1)
@@ -136,8 +136,8 @@ func (c *recoverCmd) look(o *cluster.Offline, out io.Writer) error {
 	return nil
 }
 
-func (c *recoverCmd) plan(o *cluster.Offline) (*cluster.Plan, error) {
-	req := cluster.RecoverRequest{GiveUp: c.GiveUp, By: c.By, Reason: c.Reason, Now: time.Now()}
+func (c *recoverCmd) plan(o *recovery.Offline) (*recovery.Plan, error) {
+	req := recovery.Request{GiveUp: c.GiveUp, By: c.By, Reason: c.Reason, Now: time.Now()}
 	for _, text := range c.Report {
 		if !strings.HasPrefix(text, "hizorecover") {
 			data, err := readReport(text)
@@ -173,7 +173,7 @@ func readReport(path string) (string, error) {
 // gone returns an error if a node that is to be given up responds. It may be alive and form a
 // majority with others, and then there would be two clusters with the same name. A new, empty node
 // at the old address also responds; it must be stopped, too.
-func gone(ctx context.Context, plan *cluster.Plan) error {
+func gone(ctx context.Context, plan *recovery.Plan) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var mu sync.Mutex
@@ -203,7 +203,7 @@ func gone(ctx context.Context, plan *cluster.Plan) error {
 }
 
 // printPlan shows the plan and what is lost by it.
-func printPlan(out io.Writer, f cluster.Finding, plan *cluster.Plan) {
+func printPlan(out io.Writer, f recovery.NodeState, plan *recovery.Plan) {
 	fmt.Fprintf(out, "This node, %s, continues alone with its log up to entry %d of term %d.\n", f.Node, f.LastIndex, f.LastTerm)
 	for _, s := range plan.Survivors {
 		fmt.Fprintf(out, "  comes back   %-10s its log ends at entry %d of term %d (report of %s)\n", s.ID, s.LastIndex, s.LastTerm, s.At.UTC().Format(time.RFC3339))

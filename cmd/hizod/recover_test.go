@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/recovery"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -45,7 +45,7 @@ func TestUnfinishedRecoveryAsksAgain(t *testing.T) {
 		"one came back":       {back.Addr().String(), "c0de", "something answers", 0},
 		"confirmed, all gone": {address, "c0de", "is finished", 1},
 	} {
-		plan := &cluster.Plan{Code: "c0de", Lost: []fsm.Member{{ID: "n2", PeerAddr: test.addr}, {ID: "n3"}}}
+		plan := &recovery.Plan{Code: "c0de", Lost: []fsm.Member{{ID: "n2", PeerAddr: test.addr}, {ID: "n3"}}}
 		var out strings.Builder
 		var carried finished
 		err := (&recoverCmd{Confirm: test.confirm}).finish(t.Context(), &carried, plan, begun, &out)

@@ -20,6 +20,7 @@ import (
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/backup"
+	"github.com/hizo/hizo/cluster/recovery"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/cmd/hizod/internal/sharefile"
 	"github.com/hizo/hizo/crypto/secret"
@@ -78,10 +79,10 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return fmt.Errorf("data_dir: %w", err)
 	}
-	if err := cluster.Restorable(cfg.DataDir); err != nil {
+	if err := recovery.CheckRestorable(cfg.DataDir); err != nil {
 		return err // check this before asking operators for their shares
 	}
-	if _, err := cluster.CheckRollback(h.Records, outside, c.Waive); err != nil {
+	if _, err := recovery.CheckRollback(h.Records, outside, c.Waive); err != nil {
 		return err
 	}
 	if err := checkTime(cfg.Clock(), h, outside, stated); err != nil {
@@ -97,10 +98,10 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 		return err
 	}
 	defer s.Close()
-	done, err := cluster.Restore(ctx, cluster.Config{
+	done, err := recovery.Restore(ctx, cluster.Config{
 		ID: cfg.Node, DataDir: cfg.DataDir, AdvertisePeer: cfg.Peers.Advertise, AdvertiseClient: cfg.Clients.Advertise,
 		Seal: s, Development: cfg.Development, Clock: cfg.Clock, Logger: log,
-	}, cluster.RestoreRequest{Open: open, Digest: report.Digest, Seed: seed, Shares: who, Outside: outside, Waiver: c.Waive, Said: stated})
+	}, recovery.RestoreRequest{Open: open, Digest: report.Digest, Seed: seed, Shares: who, Checkpoint: outside, Waiver: c.Waive, ConfirmedTime: stated})
 	if err != nil {
 		return err
 	}
@@ -116,7 +117,7 @@ func (c *restoreCmd) trust() (audit.Trust, error) {
 }
 
 // outside returns the checkpoint with which the backup's audit log is compared, or nil.
-func (c *restoreCmd) outside(trust audit.Trust) (*cluster.Head, error) {
+func (c *restoreCmd) outside(trust audit.Trust) (*recovery.Head, error) {
 	if c.Checkpoint == "" {
 		return nil, nil
 	}
@@ -131,7 +132,7 @@ func (c *restoreCmd) outside(trust audit.Trust) (*cluster.Head, error) {
 	if origin := audit.Origin(trust.Cluster); note.Origin != origin && !strings.HasPrefix(note.Origin, origin+"/") {
 		return nil, fmt.Errorf("%s belongs to another cluster: %s", c.Checkpoint, note.Origin)
 	}
-	return &cluster.Head{Size: note.Size, Root: note.Root[:], Time: note.Time}, nil
+	return &recovery.Head{Size: note.Size, Root: note.Root[:], Time: note.Time}, nil
 }
 
 // statedTime returns the time of --time, or the zero time.
@@ -149,11 +150,11 @@ func (c *restoreCmd) statedTime() (time.Time, error) {
 
 // checkTime shows the time at which the cluster will continue. It returns an error if that time looks wrong and --time does not
 // confirm it.
-func checkTime(now time.Time, h backup.Header, outside *cluster.Head, stated time.Time) error {
-	t, err := cluster.CheckRestoreTime(now, h.Created, outside, stated)
-	age := cluster.Days(t.Age) + " old"
+func checkTime(now time.Time, h backup.Header, outside *recovery.Head, stated time.Time) error {
+	t, err := recovery.CheckRestoreTime(now, h.Created, outside, stated)
+	age := recovery.FormatDuration(t.Age) + " old"
 	if t.Age < 0 {
-		age = cluster.Days(-t.Age) + " ahead of this clock: nothing expires until it has caught up"
+		age = recovery.FormatDuration(-t.Age) + " ahead of this clock: nothing expires until it has caught up"
 	}
 	fmt.Fprintf(os.Stderr, "This machine's clock: %s. The backup is %s. The cluster would go on at %s.\n",
 		audit.TimeText(t.Clock.UnixMilli()), age, audit.TimeText(t.Begins.UnixMilli()))
@@ -281,7 +282,7 @@ func (c *restoreCmd) shareSource(need int) (func(have int) (string, error), erro
 }
 
 // report writes the new trust file and prints the next steps.
-func (c *restoreCmd) report(cfg *config.Config, trust audit.Trust, done cluster.Restored) error {
+func (c *restoreCmd) report(cfg *config.Config, trust audit.Trust, done recovery.Restored) error {
 	for _, leaf := range append(slices.Clone(done.Earlier), done.Leaf) { // the old file has trusted recoveries already
 		if hash := audit.LeafHash(leaf); !slices.Contains(trust.Restores, hash) {
 			trust.Restores = append(trust.Restores, hash)

@@ -182,7 +182,7 @@ func openNode(cfg *config.Config, log *slog.Logger, metrics prometheus.Registere
 		PreferredLeader: cfg.Raft.PreferredLeader,
 		Profile:         cluster.Profile(cfg.Raft.Profile), SnapshotBytes: int64(cfg.Raft.SnapshotMiB) << 20, CatchUpBytes: int64(cfg.Raft.CatchUpMiB) << 20,
 		Development: cfg.Development, Clock: cfg.Clock, Logger: log, Metrics: metrics,
-		DiskReserve: uint64(*cfg.Disk.ReserveMiB) << 20, LeaderTasks: tasks, Seeds: func() []string { return cfg.Peers.Seeds },
+		DiskReserve: uint64(*cfg.Disk.ReserveMiB) << 20, Seeds: func() []string { return cfg.Peers.Seeds },
 	}
 	if cfg.Gossip.Listen != "" {
 		start, err := gossipStarter(cfg.Gossip, log)
@@ -191,5 +191,5 @@ func openNode(cfg *config.Config, log *slog.Logger, metrics prometheus.Registere
 		}
 		conf.Gossip = start
 	}
-	return cluster.Open(conf)
+	return cluster.Open(conf, tasks...)
 }

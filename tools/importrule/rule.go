@@ -115,8 +115,8 @@ const (
 )
 
 // oversized lists the packages that may exceed the limits. fsm is one package so that only Apply can
-// write, and api/gate is one unit of review. cluster is yet to be split. This list may only shrink.
-var oversized = []string{"fsm", "api/gate", "cluster"}
+// write, and api/gate is one unit of review. This list may only shrink.
+var oversized = []string{"fsm", "api/gate"}
 
 // size is the amount of hand-written source in a package.
 type size struct{ lines, files int }

@@ -74,8 +74,8 @@ type Node interface {
 	Leader() (cluster.LeaderInfo, bool)
 	Status() cluster.Status
 	Store() *fsm.Store
-	Keys() *cluster.KeyManager
-	Membership() *cluster.MembershipManager
+	Keys() cluster.KeyManager
+	Membership() cluster.MembershipManager
 	Init(ctx context.Context, req cluster.InitRequest) (cluster.InitResult, error)
 	TransferLeadership(ctx context.Context, to string) error
 	KeepLeadership()

@@ -23,7 +23,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// CA issues client certificates; *cluster.KeyManager implements it.
+// CA issues client certificates; cluster.KeyManager implements it.
 type CA interface {
 	IssueClientCertificate(principal string, request []byte, ttl time.Duration) ([]byte, fsm.Certificate, error)
 }

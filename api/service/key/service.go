@@ -23,7 +23,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Keys builds the commands that rotate keys; *cluster.KeyManager implements it.
+// Keys builds the commands that rotate keys; cluster.KeyManager implements it.
 type Keys interface {
 	CheckRotatable(subject string) error
 	VaultKeyBody(vault string) (fsm.KeyAdd, error)

@@ -23,7 +23,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// CA signs the public keys of pipelines; *cluster.KeyManager implements it.
+// CA signs the public keys of pipelines; cluster.KeyManager implements it.
 type CA interface {
 	SignByCA(statement []byte) ([]byte, error)
 }

@@ -4,7 +4,7 @@
 #   make.sh PROGRAMS ARCHIVE      PROGRAMS is a directory with hizo and hizod, ARCHIVE a .tar.gz
 #
 # hizod makes a snapshot when its log has grown by 64 MiB. To get one from little data, build that hizod with
-# snapshotBytes = 48 << 10 in cluster/raft.go.
+# snapshotBytes = 48 << 10 in cluster/internal/replica/raft.go.
 set -eu
 programs=$(cd "$1" && pwd)
 archive=$(realpath -m "$2")

@@ -1,0 +1,117 @@
+package cluster
+
+import (
+	"context"
+	"iter"
+	"time"
+
+	"github.com/hizo/hizo/cluster/internal/checkpoint"
+	"github.com/hizo/hizo/cluster/internal/keys"
+	"github.com/hizo/hizo/cluster/internal/membership"
+	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Types of the internal packages that are part of this package's API. They are documented where
+// they are declared.
+type (
+	Config              = replica.Config
+	Transport           = replica.Transport
+	Profile             = replica.Profile
+	Peer                = replica.Peer
+	Directory           = replica.Directory
+	Gossip              = replica.Gossip
+	GossipConfig        = replica.GossipConfig
+	StartGossip         = replica.StartGossip
+	DiskStatus          = replica.DiskStatus
+	Leader              = replica.Leader
+	LeaderInfo          = replica.LeaderInfo
+	Term                = replica.Term
+	Released            = replica.Released
+	NotLeaderError      = replica.NotLeaderError
+	UnknownOutcomeError = replica.UnknownOutcomeError
+	CodeError           = replica.CodeError
+
+	ShareHolder    = keys.ShareHolder
+	UnsealProgress = keys.UnsealProgress
+
+	Lag         = membership.Lag
+	QuorumError = membership.QuorumError
+)
+
+// Errors that the methods of Node return. They are documented where they are declared.
+var (
+	ErrSealed             = replica.ErrSealed
+	ErrNotInitialised     = replica.ErrNotInitialised
+	ErrAlreadyInitialised = replica.ErrAlreadyInitialised
+	ErrOverloaded         = replica.ErrOverloaded
+	ErrTooLarge           = replica.ErrTooLarge
+	ErrClockSkew          = replica.ErrClockSkew
+	ErrShutdown           = replica.ErrShutdown
+	ErrCommand            = replica.ErrCommand
+	ErrNotAllowed         = replica.ErrNotAllowed
+	ErrJoinToken          = replica.ErrJoinToken
+	ErrUnknownMember      = replica.ErrUnknownMember
+	ErrNoNodeShares       = replica.ErrNoNodeShares
+	ErrCheckpoint         = replica.ErrCheckpoint
+	ErrDiskFull           = replica.ErrDiskFull
+	ErrTooOld             = replica.ErrTooOld
+	ErrOldFormat          = replica.ErrOldFormat
+
+	ErrCSR            = keys.ErrCSR
+	ErrNoRecipients   = keys.ErrNoRecipients
+	ErrRootKeyRotated = keys.ErrRootKeyRotated
+
+	ErrLeadershipTransfer = membership.ErrLeadershipTransfer
+
+	ErrBackupUnsigned = checkpoint.ErrBackupUnsigned
+)
+
+// Raft timing profiles.
+const (
+	LAN = replica.LAN
+	WAN = replica.WAN
+)
+
+// DefaultReserve is a server's default for Config.DiskReserve, in bytes.
+const DefaultReserve = replica.DefaultReserve
+
+// ServerName is the DNS name in the client-facing certificate of every node.
+const ServerName = keys.ServerName
+
+// NewDirectory returns an empty Directory.
+func NewDirectory() *Directory { return replica.NewDirectory() }
+
+// NewTerm returns a Term of leader. With number 0, its records are valid in any term.
+func NewTerm(leader Leader, number uint64, now func() time.Time) *Term {
+	return replica.NewTerm(leader, number, now)
+}
+
+// WipeReleased zeroes the values in list.
+func WipeReleased(list []Released) { replica.WipeReleased(list) }
+
+// Every yields after each interval until ctx is done.
+func Every(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
+	return replica.Every(ctx, interval)
+}
+
+// Pause waits for d. It returns false if ctx is done first.
+func Pause(ctx context.Context, d time.Duration) bool { return replica.Pause(ctx, d) }
+
+// CheckFormat returns ErrOldFormat if dataDir has a format that no release reads. It writes nothing.
+func CheckFormat(dataDir string) error { return replica.CheckFormat(dataDir) }
+
+// BoundToSeal reports whether dataDir belongs to a cluster member, and so to that member's seal.
+func BoundToSeal(dataDir string) bool { return replica.BoundToSeal(dataDir) }
+
+// OriginOf returns the name of the cluster's audit log, as it appears in checkpoints.
+func OriginOf(cl fsm.Cluster) string { return checkpoint.OriginOf(cl) }
+
+// IsClientName reports whether s is valid in Config.ClientNames.
+func IsClientName(s string) bool { return keys.IsClientName(s) }
+
+// NextKeyRotation returns the next scheduled rotation of k in Unix milliseconds, or 0 if k has no
+// schedule.
+func NextKeyRotation(k fsm.KeyRotation, after time.Time) (int64, error) {
+	return keys.NextKeyRotation(k, after)
+}

@@ -1,0 +1,82 @@
+package keys
+
+import (
+	"crypto/rand"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/crypto/hybrid"
+)
+
+// callKeys are HPKE keys that this node has made for the next call of a member. Each opens one message.
+type callKeys struct {
+	mu   sync.Mutex // guards keys
+	keys map[string]callKey
+}
+
+type callKey struct {
+	key   *hybrid.Key
+	owner string
+	until time.Time
+}
+
+const (
+	callKeyTTL  = time.Minute
+	maxCallKeys = 4 // of one member
+)
+
+var errCallKey = errors.New("no such call key: it was used, has expired or belongs to another member")
+
+func (c *callKeys) create(owner string) (id, public []byte, err error) {
+	key, err := hybrid.NewKey()
+	if err != nil {
+		return nil, nil, err
+	}
+	id = make([]byte, 16)
+	rand.Read(id)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := time.Now()
+	own := 0
+	for k, v := range c.keys {
+		if now.After(v.until) {
+			delete(c.keys, k)
+		} else if v.owner == owner {
+			own++
+		}
+	}
+	if own >= maxCallKeys {
+		return nil, nil, replica.ErrOverloaded
+	}
+	if c.keys == nil {
+		c.keys = make(map[string]callKey)
+	}
+	c.keys[string(id)] = callKey{key, owner, now.Add(callKeyTTL)}
+	return id, key.Public(), nil
+}
+
+// take returns a key once, to its owner.
+func (c *callKeys) take(id []byte, owner string) (*hybrid.Key, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	k, ok := c.keys[string(id)]
+	if !ok || k.owner != owner || time.Now().After(k.until) {
+		return nil, errCallKey
+	}
+	delete(c.keys, string(id))
+	return k.key, nil
+}
+
+func (c *callKeys) clear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.keys = nil
+}
+
+// NewCallKey generates a single-use HPKE key, to which the member owner encrypts its next share or
+// root key. It returns replica.ErrOverloaded if that member has too many unused keys.
+func (c *Manager) NewCallKey(owner string) (id, public []byte, err error) {
+	return c.calls.create(owner)
+}

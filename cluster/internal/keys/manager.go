@@ -1,0 +1,206 @@
+// Package keys obtains, holds and rotates the cluster's keys. It unseals the node with Shamir shares
+// from other nodes or from operators, reshares the root key among the voters, and runs the cluster's
+// certificate authority. Unencrypted keys exist only in memory.
+package keys
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+
+	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/crypto/keyring"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Manager holds the keys of an unsealed node, and exchanges shares and keys with other members.
+type Manager struct {
+	replica *replica.Replica
+	cfg     replica.Config
+	log     *slog.Logger
+	store   *fsm.Store
+	peers   *replica.PeerClients
+
+	unsealedKeys
+
+	commit   CommitFunc
+	Shares   *ShareFiles    // this node's shares
+	known    *knownMembers  // whom a sealed node may give its share
+	calls    callKeys       // for messages from other members
+	operator operatorShares // entered here, not enough yet
+	next     nextRoot       // while this leader renews the root key
+
+	Serving *ServingKeys
+}
+
+// CommitFunc commits a record of this node through the current leader. It returns the index of the
+// entry once this node has applied it and found the record in its own log.
+type CommitFunc func(ctx context.Context, cmd fsm.Command) (index uint64, err error)
+
+// NewManager opens the share files and the serving keys of a node. The manager starts sealed.
+func NewManager(r *replica.Replica, commit CommitFunc) (_ *Manager, err error) {
+	c := &Manager{
+		replica: r, cfg: r.Config, log: r.Log, store: r.Store, peers: r.Peers, commit: commit,
+		known: &knownMembers{file: replica.NewSealedFile[knownFile](r, replica.MembersFile, replica.MembersFile)},
+	}
+	c.dropped = make(chan struct{}, 1)
+	if c.Shares, err = openShareFiles(r.Path("shares"), r.Config.Seal, r.Config.ID); err != nil {
+		return nil, err
+	}
+	if c.Serving, err = OpenServingKeys(r.Ctx, r.Config); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// unsealedKeys is what an unsealed node holds, in memory only. Every request reads the keyring, so that is an atomic pointer. The
+// root key is needed for dealing and renewing only.
+type unsealedKeys struct {
+	ring    atomic.Pointer[keyring.Keyring]
+	dropped chan struct{} // capacity 1: this node had keys and has dropped them
+
+	mu         sync.Mutex // guards changes of ring, and all below
+	root       keyring.Root
+	generation uint32
+}
+
+func (k *unsealedKeys) Sealed() bool { return k.ring.Load() == nil }
+
+// Install makes the node unsealed. It takes ownership of root.
+func (k *unsealedKeys) Install(ring *keyring.Keyring, root keyring.Root, generation uint32) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if old := k.ring.Swap(ring); old != nil {
+		old.Close()
+	}
+	if k.root.Valid() {
+		k.root.Wipe()
+	}
+	k.root, k.generation = root, generation
+}
+
+// Seal drops the keys, and wipes what Go lets us wipe. Calls that are using the keyring end with keyring.ErrClosed, or as if
+// they had ended before.
+func (k *unsealedKeys) Seal() (was bool) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	old := k.ring.Swap(nil)
+	if old != nil {
+		old.Close()
+	}
+	if k.root.Valid() {
+		k.root.Wipe()
+	}
+	k.root = keyring.Root{}
+	if old != nil {
+		select {
+		case k.dropped <- struct{}{}:
+		default:
+		}
+	}
+	return old != nil
+}
+
+// withRoot calls f with the root key, which f must not keep.
+func (k *unsealedKeys) withRoot(f func(root keyring.Root, generation uint32) error) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.root.Valid() {
+		return replica.ErrSealed
+	}
+	return f(k.root, k.generation)
+}
+
+// Close drops everything that is secret.
+func (c *Manager) Close() {
+	c.Seal()
+	c.operator.clear()
+	c.calls.clear()
+}
+
+// Keyring returns the keys, or ErrSealed.
+func (c *Manager) Keyring() (*keyring.Keyring, error) {
+	if ring := c.ring.Load(); ring != nil {
+		return ring, nil
+	}
+	if !c.replica.Initialised() {
+		return nil, replica.ErrNotInitialised
+	}
+	return nil, replica.ErrSealed
+}
+
+// KeyLoader finds wrapped keys in a state.
+func KeyLoader(store *fsm.Store) keyring.Loader {
+	return func(purpose string, generation uint32) (keyring.WrappedKey, error) {
+		k, ok := store.Key(purpose, generation)
+		if !ok {
+			return keyring.WrappedKey{}, keyring.ErrNoKey
+		}
+		return fromStoredKey(k), nil
+	}
+}
+
+func fromStoredKey(k fsm.WrappedKey) keyring.WrappedKey {
+	return keyring.WrappedKey{Purpose: k.Purpose, Generation: k.Generation, RootGeneration: k.RootGeneration, Ciphertext: k.Ciphertext}
+}
+
+func ToStoredKey(k keyring.WrappedKey, created int64) fsm.WrappedKey {
+	return fsm.WrappedKey{Purpose: k.Purpose, Generation: k.Generation, RootGeneration: k.RootGeneration, Ciphertext: k.Ciphertext, Created: created}
+}
+
+// errWrongRoot says that a key is not the cluster's root key.
+var errWrongRoot = errors.New("the key is not this cluster's root key")
+
+// OpenKeyring opens the keyring of a state under a root key that somebody claims to be the cluster's. It checks that claim by the
+// key's fingerprint, and by the MAC of the cluster record.
+func OpenKeyring(root keyring.Root, cl fsm.Cluster, load keyring.Loader) (*keyring.Keyring, error) {
+	id := root.ID()
+	if !bytes.Equal(id[:], cl.RootID) {
+		return nil, errWrongRoot
+	}
+	ring, err := keyring.Open(root, cl.RootGeneration, cl.ID, load)
+	if err != nil {
+		return nil, fmt.Errorf("open the keyring: %w", err)
+	}
+	if err := verifyCluster(ring, cl); err != nil {
+		ring.Close()
+		return nil, err
+	}
+	return ring, nil
+}
+
+// verifyCluster verifies the MAC of the cluster record. The record says who the operators are, and to which key of theirs the
+// root key is sealed.
+func verifyCluster(ring *keyring.Keyring, cl fsm.Cluster) error {
+	if err := replica.VerifyMAC(ring, cl, cl, cl.MAC); err != nil {
+		return fmt.Errorf("the cluster record: %w", err)
+	}
+	return nil
+}
+
+// VerifyMember verifies a member's MAC. A sealed node cannot, and lets every member pass.
+func (c *Manager) VerifyMember(m fsm.Member) error {
+	ring := c.ring.Load()
+	if ring == nil {
+		return nil
+	}
+	cl, _ := c.store.Cluster()
+	if err := replica.VerifyMAC(ring, cl, m, m.MAC); err != nil {
+		return fmt.Errorf("member %s: %w", m.ID, err)
+	}
+	return nil
+}
+
+// ComputeMAC makes the MAC of a record that is about to be proposed.
+func (c *Manager) ComputeMAC(record fsm.MACed) ([]byte, error) {
+	ring, err := c.Keyring()
+	if err != nil {
+		return nil, err
+	}
+	cl, _ := c.store.Cluster()
+	return replica.ComputeMAC(ring, cl, record)
+}

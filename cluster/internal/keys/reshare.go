@@ -1,0 +1,368 @@
+package keys
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/cluster/peerpb"
+	"github.com/hizo/hizo/crypto/aad"
+	"github.com/hizo/hizo/crypto/hybrid"
+	"github.com/hizo/hizo/crypto/keyring"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/crypto/shares"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Dealing gives the voters shares of the root key, by which they unseal each other:
+//
+//	propose  the index of this record is the deal's number
+//	prove    every member stores its share under a new HSM key, reads it back, and proves that it has it
+//	commit   from now on the deal is in force
+//	retire   older shares are destroyed, once every member that proved its share has applied the commit
+//
+// A leader that stops in between leaves a deal that the next leader aborts. The deal before it stays in force, because none
+// of its shares is destroyed before the new deal is proven and committed.
+const (
+	proofTimeout      = 10 * time.Second // for the proofs
+	maxReshareBackoff = 30 * time.Second // longest pause after a deal that failed; the first is one second
+	MinVoters         = 3                // voters before the first deal
+
+	shareCheckInterval    = 2 * time.Second // how often members are asked whether they still have their shares
+	maxShareCheckInterval = 5 * time.Minute // the longest pause of that, while some members have none
+)
+
+// shareCheckBackoff decides when to ask members for their shares again. The pauses grow while a member cannot store one, for
+// example because its HSM has no room for another key: otherwise all members would get new shares every two seconds.
+type shareCheckBackoff struct {
+	next  time.Time
+	pause time.Duration
+}
+
+func (w *shareCheckBackoff) due(now time.Time) bool { return !now.Before(w.next) }
+
+func (w *shareCheckBackoff) observe(lacking bool, now time.Time) {
+	if w.pause *= 2; !lacking || w.pause == 0 {
+		w.pause = shareCheckInterval
+	}
+	w.pause = min(w.pause, maxShareCheckInterval)
+	w.next = now.Add(w.pause)
+}
+
+// ResharePlan is what should be done about shares.
+type ResharePlan struct {
+	holders    []string // who should hold shares; none: nodes do not unseal each other
+	threshold  int      // how many shares open the root key
+	Reshare    bool     // the deal in force is another one
+	RotateRoot bool     // the root key is to be replaced as well
+}
+
+// PlanReshare compares the deal in force with the voters. The threshold is n/2+1, Raft's quorum: where Raft has a quorum there
+// are enough shares, and fewer nodes than Raft's majority open nothing.
+func (c *Manager) PlanReshare(cl fsm.Cluster, members []fsm.Member) (p ResharePlan) {
+	voters := c.replica.Voters()
+	for _, m := range members {
+		if m.NonVoter { // it loses its vote once the others hold shares without it
+			voters = replica.Without(voters, m.ID)
+			continue
+		}
+		if replica.IsTrusted(m) && slices.Contains(voters, m.ID) {
+			p.holders = append(p.holders, m.ID)
+		}
+	}
+	slices.Sort(p.holders)
+	switch n := len(p.holders); {
+	case cl.Development && n >= 1, // such a cluster is marked for good
+		n >= MinVoters,
+		n == MinVoters-1 && cl.Deal != 0: // there were three: both nodes together
+		p.threshold = len(voters)/2 + 1
+	default:
+		p.holders = nil
+	}
+	deal, ok := c.store.Deal(cl.Deal)
+	p.Reshare = p.threshold > 0 && (cl.Deal == 0 || !ok || deal.Threshold != p.threshold || deal.RootGeneration != cl.RootGeneration ||
+		!slices.Equal(sorted(deal.Members), p.holders))
+	p.RotateRoot = c.rootRotationDue(cl, members, p.threshold)
+	return p
+}
+
+func sorted(ids []string) []string {
+	ids = slices.Clone(ids)
+	slices.Sort(ids)
+	return ids
+}
+
+// dealer deals during one term of this leader.
+type dealer struct {
+	*Manager
+	term *replica.Term
+
+	lastAttempt time.Time     // when the last deal ended
+	backoff     time.Duration // after it; 0: it succeeded
+	shareCheck  shareCheckBackoff
+	lastLogged  string // why older shares stay, as it was logged last
+}
+
+func (c *Manager) RunReshareTask(ctx context.Context, t *replica.Term) {
+	d := &dealer{Manager: c, term: t}
+	d.replica.Reconcile(ctx, func() error { return d.step(ctx) })
+}
+
+func (d *dealer) step(ctx context.Context) error {
+	cl, ok := d.store.Cluster()
+	if !ok || d.Sealed() {
+		return nil
+	}
+	if cl.PendingDeal != 0 { // of an earlier leader: this one ends each deal in the step that began it
+		if _, err := d.term.Propose(ctx, &fsm.DealAbort{Number: cl.PendingDeal}); err != nil {
+			return fmt.Errorf("abort deal %d: %w", cl.PendingDeal, err)
+		}
+		d.log.Info("aborted a deal that had not committed", "deal", cl.PendingDeal)
+		return nil
+	}
+	if cl.Deal != 0 && cl.RetiredBelow < cl.Deal {
+		if err := d.retireOldDeals(ctx, cl); err == nil {
+			d.lastLogged = ""
+		} else if err.Error() != d.lastLogged { // logged once, as reconcile does
+			d.lastLogged = err.Error()
+			d.log.Info("older shares stay for now", "deal", cl.Deal, "error", err)
+		}
+	}
+	members, voters := d.store.Members(), d.replica.Voters()
+	for _, id := range voters {
+		if _, member := d.store.Member(id); !member {
+			return nil // Raft's configuration has not followed a removal yet
+		}
+	}
+	if time.Since(d.lastAttempt) < d.backoff {
+		return nil
+	}
+	plan := d.PlanReshare(cl, members)
+	if len(plan.holders) == 0 {
+		if !plan.RotateRoot || promotionPending(members, voters) {
+			return nil
+		}
+		return d.recordOutcome(d.rotateRootWithoutShares(ctx, cl))
+	}
+	if plan.threshold > len(plan.holders) {
+		return nil
+	}
+	if !plan.RotateRoot && !plan.Reshare && !d.rotationRequested(fsm.KeyNodeShares) {
+		if !d.shareCheck.due(time.Now()) {
+			return nil
+		}
+		lacks := d.findMissingShares(ctx, cl, plan.holders)
+		d.shareCheck.observe(len(lacks) > 0, time.Now())
+		if len(lacks) == 0 {
+			return nil
+		}
+		d.log.Warn("members have no share of the deal in force: deals anew", "deal", cl.Deal, "members", lacks)
+	}
+	return d.recordOutcome(d.reshare(ctx, cl, plan))
+}
+
+// recordOutcome notes how a deal ended: after a failure the next one waits.
+func (d *dealer) recordOutcome(err error) error {
+	if d.backoff = min(2*d.backoff+time.Second, maxReshareBackoff); err == nil {
+		d.backoff = 0
+	}
+	d.lastAttempt = time.Now()
+	return err
+}
+
+// promotionPending says whether a member is about to get a vote, as the survivors of a lost quorum are. The root key is then renewed
+// with the deal that includes that member. Renewed earlier, no node could give it the new key, and operators would have to
+// unseal it.
+func promotionPending(members []fsm.Member, voters []string) bool {
+	return slices.ContainsFunc(members, func(m fsm.Member) bool { return replica.IsTrusted(m) && !m.NonVoter && !slices.Contains(voters, m.ID) })
+}
+
+// findMissingShares asks the holders which shares they can open, and returns those that answer and cannot open theirs of the deal
+// in force. They may not have proven it, or have lost it since, with a disk or an HSM.
+func (d *dealer) findMissingShares(ctx context.Context, cl fsm.Cluster, ids []string) []string {
+	deal, _ := d.store.Deal(cl.Deal)
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	lacks := replica.MapConcurrently(ids, func(id string) bool {
+		if id == d.cfg.ID {
+			held, err := d.HeldShares(ctx)
+			return err == nil && !slices.Contains(held, cl.Deal)
+		}
+		status, err := d.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
+		// A node that is behind may not know of the deal yet.
+		return err == nil && status.Applied >= deal.Changed && !slices.Contains(status.Deals, cl.Deal)
+	})
+	var lacking []string
+	for i, id := range ids {
+		if lacks[i] {
+			lacking = append(lacking, id)
+		}
+	}
+	return lacking
+}
+
+// reshare makes one deal, from proposal to commit.
+func (d *dealer) reshare(ctx context.Context, cl fsm.Cluster, plan ResharePlan) error {
+	ids := plan.holders
+	for _, id := range ids {
+		m, ok := d.store.Member(id)
+		if !ok {
+			return replica.ErrUnknownMember
+		}
+		if err := d.VerifyMember(m); err != nil {
+			return err
+		}
+	}
+	nodeSecret, deal, list, err := shares.Split(cl.ID, shares.NodeSet, plan.threshold, len(ids))
+	if err != nil {
+		return err
+	}
+	defer nodeSecret.Wipe()
+	defer WipeShares(list)
+	body, err := deal.MarshalBinary()
+	if err != nil {
+		return err
+	}
+	var renewal *rootRotation
+	proposal := fsm.Deal{Body: body, Members: ids, Threshold: plan.threshold}
+	wrap := func(root keyring.Root, generation uint32) (err error) {
+		proposal.RootGeneration = generation
+		proposal.Root, err = wrapRoot(cl.ID, root, generation, deal.ID, nodeSecret)
+		return err
+	}
+	if plan.RotateRoot {
+		renewal = newRootRotation(cl)
+		defer renewal.wipe()
+		err = wrap(renewal.root, renewal.generation)
+	} else {
+		err = d.withRoot(wrap)
+	}
+	if err != nil {
+		return fmt.Errorf("wrap the root key: %w", err)
+	}
+	result, err := d.term.Propose(ctx, &fsm.DealPropose{Deal: proposal})
+	if err != nil {
+		return fmt.Errorf("propose a deal: %w", err)
+	}
+	number := result.Index
+	provers, why := d.distributeShares(ctx, cl, number, deal, ids, list)
+	if need := ProofsNeeded(len(ids), plan.threshold); len(provers) < need {
+		_, abort := d.term.Propose(ctx, &fsm.DealAbort{Number: number})
+		return fmt.Errorf("deal %d: %d of %d shares proven, %d needed: %w", number, len(provers), len(ids), need, errors.Join(why, abort))
+	}
+	if renewal != nil {
+		if err := d.commitRoot(ctx, cl, renewal, number, provers); err != nil {
+			return fmt.Errorf("renew the root key with deal %d: %w", number, err)
+		}
+	} else if _, err := d.term.Propose(ctx, &fsm.DealCommit{Number: number, Provers: provers}); err != nil {
+		return fmt.Errorf("commit deal %d: %w", number, err)
+	}
+	d.log.Info("dealt node shares", "deal", number, "members", ids, "threshold", plan.threshold, "provers", provers)
+	return nil
+}
+
+// ProofsNeeded is how many of n shares have to be proven before a deal commits: a quorum, and one more than the threshold
+// where there are that many. One lost node then leaves enough shares.
+func ProofsNeeded(n, threshold int) int { return max(n/2+1, min(n, threshold+1)) }
+
+func wrapRoot(cluster [16]byte, root keyring.Root, generation uint32, deal shares.DealID, nodeSecret secret.Bytes) ([]byte, error) {
+	return keyring.WrapForNodes(nodeSecret, root, keyring.Context{Cluster: cluster, Generation: generation, Deal: deal})
+}
+
+// distributeShares hands every member its share and returns, in order, the members that proved that they can read theirs.
+func (d *dealer) distributeShares(ctx context.Context, cl fsm.Cluster, number uint64, deal shares.Deal, ids []string, list []shares.Share) (provers []string, why error) {
+	ctx, cancel := context.WithTimeout(ctx, proofTimeout)
+	defer cancel()
+	errs := replica.MapConcurrently(ids, func(id string) error {
+		return d.sendShare(ctx, cl, number, deal, id, list[slices.Index(ids, id)])
+	})
+	for i, id := range ids {
+		if errs[i] != nil {
+			why = errors.Join(why, fmt.Errorf("%s: %w", id, errs[i]))
+		} else {
+			provers = append(provers, id)
+		}
+	}
+	return provers, why
+}
+
+func (d *dealer) sendShare(ctx context.Context, cl fsm.Cluster, number uint64, deal shares.Deal, id string, share shares.Share) error {
+	nonce := make([]byte, 32)
+	rand.Read(nonce)
+	if id == d.cfg.ID {
+		if err := d.saveVerifiedMembers(ctx); err != nil {
+			return err
+		}
+		back, err := d.Shares.Put(ctx, number, deal, share)
+		if err != nil {
+			return err
+		}
+		defer back.Wipe()
+		return shares.VerifyProof(share, nonce, number, id, shares.Prove(back, nonce, number, id))
+	}
+	peer := d.peers.Client(id)
+	call, err := peer.CallKey(ctx, &peerpb.CallKeyRequest{})
+	if err != nil {
+		return replica.FromStatusError(err)
+	}
+	known, err := d.verifiedMembers(cl)
+	if err != nil {
+		return err
+	}
+	bare, err := share.MarshalBinary()
+	if err != nil {
+		return err
+	}
+	defer clear(bare)
+	plain, err := encodeSharePayload(bare, known)
+	if err != nil {
+		return err
+	}
+	defer clear(plain)
+	sealed, err := hybrid.Seal(call.PublicKey, dealInfo(cl.ID, number, id), plain)
+	if err != nil {
+		return err
+	}
+	reply, err := peer.StoreShare(ctx, &peerpb.StoreShareRequest{Deal: number, CallKey: call.Id, Sealed: sealed, Nonce: nonce})
+	if err != nil {
+		return replica.FromStatusError(err)
+	}
+	return shares.VerifyProof(share, nonce, number, id, reply.Proof)
+}
+
+// dealInfo binds an encrypted share to its deal and the node that gets it.
+func dealInfo(cluster [16]byte, number uint64, node string) []byte {
+	b := aad.AppendString(nil, "hizo/share/deal/v1")
+	b = aad.AppendBytes(b, cluster[:])
+	b = aad.AppendUint64(b, number)
+	return aad.AppendString(b, node)
+}
+
+// retireOldDeals has older shares destroyed once every member that proved its share has applied the commit. Any other member might
+// start with the older deal as the one in force.
+func (d *dealer) retireOldDeals(ctx context.Context, cl fsm.Cluster) error {
+	deal, ok := d.store.Deal(cl.Deal)
+	if !ok {
+		return fmt.Errorf("deal %d is not in the state", cl.Deal)
+	}
+	for _, id := range deal.Provers {
+		if _, member := d.store.Member(id); !member || id == d.cfg.ID {
+			continue
+		}
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		status, err := d.peers.Client(id).Status(ctx, &peerpb.StatusRequest{})
+		cancel()
+		if err != nil {
+			return fmt.Errorf("%s: %w", id, replica.FromStatusError(err))
+		}
+		if status.Applied < deal.Changed {
+			return fmt.Errorf("%s has not applied the commit yet", id)
+		}
+	}
+	_, err := d.term.Propose(ctx, &fsm.DealRetire{Number: cl.Deal})
+	return err
+}

@@ -1,0 +1,292 @@
+package keys
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/cluster/schedule"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/crypto/keyring"
+	"github.com/hizo/hizo/fsm"
+)
+
+// rotationCheckInterval is how often the leader looks whether keys have to be renewed.
+const rotationCheckInterval = time.Second
+
+const (
+	rewrapBatchSize = fsm.MaxRewraps // data keys read for one record
+	rewrapBytes     = 128 << 10      // of one record
+	// retireAfter is how long an older generation outlives its last data key: a reveal may have been given the old wrapping
+	// just before.
+	retireAfter = 5 * time.Second
+	// rewrapRetryInterval is how long a vault rests whose last data keys could not be opened.
+	rewrapRetryInterval = time.Minute
+)
+
+// rotator renews the cluster's own keys during one term. It begins what a schedule has made due, and renews the keys of vaults.
+// Whenever a data key is wrapped by an older generation of its vault's key, for whatever reason, it moves the data key to the
+// newest. Values are never touched. The root key and the nodes' shares are renewed by dealer, certificates by the roster's
+// duty.
+//
+// The state says what is due. What stands here only saves work, and a new leader begins without it.
+type rotator struct {
+	*Manager
+	term *replica.Term
+
+	cursor map[string]string    // by vault: how far the present pass over its data keys has come
+	idle   map[string]time.Time // by vault: since when the older generations wrap nothing
+	stuck  map[string]stuckPass // by vault: the last pass that could move nothing
+	busy   bool                 // there is more to do at once
+}
+
+type stuckPass struct {
+	to uint32 // generation
+	at time.Time
+}
+
+func (c *Manager) RunRotationTask(ctx context.Context, t *replica.Term) {
+	r := rotator{Manager: c, term: t, cursor: make(map[string]string), idle: make(map[string]time.Time), stuck: make(map[string]stuckPass)}
+	var looked time.Time
+	c.replica.Reconcile(ctx, func() error {
+		if c.Sealed() || !c.replica.Initialised() || !r.busy && time.Since(looked) < rotationCheckInterval {
+			return nil
+		}
+		looked = time.Now()
+		now := t.Now()
+		var errs []error // a renewal that fails holds up no other
+		for _, k := range c.store.KeyRotations() {
+			if err := r.step(ctx, k, now); err != nil {
+				errs = append(errs, fmt.Errorf("renew %s: %w", k.Name, err))
+			}
+		}
+		errs = append(errs, r.commitOperators(ctx), r.rewrap(ctx))
+		return errors.Join(errs...)
+	})
+}
+
+// NextKeyRotation returns when the schedule renews a key next, in Unix milliseconds, or 0 without a schedule.
+func NextKeyRotation(k fsm.KeyRotation, after time.Time) (int64, error) {
+	if k.Every == 0 && k.Cron == "" {
+		return 0, nil
+	}
+	s, err := schedule.Parse(schedule.Spec{Every: time.Duration(k.Every) * time.Millisecond, Cron: k.Cron, Zone: k.Zone, Window: k.Window})
+	if err != nil {
+		return 0, err
+	}
+	next, ok := s.Next(after)
+	if !ok {
+		return 0, fmt.Errorf("%w: it matches no date", schedule.ErrSpec)
+	}
+	return next.UnixMilli(), nil
+}
+
+// CheckRotatable returns nil if the keys that subject names can be renewed now, and the reason otherwise. Apply decides the same.
+func (c *Manager) CheckRotatable(subject string) error {
+	cl, ok := c.store.Cluster()
+	if !ok {
+		return replica.ErrNotInitialised
+	}
+	if cl.Deal == 0 && (subject == fsm.KeyNodeShares || subject == fsm.KeyRoot && len(c.store.Members()) > 1) {
+		return replica.ErrNoNodeShares
+	}
+	return nil
+}
+
+// step begins a renewal that a schedule has made due, or takes one that has begun further.
+func (r *rotator) step(ctx context.Context, k fsm.KeyRotation, now time.Time) error {
+	if k.Next != 0 && k.Next <= now.UnixMilli() {
+		next, err := NextKeyRotation(k, now)
+		if err != nil {
+			return err
+		}
+		return r.beginScheduled(ctx, k, next)
+	}
+	if k.Due == 0 {
+		return nil
+	}
+	vault, single := vaultOf(k.Name)
+	switch {
+	case k.Name == fsm.KeyCertificates:
+		for _, m := range r.store.Members() {
+			if replica.IsTrusted(m) && !issuedSince(m, k.Due) {
+				return nil // the roster's duty is at it
+			}
+		}
+	case k.Name == fsm.KeyVaults, single:
+		for _, v := range r.store.Vaults() {
+			if single && v.Name != vault {
+				continue
+			}
+			if err := r.rotateVaultKey(ctx, v, k.Due); err != nil {
+				return err
+			}
+		}
+	default:
+		return nil
+	}
+	return r.recordProgress(ctx, fsm.KeyRotationBegin{Name: k.Name, Done: true}, "finished")
+}
+
+// vaultOf is the vault that a subject or a key's purpose names, if it names one.
+func vaultOf(subject string) (string, bool) {
+	vault, ok := strings.CutPrefix(subject, "vault/")
+	return vault, ok && vault != ""
+}
+
+// beginScheduled starts what came due. Where that is not possible now, the schedule goes on to its next time.
+func (r *rotator) beginScheduled(ctx context.Context, k fsm.KeyRotation, next int64) error {
+	body := fsm.KeyRotationBegin{Name: k.Name, Next: next}
+	if k.Name == fsm.KeyOperatorShares {
+		if waiting, _ := r.store.OperatorSets(); waiting == nil {
+			offer, err := r.OperatorsBody(nil, 0)
+			if err == nil {
+				offer.Next = next
+				_, err := r.term.Propose(ctx, &offer, rotationAudit(k.Name, "scheduled"))
+				return err
+			}
+			r.log.Error("a scheduled renewal of the operators' shares was left out", "error", err)
+		}
+		body.Skip = true
+		return r.recordProgress(ctx, body, "skipped")
+	}
+	if err := r.CheckRotatable(k.Name); err != nil {
+		r.log.Error("a scheduled renewal was left out", "subject", k.Name, "error", err)
+		body.Skip = true
+		return r.recordProgress(ctx, body, "skipped")
+	}
+	return r.recordProgress(ctx, body, "scheduled")
+}
+
+// recordProgress records how far a renewal has come.
+func (r *rotator) recordProgress(ctx context.Context, body fsm.KeyRotationBegin, detail string) error {
+	r.log.Info("renewal of the cluster's keys", "subject", body.Name, "what", detail)
+	_, err := r.term.Propose(ctx, &body, rotationAudit(body.Name, detail))
+	return err
+}
+
+func rotationAudit(subject, detail string) fsm.Audit {
+	return fsm.Audit{Action: "keys.rotate", Resource: subject, Decision: fsm.Allowed, Detail: detail}
+}
+
+// rotateVaultKey adds a generation to a vault's key, unless the newest one was made since the renewal became due.
+func (r *rotator) rotateVaultKey(ctx context.Context, v fsm.Vault, due int64) error {
+	if newest, ok := r.store.Key(keyring.Vault(v.Name), v.Generation); ok && newest.Created >= due {
+		return nil
+	}
+	body, err := r.VaultKeyBody(v.Name)
+	if err != nil {
+		return err
+	}
+	_, err = r.term.Propose(ctx, &body, fsm.Audit{
+		Action: "vault.rotate-key", Resource: v.Name, Decision: fsm.Allowed, Detail: fmt.Sprintf("generation=%d", body.Key.Generation),
+	})
+	return err
+}
+
+// VaultKeyBody makes the next generation of a vault's key. The caller authorises and proposes it. Afterwards the leader moves
+// the data keys to it.
+func (c *Manager) VaultKeyBody(vault string) (fsm.KeyAdd, error) {
+	ring, err := c.Keyring()
+	if err != nil {
+		return fsm.KeyAdd{}, err
+	}
+	purpose := keyring.Vault(vault)
+	key, err := ring.Generate(purpose, c.store.KeyGeneration(purpose)+1)
+	if err != nil {
+		return fsm.KeyAdd{}, err
+	}
+	return fsm.KeyAdd{Key: ToStoredKey(key, c.store.Time())}, nil
+}
+
+// rewrap does one bounded step: it moves data keys of the first vault that needs it, or retires a generation.
+func (r *rotator) rewrap(ctx context.Context) error {
+	r.busy = false
+	older := make(map[string][]fsm.WrappedKey)
+	for _, k := range r.store.Keys() {
+		if vault, ok := vaultOf(k.Purpose); ok && k.Generation < r.store.KeyGeneration(k.Purpose) {
+			older[vault] = append(older[vault], k)
+		}
+	}
+	for _, v := range r.store.Vaults() {
+		live := uint64(0)
+		for _, k := range older[v.Name] {
+			live += k.Live
+		}
+		switch {
+		case len(older[v.Name]) == 0:
+			delete(r.idle, v.Name)
+		case live > 0:
+			delete(r.idle, v.Name)
+			if s := r.stuck[v.Name]; s.to == v.Generation && time.Since(s.at) < rewrapRetryInterval {
+				continue
+			}
+			return r.rewrapDataKeys(ctx, v)
+		case r.idle[v.Name].IsZero():
+			r.idle[v.Name] = r.cfg.Clock()
+		case r.cfg.Clock().Sub(r.idle[v.Name]) >= retireAfter:
+			return r.retireGeneration(ctx, older[v.Name][0])
+		}
+	}
+	return nil
+}
+
+// rewrapDataKeys wraps the next data keys of a vault by the newest generation of its key.
+func (r *rotator) rewrapDataKeys(ctx context.Context, v fsm.Vault) error {
+	ring, err := r.Keyring()
+	if err != nil {
+		return err
+	}
+	cl, _ := r.store.Cluster()
+	list, last := r.store.StaleData(v.Name, v.Generation, r.cursor[v.Name], rewrapBatchSize)
+	r.cursor[v.Name] = last
+	body := fsm.KeyRewrap{Vault: v.Name, Generation: v.Generation}
+	size := 0
+	var failed error
+	for _, stale := range list {
+		bind := envelope.Bind{Cluster: cl.ID, Vault: v.Name, Path: stale.Path, Version: uint64(stale.Version)}
+		moved, err := envelope.Rewrap(ring, bind, envelope.Sealed(stale.Data), v.Generation)
+		if err != nil {
+			// A data key that cannot be opened keeps its generation, and that generation is not retired: nothing is lost.
+			failed = fmt.Errorf("a data key of vault %s cannot be moved from generation %d: %w", v.Name, stale.Data.Generation, err)
+			continue
+		}
+		body.Items = append(body.Items, fsm.RewrappedKey{Path: stale.Path, Version: stale.Version, From: stale.Data.Generation, WrappedKey: moved.WrappedKey})
+		if size += len(stale.Path) + len(moved.WrappedKey) + 16; size > rewrapBytes {
+			r.cursor[v.Name] = "" // the next pass takes the rest
+			break
+		}
+	}
+	delete(r.stuck, v.Name)
+	r.busy = true // with the rest of this vault, or with the next one
+	if len(body.Items) == 0 {
+		if last == "" {
+			r.stuck[v.Name] = stuckPass{v.Generation, time.Now()}
+		}
+		return failed
+	}
+	if _, err := r.term.Propose(ctx, &body); err != nil {
+		r.cursor[v.Name], r.busy = "", false
+		return fmt.Errorf("rewrap data keys of vault %s: %w", v.Name, err)
+	}
+	return failed
+}
+
+// retireGeneration drops a generation that wraps nothing any more. Other nodes that have it in memory drop it at their next start, or
+// when the root key is renewed.
+func (r *rotator) retireGeneration(ctx context.Context, k fsm.WrappedKey) error {
+	_, err := r.term.Propose(ctx, &fsm.KeyRetire{Purpose: k.Purpose, Generation: k.Generation}, fsm.Audit{
+		Action: "keys.retire", Resource: k.Purpose, Decision: fsm.Allowed, Detail: fmt.Sprintf("generation=%d", k.Generation),
+	})
+	if err != nil {
+		return fmt.Errorf("retire generation %d of %s: %w", k.Generation, k.Purpose, err)
+	}
+	if ring, err := r.Keyring(); err == nil {
+		ring.Forget(k.Purpose, k.Generation)
+	}
+	r.log.Info("retired a key generation", "purpose", k.Purpose, "generation", k.Generation)
+	return nil
+}

@@ -1,0 +1,221 @@
+package keys
+
+import (
+	"bytes"
+	"context"
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/crypto/seal"
+	"github.com/hizo/hizo/fsm"
+)
+
+const servingName = "serving-keys"
+
+// ServingKeys sign the TLS handshakes of clients, so that the HSM does not have to. A node unwraps them once, at its start:
+//
+//	DataDir/serving-keys   JSON list of PKCS#8 keys, newest first, wrapped by the HSM (seal.WriteFile)
+//
+// The node offers its newest key to the leader, which certifies it. To renew its certificate, the node offers a new key. A key is
+// on the disk before it is offered, and the key before it stays, so a crash leaves no certificate without its key.
+type ServingKeys struct {
+	seal seal.Seal
+	path string
+
+	writing sync.Mutex // one change of the file at a time
+
+	mu         sync.Mutex      // guards all below; never held while the HSM works
+	keys       []crypto.Signer // one or two, newest first
+	saved      bool
+	certSource string // PEM that shown was chosen from
+	cert       *tls.Certificate
+}
+
+// OpenServingKeys reads the keys, or makes one. It writes nothing: the node may have been started with another node's HSM.
+func OpenServingKeys(ctx context.Context, cfg replica.Config) (*ServingKeys, error) {
+	s := &ServingKeys{seal: cfg.Seal, path: filepath.Join(cfg.DataDir, servingName)}
+	b, err := seal.ReadFile(ctx, s.seal, s.path, servingName)
+	defer clear(b)
+	switch {
+	case err == nil:
+		s.saved = true
+		return s, s.decode(b)
+	case errors.Is(err, seal.ErrAuth):
+		cfg.Logger.Warn("this node's key for clients cannot be read: the HSM signs their handshakes until the leader has certified a new key", "error", err)
+	case !errors.Is(err, fs.ErrNotExist):
+		return nil, err
+	}
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	s.keys = []crypto.Signer{key}
+	return s, err
+}
+
+func (s *ServingKeys) decode(b []byte) error {
+	unknown := fmt.Errorf("%s has an unknown format: delete it, and the node makes a new key", s.path)
+	var list [][]byte
+	if json.Unmarshal(b, &list) != nil || len(list) == 0 {
+		return unknown
+	}
+	for _, der := range list {
+		key, err := x509.ParsePKCS8PrivateKey(der)
+		clear(der)
+		signer, ok := key.(crypto.Signer)
+		if err != nil || !ok {
+			return unknown
+		}
+		s.keys = append(s.keys, signer)
+	}
+	return nil
+}
+
+// newest returns the newest key, and whether it is on the disk.
+func (s *ServingKeys) newest() (crypto.Signer, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.keys[0], s.saved
+}
+
+// Offer returns the PKIX key that the leader may certify, or nil.
+func (s *ServingKeys) Offer() []byte {
+	if key, saved := s.newest(); saved {
+		return publicOf(key)
+	}
+	return nil
+}
+
+// publicOf returns a public key in PKIX form, or nil if it has none.
+func publicOf(key crypto.Signer) []byte {
+	der, _ := x509.MarshalPKIXPublicKey(key.Public())
+	return der
+}
+
+// save makes sure that the newest key is on the disk. With renew, that is a new key.
+func (s *ServingKeys) save(ctx context.Context, renew bool) error {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	have, saved := s.newest()
+	keys := []crypto.Signer{have}
+	if renew {
+		key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+		if err != nil {
+			return err
+		}
+		keys = []crypto.Signer{key, have}
+	} else if saved {
+		return nil
+	}
+	var list [][]byte
+	for _, key := range keys {
+		der, err := x509.MarshalPKCS8PrivateKey(key)
+		if err != nil {
+			return err
+		}
+		defer clear(der)
+		list = append(list, der)
+	}
+	b, err := json.Marshal(list)
+	if err != nil {
+		return err
+	}
+	defer clear(b)
+	if err := seal.WriteFile(ctx, s.seal, s.path, servingName, b); err != nil {
+		return fmt.Errorf("this node's key for clients: %w", err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.keys, s.saved = keys, true
+	return nil
+}
+
+// SaveAndOffer returns the offer of the first node of a cluster, which certifies itself.
+func (s *ServingKeys) SaveAndOffer(ctx context.Context) ([]byte, error) {
+	err := s.save(ctx, false)
+	return s.Offer(), err
+}
+
+// RunServingKeyLoop saves this node's serving key once the node is a member, and makes a new one when its certificate is due.
+func (c *Manager) RunServingKeyLoop() {
+	identity := publicOf(c.cfg.Seal.Identity())
+	var renewed time.Time
+	c.replica.Reconcile(c.replica.Ctx, func() error {
+		m, _ := c.store.Member(c.cfg.ID)
+		if !bytes.Equal(m.Key, identity) {
+			return nil
+		}
+		now := c.replica.Now()
+		if time.Since(renewed) < 24*time.Hour { // by a clock that is far ahead, each new certificate would be due at once
+			now = time.UnixMilli(c.store.Time())
+		}
+		renew := CertificateHasKey(m, c.Serving.Offer()) && c.needsCertificate(m, now)
+		err := c.Serving.save(c.replica.Ctx, renew)
+		if err != nil {
+			replica.Pause(c.replica.Ctx, time.Second)
+		} else if renew {
+			renewed = time.Now()
+		}
+		return err
+	})
+}
+
+// CertificateHasKey says whether a member's first certificate is for this PKIX key.
+func CertificateHasKey(m fsm.Member, key []byte) bool {
+	cert, err := ParseCertificate(m.ClientCert)
+	return err == nil && bytes.Equal(cert.RawSubjectPublicKeyInfo, key)
+}
+
+// ServingKey returns the SHA-256 of the PKIX key that clients pin to initialise a cluster at this node. Until then, each start of
+// the node makes another key.
+func (c *Manager) ServingKey() [32]byte {
+	key, _ := c.Serving.newest()
+	return sha256.Sum256(publicOf(key))
+}
+
+// ClientCertificate returns the certificate that this node shows to clients now: the first of its certificates whose key it has.
+// Until the CA has signed one, the certificate is self-signed, and the bootstrap file pins it. It does not call the HSM.
+func (c *Manager) ClientCertificate() (*tls.Certificate, error) {
+	m, _ := c.store.Member(c.cfg.ID)
+	s := c.Serving
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.cert == nil || s.certSource != string(m.ClientCert) {
+		cert, err := chooseCertificate(c.cfg.ID, m.ClientCert, append(slices.Clone(s.keys), s.seal.Identity()))
+		if err != nil {
+			return nil, err
+		}
+		s.certSource, s.cert = string(m.ClientCert), cert
+	}
+	return s.cert, nil
+}
+
+func chooseCertificate(id string, issued []byte, keys []crypto.Signer) (*tls.Certificate, error) {
+	for block, rest := pem.Decode(issued); block != nil; block, rest = pem.Decode(rest) {
+		cert, err := x509.ParseCertificate(block.Bytes)
+		for _, key := range keys {
+			if err == nil && bytes.Equal(cert.RawSubjectPublicKeyInfo, publicOf(key)) {
+				return &tls.Certificate{Certificate: [][]byte{cert.Raw}, PrivateKey: key}, nil
+			}
+		}
+	}
+	template := nodeTemplate(fsm.Member{ID: id}, nil, time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC))
+	template.NotAfter = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
+	der, err := x509.CreateCertificate(rand.Reader, template, template, keys[0].Public(), keys[0])
+	if err != nil {
+		return nil, fmt.Errorf("sign this node's own certificate: %w", err)
+	}
+	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: keys[0]}, nil
+}

@@ -1,0 +1,288 @@
+package membership
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/time/rate"
+	"google.golang.org/grpc/peer"
+
+	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/cluster/peerpb"
+	"github.com/hizo/hizo/crypto/envelope"
+	"github.com/hizo/hizo/crypto/seal"
+	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// JoinServer answers strangers, who have proven a key and nothing else. A few refusals for each network have audit records of their
+// own. The others are counted.
+type JoinServer struct {
+	peerpb.UnimplementedJoiningServer
+	manager    *Manager
+	forward    func(ctx context.Context, cmd fsm.Command) (fsm.Result, error) // records by way of the leader
+	attempts   *limit.Limiter
+	records    *limit.Limiter // refusals with a record of their own
+	malformed  limit.Refusals
+	logLimiter *rate.Limiter // in the log of the process
+}
+
+var (
+	joinAttempts = limit.LimiterConfig{
+		Address: limit.Rate{Every: time.Second, Burst: 10}, Total: limit.Rate{Every: 50 * time.Millisecond, Burst: 160},
+	}
+	joinRecords = limit.LimiterConfig{
+		Address: limit.Rate{Every: time.Minute, Burst: 5}, Total: limit.Rate{Every: 30 * time.Second, Burst: 100},
+	}
+	joinSummaries = limit.Rate{Every: time.Minute, Burst: 10} // records of counts, while attempts go on
+)
+
+const (
+	joinSummaryInterval = 10 * time.Second // one record of counted attempts
+	joinAuditTimeout    = 10 * time.Second // for a record, also if the node has hung up
+)
+
+func NewJoinServer(r *Manager, forward func(context.Context, fsm.Command) (fsm.Result, error)) *JoinServer {
+	nobody := limit.NewKnownNetworks(nil) // members don't join
+	return &JoinServer{
+		manager: r, forward: forward, logLimiter: limit.LogLines(),
+		attempts: limit.NewLimiter(joinAttempts, nobody), records: limit.NewLimiter(joinRecords, nobody),
+	}
+}
+
+// joinRejectedError is a refusal that the audit log shows.
+type joinRejectedError struct{ why string }
+
+func (e *joinRejectedError) Error() string { return e.why + ": " + replica.ErrJoinToken.Error() }
+func (e *joinRejectedError) Unwrap() error { return replica.ErrJoinToken }
+
+func (s *JoinServer) Join(ctx context.Context, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
+	var from netip.Addr
+	if p, ok := peer.FromContext(ctx); ok {
+		from = limit.AddrOf(p.Addr)
+	}
+	if !s.attempts.Allow(from, "").OK {
+		return nil, replica.ErrOverloaded
+	}
+	caller, ok := s.manager.cfg.Transport.PeerOf(ctx)
+	if !ok {
+		return nil, replica.ErrNotAllowed
+	}
+	reply, err := s.manager.admit(ctx, caller.Key, req)
+	if err == nil {
+		return reply, nil
+	}
+	if refused, ok := errors.AsType[*joinRejectedError](err); ok && s.records.Allow(from, "").OK {
+		if lost := s.auditRejections(ctx, "node/"+req.Node, refused.why+" key="+shortHex(caller.Key[:]), 1, []string{limit.Network(from).String()}); lost != nil {
+			return nil, lost
+		}
+	}
+	if errors.Is(err, replica.ErrNotAllowed) {
+		s.malformed.Add(from)
+	}
+	if s.logLimiter.Allow() {
+		s.manager.log.Warn("refused a join", "node", req.Node[:min(len(req.Node), 64)], "key", shortHex(caller.Key[:]), "from", from, "error", err)
+	}
+	return nil, err
+}
+
+// auditRejections writes one record of refused attempts. Only Auditors see the networks that they came from.
+func (s *JoinServer) auditRejections(ctx context.Context, resource, detail string, count uint32, sources []string) error {
+	cl, ok := s.manager.store.Cluster()
+	if !ok {
+		return replica.ErrNotInitialised
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), joinAuditTimeout)
+	defer cancel()
+	var from netip.Addr
+	if p, err := netip.ParsePrefix(sources[0]); err == nil && len(sources) == 1 {
+		from = p.Addr()
+	}
+	const principal, action = "anonymous", "join"
+	audit := fsm.Audit{Action: action, Resource: resource, Decision: fsm.Failed, Detail: detail, Count: count}
+	bind := envelope.AuditBind(principal, action, resource)
+	body := envelope.AppendPrivatePart(nil, from, "", [16]byte{}, envelope.EncodeClaims(map[string]string{"sources": strings.Join(sources, " ")}))
+	ring, err := s.manager.keys.Keyring()
+	if err == nil {
+		audit.Generation = cl.AuditGeneration
+		audit.Private, err = envelope.SealAudit(ring, cl.AuditGeneration, bind, body)
+	} else { // sealed
+		audit.Private, err = envelope.SealAuditTo(cl.AuditPublicKey, cl.ID, 1, bind, body)
+	}
+	if err != nil {
+		return err
+	}
+	result, err := s.forward(ctx, fsm.Command{Principal: principal, Audits: []fsm.Audit{audit}})
+	if err != nil {
+		return err
+	}
+	return replica.ResultError(result)
+}
+
+// RunSummaryLoop records the attempts that have no record of their own, and the connections that a limit of the transport has closed.
+// What can't be recorded now is kept.
+func (s *JoinServer) RunSummaryLoop(ctx context.Context) {
+	tick := time.NewTicker(joinSummaryInterval)
+	defer tick.Stop()
+	pace := joinSummaries.Limiter()
+	var count uint64
+	var sources []string
+	for {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		for _, flood := range slices.Concat(s.attempts.Drain(), s.records.Drain(), []limit.Flood{s.malformed.Drain(), s.manager.cfg.Transport.Limited()}) {
+			count += flood.Count
+			for _, from := range flood.Sources {
+				if !slices.Contains(sources, from) && len(sources) < 8 {
+					sources = append(sources, from)
+				}
+			}
+		}
+		if count == 0 || !pace.Allow() {
+			continue
+		}
+		if err := s.auditRejections(ctx, "", "refused, and counted", uint32(min(count, 1<<32-1)), sources); err != nil {
+			s.manager.log.Warn("the count of refused joins could not be recorded yet", "error", err)
+			continue
+		}
+		count, sources = 0, nil
+	}
+}
+
+// admit lets the node with this key in, if it has the secret of a token that names it.
+func (r *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
+	cl, ok := r.store.Cluster()
+	if !ok {
+		return nil, replica.ErrNotInitialised
+	}
+	if sha256.Sum256(req.PublicKey) != key || !isNodeName(req.Node) || len(req.Secret) != 32 ||
+		len(req.PeerAddr) > 255 || len(req.ClientAddr) > 255 || len(req.SealKind) > 32 {
+		return nil, replica.ErrNotAllowed
+	}
+	if !r.replica.IsLeader() {
+		leader, ok := r.store.Member(r.replica.Leader().ID)
+		if !ok {
+			return nil, &replica.NotLeaderError{}
+		}
+		sum := sha256.Sum256(leader.Key)
+		return &peerpb.JoinReply{Leader: &peerpb.Member{Id: leader.ID, PeerAddr: leader.PeerAddr, Key: sum[:]}}, nil
+	}
+	ring, err := r.keys.Keyring()
+	if err != nil {
+		return nil, err
+	}
+	refuse := func(why string) (*peerpb.JoinReply, error) { return nil, &joinRejectedError{why} }
+	hash := joinHash(cl.ID, req.Secret)
+	token, ok := r.store.JoinToken(hash)
+	switch {
+	case !ok:
+		return refuse("unknown token")
+	case replica.VerifyMAC(ring, cl, token, token.MAC) != nil:
+		return refuse("token record changed outside the cluster")
+	case token.Node != req.Node:
+		return refuse("token of another node")
+	case !bytes.Equal(token.Fingerprint, key[:]):
+		return refuse("token of another key")
+	case cl.RequireHardware && req.SealKind == string(seal.Software):
+		return refuse("this cluster requires a hardware seal")
+	}
+	if level := r.store.Level(); req.Level < level {
+		return nil, fmt.Errorf("%w (it knows levels up to %d, the cluster is at %d)", replica.ErrTooOld, req.Level, level)
+	}
+	if m, ok := r.store.Member(req.Node); ok && bytes.Equal(m.Key, req.PublicKey) && token.Used {
+		if slices.Contains(r.replica.Voters(), req.Node) {
+			// Majorities have counted on this voter's log. Without that log it could elect a leader that lacks acknowledged
+			// records.
+			return refuse("this node was a voter and its data directory is gone: hizo cluster remove " + req.Node + " before it joins again")
+		}
+		// The answer to the first call was lost, or the leader could not reach the node at the address that it gave.
+		announcement := &peerpb.AnnounceRequest{PeerAddr: req.PeerAddr, ClientAddr: req.ClientAddr, Level: req.Level}
+		if err := r.HandleAnnouncement(ctx, m, announcement); err != nil {
+			return nil, err
+		}
+		return r.joinReply(cl), nil
+	}
+	if m, ok := r.store.Member(req.Node); ok {
+		return refuse("a member has this name, with " + describeKey(m, req.PublicKey) + " key: if its disk is gone, hizo cluster remove " + req.Node + " and make a new token")
+	}
+	// Apply checks these too, but it writes a record each time.
+	if token.Used {
+		return refuse("token was used")
+	}
+	if token.Expires <= r.store.Time() {
+		return refuse("token has expired")
+	}
+	member := fsm.Member{ID: req.Node, PeerAddr: req.PeerAddr, ClientAddr: req.ClientAddr, Key: req.PublicKey, SealKind: req.SealKind, NonVoter: token.NonVoter, Level: req.Level}
+	if member.MAC, err = replica.ComputeMAC(ring, cl, member); err != nil {
+		return nil, err
+	}
+	result, err := r.leader.Propose(ctx, fsm.Command{
+		Principal: "node/" + req.Node,
+		Reads:     []fsm.Read{{Object: fsm.ObjMember(req.Node), Index: r.store.Index(fsm.ObjMember(req.Node))}},
+		Audits:    []fsm.Audit{{Action: "join", Resource: "node/" + req.Node, Decision: fsm.Allowed}},
+		Body:      &fsm.MemberJoin{Token: hash, Member: member},
+	})
+	if err != nil {
+		return nil, err
+	}
+	switch result.Code {
+	case fsm.CodeOK:
+		r.RefreshDirectory() // now, because the leader dials the new node at once
+		return r.joinReply(cl), nil
+	case fsm.CodeUsed:
+		return nil, fmt.Errorf("token was used: %w", replica.ErrJoinToken)
+	case fsm.CodeExpired:
+		return nil, fmt.Errorf("token has expired: %w", replica.ErrJoinToken)
+	case fsm.CodeSuperseded, fsm.CodeClock, fsm.CodeFenced, fsm.CodeSealed:
+		return nil, replica.ResultError(result)
+	}
+	return nil, fmt.Errorf("%w: %w", replica.ErrJoinToken, replica.ResultError(result))
+}
+
+func describeKey(m fsm.Member, key []byte) string {
+	if bytes.Equal(m.Key, key) {
+		return "this"
+	}
+	return "another"
+}
+
+// joinReply is the answer to a node that was admitted. It names the members that will open Raft streams to it.
+func (r *Manager) joinReply(cl fsm.Cluster) *peerpb.JoinReply {
+	reply := &peerpb.JoinReply{Cluster: cl.ID[:]}
+	for _, p := range peersOf(r.store.Members(), r.mayVote) {
+		if p.Raft {
+			reply.Members = append(reply.Members, &peerpb.Member{Id: p.ID, PeerAddr: p.Addr, Key: p.Key[:]})
+		}
+	}
+	reply.Index = r.store.Position().Index // read after the members, so that a state of this index is not older than they are
+	return reply
+}
+
+var errNodeName = errors.New("a node's name has 1 to 64 characters of a-z, 0-9, '-', '_' and '.', a letter or digit at both ends, no two dots in a row")
+
+// isNodeName is the same rule as that of api/name.Node, which this package must not import.
+func isNodeName(s string) bool {
+	alnum := func(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <= '9' }
+	if s == "" || len(s) > 64 || !alnum(s[0]) || !alnum(s[len(s)-1]) || strings.Contains(s, "..") {
+		return false
+	}
+	for i := range len(s) {
+		if c := s[i]; !alnum(c) && c != '-' && c != '_' && c != '.' {
+			return false
+		}
+	}
+	return true
+}
+
+func shortHex(b []byte) string { return hex.EncodeToString(b[:min(len(b), 8)]) }

@@ -1,0 +1,77 @@
+package membership
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/cluster/peerpb"
+	"github.com/hizo/hizo/crypto/identity"
+	"github.com/hizo/hizo/crypto/seal/attest"
+	"github.com/hizo/hizo/fsm"
+)
+
+// attestTimeout bounds a proof. A chip may have to derive an RSA key for it.
+const attestTimeout = time.Minute
+
+// Attest has a member prove that its keys live in a TPM whose certificate one of roots has issued. The member need not be
+// approved. Errors are those of attest.Verify.
+func (r *Manager) Attest(ctx context.Context, m fsm.Member, roots *x509.CertPool) (attest.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, attestTimeout)
+	defer cancel()
+	public, _, err := identity.Parse(m.Key)
+	if err != nil {
+		return attest.Result{}, err
+	}
+	prover, err := r.Prover(m.ID)
+	if err != nil {
+		return attest.Result{}, err
+	}
+	return attest.Verify(ctx, prover, attest.Expected{Identity: public, Roots: roots, Now: r.cfg.Clock()})
+}
+
+// Prover returns the TPM of a member, which may be this node.
+func (r *Manager) Prover(id string) (attest.Prover, error) {
+	if id != r.cfg.ID {
+		return peerProver{r.peers.Client(id)}, nil
+	}
+	if p, ok := r.cfg.Seal.(attest.Prover); ok {
+		return p, nil
+	}
+	return nil, fmt.Errorf("its seal is of the type %s, not tpm", r.cfg.Seal.Kind())
+}
+
+// peerProver is the TPM of another member.
+type peerProver struct{ peer peerpb.PeersClient }
+
+func (p peerProver) Certify(ctx context.Context, nonce []byte) (attest.Evidence, error) {
+	reply, err := p.peer.Certify(ctx, &peerpb.CertifyRequest{Nonce: nonce})
+	key := func(k *peerpb.CertifiedKey) attest.CertifiedKey {
+		return attest.CertifiedKey{Public: k.GetPublic(), Statement: k.GetStatement(), Signature: k.GetSignature()}
+	}
+	return attest.Evidence{
+		Certificate: reply.GetCertificate(), AttestationKey: reply.GetAttestationKey(),
+		Identity: key(reply.GetIdentity()), Wrapping: key(reply.GetWrapping()),
+	}, proverError(err)
+}
+
+func (p peerProver) Activate(ctx context.Context, c attest.Credential) ([]byte, error) {
+	reply, err := p.peer.Activate(ctx, &peerpb.ActivateRequest{Blob: c.Blob, Seed: c.Seed})
+	return reply.GetSecret(), proverError(err)
+}
+
+// proverError quotes the other node's words: nobody trusts that node yet, and the text goes to a person's terminal.
+func proverError(err error) error {
+	switch status.Code(err) {
+	case codes.OK:
+		return nil
+	case codes.Unimplemented:
+		return errors.New("its hizod is too old to give a proof; upgrade it")
+	}
+	return fmt.Errorf("the call to the node ended with %.300q", status.Convert(err).Message())
+}

@@ -1,0 +1,59 @@
+// Package membership manages the members of a cluster: joining, approval, addresses, gossip, health
+// tracking, promotion to voter, and leadership transfer.
+package membership
+
+import (
+	"log/slog"
+	"sync"
+	"sync/atomic"
+
+	"github.com/hizo/hizo/cluster/internal/keys"
+	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Manager maintains the members of the cluster, their addresses, and the set of voters.
+type Manager struct {
+	replica *replica.Replica
+	cfg     replica.Config
+	log     *slog.Logger
+	store   *fsm.Store
+	peers   *replica.PeerClients
+
+	leader     replica.Leader // this node, where it leads
+	Leadership *LeadershipTransfer
+	keys       *keys.Manager
+	Health     *HealthTracker
+	Gossip     *Gossiper
+
+	JoinMu sync.Mutex // one Init or Join at a time
+	seed   replica.SealedFile[seedFile]
+
+	offeredKeys sync.Map                 // identity key to serving key, both PKIX: from members' answers to this leader, until certify takes them
+	seeds       atomic.Pointer[seedFile] // what seed holds; nil: this node did not join, or has given it up
+
+	refreshing sync.Mutex // one refreshDirectory at a time
+}
+
+// NewManager returns the membership manager of a replica, and fills the configured Directory. leader
+// is the local node, through which the manager proposes records.
+func NewManager(r *replica.Replica, km *keys.Manager, leader replica.Leader) (*Manager, error) {
+	m := &Manager{
+		replica: r, cfg: r.Config, log: r.Log, store: r.Store, peers: r.Peers, keys: km, leader: leader,
+		seed: replica.NewSealedFile[seedFile](r, replica.SeedsFile, replica.SeedsFile),
+	}
+	m.Health = &HealthTracker{Probe: m.fetchApplied}
+	m.Leadership = &LeadershipTransfer{replica: r, cfg: r.Config, log: r.Log, store: r.Store, peers: r.Peers, keys: km}
+	m.Gossip = &Gossiper{
+		replica: r, cfg: r.Config, log: r.Log, store: r.Store, keys: km,
+		file: replica.NewSealedFile[[][]byte](r, replica.GossipFile, replica.GossipFile),
+	}
+	if err := m.loadSeeds(); err != nil {
+		return nil, err
+	}
+	m.RefreshDirectory()
+	return m, nil
+}
+
+// WasAdmitted reports whether a cluster has accepted this node's join request.
+func (r *Manager) WasAdmitted() bool { return r.seeds.Load() != nil }

@@ -1,0 +1,91 @@
+package replica
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+)
+
+// Peer is what transport knows about a member. Key is the SHA-256 of its PKIX public key. Only approved members that are not
+// quarantined may open Raft streams, because a node that does can depose leaders and write logs. Peer is an alias of an unnamed
+// type, so that packages cluster and transport need not import each other.
+type Peer = struct {
+	ID, Addr string
+	Key      [32]byte
+	Raft     bool // may open Raft streams to this node
+	// Clients says that the node may pass connections of clients on to this node, and say whose they are.
+	Clients bool
+}
+
+// Directory says which keys belong to members. Transport asks it at every accept and dial. It is made before the node, because
+// the port opens first. It is empty until the node fills it.
+type Directory struct {
+	current   atomic.Pointer[directory]
+	overrides sync.Map // id to move: members that were found at another address than the state has
+}
+
+// addrOverride is an address that counts as long as the state has the address instead.
+type addrOverride struct{ replaces, addr string }
+
+type directory struct {
+	byID  map[string]Peer
+	byKey map[[32]byte]Peer
+}
+
+// NewDirectory makes an empty directory.
+func NewDirectory() *Directory {
+	d := &Directory{}
+	d.Set(nil)
+	return d
+}
+
+// Peer finds a member by its id.
+func (d *Directory) Peer(id string) (Peer, bool) {
+	p, ok := d.current.Load().byID[id]
+	if m, moved := d.overrides.Load(id); moved && m.(addrOverride).replaces == p.Addr {
+		p.Addr = m.(addrOverride).addr
+	}
+	return p, ok
+}
+
+// SetAddr notes the address of a member that was found elsewhere, and returns whether that is news.
+func (d *Directory) SetAddr(id, addr string) bool {
+	p, ok := d.current.Load().byID[id]
+	if !ok {
+		return false
+	}
+	if addr == p.Addr {
+		_, had := d.overrides.LoadAndDelete(id)
+		return had
+	}
+	was, had := d.overrides.Swap(id, addrOverride{replaces: p.Addr, addr: addr})
+	return !had || was != addrOverride{replaces: p.Addr, addr: addr}
+}
+
+// ByKey finds a member by its key.
+func (d *Directory) ByKey(key [32]byte) (Peer, bool) {
+	p, ok := d.current.Load().byKey[key]
+	return p, ok
+}
+
+// IDs returns the members' ids in order.
+func (d *Directory) IDs() []string { return slices.Sorted(maps.Keys(d.current.Load().byID)) }
+
+// Set replaces the members. It returns those that are gone, have another key now, or have lost a right.
+func (d *Directory) Set(peers []Peer) (gone []string) {
+	next := &directory{byID: make(map[string]Peer, len(peers)), byKey: make(map[[32]byte]Peer, len(peers))}
+	for _, p := range peers {
+		next.byID[p.ID] = p
+		next.byKey[p.Key] = p
+	}
+	if old := d.current.Swap(next); old != nil {
+		for id, p := range old.byID {
+			if again, ok := next.byID[id]; !ok || again.Key != p.Key || p.Raft && !again.Raft || p.Clients && !again.Clients {
+				gone = append(gone, id)
+			}
+		}
+	}
+	slices.Sort(gone)
+	return gone
+}

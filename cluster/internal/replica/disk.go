@@ -1,0 +1,190 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hizo/hizo/cluster/logstore"
+)
+
+// A node must stop writing before its disk is full. If an append to the log fails, the leader's term ends with unknown
+// outcomes. If writing the state fails, the process ends, and does not start again until an operator has freed space.
+//
+// So the node keeps a reserve of disk space. Half of it is a file, the ballast, which keeps other programs from using that
+// space. avail is the free space including the ballast:
+//
+//	avail < reserve        Low: a leader hands over to a voter with enough space. If there is none, it refuses records. A
+//	                       follower goes on.
+//	free  < reserve / 8    The node deletes the ballast, and uses its space.
+//	avail < reserve / 4    Full: the node appends no commands to its log. Raft sends them again later. The node still votes, which
+//	                       takes a few bytes. With a reserve below 24 MiB, this limit is up to 2 MiB higher.
+//	avail > reserve * 9/8  The node works normally again, and makes the ballast again.
+//
+// The node measures the free space every diskEvery, and after each 1/64 of the reserve that it appends to the log. A record is
+// written up to a few times: to the log, and to the log and the tables of the state. So the node writes less than an eighth of
+// the reserve between two measurements.
+const DiskCheckInterval = 250 * time.Millisecond
+
+// Defaults of Config.DiskReserve, of a server.
+const (
+	DefaultReserve = 256 << 20
+	minReserve     = 16 << 20
+)
+
+// ErrDiskFull says that the leader's disk is nearly full. Nothing was proposed.
+var ErrDiskFull = errors.New("the leader's disk is nearly full, and no other voter has more space: free some space in the file system of its data_dir. The leader then goes on by itself")
+
+// DiskStatus is the free space in the file system of the data directory.
+type DiskStatus struct {
+	Free    uint64 // bytes that this process may still write, including its ballast
+	Total   uint64 // of the file system
+	Reserve uint64 // bytes that the node keeps free; 0: it measures nothing
+	Low     bool   // less than the reserve is free: this node does not lead
+	Full    bool   // almost nothing is free: this node appends no commands to its log
+}
+
+// Describe describes the status for operators.
+func (d DiskStatus) Describe() string {
+	return fmt.Sprintf("%d MiB are free in the file system of data_dir, and %d MiB are reserved: free some space there. This node then goes on by itself",
+		d.Free>>20, d.Reserve>>20)
+}
+
+// Disk watches the file system of the data directory.
+type Disk struct {
+	dir     string
+	ballast string // path of the file that takes up half of the reserve
+	reserve uint64
+	log     *slog.Logger
+	statfs  func(dir string) (free, total uint64, err error)
+
+	mu          sync.Mutex // held while look runs
+	ballastSize uint64     // size of the ballast in bytes
+	failed      bool       // the last look failed
+
+	appended atomic.Int64 // bytes appended since take called look
+
+	status          atomic.Pointer[DiskStatus]
+	RejectProposals atomic.Bool // refuse records, because no other voter could take over
+}
+
+// openDisk measures for the first time, and may already delete the ballast, so that the state can be opened. With reserve 0 the
+// disk is never measured.
+func openDisk(dir, ballast string, reserve uint64, log *slog.Logger) *Disk {
+	d := &Disk{dir: dir, ballast: ballast, reserve: reserve, log: log, statfs: diskSpace}
+	d.status.Store(&DiskStatus{})
+	if reserve == 0 {
+		if err := os.Remove(ballast); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			log.Warn("a file that reserves disk space cannot be deleted", "file", ballast, "error", err)
+		}
+		return d
+	}
+	if info, err := os.Stat(ballast); err == nil {
+		d.ballastSize = allocated(info)
+	}
+	if _, total, err := d.statfs(dir); err == nil && total/20 < d.reserve {
+		// On a small file system the configured reserve would leave too little space for data.
+		d.reserve = min(d.reserve, max(total/20, minReserve))
+		log.Info("less disk space is reserved than configured, because the file system is small", "reserve_mib", d.reserve>>20)
+	}
+	d.Measure()
+	return d
+}
+
+// Status returns the last measurement.
+func (d *Disk) Status() DiskStatus { return *d.status.Load() }
+
+// Measure measures the free space, and makes or deletes the ballast.
+func (d *Disk) Measure() DiskStatus {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	was := d.Status()
+	if d.reserve == 0 {
+		return was
+	}
+	free, total, err := d.statfs(d.dir)
+	if err != nil {
+		if !d.failed {
+			d.log.Warn("the free space of data_dir cannot be read", "error", err)
+		}
+		d.failed = true
+		return was
+	}
+	d.failed = false
+	if d.ballastSize > 0 && free < d.reserve/8 {
+		if err := os.Remove(d.ballast); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			d.log.Error("the reserved disk space cannot be freed", "file", d.ballast, "error", err)
+		} else {
+			free, d.ballastSize = free+d.ballastSize, 0
+			d.log.Warn("this node uses its reserved disk space now")
+		}
+	}
+	now := DiskStatus{Free: free + d.ballastSize, Total: total, Reserve: d.reserve}
+	mark := d.reserve
+	if was.Low {
+		mark += d.reserve / 8 // so that the state does not change back and forth when small files are deleted
+	}
+	now.Low = now.Free < mark
+	// Entries in the journal take their space in the database later. A quarter of a small reserve has no room to spare for them.
+	full := max(d.reserve/4, min(minReserve/4+logstore.JournalBytes, d.reserve*3/8))
+	now.Full = now.Free < full || was.Full && now.Free < full+d.reserve/8
+	switch {
+	case !now.Low && d.ballastSize == 0:
+		d.createBallast()
+	case now.Low && !was.Low:
+		d.log.Error("the disk is nearly full: this node does not lead until there is more space", "free_mib", now.Free>>20, "reserve_mib", d.reserve>>20, "dir", d.dir)
+	}
+	if was.Low && !now.Low {
+		d.log.Info("the disk has enough free space again", "free_mib", now.Free>>20)
+	}
+	if now.Full && !was.Full {
+		d.log.Error("the disk is almost full: this node accepts no entries of the log until there is more space", "free_mib", now.Free>>20)
+	}
+	if !now.Low {
+		d.RejectProposals.Store(false)
+	}
+	d.status.Store(&now)
+	return now
+}
+
+// createBallast makes the ballast. Some file systems cannot allocate space; then there is none.
+func (d *Disk) createBallast() {
+	f, err := os.OpenFile(d.ballast, os.O_RDWR|os.O_CREATE, 0o600)
+	if err == nil {
+		err = errors.Join(allocate(f, d.reserve/2), f.Close())
+	}
+	if err != nil {
+		_ = os.Remove(d.ballast)
+		d.log.Debug("no space can be reserved on this file system", "error", err)
+		return
+	}
+	d.ballastSize = d.reserve / 2
+}
+
+// admitAppend returns nil if commands of this size may be appended to the log.
+func (d *Disk) admitAppend(size int) error {
+	if d.appended.Add(int64(size)) > int64(d.reserve/64) {
+		d.appended.Store(0)
+		d.Measure()
+	}
+	if d.Status().Full {
+		return fmt.Errorf("the log accepts no entries: %s", d.Status().Describe())
+	}
+	return nil
+}
+
+// checkSpace returns nil if there is space for this many bytes at once, for example for a snapshot.
+func (d *Disk) checkSpace(size int64) error {
+	if d.reserve == 0 {
+		return nil
+	}
+	if s := d.Measure(); uint64(max(size, 0)) > s.Free-min(s.Free, d.reserve/2) {
+		return fmt.Errorf("there is no space for %d MiB more: %s", size>>20, s.Describe())
+	}
+	return nil
+}

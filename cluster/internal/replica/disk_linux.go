@@ -1,0 +1,36 @@
+package replica
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// diskSpace returns how many bytes a process without privileges may still write below dir, and the size of the file system.
+func diskSpace(dir string) (free, total uint64, err error) {
+	var s unix.Statfs_t
+	if err := unix.Statfs(dir, &s); err != nil {
+		return 0, 0, fmt.Errorf("statfs %s: %w", dir, err)
+	}
+	return s.Bavail * uint64(s.Frsize), s.Blocks * uint64(s.Frsize), nil
+}
+
+// allocate reserves disk space for a file without writing to it. It fails if the file system is full or cannot do that.
+func allocate(f *os.File, size uint64) error {
+	if err := f.Truncate(int64(size)); err != nil { // the file may exist and be larger
+		return err
+	}
+	return unix.Fallocate(int(f.Fd()), 0, 0, int64(size))
+}
+
+// allocated returns how many bytes a file takes up on the disk.
+func allocated(info fs.FileInfo) uint64 {
+	s, ok := info.Sys().(*syscall.Stat_t)
+	if !ok {
+		return 0
+	}
+	return uint64(s.Blocks) * 512 // Blocks counts units of 512 bytes, see stat(2)
+}

@@ -1,0 +1,175 @@
+package replica
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
+)
+
+// TwoStepLog is a log that can append in two steps, as logstore.Store does.
+type TwoStepLog interface {
+	raft.LogStore
+	Prepare(entries []*raft.Log) (reserved bool, err error)
+	StorePrepared(entries []*raft.Log) error
+}
+
+// ParallelLog lets a leader write an entry to its disk while the followers write it to theirs (Ongaro, "Consensus: Bridging Theory
+// and Practice", section 10.2.1).
+//
+// Raft counts the leader as having an entry as soon as StoreLogs returns. These rules keep Raft from acting on that too early:
+//
+//  1. StoreLogs returns early only on a leader, with two or more voters, for commands. So no commit happens without a follower's answer.
+//  2. Raft gets a follower's answer only when this node's disk has the entries of the request (parallelTransport).
+//  3. Only a leader reads an entry that is not on its disk yet. A deposed leader would acknowledge or apply it.
+//  4. Disk space is reserved first. If the write fails nevertheless, the process ends, because Raft can't take the entry back.
+//  5. There is no pipelining, which would bypass rule 2 (appendGuard).
+//  6. Other changes of the log, and snapshots (parallelSnapshots), wait for the write. So the disk sees them in Raft's order.
+type ParallelLog struct {
+	TwoStepLog
+	halt  func(error)
+	raft  atomic.Pointer[raft.Raft] // nil while Raft starts
+	write atomic.Pointer[logWrite]  // is under way or has failed; nil: the disk has all entries
+}
+
+// logWrite is an append that goes on after StoreLogs has returned.
+type logWrite struct {
+	entries []*raft.Log // without gaps
+	done    chan struct{}
+	err     error // set before done is closed
+}
+
+// NewParallelLog wraps log. It calls halt if a write fails after StoreLogs has returned. Raft must be
+// given the results of WrapTransport and WrapSnapshots together with this log.
+func NewParallelLog(log TwoStepLog, halt func(error)) *ParallelLog {
+	return &ParallelLog{TwoStepLog: log, halt: halt}
+}
+
+// SetRaft enables parallel writes. Call it once Raft has started.
+func (l *ParallelLog) SetRaft(r *raft.Raft) { l.raft.Store(r) }
+
+// WrapTransport returns a transport that enforces rule 2.
+func (l *ParallelLog) WrapTransport(t RaftTransport) RaftTransport { return parallelTransport{t, l} }
+
+// WrapSnapshots returns a snapshot store that enforces rule 6.
+func (l *ParallelLog) WrapSnapshots(s raft.SnapshotStore) raft.SnapshotStore {
+	return parallelSnapshots{s, l}
+}
+
+func (l *ParallelLog) isLeader() bool {
+	r := l.raft.Load()
+	return r != nil && r.State() == raft.Leader
+}
+
+// mayReturnEarly is rule 1. The goroutine of Raft that appends is also the one that changes the configuration.
+func (l *ParallelLog) mayReturnEarly(entries []*raft.Log) bool {
+	if len(entries) == 0 || !l.isLeader() {
+		return false
+	}
+	voters := 0
+	for _, s := range l.raft.Load().GetConfiguration().Configuration().Servers {
+		if s.Suffrage == raft.Voter {
+			voters++
+		}
+	}
+	return voters >= 2 && !slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type != raft.LogCommand })
+}
+
+// waitForWrite waits until the disk has the log up to index.
+func (l *ParallelLog) waitForWrite(index uint64) error {
+	w := l.write.Load()
+	if w == nil || index < w.entries[0].Index {
+		return nil
+	}
+	<-w.done
+	return w.err
+}
+
+// Flush waits until the disk has all entries that were appended before.
+func (l *ParallelLog) Flush() error { return l.waitForWrite(math.MaxUint64) }
+
+func (l *ParallelLog) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
+
+func (l *ParallelLog) StoreLogs(entries []*raft.Log) error {
+	if err := l.Flush(); err != nil {
+		return err
+	}
+	if !l.mayReturnEarly(entries) {
+		return l.TwoStepLog.StoreLogs(entries)
+	}
+	reserved, err := l.Prepare(entries)
+	if err != nil {
+		return err
+	}
+	if !reserved {
+		return l.StorePrepared(entries)
+	}
+	w := &logWrite{entries: entries, done: make(chan struct{})}
+	l.write.Store(w)
+	go func() {
+		defer close(w.done)
+		if w.err = l.StorePrepared(entries); w.err != nil {
+			l.halt(fmt.Errorf("this leader has sent an entry that it cannot write (%w): this node stops; check its disk, then start it again", w.err))
+			return
+		}
+		l.write.Store(nil)
+	}()
+	return nil
+}
+
+func (l *ParallelLog) GetLog(index uint64, entry *raft.Log) error {
+	if w := l.write.Load(); w != nil && l.isLeader() {
+		if first := w.entries[0].Index; index >= first && index-first < uint64(len(w.entries)) {
+			*entry = *w.entries[index-first]
+			return nil
+		}
+	}
+	if err := l.waitForWrite(index); err != nil {
+		return err
+	}
+	return l.TwoStepLog.GetLog(index, entry)
+}
+
+func (l *ParallelLog) LastIndex() (uint64, error) {
+	if err := l.Flush(); err != nil {
+		return 0, err
+	}
+	return l.TwoStepLog.LastIndex()
+}
+
+func (l *ParallelLog) DeleteRange(from, to uint64) error {
+	if err := l.waitForWrite(to); err != nil {
+		return err
+	}
+	return l.TwoStepLog.DeleteRange(from, to)
+}
+
+// parallelTransport keeps rule 2 of parallelLog.
+type parallelTransport struct {
+	RaftTransport
+	log *ParallelLog
+}
+
+// AppendEntries does not hold up refusals and heartbeats, because they commit nothing.
+func (t parallelTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if err := t.RaftTransport.AppendEntries(id, to, args, resp); err != nil || !resp.Success || len(args.Entries) == 0 {
+		return err
+	}
+	return t.log.waitForWrite(args.Entries[len(args.Entries)-1].Index)
+}
+
+// parallelSnapshots keeps rule 6 of parallelLog. A deposed leader may be sent a snapshot that makes its log void. An entry that
+// reached the disk after that would stay in the log (logstore/snapshot.go).
+type parallelSnapshots struct {
+	raft.SnapshotStore
+	log *ParallelLog
+}
+
+func (s parallelSnapshots) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, changed uint64, trans raft.Transport) (raft.SnapshotSink, error) {
+	if err := s.log.Flush(); err != nil {
+		return nil, err
+	}
+	return s.SnapshotStore.Create(version, index, term, c, changed, trans)
+}

@@ -1,0 +1,109 @@
+package replica
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+)
+
+// Profile chooses Raft's time-outs.
+type Profile string
+
+// With LAN, a new leader is elected within a second (in simulations: median 0.59 s, 95th percentile 0.80 s). WAN uses Raft's
+// default time-outs, for links with a delay of about 100 ms.
+const (
+	LAN Profile = "lan"
+	WAN Profile = "wan"
+)
+
+// Limits of the log, in bytes. A limit on the number of entries is not enough: an entry may have 256 KiB, so 10,000 entries
+// could be gigabytes.
+const (
+	snapshotBytes = 64 << 20
+	trailingBytes = 32 << 20
+	maxTrailing   = 10240
+	catchUpBytes  = 2 << 30
+)
+
+// maxAppendEntries is how many entries a leader sends at once. A distant follower gets that many in each round trip.
+// appendGuard limits their bytes.
+const maxAppendEntries = 64
+
+func RaftConfig(cfg Config, notify chan<- bool) (*raft.Config, error) {
+	rc := raft.DefaultConfig()
+	rc.LocalID = raft.ServerID(cfg.ID)
+	switch cfg.Profile {
+	case LAN, "":
+		// A follower's election timer lasts between one and two heartbeat time-outs. An election also has to wait for the timer
+		// of another follower. With three nodes, 95 % of elections end within 2.7 heartbeat time-outs.
+		rc.HeartbeatTimeout = 300 * time.Millisecond
+		rc.ElectionTimeout = 300 * time.Millisecond
+		rc.LeaderLeaseTimeout = 300 * time.Millisecond
+	case WAN:
+	default:
+		return nil, fmt.Errorf("unknown raft profile %q: use %q or %q", cfg.Profile, LAN, WAN)
+	}
+	rc.CommitTimeout = 50 * time.Millisecond
+	rc.MaxAppendEntries = maxAppendEntries
+	rc.TrailingLogs = maxTrailing
+	rc.SnapshotThreshold = 8192
+	rc.NotifyCh = notify
+	rc.NoLegacyTelemetry = true
+	rc.Logger = raftLogger(cfg.Logger, "raft")
+	return rc, nil
+}
+
+// NewRaftTransport sends Raft's RPCs over the streams of package transport. MaxRPCsInFlight 1 turns pipelining off. With
+// pipelining, replication can stall after a follower has refused an append (hashicorp/raft#612).
+func NewRaftTransport(stream raft.StreamLayer, snapshot func() (index, term uint64), log *slog.Logger) *AppendGuard {
+	return NewAppendGuard(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: stream, MaxPool: 3, MaxRPCsInFlight: 1, Timeout: 2 * time.Second,
+		Logger: raftLogger(log, "raft-net"),
+	}), snapshot)
+}
+
+// raftLogger writes Raft's log lines to slog. Raft may print entries, but these contain only ciphertext.
+func raftLogger(log *slog.Logger, name string) hclog.Logger {
+	return hclog.New(&hclog.LoggerOptions{
+		Name: name, Level: hclog.Info, DisableTime: true, Output: &lineLogger{log: log.With("component", name)},
+	})
+}
+
+// lineLogger writes each message at most sayAgain times a minute. While a member is down, Raft repeats its messages several
+// times a second, and they would fill the log.
+type lineLogger struct {
+	log    *slog.Logger
+	began  time.Time
+	counts map[string]int // how often each message came since then; without its error, which may contain a changing port
+}
+
+const maxRepeats = 3
+
+// Write writes one line. hclog never calls it concurrently.
+func (l *lineLogger) Write(line []byte) (int, error) {
+	level := slog.LevelInfo
+	text := bytes.TrimSpace(line)
+	for prefix, as := range map[string]slog.Level{
+		"[ERROR]": slog.LevelError, "[WARN]": slog.LevelWarn, "[DEBUG]": slog.LevelDebug, "[TRACE]": slog.LevelDebug, "[INFO]": slog.LevelInfo,
+	} {
+		if rest, ok := bytes.CutPrefix(text, []byte(prefix)); ok {
+			level, text = as, bytes.TrimSpace(rest)
+			break
+		}
+	}
+	if now := time.Now(); l.counts == nil || now.Sub(l.began) >= time.Minute {
+		l.began, l.counts = now, make(map[string]int)
+	}
+	what, _, _ := strings.Cut(string(text), " error=")
+	l.counts[what]++
+	if l.counts[what] <= maxRepeats {
+		l.log.Log(context.Background(), level, string(text))
+	}
+	return len(line), nil
+}

@@ -1,0 +1,191 @@
+// Package replica is the Raft layer of a node: the log, the snapshots, the state machine, group
+// commit, and the clients for RPCs to other members. It also declares the configuration, the errors
+// and the helpers that the other packages of a node share. It never holds a key.
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hizo/hizo/cluster/logstore"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Replica is a node's copy of the replicated state, with the Raft instance that maintains it. Open
+// and Start set its fields, which do not change afterwards.
+type Replica struct {
+	Config Config
+	Log    *slog.Logger
+
+	Store     *fsm.Store // only Raft's Apply goroutine writes it
+	Logs      *logstore.Store
+	Snapshots *fsm.Snapshots
+	Disk      *Disk
+	CatchUp   *CatchUp
+	Peers     *PeerClients
+
+	Raft     *raft.Raft // nil before Start
+	Proposer *Proposer  // nil before Start
+	Notify   chan bool  // receives true when this node gains leadership, and false when it loses it
+	Leaders  LeaderWatch
+
+	Ctx        context.Context // canceled when Stop begins
+	Background sync.WaitGroup  // goroutines that Stop waits for
+
+	cancel     context.CancelCauseFunc
+	raftConfig *raft.Config
+	parallel   *ParallelLog // Logs, as Raft uses it
+	metrics    *eventMetrics
+}
+
+// Open opens the storage in cfg.DataDir, and creates it if necessary. It does not start Raft. The
+// caller must have called cfg.SetDefaults.
+func Open(cfg Config) (*Replica, error) {
+	r := &Replica{
+		Config: cfg, Log: cfg.Logger.With("component", "cluster"), Peers: newPeerClients(cfg.Transport),
+		Notify: make(chan bool, 16), metrics: newEventMetrics(cfg.Metrics),
+	}
+	for _, dir := range []string{cfg.DataDir, r.Path("state"), r.Path("snapshots"), r.Path("shares")} {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return nil, fmt.Errorf("data directory: %w", err)
+		}
+	}
+	r.Disk = openDisk(cfg.DataDir, r.Path("reserve"), cfg.DiskReserve, r.Log)
+	r.CatchUp = &CatchUp{Replica: r, needs: map[string]uint64{}}
+	var err error
+	if r.raftConfig, err = RaftConfig(cfg, r.Notify); err != nil {
+		return nil, err
+	}
+	return r.openStorage()
+}
+
+// OpenOffline opens the storage of a stopped node for an offline tool. The replica cannot be
+// started, and it leaves the disk reserve alone.
+func OpenOffline(cfg Config) (*Replica, error) {
+	r := &Replica{Config: cfg, Log: cfg.Logger, Disk: &Disk{}, raftConfig: &raft.Config{}}
+	r.Disk.status.Store(&DiskStatus{})
+	return r.openStorage()
+}
+
+// Start starts Raft, the proposer and log compaction.
+func (r *Replica) Start() (err error) {
+	cfg := r.Config
+	trans := NewRaftTransport(cfg.Transport.Raft(), r.Snapshots.Newest, cfg.Logger)
+	r.parallel = NewParallelLog(retainedLog{Store: r.Logs, catchUp: r.CatchUp, snapshot: r.Snapshots.Newest}, cfg.Halt)
+	sender := r.parallel.WrapTransport(snapshotSender{trans, r.CatchUp})
+	r.Raft, err = raft.NewRaft(r.raftConfig, r.Store, r.parallel, r.Logs, r.parallel.WrapSnapshots(r.Snapshots), sender)
+	if err != nil {
+		_ = trans.Close()
+		return fmt.Errorf("start raft: %w", err)
+	}
+	r.parallel.SetRaft(r.Raft)
+	r.Proposer = NewProposer(r.Raft, func() int64 { return cfg.Clock().UnixMilli() }, r.Leader, r.IsLeader, cfg.Metrics)
+	r.registerGauges(cfg.Metrics)
+	r.Leaders.start(r.Raft, r.metrics.leaderChanges)
+	r.Background.Go(r.snapshotLoop)
+	r.Background.Go(r.CatchUp.run)
+	return nil
+}
+
+// Stop stops a started replica. It cancels Ctx, calls stopServers, shuts Raft down, and waits for
+// Background. Call Close afterwards.
+func (r *Replica) Stop(stopServers func()) error {
+	r.cancel(ErrShutdown)
+	stopServers()
+	r.Leaders.stop(r.Raft)
+	future := r.Raft.Shutdown()
+	r.Proposer.Shutdown()
+	err := future.Error()
+	r.Background.Wait()
+	r.Peers.close()
+	return errors.Join(err, r.parallel.Flush())
+}
+
+// Close closes the storage. Raft must not be running.
+func (r *Replica) Close() error {
+	r.cancel(ErrShutdown)
+	return errors.Join(r.Store.Close(), r.Logs.Close())
+}
+
+// Initialised tells whether this node has the state of a cluster.
+func (r *Replica) Initialised() bool {
+	_, ok := r.Store.Cluster()
+	return ok
+}
+
+// IsLeader says whether this node believes that it leads. Only a committed record proves it.
+func (r *Replica) IsLeader() bool { return r.Raft.State() == raft.Leader }
+
+// Path is where a file of the data directory is.
+func (r *Replica) Path(name string) string { return filepath.Join(r.Config.DataDir, name) }
+
+// Now is cluster time as the next log entry will have it.
+func (r *Replica) Now() time.Time { return nextTime(r.Store, r.Config.Clock) }
+
+func (r *Replica) Leader() LeaderInfo {
+	_, id := r.Raft.LeaderWithID()
+	if id == "" {
+		return LeaderInfo{}
+	}
+	info := LeaderInfo{ID: string(id)}
+	if m, ok := r.Store.Member(string(id)); ok {
+		info.ClientAddr = m.ClientAddr
+	}
+	return info
+}
+
+// Voters lists the voters of Raft's newest configuration, in order.
+func (r *Replica) Voters() []string {
+	var ids []string
+	for _, s := range r.Raft.GetConfiguration().Configuration().Servers {
+		if s.Suffrage == raft.Voter {
+			ids = append(ids, string(s.ID))
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// Reconcile calls step until ctx ends: after each notable change of the state, at most every 50 ms and at least every 300 ms.
+func (r *Replica) Reconcile(ctx context.Context, step func() error) {
+	const minPause, maxPause = 50 * time.Millisecond, 300 * time.Millisecond
+	told, failed := "", time.Time{}
+	for {
+		changed := r.Store.Notable()
+		if err := step(); err != nil && ctx.Err() == nil && !errors.Is(err, ErrSealed) {
+			// The same error is logged once a minute. Steps without an error in between do not end the minute.
+			if text := err.Error(); text != told || time.Since(failed) > time.Minute {
+				told = text
+				r.Log.Info("duty: will try again", "error", err)
+			}
+			failed = time.Now()
+		}
+		if !Pause(ctx, minPause) {
+			return
+		}
+		most := time.NewTimer(maxPause - minPause)
+		select {
+		case <-changed:
+			most.Stop()
+		case <-most.C:
+		case <-ctx.Done():
+			most.Stop()
+			return
+		}
+	}
+}
+
+func Quorum(voters int) int { return voters/2 + 1 }
+
+func Without(ids []string, id string) []string {
+	return slices.DeleteFunc(slices.Clone(ids), func(o string) bool { return o == id })
+}

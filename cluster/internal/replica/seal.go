@@ -1,0 +1,99 @@
+package replica
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/hizo/hizo/crypto/aad"
+	"github.com/hizo/hizo/crypto/seal"
+)
+
+// Files in the data directory that are encrypted by the seal. Each name is also the label that the
+// file's content is bound to, except that HeadFile is bound to HeadLabel.
+const (
+	MembersFile  = "members"
+	HeadFile     = "head"
+	HeadLabel    = "checkpoint head"
+	GossipFile   = "gossip"
+	SeedsFile    = "seeds"
+	RecoveryFile = "recovery"
+)
+
+// memberFiles are files that only the seal of a member writes, with the names that their contents are bound to.
+var memberFiles = []struct{ file, name string }{{MembersFile, MembersFile}, {HeadFile, HeadLabel}, {GossipFile, GossipFile}, {SeedsFile, SeedsFile}}
+
+// BoundToSeal reports whether a data directory belongs to a member of a cluster, and so to that member's seal. It opens nothing.
+func BoundToSeal(dataDir string) bool {
+	exists := func(name string) bool {
+		_, err := os.Lstat(filepath.Join(dataDir, name))
+		return err == nil
+	}
+	for _, f := range memberFiles {
+		if exists(f.file) {
+			return true
+		}
+	}
+	snapshots, _ := os.ReadDir(filepath.Join(dataDir, "snapshots")) // a restored node has none of the files before it has run
+	return len(snapshots) > 0 && exists("raft.db")
+}
+
+// CheckSeal refuses another node's seal before it makes a key in it. Then it tries the seal. With another node's seal, this node
+// would overwrite its own files, and destroy the keys of the other node's shares (shareFiles.sweep).
+func (r *Replica) CheckSeal(ctx context.Context) error {
+	s := r.Config.Seal
+	public, err := x509.MarshalPKIXPublicKey(s.Identity().Public())
+	if err != nil {
+		return fmt.Errorf("identity key: %w", err)
+	}
+	if m, ok := r.Store.Member(r.Config.ID); ok && bytes.Equal(m.Key, public) {
+		return ProbeSeal(ctx, s)
+	}
+	// The state may be missing, or so far behind that it shows an earlier member of this name. So the files decide.
+	var foreign []string
+	for _, f := range memberFiles {
+		content, err := seal.ReadFile(ctx, s, r.Path(f.file), f.name)
+		clear(content)
+		switch {
+		case err == nil:
+			return ProbeSeal(ctx, s)
+		case errors.Is(err, seal.ErrAuth):
+			foreign = append(foreign, f.file)
+		case !errors.Is(err, fs.ErrNotExist):
+			return err
+		}
+	}
+	if len(foreign) > 0 {
+		return fmt.Errorf("the files %q in %s were not made by this HSM: %w", foreign, r.Config.DataDir, seal.ErrIdentity)
+	}
+	return ProbeSeal(ctx, s)
+}
+
+// ProbeSeal wraps and unwraps under the node's own key, and makes that key unless it exists. A seal that only signs would get
+// through an init or a join, and then keep no share.
+func ProbeSeal(ctx context.Context, s seal.Seal) (err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("this node's own HSM key: %w", err)
+		}
+	}()
+	if err := seal.EnsureKey(ctx, s, seal.Local); err != nil {
+		return err
+	}
+	text, purpose := []byte(rand.Text()), aad.Tuple("hizo/seal/probe/v1")
+	record, err := s.Wrap(ctx, seal.Local, text, purpose)
+	if err != nil {
+		return err
+	}
+	back, err := s.Unwrap(ctx, seal.Local, record, purpose)
+	if errors.Is(err, seal.ErrAuth) || err == nil && !bytes.Equal(back, text) {
+		return &seal.UnsupportedError{Lacks: "a way to unwrap", Err: errors.New("it does not give back what it has just wrapped")}
+	}
+	return err
+}

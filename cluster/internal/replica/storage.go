@@ -1,0 +1,88 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"time"
+
+	"github.com/hizo/hizo/cluster/logstore"
+	"github.com/hizo/hizo/fsm"
+)
+
+// ErrOldFormat means that a build from before the first release wrote a data directory.
+var ErrOldFormat = errors.New("an older build wrote this data directory, and this build cannot read it. " +
+	"Nothing was changed. Start the older build and run `hizo secret export`, " +
+	"then create a new cluster and run `hizo secret import`")
+
+// CheckFormat returns ErrOldFormat if dataDir has a format that no release reads. It writes nothing.
+// Call it before anything else opens files in dataDir.
+func CheckFormat(dataDir string) error {
+	if logstore.HasOldFormat(filepath.Join(dataDir, "raft.db")) {
+		return fmt.Errorf("%s: %w", dataDir, ErrOldFormat)
+	}
+	return nil
+}
+
+// openStorage opens the state, the snapshots and the log, and brings the state up to date with them before Raft starts. If the
+// state already contains the newest snapshot, Raft need not restore it. That is not always so: a crash may come after a
+// snapshot was received and before it was restored.
+func (r *Replica) openStorage() (_ *Replica, err error) {
+	store, err := fsm.Open(fsm.Options{Dir: r.Path("state"), Logger: r.Config.Logger, Halt: r.Config.Halt, Level: r.Config.Level, Metrics: r.Config.Metrics})
+	if _, newer := errors.AsType[*fsm.LevelError](err); newer {
+		return nil, err
+	}
+	if err != nil {
+		return nil, fmt.Errorf("open the state: %w (snapshots and log contain the whole state: move only %s away, and start again)", err, r.Path("state"))
+	}
+	r.Store = store
+	defer closeOnError(store, &err)
+	snaps, err := fsm.NewSnapshots(store, fsm.SnapshotOptions{Dir: r.Path("snapshots"), Logger: r.Config.Logger, Room: r.Disk.checkSpace})
+	if err != nil {
+		return nil, fmt.Errorf("open the snapshots: %w", err)
+	}
+	r.Snapshots = snaps
+	logs, err := logstore.Open(r.Path("raft.db"), logstore.Config{
+		Snapshot: snaps.Newest, Exit: r.Config.Halt, Logger: r.Config.Logger, Metrics: r.Config.Metrics, Room: r.Disk.admitAppend,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("open the log: %w", err)
+	}
+	r.Logs = logs
+	defer closeOnError(logs, &err)
+	if r.raftConfig.NoSnapshotRestoreOnStart, err = store.Recover(snaps, logs); err != nil {
+		return nil, fmt.Errorf("the state on this disk does not agree with its log: %w", err)
+	}
+	r.Ctx, r.cancel = context.WithCancelCause(context.Background())
+	return r, nil
+}
+
+func closeOnError(c io.Closer, err *error) {
+	if *err != nil {
+		_ = c.Close()
+	}
+}
+
+// snapshotLoop takes a snapshot when the log has grown by many bytes. Raft itself counts only entries. The loop also tells Raft
+// how many entries to keep after a snapshot. They are for a member that was away shortly. catchUp keeps more if that is needed.
+func (r *Replica) snapshotLoop() {
+	for range Every(r.Ctx, time.Second) {
+		trailing := min(r.Logs.EntriesWithin(trailingBytes), maxTrailing)
+		reload := r.Raft.ReloadableConfig()
+		if reload.TrailingLogs != trailing {
+			reload.TrailingLogs = trailing
+			if err := r.Raft.ReloadConfig(reload); err != nil {
+				r.Log.Warn("the number of entries that Raft keeps cannot be changed", "error", err)
+			}
+		}
+		if index, _ := r.Snapshots.Newest(); r.Logs.BytesAfter(index) < r.Config.SnapshotBytes {
+			continue
+		}
+		if err := r.Raft.Snapshot().Error(); err != nil {
+			r.metrics.snapshotFailures.Inc()
+			r.Log.Info("no snapshot was taken; the node tries again", "error", err)
+		}
+	}
+}

@@ -1,0 +1,77 @@
+package recovery
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/fsm"
+)
+
+// Pending completes a recovery on the running node, by committing its records.
+type Pending struct {
+	replica *replica.Replica
+	file    replica.SealedFile[progress]
+}
+
+// OpenPending reads the recovery file of a starting node, which usually has none. It returns
+// ErrUnfinished if a recovery was interrupted before Raft's configuration was rewritten.
+func OpenPending(r *replica.Replica) (*Pending, error) {
+	p := &Pending{replica: r, file: progressFile(r)}
+	rec, exists, err := p.file.Load(r.Ctx)
+	if err != nil {
+		return nil, fmt.Errorf("read the file of a recovery: %w", err)
+	}
+	if exists && rec.Stage != stageDone {
+		return nil, ErrUnfinished
+	}
+	return p, nil
+}
+
+// Commit commits the record of a recovery, and removes the members that were given up. These are the first records of
+// the term. Each step can be repeated: Apply recognises the recovery by its id, and does not remove a member twice.
+func (p *Pending) Commit(ctx context.Context, t *replica.Term) {
+	rec, exists, err := p.file.Load(ctx)
+	if err != nil || !exists {
+		return
+	}
+	record := rec.Record
+	step := func(body fsm.Body, settled fsm.Code, audit fsm.Audit) error {
+		cmd := replica.NodeCommand(p.replica.Config.ID, body, audit)
+		cmd.Term = t.Number()
+		encoded, err := replica.EncodeRecord(cmd)
+		if err != nil {
+			return err
+		}
+		// Propose refuses records on a sealed node, and this node is still sealed. The record has the last cluster time,
+		// because only the voters may let the time jump, and this record decides who they are.
+		result, err := p.replica.Proposer.ProposeDirect(ctx, encoded, p.replica.Store.Time())
+		if err == nil && result.Code != settled {
+			err = replica.ResultError(result)
+		}
+		return err
+	}
+	const first, slowest = 200 * time.Millisecond, 30 * time.Second
+	for wait := first; ; wait = min(2*wait, slowest) { // wait longer each time, because each refusal adds an audit record
+		err := step(&record, fsm.CodeExists, fsm.Audit{Action: fsm.ActionRecover, Resource: "cluster", Decision: fsm.Allowed})
+		for _, id := range record.GivenUp {
+			if err == nil {
+				err = step(&fsm.MemberRemove{ID: id}, fsm.CodeNotFound,
+					fsm.Audit{Action: fsm.ActionRemove, Resource: "node/" + id, Decision: fsm.Allowed})
+			}
+		}
+		if err == nil {
+			err = p.file.Remove()
+		}
+		if err == nil {
+			p.replica.Log.Warn("the recovery from a lost quorum is in the audit log; operators have to unseal the cluster",
+				"last_index", record.LastIndex, "last_term", record.LastTerm, "gave_up", record.GivenUp, "survivors", record.Survivors, "by", record.By)
+			return
+		}
+		p.replica.Log.Error("the recovery is not in the audit log yet", "error", err)
+		if !replica.Pause(ctx, wait) {
+			return
+		}
+	}
+}

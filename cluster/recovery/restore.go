@@ -1,0 +1,487 @@
+package recovery
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/hizo/hizo/cluster/backup"
+	"github.com/hizo/hizo/cluster/internal/checkpoint"
+	"github.com/hizo/hizo/cluster/internal/keys"
+	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/cluster/logstore"
+	"github.com/hizo/hizo/crypto/durable"
+	"github.com/hizo/hizo/crypto/keyring"
+	"github.com/hizo/hizo/crypto/seal"
+	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/fsm"
+)
+
+// A restore makes the data directory of a new node, which must not run. All files are made below restore/, and then moved to
+// their places, raft.db last. While restore/raft.db exists, Open refuses to start the node, and another restore begins anew. So
+// after a crash the node is not initialised, or it reports an interrupted restore, or it is restored completely.
+
+const restoreDir = "restore"
+
+var (
+	// ErrInvalidBackup says that a backup cannot be restored here, or that its content is wrong.
+	ErrInvalidBackup = errors.New("the backup was not restored, and nothing was changed")
+	// ErrRolledBack says that audit records would be lost, and the operator has not agreed to that.
+	ErrRolledBack = errors.New("the backup was not restored, and nothing was changed: audit records would be lost")
+	// ErrInterrupted says that a restore did not finish, and has to be repeated.
+	ErrInterrupted = errors.New("a restore into this data directory was interrupted: run hizod restore again")
+)
+
+// Head is a checkpoint of the audit log that was kept outside of the cluster.
+type Head struct {
+	Size uint64
+	Root []byte
+	Time int64 // cluster time of the checkpoint, Unix milliseconds
+}
+
+// RestoreRequest describes a restore. The caller has verified the backup, and found its Digest.
+type RestoreRequest struct {
+	Open   func() (io.ReadCloser, error) // opens the file at its beginning
+	Digest [32]byte
+	Seed   secret.Bytes // combined from the operators' shares (Deal.Combine); the caller wipes it
+	Shares []int        // the numbers of these shares, for the audit record
+
+	Checkpoint *Head  // newest checkpoint kept outside; nil: there is none
+	Waiver     string // why there is no checkpoint, or why the lost records are given up; it goes into the audit log
+
+	ConfirmedTime time.Time // time that the operator read from another clock; may be zero (CheckRestoreTime)
+}
+
+// Restored is the result of a restore.
+type Restored struct {
+	Record  uint64   // number of the restore's audit record; all records before it come from the backup
+	Leaf    []byte   // of the restore's audit record
+	Earlier [][]byte // leaves of the audit records of earlier restores
+	Lost    uint64   // how many audit records are known to be lost; there may be more after the newest checkpoint
+}
+
+// maxWaiver is the longest waiver, in bytes.
+const maxWaiver = 200
+
+// Restore makes cfg.DataDir the data directory of the first node of the restored cluster. The nodes of the old cluster are not
+// members any more.
+func Restore(ctx context.Context, cfg replica.Config, req RestoreRequest) (Restored, error) {
+	if cfg.ID == "" || cfg.DataDir == "" || cfg.Seal == nil {
+		return Restored{}, errors.New("a restore needs an ID, a DataDir and a Seal")
+	}
+	cfg.SetDefaults()
+	if len(req.Waiver) > maxWaiver || strings.ContainsFunc(req.Waiver, func(r rune) bool { return r < ' ' || r > '~' || r == '"' }) {
+		return Restored{}, fmt.Errorf("%w: the reason of the waiver must be one line of at most %d ASCII characters without quotes", ErrInvalidBackup, maxWaiver)
+	}
+	if err := CheckRestorable(cfg.DataDir); err != nil {
+		return Restored{}, err
+	}
+	if err := replica.ProbeSeal(ctx, cfg.Seal); err != nil {
+		return Restored{}, err
+	}
+	dir := filepath.Join(cfg.DataDir, restoreDir)
+	if errors.Is(FinishRestore(cfg.DataDir), ErrInterrupted) {
+		// Delete the files that were moved already, before the directory restore/. Without that, they would look like a node's
+		// data.
+		if err := removeParts(cfg.DataDir); err != nil {
+			return Restored{}, err
+		}
+	}
+	if err := os.RemoveAll(dir); err != nil {
+		return Restored{}, err
+	}
+	for _, d := range []string{dir, filepath.Join(dir, "state"), filepath.Join(dir, "snapshots")} {
+		if err := os.MkdirAll(d, 0o700); err != nil {
+			return Restored{}, err
+		}
+	}
+	r := &restorer{cfg: cfg, req: req, dir: dir}
+	if err := r.run(ctx); err != nil {
+		return Restored{}, errors.Join(err, os.RemoveAll(dir))
+	}
+	return r.result, r.publish()
+}
+
+type restorer struct {
+	cfg    replica.Config
+	req    RestoreRequest
+	dir    string
+	header backup.Header
+	store  *fsm.Store
+	time   RestoreTime
+	result Restored
+}
+
+func (r *restorer) run(ctx context.Context) (err error) {
+	r.store, err = fsm.Open(fsm.Options{Dir: filepath.Join(r.dir, "state"), Logger: r.cfg.Logger, Halt: r.cfg.Halt})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, r.store.Close()) }()
+	proof, err := r.loadBackup(ctx)
+	if err != nil {
+		return err
+	}
+	cl, err := r.checkState()
+	if err != nil {
+		return err
+	}
+	root, err := r.openRoot(cl, proof)
+	if err != nil {
+		return err
+	}
+	defer root.Wipe()
+	ring, err := keys.OpenKeyring(root, cl, keys.KeyLoader(r.store))
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrInvalidBackup, err)
+	}
+	defer ring.Close()
+	if err := r.checkHead(); err != nil {
+		return err
+	}
+	if r.time, err = CheckRestoreTime(r.cfg.Clock(), r.store.Time(), r.req.Checkpoint, r.req.ConfirmedTime); err != nil {
+		return err
+	}
+	if err := r.resetMembership(ctx, cl, ring); err != nil {
+		return err
+	}
+	return r.writeRaftFiles()
+}
+
+// loadBackup decrypts the backup into the state, and returns the proof at its end.
+func (r *restorer) loadBackup(ctx context.Context) (p backup.Proof, err error) {
+	file, err := r.req.Open()
+	if err != nil {
+		return p, err
+	}
+	defer file.Close()
+	in, err := backup.NewReader(contextReader{ctx, file})
+	if err != nil {
+		return p, err
+	}
+	r.header = in.Header()
+	operators, err := keyring.OperatorKey(r.req.Seed)
+	if err != nil {
+		return p, err
+	}
+	state, err := in.Body(operators)
+	if err != nil {
+		return p, fmt.Errorf("%w: %w", ErrInvalidBackup, err)
+	}
+	if err := r.store.Restore(io.NopCloser(state)); err != nil {
+		return p, fmt.Errorf("%w: %w", ErrInvalidBackup, err)
+	}
+	if err := in.Skip(); err != nil {
+		return p, err
+	}
+	p, digest, err := in.Proof()
+	if err == nil && digest != r.req.Digest {
+		err = fmt.Errorf("%w: the file is not the one that was verified", ErrInvalidBackup)
+	}
+	return p, err
+}
+
+// checkState compares the state with the header, which the members have signed, and with the configuration of this node.
+func (r *restorer) checkState() (fsm.Cluster, error) {
+	cl, ok := r.store.Cluster()
+	no := func(format string, args ...any) (fsm.Cluster, error) {
+		return cl, fmt.Errorf("%w: "+format, append([]any{ErrInvalidBackup}, args...)...)
+	}
+	switch {
+	case !ok:
+		return no("it contains no cluster")
+	case fmt.Sprintf("%x", cl.ID) != r.header.Cluster:
+		return no("its header names cluster %s, but its state is of cluster %x", r.header.Cluster, cl.ID)
+	case cl.Development && !r.cfg.Development:
+		return no("it is of a development cluster of hizod dev: set development: true in the configuration to restore it")
+	case cl.RequireHardware && r.cfg.Seal.Kind() == seal.Software:
+		return no("its cluster requires seals in hardware: configure the PKCS#11 token of this node")
+	case r.store.AuditSize() != r.header.Records:
+		return no("it has %d audit records, but its header says %d", r.store.AuditSize(), r.header.Records)
+	}
+	root, err := r.store.TreeRoot(r.header.Records)
+	if err != nil {
+		return cl, err
+	}
+	if !bytes.Equal(root[:], r.header.Root) {
+		return no("its audit records differ from those that the members signed")
+	}
+	return cl, nil
+}
+
+// openRoot decrypts the root key. With it, it checks the MAC of the backup, which only the cluster itself can make.
+func (r *restorer) openRoot(cl fsm.Cluster, p backup.Proof) (keyring.Root, error) {
+	deal, err := keys.OperatorDeal(cl)
+	if err != nil {
+		return keyring.Root{}, err
+	}
+	root, err := keyring.OpenForOperators(r.req.Seed, cl.OperatorRoot, keyring.Context{Cluster: cl.ID, Generation: cl.RootGeneration, Deal: deal.ID})
+	if err != nil {
+		return keyring.Root{}, fmt.Errorf("%w: %w", ErrInvalidBackup, err)
+	}
+	mac, err := keyring.BackupMAC(root, cl.ID, r.req.Digest[:])
+	if err == nil && !bytes.Equal(mac, p.MAC) {
+		err = fmt.Errorf("%w: its MAC was not made with the root key of this cluster", ErrInvalidBackup)
+	}
+	if err != nil {
+		root.Wipe()
+		return keyring.Root{}, err
+	}
+	return root, nil
+}
+
+// checkHead compares the audit log with the newest checkpoint that was kept outside.
+func (r *restorer) checkHead() (err error) {
+	size, head := r.store.AuditSize(), r.req.Checkpoint
+	if r.result.Lost, err = CheckRollback(size, head, r.req.Waiver); err != nil || head == nil || head.Size > size {
+		return err
+	}
+	root, err := r.store.TreeRoot(head.Size)
+	if errors.Is(err, fsm.ErrPruned) {
+		return fmt.Errorf("%w: the checkpoint covers %d records, and the backup has only those from %d on: pass a newer checkpoint, "+
+			"or none and --waive REASON", ErrInvalidBackup, head.Size, r.store.AuditFirst())
+	}
+	if err == nil && !bytes.Equal(root[:], head.Root) {
+		err = fmt.Errorf("%w: its audit log differs from the checkpoint at record %d", ErrInvalidBackup, head.Size)
+	}
+	return err
+}
+
+// CheckRollback returns how many records of a checkpoint are missing in a backup. Without a waiver it returns an error if there
+// are any, or if there is no checkpoint.
+func CheckRollback(records uint64, head *Head, waiver string) (lost uint64, err error) {
+	switch {
+	case head == nil && waiver == "":
+		return 0, fmt.Errorf("%w: without a checkpoint kept outside, nothing shows whether this is the newest backup: "+
+			"pass the newest one (--checkpoint FILE), or say why there is none (--waive REASON)", ErrRolledBack)
+	case head == nil || head.Size <= records:
+		return 0, nil
+	case waiver == "":
+		return 0, fmt.Errorf("%w: the backup has %d records, and the checkpoint kept outside has %d, so %d would be lost. Look for a newer backup, "+
+			"or give them up (--waive REASON). Keep exports of the old log, which can still be verified", ErrRolledBack, records, head.Size, head.Size-records)
+	}
+	return head.Size - records, nil
+}
+
+// resetMembership changes the state, so that this node is the only member.
+func (r *restorer) resetMembership(ctx context.Context, cl fsm.Cluster, ring *keyring.Keyring) error {
+	id := make([]byte, 8)
+	rand.Read(id)
+	old, size := checkpoint.OriginOf(cl), r.store.AuditSize()
+	next := cl
+	next.Restored = append(slices.Clone(cl.Restored), fsm.Restore{ID: id, Record: size, Time: r.time.Begins.UnixMilli()})
+	public, err := x509.MarshalPKIXPublicKey(r.cfg.Seal.Identity().Public())
+	if err != nil {
+		return fmt.Errorf("this node's identity key: %w", err)
+	}
+	m := fsm.Member{
+		ID: r.cfg.ID, PeerAddr: r.cfg.AdvertisePeer, ClientAddr: r.cfg.AdvertiseClient,
+		Key: public, SealKind: string(r.cfg.Seal.Kind()), Approved: true, Level: fsm.HighestLevel,
+	}
+	servingKeys, err := keys.OpenServingKeys(ctx, r.cfg)
+	if err != nil {
+		return err
+	}
+	serving, err := servingKeys.SaveAndOffer(ctx)
+	if err != nil {
+		return err
+	}
+	if m.ClientCert, err = keys.SignNodeCertificates(ring, cl.CA, m, serving, nil, r.time.Clock); err != nil {
+		return err
+	}
+	if m.MAC, err = replica.ComputeMAC(ring, next, m); err != nil {
+		return err
+	}
+	if next.MAC, err = replica.ComputeMAC(ring, next, next); err != nil {
+		return err
+	}
+	a := fsm.BootstrapParams{
+		Cluster: next, Member: m, History: max(binary.BigEndian.Uint64(id), 1), Time: r.time.Begins.UnixMilli(),
+		Detail: fmt.Sprintf("origin=%s after=%s records=%d root=%x backup=%x %s", checkpoint.OriginOf(next), old, size, r.header.Root, r.req.Digest, r.auditDetail()),
+	}
+	if err := r.store.BootstrapRestored(a); err != nil {
+		return err
+	}
+	r.result.Record = size
+	for _, earlier := range cl.Restored {
+		leaf, err := r.store.AuditLeaf(earlier.Record)
+		if err != nil {
+			return err
+		}
+		r.result.Earlier = append(r.result.Earlier, leaf)
+	}
+	r.result.Leaf, err = r.store.AuditLeaf(size)
+	return err
+}
+
+// auditDetail describes the restore in its audit record: the operators, the checkpoint and the waiver.
+func (r *restorer) auditDetail() string {
+	var who []string
+	for _, i := range r.req.Shares {
+		who = append(who, strconv.Itoa(i))
+	}
+	text := "operators=" + strings.Join(who, ",")
+	if h := r.req.Checkpoint; h != nil {
+		text += fmt.Sprintf(" checkpoint=%d lost=%d", h.Size, r.result.Lost)
+	}
+	if !r.req.ConfirmedTime.IsZero() {
+		text += " time=confirmed"
+	}
+	if r.req.Waiver != "" {
+		text += fmt.Sprintf(" waived=%q", r.req.Waiver)
+	}
+	return text
+}
+
+// writeRaftFiles makes the files that Raft starts with: a snapshot in which this node is the only voter, and a log with the term.
+func (r *restorer) writeRaftFiles() error {
+	snaps, err := fsm.NewSnapshots(r.store, fsm.SnapshotOptions{Dir: filepath.Join(r.dir, "snapshots"), Logger: r.cfg.Logger})
+	if err != nil {
+		return err
+	}
+	at := r.store.Position()
+	alone := raft.Configuration{Servers: []raft.Server{{
+		Suffrage: raft.Voter, ID: raft.ServerID(r.cfg.ID), Address: raft.ServerAddress(r.cfg.ID),
+	}}}
+	sink, err := snaps.Create(1, at.Index, at.Term, alone, at.Index, nil)
+	if err != nil {
+		return err
+	}
+	point, err := r.store.Snapshot()
+	if err != nil {
+		return err
+	}
+	defer point.Release()
+	if err := point.Persist(sink); err != nil {
+		return errors.Join(err, sink.Cancel())
+	}
+	logs, err := logstore.Open(filepath.Join(r.dir, "raft.db"), logstore.Config{Snapshot: snaps.Newest, Exit: r.cfg.Halt, Logger: r.cfg.Logger})
+	if err != nil {
+		return err
+	}
+	// The next term must be higher than that of the snapshot.
+	return errors.Join(logs.SetUint64([]byte("CurrentTerm"), at.Term), logs.Close())
+}
+
+// restoredParts are the parts of a data directory that a restore makes, in the order in which they are moved.
+var restoredParts = []string{"state", "snapshots", logstore.JournalPath("raft.db"), "raft.db"}
+
+func removeParts(dataDir string) error {
+	for _, part := range restoredParts {
+		if err := os.RemoveAll(filepath.Join(dataDir, part)); err != nil {
+			return err
+		}
+	}
+	return durable.SyncDir(dataDir)
+}
+
+func (r *restorer) publish() error {
+	if err := removeParts(r.cfg.DataDir); err != nil {
+		return err
+	}
+	if err := durable.SyncDir(r.dir); err != nil {
+		return err
+	}
+	for _, part := range restoredParts {
+		if err := os.Rename(filepath.Join(r.dir, part), filepath.Join(r.cfg.DataDir, part)); err != nil {
+			return err
+		}
+		if err := durable.SyncDir(r.cfg.DataDir); err != nil {
+			return err
+		}
+	}
+	return FinishRestore(r.cfg.DataDir)
+}
+
+// FinishRestore returns ErrInterrupted after an interrupted restore. Otherwise it deletes the rest of a completed one.
+func FinishRestore(dataDir string) error {
+	dir := filepath.Join(dataDir, restoreDir)
+	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if _, err := os.Stat(filepath.Join(dir, "raft.db")); err == nil {
+		return ErrInterrupted
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return os.RemoveAll(dir)
+}
+
+// CheckRestorable returns an error if a data directory belongs to a member of a cluster, or if a server uses it. It may belong to a
+// server that was never initialised.
+func CheckRestorable(dataDir string) error {
+	if err := replica.CheckFormat(dataDir); err != nil {
+		return err
+	}
+	if errors.Is(FinishRestore(dataDir), ErrInterrupted) {
+		return nil // the other files come from the interrupted restore
+	}
+	for _, name := range []string{replica.SeedsFile, replica.HeadFile, replica.MembersFile, replica.GossipFile, replica.RecoveryFile} {
+		if _, err := os.Lstat(filepath.Join(dataDir, name)); !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("%s exists: %w", filepath.Join(dataDir, name), replica.ErrAlreadyInitialised)
+		}
+	}
+	if _, err := os.Stat(filepath.Join(dataDir, "raft.db")); err == nil {
+		logs, err := logstore.Open(filepath.Join(dataDir, "raft.db"), logstore.Config{Snapshot: func() (uint64, uint64) { return 0, 0 }, Exit: func(error) {}})
+		if err != nil {
+			return fmt.Errorf("check whether this node is in use (stop hizod server first): %w", err)
+		}
+		last, err := logs.LastIndex()
+		if err := errors.Join(err, logs.Close()); err != nil {
+			return err
+		}
+		if last > 0 {
+			return replica.ErrAlreadyInitialised
+		}
+	}
+	for _, name := range []string{"state", "snapshots"} {
+		if used, err := hasClusterData(filepath.Join(dataDir, name), name); used || err != nil {
+			return errors.Join(err, replica.ErrAlreadyInitialised)
+		}
+	}
+	return nil
+}
+
+// hasClusterData tells whether a directory contains more than a server without a cluster writes.
+func hasClusterData(dir, name string) (bool, error) {
+	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	if name == "snapshots" {
+		list, err := os.ReadDir(dir)
+		return len(list) > 0, err
+	}
+	store, err := fsm.Open(fsm.Options{Dir: dir, Halt: func(error) {}})
+	if err != nil {
+		return true, err
+	}
+	_, has := store.Cluster()
+	return has || store.Position().Index > 0, store.Close()
+}
+
+// contextReader ends a long copy when ctx ends.
+type contextReader struct {
+	ctx context.Context
+	io.Reader
+}
+
+func (r contextReader) Read(p []byte) (int, error) {
+	if r.ctx.Err() != nil {
+		return 0, context.Cause(r.ctx)
+	}
+	return r.Reader.Read(p)
+}
