@@ -16,8 +16,9 @@ import (
 	"github.com/hizo/hizo/crypto/shares"
 )
 
-// byDesign are the files of a testbed in which secrets lie in the clear, each with the reason. All belong to the people
-// of the cluster or to its HSMs, none to the server: `hizod dev` only keeps them together.
+// byDesign lists the files of a testbed that contain plaintext secrets on purpose, each with the
+// reason. They belong to the users or to the HSMs, not to the server; `hizod dev` only stores them
+// in the same directory.
 var byDesign = map[string]string{
 	"operators":      "the operators' keys and encrypted shares, which each of them would keep elsewhere",
 	"admin.password": "the first engineer's own note of it",
@@ -38,7 +39,7 @@ func allowed(rel string) bool {
 	return false
 }
 
-// canary collects what must not be found.
+// canary collects the secrets that must not be found anywhere.
 type canary struct {
 	*testbed
 	needles []check.Needle
@@ -49,10 +50,11 @@ func (c *canary) needle(name, value string) string {
 	return value
 }
 
-// fresh is a random secret of 26 characters.
+// fresh returns a new random secret of 26 characters.
 func (c *canary) fresh(name string) string { return c.needle(name, rand.Text()) }
 
-// secretly runs hizo where its answer is a secret: standard output is what was asked for, so it is not kept.
+// secretly runs a hizo command that is meant to print a secret, so its standard output is left out
+// of the search.
 func (c *canary) secretly(env []string, stdin string, args ...string) string {
 	c.t.Helper()
 	c.mu.Lock()
@@ -80,11 +82,11 @@ func (c *canary) say(err error) {
 	fmt.Fprintf(&c.said, "%v\n%+v\n%#v\n", err, err, err)
 }
 
-// TestCanary takes secrets through everything that the programs do, also what goes wrong, and then looks for them in
-// every file, log line, message and dump.
+// TestCanary passes secrets through everything that the programs do, including error paths, and
+// then searches every file, log line, message and dump for them.
 func TestCanary(t *testing.T) {
 	t.Parallel()
-	own := t.TempDir() // files of the users', not of the cluster's
+	own := t.TempDir() // for the users' own files, which are not searched
 	c := &canary{testbed: newTestbed(t, 3, snapshotsSoon, func(n *node) {
 		n.configure("log: {}", "log: {level: debug}")
 		n.env = append(n.env, "GOTRACEBACK=all")
@@ -158,7 +160,7 @@ func TestCanary(t *testing.T) {
 
 const output = "what the programs printed"
 
-// search looks through all that is there.
+// search scans all files and all captured output.
 func (c *canary) search(scanner *check.Scanner) ([]check.Finding, int) {
 	c.t.Helper()
 	found, files, err := scanner.Tree(c.dir, allowed)
@@ -168,7 +170,8 @@ func (c *canary) search(scanner *check.Scanner) ([]check.Finding, int) {
 	return append(found, scanner.Bytes(output, c.said.Bytes())...), files
 }
 
-// forAuditors searches what auditors see. Reasons and names of executions are in the log under its own key, for them.
+// forAuditors searches the auditors' view of the log. Reasons and execution names are allowed
+// there: they are encrypted with the audit key.
 func (c *canary) forAuditors(trail string) []check.Finding {
 	c.t.Helper()
 	var others []check.Needle
@@ -186,7 +189,7 @@ func (c *canary) forAuditors(trail string) []check.Finding {
 	return scanner.Bytes("what auditors see", []byte(trail))
 }
 
-// canFail plants a secret in one place of each kind.
+// canFail plants a secret in each kind of location, to show that the search would find it.
 func (c *canary) canFail(scanner *check.Scanner, value string) {
 	c.t.Helper()
 	n := c.nodes[0]
@@ -208,7 +211,7 @@ func (c *canary) canFail(scanner *check.Scanner, value string) {
 	}
 }
 
-// values is the life of a secret.
+// values takes a secret through its whole life cycle.
 func (c *canary) values(own, value string, binary []byte) {
 	c.must("", "vault", "create", "ml")
 	c.must(value, "secret", "put", "ml/db/main", "password=-")
@@ -232,7 +235,7 @@ func (c *canary) values(own, value string, binary []byte) {
 	c.refused(c.hizo(value, "secret", "put", "none/db", "password=-"), 2)
 }
 
-// people log in, mistype, and are refused.
+// people covers user logins, mistyped passwords and denied requests.
 func (c *canary) people(own, value string) {
 	password := c.fresh("bob's password")
 	c.must(password+"\n", "user", "create", "bob", "--password-stdin")
@@ -251,7 +254,7 @@ func (c *canary) people(own, value string) {
 	c.refused(c.hizoWith(bob, "", "whoami"), 2)
 }
 
-// pipelines get values injected, and their commands fail.
+// pipelines covers injection into commands that fail.
 func (c *canary) pipelines(own string) {
 	c.must("", "workload", "create", "train")
 	policy := filepath.Join(own, "policy")
@@ -281,7 +284,8 @@ func (c *canary) pipelines(own string) {
 	c.refused(c.hizoWith(train, "", "secret", "get", "ml/db/main"), 2)
 }
 
-// mistakes put secrets where they do not belong. The person who typed one may see it again; nobody else.
+// mistakes enters secrets in the wrong arguments. Only the user who typed one is allowed to see it
+// again.
 func (c *canary) mistakes(own, value string) {
 	typed := func(stdin string, args ...string) {
 		c.t.Helper()
@@ -304,7 +308,7 @@ func (c *canary) mistakes(own, value string) {
 	c.unseen("", "secret", "get", "ml/db/main", "--field", value)
 	c.unseen("", "secret", "get", value+"/..")
 	c.unseen("", "login", "--user", value)
-	// Of a client that checks nothing, too; the answer is only the caller's.
+	// Also from a client that does no validation. Only the caller sees the response.
 	for _, call := range []func() error{
 		func() error {
 			_, err := c.Secrets().Put(c.ctx(), &hizov1.PutRequest{Vault: "ml", Path: "large", Fields: map[string][]byte{"f": bytes.Repeat([]byte(value), maxValue/len(value)+1)}})
@@ -355,7 +359,7 @@ func (c *canary) mistakes(own, value string) {
 	}
 }
 
-// unseen runs hizo with a mistake that its message may show to the one who made it.
+// unseen runs hizo with a mistake whose error message is allowed to echo the input.
 func (c *canary) unseen(stdin string, args ...string) {
 	c.t.Helper()
 	c.mu.Lock()
@@ -370,7 +374,8 @@ func (c *canary) unseen(stdin string, args ...string) {
 	}
 }
 
-// crashes: a node that has just decrypted is asked for its goroutines and dies of it, another is killed.
+// crashes makes a node dump its goroutines and exit right after it has decrypted a value, and kills
+// another.
 func (c *canary) crashes(value string) {
 	leader, _ := c.leader()
 	if got := c.secretly(c.env, "", "secret", "get", "ml/db/main", "--field", "password"); got != value {

@@ -13,8 +13,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// TestDamage_Slow damages what lies on one node's disk, one file after the other. The node says which and does not serve
-// on it; the other two go on meanwhile; with the file as it was, or by the way that the message names, it is back.
+// TestDamage_Slow corrupts the files on one node's disk, one at a time. The node must name the file
+// and refuse to serve, while the other two keep working. It must recover once the file is restored,
+// or by the steps that its error message gives.
 func TestDamage_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3, snapshotsSoon)
@@ -36,7 +37,7 @@ func TestDamage_Slow(t *testing.T) {
 	manifest := func() string { return n.newest("data", "state", state, "MANIFEST-*") }
 	snapshot := n.snapshots()[0]
 	meta := func() string { return filepath.Join(snapshot, "meta") }
-	// Old pages of the file hold copies; all of them, to hit the one that counts.
+	// Old pages of the file hold stale copies. Change all of them, to hit the live one.
 	marker := func(data []byte) []byte {
 		return bytes.ReplaceAll(data, []byte("marker-in-the-log"), []byte("market-in-the-log"))
 	}
@@ -67,7 +68,7 @@ func TestDamage_Slow(t *testing.T) {
 			l.must("meanwhile", "secret", "put", "ml/meanwhile", "f=-")
 		})
 	}
-	l.sub("bits of all the state's tables", func(l *testbed) { // of one, the node may read the place only later
+	l.sub("bits of all the state's tables", func(l *testbed) { // with only one, the node might not read the corrupt block until later
 		tables, err := filepath.Glob(n.path("data", "state", state, "*.sst"))
 		if err != nil || len(tables) == 0 {
 			l.t.Fatal(tables, err)
@@ -115,7 +116,7 @@ func TestDamage_Slow(t *testing.T) {
 		}
 		if n.name == "n1" {
 			write(l.t, n.path("config.yaml"), read(l.t, n.path("config.yaml"))+"join: {token_file: "+n.path("join-token")+"}\n", 0o600)
-		} else { // its first token still lies there, and it has the key of a member
+		} else { // its first join token is still on disk, and it has a member's key
 			n.failsToStart("was a voter", "hizo cluster remove "+n.name)
 		}
 		l.refused(l.hizo("", "cluster", "join-token", "--node", n.name, "--fingerprint", n.identity()), 2, "is a member", "hizo cluster remove "+n.name)
@@ -139,7 +140,8 @@ func TestDamage_Slow(t *testing.T) {
 		})
 	})
 	l.await("three members vouch for the log", func() error { return within(l.must("", "audit", "verify"), "3 members") })
-	// It holds up its part: with another node down, it and the third are the majority.
+	// The node counts toward quorum again: with another node down, it and the third are the
+	// majority.
 	leader, _ := l.leader()
 	if leader == n {
 		leader = others[1]
@@ -196,7 +198,7 @@ func (n *node) snapshots() []string {
 	return slices.DeleteFunc(found, func(s string) bool { return strings.HasSuffix(s, ".tmp") })
 }
 
-// newest is the last of the files by name.
+// newest returns the matching file whose name sorts last.
 func (n *node) newest(pattern ...string) string {
 	n.testbed.t.Helper()
 	found, err := filepath.Glob(n.path(pattern...))
@@ -213,7 +215,8 @@ func remove(t *testing.T, path string) {
 	}
 }
 
-// TestDamagedExport_Slow changes one byte of an export, everywhere, and cuts it: verification says no, and where.
+// TestDamagedExport_Slow changes single bytes throughout an export, and truncates it. Verification
+// must fail and give the position.
 func TestDamagedExport_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 1)

@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// TestHSM_Slow: a node without its token says so and does not start; a running one that loses it is not missed, and is
-// back as soon as the token is, with no restart.
+// TestHSM_Slow checks that a node without its token refuses to start and says why. If a running
+// node loses its token, the cluster keeps working, and the node recovers without a restart once the
+// token is back.
 func TestHSM_Slow(t *testing.T) {
 	t.Parallel()
 	needSoftHSM(t)
@@ -64,8 +65,8 @@ func TestHSM_Slow(t *testing.T) {
 	l.must("", "audit", "verify")
 }
 
-// loseAndFind: whatever needs the node's key fails while the token is away: new streams of other nodes, to begin
-// with. The cluster does not need this node.
+// loseAndFind removes and restores a node's HSM. Meanwhile everything that needs the node's key
+// fails, such as new peer connections, but the cluster keeps working.
 func (l *testbed) loseAndFind(n *node) {
 	l.t.Helper()
 	path := "ml/without-" + n.name
@@ -84,7 +85,7 @@ func (l *testbed) loseAndFind(n *node) {
 	if got := l.must("", "secret", "get", path, "--field", "f"); got != "stored" {
 		l.t.Errorf("what was put meanwhile is %q", got)
 	}
-	// The node can read its share again: it unseals by it, and others with its help.
+	// The node can read its share again, so it can unseal itself and help others to unseal.
 	n.end(syscall.SIGKILL)
 	n.start()
 	l.awaitUnsealed(n)
@@ -93,7 +94,7 @@ func (l *testbed) loseAndFind(n *node) {
 func (n *node) loseHSM() { move(n.testbed.t, n.path("hsm", "tokens"), n.path("hsm", "tokens.away")) }
 func (n *node) findHSM() { move(n.testbed.t, n.path("hsm", "tokens.away"), n.path("hsm", "tokens")) }
 
-// One token is away, the HSM is there.
+// loseToken removes one token, while the HSM stays available.
 func (n *node) loseToken() {
 	tokens, err := filepath.Glob(n.path("hsm", "tokens", "*"))
 	if err != nil || len(tokens) != 1 {

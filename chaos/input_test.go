@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// TestBadInput_Slow is one cluster that is asked for what it must refuse: each refusal is clear, and the cluster goes
-// on unharmed.
+// TestBadInput_Slow sends invalid input to one cluster. Each error must be clear, and the cluster
+// must keep working.
 func TestBadInput_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
@@ -33,7 +33,8 @@ func TestBadInput_Slow(t *testing.T) {
 	l.must("", "audit", "verify")
 }
 
-// configurationTypo: the line and column of the key that nobody knows, and the node does not start.
+// configurationTypo checks that an unknown key stops the node from starting, with its line and
+// column in the error.
 func (l *testbed) configurationTypo() {
 	good, err := os.ReadFile(l.nodes[0].path("config.yaml"))
 	if err != nil {
@@ -43,14 +44,14 @@ func (l *testbed) configurationTypo() {
 		change [2]string
 		parts  []string
 	}{
-		"key":           {[2]string{"\nseal:", "\nsael:"}, []string{"unknown field", "sael"}},
-		"nested key":    {[2]string{"  listen:", "  lisen:"}, []string{"unknown field", "lisen", "[5:3]"}},
-		"value":         {[2]string{"raft: {}", "raft: {profile: moon}"}, []string{"raft.profile", "moon", "lan or wan"}},
-		"no yaml":       {[2]string{"node: n1", "node: [n1"}, []string{"configuration", "config.yaml"}},
-		"type":          {[2]string{"node: n1", "node: {a: b}"}, []string{"configuration", "config.yaml"}},
-		"no node":       {[2]string{"node: n1", ""}, []string{"node: missing"}},
-		"production":    {[2]string{"development: true", "development: false"}, nil},
-		"no such place": {[2]string{"listen: 127.0.0.1", "listen: 127.0.0"}, nil},
+		"key":             {[2]string{"\nseal:", "\nsael:"}, []string{"unknown field", "sael"}},
+		"nested key":      {[2]string{"  listen:", "  lisen:"}, []string{"unknown field", "lisen", "[5:3]"}},
+		"value":           {[2]string{"raft: {}", "raft: {profile: moon}"}, []string{"raft.profile", "moon", "lan or wan"}},
+		"no yaml":         {[2]string{"node: n1", "node: [n1"}, []string{"configuration", "config.yaml"}},
+		"type":            {[2]string{"node: n1", "node: {a: b}"}, []string{"configuration", "config.yaml"}},
+		"no node":         {[2]string{"node: n1", ""}, []string{"node: missing"}},
+		"production":      {[2]string{"development: true", "development: false"}, nil},
+		"invalid address": {[2]string{"listen: 127.0.0.1", "listen: 127.0.0"}, nil},
 	} {
 		path := filepath.Join(l.t.TempDir(), "config.yaml")
 		bad := strings.Replace(string(good), c.change[0], c.change[1], 1)
@@ -69,7 +70,7 @@ func (l *testbed) configurationTypo() {
 	}
 }
 
-// notCanonical are paths that could be spelled otherwise, or do something to a terminal.
+// notCanonical lists paths that have another spelling, or that contain terminal control characters.
 var notCanonical = map[string]string{
 	"parent":          "a/../b",
 	"leading parent":  "../b",
@@ -92,8 +93,8 @@ var notCanonical = map[string]string{
 	"nothing":         "",
 }
 
-// pathsNotCanonical: refused by the client program and, for clients that do not check, by every service that takes
-// a path; nothing of it is stored.
+// pathsNotCanonical checks that the CLI and every service that takes a path reject such paths, and
+// that nothing is stored.
 func (l *testbed) pathsNotCanonical() {
 	for name, path := range notCanonical {
 		l.t.Run(name, func(t *testing.T) {
@@ -136,7 +137,7 @@ func (l *testbed) pathsNotCanonical() {
 	}
 }
 
-// maxValue is what docs promise: names and values of one version's fields.
+// maxValue is the documented size limit for the field names and values of one version.
 const maxValue = 512 << 10
 
 func (l *testbed) valueTooLarge() {
@@ -173,7 +174,7 @@ func (l *testbed) casConflict() {
 	}
 }
 
-// followerAsked: a follower names the leader, and the client goes there.
+// followerAsked checks that a follower redirects the client to the leader.
 func (l *testbed) followerAsked() {
 	leader, others := l.leader()
 	one, err := l.Node(others[0].addr)
@@ -181,8 +182,8 @@ func (l *testbed) followerAsked() {
 		l.t.Fatal(err)
 	}
 	defer one.Close()
-	l.await("the follower answers in time", func() error {
-		ctx, cancel := context.WithTimeout(l.t.Context(), time.Second) // it asks on until then: there may be an election
+	l.await("the follower responds in time", func() error {
+		ctx, cancel := context.WithTimeout(l.t.Context(), time.Second) // retry until the deadline, because there may be an election
 		defer cancel()
 		_, err = one.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "x", Fields: map[string][]byte{"f": nil}})
 		if ctx.Err() != nil && !client.IsReason(err, hizov1.ReasonNotLeader) {

@@ -16,8 +16,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// joiner is a node that is not a member: a configuration and a key file, so that every machine can run it. All of
-// its identity is in key; without its data directory it is a new node with an old key.
+// joiner returns a node that is not a member yet. It uses a software key file, so that it runs on
+// any machine. That file is its whole identity: without its data directory it is a new node with an
+// old key.
 func (l *testbed) joiner(name string) *node {
 	l.t.Helper()
 	dir := l.path("joiners", name)
@@ -40,8 +41,8 @@ development: true
 	return n
 }
 
-// freePorts lie below the range that outgoing connections take theirs from. Tests run side by side, and none holds a port
-// before its node does: so each begins elsewhere.
+// freePorts returns unused ports below the ephemeral range. Tests run in parallel, and a port is
+// not reserved until its node binds it, so each call starts its search at a different port.
 func freePorts(t *testing.T, n int) (ports []string) {
 	t.Helper()
 	for range 100 {
@@ -60,7 +61,7 @@ func freePorts(t *testing.T, n int) (ports []string) {
 	return ports
 }
 
-// identity is the fingerprint of a node's key, made if there is none.
+// identity returns the fingerprint of a node's key, and creates the key if necessary.
 func (n *node) identity() string {
 	n.testbed.t.Helper()
 	r := n.hizod("identity")
@@ -82,8 +83,8 @@ func (l *testbed) joinToken(name, fingerprint string, more ...string) string {
 	return strings.TrimSpace(l.must("", append([]string{"cluster", "join-token", "--node", name, "--fingerprint", fingerprint}, more...)...))
 }
 
-// withSecretOf puts the secret of one join token into another, which names this cluster's members: what a token of
-// another cluster is when it is shown here.
+// withSecretOf returns a join token with this cluster's members and the secret of another token.
+// That is how another cluster's token looks to this one.
 func withSecretOf(t *testing.T, token, other string) string {
 	t.Helper()
 	const prefix, secret = "hizojoin_", 17
@@ -100,7 +101,8 @@ func withSecretOf(t *testing.T, token, other string) string {
 	return prefix + base64.RawURLEncoding.EncodeToString(append(b, sum[:4]...))
 }
 
-// TestJoinTokens_Slow: a token admits one key under one name, once, for a while, to one cluster.
+// TestJoinTokens_Slow checks that a token admits one key under one name to one cluster, only once,
+// and only until it expires.
 func TestJoinTokens_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
@@ -141,7 +143,7 @@ func TestJoinTokens_Slow(t *testing.T) {
 	l.sub("mistyped", func(l *testbed) {
 		n4.giveToken(good[:40] + swap(good[40]) + good[41:])
 		before := len(n4.log())
-		n4.start() // it stays, as the file may be corrected
+		n4.start() // it keeps running, because the file can still be corrected
 		l.await("the node says what is wrong", func() error { return within(n4.log()[before:], "mistyped or cut short") })
 		n4.end(syscall.SIGTERM)
 	})
@@ -166,7 +168,7 @@ func TestJoinTokens_Slow(t *testing.T) {
 	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
 		t.Errorf("the value is %q", got)
 	}
-	l.sub("used, with a new token", func(l *testbed) { // what the message says to do
+	l.sub("used, with a new token", func(l *testbed) { // as the error message advises
 		n4.giveToken(l.joinToken("n4", key))
 		n4.start()
 		l.await("n4 has joined again", func() error { return within(l.must("", "cluster", "members"), "n4") })
@@ -175,8 +177,8 @@ func TestJoinTokens_Slow(t *testing.T) {
 	})
 }
 
-// TestJoinWithoutFounder_Slow: the members that a new node meets in the log's first entries are not the ones it has to
-// listen to now.
+// TestJoinWithoutFounder_Slow checks that a node can join although the members in the log's first
+// entries are no longer the current ones.
 func TestJoinWithoutFounder_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)

@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// TestMinority_Slow: one node of three is asked to read and to write. It does neither, says so within the client's time,
-// and after the others' return all that was acknowledged before is there.
+// TestMinority_Slow sends reads and writes to the last running node of three. They must fail within
+// the client's timeout. After the others return, all acknowledged writes must still be there.
 func TestMinority_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
@@ -42,10 +42,10 @@ func TestMinority_Slow(t *testing.T) {
 				begin := time.Now()
 				r := l.hizo("value 5", append([]string{"--timeout", limit.String()}, args...)...)
 				if took := time.Since(begin); took > limit+testenv.TimeLimit(2*time.Second) {
-					l.t.Errorf("%v: the answer came after %v, the time given was %v", args, took, limit)
+					l.t.Errorf("%v: the response came after %v, the time given was %v", args, took, limit)
 				}
 				if r.out != "" {
-					l.t.Errorf("%v: answered %q", args, r.out)
+					l.t.Errorf("%v: printed %q", args, r.out)
 				}
 				switch {
 				case r.code == 2 && strings.Contains(r.err, "a majority of the nodes is running"):
@@ -66,7 +66,8 @@ func TestMinority_Slow(t *testing.T) {
 			if got != "value 4" {
 				l.t.Errorf("version 5, which was acknowledged, is %q", got)
 			}
-			// An unknown outcome may have become either; not both, and nothing else.
+			// A write with an unknown outcome may or may not have taken effect. No other value is
+			// possible.
 			if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "value 4" && got != "value 5" {
 				l.t.Errorf("the current value is %q", got)
 			}
@@ -75,8 +76,8 @@ func TestMinority_Slow(t *testing.T) {
 	l.must("", "audit", "verify")
 }
 
-// TestKilledLeader_Slow kills the leader again and again while clients write. Each write has one request id over all its
-// attempts, whoever makes them. In the end every acknowledged write is there, once.
+// TestKilledLeader_Slow repeatedly kills the leader while clients write. All attempts of a write
+// share one request ID. In the end every acknowledged write must exist exactly once.
 func TestKilledLeader_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
@@ -101,7 +102,7 @@ func TestKilledLeader_Slow(t *testing.T) {
 				default:
 				}
 				path, value := fmt.Sprintf("w%d/%d", w, i/perPath), fmt.Sprintf("value %d of %d", i, w)
-				ctx, cancel := context.WithTimeout(client.WithRequestID(context.Background(), client.NewRequestID()), patience)
+				ctx, cancel := context.WithTimeout(client.WithRequestID(context.Background(), client.NewRequestID()), waitTimeout)
 				version, err := l.putUntilKnown(ctx, path, value, &attempts)
 				cancel()
 				if err != nil {
@@ -157,13 +158,14 @@ func TestKilledLeader_Slow(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", path, err)
 		}
-		// One writer wrote these one after the other and knows of each: nothing lost, nothing twice.
+		// One writer wrote these in sequence and knows each outcome, so none can be lost or
+		// duplicated.
 		if len(versions.GetItems()) != len(values) {
 			t.Errorf("%s: %d versions stored, %d writes acknowledged", path, len(versions.GetItems()), len(values))
 		}
 		for i, item := range versions.GetItems() {
 			if item.GetVersion() != uint32(i+1) {
-				t.Errorf("%s: version %d stands in place %d", path, item.GetVersion(), i+1)
+				t.Errorf("%s: version %d is at position %d", path, item.GetVersion(), i+1)
 			}
 			got, err := l.Secrets().Reveal(l.ctx(), &hizov1.RevealRequest{Vault: "ml", Path: path, Version: item.GetVersion(), Field: "f"})
 			if err != nil {
@@ -176,15 +178,15 @@ func TestKilledLeader_Slow(t *testing.T) {
 	l.must("", "audit", "verify")
 }
 
-// putUntilKnown puts a value, and as long as the client does not know the outcome, again under the same request id.
+// putUntilKnown puts a value, and retries with the same request ID until the outcome is known.
 func (l *testbed) putUntilKnown(ctx context.Context, path, value string, attempts *atomic.Int64) (uint32, error) {
 	for {
 		attempts.Add(1)
-		one, cancel := context.WithTimeout(ctx, time.Second) // shorter than an election takes: outcomes are unknown often
-		answer, err := l.Secrets().Put(one, &hizov1.PutRequest{Vault: "ml", Path: path, Fields: map[string][]byte{"f": []byte(value)}})
+		one, cancel := context.WithTimeout(ctx, time.Second) // shorter than an election, so that outcomes are often unknown
+		response, err := l.Secrets().Put(one, &hizov1.PutRequest{Vault: "ml", Path: path, Fields: map[string][]byte{"f": []byte(value)}})
 		cancel()
 		if err == nil {
-			return answer.GetVersion(), nil
+			return response.GetVersion(), nil
 		}
 		_, unknown := errors.AsType[*client.UnknownOutcomeError](err)
 		if !unknown && !client.IsReason(err, hizov1.ReasonNotLeader) && !client.IsReason(err, client.ReasonUnreachable) && !client.IsReason(err, client.ReasonTimeout) && !client.IsReason(err, hizov1.ReasonSealed) || ctx.Err() != nil {

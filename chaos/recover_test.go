@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// TestRecover_Slow is docs/recovery.md: two of three nodes are lost for good, the third goes on. A node that answers is not
-// given up, the plan changes nothing, and one that comes back with its old disk gets nothing.
+// TestRecover_Slow follows docs/recovery.md: two of three nodes are lost permanently, and the third
+// continues. Recovery must refuse to drop a reachable node, the dry run must change nothing, and a
+// node that returns with its old disk must get nothing.
 func TestRecover_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
@@ -76,7 +77,8 @@ func TestRecover_Slow(t *testing.T) {
 	}
 	t.Logf("%s%s", record, l.must("", "cluster", "members"))
 
-	// Nobody who is left can vouch for the loss of a majority: whoever verifies has to say that they know of it.
+	// The remaining node cannot prove that a majority was lost, so the verifier has to acknowledge
+	// the recovery explicitly.
 	var trusted string
 	l.await("a verification meets the recovery", func() error {
 		r := l.hizo("", "audit", "verify")
@@ -105,6 +107,6 @@ func TestRecover_Slow(t *testing.T) {
 	}
 	t.Logf("%s", tail(stale.log()[since:], 6))
 	if r := l.hizo("", "--addrs", stale.addr, "secret", "get", "ml/kept", "--field", "f"); r.code == 0 || r.out != "" {
-		t.Errorf("%s answers: %q", stale.name, fmt.Sprint(r.out, r.err))
+		t.Errorf("%s responds: %q", stale.name, fmt.Sprint(r.out, r.err))
 	}
 }

@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// TestRestore_Slow is docs/backup.md: all nodes are lost, one begins again from a backup, by the programs alone. What the
-// checkpoint kept outside says to be missing has to be waived aloud, and a node that is in a cluster is not overwritten.
+// TestRestore_Slow follows docs/backup.md: all nodes are lost, and one is restored from a backup
+// with the command-line programs alone. If an external checkpoint shows that records are missing,
+// the loss must be accepted explicitly. A node that belongs to a cluster is not overwritten.
 func TestRestore_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)

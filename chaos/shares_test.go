@@ -48,8 +48,9 @@ func (l *testbed) enter(at *node, text string) result {
 	return l.hizo(text, "--addrs", at.addr, "cluster", "unseal")
 }
 
-// TestWrongShares_Slow: a sealed cluster, one right share, then every kind of wrong one. Each is refused by name and
-// takes nothing from what is there: the second right share unseals.
+// TestWrongShares_Slow enters one valid share at a sealed cluster, and then every kind of invalid
+// one. Each must be rejected with its reason, without losing the progress: a second valid share
+// unseals.
 func TestWrongShares_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
@@ -113,19 +114,19 @@ func TestWrongShares_Slow(t *testing.T) {
 	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
 		t.Errorf("after the ceremony the value is %q", got)
 	}
-	// A file with both, as one who moves house has them, and the wrong one of them is named.
+	// A file with a valid and an invalid share: the error names the invalid one.
 	file := filepath.Join(t.TempDir(), "share")
 	if err := os.WriteFile(file, []byte(alien+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	l.refused(l.hizo("", "cluster", "unseal", "--share-file", file), 2, "another cluster")
-	l.await("the refusals are on record", func() error {
+	l.await("the rejected shares are audited", func() error {
 		return within(l.must("", "audit", "search", "--action", "cluster.unseal", "--decision", "failed"), "share refused")
 	})
 	l.must("", "audit", "verify")
 }
 
-// swap is another letter of bech32's alphabet.
+// swap returns a different letter of the bech32 alphabet.
 func swap(c byte) string {
 	if c == 'q' {
 		return "p"

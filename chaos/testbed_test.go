@@ -22,25 +22,25 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// patience bounds every wait. The machine may be busy with other packages' tests.
-const patience = 30 * time.Second
+// waitTimeout bounds every wait. The machine may be busy with other packages' tests.
+const waitTimeout = 30 * time.Second
 
-// testbed is a cluster of `hizod server` processes that `hizod dev` has set up. The test owns the processes, so it can
-// kill, change and restart each; everything of it lies in dir.
+// testbed is a cluster of `hizod server` processes that `hizod dev` has set up. The test owns the
+// processes, so it can kill, reconfigure and restart each one. All its files are in dir.
 type testbed struct {
 	t     *testing.T // of the running sub-test
-	whole *testing.T // what processes live as long as
+	whole *testing.T // the top-level test, which determines the lifetime of the processes
 	dir   string
 	nodes []*node
 	env   []string // for hizo, as `hizod dev` gives it to its command
 	*client.Client
 
 	mu   sync.Mutex
-	said bytes.Buffer // all that the programs printed
+	said bytes.Buffer // everything that the programs printed
 }
 
-// newTestbed sets a cluster up and starts its nodes. Every start of a testbed is also a cold restart: all nodes of it have
-// stopped and unseal each other.
+// newTestbed sets up a cluster and starts its nodes. This is always a cold restart, in which the
+// nodes unseal each other.
 func newTestbed(t *testing.T, nodes int, prepare ...func(*node)) *testbed {
 	t.Helper()
 	return newTestbedOf(t, filepath.Join(bin, "hizod"), nodes, prepare...)
@@ -60,7 +60,7 @@ func newTestbedOf(t *testing.T, hizod string, nodes int, prepare ...func(*node))
 	}
 	addrs := strings.Split(strings.TrimSpace(out.out), ",")
 	if len(addrs) != nodes {
-		t.Fatalf("hizod dev answered addresses %q", out.out)
+		t.Fatalf("hizod dev printed the addresses %q", out.out)
 	}
 	l.env = []string{
 		"HIZO_ADDRS=" + strings.Join(addrs, ","), "HIZO_CACERT=" + l.path("ca.pem"),
@@ -89,7 +89,7 @@ func newTestbedOf(t *testing.T, hizod string, nodes int, prepare ...func(*node))
 	return l
 }
 
-// sealKind is what this machine has.
+// sealKind returns the seal type that this machine supports.
 func sealKind() string {
 	if _, err := softhsm.Module(); err != nil {
 		return "software"
@@ -97,7 +97,7 @@ func sealKind() string {
 	return "softhsm"
 }
 
-// needSoftHSM skips what can be done to a token only.
+// needSoftHSM skips the test if SoftHSM2 is not installed.
 func needSoftHSM(t *testing.T) {
 	t.Helper()
 	if _, err := softhsm.Module(); err != nil {
@@ -109,7 +109,7 @@ func (l *testbed) path(elem ...string) string {
 	return filepath.Join(append([]string{l.dir}, elem...)...)
 }
 
-// result is how a program ended.
+// result holds the output and exit code of a program.
 type result struct {
 	out, err string
 	code     int
@@ -124,7 +124,7 @@ func (l *testbed) run(cmd *exec.Cmd) result {
 	if err := cmd.Start(); err != nil {
 		l.t.Fatal(err)
 	}
-	timer := time.AfterFunc(2*patience, func() { _ = cmd.Process.Kill() })
+	timer := time.AfterFunc(2*waitTimeout, func() { _ = cmd.Process.Kill() })
 	err := cmd.Wait()
 	if !timer.Stop() {
 		l.t.Fatalf("%v does not end\n%s%s", cmd.Args, &out, &errs)
@@ -159,7 +159,7 @@ func (l *testbed) hizod(args ...string) result {
 	return l.run(exec.Command(filepath.Join(bin, "hizod"), args...))
 }
 
-// hizod runs it for this node, with the node's token.
+// hizod runs a hizod command with this node's configuration and HSM token.
 func (n *node) hizod(args ...string) result {
 	n.testbed.t.Helper()
 	cmd := exec.Command(n.executable(), slices.Concat(args, []string{"--config", n.path("config.yaml")})...)
@@ -167,7 +167,7 @@ func (n *node) hizod(args ...string) result {
 	return n.testbed.run(cmd)
 }
 
-// must is hizo where nothing else than success will do; it returns standard output.
+// must runs hizo, fails the test unless it succeeds, and returns its standard output.
 func (l *testbed) must(stdin string, args ...string) string {
 	l.t.Helper()
 	r := l.hizo(stdin, args...)
@@ -177,7 +177,8 @@ func (l *testbed) must(stdin string, args ...string) string {
 	return r.out
 }
 
-// errors are what the nodes logged as such, but for Raft's, who calls it an error when a node is down.
+// errors returns the errors that the nodes logged. It skips Raft's, which logs an error whenever a
+// peer is down.
 func (l *testbed) errors() string {
 	var b strings.Builder
 	for _, n := range l.nodes {
@@ -190,7 +191,7 @@ func (l *testbed) errors() string {
 	return b.String()
 }
 
-// refused fails unless r ended with this code and a message that holds every part.
+// refused fails the test unless r has this exit code and an error message that contains every part.
 func (l *testbed) refused(r result, code int, parts ...string) {
 	l.t.Helper()
 	if r.code != code {
@@ -203,7 +204,7 @@ func (l *testbed) refused(r result, code int, parts ...string) {
 	}
 }
 
-// sub is the same testbed for a sub-test, so that failures are the sub-test's.
+// sub runs f in a subtest with the same testbed, so that failures are reported for the subtest.
 func (l *testbed) sub(name string, f func(*testbed)) {
 	l.t.Run(name, func(t *testing.T) {
 		outer := l.t
@@ -213,19 +214,19 @@ func (l *testbed) sub(name string, f func(*testbed)) {
 	})
 }
 
-// await polls until check is content; its last complaint is the failure.
+// await polls until check returns nil. After waitTimeout it fails the test with the last error.
 func (l *testbed) await(what string, check func() error) {
 	l.t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	for {
 		err := check()
 		if err == nil {
 			return
 		}
 		if time.Now().After(deadline) {
-			l.t.Fatalf("waited %v until %s: %v\n%s", patience, what, err, l.logs())
+			l.t.Fatalf("waited %v until %s: %v\n%s", waitTimeout, what, err, l.logs())
 		}
-		<-time.After(20 * time.Millisecond) // between two looks
+		<-time.After(20 * time.Millisecond) // polling interval
 	}
 }
 
@@ -242,7 +243,7 @@ func tail(text string, lines int) string {
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
 
-// status of one node, which need not answer.
+// status returns the status of one node, or an error if the node is unreachable.
 func (n *node) status() (*hizov1.StatusResponse, error) {
 	one, err := n.testbed.Node(n.addr)
 	if err != nil {
@@ -254,7 +255,7 @@ func (n *node) status() (*hizov1.StatusResponse, error) {
 	return one.Cluster().Status(ctx, &hizov1.StatusRequest{})
 }
 
-// isSealed complains unless the node says that it is.
+// isSealed returns an error unless the node reports that it is sealed.
 func (n *node) isSealed() error {
 	st, err := n.status()
 	if err == nil && !st.GetSealed() {
@@ -263,7 +264,7 @@ func (n *node) isSealed() error {
 	return err
 }
 
-// within complains unless text holds part.
+// within returns an error unless text contains part.
 func within(text, part string) error {
 	if !strings.Contains(text, part) {
 		return fmt.Errorf("%q is not in:\n%s", part, text)
@@ -291,7 +292,7 @@ func (l *testbed) awaitUnsealed(nodes ...*node) {
 	}
 }
 
-// leader waits for one and returns it first, then the others that run.
+// leader waits for a leader, and returns it and the other running nodes.
 func (l *testbed) leader() (leader *node, others []*node) {
 	l.t.Helper()
 	l.await("there is a leader", func() error {
@@ -314,9 +315,9 @@ func (l *testbed) leader() (leader *node, others []*node) {
 	return leader, others
 }
 
-// context for calls by the Go client.
+// ctx returns a context for calls with the Go client.
 func (l *testbed) ctx() context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	l.t.Cleanup(cancel)
 	return ctx
 }
@@ -339,7 +340,7 @@ func (n *node) path(elem ...string) string { return filepath.Join(append([]strin
 
 func (n *node) executable() string { return cmp.Or(n.program, filepath.Join(bin, "hizod")) }
 
-// start starts the process; its log goes on where it was.
+// start starts the process, which appends to the existing log.
 func (n *node) start() {
 	n.testbed.t.Helper()
 	log, err := os.OpenFile(n.path("log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -361,7 +362,7 @@ func (n *node) start() {
 		close(done)
 	}()
 	n.testbed.whole.Cleanup(func() {
-		_ = cmd.Process.Kill() // only this very process; it may have ended
+		_ = cmd.Process.Kill() // it may have exited already
 		<-done
 	})
 }
@@ -389,13 +390,13 @@ func (n *node) wait() int {
 	n.testbed.t.Helper()
 	select {
 	case <-n.done:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		n.testbed.t.Fatalf("%s does not end:\n%s", n.name, tail(n.log(), 12))
 	}
 	return n.cmd.ProcessState.ExitCode()
 }
 
-// log is all that the node has printed since it was made.
+// log returns everything that the node has printed, across restarts.
 func (n *node) log() string {
 	data, err := os.ReadFile(n.path("log"))
 	if err != nil {
@@ -404,14 +405,15 @@ func (n *node) log() string {
 	return string(data)
 }
 
-// failsToStart starts the node and fails unless it ends with code 1 and a last word that holds every part.
+// failsToStart starts the node, and fails the test unless it exits with code 1 and its output
+// contains every part.
 func (n *node) failsToStart(parts ...string) {
 	n.testbed.t.Helper()
 	before := len(n.log())
 	n.start()
 	select {
 	case <-n.done:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		n.testbed.t.Errorf("%s runs, instead of refusing to start:\n%s", n.name, tail(n.log(), 12))
 		n.end(syscall.SIGKILL)
 		return

@@ -17,8 +17,9 @@ import (
 	"github.com/hizo/hizo/chaos/overlay"
 )
 
-// nextLevel is the next release, as far as an upgrade can tell: it knows one more level, with a command that nobody else
-// knows, and its leaders propose it all the time. At that level identity keys may be on P-384, and its software seal makes them so.
+// nextLevel simulates the next release. It has one more feature level with a new command, which its
+// leaders propose continuously. That level also allows P-384 identity keys, which its software seal
+// generates.
 var nextLevel = []overlay.Edit{
 	{File: "crypto/identity/identity.go", Old: "return []Algorithm{\n", New: `return []Algorithm{
 		{Level: 2, Hash: crypto.SHA384, TLS: tls.ECDSAWithP384AndSHA384, X509: x509.ECDSAWithSHA384, fits: onCurve(elliptic.P384())},
@@ -46,9 +47,10 @@ var nextLevel = []overlay.Edit{
 	{File: "cluster/leader.go", Old: "import (\n", New: "import (\n	\"fmt\"\n	\"github.com/hizo/hizo/fsm\"\n"},
 }
 
-// TestRollingUpgrade_Slow replaces hizod on one node after the other by a build that knows more, while clients write. No write
-// fails or is lost, no node of the old build ever sees a command that it does not know, and the old build does not start
-// any more once the last node was upgraded. A node with a key of the new signature algorithm gets in only then.
+// TestRollingUpgrade_Slow upgrades one node at a time to a build with a higher feature level, while
+// clients write. No write fails or is lost, no old node sees an unknown command, and the old build
+// refuses to start once the last node is upgraded. Only then can a node join with a key of the new
+// signature algorithm.
 func TestRollingUpgrade_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
@@ -81,7 +83,7 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 					return
 				default:
 				}
-				ctx, cancel := context.WithTimeout(client.WithRequestID(context.Background(), client.NewRequestID()), patience)
+				ctx, cancel := context.WithTimeout(client.WithRequestID(context.Background(), client.NewRequestID()), waitTimeout)
 				version, err := l.putUntilKnown(ctx, fmt.Sprintf("w%d/%d", w, i/40), fmt.Sprint(i), &attempts)
 				cancel()
 				if err != nil || version != uint32(i%40+1) {
@@ -106,7 +108,7 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 	}
 	records := func(action string) int {
 		r := l.hizo("", "audit", "search", "--action", action)
-		if r.code != 0 && !strings.Contains(r.err, "no record has the action") { // said of an unknown action without records
+		if r.code != 0 && !strings.Contains(r.err, "no record has the action") { // the error for an unknown action that has no records
 			t.Fatalf("search for %s: %s", action, r.err)
 		}
 		return strings.Count(r.out, action)
@@ -117,7 +119,7 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 	// The leader first, so that a leader of the new build has followers of the old one.
 	leader, others := l.leader()
 	for i, n := range append([]*node{leader}, others...) {
-		if i == 2 { // one of the old build is left: a leader of the new one proposes and is refused
+		if i == 2 { // one old node is left, so the new leader's proposals are rejected
 			l.await("a leader of the new build is refused", func() error {
 				if now, _ := l.leader(); now == n {
 					l.must("", "cluster", "transfer-leader")
@@ -151,7 +153,7 @@ func TestRollingUpgrade_Slow(t *testing.T) {
 	}
 	l.await("the new level's command", func() error {
 		if records("level.test") == 0 {
-			return errors.New("none is on record")
+			return errors.New("none is in the audit log")
 		}
 		return nil
 	})

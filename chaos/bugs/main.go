@@ -20,7 +20,7 @@ import (
 	"github.com/hizo/hizo/chaos/overlay"
 )
 
-// bug is one bug that is put into Hizo on purpose.
+// bug is a deliberately planted bug.
 type bug struct {
 	name    string
 	promise string // the promise that it breaks
@@ -30,8 +30,8 @@ type bug struct {
 	test    []string
 	faults  string
 	nodes   int
-	says    string // pattern that the failure or violation must match
-	seeds   int    // maximum number of chaos runs; the first one that finds the bug is the last
+	says    string // regular expression that the failure or violation must match
+	seeds   int    // maximum number of chaos runs; they stop once the bug is found
 	seconds int    // length of each run
 }
 

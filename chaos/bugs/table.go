@@ -201,7 +201,7 @@ func (s *Stream) Write(b []byte) (int, error) { return s.NetConn().Write(b) }
 		test:  []string{"./fsm", "-run", "TestRecoverRule"}, says: `(?i)recover|snapshot|index`,
 	},
 	{
-		name: "duty-not-fenced", promise: "6: a paused leader's duties are fenced by their term",
+		name: "leader-task-not-fenced", promise: "6: a paused leader's tasks are fenced by their term",
 		edits: []edit{{"fsm/apply.go", "	if cmd.Term != 0 && cmd.Term != t.term {\n", "	if false && cmd.Term != 0 && cmd.Term != t.term {\n"}},
 		test:  []string{"./fsm", "-run", "Fence|Term"}, says: `(?i)fence|term`,
 	},
@@ -239,7 +239,7 @@ func (g *AppendGuard) EncodePeer(id raft.ServerID, address raft.ServerAddress) [
 		test:  []string{"./cluster", "-run", "TestSim$", "-sim.seeds=150"}, says: `revocation`,
 	},
 	{
-		name: "follower-answers-early", promise: "3: an acknowledged write is durable",
+		name: "follower-acks-early", promise: "3: an acknowledged write is durable",
 		edits: []edit{{"cluster/internal/replica/parallellog.go", "len(entries) == 0 || !l.isLeader()", "len(entries) == 0 || l.raft.Load() == nil"}},
 		test:  []string{"./cluster", "-run", "TestSim$", "-sim.seeds=20"}, says: `durability`,
 	},
@@ -254,7 +254,7 @@ func (g *AppendGuard) EncodePeer(id raft.ServerID, address raft.ServerAddress) [
 		test:  []string{"./cluster", "-run", "TestSimLeadersDisk"}, says: `durability`,
 	},
 	{
-		name: "answer-before-own-disk", promise: "3: an acknowledged write is durable",
+		name: "ack-before-own-disk", promise: "3: an acknowledged write is durable",
 		edits: []edit{{"cluster/internal/replica/parallellog.go", "return t.log.waitForWrite(args.Entries[len(args.Entries)-1].Index)", "return nil"}},
 		test:  []string{"./cluster", "-run", "TestSim$", "-sim.seeds=20"}, says: `durability`,
 	},

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// An edit that fits nowhere breaks nothing, and the build that it belongs to would "pass" for the wrong reason.
+// An edit that matches nothing plants no bug, so its build would pass for the wrong reason.
 func TestEditsFit(t *testing.T) {
 	names := map[string]bool{}
 	for _, b := range table {

@@ -11,24 +11,24 @@ import (
 	"github.com/hizo/hizo/cluster/backup"
 )
 
-// Backups verifies every backup in dir with the first trust file of the cluster. All backups whose creation was acknowledged must be
-// there, because nothing deletes backups during a run.
+// Backups verifies every backup in dir against the cluster's initial trust file. Every acknowledged
+// backup must exist, because nothing deletes backups during a run.
 func Backups(dir, trust string, events []history.Event) (verified int, violations []string) {
 	from, err := audit.ParseTrust(trust)
 	if err != nil {
 		return 0, []string{fmt.Sprintf("backup: %v", err)}
 	}
-	place, err := backup.OpenDir(dir)
+	secretVersion, err := backup.OpenDir(dir)
 	if err != nil {
 		return 0, []string{fmt.Sprintf("backup: %v", err)}
 	}
-	kept, err := place.List(context.Background())
+	kept, err := secretVersion.List(context.Background())
 	if err != nil {
 		return 0, []string{fmt.Sprintf("backup: %v", err)}
 	}
 	digests := map[string]string{}
 	for _, e := range kept {
-		report, err := verifyBackup(place, e.Name, from)
+		report, err := verifyBackup(secretVersion, e.Name, from)
 		if err != nil {
 			violations = append(violations, fmt.Sprintf("backup: %s does not verify: %v", e.Name, err))
 			continue
@@ -44,8 +44,8 @@ func Backups(dir, trust string, events []history.Event) (verified int, violation
 	return verified, violations
 }
 
-func verifyBackup(place backup.Dir, name string, trust audit.Trust) (report audit.BackupReport, err error) {
-	r, err := place.Open(context.Background(), name)
+func verifyBackup(secretVersion backup.Dir, name string, trust audit.Trust) (report audit.BackupReport, err error) {
+	r, err := secretVersion.Open(context.Background(), name)
 	if err != nil {
 		return report, err
 	}

@@ -14,7 +14,7 @@ import (
 	"strings"
 )
 
-// Needle is a secret that must not be found. Name identifies it in findings.
+// Needle is a secret to search for. Name identifies it in findings.
 type Needle struct {
 	Name  string
 	Value []byte // random, at least MinNeedle bytes, so that nothing matches by chance
@@ -23,7 +23,7 @@ type Needle struct {
 // MinNeedle is the minimum length of a needle, in bytes.
 const MinNeedle = 16
 
-// Finding is a place where a needle was found.
+// Finding is an occurrence of a needle.
 type Finding struct {
 	Needle   string
 	Encoding string // plain, hex or base64
@@ -35,11 +35,11 @@ func (f Finding) String() string {
 	return fmt.Sprintf("%s: %s (%s) at byte %d", f.Where, f.Needle, f.Encoding, f.Offset)
 }
 
-// Scanner searches bytes for needles: as they are, in hexadecimal, and in base64. In base64 it searches both alphabets and all three
-// alignments.
+// Scanner searches data for needles in raw, hexadecimal and base64 form. For base64 it covers both
+// alphabets and all three alignments.
 type Scanner struct {
 	patterns []pattern
-	begins   [1 << 16]bool // by two bytes: whether a pattern begins with them
+	begins   [1 << 16]bool // the set of the patterns' two-byte prefixes
 }
 
 type pattern struct {
@@ -95,7 +95,7 @@ func aligned(enc *base64.Encoding, value []byte, shift int) []byte {
 	return []byte(text[first:last])
 }
 
-// Bytes searches data. For each needle and encoding it returns the first place.
+// Bytes searches data, and returns the first occurrence of each needle in each encoding.
 func (s *Scanner) Bytes(where string, data []byte) []Finding {
 	var found []Finding
 	for i := range max(0, len(data)-1) {

@@ -72,7 +72,7 @@ func TestLinearizable(t *testing.T) {
 
 func TestUndecidedIsNoPass(t *testing.T) {
 	var events []history.Event
-	for i := range 400 { // all at once, and the read fits none of them: every order has to be tried
+	for i := range 400 { // all concurrent, and the read matches none of them, so every order has to be tried
 		events = append(events, at(unknown(put(0, string(rune('a'+i)))), 0, 1000))
 	}
 	events = append(events, at(reveal(200, "nowhere"), 0, 1000))
@@ -95,7 +95,7 @@ func TestRevocation(t *testing.T) {
 		"while it is revoked": {events: []history.Event{use(history.OK, "", 15, 30), revoke}},
 		"after":               {broken: true, events: []history.Event{revoke, use(history.OK, "", 21, 22)}},
 		"refused after":       {decided: 1, events: []history.Event{revoke, use(history.No, "UNAUTHENTICATED", 21, 22)}},
-		"no answer after":     {events: []history.Event{revoke, use(history.No, "UNREACHABLE", 21, 22)}},
+		"no response after":   {events: []history.Event{revoke, use(history.No, "UNREACHABLE", 21, 22)}},
 		"unknown revocation": {events: []history.Event{
 			at(history.Event{Kind: history.Revoke, Token: "t", Outcome: history.Unknown}, 10, 20), use(history.OK, "", 21, 22),
 		}},
@@ -119,7 +119,7 @@ func TestRequests(t *testing.T) {
 	}
 }
 
-func TestSurvived(t *testing.T) {
+func TestDurability(t *testing.T) {
 	reread := func(version uint32, value string) history.Event {
 		return at(history.Event{Kind: history.Reread, Version: version, Value: value}, 8, 9)
 	}
@@ -137,14 +137,14 @@ func TestSurvived(t *testing.T) {
 		"a value that nobody has given": {broken: true, events: []history.Event{reread(1, "x")}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if _, violations := Survived(tc.events); (len(violations) > 0) != tc.broken {
+			if _, violations := Durability(tc.events); (len(violations) > 0) != tc.broken {
 				t.Errorf("violations %v", violations)
 			}
 		})
 	}
 }
 
-func TestRefusals(t *testing.T) {
+func TestDenials(t *testing.T) {
 	refused := func(token, reason string, from, to int) history.Event {
 		return at(history.Event{Kind: history.UseOf, Token: token, Outcome: history.No, Reason: reason}, from, to)
 	}
@@ -153,7 +153,7 @@ func TestRefusals(t *testing.T) {
 		event  history.Event
 		broken bool
 	}{
-		"no answer":             {event: refused("t", "TIMEOUT", 0, 5)},
+		"no response":           {event: refused("t", "TIMEOUT", 0, 5)},
 		"after the revocation":  {event: refused("t", "UNAUTHENTICATED", 21, 22)},
 		"while it is revoked":   {event: refused("t", "UNAUTHENTICATED", 5, 15)},
 		"before the revocation": {broken: true, event: refused("t", "UNAUTHENTICATED", 0, 5)},
@@ -161,7 +161,7 @@ func TestRefusals(t *testing.T) {
 		"a right that it has":   {broken: true, event: refused("t", "PERMISSION_DENIED", 0, 5)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if violations := Refusals([]history.Event{tc.event, revoke}); (len(violations) > 0) != tc.broken {
+			if violations := Denials([]history.Event{tc.event, revoke}); (len(violations) > 0) != tc.broken {
 				t.Errorf("violations %v", violations)
 			}
 		})

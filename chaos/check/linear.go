@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// register is a secret as its clients see it: a value, and a version that grows by one with each write.
+// register models a secret as clients see it: a value, and a version that each write increments.
 type register struct {
 	version uint32
 	value   string
@@ -29,7 +29,7 @@ var model = porcupine.Model{
 			return s.version == e.Version && s.value == e.Value, s
 		case history.Put:
 			if e.Outcome == history.Unknown {
-				return true, next // a write that never took effect comes after all other calls
+				return true, next // a write that never took effect is linearized after all other calls
 			}
 			return next.version == e.Version, next
 		case history.CAS:
@@ -58,8 +58,9 @@ func read(e history.Event) bool {
 	return e.Kind == history.Reveal || e.Kind == history.Inject || e.Kind == history.UseOf
 }
 
-// Linearizable checks the puts, compare-and-sets, reveals and injects of each key. If the search takes longer than limit, that is a
-// violation. checked is the number of calls that were used.
+// Linearizable checks that the puts, compare-and-sets, reveals and injects of each key are
+// linearizable. A search that takes longer than limit counts as a violation. checked is the number
+// of calls that were included.
 func Linearizable(events []history.Event, limit time.Duration) (checked int, violations []string) {
 	byKey := map[string][]porcupine.Operation{}
 	for _, e := range events {

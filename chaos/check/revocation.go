@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// Revocation checks that a revoked login does not work any more: a call that began after the revocation was acknowledged must fail.
-// decided is the number of such calls that were refused.
+// Revocation checks that every call with a revoked token fails if it began after the revocation was
+// acknowledged. decided is the number of such calls that were denied.
 func Revocation(events []history.Event) (decided int, violations []string) {
 	ended := map[string]time.Duration{}
 	for _, e := range events {
@@ -32,12 +32,12 @@ func Revocation(events []history.Event) (decided int, violations []string) {
 
 // Requests checks that no two requests got the same new version of a key.
 func Requests(events []history.Event) (violations []string) {
-	owner := map[place]history.Event{}
+	owner := map[secretVersion]history.Event{}
 	for _, e := range events {
 		if e.Outcome != history.OK || e.Kind != history.Put && e.Kind != history.CAS {
 			continue
 		}
-		at := place{e.Key, e.Version}
+		at := secretVersion{e.Key, e.Version}
 		if other, taken := owner[at]; taken {
 			violations = append(violations, fmt.Sprintf("once: version %d of %s was acknowledged to request %s and to request %s", e.Version, e.Key, other.Request, e.Request))
 		}

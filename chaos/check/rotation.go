@@ -6,25 +6,26 @@ import (
 	"github.com/hizo/hizo/cluster/audit"
 )
 
-// steps has the allowed steps of a rotation. The key is the action of the audit record, the value the state before and after it.
+// steps is the state machine of a rotation. It maps an audit action to the states before and after
+// it.
 var steps = map[string][2]string{
 	"rotation.stage":   {"", "begun"},
 	"rotation.promote": {"begun", "promoted"},
 	"rotation.retire":  {"promoted", ""},
-	"rotation.give-up": {"begun", ""}, // a rotation is never given up after the promotion
+	"rotation.give-up": {"begun", ""}, // a rotation is never abandoned after the promotion
 }
 
 // Rotations checks all rotations in an export of the audit log. Rotations of one secret must not overlap, and each must end exactly
 // once. finished is the number of rotations that ended with a new value.
 func Rotations(export []byte) (finished int, violations []string) {
-	leaves, err := exported(export)
+	leaves, err := exportedLeaves(export)
 	if err != nil {
 		return 0, []string{fmt.Sprintf("rotation: %v", err)}
 	}
-	return rotations(leaves)
+	return checkRotations(leaves)
 }
 
-func rotations(leaves [][]byte) (finished int, violations []string) {
+func checkRotations(leaves [][]byte) (finished int, violations []string) {
 	at := map[string]string{} // state of the rotation, by secret
 	for seq, leaf := range leaves {
 		r, err := audit.ParseLeaf(leaf)

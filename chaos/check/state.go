@@ -51,8 +51,9 @@ func openReplica(node, data, scratch string) (_ *replica, err error) {
 	return &replica{node, store, logs}, nil
 }
 
-// has reports whether the log has the entry that another replica has applied at this position.
-func (r *replica) has(at fsm.Position) bool {
+// hasEntry reports whether the replica's log contains the entry that another replica applied at
+// this position.
+func (r *replica) hasEntry(at fsm.Position) bool {
 	if at.Index == r.store.Position().Index {
 		return true
 	}
@@ -73,8 +74,9 @@ func (r *replica) replay(to uint64) error {
 	return nil
 }
 
-// States compares the states of all nodes after they were stopped. It applies each node's log up to the newest position that any node has
-// applied. There, all states must be equal and keep their invariants. compared is the number of nodes with that position in their log.
+// States compares the states of all stopped nodes. It replays each node's log up to the highest
+// position that any node has applied; all states must then be equal and satisfy their invariants.
+// compared is the number of nodes whose log reaches that position.
 func States(data map[string]string, scratch string) (compared int, violations []string) {
 	var replicas []*replica
 	defer func() {
@@ -96,7 +98,7 @@ func States(data map[string]string, scratch string) (compared int, violations []
 	}
 	hashes := map[[32]byte]string{}
 	for _, r := range replicas {
-		if !r.has(newest) {
+		if !r.hasEntry(newest) {
 			continue
 		}
 		if err := r.replay(newest.Index); err != nil {

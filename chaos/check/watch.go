@@ -11,21 +11,21 @@ import (
 	"github.com/hizo/hizo/cluster/audit"
 )
 
-// place is one version of one secret.
-type place struct {
+// secretVersion identifies one version of one secret.
+type secretVersion struct {
 	key     string
 	version uint32
 }
 
-// currents returns the versions of a vault's secrets that became current by a put or a rotation, in the order of the log. It skips the
+// currentVersions returns the versions of a vault's secrets that became current by a put or a rotation, in the order of the log. It skips the
 // records of retries, which changed nothing.
-func currents(leaves [][]byte, vault string) (list []place) {
-	seen := map[place]bool{}
+func currentVersions(leaves [][]byte, vault string) (list []secretVersion) {
+	seen := map[secretVersion]bool{}
 	for _, leaf := range leaves {
 		r, err := audit.ParseLeaf(leaf)
 		if err == nil && (r.Action == "put" || r.Action == "rotation.promote") && strings.HasPrefix(r.Resource, vault+"/") &&
 			r.Version != 0 && done(r) {
-			if p := (place{r.Resource, r.Version}); !seen[p] {
+			if p := (secretVersion{r.Resource, r.Version}); !seen[p] {
 				seen[p] = true
 				list = append(list, p)
 			}
@@ -34,22 +34,23 @@ func currents(leaves [][]byte, vault string) (list []place) {
 	return list
 }
 
-// Watches checks that every watch reported all new current versions of its secrets, in the order of the log, from the first put after its
-// start. It may repeat an event only after it was opened again. told is the number of events. resets is the number of events that said
-// "start over". They are violations too, because the cluster forgets no events during a run.
+// Watches checks that every watch reported all new current versions of its secrets in log order,
+// beginning with the first put after the watch started. A watch may repeat an event only after it
+// reconnects. told is the number of events, and resets the number of reset events. A reset is a
+// violation too, because the cluster discards no events during a run.
 func Watches(export []byte, vault string, events []history.Event) (told, resets int, violations []string) {
-	leaves, err := exported(export)
+	leaves, err := exportedLeaves(export)
 	if err != nil {
 		return 0, 0, []string{fmt.Sprintf("watch: %v", err)}
 	}
 	byWatch := map[string][]history.Event{}
-	put := map[place]time.Duration{} // start of the call that put a version
-	var last place
+	put := map[secretVersion]time.Duration{} // start of the call that put a version
+	var last secretVersion
 	for _, e := range events {
 		switch e.Kind {
 		case history.Put, history.CAS:
 			if e.Outcome == history.OK {
-				at := place{e.Key, e.Version}
+				at := secretVersion{e.Key, e.Version}
 				if put[at] = e.Call; e.Call >= put[last] {
 					last = at
 				}
@@ -59,10 +60,10 @@ func Watches(export []byte, vault string, events []history.Event) (told, resets 
 		}
 	}
 	// Every watch waits for the last put of the run. Rotations may have continued after it.
-	all := currents(leaves, vault)
+	all := currentVersions(leaves, vault)
 	all = all[:slices.Index(all, last)+1]
 	for _, name := range slices.Sorted(maps.Keys(byWatch)) {
-		n, r, violation := watched(all, put, byWatch[name])
+		n, r, violation := checkWatch(all, put, byWatch[name])
 		told, resets = told+n, resets+r
 		if violation != "" {
 			violations = append(violations, "watch: "+name+" "+violation)
@@ -79,20 +80,21 @@ func covers(about []string, key string) bool {
 	})
 }
 
-// watched compares the events of one watch with the log. put has the start of the call that put a version.
-func watched(all []place, put map[place]time.Duration, events []history.Event) (told, resets int, violation string) {
+// checkWatch compares the events of one watch with the log. put maps each version to the start time
+// of the call that wrote it.
+func checkWatch(all []secretVersion, put map[secretVersion]time.Duration, events []history.Event) (told, resets int, violation string) {
 	slices.SortStableFunc(events, func(a, b history.Event) int { return a.ID - b.ID })
 	if events[0].Kind != history.WatchStart {
 		return 0, 0, "did not begin"
 	}
 	about := strings.Fields(events[0].Value)
-	order := slices.DeleteFunc(slices.Clone(all), func(p place) bool { return !covers(about, p.key) })
-	at := map[place]int{}
+	order := slices.DeleteFunc(slices.Clone(all), func(p secretVersion) bool { return !covers(about, p.key) })
+	at := map[secretVersion]int{}
 	for i, p := range order {
 		at[p] = i
 	}
 	// The watch has to report every put that was called after the watch had begun.
-	first := slices.IndexFunc(order, func(p place) bool { return put[p] > events[0].Return })
+	first := slices.IndexFunc(order, func(p secretVersion) bool { return put[p] > events[0].Return })
 	if first < 0 {
 		first = len(order)
 	}
@@ -108,7 +110,7 @@ func watched(all []place, put map[place]time.Duration, events []history.Event) (
 			return told, resets, "ended with " + e.Reason
 		case history.Told:
 			told++
-			i, ok := at[place{e.Key, e.Version}]
+			i, ok := at[secretVersion{e.Key, e.Version}]
 			switch {
 			case !ok:
 				return told, resets, fmt.Sprintf("told version %d of %s, which the log does not have", e.Version, e.Key)

@@ -10,12 +10,12 @@ import (
 )
 
 func TestWatched(t *testing.T) {
-	all := []place{{"v/a", 1}, {"v/b", 1}, {"v/a", 2}, {"v/x", 1}, {"v/b", 2}, {"v/a", 3}}
+	all := []secretVersion{{"v/a", 1}, {"v/b", 1}, {"v/a", 2}, {"v/x", 1}, {"v/b", 2}, {"v/a", 3}}
 	told := func(key string, version uint32) history.Event {
 		return history.Event{Kind: history.Told, Key: "v/" + key, Version: version}
 	}
 	again, reset := history.Event{Kind: history.WatchAgain}, history.Event{Kind: history.WatchReset}
-	put := map[place]time.Duration{{"v/a", 2}: 5 * time.Second} // the others before the watch began, or by nobody who knows
+	put := map[secretVersion]time.Duration{{"v/a", 2}: 5 * time.Second} // the others were written before the watch began, or by an unknown call
 	for name, tc := range map[string]struct {
 		about  string // v/a v/b
 		events []history.Event
@@ -42,7 +42,7 @@ func TestWatched(t *testing.T) {
 			for i := range events {
 				events[i].ID = i
 			}
-			_, resets, violation := watched(all, put, events)
+			_, resets, violation := checkWatch(all, put, events)
 			if (violation == "") != (tc.broken == "") || !strings.Contains(violation, tc.broken) || name == "said to start over" && resets != 1 {
 				t.Errorf("%q, %d resets", violation, resets)
 			}

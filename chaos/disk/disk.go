@@ -1,7 +1,9 @@
-// Package disk simulates a bad disk. It can hang, fail, be full, and lose unsynced data. It is a FUSE file system on top of another
-// directory, so it works with the normal hizod and sees all changes of files.
+// Package disk simulates a faulty disk that can hang, fail, fill up, and lose unsynced data. It is
+// a FUSE file system on top of another directory, so it works with an unmodified hizod and sees
+// every change to a file.
 //
-// After a simulated power loss, files are as a file system with a journal promises (fsync(2), and ext4 with data=ordered):
+// A simulated power loss keeps only the guarantees of a journaling file system (fsync(2), and ext4
+// with data=ordered):
 //
 //   - Each page of a file that was written after the last fsync has either its old or its new content. A file that grew has its old
 //     size, or its new size with lost pages empty.
@@ -25,10 +27,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Trouble says what the disk does wrong. The zero value is a good disk.
-type Trouble struct {
+// Faults describes how the disk misbehaves. The zero value is a healthy disk.
+type Faults struct {
 	Stall     bool    // writes and fsyncs hang
-	FailWrite float64 // part of the writes that fail with EIO, from 0 to 1
+	FailWrite float64 // fraction of the writes that fail with EIO, from 0 to 1
 	FailSync  float64 // the same for fsyncs; the data that they should sync is lost at a power loss
 	FailRead  float64 // the same for reads
 	Full      bool    // everything that needs space fails with ENOSPC
@@ -46,17 +48,17 @@ type Disk struct {
 
 	backing, trash, at string
 
-	mu      sync.Mutex
-	trouble Trouble
-	calm    chan struct{} // closed when a stall ends
-	files   map[uint64]*unsynced
-	names   []change
-	kept    int // number of files that were put into trash so far
-	rng     *rand.Rand
+	mu     sync.Mutex
+	faults Faults
+	calm   chan struct{} // closed when a stall ends
+	files  map[uint64]*unsynced
+	names  []change
+	kept   int // number of files that were put into trash so far
+	rng    *rand.Rand
 }
 
-// Works returns an error if this machine or user can't mount such disks.
-func Works(scratch string) error {
+// CheckSupport returns an error if this machine or user cannot mount a simulated disk.
+func CheckSupport(scratch string) error {
 	backing, at := filepath.Join(scratch, "backing"), filepath.Join(scratch, "at")
 	if err := errors.Join(os.MkdirAll(backing, 0o700), os.MkdirAll(at, 0o700)); err != nil {
 		return err
@@ -110,7 +112,7 @@ func (d *Disk) Unmount() error {
 }
 
 // Set changes how the disk behaves.
-func (d *Disk) Set(t Trouble) {
+func (d *Disk) Set(t Faults) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
@@ -120,13 +122,13 @@ func (d *Disk) Set(t Trouble) {
 		close(d.calm)
 		d.calm = nil
 	}
-	d.trouble = t
+	d.faults = t
 }
 
-// enter waits while the disk hangs. Then it returns how the disk behaves.
-func (d *Disk) enter(cancel <-chan struct{}) (Trouble, syscall.Errno) {
+// enter blocks while the disk is stalled, and then returns the current faults.
+func (d *Disk) enter(cancel <-chan struct{}) (Faults, syscall.Errno) {
 	d.mu.Lock()
-	t, calm := d.trouble, d.calm
+	t, calm := d.faults, d.calm
 	d.mu.Unlock()
 	if calm == nil {
 		return t, 0
@@ -136,7 +138,7 @@ func (d *Disk) enter(cancel <-chan struct{}) (Trouble, syscall.Errno) {
 	case <-calm:
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		return d.trouble, 0
+		return d.faults, 0
 	case <-cancel:
 		return t, syscall.EINTR
 	}
@@ -151,8 +153,8 @@ func (d *Disk) draw(share float64) bool {
 	return d.rng.Float64() < share
 }
 
-// PowerLoss undoes a random part of the changes that were not synced. It returns how many pages and changes of names were lost. The
-// program that used the disk must have ended.
+// PowerLoss undoes a random subset of the unsynced changes. It returns the number of lost pages and
+// lost directory operations. The program that used the disk must have exited.
 func (d *Disk) PowerLoss(rng *rand.Rand) (pages, names int, err error) {
 	if err := d.Unmount(); err != nil {
 		return 0, 0, err
@@ -183,8 +185,8 @@ func (d *Disk) PowerLoss(rng *rand.Rand) (pages, names int, err error) {
 	return pages, names, errors.Join(err, d.mount())
 }
 
-// Forget must be called after the backing directory was emptied, because there is no unsynced data any more. No program may use the
-// disk meanwhile.
+// Forget discards the record of unsynced data. Call it after emptying the backing directory, while
+// no program uses the disk.
 func (d *Disk) Forget() error {
 	d.mu.Lock()
 	for ino, u := range d.files {
@@ -201,11 +203,11 @@ func (d *Disk) Forget() error {
 
 // Close unmounts the disk.
 func (d *Disk) Close() error {
-	d.Set(Trouble{})
+	d.Set(Faults{})
 	return errors.Join(d.Unmount(), os.RemoveAll(d.trash))
 }
 
-// keep gives the file at path a second name in trash. The file stays there until its removal has been synced.
+// keep hard-links the file at path into trash, where it stays until its removal has been synced.
 func (d *Disk) keep(path string) (string, error) {
 	d.kept++
 	aside := filepath.Join(d.trash, fmt.Sprint(d.kept))

@@ -69,7 +69,7 @@ func create(t *testing.T, path string) *os.File {
 	return f
 }
 
-// What was synced is there, and each page of the rest is old or new, whole.
+// Synced data survives, and every other page has either its old or its new content.
 func TestPowerLossTakesPages(t *testing.T) {
 	d := mounted(t)
 	lost, kept := 0, 0
@@ -109,7 +109,7 @@ func TestPowerLossTakesPages(t *testing.T) {
 	}
 }
 
-// Names that were changed last are lost first, and an fsync of the directory keeps them.
+// The newest directory operations are lost first, and an fsync of the directory preserves them.
 func TestPowerLossTakesNames(t *testing.T) {
 	d := mounted(t)
 	lost := 0
@@ -148,7 +148,7 @@ func TestPowerLossTakesNames(t *testing.T) {
 	}
 }
 
-// A file that was removed without a sync is there again, with what was synced of it.
+// A file that was removed without a sync reappears with its synced content.
 func TestPowerLossBringsBack(t *testing.T) {
 	d := mounted(t)
 	f := create(t, d.name("f"))
@@ -176,18 +176,18 @@ func TestPowerLossBringsBack(t *testing.T) {
 	}
 }
 
-// After an fsync that failed, one that succeeds keeps what was written since, and not what was written before.
+// After a failed fsync, a successful one preserves only the data written in between.
 func TestFailedSyncDooms(t *testing.T) {
 	d := mounted(t)
 	f := create(t, d.name("f"))
 	write(t, f, 'a', 0, 2*page, true)
 	syncDir(t, d.at)
 	write(t, f, 'b', 0, 2*page, false)
-	d.Set(Trouble{FailSync: 1})
+	d.Set(Faults{FailSync: 1})
 	if err := f.Sync(); !errors.Is(err, syscall.EIO) {
 		t.Fatal(err)
 	}
-	d.Set(Trouble{})
+	d.Set(Faults{})
 	write(t, f, 'c', page, 1, true)
 	must(t, f.Close())
 	if _, _, err := d.PowerLoss(rand.New(rand.NewPCG(1, 0))); err != nil {
@@ -200,23 +200,23 @@ func TestFailedSyncDooms(t *testing.T) {
 	}
 }
 
-func TestTrouble(t *testing.T) {
+func TestFaults(t *testing.T) {
 	d := mounted(t)
 	f := create(t, d.name("f"))
 	defer f.Close()
 	for _, c := range []struct {
-		name    string
-		trouble Trouble
-		write   error
-		sync    error
+		name   string
+		faults Faults
+		write  error
+		sync   error
 	}{
-		{"good", Trouble{}, nil, nil},
-		{"writes fail", Trouble{FailWrite: 1}, syscall.EIO, nil},
-		{"syncs fail", Trouble{FailSync: 1}, nil, syscall.EIO},
-		{"full", Trouble{Full: true}, syscall.ENOSPC, nil},
-		{"good again", Trouble{}, nil, nil},
+		{"good", Faults{}, nil, nil},
+		{"writes fail", Faults{FailWrite: 1}, syscall.EIO, nil},
+		{"syncs fail", Faults{FailSync: 1}, nil, syscall.EIO},
+		{"full", Faults{Full: true}, syscall.ENOSPC, nil},
+		{"good again", Faults{}, nil, nil},
 	} {
-		d.Set(c.trouble)
+		d.Set(c.faults)
 		_, err := f.WriteAt([]byte("x"), 0)
 		if !errors.Is(err, c.write) || (err == nil) != (c.write == nil) {
 			t.Errorf("%s: write says %v", c.name, err)
@@ -225,12 +225,12 @@ func TestTrouble(t *testing.T) {
 			t.Errorf("%s: sync says %v", c.name, err)
 		}
 	}
-	d.Set(Trouble{Full: true})
+	d.Set(Faults{Full: true})
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(d.at, &st); err != nil || st.Bavail != 0 {
 		t.Errorf("a full disk has %d blocks (%v)", st.Bavail, err)
 	}
-	d.Set(Trouble{Stall: true})
+	d.Set(Faults{Stall: true})
 	done := make(chan error, 1)
 	go func() { _, err := f.WriteAt([]byte("y"), 0); done <- err }()
 	for deadline := time.Now().Add(10 * time.Second); d.Counts.Stalled.Load() == 0; {
@@ -244,6 +244,6 @@ func TestTrouble(t *testing.T) {
 		t.Errorf("a stalled write came back: %v", err)
 	default:
 	}
-	d.Set(Trouble{})
+	d.Set(Faults{})
 	must(t, <-done)
 }

@@ -9,19 +9,20 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// file is an open file. It does not allow the kernel to access the backing file directly (passthrough). The kernel handles locks.
+// file is an open file. FUSE passthrough is disabled, so that all I/O goes through it. The kernel
+// handles locks.
 type file struct {
 	d     *Disk
 	f     *os.File
-	inner *fs.LoopbackFile // over f
-	// mayFail is false for bbolt's file, whose reads never fail. bbolt maps the file into memory, and a failed read would kill the
-	// process with SIGBUS. That is safe, but it says nothing about Hizo.
+	inner *fs.LoopbackFile // wraps f
+	// mayFail is false for bbolt's file, whose reads never fail. bbolt memory-maps the file, so a
+	// failed read would kill the process with SIGBUS. That is safe, but tests nothing in Hizo.
 	mayFail bool
 }
 
 func (h *file) Read(ctx context.Context, buf []byte, off int64) (fuse.ReadResult, syscall.Errno) {
 	h.d.mu.Lock()
-	share := h.d.trouble.FailRead
+	share := h.d.faults.FailRead
 	h.d.mu.Unlock()
 	if h.mayFail && h.d.draw(share) {
 		h.d.Counts.FailedReads.Add(1)
@@ -44,7 +45,8 @@ func (h *file) Write(ctx context.Context, data []byte, off int64) (uint32, sysca
 	return uint32(n), fs.ToErrno(err)
 }
 
-// Fsync marks the written data as synced. It does not really sync, because this machine does not lose its power.
+// Fsync marks the written data as synced. It does not sync the backing file, because power losses
+// are only simulated.
 func (h *file) Fsync(ctx context.Context, _ uint32) syscall.Errno {
 	t, errno := h.d.enter(ctx.Done())
 	if errno != 0 {

@@ -27,7 +27,7 @@ func (n *node) path() string {
 	return filepath.Join(n.RootData.Path, n.Path(n.Root()))
 }
 
-// grow begins an operation that needs space. change begins one that needs none.
+// grow begins an operation that needs disk space; change begins one that does not.
 func (d *Disk) grow(ctx context.Context) syscall.Errno {
 	t, errno := d.enter(ctx.Done())
 	switch {
@@ -57,13 +57,14 @@ func (n *node) Statfs(ctx context.Context, out *fuse.StatfsOut) syscall.Errno {
 	errno := n.LoopbackNode.Statfs(ctx, out)
 	n.d.mu.Lock()
 	defer n.d.mu.Unlock()
-	if n.d.trouble.Full {
+	if n.d.faults.Full {
 		out.Bfree, out.Bavail = 0, 0
 	}
 	return errno
 }
 
-// notPassedOn are the flags that a backing file is opened without. For O_SYNC and O_DSYNC the kernel sends an fsync after each write.
+// notPassedOn are the open flags that are not applied to the backing file. For O_SYNC and O_DSYNC
+// the kernel sends an fsync after each write.
 const notPassedOn = syscall.O_APPEND | syscall.O_TRUNC | syscall.O_DIRECT | syscall.O_SYNC
 
 func (n *node) Open(_ context.Context, flags uint32) (fs.FileHandle, uint32, syscall.Errno) {

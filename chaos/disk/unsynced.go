@@ -12,8 +12,8 @@ import (
 
 const page = 4096
 
-// unsynced has the old content of those pages of a file that were written after its last fsync. Pages are found by their number. The
-// last page can be shorter.
+// unsynced holds the previous content of the pages of a file that were written after its last
+// fsync, by page number. The last page can be shorter.
 //
 // If an fsync fails, its pages are lost at the next power loss, even if a later fsync succeeds: Linux marks them as written (Rebello et
 // al., "Can Applications Recover from fsync Failures?", ATC 2020). Only pages that are written again are safe.

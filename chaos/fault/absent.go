@@ -9,9 +9,10 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// absentNode keeps a node away until it needs a snapshot. Then it holds the node inside the installation while the leader takes more
-// snapshots. A build with probes keeps only a few entries after each. One installation has to be enough.
-func absentNode(ctx context.Context, s *Scene) (Lift, error) {
+// absentNode keeps a node down until it needs a snapshot. It then blocks the node in the middle of
+// installing the snapshot while the leader takes more snapshots; a build with probes keeps only a
+// few log entries after each. The node must catch up with a single installation.
+func absentNode(ctx context.Context, s *Env) (Lift, error) {
 	const installing, published = "restore/before-current", "snapshot/published"
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
@@ -47,17 +48,17 @@ func absentNode(ctx context.Context, s *Scene) (Lift, error) {
 		}
 		return nil
 	}) != nil || installations() == 0 {
-		return nil, nil // the log was still kept for this node
+		return nil, nil // the leader still had the log entries that this node needed
 	}
 	snapshots()
 	away.Control.Hold("")
 	err := s.C.AwaitHealthy(ctx)
 	switch {
-	case term() != began: // a new leader begins an unfinished installation again
+	case term() != began: // a new leader restarts an unfinished installation
 	case err != nil || installations() != 1:
-		s.wrong("%s was sent the state %d times (%v)", away.Name, installations(), err)
+		s.reportViolation("%s was sent the state %d times (%v)", away.Name, installations(), err)
 	default:
-		s.Took(1, "nodes that were back after one installation")
+		s.CountEffect(1, "nodes that were back after one installation")
 	}
 	return nil, nil
 }

@@ -14,18 +14,19 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// damage returns the faults that damage stored data, or take an HSM away.
-func damage() []Fault {
+// damageFaults returns the faults that damage stored data, or take an HSM away.
+func damageFaults() []Fault {
 	list := []Fault{{Name: "hsm-gone", Needs: Tokens, Set: hsmGone}}
 	for _, part := range []string{"log", "journal", "state", "snapshot"} {
-		list = append(list, Fault{Name: "flipped-" + part, Set: func(ctx context.Context, s *Scene) (Lift, error) { return flipped(ctx, s, part) }})
+		list = append(list, Fault{Name: "flipped-" + part, Set: func(ctx context.Context, s *Env) (Lift, error) { return flipBits(ctx, s, part) }})
 	}
 	return list
 }
 
-// flipped flips bits in the files of a stopped node and starts it. The node may refuse to start, with an error message. It may also run, if
-// the bits don't matter. It must never return values that nobody wrote; the checkers test that. In the end the node is replaced.
-func flipped(ctx context.Context, s *Scene, part string) (Lift, error) {
+// flipBits flips bits in the files of a stopped node and starts it. The node may refuse to start
+// with an error message, or run if the bits do not matter. It must never return a value that was
+// not written, which the checkers verify. The node is replaced afterwards.
+func flipBits(ctx context.Context, s *Env, part string) (Lift, error) {
 	n := s.any()
 	if part == "snapshot" {
 		s.awaitSnapshot(ctx, n)
@@ -46,7 +47,7 @@ func flipped(ctx context.Context, s *Scene, part string) (Lift, error) {
 			return nil, err
 		}
 		s.Log("%s: %d bits of %s", n.Name, bits, strings.TrimPrefix(file, n.Data()))
-		s.Took(bits, "bits flipped")
+		s.CountEffect(bits, "bits flipped")
 	}
 	if err := n.InvalidateCache(); err != nil {
 		return nil, err
@@ -55,17 +56,17 @@ func flipped(ctx context.Context, s *Scene, part string) (Lift, error) {
 	from, ended := len(n.LogText()), n.AllowedExits()
 	return func(ctx context.Context) error {
 		if !n.Running() && n.AllowedExits() > ended {
-			s.Also(1, "the node refused")
-			s.saysWhy(n, from)
+			s.CountSideEffect(1, "the node refused")
+			s.checkExitMessage(n, from)
 		} else if len(files) > 0 {
-			s.Also(1, "the node ran on")
+			s.CountSideEffect(1, "the node ran on")
 		}
 		return nil
 	}, n.Start()
 }
 
 // awaitSnapshot writes values until a node has a snapshot.
-func (s *Scene) awaitSnapshot(ctx context.Context, n *testbed.Node) {
+func (s *Env) awaitSnapshot(ctx context.Context, n *testbed.Node) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	for ctx.Err() == nil {
@@ -76,7 +77,8 @@ func (s *Scene) awaitSnapshot(ctx context.Context, n *testbed.Node) {
 	}
 }
 
-// filesOf returns the files of a part of the node's data in which bits are flipped: all files of the state, or one file of the other parts.
+// filesOf returns the files to corrupt for one part of a node's data: all files of the state, or
+// one file of any other part.
 func filesOf(n *testbed.Node, part string) ([]string, error) {
 	patterns := map[string][]string{
 		"log":      {"raft.db"},
@@ -97,7 +99,7 @@ func filesOf(n *testbed.Node, part string) ([]string, error) {
 }
 
 // flip flips one bit in a file, or one in each page.
-func (s *Scene) flip(file string) (bits int, err error) {
+func (s *Env) flip(file string) (bits int, err error) {
 	data, err := os.ReadFile(file)
 	if err != nil || len(data) == 0 {
 		return 0, err
@@ -121,9 +123,9 @@ func (s *Scene) flip(file string) (bits int, err error) {
 	return bits, errors.Join(os.WriteFile(tmp, data, st.Mode()), os.Rename(tmp, file))
 }
 
-// hsmGone takes a node's token away for a while. A running node must keep running and hand leadership over. A node that starts meanwhile
-// must report that its HSM does not answer.
-func hsmGone(ctx context.Context, s *Scene) (Lift, error) {
+// hsmGone removes a node's HSM token for a while. A running node must keep running and transfer
+// leadership. A node that starts in the meantime must report that its HSM is unavailable.
+func hsmGone(ctx context.Context, s *Env) (Lift, error) {
 	n := s.victim(ctx)
 	here, away := n.Path("hsm", "tokens"), n.Path("hsm", "tokens.away")
 	if err := os.Rename(here, away); err != nil {
@@ -132,7 +134,8 @@ func hsmGone(ctx context.Context, s *Scene) (Lift, error) {
 	n.AllowExit(true)
 	from, ended := len(n.LogText()), n.AllowedExits()
 	return func(ctx context.Context) error {
-		// Clients do not need the token. The node misses it at the next clock reading, within ten seconds.
+		// Client requests do not use the HSM. The node notices its absence at the next clock
+		// reading, within ten seconds.
 		wait, cancel := context.WithTimeout(ctx, 12*time.Second)
 		defer cancel()
 		if testbed.Await(wait, "the node misses its token", func(context.Context) error {
@@ -142,14 +145,14 @@ func hsmGone(ctx context.Context, s *Scene) (Lift, error) {
 			}
 			return nil
 		}) == nil {
-			s.Took(1, "the node missed its token")
+			s.CountEffect(1, "the node missed its token")
 		}
 		if err := os.Rename(away, here); err != nil {
 			return err
 		}
 		if n.AllowedExits() == ended {
-			s.Also(1, "the node stayed up")
+			s.CountSideEffect(1, "the node stayed up")
 		}
-		return s.over(n, from, ended)
+		return s.endAllowedExit(n, from, ended)
 	}, nil
 }

@@ -11,71 +11,74 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// disks returns the faults of disks.
-func disks() []Fault {
+// diskFaults returns the faults of disks.
+func diskFaults() []Fault {
 	return []Fault{
 		{Name: "disk-stall", Needs: Disks, Set: diskStall},
-		{Name: "disk-write-errors", Needs: Disks, Set: func(ctx context.Context, s *Scene) (Lift, error) {
+		{Name: "disk-write-errors", Needs: Disks, Set: func(ctx context.Context, s *Env) (Lift, error) {
 			share := 0.02 + 0.5*s.Rand.Float64()*s.Rand.Float64()
-			return badDisk(s, s.victim(ctx), disk.Trouble{FailWrite: share, FailSync: share})
+			return badDisk(s, s.victim(ctx), disk.Faults{FailWrite: share, FailSync: share})
 		}},
 		{Name: "disk-read-errors", Needs: Disks, Set: diskReadErrors},
-		{Name: "disk-full", Needs: Disks, Set: func(ctx context.Context, s *Scene) (Lift, error) {
-			return badDisk(s, s.victim(ctx), disk.Trouble{Full: true})
+		{Name: "disk-full", Needs: Disks, Set: func(ctx context.Context, s *Env) (Lift, error) {
+			return badDisk(s, s.victim(ctx), disk.Faults{Full: true})
 		}},
-		{Name: "power-loss", Needs: Disks, Set: func(_ context.Context, s *Scene) (Lift, error) { return powerLoss(s, s.any()) }},
-		{Name: "power-loss-all", Needs: Disks, Set: func(_ context.Context, s *Scene) (Lift, error) { return powerLoss(s, s.C.Nodes...) }},
+		{Name: "power-loss", Needs: Disks, Set: func(_ context.Context, s *Env) (Lift, error) { return powerLoss(s, s.any()) }},
+		{Name: "power-loss-all", Needs: Disks, Set: func(_ context.Context, s *Env) (Lift, error) { return powerLoss(s, s.C.Nodes...) }},
 	}
 }
 
 // victim returns the leader or a follower, each with the same probability.
-func (s *Scene) victim(ctx context.Context) *testbed.Node {
+func (s *Env) victim(ctx context.Context) *testbed.Node {
 	if s.Rand.IntN(2) == 0 {
 		return s.leader(ctx)
 	}
 	return s.any()
 }
 
-// badDisk makes one node's disk fail for a while. The node may end with an error message that says why. It is started again when the disk
-// works.
-func badDisk(s *Scene, n *testbed.Node, t disk.Trouble) (Lift, error) {
+// badDisk makes one node's disk fail for a while. The node may exit with an error message that
+// gives the reason. It is restarted once the disk works again.
+func badDisk(s *Env, n *testbed.Node, t disk.Faults) (Lift, error) {
 	s.Log("%s: %+v", n.Name, t)
 	n.AllowExit(true)
 	from, ended := len(n.LogText()), n.AllowedExits()
 	count := countsOf(n.Disk)
 	n.Disk.Set(t)
 	return func(context.Context) error {
-		n.Disk.Set(disk.Trouble{})
+		n.Disk.Set(disk.Faults{})
 		for what, times := range countsOf(n.Disk) {
-			s.Took(int(times-count[what]), what)
+			s.CountEffect(int(times-count[what]), what)
 		}
-		return s.over(n, from, ended)
+		return s.endAllowedExit(n, from, ended)
 	}, nil
 }
 
-// diskReadErrors starts a node while reads from its disk fail. A running node would find most data in memory.
-func diskReadErrors(ctx context.Context, s *Scene) (Lift, error) {
+// diskReadErrors starts a node while reads from its disk fail. It needs a restart, because a
+// running node has most data cached.
+func diskReadErrors(ctx context.Context, s *Env) (Lift, error) {
 	n := s.victim(ctx)
-	lift, err := badDisk(s, n, disk.Trouble{FailRead: 0.02 + 0.3*s.Rand.Float64()})
+	lift, err := badDisk(s, n, disk.Faults{FailRead: 0.02 + 0.3*s.Rand.Float64()})
 	return lift, errors.Join(err, n.Stop(syscall.SIGKILL), n.Start())
 }
 
-// over ends the time during which a node may end by itself. If the node did so, its log must end with an error message.
-func (s *Scene) over(n *testbed.Node, from, ended int) error {
-	sleep(context.Background(), 500*time.Millisecond) // the node may be about to end
+// endAllowedExit ends the period in which a node is allowed to exit. If it did exit, its log must
+// end with an error message.
+func (s *Env) endAllowedExit(n *testbed.Node, from, ended int) error {
+	sleep(context.Background(), 500*time.Millisecond) // the node may be about to exit
 	if n.AllowedExits() > ended {
-		s.Also(n.AllowedExits()-ended, "the node stopped")
-		s.saysWhy(n, from)
+		s.CountSideEffect(n.AllowedExits()-ended, "the node stopped")
+		s.checkExitMessage(n, from)
 	}
 	n.AllowExit(false)
 	return n.Start()
 }
 
-// saysWhy checks that a node's log says why the node ended. A stack trace is not enough.
-func (s *Scene) saysWhy(n *testbed.Node, from int) {
+// checkExitMessage checks that a node's log gives the reason for its exit. A stack trace is not
+// enough.
+func (s *Env) checkExitMessage(n *testbed.Node, from int) {
 	said := n.LogText()
 	if said = said[min(from, len(said)):]; !bytes.Contains(said, []byte("level=ERROR")) && !bytes.Contains(said, []byte("hizod: ")) {
-		s.wrong("%s ended without saying why", n.Name)
+		s.reportViolation("%s ended without saying why", n.Name)
 	}
 }
 
@@ -87,9 +90,10 @@ func countsOf(d *disk.Disk) map[string]int64 {
 	}
 }
 
-// diskStall makes a disk hang. Raft's log waits 5 s for its disk; the time is shorter or longer than that.
-func diskStall(ctx context.Context, s *Scene) (Lift, error) {
-	lift, err := badDisk(s, s.victim(ctx), disk.Trouble{Stall: true})
+// diskStall makes a disk hang for a time that is either below or above the 5 s disk timeout of the
+// Raft log.
+func diskStall(ctx context.Context, s *Env) (Lift, error) {
+	lift, err := badDisk(s, s.victim(ctx), disk.Faults{Stall: true})
 	longer := time.Duration(0)
 	if s.Rand.IntN(2) == 0 {
 		longer = 6 * time.Second
@@ -102,7 +106,7 @@ func diskStall(ctx context.Context, s *Scene) (Lift, error) {
 
 // powerLoss kills nodes and undoes a random part of their unsynced writes. The nodes must start again with everything that they have
 // acknowledged.
-func powerLoss(s *Scene, nodes ...*testbed.Node) (Lift, error) {
+func powerLoss(s *Env, nodes ...*testbed.Node) (Lift, error) {
 	var errs []error
 	for _, n := range nodes {
 		errs = append(errs, n.Stop(syscall.SIGKILL))
@@ -110,9 +114,9 @@ func powerLoss(s *Scene, nodes ...*testbed.Node) (Lift, error) {
 	for _, n := range nodes {
 		pages, names, err := n.Disk.PowerLoss(s.Rand)
 		errs = append(errs, err)
-		s.Also(1, "machines lost their power") // without lost pages, this was only a kill
-		s.Took(pages, "pages lost")
-		s.Took(names, "names lost")
+		s.CountSideEffect(1, "machines lost their power") // without lost pages, this was only a kill
+		s.CountEffect(pages, "pages lost")
+		s.CountEffect(names, "names lost")
 	}
 	return func(context.Context) error {
 		var errs []error

@@ -18,7 +18,7 @@ func dosFaults() []Fault {
 }
 
 func dosFault(name string, port int, attacks ...flood.Attack) Fault {
-	return Fault{Name: name, Set: func(ctx context.Context, s *Scene) (Lift, error) {
+	return Fault{Name: name, Set: func(ctx context.Context, s *Env) (Lift, error) {
 		c := &flood.Attacker{Origin: flood.FourAddresses, Number: byte(s.Rand.IntN(200)), Attacks: attacks, Nodes: s.shuffled(), Port: port}
 		if s.Rand.IntN(2) == 0 {
 			c.Origin = flood.OneNetwork
@@ -26,8 +26,8 @@ func dosFault(name string, port int, attacks ...flood.Attack) Fault {
 		s.Log("from %s", c.Origin)
 		return background(ctx, func(ctx context.Context) error {
 			c.Run(ctx)
-			s.Took(int(c.Responded.Load()), "attack connections that got a response")
-			s.Also(int(c.Connected.Load()-c.Responded.Load()), "attack connections without a response")
+			s.CountEffect(int(c.Responded.Load()), "attack connections that got a response")
+			s.CountSideEffect(int(c.Connected.Load()-c.Responded.Load()), "attack connections without a response")
 			return nil
 		}), nil
 	}}

@@ -16,21 +16,21 @@ import (
 	"github.com/hizo/hizo/chaos/workload"
 )
 
-// failpoints returns the faults that kill the process at named points (package probe). Each part of the program is a fault of its own, so
-// that points which are rarely reached are tested as often as the others.
+// failpoints returns the faults that kill the process at named points (package probe). Each
+// subsystem has its own fault, so that rarely reached points are tested as often as the others.
 func failpoints() []Fault {
 	var list []Fault
 	for _, part := range []string{"log", "apply", "propose", "snapshot", "restore", "share", "deal", "root", "rotation"} {
-		list = append(list, Fault{Name: "failpoint-" + part, Needs: Probes, Patient: true, Set: func(ctx context.Context, s *Scene) (Lift, error) {
+		list = append(list, Fault{Name: "failpoint-" + part, Needs: Probes, Patient: true, Set: func(ctx context.Context, s *Env) (Lift, error) {
 			return failpoint(ctx, s, part)
 		}})
 	}
 	return list
 }
 
-// failpoint arms one point at every node, and restarts the nodes that have killed themselves there. Each node does so once at most, so that
-// the code after the point also runs.
-func failpoint(ctx context.Context, s *Scene, part string) (Lift, error) {
+// failpoint arms one point on every node, and restarts the nodes that kill themselves there. Each
+// node does so at most once, so that the code after the point also runs.
+func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 	var points []string
 	for _, p := range probe.Points {
 		if strings.HasPrefix(p, part+"/") {
@@ -80,13 +80,13 @@ func failpoint(ctx context.Context, s *Scene, part string) (Lift, error) {
 		}
 		for _, n := range s.C.Nodes {
 			fired := int(n.Control.Fired() - before[n])
-			s.Took(fired, "killed at "+point)
-			// Wait until the end of the process was noticed. That never happens if another fault stopped the process at the same
-			// time, because then that fault counts as the cause.
+			s.CountEffect(fired, "killed at "+point)
+			// Wait until the exit has been counted as a self-kill. The wait is bounded, because the
+			// exit is not counted if another fault stopped the process at the same time.
 			for limit := time.Now().Add(2 * time.Second); fired > n.SelfKills()-killed[n] && time.Now().Before(limit) && sleep(ctx, 10*time.Millisecond); {
 			}
 			if times := n.SelfKills() - killed[n]; times > fired {
-				s.wrong("%s died of SIGKILL %d times, and was killed %d times", n.Name, times, fired)
+				s.reportViolation("%s died of SIGKILL %d times, and was killed %d times", n.Name, times, fired)
 			}
 			n.AllowSelfKill(false)
 			if err == nil {
@@ -97,9 +97,9 @@ func failpoint(ctx context.Context, s *Scene, part string) (Lift, error) {
 	}, nil
 }
 
-// provoke makes calls that lead the program to points which it would not reach otherwise, until the fault ends. It ignores the results,
-// because nodes die during these calls.
-func (s *Scene) provoke(ctx context.Context, part string) error {
+// provoke drives the nodes to failpoints that the workload does not reach, until the fault ends. It
+// ignores the results of its calls, because nodes die during them.
+func (s *Env) provoke(ctx context.Context, part string) error {
 	switch part {
 	case "root":
 		s.rotateKeys(ctx, "root")
@@ -108,8 +108,8 @@ func (s *Scene) provoke(ctx context.Context, part string) error {
 			s.rotateKeys(ctx, "node-shares")
 			return nil
 		}
-		// Delete a node's share. All nodes then get new shares. The node counts as wrecked, so that no second share is lost
-		// meanwhile.
+		// Delete a node's share, which triggers a reshare. The node is marked as destroyed, so that
+		// no other fault removes a second share in the meantime.
 		n := s.follower(ctx)
 		if !s.C.MarkDestroyed(n, "share gone") {
 			return nil
@@ -120,7 +120,7 @@ func (s *Scene) provoke(ctx context.Context, part string) error {
 		if err := errors.Join(os.RemoveAll(filepath.Join(n.Data(), "shares")), n.InvalidateCache()); err != nil {
 			return err
 		}
-		s.Also(1, "shares lost")
+		s.CountSideEffect(1, "shares lost")
 		if err := n.Start(); err != nil {
 			return err
 		}
@@ -128,7 +128,7 @@ func (s *Scene) provoke(ctx context.Context, part string) error {
 	case "restore":
 		// A node gets a snapshot if it was away for so long that the leader has deleted the log entries that it needs.
 		for ctx.Err() == nil {
-			if err := s.C.Net.Set(s.name, s.without(s.follower(ctx))...); err != nil {
+			if err := s.C.Net.Set(s.name, s.isolationRules(s.follower(ctx))...); err != nil {
 				return err
 			}
 			s.fill(ctx, 3<<19)
@@ -145,14 +145,14 @@ func (s *Scene) provoke(ctx context.Context, part string) error {
 	return nil
 }
 
-// rotateKeys asks the cluster to renew its keys, until one request was accepted.
-func (s *Scene) rotateKeys(ctx context.Context, subject string) {
+// rotateKeys requests a key rotation, and retries until a request is accepted.
+func (s *Env) rotateKeys(ctx context.Context, subject string) {
 	for {
 		call, cancel := context.WithTimeout(ctx, 3*time.Second)
 		_, err := s.C.Admin.Keys().Rotate(call, &hizov1.RotateRequest{Subject: subject})
 		cancel()
 		if err == nil {
-			s.Also(1, "rotations of "+subject)
+			s.CountSideEffect(1, "rotations of "+subject)
 			sleep(ctx, 5*time.Second)
 			return
 		}
@@ -163,7 +163,7 @@ func (s *Scene) rotateKeys(ctx context.Context, subject string) {
 }
 
 // fill writes values until the log has grown by about size bytes.
-func (s *Scene) fill(ctx context.Context, size int) {
+func (s *Env) fill(ctx context.Context, size int) {
 	value := slices.Repeat([]byte("0123456789abcdef"), 4096-16)
 	for size > 0 && ctx.Err() == nil {
 		call, cancel := context.WithTimeout(ctx, 3*time.Second)

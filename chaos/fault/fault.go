@@ -15,21 +15,22 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// Fault breaks something.
+// Fault is one kind of injected failure.
 type Fault struct {
 	Name string
 	// Needs says what the testbed must have for this fault.
 	Needs Need
-	// Patient means that the fault waits for the cluster when it is lifted. Patient faults are lifted after the others, and all at the
-	// same time, because one may wait for the end of another.
+	// Patient means that lifting the fault waits for the cluster. Such faults are lifted last, and
+	// concurrently, because one may depend on the end of another.
 	Patient bool
-	// Alone means that the fault is over when Set returns, and that no other fault is in force meanwhile.
+	// Alone means that the fault is over when Set returns, and that no other fault is active at the
+	// same time.
 	Alone bool
 	// Set begins the fault. It returns the function that ends it, or nil.
-	Set func(ctx context.Context, s *Scene) (lift Lift, err error)
+	Set func(ctx context.Context, s *Env) (lift Lift, err error)
 }
 
-// Lift ends a fault. Its context is still valid after the phase with faults.
+// Lift ends a fault. Its context stays valid after the fault phase of the run.
 type Lift func(ctx context.Context) error
 
 // Need is a set of features of a testbed.
@@ -42,8 +43,9 @@ const (
 	Tokens                  // each node has an HSM token
 )
 
-// Scene is the testbed as a fault sees it.
-type Scene struct {
+// Env is the environment of one active fault: the cluster, a random source, and the counters of its
+// effects.
+type Env struct {
 	C    *testbed.Cluster
 	Rand *rand.Rand
 
@@ -52,8 +54,8 @@ type Scene struct {
 	alone bool // no other fault is set at the same time
 }
 
-// Took counts n effects of the fault. what describes them.
-func (s *Scene) Took(n int, what string) {
+// CountEffect counts n effects of the fault. what describes them.
+func (s *Env) CountEffect(n int, what string) {
 	if n <= 0 {
 		return
 	}
@@ -63,8 +65,8 @@ func (s *Scene) Took(n int, what string) {
 	s.plan.took[s.name] = true
 }
 
-// Also counts side effects. They don't show that the fault was effective.
-func (s *Scene) Also(n int, what string) {
+// CountSideEffect counts effects that do not prove that the fault was effective.
+func (s *Env) CountSideEffect(n int, what string) {
 	if n <= 0 {
 		return
 	}
@@ -73,32 +75,32 @@ func (s *Scene) Also(n int, what string) {
 	s.plan.effects[s.name+": "+what] += n
 }
 
-// wrong reports a violation that the fault itself has seen.
-func (s *Scene) wrong(format string, args ...any) {
+// reportViolation records a violation that the fault itself has observed.
+func (s *Env) reportViolation(format string, args ...any) {
 	s.plan.mu.Lock()
 	defer s.plan.mu.Unlock()
-	s.plan.wrongs = append(s.plan.wrongs, s.name+": "+fmt.Sprintf(format, args...))
+	s.plan.violations = append(s.plan.violations, s.name+": "+fmt.Sprintf(format, args...))
 }
 
 // Log writes a line to the run's log.
-func (s *Scene) Log(format string, args ...any) {
+func (s *Env) Log(format string, args ...any) {
 	s.plan.Log("  "+s.name+": "+format, args...)
 }
 
 // All returns all faults.
 func All() []Fault {
-	return slices.Concat(cables(), processes(), failpoints(), members(), disks(), damage(), clocks(), dosFaults())
+	return slices.Concat(networkFaults(), processFaults(), failpoints(), memberFaults(), diskFaults(), damageFaults(), clockFaults(), dosFaults())
 }
 
-// Can returns the faults that are possible in a testbed with these features.
-func Can(faults []Fault, has Need) []Fault {
+// Supported returns the faults that are possible in a testbed with these features.
+func Supported(faults []Fault, has Need) []Fault {
 	return slices.DeleteFunc(slices.Clone(faults), func(f Fault) bool { return f.Needs&^has != 0 })
 }
 
-func (s *Scene) any() *testbed.Node { return s.C.Nodes[s.Rand.IntN(len(s.C.Nodes))] }
+func (s *Env) any() *testbed.Node { return s.C.Nodes[s.Rand.IntN(len(s.C.Nodes))] }
 
 // leader returns the leader, or any node if there is no leader.
-func (s *Scene) leader(ctx context.Context) *testbed.Node {
+func (s *Env) leader(ctx context.Context) *testbed.Node {
 	if n := s.C.Leader(ctx); n != nil {
 		return n
 	}
@@ -106,13 +108,13 @@ func (s *Scene) leader(ctx context.Context) *testbed.Node {
 }
 
 // follower returns a node that is probably not the leader.
-func (s *Scene) follower(ctx context.Context) *testbed.Node {
+func (s *Env) follower(ctx context.Context) *testbed.Node {
 	leader := s.leader(ctx)
 	others := slices.DeleteFunc(slices.Clone(s.C.Nodes), func(n *testbed.Node) bool { return n == leader })
 	return others[s.Rand.IntN(len(others))]
 }
 
-func (s *Scene) shuffled() []int {
+func (s *Env) shuffled() []int {
 	list := make([]int, len(s.C.Nodes))
 	for i, at := range s.Rand.Perm(len(s.C.Nodes)) {
 		list[i] = s.C.Nodes[at].Number
@@ -142,7 +144,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 }
 
 // awaitEffect waits until the fault has had an effect, at most for limit.
-func (s *Scene) awaitEffect(ctx context.Context, limit time.Duration) {
+func (s *Env) awaitEffect(ctx context.Context, limit time.Duration) {
 	took := func() bool {
 		s.plan.mu.Lock()
 		defer s.plan.mu.Unlock()
@@ -153,7 +155,7 @@ func (s *Scene) awaitEffect(ctx context.Context, limit time.Duration) {
 }
 
 // between returns a random duration.
-func (s *Scene) between(least, most time.Duration) time.Duration {
+func (s *Env) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(s.Rand.Int64N(int64(most-least)))
 }
 
@@ -166,10 +168,10 @@ type Plan struct {
 	Set  map[string]int // times a fault was set
 	Took map[string]int // times it took effect
 
-	mu      sync.Mutex
-	wrongs  []string
-	effects map[string]int
-	took    map[string]bool // the current faults that have had an effect
+	mu         sync.Mutex
+	violations []string
+	effects    map[string]int
+	took       map[string]bool // the current faults that have had an effect
 }
 
 // NewPlan returns a plan that chooses from faults.
@@ -187,16 +189,16 @@ func (p *Plan) Effects() map[string]int {
 	return p.effects
 }
 
-// Wrongs returns the violations that faults have seen themselves.
-func (p *Plan) Wrongs() []string {
+// Violations returns the violations that the faults themselves have observed.
+func (p *Plan) Violations() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.wrongs
+	return p.violations
 }
 
 const (
-	liftLimit = 20 * time.Second
-	mendLimit = 25 * time.Second
+	liftLimit      = 20 * time.Second
+	replaceTimeout = 25 * time.Second
 )
 
 // Run sets one or two faults at a time, each for some seconds. When ctx ends, it lifts all faults. After each fault it tries to replace nodes
@@ -213,7 +215,7 @@ func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 				continue
 			}
 			p.Log("fault %s", f.Name)
-			s := &Scene{C: c, Rand: rand.New(rand.NewPCG(p.rng.Uint64(), 1)), plan: p, name: f.Name, alone: len(chosen) == 1} // with its own random numbers, because faults run concurrently
+			s := &Env{C: c, Rand: rand.New(rand.NewPCG(p.rng.Uint64(), 1)), plan: p, name: f.Name, alone: len(chosen) == 1} // with its own random numbers, because faults run concurrently
 			lift, err := f.Set(ctx, s)
 			switch {
 			case lift == nil:
@@ -234,9 +236,9 @@ func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 			return err
 		}
 		if len(c.Destroyed()) > 0 {
-			mending, cancel := context.WithTimeout(context.WithoutCancel(ctx), mendLimit)
-			if err := c.ReplaceDestroyed(mending); err != nil {
-				p.Log("not mended yet: %v", err)
+			replacing, cancel := context.WithTimeout(context.WithoutCancel(ctx), replaceTimeout)
+			if err := c.ReplaceDestroyed(replacing); err != nil {
+				p.Log("not replaced yet: %v", err)
 			}
 			cancel()
 		}
@@ -278,16 +280,16 @@ func (p *Plan) count(set []string) {
 	clear(p.took)
 }
 
-// Freeze repairs everything that faults may have left behind. It connects all nodes, starts all processes, replaces nodes whose disk was
-// destroyed, and sets all clocks to one time.
-func Freeze(ctx context.Context, c *testbed.Cluster) error {
+// Repair undoes everything that faults may have left behind. It reconnects all nodes, starts all
+// processes, replaces nodes whose disk was destroyed, and synchronizes the clocks.
+func Repair(ctx context.Context, c *testbed.Cluster) error {
 	errs := []error{c.Net.Heal()}
 	for _, n := range c.Nodes {
 		if n.Disk != nil {
-			n.Disk.Set(disk.Trouble{})
+			n.Disk.Set(disk.Faults{})
 		}
 		errs = append(errs, n.Pause(false), n.Start())
 	}
-	rightClocks(ctx, c)
+	syncClocks(ctx, c)
 	return errors.Join(append(errs, c.ReplaceDestroyed(ctx))...)
 }

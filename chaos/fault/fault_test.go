@@ -9,16 +9,16 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// A fault that was set and did nothing is told from one that took effect, and every one is lifted.
+// The plan distinguishes faults that had an effect from those that had none, and lifts all of them.
 func TestPlanCountsEffects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lifted := map[string]int{}
 		one := func(name string, effect int) Fault {
-			return Fault{Name: name, Set: func(_ context.Context, s *Scene) (Lift, error) {
-				s.Also(1, "what comes beside it")
+			return Fault{Name: name, Set: func(_ context.Context, s *Env) (Lift, error) {
+				s.CountSideEffect(1, "what comes beside it")
 				return func(ctx context.Context) error {
 					lifted[name]++
-					s.Took(effect, "effects")
+					s.CountEffect(effect, "effects")
 					return ctx.Err() // a lift outlives the phase with faults
 				}, nil
 			}}
@@ -45,7 +45,7 @@ func TestPlanRepeats(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var list []Fault
 			for _, f := range All() {
-				list = append(list, Fault{Name: f.Name, Set: func(context.Context, *Scene) (Lift, error) {
+				list = append(list, Fault{Name: f.Name, Set: func(context.Context, *Env) (Lift, error) {
 					names = append(names, f.Name)
 					return nil, nil
 				}})
@@ -72,7 +72,7 @@ func TestPlanRepeats(t *testing.T) {
 	}
 }
 
-// Each fault has a name of its own, and none is left out where a testbed has everything.
+// Fault names are unique, and a testbed with all features supports every fault.
 func TestNeeds(t *testing.T) {
 	names := map[string]bool{}
 	for _, f := range All() {
@@ -81,10 +81,10 @@ func TestNeeds(t *testing.T) {
 		}
 		names[f.Name] = true
 	}
-	if got := len(Can(All(), Probes|Disks|Tokens)); got != len(names) {
+	if got := len(Supported(All(), Probes|Disks|Tokens)); got != len(names) {
 		t.Errorf("%d of %d faults", got, len(names))
 	}
-	for _, f := range Can(All(), 0) {
+	for _, f := range Supported(All(), 0) {
 		if f.Needs != 0 {
 			t.Errorf("%s needs %b", f.Name, f.Needs)
 		}

@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// members returns the faults that change the members of the cluster.
-func members() []Fault {
+// memberFaults returns the faults that change the members of the cluster.
+func memberFaults() []Fault {
 	return []Fault{
 		{Name: "wiped-node", Set: wipedNode},
 		{Name: "remove-in-partition", Patient: true, Set: removeInPartition},
@@ -25,9 +25,9 @@ func members() []Fault {
 	}
 }
 
-// wipedNode empties a voter's disk and starts the node. Majorities relied on its log, so the node must not become a member again by itself,
-// not even with its old join token. Mend replaces it later.
-func wipedNode(ctx context.Context, s *Scene) (Lift, error) {
+// wipedNode empties a voter's disk and starts the node. Earlier quorums relied on its log, so it
+// must not rejoin by itself, even with its old join token. ReplaceDestroyed replaces it later.
+func wipedNode(ctx context.Context, s *Env) (Lift, error) {
 	n := s.any()
 	if !s.C.MarkDestroyed(n, "wiped") {
 		return nil, nil
@@ -38,7 +38,7 @@ func wipedNode(ctx context.Context, s *Scene) (Lift, error) {
 	if err := s.C.Wipe(n, s.Rand.IntN(2) == 0); err != nil {
 		return nil, err
 	}
-	s.Took(1, "disks emptied")
+	s.CountEffect(1, "disks emptied")
 	n.AllowExit(true)
 	from := len(n.LogText())
 	if err := n.Start(); err != nil {
@@ -47,11 +47,11 @@ func wipedNode(ctx context.Context, s *Scene) (Lift, error) {
 	return func(ctx context.Context) error {
 		said := n.LogText()[from:]
 		if bytes.Contains(said, []byte("was a voter")) || bytes.Contains(said, []byte("token of another key")) {
-			s.Also(1, "old join token refused")
+			s.CountSideEffect(1, "old join token refused")
 		}
 		if voters, err := s.C.Voters(ctx); err == nil && n.Running() && len(voters) > 0 {
 			if st, err := s.C.Status(ctx, n); err == nil && st.GetLeaderId() != "" && !st.GetSealed() {
-				s.wrong("%s lost its disk and serves again without having been let in", n.Name)
+				s.reportViolation("%s lost its disk and serves again without having been let in", n.Name)
 			}
 		}
 		return nil
@@ -60,7 +60,7 @@ func wipedNode(ctx context.Context, s *Scene) (Lift, error) {
 
 // removeInPartition removes a node while that node, the leader or any node is cut off. The removed node's disk is emptied, and the node joins
 // again later.
-func removeInPartition(ctx context.Context, s *Scene) (Lift, error) {
+func removeInPartition(ctx context.Context, s *Env) (Lift, error) {
 	n := s.follower(ctx)
 	if !s.C.MarkDestroyed(n, "removed") {
 		return nil, nil
@@ -69,10 +69,10 @@ func removeInPartition(ctx context.Context, s *Scene) (Lift, error) {
 	if err != nil {
 		return lift, err
 	}
-	n.AllowExit(true) // a node may end when it learns that it was removed
+	n.AllowExit(true) // a node may exit when it learns that it was removed
 	stop := background(ctx, func(ctx context.Context) error {
 		if err := s.C.Remove(ctx, n); err == nil {
-			s.Took(1, "nodes removed")
+			s.CountEffect(1, "nodes removed")
 		}
 		return nil
 	})
@@ -85,16 +85,16 @@ func removeInPartition(ctx context.Context, s *Scene) (Lift, error) {
 	}, nil
 }
 
-// calls repeats a change of the members until it is accepted or the fault is lifted. During a partition, most attempts are refused or get no
-// answer.
-func (s *Scene) calls(ctx context.Context, what string, call func(ctx context.Context) error) Lift {
+// retryChange retries a membership change until it is accepted or the fault is lifted. During a
+// partition, most attempts are rejected or time out.
+func (s *Env) retryChange(ctx context.Context, what string, call func(ctx context.Context) error) Lift {
 	return background(ctx, func(ctx context.Context) error {
 		for {
 			try, cancel := context.WithTimeout(ctx, 3*time.Second)
 			err := call(try)
 			cancel()
 			if err == nil {
-				s.Took(1, what)
+				s.CountEffect(1, what)
 				return nil
 			}
 			if !sleep(ctx, 100*time.Millisecond) {
@@ -105,21 +105,21 @@ func (s *Scene) calls(ctx context.Context, what string, call func(ctx context.Co
 }
 
 // someCut cuts off the node n, the leader, or any node.
-func (s *Scene) someCut(ctx context.Context, n *testbed.Node) (Lift, error) {
-	return s.cutFor(s.without([]*testbed.Node{n, s.leader(ctx), s.any()}[s.Rand.IntN(3)]), s.Also)
+func (s *Env) someCut(ctx context.Context, n *testbed.Node) (Lift, error) {
+	return s.cutFor(s.isolationRules([]*testbed.Node{n, s.leader(ctx), s.any()}[s.Rand.IntN(3)]), s.CountSideEffect)
 }
 
-// demoteInPartition takes a node's vote away while some node is cut off, and gives it back later.
-func demoteInPartition(ctx context.Context, s *Scene) (Lift, error) {
+// demoteInPartition demotes a voter while some node is cut off, and promotes it again later.
+func demoteInPartition(ctx context.Context, s *Env) (Lift, error) {
 	n := s.any()
-	if !s.C.MarkDestroyed(n, "demoted") { // the cluster can do without one voter only
+	if !s.C.MarkDestroyed(n, "demoted") { // a demoted voter counts against the failures that the cluster tolerates
 		return nil, nil
 	}
 	lift, err := s.someCut(ctx, n)
 	if err != nil {
 		return lift, err
 	}
-	stop := s.calls(ctx, "nodes demoted", func(ctx context.Context) error {
+	stop := s.retryChange(ctx, "nodes demoted", func(ctx context.Context) error {
 		_, err := s.C.Admin.Cluster().Demote(ctx, &hizov1.DemoteRequest{Node: n.Name})
 		return err
 	})
@@ -133,7 +133,7 @@ func demoteInPartition(ctx context.Context, s *Scene) (Lift, error) {
 			return err
 		}
 		if err := s.C.Promote(ctx, n); err != nil {
-			s.Log("%v", err) // Mend will replace the node
+			s.Log("%v", err) // ReplaceDestroyed will replace the node
 			return nil
 		}
 		s.C.UnmarkDestroyed(n)
@@ -141,15 +141,16 @@ func demoteInPartition(ctx context.Context, s *Scene) (Lift, error) {
 	}, nil
 }
 
-// silentMember kills a node and makes the cluster remove silent members. With five voters the node is removed. With three, none may be
-// removed. Another fault may have silenced other nodes, and these may be removed too. All of them join again later.
-func silentMember(ctx context.Context, s *Scene) (Lift, error) {
+// silentMember kills a node and enables the removal of unreachable members. With five voters the
+// node is removed; with three, no node may be. Nodes that another fault has cut off may be removed
+// too. All of them rejoin later.
+func silentMember(ctx context.Context, s *Env) (Lift, error) {
 	n := s.follower(ctx)
 	if !s.C.MarkDestroyed(n, "silent") {
 		return nil, nil
 	}
 	for _, o := range s.C.Nodes {
-		o.AllowExit(true) // a node may end when it learns that it was removed
+		o.AllowExit(true) // a node may exit when it learns that it was removed
 	}
 	if err := n.Stop(syscall.SIGKILL); err != nil {
 		return nil, err
@@ -164,13 +165,13 @@ func silentMember(ctx context.Context, s *Scene) (Lift, error) {
 			switch {
 			case err != nil:
 			case m == nil && len(s.C.Nodes) == 3:
-				s.wrong("%s was silent and has been removed, and two voters are left", n.Name)
+				s.reportViolation("%s was silent and has been removed, and two voters are left", n.Name)
 				return nil
 			case m == nil:
-				s.Took(1, "silent members removed")
+				s.CountEffect(1, "silent members removed")
 				return nil
 			case len(s.C.Nodes) == 3 && time.Now().After(end):
-				s.Took(1, "silent voters of three kept")
+				s.CountEffect(1, "silent voters of three kept")
 				return nil
 			}
 		}
@@ -180,7 +181,7 @@ func silentMember(ctx context.Context, s *Scene) (Lift, error) {
 		s.awaitEffect(ctx, 8*time.Second)
 		err := errors.Join(stop(ctx), s.C.SetMemberCleanup(ctx, 0), s.C.MarkNonMembers(ctx))
 		for _, o := range s.C.Nodes {
-			if !slices.Contains(s.C.Destroyed(), o) { // Mend starts the others
+			if !slices.Contains(s.C.Destroyed(), o) { // ReplaceDestroyed starts the others
 				o.AllowExit(false)
 			}
 		}
@@ -189,7 +190,7 @@ func silentMember(ctx context.Context, s *Scene) (Lift, error) {
 }
 
 // transferLeader transfers leadership several times, to a chosen node or to any.
-func transferLeader(ctx context.Context, s *Scene) (Lift, error) {
+func transferLeader(ctx context.Context, s *Env) (Lift, error) {
 	return background(ctx, func(ctx context.Context) error {
 		for {
 			to := ""
@@ -200,7 +201,7 @@ func transferLeader(ctx context.Context, s *Scene) (Lift, error) {
 			_, err := s.C.Admin.Cluster().TransferLeader(call, &hizov1.TransferLeaderRequest{Node: to})
 			cancel()
 			if err == nil {
-				s.Took(1, "leaderships transferred")
+				s.CountEffect(1, "leaderships transferred")
 			}
 			if !sleep(ctx, s.between(100*time.Millisecond, time.Second)) {
 				return nil
@@ -209,8 +210,9 @@ func transferLeader(ctx context.Context, s *Scene) (Lift, error) {
 	}), nil
 }
 
-// quarantine quarantines a node and restarts it. The other nodes must refuse it their shares, so it must stay sealed until the quarantine ends.
-func quarantine(ctx context.Context, s *Scene) (Lift, error) {
+// quarantine quarantines a node and restarts it. The other nodes must withhold their shares, so it
+// must stay sealed until the quarantine is lifted.
+func quarantine(ctx context.Context, s *Env) (Lift, error) {
 	n := s.follower(ctx)
 	if !s.C.MarkDestroyed(n, "quarantined") {
 		return nil, nil
@@ -228,7 +230,7 @@ func quarantine(ctx context.Context, s *Scene) (Lift, error) {
 				return nil
 			}
 		}
-		s.Took(1, "nodes quarantined")
+		s.CountEffect(1, "nodes quarantined")
 		if err := n.Stop(syscall.SIGKILL); err != nil {
 			return err
 		}
@@ -242,9 +244,9 @@ func quarantine(ctx context.Context, s *Scene) (Lift, error) {
 		if at := from.Load(); at > 0 {
 			sleep(ctx, 2*time.Second) // time in which the node could unseal itself
 			if bytes.Contains(n.LogText()[at:], []byte("msg=unsealed")) {
-				s.wrong("%s is quarantined, was started and has its keys", n.Name)
+				s.reportViolation("%s is quarantined, was started and has its keys", n.Name)
 			} else if n.Running() {
-				s.Took(1, "nodes that stayed sealed")
+				s.CountEffect(1, "nodes that stayed sealed")
 			}
 		}
 		if err := s.C.LiftQuarantine(ctx, n); err != nil {

@@ -9,31 +9,32 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// processes returns the faults that kill or pause processes.
-func processes() []Fault {
+// processFaults returns the faults that kill or pause processes.
+func processFaults() []Fault {
 	return []Fault{
-		{Name: "kill-leader", Set: func(ctx context.Context, s *Scene) (Lift, error) { return s.end(syscall.SIGKILL, s.leader(ctx)) }},
-		{Name: "kill-one", Set: func(_ context.Context, s *Scene) (Lift, error) { return s.end(syscall.SIGKILL, s.any()) }},
-		{Name: "kill-all", Set: func(_ context.Context, s *Scene) (Lift, error) { return s.end(syscall.SIGKILL, s.C.Nodes...) }},
-		{Name: "stop-one", Set: func(_ context.Context, s *Scene) (Lift, error) { return s.end(syscall.SIGTERM, s.any()) }},
+		{Name: "kill-leader", Set: func(ctx context.Context, s *Env) (Lift, error) { return s.stopNodes(syscall.SIGKILL, s.leader(ctx)) }},
+		{Name: "kill-one", Set: func(_ context.Context, s *Env) (Lift, error) { return s.stopNodes(syscall.SIGKILL, s.any()) }},
+		{Name: "kill-all", Set: func(_ context.Context, s *Env) (Lift, error) { return s.stopNodes(syscall.SIGKILL, s.C.Nodes...) }},
+		{Name: "stop-one", Set: func(_ context.Context, s *Env) (Lift, error) { return s.stopNodes(syscall.SIGTERM, s.any()) }},
 		{Name: "pause-leader", Set: pauseLeader},
 		{Name: "absent-node", Needs: Probes, Alone: true, Set: absentNode},
 		{Name: "restart-storm", Set: restartStorm},
 	}
 }
 
-// kill ends a process. It counts an effect if the process was running.
-func (s *Scene) kill(sig syscall.Signal, n *testbed.Node) error {
+// kill sends a signal to a node and waits for it to exit. It counts an effect if the process was
+// running.
+func (s *Env) kill(sig syscall.Signal, n *testbed.Node) error {
 	ran := n.Running()
 	err := n.Stop(sig)
 	if ran && err == nil {
-		s.Took(1, "processes ended")
+		s.CountEffect(1, "processes ended")
 	}
 	return err
 }
 
-// end ends processes. They are started again when the fault is lifted.
-func (s *Scene) end(sig syscall.Signal, nodes ...*testbed.Node) (Lift, error) {
+// stopNodes stops the nodes, and restarts them when the fault is lifted.
+func (s *Env) stopNodes(sig syscall.Signal, nodes ...*testbed.Node) (Lift, error) {
 	var errs []error
 	for _, n := range nodes {
 		errs = append(errs, s.kill(sig, n))
@@ -48,12 +49,12 @@ func (s *Scene) end(sig syscall.Signal, nodes ...*testbed.Node) (Lift, error) {
 }
 
 // pauseLeader pauses the leader for longer than an election takes. When it continues, it still believes that it leads.
-func pauseLeader(ctx context.Context, s *Scene) (Lift, error) {
+func pauseLeader(ctx context.Context, s *Env) (Lift, error) {
 	n := s.leader(ctx)
 	return func(ctx context.Context) error {
 		for end := time.Now().Add(4 * time.Second); n.Paused() && time.Now().Before(end) && sleep(ctx, 50*time.Millisecond); {
 			if next := s.C.Leader(ctx); next != nil && next != n {
-				s.Took(1, "leaders replaced while they stood still")
+				s.CountEffect(1, "leaders replaced while they stood still")
 				break
 			}
 		}
@@ -62,7 +63,7 @@ func pauseLeader(ctx context.Context, s *Scene) (Lift, error) {
 }
 
 // restartStorm kills and restarts one node after the other.
-func restartStorm(ctx context.Context, s *Scene) (Lift, error) {
+func restartStorm(ctx context.Context, s *Env) (Lift, error) {
 	return background(ctx, func(ctx context.Context) error {
 		for ctx.Err() == nil {
 			n := s.any()

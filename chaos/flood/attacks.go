@@ -17,7 +17,7 @@ import (
 type Attack struct {
 	Name   string
 	Rate   int    // connections a second
-	frames []byte // what follows the handshake; nil: the handshake is only begun
+	frames []byte // sent after the TLS handshake; nil: send only the ClientHello
 }
 
 // Attacks returns all attacks.
@@ -30,8 +30,8 @@ func Attacks() []Attack {
 	}
 }
 
-// silentCalls never send their message. They compete for every kind of slot that a node has
-// for unauthenticated clients.
+// silentCalls returns calls that send headers but no message. They compete for every kind of slot
+// that a node has for unauthenticated clients.
 func silentCalls() []byte {
 	c := newCalls()
 	for range 25 {
@@ -43,7 +43,7 @@ func silentCalls() []byte {
 	return c.out
 }
 
-// halfMessages announce messages of 32 KiB to 1 MiB, and send 16 KB of each.
+// halfMessages returns calls that announce a message of 32 KiB to 1 MiB, and send only 16 KB of it.
 func halfMessages() []byte {
 	c := newCalls()
 	for i := range 50 {
@@ -53,7 +53,7 @@ func halfMessages() []byte {
 	return c.out
 }
 
-// falseLogins have wrong passwords, unsigned tokens, wrong shares, or no token.
+// falseLogins returns calls with wrong passwords, unsigned tokens, wrong shares, or no token.
 func falseLogins() []byte {
 	part, long := base64.RawURLEncoding.EncodeToString, strings.Repeat("x", 600)
 	unsigned := part([]byte(`{"alg":"ES256","kid":"k"}`)) + "." +
@@ -70,7 +70,8 @@ func falseLogins() []byte {
 	return c.out
 }
 
-// calls writes the frames of gRPC calls (RFC 9113, RFC 7541). A gRPC client can't leave a message unfinished.
+// calls builds the HTTP/2 frames of gRPC calls by hand (RFC 9113, RFC 7541), because a gRPC client
+// cannot send an incomplete message.
 type calls struct {
 	out    []byte
 	stream int

@@ -37,7 +37,7 @@ type Attacker struct {
 	Responded atomic.Int64 // of these, the ones whose handshake got a response
 }
 
-// hold is the longest life of a connection. It is longer than a node waits for a handshake or a message.
+// hold is the maximum lifetime of a connection. It exceeds a node's handshake and message timeouts.
 const hold = 12 * time.Second
 
 // Run attacks until ctx ends, and returns when all connections are closed.
@@ -59,7 +59,7 @@ func (c *Attacker) Run(ctx context.Context) {
 	wg.Wait()
 }
 
-// batches is how many times a second an attack makes connections.
+// batches is the number of times per second that an attack opens connections.
 const batches = 20
 
 // endpoints returns the source and destination of connection number i.

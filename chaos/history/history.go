@@ -1,5 +1,5 @@
-// Package history records the calls of clients in a chaos run, with their answers. Each call is one line of JSON. It is written
-// when the call ends, so the file is useful even if the run crashes.
+// Package history records the calls of clients in a chaos run, with their results. Each call is one
+// line of JSON. It is written when the call returns, so the file is useful even if the run crashes.
 package history
 
 import (
@@ -41,7 +41,7 @@ const (
 	LeaseRenew = "lease-renew"
 	LeaseEnd   = "lease-end" // revoked
 
-	// Events of watches. They are no calls, so their outcome is always OK.
+	// Watch events. They are not calls, so their outcome is always OK.
 	WatchStart = "watch-start" // a watch begins; Value lists the secrets that it watches
 	WatchAgain = "watch-again" // the watch is opened again from its cursor
 	WatchReset = "watch-reset" // the watch starts over and does not report what happened in between
@@ -120,7 +120,7 @@ func (r *Recorder) End(e Event) {
 	r.keep(e)
 }
 
-// Succeeded reports whether a call of this kind succeeded that began after the given time.
+// Succeeded reports whether any call of this kind that began after the given time has succeeded.
 func (r *Recorder) Succeeded(kind string, after time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

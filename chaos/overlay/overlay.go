@@ -12,8 +12,9 @@ import (
 	"strings"
 )
 
-// Edit replaces the text Old in a file by New. Old must occur exactly once. If somebody changes this place in the source, the build
-// fails, so an edit can't silently lose its effect. File is relative to the root of the source.
+// Edit replaces the text Old in a file with New. Old must occur exactly once, so a change to that
+// code fails the build instead of silently disabling the edit. File is relative to the root of the
+// source tree.
 type Edit struct{ File, Old, New string }
 
 // Write writes the edited files to dir, and a file for `go build -overlay`. It returns the path of that file.

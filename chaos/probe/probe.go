@@ -1,6 +1,7 @@
-// Package probe is part of special builds of hizod for chaos runs. Such a process can kill itself at named places, and its clock can
-// be set. Package overlay inserts the calls into the source. The chaos run controls a process by a page of shared memory (Control),
-// so hizod needs no interface for this.
+// Package probe is linked into instrumented builds of hizod for chaos runs. It lets the process
+// kill itself at named failpoints, and lets the run set its clock. Package overlay inserts the
+// calls into the source. The run controls a process through a page of shared memory (Control), so
+// hizod needs no API for this.
 package probe
 
 import (
@@ -21,10 +22,10 @@ const Env = "HIZO_CHAOS_CONTROL"
 type Control struct {
 	clock atomic.Int64  // nanoseconds that are added to the time
 	armed atomic.Uint64 // number of the point in Points, from 1; 0: none
-	pass  atomic.Int64  // how often the process still passes the armed point before it kills itself
+	pass  atomic.Int64  // number of hits of the armed point to skip before the process kills itself
 	held  atomic.Uint64 // number of the point at which the process waits; 0: none
 	fired atomic.Uint64 // how often the process has killed itself
-	wrong atomic.Uint64 // how often the process has read a changed clock
+	wrong atomic.Uint64 // how often the process has read a skewed clock
 	hits  [maxPoints]atomic.Uint64
 }
 
@@ -55,11 +56,11 @@ func Open(path string) (*Control, error) {
 // Arm makes the process kill itself at a point, after it has passed that point pass times.
 func (c *Control) Arm(point string, pass int) {
 	c.pass.Store(int64(pass))
-	c.armed.Store(uint64(numbers()[point]))
+	c.armed.Store(uint64(pointNumbers()[point]))
 }
 
-// Hold makes the goroutine wait that comes to a point, until Hold("").
-func (c *Control) Hold(point string) { c.held.Store(uint64(numbers()[point])) }
+// Hold blocks any goroutine that reaches the point, until Hold("") is called.
+func (c *Control) Hold(point string) { c.held.Store(uint64(pointNumbers()[point])) }
 
 // Disarm undoes Arm.
 func (c *Control) Disarm() { c.armed.Store(0) }
@@ -67,17 +68,17 @@ func (c *Control) Disarm() { c.armed.Store(0) }
 // Fired returns how often the process has killed itself.
 func (c *Control) Fired() uint64 { return c.fired.Load() }
 
-// Hits returns how often the process came to a point.
-func (c *Control) Hits(point string) uint64 { return c.hits[numbers()[point]].Load() }
+// Hits returns how often the process has reached a point.
+func (c *Control) Hits(point string) uint64 { return c.hits[pointNumbers()[point]].Load() }
 
-// Skewed returns how often the process has read a changed clock.
+// Skewed returns how often the process has read a skewed clock.
 func (c *Control) Skewed() uint64 { return c.wrong.Load() }
 
 // SetClock sets the process's clock ahead of the machine's clock, or behind it.
 func (c *Control) SetClock(ahead time.Duration) { c.clock.Store(int64(ahead)) }
 
-// numbers has the number of each point by its name. Unknown names have the number 0.
-var numbers = sync.OnceValue(func() map[string]int {
+// pointNumbers maps the name of each point to its number. Unknown names map to 0.
+var pointNumbers = sync.OnceValue(func() map[string]int {
 	m := make(map[string]int, len(Points))
 	for i, name := range Points {
 		m[name] = i + 1
@@ -104,7 +105,7 @@ func Hit(point string) {
 	if c == nil {
 		return
 	}
-	number := numbers()[point]
+	number := pointNumbers()[point]
 	c.hits[number].Add(1)
 	for number != 0 && c.held.Load() == uint64(number) {
 		time.Sleep(10 * time.Millisecond)

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// TestMain is also the process that hits points, when a test starts it so.
+// TestMain also serves as the child process that hits the points.
 func TestMain(m *testing.M) {
 	if os.Getenv(Env) != "" {
 		for range 3 {

@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/chaos/probe"
 )
 
-// An edit that fits nowhere, or a point that no edit puts in, would make a fault that never happens.
+// An edit that matches nothing, or a point that no edit inserts, would be a fault that never
+// happens.
 func TestEditsFit(t *testing.T) {
 	if _, err := overlay.Write(filepath.Join("..", ".."), t.TempDir(), edits); err != nil {
 		t.Error(err)

@@ -19,8 +19,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// archived returns a cluster with two objects or more in a file archive, all ten days old, and the number after their records.
-func archived(t *testing.T, nodes int) (*world, uint64) {
+// archived returns a cluster whose file archive has at least two objects, all ten days old, and the
+// sequence number that follows their records.
+func archived(t *testing.T, nodes int) (*fixture, uint64) {
 	t.Parallel()
 	w := start(t, nodes)
 	for _, n := range w.Nodes {
@@ -40,7 +41,7 @@ func TestNothingIsDroppedThatTheArchiveCannotShow(t *testing.T) {
 	for reason, damage := range map[string]func(first, second string) error{
 		"no such file":  func(first, _ string) error { return os.Remove(first) },
 		"other records": func(first, second string) error { return errors.Join(os.Remove(first), os.Link(second, first)) },
-		"not genuine": func(first, _ string) error {
+		"forged": func(first, _ string) error {
 			text, err := os.ReadFile(first)
 			return errors.Join(err, os.Remove(first), os.WriteFile(first, bytes.Replace(text, []byte("first"), []byte("frist"), 1), 0o600))
 		},
@@ -61,7 +62,7 @@ func TestNothingIsDroppedThatTheArchiveCannotShow(t *testing.T) {
 func TestLeaderCannotPruneEarly(t *testing.T) {
 	w, _ := archived(t, 1)
 	objects := w.objects(0)
-	check(t, os.Remove(filepath.Join(w.dir, objects[0].Name))) // so the real duty drops nothing
+	check(t, os.Remove(filepath.Join(w.dir, objects[0].Name))) // so that the leader's own task prunes nothing
 	prune := func(what string, want fsm.Code, from, to uint64) {
 		t.Helper()
 		result, _ := w.Leader().Term().Propose(t.Context(), &fsm.AuditPrune{Sink: "s", From: from, To: to},
@@ -105,20 +106,20 @@ func TestMembersOverTheGap_Slow(t *testing.T) {
 	})
 	w.pruned(all)
 
-	newcomer := w.Add()
-	w.Join(newcomer)
-	w.Approve(newcomer.ID)
+	joiner := w.Add()
+	w.Join(joiner)
+	w.Approve(joiner.ID)
 	w.Await("four signatures", func() bool {
 		w.FillLog(t, 1, "")
-		cp, _ := newcomer.Store().LatestCheckpoint()
+		cp, _ := joiner.Store().LatestCheckpoint()
 		return len(cp.Signatures) == 4
 	})
 	all = w.store().AuditFirst()
-	if r, err := w.verify(w.trust().InitialState()); err != nil || r.First != all || len(r.State.Signers) != 4 || newcomer.Store().AuditFirst() != all {
+	if r, err := w.verify(w.trust().InitialState()); err != nil || r.First != all || len(r.State.Signers) != 4 || joiner.Store().AuditFirst() != all {
 		t.Errorf("verified from record %d on, with %d signers: %v", r.First, len(r.State.Signers), err)
 	}
 
-	// A state in the gap goes on through the archive.
+	// A verifier whose state lies in the pruned range continues through the archive.
 	_, err = w.verify(early.State)
 	wantError(t, err, "the nodes have the records from "+strconv.FormatUint(all, 10)+" (20")
 	caughtUp, err := w.verifyArchive(early.State)
@@ -134,7 +135,7 @@ func TestMembersOverTheGap_Slow(t *testing.T) {
 	wantError(t, err, "no object before this one")
 }
 
-// The forger writes a right end line. The object begins between two checkpoints.
+// The forged object has a valid end line, and begins between two checkpoints.
 func TestForgedStartIsFound(t *testing.T) {
 	w, size := archived(t, 1)
 	w.resend(size-3, size)

@@ -11,15 +11,15 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// putArchive puts a file archive in effect.
-func (w *world) putArchive(name, dir string, lock time.Duration) error {
+// putArchive configures and activates a file archive.
+func (w *fixture) putArchive(name, dir string, lock time.Duration) error {
 	_, err := w.alice.Sinks().PutSink(w.request(), &hizov1.PutSinkRequest{Now: true, Sink: &hizov1.Sink{
 		Name: name, Kind: "file", Archive: true, Options: map[string]string{"directory": dir}, LockForSeconds: int64(lock / time.Second),
 	}})
 	return err
 }
 
-// A damaged archive can be mended only while the nodes have the records.
+// A damaged archive can be repaired only while the nodes still have the records.
 func TestEveryArchiveHasToShowTheRecords(t *testing.T) {
 	w, size := archived(t, 1)
 	check(t, w.putArchive("sound", w.dir, 365*day))
@@ -31,7 +31,7 @@ func TestEveryArchiveHasToShowTheRecords(t *testing.T) {
 	check(t, os.Remove(filepath.Join(w.dir, lost.Name)))
 	w.keep(7 * day)
 	w.held("no such file")
-	caughtUp(w.later(2 * time.Hour)) // so the sound archive has had its turns
+	caughtUp(w.later(2 * time.Hour)) // so that the intact archive has been checked
 	w.held("no such file")
 	w.resend(0, lost.To)
 	w.pruned(size)
@@ -43,7 +43,7 @@ func TestLockOutlastsTheRetention(t *testing.T) {
 	wantError(t, err, "--lock-for")
 	w.keep(30 * day)
 	wantError(t, w.putArchive("short", w.dir, 7*day), "--lock-for")
-	w.keep(400 * day) // nothing may stand in the way of keeping records longer
+	w.keep(400 * day) // extending the retention must always be possible
 	w.later(400 * day)
 	w.held("--lock-for")
 }
@@ -66,7 +66,8 @@ func TestRecordsOfAWrongClockAreDropped(t *testing.T) {
 	w.pruned(misdated)
 }
 
-// Nobody can delete a locked object. So a leader that can't record one must not store it again with each attempt.
+// A locked object cannot be deleted, so a leader that fails to record one must not store another
+// copy on each retry.
 func TestUnrecordedObjectIsStoredOnce(t *testing.T) {
 	t.Parallel()
 	w := start(t, 3)

@@ -118,7 +118,7 @@ func TestLongLog_Slow(t *testing.T) {
 
 // fill writes n records over 90 days through Raft. The records are copies of a real
 // reveal, by other users and of other secrets. Their private parts are random bytes of the real length.
-func (w *world) fill(n int) {
+func (w *fixture) fill(n int) {
 	const batch, writers = 50, 32
 	w.Vault("ml")
 	w.Put("ml", "busy", "f", "v")
@@ -172,7 +172,7 @@ func (w *world) fill(n int) {
 }
 
 // who counts the first 100 reveals of a secret.
-func (w *world) who(secret string) (rows int) {
+func (w *fixture) who(secret string) (rows int) {
 	for req := (&hizov1.WhoRequest{Resource: secret, Limit: 100}); ; {
 		page, err := w.alice.Audit().Who(w.t.Context(), req)
 		check(w.t, err)
@@ -188,7 +188,7 @@ func (w *world) who(secret string) (rows int) {
 }
 
 // what counts the first 100 values that a principal got.
-func (w *world) what(principal string) int {
+func (w *fixture) what(principal string) int {
 	values := map[string]bool{}
 	for req := (&hizov1.WhatRequest{Principal: principal, Limit: 100}); ; {
 		page, err := w.alice.Audit().What(w.t.Context(), req)
@@ -203,7 +203,7 @@ func (w *world) what(principal string) int {
 }
 
 // backUpAndRestore deletes the data of the only node, and brings it back from a backup. It returns the size of the backup.
-func (w *world) backUpAndRestore() int64 {
+func (w *fixture) backUpAndRestore() int64 {
 	t, n := w.t, w.Leader()
 	file, err := os.Create(filepath.Join(t.TempDir(), "backup"))
 	check(t, err)

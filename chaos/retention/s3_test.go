@@ -46,7 +46,7 @@ func startS3(t *testing.T) store {
 	return s
 }
 
-// credential makes a user with the rights of docs/audit-retention.md.
+// credential creates a user with the permissions listed in docs/audit-retention.md.
 func (s store) credential(t *testing.T, user string, deletes bool) string {
 	s.IAM(t, "CreateUser", "UserName", user)
 	s.Policy(t, user, "archive", `"Effect": "Allow", "Resource": "*", "Action": ["s3:PutObject", "s3:PutObjectRetention", "s3:GetObjectVersion",
@@ -103,7 +103,8 @@ func TestS3ArchiveCatchesUp(t *testing.T) {
 func TestS3Trial(t *testing.T) {
 	t.Parallel()
 	s := startS3(t)
-	// versitygw holds its locks. A proxy makes it a store that says yes to one method.
+	// versitygw enforces its locks. A proxy turns it into a store that falsely reports success for
+	// one method.
 	var yes atomic.Value
 	yes.Store("")
 	proxy := httputil.NewSingleHostReverseProxy(s.admin.EndpointURL())

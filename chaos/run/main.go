@@ -1,4 +1,5 @@
-// Command run makes one chaos run after the other, each with its own cluster (`make e2e SUITE=chaos`). See chaos/README.md.
+// Command run executes a series of chaos runs, each with its own cluster (`make e2e SUITE=chaos`).
+// See chaos/README.md.
 package main
 
 import (
@@ -59,11 +60,12 @@ func main() {
 		}
 		return
 	}
-	os.Exit(program(o))
+	os.Exit(runSeeds(o))
 }
 
-// program returns the exit code. It is 1 after a violation, or if a run was not possible.
-func program(o options) int {
+// runSeeds runs all seeds and returns the exit code, which is 1 after a violation or if a run could
+// not start.
+func runSeeds(o options) int {
 	var missing *testbed.MissingError
 	if err := testbed.Isolate(); errors.As(err, &missing) && !o.require {
 		fmt.Println("chaos: skipped:", err)
@@ -78,7 +80,7 @@ func program(o options) int {
 			o.hsm = "software"
 		}
 	}
-	if err := disk.Works(filepath.Join(o.dir, "disk")); err != nil && o.disks != "plain" {
+	if err := disk.CheckSupport(filepath.Join(o.dir, "disk")); err != nil && o.disks != "plain" {
 		if o.disks == "fuse" {
 			fmt.Fprintln(os.Stderr, "chaos:", err)
 			return 1
@@ -102,7 +104,7 @@ func program(o options) int {
 	begun, code := time.Now(), 0
 	var all total
 	for i := 0; ctx.Err() == nil && (o.total > 0 && time.Since(begun) < o.total || o.total == 0 && i < o.seeds); i++ {
-		r, err := oneRun(ctx, o, o.seed+uint64(i))
+		r, err := runSeed(ctx, o, o.seed+uint64(i))
 		if err != nil {
 			fmt.Fprintf(os.Stderr, "chaos: seed %d: %v\n", o.seed+uint64(i), err)
 			return 1

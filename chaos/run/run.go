@@ -31,13 +31,13 @@ type result struct {
 	Seconds    float64        // length of the phase with faults
 	Calls      map[string]int // kind/outcome
 	Linear     int            // calls that the linearizability check used
-	Revoked    int            // calls that were refused after a revocation
-	Reread     int            // versions that were read by their numbers at the end
+	Revoked    int            // calls that were denied after a revocation
+	Reread     int            // versions that were read back at the end
 	Rotated    int            // rotations that finished
 	Leased     int            // leases
 	Backups    int            // verified backups
-	Told       int            // events of watches
-	Resets     int            // watches that started over
+	Told       int            // watch events
+	Resets     int            // watch resets
 	Records    uint64         // audit records
 	Notes      int            // checkpoints that were seen during the run
 	Captured   int64          // bytes of captured network traffic
@@ -45,7 +45,7 @@ type result struct {
 	Faults     map[string]int // how often each fault was set
 	Took       map[string]int // how often each fault had an effect
 	Effects    map[string]int // number of effects, by fault and kind of effect
-	World      world
+	Topology   topology
 	Recovered  float64 // seconds until all nodes worked again
 	Violations []string
 }
@@ -64,7 +64,7 @@ func (r *result) line() string {
 		faults = append(faults, fmt.Sprintf("%s %d/%d", name, r.Took[name], r.Faults[name]))
 	}
 	return fmt.Sprintf("seed %d (%s): %s; %d calls (%d in order), %d refusals after revocation, %d versions read again, %d rotations, %d leases, %d backups, %d events told (%d starts over), %d audit records, %d checkpoints, %d replicas equal, whole after %.1f s; faults that took effect: %s",
-		r.Seed, r.World, verdict, calls, r.Linear, r.Revoked, r.Reread, r.Rotated, r.Leased, r.Backups, r.Told, r.Resets, r.Records, r.Notes, r.States, r.Recovered, strings.Join(faults, " "))
+		r.Seed, r.Topology, verdict, calls, r.Linear, r.Revoked, r.Reread, r.Rotated, r.Leased, r.Backups, r.Told, r.Resets, r.Records, r.Notes, r.States, r.Recovered, strings.Join(faults, " "))
 }
 
 func (r *result) json() string {
@@ -75,9 +75,9 @@ func (r *result) json() string {
 	return string(b)
 }
 
-// oneRun creates a cluster and uses it while faults come and go. Then the faults end, and all nodes must work again. At last it checks the
-// history, the logs and the files.
-func oneRun(ctx context.Context, o options, seed uint64) (_ *result, err error) {
+// runSeed creates a cluster and runs the workload while faults are injected and lifted. After the
+// last fault, all nodes must recover. Finally it checks the history, the logs and the files.
+func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error) {
 	dir, err := filepath.Abs(filepath.Join(o.dir, fmt.Sprintf("seed-%d", seed)))
 	if err != nil {
 		return nil, err
@@ -88,7 +88,7 @@ func oneRun(ctx context.Context, o options, seed uint64) (_ *result, err error) 
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	in := o.world(seed)
+	in := o.topology(seed)
 	defer testbed.RemoveNetwork(in.Nodes)
 	c, err := testbed.New(in.config(o, dir))
 	if err != nil {
@@ -118,7 +118,7 @@ func oneRun(ctx context.Context, o options, seed uint64) (_ *result, err error) 
 	if err := w.Setup(up); err != nil {
 		return nil, fmt.Errorf("set-up of the workload: %w", err)
 	}
-	r := &result{Seed: seed, World: in, Nodes: in.Nodes, Seconds: o.duration.Seconds(), Calls: map[string]int{}}
+	r := &result{Seed: seed, Topology: in, Nodes: in.Nodes, Seconds: o.duration.Seconds(), Calls: map[string]int{}}
 	plan := fault.NewPlan(seed, chosen(o.faults, in.has()))
 	journal, err := os.Create(filepath.Join(dir, "faults"))
 	if err != nil {
@@ -134,7 +134,7 @@ func oneRun(ctx context.Context, o options, seed uint64) (_ *result, err error) 
 		return nil, err
 	}
 
-	// Safety: during faults calls may fail, but no answer may be wrong.
+	// Safety: calls may fail during faults, but no response may be wrong.
 	working, stop := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
@@ -150,7 +150,7 @@ func oneRun(ctx context.Context, o options, seed uint64) (_ *result, err error) 
 		return nil, err
 	}
 	r.Faults, r.Took, r.Effects = plan.Set, plan.Took, plan.Effects()
-	for _, v := range plan.Wrongs() {
+	for _, v := range plan.Violations() {
 		r.Violations = append(r.Violations, "fault: "+v)
 	}
 
@@ -158,7 +158,7 @@ func oneRun(ctx context.Context, o options, seed uint64) (_ *result, err error) 
 	begun := time.Now()
 	whole, cancel := context.WithTimeout(ctx, 60*time.Second)
 	defer cancel()
-	if err := fault.Freeze(whole, c); err != nil {
+	if err := fault.Repair(whole, c); err != nil {
 		r.Violations = append(r.Violations, fmt.Sprintf("liveness: the nodes could not be repaired after the faults: %v", err))
 	}
 	if err := c.AwaitHealthy(whole); err != nil {
@@ -183,7 +183,7 @@ func oneRun(ctx context.Context, o options, seed uint64) (_ *result, err error) 
 		return nil, err
 	}
 	plan.Log("the clients have ended")
-	r.examine(ctx, c, w, events, dir, capture, plan.Log)
+	r.runCheckers(ctx, c, w, events, dir, capture, plan.Log)
 	plan.Log("judged")
 	if len(r.Violations) == 0 && !o.keep {
 		return r, errors.Join(c.Close(), os.RemoveAll(dir))
@@ -211,15 +211,15 @@ func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
 
 // chosen returns the faults with these names that are possible in this testbed. Without names it returns all.
 func chosen(names string, has fault.Need) []fault.Fault {
-	all := fault.Can(fault.All(), has)
+	all := fault.Supported(fault.All(), has)
 	if names == "" {
 		return all
 	}
 	return slices.DeleteFunc(all, func(f fault.Fault) bool { return !slices.Contains(strings.Split(names, ","), f.Name) })
 }
 
-// examine runs all checkers.
-func (r *result) examine(ctx context.Context, c *testbed.Cluster, w *workload.Workload, events []history.Event, dir string, capture *testbed.Capture, log func(string, ...any)) {
+// runCheckers runs all checkers.
+func (r *result) runCheckers(ctx context.Context, c *testbed.Cluster, w *workload.Workload, events []history.Event, dir string, capture *testbed.Capture, log func(string, ...any)) {
 	bad := func(violations ...string) { r.Violations = append(r.Violations, violations...) }
 	for _, e := range events {
 		r.Calls[e.Kind+"/"+string(e.Outcome)]++
@@ -233,18 +233,18 @@ func (r *result) examine(ctx context.Context, c *testbed.Cluster, w *workload.Wo
 	r.Revoked, violations = check.Revocation(events)
 	bad(violations...)
 	bad(check.Requests(events)...)
-	bad(check.Refusals(events)...)
-	r.Reread, violations = check.Survived(events)
+	bad(check.Denials(events)...)
+	r.Reread, violations = check.Durability(events)
 	bad(violations...)
 
 	log("the history is checked")
-	bad(w.Rotated(ctx, events)...)
+	bad(w.CheckRotations(ctx, events)...)
 
-	r.Leased, violations = w.Leased(ctx, events)
+	r.Leased, violations = w.CheckLeases(ctx, events)
 	bad(violations...)
 
 	log("rotations and leases are checked")
-	r.Notes = len(w.Notes())
+	r.Notes = len(w.Checkpoints())
 	last := uint64(0)
 	for _, e := range events {
 		last = max(last, e.Audit)
@@ -256,7 +256,7 @@ func (r *result) examine(ctx context.Context, c *testbed.Cluster, w *workload.Wo
 		if err := os.WriteFile(filepath.Join(dir, "audit.jsonl"), export, 0o600); err != nil {
 			bad(err.Error())
 		}
-		r.Records, violations = check.Trail(export, c.Trust, w.Notes(), events)
+		r.Records, violations = check.AuditLog(export, c.Trust, w.Checkpoints(), events)
 		bad(violations...)
 		r.Rotated, violations = check.Rotations(export)
 		bad(violations...)
@@ -287,7 +287,7 @@ func (r *result) examine(ctx context.Context, c *testbed.Cluster, w *workload.Wo
 	r.States, violations = check.States(data, filepath.Join(dir, "replicas"))
 	bad(violations...)
 	log("the replicas are compared")
-	bad(leaks(w.Canaries(), c, filepath.Join(dir, "wire"))...)
+	bad(findLeaks(w.Canaries(), c, filepath.Join(dir, "wire"))...)
 }
 
 // crashed matches the text that Go prints when a program crashes. A node must never crash, not even with a broken disk.
@@ -331,8 +331,9 @@ func exportAudit(ctx context.Context, c *testbed.Cluster, last uint64) ([]byte, 
 	return out.Bytes(), err
 }
 
-// leaks searches disks, logs and the network traffic for values. In the network traffic it also searches for names, which disks may have.
-func leaks(values []string, c *testbed.Cluster, wire string) []string {
+// findLeaks searches disks, logs and the network traffic for secret values. It searches the traffic
+// for names too, which are allowed on disks.
+func findLeaks(values []string, c *testbed.Cluster, wire string) []string {
 	var needles []check.Needle
 	for i, v := range values {
 		needles = append(needles, check.Needle{Name: fmt.Sprintf("value %d", i), Value: []byte(v)})
@@ -352,7 +353,7 @@ func leaks(values []string, c *testbed.Cluster, wire string) []string {
 			found = append(found, check.Finding{Needle: name, Encoding: "plain", Where: "the wire", Offset: at})
 		}
 	}
-	for _, f := range found { // show the bytes around it, which tell what kind of packet it was
+	for _, f := range found { // show the surrounding bytes, to identify the kind of packet
 		out = append(out, fmt.Sprintf("canary: around byte %d of the wire: %q", f.Offset, frames[max(0, f.Offset-160):min(len(frames), f.Offset+96)]))
 	}
 	dirs := []string{c.Backups()}
@@ -373,7 +374,8 @@ func leaks(values []string, c *testbed.Cluster, wire string) []string {
 	return out
 }
 
-// readable has texts that would appear in the network traffic if Raft, the API or gossip were not encrypted.
+// readable lists strings that would appear in the network traffic if Raft, the API or gossip were
+// not encrypted.
 var readable = map[string]string{
 	"the name of a vault":                  workload.Vault,
 	"a field of memberlist's own messages": "SourceNode",

@@ -63,7 +63,7 @@ func (t *total) add(r *result) {
 	t.backups, t.reread = t.backups+r.Backups, t.reread+r.Reread
 	t.records, t.notes, t.replicas, t.captured = t.records+int(r.Records), t.notes+r.Notes, t.replicas+r.States, t.captured+r.Captured
 	t.recovered = append(t.recovered, r.Recovered)
-	for count, is := range map[*int]bool{&t.five: r.World.Nodes == 5, &t.probed: r.World.Probed, &t.disks: r.World.Disks} {
+	for count, is := range map[*int]bool{&t.five: r.Topology.Nodes == 5, &t.probed: r.Topology.Probed, &t.disks: r.Topology.Disks} {
 		if is {
 			*count++
 		}

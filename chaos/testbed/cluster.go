@@ -32,7 +32,7 @@ type Config struct {
 	Dir   string // New expects it to be empty
 	Hizod string // path of the program
 	Nodes int
-	HSM   string // softhsm or software
+	HSM   string // softhsm or software; with Loopback also auto
 	// Loopback makes Launch run the nodes on 127.0.0.1, with the settings of `hizod dev`, and
 	// ignore the fields below. Such a cluster needs no privileges, can run next to others, and works
 	// with the hizod of other commits. It has no Net, Trust, Password or Shares.
@@ -41,7 +41,7 @@ type Config struct {
 	Probed bool
 	// Disks puts each data directory on a simulated disk that can fail (package disk).
 	Disks bool
-	// Splice makes followers pass their clients on to the leader.
+	// Splice makes followers forward client connections to the leader.
 	Splice bool
 	// SnapshotMiB is raft.snapshot_mib. The default is 1, so that a short run has snapshots.
 	SnapshotMiB int
@@ -49,11 +49,11 @@ type Config struct {
 	WAN bool
 	// Preferred is the number of the node that has raft.preferred_leader; 0: none.
 	Preferred int
-	// Metrics makes the nodes answer at Node.MetricsURL.
+	// Metrics makes the nodes serve metrics at Node.MetricsURL.
 	Metrics bool
 }
 
-// Threshold is how many of the three operators unseal the cluster.
+// Threshold is the number of the three operator shares that is needed to unseal the cluster.
 const Threshold = 2
 
 // Cluster is a cluster in the testbed.
@@ -92,7 +92,7 @@ backup: {directory: "{{.Backups}}"}
 {{end}}log: {level: info}
 `))
 
-// New creates the directories and starts the nodes. Up then makes a cluster of them.
+// New creates the directories and starts the nodes. Call Bootstrap to form a cluster from them.
 func New(cfg Config) (*Cluster, error) {
 	net, err := NewNetwork(cfg.Nodes)
 	if err != nil {
@@ -164,7 +164,7 @@ func (c *Cluster) Addrs() []string {
 	return addrs
 }
 
-// Client returns a client with this token. An empty token means no login.
+// Client returns a client with this token, or an unauthenticated client if token is empty.
 func (c *Cluster) Client(token string) (*client.Client, error) {
 	cfg := client.Config{Addrs: c.Addrs(), CA: c.CA, AttemptTimeout: 2 * time.Second}
 	if token != "" {
@@ -190,8 +190,8 @@ func Await(ctx context.Context, what string, check func(ctx context.Context) err
 	}
 }
 
-// Bootstrap initialises the cluster on n1 and creates the administrator. Then the other nodes join. Up returns when all nodes are voters
-// with a share.
+// Bootstrap initializes the cluster on n1, creates the administrator, and joins the other nodes. It
+// returns when all nodes are voters with a share.
 func (c *Cluster) Bootstrap(ctx context.Context) error {
 	first := c.Nodes[0]
 	var file bootstrap.File
@@ -235,7 +235,7 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 		}
 		c.Shares = append(c.Shares, string(bytes.TrimSpace(share)))
 	}
-	// On a busy machine the hash of a password takes seconds, so the enrolment gets more time than other calls.
+	// Hashing a password takes seconds on a busy machine, so enrollment gets a longer timeout.
 	anonymous, err := client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, AttemptTimeout: time.Minute})
 	if err != nil {
 		return err
@@ -276,7 +276,7 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 
 // AwaitHealthy waits until every node is an unsealed voter with a share, and all have the same leader.
 func (c *Cluster) AwaitHealthy(ctx context.Context) error {
-	return Await(ctx, "the cluster is whole", func(ctx context.Context) error {
+	return Await(ctx, "the cluster is healthy", func(ctx context.Context) error {
 		leader := ""
 		for _, n := range c.Nodes {
 			st, err := c.Status(ctx, n)
@@ -318,7 +318,7 @@ func (c *Cluster) Status(ctx context.Context, n *Node) (*hizov1.StatusResponse, 
 	return one.Cluster().Status(ctx, &hizov1.StatusRequest{})
 }
 
-// Leader returns the node that most nodes take for the leader, or nil.
+// Leader returns the node that a majority reports as the leader, or nil.
 func (c *Cluster) Leader(ctx context.Context) *Node {
 	votes := map[string]int{}
 	for _, n := range c.Nodes {
@@ -334,7 +334,7 @@ func (c *Cluster) Leader(ctx context.Context) *Node {
 	return nil
 }
 
-// GrowLog makes the log grow by a value of this many bytes, in a vault of its own.
+// GrowLog grows the Raft log by writing a value of size bytes to a dedicated vault.
 func (c *Cluster) GrowLog(ctx context.Context, size int) error {
 	_, err := c.Admin.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ballast", Path: "zeros", Fields: map[string][]byte{"f": make([]byte, size)}})
 	return err
@@ -357,7 +357,7 @@ func (c *Cluster) ExportSize(ctx context.Context, from uint64) (size int, err er
 // Token returns the token of the administrator.
 func (c *Cluster) Token() string { return c.token }
 
-// Close ends all processes and unmounts all disks. It may be called more than once.
+// Close kills all processes and unmounts all disks. It may be called more than once.
 func (c *Cluster) Close() error {
 	var errs []error
 	if c.Admin != nil {

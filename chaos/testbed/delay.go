@@ -26,13 +26,14 @@ type Delay struct {
 	frames atomic.Int64
 }
 
-// NewDelay delays each frame from and to a node by a random time from least to most. The order of the frames stays.
+// NewDelay delays each frame from and to a node by a random time between least and most. Frames are
+// not reordered.
 func NewDelay(node int, least, most time.Duration) (*Delay, error) {
 	return newDelay(node, func([]byte) span { return span{least, most} })
 }
 
-// NewLatency delays the IPv4 packets from and to a node by what oneWay says for their addresses, give or take a tenth. A packet
-// between two nodes passes the Delay of both.
+// NewLatency delays each IPv4 packet from and to a node by oneWay(source, destination), with 10 %
+// jitter. A packet between two nodes passes through the Delay of both.
 func NewLatency(node int, oneWay func(from, to netip.Addr) time.Duration) (*Delay, error) {
 	const ip = 10 + 14 // bytes of the virtio and Ethernet headers
 	return newDelay(node, func(data []byte) span {
@@ -59,14 +60,14 @@ func newDelay(node int, spanOf func(frame []byte) span) (_ *Delay, err error) {
 		{"link", "add", wire, "type", "veth", "peer", "name", end},
 		{"link", "set", wire, "arp", "off", "up"},
 		{"link", "set", end, "master", "br0", "up"},
-		{"link", "set", veth, "arp", "off", "nomaster"}, // or it answers for the testbed's address, and frames for clients skip the delay
+		{"link", "set", veth, "arp", "off", "nomaster"}, // with ARP on, it would reply for the bridge's address, and frames for clients would bypass the delay
 	} {
 		if err := run("ip", args...); err != nil {
 			return d, err
 		}
 	}
 	for i, link := range []string{veth, wire} {
-		if d.fds[i], err = frames(link); err != nil {
+		if d.fds[i], err = openPacketSocket(link); err != nil {
 			return d, err
 		}
 	}
@@ -76,14 +77,15 @@ func newDelay(node int, spanOf func(frame []byte) span) (_ *Delay, err error) {
 	return d, nil
 }
 
-// frame is a delayed frame. data begins with the virtio header, which has the work that the kernel leaves to the network card.
+// frame is a delayed frame. data begins with the virtio header, which carries the checksum and
+// segmentation offload information.
 type frame struct {
 	due  time.Time
 	data []byte
 }
 
-// frames opens a socket that receives the frames which arrive at a link.
-func frames(name string) (int, error) {
+// openPacketSocket opens a socket that receives the frames arriving at a link.
+func openPacketSocket(name string) (int, error) {
 	link, err := net.InterfaceByName(name)
 	if err != nil {
 		return -1, err

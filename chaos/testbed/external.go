@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/api/client"
 )
 
-// The testbed's own network namespace has all addresses of these networks, so its clients can come from any of them.
+// All addresses of these networks are local to the testbed's network namespace, so clients can use
+// any of them as their source address.
 const (
 	externalNet  = "10.78.0.0/16"
 	externalNet6 = "fd78::/32"
@@ -40,7 +41,8 @@ func DialFrom(from netip.Addr) func(ctx context.Context, to string) (net.Conn, e
 	return func(ctx context.Context, to string) (net.Conn, error) { return d.DialContext(ctx, "tcp", to) }
 }
 
-// NewExternalClient returns a client without a login, at an address that no node has seen yet.
+// NewExternalClient returns an unauthenticated client with a source address that no node has seen
+// yet.
 func (c *Cluster) NewExternalClient() (*client.Client, error) {
 	n := c.externalClients.Add(1)
 	return client.New(client.Config{Addrs: c.Addrs(), CA: c.CA, Dial: DialFrom(ExternalAddr(byte(200+n/250), byte(1+n%250)))})

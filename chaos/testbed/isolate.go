@@ -16,14 +16,15 @@ import (
 // isolatedEnv is set in the environment of a process that already has its own namespaces.
 const isolatedEnv = "HIZO_CHAOS_ISOLATED"
 
-// MissingError means that this machine lacks something that the testbed needs.
+// MissingError reports a program or privilege that the testbed needs and this machine lacks.
 type MissingError struct{ What string }
 
 func (e *MissingError) Error() string { return "a chaos testbed needs " + e.What }
 
-// Isolate runs this program a second time in new network and mount namespaces, and exits with its exit code. Without root it also
-// makes a new user namespace. In the second process, Isolate returns nil. That process has its own file system at /run, because the
-// names of network namespaces are stored there. Isolate returns a *MissingError if the machine lacks something.
+// Isolate re-executes this program in new network and mount namespaces, and exits with the child's
+// exit code. Without root it also creates a user namespace. In the child, Isolate mounts a private
+// /run, where `ip netns` stores its names, and returns nil. It returns a *MissingError if a program
+// or privilege is missing.
 func Isolate() error {
 	for _, tool := range []string{"ip", "nft"} {
 		if _, err := exec.LookPath(tool); err != nil {
@@ -64,7 +65,7 @@ func reexec() error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := cmd.Start(); err != nil {
-		return &MissingError{fmt.Sprintf("the right to make network namespaces (root, or unprivileged user namespaces): %v", err)}
+		return &MissingError{fmt.Sprintf("permission to create network namespaces (root, or unprivileged user namespaces): %v", err)}
 	}
 	signals := make(chan os.Signal, 4)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)

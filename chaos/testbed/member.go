@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// MarkDestroyed is called before a fault destroys a node's disk. It returns false if the cluster does not promise to survive the loss of
-// that many disks. The fault must then destroy nothing.
+// MarkDestroyed must be called before a fault destroys a node's disk. It returns false if the
+// cluster could not tolerate the loss of another disk; the fault must then leave the disk alone.
 func (c *Cluster) MarkDestroyed(n *Node, how string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -28,14 +28,14 @@ func (c *Cluster) MarkDestroyed(n *Node, how string) bool {
 	return true
 }
 
-// UnmarkDestroyed undoes Wreck, when the disk was not destroyed after all.
+// UnmarkDestroyed undoes MarkDestroyed.
 func (c *Cluster) UnmarkDestroyed(n *Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.destroyed, n)
 }
 
-// Destroyed returns the nodes that Mend has to replace.
+// Destroyed returns the nodes that ReplaceDestroyed has to replace.
 func (c *Cluster) Destroyed() []*Node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -91,7 +91,7 @@ func (c *Cluster) awaitVoter(ctx context.Context, n *Node) error {
 	})
 }
 
-// Promote gives a node its vote back if it lost it.
+// Promote makes a demoted node a voter again, and waits until it holds a share.
 func (c *Cluster) Promote(ctx context.Context, n *Node) error {
 	err := Await(ctx, n.Name+" is promoted", func(ctx context.Context) error {
 		m, err := c.Member(ctx, n)
@@ -107,7 +107,7 @@ func (c *Cluster) Promote(ctx context.Context, n *Node) error {
 	return c.awaitVoter(ctx, n)
 }
 
-// LiftQuarantine ends a node's quarantine.
+// LiftQuarantine releases a node from quarantine, and waits until it is a voter with a share.
 func (c *Cluster) LiftQuarantine(ctx context.Context, n *Node) error {
 	err := Await(ctx, n.Name+" is out of quarantine", func(ctx context.Context) error {
 		m, err := c.Member(ctx, n)
@@ -134,7 +134,8 @@ func (c *Cluster) Remove(ctx context.Context, n *Node) error {
 	})
 }
 
-// SetMemberCleanup makes the cluster remove members that were silent for that long. 0 switches this off.
+// SetMemberCleanup makes the cluster remove members that have been unreachable for that long. 0
+// disables this.
 func (c *Cluster) SetMemberCleanup(ctx context.Context, after time.Duration) error {
 	return Await(ctx, "clean-up is set", func(ctx context.Context) error {
 		_, err := c.Admin.Cluster().SetMembership(ctx, &hizov1.SetMembershipRequest{CleanUpAfterMs: new(after.Milliseconds())})
@@ -142,7 +143,8 @@ func (c *Cluster) SetMemberCleanup(ctx context.Context, after time.Duration) err
 	})
 }
 
-// MarkNonMembers finds the nodes that are not members any more. Mend will replace them.
+// MarkNonMembers marks the nodes that are no longer members as destroyed, so that ReplaceDestroyed
+// replaces them.
 func (c *Cluster) MarkNonMembers(ctx context.Context) error {
 	return Await(ctx, "the members are known", func(ctx context.Context) error {
 		list, err := c.Admin.Cluster().Members(ctx, &hizov1.MembersRequest{})
@@ -153,7 +155,7 @@ func (c *Cluster) MarkNonMembers(ctx context.Context) error {
 		defer c.mu.Unlock()
 		for _, n := range c.Nodes {
 			if !slices.ContainsFunc(list.GetMembers(), func(m *hizov1.Member) bool { return m.GetId() == n.Name }) {
-				c.destroyed[n] = "no member"
+				c.destroyed[n] = "not a member"
 			}
 		}
 		return nil

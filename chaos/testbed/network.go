@@ -35,7 +35,7 @@ func namespace(i int) string { return fmt.Sprintf("n%d", i) }
 // NewNetwork creates the bridge and the network namespaces.
 func NewNetwork(nodes int) (*Network, error) {
 	steps := [][]string{
-		{"link", "add", "br0", "address", "02:00:00:00:00:fe", "type", "bridge"}, // not the address of a port, which a Delay may take out
+		{"link", "add", "br0", "address", "02:00:00:00:00:fe", "type", "bridge"}, // a fixed MAC address; by default it is that of a port, which a Delay may detach
 		{"addr", "add", "10.77.0.254/24", "dev", "br0"},
 		{"addr", "add", Addr6(254) + "/64", "dev", "br0", "nodad"},
 		{"link", "set", "br0", "up"},
@@ -150,7 +150,7 @@ func (r Rule) text(counter string) string {
 		if r.UDP {
 			proto = "meta l4proto { tcp, udp }"
 		}
-		// Requests go to the port, and answers come from it.
+		// Match both directions: requests go to the port, and responses come from it.
 		parts = append(parts, proto, fmt.Sprintf("th dport %d", r.Port))
 		back := append(append([]string(nil), parts[:len(parts)-1]...), fmt.Sprintf("th sport %d", r.Port))
 		return r.drop(parts, counter) + "\n  " + r.drop(back, counter)
@@ -181,7 +181,7 @@ func Between(a, b []int) []Rule {
 func RemoveNetwork(nodes int) {
 	for i := 1; i <= nodes; i++ {
 		_ = run("ip", "netns", "del", namespace(i))
-		_ = run("ip", "link", "del", fmt.Sprintf("veth%d", i)) // the kernel deletes it with the namespace, but later
+		_ = run("ip", "link", "del", fmt.Sprintf("veth%d", i)) // the kernel would delete it with the namespace, but asynchronously
 	}
 	_ = run("ip", "link", "del", "br0")
 }

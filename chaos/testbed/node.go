@@ -32,14 +32,14 @@ type Node struct {
 	cmd    *exec.Cmd
 	done   chan struct{}
 	paused bool // by SIGSTOP
-	// crashes counts unexpected ends of the process. excused and killed count those that a fault allowed: the process ended by its own
-	// decision, or it killed itself.
+	// crashes counts unexpected exits of the process. allowedExits and selfKills count the exits
+	// that a fault allowed.
 	crashes      int
 	allowedExits int
 	selfKills    int
-	exitFaults   int  // number of faults that allow it to end by its own decision
-	killFaults   int  // number of faults that make it kill itself
-	stopping     bool // the run has asked it to end
+	exitFaults   int  // number of active faults that allow the process to exit
+	killFaults   int  // number of active faults that make it kill itself
+	stopping     bool // Stop was called
 	// Control controls the probes. It is nil if the program has none.
 	Control *probe.Control
 	// Disk is the simulated disk with the data directory, or nil.
@@ -53,7 +53,7 @@ func (n *Node) ClientAddr() string {
 
 const metricsPort = "9100"
 
-// MetricsURL returns where the node shows its metrics, if Config.Metrics is set.
+// MetricsURL returns the URL of the node's metrics, which needs Config.Metrics.
 func (n *Node) MetricsURL() string {
 	return "http://" + net.JoinHostPort(Addr(n.Number), metricsPort) + "/metrics"
 }
@@ -141,7 +141,7 @@ func (n *Node) Proc(file, key string) (int64, error) { return ProcValue(n.PID(),
 // CPUTime returns the CPU time that the running process has used.
 func (n *Node) CPUTime() (time.Duration, error) { return CPUTime(n.PID()) }
 
-// BytesReceived returns how many bytes the network has brought to this node.
+// BytesReceived returns the number of bytes that the node's network interface has received.
 func (n *Node) BytesReceived() (int64, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/sys/class/net/veth%d/statistics/tx_bytes", n.Number))
 	if err != nil {
@@ -169,17 +169,18 @@ func (n *Node) Running() bool {
 	return n.running()
 }
 
-// Crashes returns how often the process ended unexpectedly.
+// Crashes returns how often the process exited unexpectedly.
 func (n *Node) Crashes() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.crashes
 }
 
-// AllowExit is called with true when a fault begins that may make the process end by its own decision, and with false after the fault.
+// AllowExit tells the node that an exit of its process is expected. A fault calls it with true when
+// it begins, and with false when it ends.
 func (n *Node) AllowExit(may bool) { n.countFault(&n.exitFaults, may) }
 
-// AllowSelfKill is called with true when a fault begins that makes the process kill itself (SIGKILL), and with false after the fault.
+// AllowSelfKill is like AllowExit, for a fault that makes the process send itself SIGKILL.
 func (n *Node) AllowSelfKill(may bool) { n.countFault(&n.killFaults, may) }
 
 func (n *Node) countFault(faults *int, may bool) {
@@ -192,21 +193,21 @@ func (n *Node) countFault(faults *int, may bool) {
 	}
 }
 
-// ForbidExit ends the effect of all calls of MayEnd.
+// ForbidExit cancels all calls of AllowExit.
 func (n *Node) ForbidExit() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.exitFaults = 0
 }
 
-// AllowedExits returns how often the process ended by its own decision during a fault that allows it.
+// AllowedExits returns how often the process exited while AllowExit was in effect.
 func (n *Node) AllowedExits() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.allowedExits
 }
 
-// SelfKills returns how often the process killed itself during a fault that makes it do so.
+// SelfKills returns how often the process killed itself while AllowSelfKill was in effect.
 func (n *Node) SelfKills() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -224,7 +225,8 @@ func (n *Node) Paused() bool {
 	return err == nil && bytes.Contains(stat, []byte(") T "))
 }
 
-// Stop sends SIGKILL or SIGTERM and waits for the end of the process.
+// Stop sends SIGKILL or SIGTERM, and waits for the process to exit. After 15 s it kills the process
+// and returns an error.
 func (n *Node) Stop(sig syscall.Signal) error {
 	n.mu.Lock()
 	if !n.running() {
@@ -248,7 +250,7 @@ func (n *Node) Stop(sig syscall.Signal) error {
 	case <-time.After(15 * time.Second):
 		_ = cmd.Process.Kill()
 		<-done
-		return fmt.Errorf("%s did not end on %v within 15 s", n.Name, sig)
+		return fmt.Errorf("%s did not exit on %v within 15 s", n.Name, sig)
 	}
 }
 

@@ -55,7 +55,7 @@ func StartRedis(ctx context.Context, dir string) (*Redis, error) {
 	if err := r.cmd.Start(); err != nil {
 		return nil, err
 	}
-	return r, Await(ctx, "Redis answers", func(ctx context.Context) error { return r.Login(ctx, "admin", r.Password) })
+	return r, Await(ctx, "Redis responds", func(ctx context.Context) error { return r.Login(ctx, "admin", r.Password) })
 }
 
 func connect(ctx context.Context, user, password string) (redis.Conn, error) {
@@ -73,7 +73,7 @@ func (r *Redis) Do(ctx context.Context, command string, args ...any) (any, error
 	return redis.DoContext(c, ctx, command, args...)
 }
 
-// Login returns nil if the server lets the user in.
+// Login returns nil if the server accepts the user's password.
 func (r *Redis) Login(ctx context.Context, user, password string) error {
 	c, err := connect(ctx, user, password)
 	if err != nil {
@@ -98,7 +98,7 @@ func (r *Redis) Passwords(ctx context.Context, user string) ([]string, error) {
 			return redis.Strings(got[i+1], nil)
 		}
 	}
-	return nil, fmt.Errorf("the answer to ACL GETUSER %s has no passwords", user)
+	return nil, fmt.Errorf("the response to ACL GETUSER %s has no passwords", user)
 }
 
 // Close stops Redis.

@@ -71,7 +71,8 @@ func (w *Workload) leases(ctx context.Context, rng *rand.Rand) {
 	}
 }
 
-// issuing remembers the number of the audit record of each lease, which package leases does not return.
+// issuing wraps a lease client to capture each lease's audit sequence number, which package leases
+// does not return.
 type issuing struct {
 	hizov1.LeaseServiceClient
 	audit uint64
@@ -134,10 +135,11 @@ func (w *Workload) lease(ctx context.Context, c *client.Client, id string, end i
 	}
 }
 
-// Leased checks the leases after the faults have ended. Every issued user must have been able to log in. All users must be gone from Redis
-// after their time, also those of calls with an unknown outcome, and those that a leader created just before it died. issued is the number
-// of leases.
-func (w *Workload) Leased(ctx context.Context, events []history.Event) (issued int, violations []string) {
+// CheckLeases checks the leases after the faults have ended. Every issued user must have been able
+// to log in. Every user must be gone from Redis once its lease has expired, including users from
+// calls with an unknown outcome and users that a leader created just before it died. issued is the
+// number of leases.
+func (w *Workload) CheckLeases(ctx context.Context, events []history.Event) (issued int, violations []string) {
 	if w.Redis == nil {
 		return 0, nil
 	}
@@ -154,7 +156,8 @@ func (w *Workload) Leased(ctx context.Context, events []history.Event) (issued i
 		return issued, []string{err.Error()}
 	}
 	defer c.Close()
-	// If the leader died while it created a user, the cluster gives that lease up after a minute (fsm.LeaseDeadline).
+	// If the leader died while creating a user, the cluster abandons that lease after a minute
+	// (fsm.LeaseDeadline).
 	ctx, cancel := context.WithTimeout(ctx, 100*time.Second)
 	defer cancel()
 	err = testbed.Await(ctx, "all leases are over", func(ctx context.Context) error {

@@ -30,8 +30,8 @@ func (w *Workload) setupPipeline(ctx context.Context, c *client.Client) error {
 	return err
 }
 
-// runs runs the pipeline again and again. Each run logs in and gets its variables.
-func (w *Workload) runs(ctx context.Context) {
+// runPipelines runs the pipeline in a loop. Each run logs in and fetches its variables.
+func (w *Workload) runPipelines(ctx context.Context) {
 	admin, err := w.Connect(w.Admin)
 	if err != nil {
 		return

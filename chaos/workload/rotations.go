@@ -58,7 +58,8 @@ func (w *Workload) rotations(ctx context.Context) {
 	}
 	defer c.Close()
 	for ctx.Err() == nil {
-		// A rehearsal must change nothing and leave no value behind, whatever fault it meets. The checks of the run would show both.
+		// A dry run must change nothing and leave no password behind, under any fault. The checkers
+		// would detect either.
 		try, done := context.WithTimeout(ctx, callTimeout)
 		_, _ = c.Rotations().DryRun(try, &hizov1.RotationRequest{Vault: Vault, Path: rotated})
 		done()
@@ -74,8 +75,8 @@ func (w *Workload) rotations(ctx context.Context) {
 	}
 }
 
-// logins reveals the rotated secret and logs in with it, again and again, like a job. The current value must work at any time during a
-// rotation, whichever node leads.
+// logins repeatedly reveals the rotated secret and logs in to Redis with it, like a job. The
+// current value must work at every moment of a rotation, whichever node leads.
 func (w *Workload) logins(ctx context.Context) {
 	if w.Redis == nil {
 		return
@@ -98,7 +99,8 @@ func (w *Workload) logins(ctx context.Context) {
 		if e.Outcome == history.OK {
 			w.canary(password)
 			if err := w.Redis.Login(ctx, rotatedUser, password); err != nil && strings.HasPrefix(err.Error(), "WRONGPASS") {
-				// The value may have been replaced between the reveal and the login. It was not if it is still current now.
+				// The value may have been rotated between the reveal and the login. If it is still
+				// current, it was not.
 				if again, _ := current(e); again.Outcome == history.OK && again.Version == e.Version {
 					e.Reason = "REFUSED"
 				}
@@ -129,9 +131,10 @@ func (w *Workload) awaitIdle(ctx context.Context, c *client.Client, limit time.D
 	return false
 }
 
-// Rotated checks the rotations after the faults have ended. Every rotation must have ended exactly once. The current value must have worked
-// at any time, and must now be the only password in Redis.
-func (w *Workload) Rotated(ctx context.Context, events []history.Event) (violations []string) {
+// CheckRotations checks the rotations after the faults have ended. Every rotation must have ended
+// exactly once. The current value must always have worked, and must now be the only password in
+// Redis.
+func (w *Workload) CheckRotations(ctx context.Context, events []history.Event) (violations []string) {
 	if w.Redis == nil {
 		return nil
 	}

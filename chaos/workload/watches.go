@@ -68,9 +68,9 @@ func (w *Workload) StartWatches(ctx context.Context) (finish func(context.Contex
 		defer c.Close()
 		// Reveal the marker as well. The audit log is exported up to the last release, so the export then includes the put.
 		put := w.Record.Begin(history.Event{Client: "watch", Principal: asAdmin, Kind: history.Put, Key: Vault + "/" + marker, Value: marker})
-		answer, err := c.Secrets().Put(ctx, &hizov1.PutRequest{Vault: Vault, Path: marker, Fields: map[string][]byte{"v": []byte(marker)}})
+		response, err := c.Secrets().Put(ctx, &hizov1.PutRequest{Vault: Vault, Path: marker, Fields: map[string][]byte{"v": []byte(marker)}})
 		put = outcome(put, err)
-		put.Version = answer.GetVersion()
+		put.Version = response.GetVersion()
 		w.Record.End(put)
 		if err != nil {
 			return []string{fmt.Sprintf("liveness: the last put: %v", err)}
@@ -96,7 +96,8 @@ func about(cfg client.WatchConfig) string {
 	return strings.Join(list, " ")
 }
 
-// follow records the events of one watch. After the watch was opened again from its cursor, it may repeat events.
+// follow records the events of one watch. The watch may repeat events after it resumes from its
+// cursor.
 func (w *Workload) follow(ctx context.Context, c *client.Client, name string, cfg client.WatchConfig, begun, done chan struct{}) {
 	note := func(e history.Event) {
 		e.Client, e.Outcome = name, history.OK

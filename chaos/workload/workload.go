@@ -36,23 +36,24 @@ const (
 // callTimeout is the time limit of a call.
 const callTimeout = 4 * time.Second
 
-// passwordTimeout is the time limit of a login with a password. The leader hashes the password with Argon2id, which can take seconds on a busy
-// machine. A login that is given up counts as a wrong password, and after some of them the account has to wait.
+// passwordTimeout is the timeout of a password login. The leader hashes the password with Argon2id,
+// which can take seconds on a busy machine. A canceled login counts as a failed attempt, and
+// several of these lock the account for a while.
 const passwordTimeout = 15 * time.Second
 
 // Workload runs clients until their context ends.
 type Workload struct {
 	Record *history.Recorder
-	// Connect returns a client with this token. An empty token means no login.
+	// Connect returns a client with this token, or an unauthenticated client if token is empty.
 	Connect func(token string) (*client.Client, error)
 	Admin   string // token of a SecurityEngineer
 	Keys    int
 	Redis   *testbed.Redis // nil: no rotations and leases
 
-	mark string // first part of all written values
+	mark string // prefix of all written values
 
 	mu       sync.Mutex
-	canaries []string // passwords that the cluster has made
+	canaries []string // passwords that the cluster has generated
 	notes    map[string]bool
 }
 
@@ -92,16 +93,16 @@ func (w *Workload) Setup(ctx context.Context) error {
 // password belongs to the user whose logins are revoked. The cluster is deleted after the run, so the password may be public.
 const password = "correct horse battery staple, thirty-two"
 
-// Canaries returns texts that must not appear on disks or in the network traffic. The first is part of every written value. The others are the
-// newest passwords that the cluster has made.
+// Canaries returns strings that must not appear on disks or in the network traffic. The first is
+// part of every written value. The others are the newest passwords that the cluster has generated.
 func (w *Workload) Canaries() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return append([]string{w.mark}, w.canaries...)
 }
 
-// Notes returns the checkpoints that were seen.
-func (w *Workload) Notes() []string {
+// Checkpoints returns the signed audit checkpoints that were seen.
+func (w *Workload) Checkpoints() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var out []string
@@ -130,7 +131,7 @@ func (w *Workload) Run(ctx context.Context, seed uint64) {
 	var wg sync.WaitGroup
 	for i := range 6 {
 		wg.Go(func() {
-			w.registers(ctx, fmt.Sprintf("kv%d", i), rand.New(rand.NewPCG(seed, uint64(i))))
+			w.runRegisterOps(ctx, fmt.Sprintf("kv%d", i), rand.New(rand.NewPCG(seed, uint64(i))))
 		})
 	}
 	for i := range 2 {
@@ -140,7 +141,7 @@ func (w *Workload) Run(ctx context.Context, seed uint64) {
 	wg.Go(func() { w.rotations(ctx) })
 	wg.Go(func() { w.logins(ctx) })
 	wg.Go(func() { w.leases(ctx, rand.New(rand.NewPCG(seed, 300))) })
-	wg.Go(func() { w.runs(ctx) })
+	wg.Go(func() { w.runPipelines(ctx) })
 	wg.Go(func() { w.backups(ctx) })
 	wg.Go(func() { w.witness(ctx) })
 	wg.Wait()
@@ -163,15 +164,15 @@ func outcome(e history.Event, err error) history.Event {
 	return e
 }
 
-// read is like outcome, for calls that read. "Not found" is then a valid answer.
-func read(e history.Event, err error) history.Event {
+// readOutcome is like outcome, for reads, where "not found" is a valid result.
+func readOutcome(e history.Event, err error) history.Event {
 	if e = outcome(e, err); e.Reason == hizov1.ReasonNotFound {
 		e.Outcome = history.OK
 	}
 	return e
 }
 
-// pause waits a moment after a call that failed, so that a client does not repeat refused calls all the time.
+// pause backs off briefly after a failed call, so that a client does not spin on errors.
 func pause(ctx context.Context, e history.Event) {
 	if e.Outcome == history.OK {
 		return
@@ -187,8 +188,8 @@ func (w *Workload) key(rng *rand.Rand) (path, key string) {
 	return path, Vault + "/" + path
 }
 
-// registers repeats puts, compare-and-sets and reveals of random secrets.
-func (w *Workload) registers(ctx context.Context, name string, rng *rand.Rand) {
+// runRegisterOps repeats puts, compare-and-sets and reveals of random secrets.
+func (w *Workload) runRegisterOps(ctx context.Context, name string, rng *rand.Rand) {
 	c, err := w.Connect(w.Admin)
 	if err != nil {
 		return
@@ -228,13 +229,13 @@ func (w *Workload) reveal(ctx context.Context, c *client.Client, e history.Event
 	call, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	r, err := c.Secrets().Reveal(call, &hizov1.RevealRequest{Vault: Vault, Path: path})
-	e = read(e, err)
+	e = readOutcome(e, err)
 	e.Version, e.Value, e.Audit = r.GetVersion(), string(r.GetFields()["v"]), r.GetAuditSequence()
 	w.Record.End(e)
 	return e
 }
 
-// Reread reveals all versions that the cluster must have kept, by their numbers.
+// Reread reveals every version that the cluster must have kept.
 func (w *Workload) Reread(ctx context.Context) error {
 	c, err := w.Connect(w.Admin)
 	if err != nil {
@@ -322,7 +323,7 @@ func (w *Workload) inject(ctx context.Context, c *client.Client, e history.Event
 	call, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	r, err := c.Secrets().Inject(call, request)
-	if e = read(e, err); err == nil {
+	if e = readOutcome(e, err); err == nil {
 		var v secret.Bytes
 		if v, e.Version, e.Audit, err = value(key, r); err != nil {
 			e.Reason = "OTHER: " + err.Error()
@@ -344,7 +345,8 @@ func (w *Workload) injectSecret(ctx context.Context, c *client.Client, e history
 	})
 }
 
-// revocations logs a person in, and two clients use the token. Then it revokes the token while the clients go on.
+// revocations logs a user in, shares the token between two clients, and revokes it while they keep
+// using it.
 func (w *Workload) revocations(ctx context.Context, rng *rand.Rand) {
 	anonymous, err := w.Connect("")
 	if err != nil {
@@ -378,7 +380,7 @@ func (w *Workload) useAndRevoke(ctx context.Context, id, token string, use time.
 	var users sync.WaitGroup
 	for i := range 2 {
 		users.Go(func() {
-			c, err := w.Connect(token) // a client of its own, which may use another node than the one that revokes
+			c, err := w.Connect(token) // a separate client, which may use a different node than the one that revokes
 			if err != nil {
 				return
 			}
@@ -407,7 +409,7 @@ func (w *Workload) useAndRevoke(ctx context.Context, id, token string, use time.
 	users.Wait()
 }
 
-// witness asks for checkpoints and keeps them.
+// witness polls for audit checkpoints and keeps them.
 func (w *Workload) witness(ctx context.Context) {
 	c, err := w.Connect(w.Admin)
 	if err != nil {

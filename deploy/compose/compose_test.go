@@ -14,15 +14,15 @@ import (
 	"time"
 )
 
-// world is what the test's commands run in: storage, networks and settings of podman that are nobody else's.
-type world struct {
+// fixture gives the test's commands their own podman storage, networks and settings.
+type fixture struct {
 	t   *testing.T
 	dir string // of the cluster
 	env []string
 }
 
-// newWorld prepares podman below build/compose, which keeps images for the next run.
-func newWorld(t *testing.T) *world {
+// newFixture prepares podman below build/compose, which keeps images for the next run.
+func newFixture(t *testing.T) *fixture {
 	if os.Getenv("HIZO_TEST_COMPOSE") == "" {
 		t.Skip("needs podman: run make e2e SUITE=compose")
 	}
@@ -38,7 +38,7 @@ func newWorld(t *testing.T) *world {
 			t.Fatal(err)
 		}
 	}
-	w := &world{t: t, dir: filepath.Join(t.TempDir(), "cluster")}
+	w := &fixture{t: t, dir: filepath.Join(t.TempDir(), "cluster")}
 	write := func(name, text string) string {
 		path := filepath.Join(build, name)
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -48,7 +48,7 @@ func newWorld(t *testing.T) *world {
 	}
 	storage := write("storage.conf", fmt.Sprintf("[storage]\ndriver = \"overlay\"\ngraphroot = %q\nrunroot = %q\n",
 		filepath.Join(build, "storage"), filepath.Join(build, "run")))
-	// The limits are those of a machine that may not raise its own.
+	// Use limits that work on a machine which is not allowed to raise its own.
 	containers := write("containers.conf", fmt.Sprintf("[containers]\ndefault_ulimits = [\"nofile=1024:1024\", \"nproc=1024:1024\"]\n"+
 		"[engine]\nruntime = \"runc\"\nevents_logger = \"file\"\n[network]\nnetwork_config_dir = %q\n", filepath.Join(build, "networks")))
 	w.env = append(os.Environ(), "CONTAINERS_STORAGE_CONF="+storage, "CONTAINERS_CONF="+containers,
@@ -59,7 +59,8 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-// archive is where the base's root file system is kept for the next run, of any clone; for a month, so that it is not ever older.
+// archive returns the path of the cached root file system of the base image. All clones share it,
+// and it expires after a month.
 func archive(t *testing.T) string {
 	cache, err := os.UserCacheDir()
 	if err != nil {
@@ -87,8 +88,8 @@ func freePort(t *testing.T) string {
 	return port
 }
 
-// try runs a command and returns what it wrote to standard output, and an error with what it wrote elsewhere.
-func (w *world) try(name string, args ...string) (string, error) {
+// try runs a command and returns its standard output. The error includes its standard error.
+func (w *fixture) try(name string, args ...string) (string, error) {
 	var stderr bytes.Buffer
 	cmd := exec.Command(name, args...)
 	cmd.Env, cmd.Stderr = w.env, &stderr
@@ -99,7 +100,7 @@ func (w *world) try(name string, args ...string) (string, error) {
 	return strings.TrimSpace(string(out)), err
 }
 
-func (w *world) run(name string, args ...string) string {
+func (w *fixture) run(name string, args ...string) string {
 	w.t.Helper()
 	out, err := w.try(name, args...)
 	if err != nil {
@@ -109,18 +110,18 @@ func (w *world) run(name string, args ...string) string {
 }
 
 // hizo runs the client of bin/ on the host, by the published ports alone.
-func (w *world) hizo(args string) string {
+func (w *fixture) hizo(args string) string {
 	w.t.Helper()
 	return w.run("bash", "-c", fmt.Sprintf(". %s/env; ../../bin/hizo %s", w.dir, args))
 }
 
-func (w *world) compose(args ...string) string {
+func (w *fixture) compose(args ...string) string {
 	w.t.Helper()
 	return w.run("bash", "-c", fmt.Sprintf(". %s/env; podman-compose -f compose.yaml %s", w.dir, strings.Join(args, " ")))
 }
 
-// container is the one of a node, stopped or not.
-func (w *world) container(node string) string {
+// container returns the ID of a node's container, even if it is stopped.
+func (w *fixture) container(node string) string {
 	w.t.Helper()
 	id := w.run("podman", "ps", "-aq", "--filter", "label=com.docker.compose.service="+node)
 	if id == "" || strings.Contains(id, "\n") {
@@ -130,7 +131,7 @@ func (w *world) container(node string) string {
 }
 
 // await waits for a condition, two minutes at most.
-func (w *world) await(what string, ok func() error) {
+func (w *fixture) await(what string, ok func() error) {
 	w.t.Helper()
 	end := time.Now().Add(2 * time.Minute)
 	for {
@@ -147,8 +148,8 @@ func (w *world) await(what string, ok func() error) {
 	}
 }
 
-// ready waits until a node can serve, by the same command as its health check, asked more.
-func (w *world) ready(node string) {
+// ready waits until a node can serve requests, using a stricter form of its health check.
+func (w *fixture) ready(node string) {
 	w.t.Helper()
 	w.await(node+" is ready", func() error {
 		_, err := w.try("podman", "exec", w.container(node), "entrypoint", "hizod", "health", "--ready", "--config", "/run/hizo/hizod.yaml")
@@ -156,7 +157,7 @@ func (w *world) ready(node string) {
 	})
 }
 
-func (w *world) leader() string {
+func (w *fixture) leader() string {
 	w.t.Helper()
 	for line := range strings.Lines(w.hizo("cluster members")) {
 		if f := strings.Fields(line); len(f) > 1 && f[1] == "leader" {
@@ -170,7 +171,7 @@ func (w *world) leader() string {
 const value = "kept in a container, shown to nobody"
 
 // reveal reads the secret through the published ports.
-func (w *world) reveal(why string) {
+func (w *fixture) reveal(why string) {
 	w.t.Helper()
 	if got := w.hizo("secret get ml/db --field password --reason '" + why + "'"); got != value {
 		w.t.Fatalf("%s: revealed %q", why, got)
@@ -178,16 +179,16 @@ func (w *world) reveal(why string) {
 }
 
 // cleanUp removes everything but the images.
-func (w *world) cleanUp() {
+func (w *fixture) cleanUp() {
 	w.try("podman-compose", "-f", "compose.yaml", "down", "-v")
 	w.try("podman", "rm", "--all", "--force", "--time", "0")
 	w.try("podman", "volume", "rm", "--all", "--force")
 	w.try("podman", "network", "prune", "--force")
-	w.try("podman", "image", "prune", "--force") // what the build before this one left without a name
+	w.try("podman", "image", "prune", "--force") // untagged images from the previous build
 }
 
 func TestCluster(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	begin := time.Now()
 	stage := func(format string, args ...any) {
 		t.Logf("%5.1fs  %s", time.Since(begin).Seconds(), fmt.Sprintf(format, args...))
@@ -209,8 +210,8 @@ func TestCluster(t *testing.T) {
 	w.confined()
 	stage("containers looked at")
 
-	// A leader that dies is started again by the restart policy, and unsealed by the others. (podman kill would count as the
-	// wish that it stay down.)
+	// The restart policy restarts a dead leader, and the others unseal it. (podman kill would count
+	// as a deliberate stop.)
 	killed := w.leader()
 	before := w.run("podman", "inspect", "--format", "{{.State.Pid}}", w.container(killed))
 	w.run("kill", "-KILL", before)
@@ -226,7 +227,7 @@ func TestCluster(t *testing.T) {
 	w.ready(killed)
 	stage("%s is back", killed)
 
-	// Containers are replaceable: what counts is in the volumes. Nobody has to unseal.
+	// Containers are replaceable, because all state is in the volumes. No manual unseal is needed.
 	w.compose("down")
 	w.compose("up", "-d")
 	for _, node := range []string{"n1", "n2", "n3"} {
@@ -244,8 +245,8 @@ func TestCluster(t *testing.T) {
 	stage("removed")
 }
 
-// image makes base and image, as far as they are not there from the last time.
-func (w *world) image(stage func(string, ...any)) {
+// image builds the base and the image, unless they are cached.
+func (w *fixture) image(stage func(string, ...any)) {
 	w.t.Helper()
 	const base = "localhost/hizo-base:bookworm"
 	if _, err := w.try("podman", "image", "exists", base); err != nil {
@@ -257,10 +258,10 @@ func (w *world) image(stage func(string, ...any)) {
 	stage("image")
 }
 
-// A container as the manifests of deploy/kubernetes have it: never root, no capability, nothing that can be written but volumes,
-// mounts that belong to root and the group.
+// Runs a container as deploy/kubernetes does: as a non-root user, without capabilities, read-only
+// except for its volumes, and with mounts owned by root and the group.
 func TestAsKubernetesStartsIt(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.cleanUp()
 	t.Cleanup(w.cleanUp)
 	w.image(t.Logf)
@@ -309,8 +310,8 @@ func TestAsKubernetesStartsIt(t *testing.T) {
 	}
 }
 
-// confined looks at what a running node can do, and at where the PIN is.
-func (w *world) confined() {
+// confined checks the privileges of a running node, and where its PIN is visible.
+func (w *fixture) confined() {
 	w.t.Helper()
 	for _, node := range []string{"n1", "n2", "n3"} {
 		id := w.container(node)
@@ -337,8 +338,8 @@ func (w *world) confined() {
 		if len(text) < 20 {
 			w.t.Errorf("%s: a PIN of %d characters", node, len(text))
 		}
-		// The reads are done as root of the host: nothing in the volumes, in the container's definition or in what it logged
-		// gives the PIN away.
+		// Even for root on the host, the volumes, the container's definition and its log must not
+		// reveal the PIN.
 		log, _ := w.try("sh", "-c", "podman logs "+id+" 2>&1")
 		for what, said := range map[string]string{
 			"its definition":  w.run("podman", "inspect", id),
@@ -367,7 +368,7 @@ func (w *world) confined() {
 	}
 }
 
-func (w *world) volumes(container string) []string {
+func (w *fixture) volumes(container string) []string {
 	w.t.Helper()
 	var mounts []struct{ Type, Source string }
 	if err := json.Unmarshal([]byte(w.run("podman", "inspect", "--format", "{{json .Mounts}}", container)), &mounts); err != nil {

@@ -9,7 +9,7 @@ fi
 
 passwords=()
 note_password() { passwords+=("$(hizo secret get ml/pg/train --field password --reason 'to search the job for it')"); }
-# search VERDICT: each of the four kinds of loot must have this verdict.
+# search VERDICT: each of the four kinds of leaked data must have this verdict.
 search() {
   show "search.py environment files memory output      (passwords: ${#passwords[@]}; plain, base64, hex and more)"
   printf '%s\n' "${passwords[@]}" | "$DEMO_PYTHON" search.py "$LOOT"/{environment,files,memory,output} | tee "$files/search.out" | indent

@@ -29,13 +29,13 @@ def handler(password: bytes, data: bytes):
         def do_GET(self):
             given = self.headers.get("Authorization", "").encode("latin-1", "replace")
             if not hmac.compare_digest(given, expected):
-                self.answer(401, b"this data source demands its password\n", "text/plain")
+                self.respond(401, b"this data source demands its password\n", "text/plain")
             elif self.path != "/iris.csv":
-                self.answer(404, b"only /iris.csv is here\n", "text/plain")
+                self.respond(404, b"only /iris.csv is here\n", "text/plain")
             else:
-                self.answer(200, data, "text/csv")
+                self.respond(200, data, "text/csv")
 
-        def answer(self, status, body, kind):
+        def respond(self, status, body, kind):
             self.send_response(status)
             if status == 401:
                 self.send_header("WWW-Authenticate", 'Basic realm="iris"')

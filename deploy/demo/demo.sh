@@ -32,7 +32,7 @@ progress() {
   [ ! -t 1 ] || printf '\r\e[K'
 }
 
-# The demo itself says what it does without, so drop the installer's warning.
+# The demo itself reports missing packages, so drop the installer's warning.
 packages=(python3 postgresql "$([ "$hsm" = tpm ] && echo swtpm || echo softhsm2)")
 [ "$story" = short ] || packages+=(pgbouncer)
 "$top/tools/install-deps.sh" "${packages[@]}" 2>&1 | grep -v '^install-deps: missing' || true

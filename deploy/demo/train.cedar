@@ -1,4 +1,4 @@
-// The training pipeline may have this one secret injected into its runs. It may not read it.
+// The training pipeline can have this one secret injected into its runs, but cannot reveal it.
 permit (
   principal == Hizo::Workload::"train",
   action == Hizo::Action::"inject",

@@ -8,36 +8,36 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} does not answer'
-          description: 'Look at its process and its log. The cluster goes on while a majority of the voters is up.'
+          summary: '{{ $labels.instance }} is unreachable'
+          description: 'Check its process and its log. The cluster keeps working while a majority of the voters is up.'
       - alert: HizoQuorumAtRisk
         expr: 'sum by (job) (hizo_voter) * 2 <= max by (job) (hizo_members{state="voter"}) + 2 and sum by (job) (hizo_voter) < max by (job) (hizo_members{state="voter"})'
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'One more node lost and nothing commits'
-          description: 'Bring the missing nodes back. If a disk is gone for good, replace the node.'
+          summary: 'The next node failure will lose quorum'
+          description: 'Bring the missing nodes back. If a disk is lost permanently, replace the node.'
       - alert: HizoNoLeader
         expr: 'sum by (job) (hizo_leader) == 0 or sum by (job) (up{job=~"hizo.*"}) == 0'
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: 'No node leads: nothing is read or written'
-          description: 'A majority of the voters has to be up and to reach each other at the peers'' port. If that majority is lost for good: docs/recovery.md.'
+          summary: 'The cluster has no leader: reads and writes fail'
+          description: 'A majority of the voters has to be up and to reach each other at the peers'' port. If that majority is lost permanently: docs/recovery.md.'
       - alert: HizoLeaderUnstable
         expr: 'max by (job) (increase(hizo_leader_changes_total[15m])) > 8'
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: 'Leadership keeps moving'
-          description: 'Usually a slow disk (hizo_log_append_duration_seconds), a slow network, or too little processor time.'
+          description: 'Usually a slow disk (hizo_log_append_duration_seconds), a slow network, or too little CPU.'
       - alert: HizoSealed
         expr: 'hizo_sealed == 1 and hizo_initialized == 1 and hizo_sealed_manually == 0'
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} holds no keys'
-          description: 'It unseals itself once enough nodes are up and its HSM answers; otherwise enter operators'' shares: hizo cluster unseal.'
+          summary: '{{ $labels.instance }} is sealed'
+          description: 'It unseals itself once enough nodes are up and its HSM responds; otherwise enter operators'' shares: hizo cluster unseal.'
       - alert: HizoSealedOnPurpose
         expr: 'max by (job) (hizo_sealed_manually) == 1'
         for: 0m
@@ -85,22 +85,22 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: 'The HSM of {{ $labels.instance }} does not answer'
-          description: 'Until it does, this node accepts no connections and leads no more; a restarted node stays sealed.'
+          summary: 'The HSM of {{ $labels.instance }} is unreachable'
+          description: 'Until it is back, this node accepts no connections and cannot lead; a restarted node stays sealed.'
       - alert: HizoClockSkew
         expr: 'abs(hizo_clock_skew_seconds) > 1'
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: 'The clock of {{ $labels.instance }} is {{ $value }} s off the others'''
-          description: 'Mend its time synchronisation: a leader that is more than 2 s off hands over.'
+          description: 'Fix its time synchronization: a leader that is more than 2 s off transfers leadership.'
       - alert: HizoCommitsSlow
         expr: 'histogram_quantile(0.99, sum by (le, job) (rate(hizo_commit_duration_seconds_bucket[5m]))) > 0.5'
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: 'One commit in a hundred takes more than {{ $value }} s'
-          description: 'Compare hizo_log_append_duration_seconds of the nodes, and processor time.'
+          description: 'Compare hizo_log_append_duration_seconds of the nodes, and their CPU usage.'
       - alert: HizoDiskSlow
         expr: 'histogram_quantile(0.99, sum by (le, job, instance) (rate(hizo_log_append_duration_seconds_bucket[5m]))) > 0.25'
         for: 10m
@@ -113,8 +113,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'More is asked than can be committed'
-          description: 'Clients are told to come back later. Find who asks: hizo audit search.'
+          summary: 'Requests arrive faster than they can be committed'
+          description: 'Clients are told to retry later. Find the source: hizo audit search.'
       - alert: HizoCheckpointsMissing
         expr: 'min by (job) (hizo_audit_unsigned_records) > 0 and min by (job) (hizo_checkpoint_age_seconds) > 300'
         for: 5m
@@ -128,14 +128,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Stored records of {{ $labels.instance }} were changed outside the cluster'
-          description: 'Somebody edited a disk, or it decays. Quarantine the node (hizo cluster quarantine) and look at the audit log.'
+          description: 'The disk was tampered with or is corrupt. Quarantine the node (hizo cluster quarantine) and look at the audit log.'
       - alert: HizoLoginsFail
         expr: 'sum by (job) (rate(hizo_logins_total{outcome="failure"}[5m])) > 1'
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: '{{ $value }} logins a second fail'
-          description: 'Somebody guesses, or a job has an old credential: hizo audit search --action login --decision failed.'
+          description: 'An attacker is guessing passwords, or a job has an old credential: hizo audit search --action login --decision failed.'
       - alert: HizoDenials
         expr: 'sum by (job, action) (rate(hizo_denials_total[5m])) > 1'
         for: 10m
@@ -155,7 +155,7 @@ groups:
         for: 6h
         labels: {severity: warning}
         annotations:
-          summary: 'A rotation of the cluster''s own keys does not end'
+          summary: 'A rotation of the cluster''s own keys is stuck'
           description: 'hizo cluster schedule list, and the leader''s log.'
       - alert: HizoLeasesDead
         expr: 'max by (job) (hizo_leases{state="failed"}) > 0'
@@ -177,7 +177,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Backups fail at {{ $labels.instance }}'
-          description: 'Its log says why. It is tried again, a minute later at first, an hour at last.'
+          description: 'Its log says why. It retries with a backoff from one minute to one hour.'
       - alert: HizoAuditSinkFails
         expr: 'max by (job) (hizo_audit_sinks_failing) > 0'
         for: 10m
@@ -197,7 +197,7 @@ groups:
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: 'An audit sink went on without some records'
+          summary: 'An audit sink skipped records'
           description: 'hizo audit search --action sink.skip names them; then hizo audit sink resend.'
       - alert: HizoAuditSinkChange
         expr: 'max by (job) (hizo_audit_sink_changes) > 0'
@@ -233,13 +233,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The certificate of {{ $labels.instance }} should have been renewed'
-          description: 'It lasts two years and is renewed at half: the leader''s log says why not.'
+          description: 'It is valid for two years and is renewed after one. The leader''s log says why that failed.'
       - alert: HizoCAExpires
         expr: 'min by (job) (hizo_certificate_expiry_timestamp_seconds{certificate="ca"}) - time() < 365 * 86400'
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: 'The CA that clients pin ends within a year'
+          summary: 'The CA that clients pin expires within a year'
           description: 'Plan for a new one.'
       - alert: HizoCatchUpNearLimit
         expr: 'hizo_log_catch_up_bytes / hizo_log_catch_up_limit_bytes > 0.75'
@@ -254,4 +254,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has taken no snapshot for {{ $value | humanize1024 }}B of log'
-          description: 'Its log and its start take ever longer; its log says why (hizo_snapshot_failures_total).'
+          description: 'Its Raft log and its startup time keep growing. Its log says why (hizo_snapshot_failures_total).'

@@ -79,7 +79,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: hizo}
             exp_annotations:
-              summary: An audit sink went on without some records
+              summary: An audit sink skipped records
               description: "hizo audit search --action sink.skip names them; then hizo audit sink resend."
   - name: somebody has proposed to change an audit sink or the retention
     interval: 30m

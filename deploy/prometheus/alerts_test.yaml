@@ -43,15 +43,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations:
-              summary: 'No node leads: nothing is read or written'
-              description: "A majority of the voters has to be up and to reach each other at the peers' port. If that majority is lost for good: docs/recovery.md."
+              summary: 'The cluster has no leader: reads and writes fail'
+              description: "A majority of the voters has to be up and to reach each other at the peers' port. If that majority is lost permanently: docs/recovery.md."
       - eval_time: 10m
         alertname: HizoQuorumAtRisk
         exp_alerts:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations:
-              summary: One more node lost and nothing commits
-              description: Bring the missing nodes back. If a disk is gone for good, replace the node.
+              summary: The next node failure will lose quorum
+              description: Bring the missing nodes back. If a disk is lost permanently, replace the node.
       - eval_time: 15m
         alertname: HizoCheckpointsMissing
         exp_alerts:
@@ -80,8 +80,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations: &noleader
-              summary: 'No node leads: nothing is read or written'
-              description: "A majority of the voters has to be up and to reach each other at the peers' port. If that majority is lost for good: docs/recovery.md."
+              summary: 'The cluster has no leader: reads and writes fail'
+              description: "A majority of the voters has to be up and to reach each other at the peers' port. If that majority is lost permanently: docs/recovery.md."
   - name: one cluster does not hide another
     interval: 15s
     input_series:
@@ -108,8 +108,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations:
-              summary: One more node lost and nothing commits
-              description: Bring the missing nodes back. If a disk is gone for good, replace the node.
+              summary: The next node failure will lose quorum
+              description: Bring the missing nodes back. If a disk is lost permanently, replace the node.
   - name: a node without a vote does not make up for a voter
     interval: 15s
     input_series:
@@ -123,8 +123,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: hizo}
             exp_annotations:
-              summary: One more node lost and nothing commits
-              description: Bring the missing nodes back. If a disk is gone for good, replace the node.
+              summary: The next node failure will lose quorum
+              description: Bring the missing nodes back. If a disk is lost permanently, replace the node.
   - name: a member needs most of the log that may be kept for it
     interval: 15s
     input_series:

@@ -59,7 +59,8 @@ func newRelease(t *testing.T) (dir, url string) {
 	return dir, server.URL
 }
 
-// machine says which shell runs the script, what uname answers, and which tools exist beside the basic ones.
+// machine says which shell runs the script, what uname prints, and which tools exist besides the
+// basic ones.
 type machine struct{ shell, system, processor, tools string }
 
 var debian = machine{"dash", "Linux", "x86_64", "curl sha256sum"}

@@ -23,7 +23,8 @@ func block(t *testing.T, readme, file string) string {
 	return text
 }
 
-// TestSecurity holds the scores that README.md promises. A change of the unit that makes them worse, or better, fails.
+// TestSecurity checks the scores that README.md states. It fails if a change to the unit makes them
+// worse or better.
 func TestSecurity(t *testing.T) {
 	testenv.Integration(t, "systemd-analyze")
 	text, err := os.ReadFile("README.md")
@@ -70,7 +71,8 @@ func TestSecurity(t *testing.T) {
 	}
 }
 
-// TestVerify: systemd knows every setting of the unit. What it does not know it would ignore with a warning only.
+// TestVerify checks that systemd knows every setting of the unit, because it ignores unknown ones
+// with only a warning.
 func TestVerify(t *testing.T) {
 	testenv.Integration(t, "systemd-analyze")
 	unit, err := os.ReadFile("hizod.service")

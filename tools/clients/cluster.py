@@ -90,7 +90,7 @@ def leader():
 
 
 def follower():
-    """Makes the cluster whole again, and returns the URL of a follower's port for Vault's API."""
+    """Restores all three nodes, and returns the URL of a follower's port for Vault's API."""
     while killed:
         node = killed.pop()
         p = Process("hizod", "server", "--config", node / "config.yaml")

@@ -137,7 +137,7 @@ class AtAgent(unittest.TestCase):
         self.assertEqual(read(self.kv, "db/main", vault="ml")["data"]["port"], 5432)
 
     def test_only_what_is_granted(self):
-        self.client.token = TOKEN  # a token adds no right here
+        self.client.token = TOKEN  # a token adds no permission here
         store("ml/db/other", {"a": "b"})
         self.assertEqual(read(self.kv, "db/main", vault="ml")["data"], {"password": "s3cret", "port": 5432})
         self.assertEqual(self.kv.list_secrets("db", "ml")["data"]["keys"], ["main"])

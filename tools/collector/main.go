@@ -2,9 +2,10 @@
 //
 //	collector KIND SETTINGS FILE
 //
-// SETTINGS is the receiver's section of a collector's configuration, as JSON. The command appends the body of each log
-// record to FILE as a line, before the receiver answers. The collector's service and exporters are left out, because
-// they take minutes to compile and a sender never talks to them.
+// SETTINGS is the receiver's section of a collector configuration, as JSON. The command appends the
+// body of each log record to FILE as a line, before the receiver responds. The collector's service
+// and exporters are left out, because they take minutes to compile and a sender never talks to
+// them.
 package main
 
 import (
@@ -46,7 +47,8 @@ func main() {
 	check(json.Unmarshal([]byte(os.Args[2]), &settings))
 	config := factory.CreateDefaultConfig()
 	if c, ok := config.(*webhookeventreceiver.Config); ok {
-		// This receiver is older than its HTTP library here. In that mix only the settings of the HTTP server are read.
+		// This receiver is older than the HTTP library that it is built with here. In that
+		// combination, only the settings of the HTTP server are decoded.
 		c.Path, c.SplitLogsAtJSONBoundary, c.ReadTimeout, c.WriteTimeout = "/", true, "10s", "10s"
 	}
 	check(confmap.NewFromStringMap(settings).Unmarshal(config))
@@ -69,7 +71,7 @@ func main() {
 	select {}
 }
 
-// lines returns "TIME BODY" for each record, with the time as the receiver has understood it.
+// lines returns "TIME BODY" for each record, with the time as the receiver parsed it.
 func lines(logs plog.Logs) (out []byte) {
 	for _, resource := range logs.ResourceLogs().All() {
 		for _, scope := range resource.ScopeLogs().All() {

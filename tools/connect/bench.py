@@ -14,8 +14,8 @@ from statistics import median
 
 from psycopg import pq
 
+from fixtures import PROGRAMS, Certificate, Postgres, Run, pipeline
 from harness import Cluster, run
-from world import PROGRAMS, Certificate, Postgres, Run, pipeline
 
 CONNECT_MS, QUERY_US, COPY_PERCENT, IDLE_MB = 2, 80, 90, 200
 
@@ -103,7 +103,7 @@ arguments = parser.parse_args()
 signal.signal(signal.SIGTERM, signal.default_int_handler)  # The servers are stopped then, too.
 resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
 
-print(f"{os.cpu_count()} processors, load {os.getloadavg()[0]:.1f} at the start\n")
+print(f"{os.cpu_count()} CPUs, load {os.getloadavg()[0]:.1f} at the start\n")
 print("| to the server | what | direct | broker | result | limit | |\n|---|---|--:|--:|--:|--:|---|")
 missed = False
 with contextlib.ExitStack() as stack:

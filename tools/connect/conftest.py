@@ -10,10 +10,10 @@ from urllib.parse import urlsplit
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from fixtures import HOST, Certificate, Postgres, Run, pipeline
 from harness import BIN, Cluster
 from search import holds
 from wire import API, Listener, relay
-from world import HOST, Certificate, Postgres, Run, pipeline
 
 
 def pytest_addoption(parser):

@@ -17,7 +17,7 @@ with contextlib.suppress(PermissionError):
     print("fd")
 if libc.syscall(SYS_PIDFD_GETFD, os.pidfd_open(pid), 1, 0) >= 0:
     print("pidfd_getfd")
-nowhere = (ctypes.c_size_t * 2)(1, 1)  # The kernel checks the right before the address.
+nowhere = (ctypes.c_size_t * 2)(1, 1)  # The kernel checks the permission before the address.
 if libc.process_vm_readv(pid, nowhere, 1, nowhere, 1, None) >= 0 or ctypes.get_errno() == errno.EFAULT:
     print("process_vm_readv")
 if libc.ptrace(PTRACE_SEIZE, pid, None, None) == 0:

@@ -9,8 +9,8 @@ import psycopg
 import pytest
 import sqlalchemy
 
+from fixtures import PROGRAMS
 from harness import BIN, PATIENCE, run, until
-from world import PROGRAMS
 
 
 def test_psql(job, broker):

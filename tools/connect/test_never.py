@@ -19,10 +19,10 @@ from urllib.parse import urlsplit
 import psycopg
 import pytest
 
+from fixtures import HOST, PROGRAMS, Certificate, Run, pipeline, user_at
 from harness import BIN, PATIENCE, Process, run, until
 from search import holds
 from wire import Listener, relay
-from world import HOST, PROGRAMS, Certificate, Run, pipeline, user_at
 
 
 def request(url, method, target, headers=None):
@@ -31,8 +31,8 @@ def request(url, method, target, headers=None):
     connection = http.client.HTTPConnection(parts.netloc, timeout=PATIENCE)
     try:
         connection.request(method, target.format(parts.path), headers=headers or {})
-        answer = connection.getresponse()
-        return answer.status, gzip.decompress(answer.read()) if answer.getheader("Content-Encoding") else answer.read()
+        response = connection.getresponse()
+        return response.status, gzip.decompress(response.read()) if response.getheader("Content-Encoding") else response.read()
     finally:
         connection.close()
 
@@ -54,7 +54,7 @@ def login(job, public, user):
 class TestTheValueReachesTheJob:
     @staticmethod
     def loot(job, canaries, folder, code, *flags):
-        """Runs the demo's malicious package after this code. Returns the places in which it found a canary."""
+        """Runs the demo's malicious package after this code. Returns where it found a canary."""
         env = job.direct() | {name: f"{folder}/{name}" for name in ("HOME", "TMPDIR", "LOOT")}
         for name in "HOME", "TMPDIR", "LOOT":
             (folder / name).mkdir()

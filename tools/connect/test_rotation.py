@@ -12,10 +12,10 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from fixtures import Run, pipeline, user_at
 from harness import until
 from search import holds
 from wire import Listener, relay
-from world import Run, pipeline, user_at
 
 CLIENTS = 50
 

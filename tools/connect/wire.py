@@ -10,8 +10,8 @@ import subprocess
 import threading
 from base64 import b64encode
 
+from fixtures import HOST, canary, options
 from harness import PATIENCE, unique
-from world import HOST, canary, options
 
 
 def stream_socket(address):
@@ -95,7 +95,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def log_message(self, *_):
         pass
 
-    def answer(self, status, body=b"", headers=()):
+    def respond(self, status, body=b"", headers=()):
         self.send_response(status)
         for header in headers:
             self.send_header(*header)
@@ -117,25 +117,25 @@ class Handler(http.server.BaseHTTPRequestHandler):
             [f"Bearer {key}"],
             [f"Basic {b64encode(f'git:{key}'.encode()).decode()}"],
         ):
-            self.answer(401)
+            self.respond(401)
         elif path.startswith("/git/"):
             self.git(path.removeprefix("/git"), query, body)
         elif path == "/v1/chat/completions":
             self.chat(json.loads(body)["messages"][0]["content"].split())
         elif path == "/v1/open/redirect":
-            self.answer(307, headers=[("Location", query)])
+            self.respond(307, headers=[("Location", query)])
         elif path == "/v1/open/echo" and "gzip" in self.headers.get("Accept-Encoding", ""):
-            self.answer(200, gzip.compress(bytes(self.headers)), [("Content-Encoding", "gzip")])
+            self.respond(200, gzip.compress(bytes(self.headers)), [("Content-Encoding", "gzip")])
         elif path == "/v1/open/echo":
-            self.answer(200, bytes(self.headers), [("X-Echo", self.headers["Authorization"])])
+            self.respond(200, bytes(self.headers), [("X-Echo", self.headers["Authorization"])])
         else:
-            self.answer(200, b"hello")
+            self.respond(200, b"hello")
 
     do_POST = do_TRACE = do_DELETE = do_GET
 
     def chat(self, words):
-        """Sends a word only when the client has the one before. So a broker that collects the answer gets no further."""
-        self.answer(200, headers=[("Content-Type", "text/event-stream")])
+        """Sends each word only after the client has received the previous one, so a broker that buffers the response stalls."""
+        self.respond(200, headers=[("Content-Type", "text/event-stream")])
         for word in words:
             self.wfile.write(f"data: {json.dumps({'choices': [{'index': 0, 'delta': {'content': word}}]})}\n\n".encode())
             if not self.server.word_arrived.acquire(timeout=PATIENCE):

@@ -62,7 +62,7 @@ func TestViolation(t *testing.T) {
 		{"apitest is for tests", "api", false, module + "/api/apitest", false},
 		{"apitest is for tests of api", "api/client", true, module + "/api/apitest", true},
 		{"nor is cgo itself", "api", false, "C", false},
-		{"but in their one place", "crypto/seal/pkcs11", false, "github.com/ThalesGroup/crypto11", true},
+		{"except in their one package", "crypto/seal/pkcs11", false, "github.com/ThalesGroup/crypto11", true},
 		{"another module with our prefix", "fsm", false, module + "-tools/x", true},
 	} {
 		t.Run(c.name, func(t *testing.T) {

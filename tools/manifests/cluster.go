@@ -18,8 +18,8 @@ const (
 	observePort = 7903
 )
 
-// Cluster returns all mistakes in the objects of an overlay that runs nodes.
-func (o *Objects) Cluster() []string {
+// CheckCluster returns all errors in the objects of an overlay that runs nodes.
+func (o *Objects) CheckCluster() []string {
 	if len(o.Sets) != 1 || len(o.Namespaces) != 1 {
 		return []string{"want one StatefulSet and one Namespace"}
 	}
@@ -28,8 +28,8 @@ func (o *Objects) Cluster() []string {
 	if len(pod.Spec.Containers) != 1 {
 		return []string{"want one container beside those that start first"}
 	}
-	bad := slices.Concat(o.sameNamespace(), Restricted("node", pod.Spec), o.References("node", pod.Spec, set.Spec.VolumeClaimTemplates),
-		o.selectors(pod.Labels), o.services(), o.disruption(), probes(pod.Spec.Containers[0]), o.network(pod))
+	bad := slices.Concat(o.sameNamespace(), CheckRestricted("node", pod.Spec), o.CheckReferences("node", pod.Spec, set.Spec.VolumeClaimTemplates),
+		o.checkSelectors(pod.Labels), o.checkServices(), o.checkDisruption(), probes(pod.Spec.Containers[0]), o.checkNetwork(pod))
 	say := func(format string, args ...any) { bad = append(bad, fmt.Sprintf(format, args...)) }
 	if o.Namespaces[0].Labels["pod-security.kubernetes.io/enforce"] != "restricted" {
 		say("the namespace does not demand restricted pods")
@@ -84,8 +84,8 @@ func (o *Objects) sameNamespace() []string {
 	return bad
 }
 
-// selectors checks that all selectors match the pods of nodes.
-func (o *Objects) selectors(node map[string]string) []string {
+// checkSelectors checks that all selectors match the pods of nodes.
+func (o *Objects) checkSelectors(node map[string]string) []string {
 	var bad []string
 	check := func(what string, selector *metav1.LabelSelector) {
 		s, err := metav1.LabelSelectorAsSelector(selector)
@@ -115,7 +115,7 @@ func (o *Objects) selectors(node map[string]string) []string {
 	return bad
 }
 
-func (o *Objects) services() []string {
+func (o *Objects) checkServices() []string {
 	var bad []string
 	say := func(format string, args ...any) { bad = append(bad, fmt.Sprintf(format, args...)) }
 	node := o.Sets[0].Spec.Template.Spec.Containers[0]
@@ -148,8 +148,8 @@ func (o *Objects) services() []string {
 	return bad
 }
 
-// disruption checks that a majority of the nodes remains when as many pods are drained as the budget allows.
-func (o *Objects) disruption() []string {
+// checkDisruption checks that a majority of the nodes remains when as many pods are drained as the budget allows.
+func (o *Objects) checkDisruption() []string {
 	replicas := 1
 	if r := o.Sets[0].Spec.Replicas; r != nil {
 		replicas = int(*r)
@@ -187,7 +187,7 @@ func probes(c corev1.Container) []string {
 		path  string
 	}{
 		"startup":   {c.StartupProbe, "/healthz"},
-		"liveness":  {c.LivenessProbe, "/healthz"}, // with /readyz, Kubernetes would restart sealed nodes again and again
+		"liveness":  {c.LivenessProbe, "/healthz"}, // with /readyz, Kubernetes would keep restarting sealed nodes
 		"readiness": {c.ReadinessProbe, "/readyz"},
 	} {
 		if want.probe == nil || want.probe.HTTPGet == nil || want.probe.HTTPGet.Path != want.path || want.probe.HTTPGet.Port.String() != "observe" {
@@ -198,11 +198,11 @@ func probes(c corev1.Container) []string {
 	return bad
 }
 
-// network checks the network policies: nodes and clients have different ports, and only known ports are open.
-func (o *Objects) network(pod corev1.PodTemplateSpec) []string {
+// checkNetwork checks the network policies: nodes and clients have different ports, and only known ports are open.
+func (o *Objects) checkNetwork(pod corev1.PodTemplateSpec) []string {
 	var bad []string
 	say := func(format string, args ...any) { bad = append(bad, fmt.Sprintf(format, args...)) }
-	open := map[int32]bool{} // by port: whether anybody may reach it
+	open := map[int32]bool{} // the ports that some policy opens
 	ingress, egress := false, false
 	for _, p := range o.Policies {
 		ingress = ingress || slices.Contains(p.Spec.PolicyTypes, netv1.PolicyTypeIngress)
@@ -221,7 +221,7 @@ func (o *Objects) network(pod corev1.PodTemplateSpec) []string {
 					say("policy %s opens port %d, which a node does not have", p.Name, port.Port.IntVal)
 				}
 				for _, from := range rule.From {
-					if why := admits(from, port.Port.IntVal, pod.Labels); why != "" {
+					if why := checkPeer(from, port.Port.IntVal, pod.Labels); why != "" {
 						say("policy %s: %s", p.Name, why)
 					}
 				}
@@ -249,9 +249,9 @@ func (o *Objects) network(pod corev1.PodTemplateSpec) []string {
 	return bad
 }
 
-// admits returns the reason why a peer must not reach a port, or "".
-func admits(from netv1.NetworkPolicyPeer, port int32, node map[string]string) string {
-	own := false // the peer is the nodes of this namespace
+// checkPeer returns the reason why a peer must not reach a port, or "".
+func checkPeer(from netv1.NetworkPolicyPeer, port int32, node map[string]string) string {
+	own := false // the peer selects the Hizo pods of this namespace
 	if from.PodSelector != nil && from.NamespaceSelector == nil {
 		s, err := metav1.LabelSelectorAsSelector(from.PodSelector)
 		own = err == nil && !s.Empty() && s.Matches(labels.Set(node))

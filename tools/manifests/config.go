@@ -12,7 +12,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// config has those parts of a node's configuration that must fit its pod.
+// config holds the parts of a node's configuration that must match its pod.
 type config struct {
 	Node    string `json:"node"`
 	DataDir string `json:"data_dir"`
@@ -78,8 +78,8 @@ func (o *Objects) NodeConfig(entrypoint, dir string, ordinal int) ([]byte, error
 	return out, nil
 }
 
-// Agrees returns all contradictions between a node's configuration and its pod.
-func (o *Objects) Agrees(text []byte, ordinal int) []string {
+// CheckConfig returns all mismatches between a node's configuration and its pod.
+func (o *Objects) CheckConfig(text []byte, ordinal int) []string {
 	set := o.Sets[0]
 	pod, node := set.Spec.Template.Spec, set.Spec.Template.Spec.Containers[0]
 	name := fmt.Sprintf("%s-%d", set.Name, ordinal)
@@ -136,7 +136,8 @@ func (o *Objects) Agrees(text []byte, ordinal int) []string {
 	if c.Seal.Type != "pkcs11" {
 		say("the keys are in %q", c.Seal.Type)
 	}
-	// The token is either SoftHSM2's and on a persistent volume, or the PKCS#11 library comes from a volume.
+	// Either the token is a SoftHSM2 token on a persistent volume, or the PKCS#11 library is
+	// mounted from a volume.
 	soft := false
 	for _, e := range node.Env {
 		soft = soft || e.Name == "HIZO_SOFTHSM" && e.Value == "yes"

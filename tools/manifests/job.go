@@ -18,8 +18,8 @@ const tokenFile = "/var/run/secrets/hizo/token"
 
 var audience = regexp.MustCompile(`^hizo:[0-9a-f]{32}$`)
 
-// Job returns all reasons why a job would not get its secrets from a cluster.
-func (o *Objects) Job(cluster *Objects) []string {
+// CheckJob returns all reasons why a job would not get its secrets from a cluster.
+func (o *Objects) CheckJob(cluster *Objects) []string {
 	if len(o.Jobs) != 1 || len(o.CronJobs) != 1 || len(cluster.Sets) != 1 {
 		return []string{"want one Job, one CronJob and one cluster"}
 	}
@@ -27,7 +27,7 @@ func (o *Objects) Job(cluster *Objects) []string {
 }
 
 func (o *Objects) jobPod(pod corev1.PodTemplateSpec, cluster *Objects) []string {
-	bad := slices.Concat(Restricted("job", pod.Spec), o.References("job", pod.Spec, nil))
+	bad := slices.Concat(CheckRestricted("job", pod.Spec), o.CheckReferences("job", pod.Spec, nil))
 	say := func(format string, args ...any) { bad = append(bad, "job: "+fmt.Sprintf(format, args...)) }
 	c := pod.Spec.Containers[0]
 	if !slices.Contains(c.Command, "--kubernetes") {
@@ -65,7 +65,7 @@ func (o *Objects) jobPod(pod corev1.PodTemplateSpec, cluster *Objects) []string 
 		switch name {
 		case "HIZO_ADDRS":
 			for addr := range strings.SplitSeq(value, ",") {
-				if !cluster.reached(addr) {
+				if !cluster.isClientService(addr) {
 					say("%s is no service of the cluster for clients", addr)
 				}
 			}
@@ -91,8 +91,8 @@ func (o *Objects) jobPod(pod corev1.PodTemplateSpec, cluster *Objects) []string 
 	return bad
 }
 
-// reached reports whether an address belongs to a service for clients.
-func (o *Objects) reached(addr string) bool {
+// isClientService reports whether an address belongs to a service for clients.
+func (o *Objects) isClientService(addr string) bool {
 	host, port, err := net.SplitHostPort(addr)
 	for _, s := range o.Services {
 		if err == nil && host == s.Name+"."+s.Namespace+".svc" && !s.Spec.PublishNotReadyAddresses {

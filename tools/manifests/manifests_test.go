@@ -34,7 +34,7 @@ func check(t *testing.T, files filesys.FileSystem) []string {
 		if err != nil {
 			return []string{overlay + ": " + err.Error()}
 		}
-		found := o.Cluster()
+		found := o.CheckCluster()
 		if len(o.Sets) == 1 && len(o.Sets[0].Spec.Template.Spec.Containers) == 1 {
 			found = append(found, nodes(t, o, entrypoint)...)
 		}
@@ -49,12 +49,12 @@ func check(t *testing.T, files filesys.FileSystem) []string {
 	if err != nil {
 		return append(bad, "job: "+err.Error())
 	}
-	return append(bad, job.Job(trial)...)
+	return append(bad, job.CheckJob(trial)...)
 }
 
 func nodes(t *testing.T, o *Objects, entrypoint string) []string {
 	t.Helper()
-	temp := t.TempDir() // the template as the pod has it, which is from the rendered map
+	temp := t.TempDir() // the template as the pod sees it, from the rendered ConfigMap
 	var bad []string
 	for _, m := range o.ConfigMaps {
 		for name, text := range m.Data {
@@ -66,7 +66,7 @@ func nodes(t *testing.T, o *Objects, entrypoint string) []string {
 		if err != nil {
 			return []string{err.Error()}
 		}
-		bad = append(bad, o.Agrees(text, i)...)
+		bad = append(bad, o.CheckConfig(text, i)...)
 	}
 	return bad
 }

@@ -13,9 +13,9 @@ import (
 
 var envReference = regexp.MustCompile(`\$\(([A-Za-z_][A-Za-z0-9_]*)\)`)
 
-// References returns everything that a pod refers to and that does not exist: volumes, keys of ConfigMaps, ports and variables. claims are the
-// volumes that a StatefulSet creates for the pod.
-func (o *Objects) References(name string, pod corev1.PodSpec, claims []corev1.PersistentVolumeClaim) []string {
+// CheckReferences returns a pod's dangling references to volumes, ConfigMap keys, ports and
+// variables. claims are the volumes that a StatefulSet creates for the pod.
+func (o *Objects) CheckReferences(name string, pod corev1.PodSpec, claims []corev1.PersistentVolumeClaim) []string {
 	var bad []string
 	say := func(format string, args ...any) { bad = append(bad, name+": "+fmt.Sprintf(format, args...)) }
 	volumes := map[string]bool{}

@@ -7,10 +7,10 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// Restricted returns all violations of the Pod Security Standard "restricted". It also requires a read-only root file system, except for jobs of
-// users, and no token of the API server.
-// https://kubernetes.io/docs/concepts/security/pod-security-standards/
-func Restricted(name string, pod corev1.PodSpec) []string {
+// CheckRestricted returns all violations of the Pod Security Standard "restricted". It also
+// requires that no service account token is mounted and, except in users' jobs, that the root file
+// system is read-only. https://kubernetes.io/docs/concepts/security/pod-security-standards/
+func CheckRestricted(name string, pod corev1.PodSpec) []string {
 	var bad []string
 	say := func(format string, args ...any) { bad = append(bad, name+": "+fmt.Sprintf(format, args...)) }
 	if pod.HostNetwork || pod.HostPID || pod.HostIPC {

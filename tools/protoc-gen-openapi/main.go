@@ -1,5 +1,6 @@
-// Command protoc-gen-openapi is a plugin of protoc. It describes the services of the package hizo.v1 in openapi.json (OpenAPI 3.1),
-// as the Connect protocol serves them. base.json has the parts that are in no .proto file.
+// Command protoc-gen-openapi is a protoc plugin. It describes the services of the package hizo.v1
+// in openapi.json (OpenAPI 3.1), as the Connect protocol serves them. base.json has the parts that
+// are not defined in a .proto file.
 package main
 
 import (
@@ -50,8 +51,8 @@ func main() {
 
 func ref(name string) object { return object{"$ref": "#/components/" + name} }
 
-// described adds the comments of the .proto file.
-func described(o object, c protogen.CommentSet) object {
+// withDescription adds the comments of the .proto file to o as its description.
+func withDescription(o object, c protogen.CommentSet) object {
 	if words := strings.Fields(string(c.Leading + " " + c.Trailing)); len(words) > 0 {
 		o["description"] = strings.Join(words, " ")
 	}
@@ -72,7 +73,7 @@ func (g generator) operation(m *protogen.Method) object {
 	if options, _ := m.Desc.Options().(*descriptorpb.MethodOptions); options.GetIdempotencyLevel() == descriptorpb.MethodOptions_IDEMPOTENCY_UNKNOWN {
 		op["parameters"] = []object{ref("parameters/requestId")}
 	}
-	return described(op, m.Comments)
+	return withDescription(op, m.Comments)
 }
 
 // message adds the schema of a message, and returns a reference to it.
@@ -80,9 +81,9 @@ func (g generator) message(m *protogen.Message) object {
 	name := string(m.Desc.FullName())
 	if g.schemas[name] == nil {
 		properties := object{}
-		g.schemas[name] = described(object{"type": "object", "properties": properties, "additionalProperties": false}, m.Comments)
+		g.schemas[name] = withDescription(object{"type": "object", "properties": properties, "additionalProperties": false}, m.Comments)
 		for _, f := range m.Fields {
-			properties[f.Desc.JSONName()] = described(g.field(f), f.Comments)
+			properties[f.Desc.JSONName()] = withDescription(g.field(f), f.Comments)
 		}
 	}
 	return ref("schemas/" + name)
@@ -98,7 +99,7 @@ func (g generator) field(f *protogen.Field) object {
 	return g.value(f)
 }
 
-// value follows https://protobuf.dev/programming-guides/json/.
+// value returns the schema of a field's value, by https://protobuf.dev/programming-guides/json/.
 func (g generator) value(f *protogen.Field) object {
 	switch kind := f.Desc.Kind(); kind {
 	case protoreflect.MessageKind:

@@ -1,10 +1,11 @@
-// Command sentences draws sentences of this repository at random, for readers who do not know the project.
+// Command sentences prints a random sample of this repository's sentences, for readability reviews.
 //
 //	sentences -root ROOT -seed 1 -n 100
 //
-// It chooses among package comments, comments of exported declarations, help texts and error messages in Go files, and the
-// prose of Markdown pages. Each line of its output is one sentence with its place and what the sentence describes. The same
-// seed on the same source draws the same sentences. The texts are good enough if such a reader misunderstands at most 3 of 100.
+// It samples package comments, comments of exported declarations, help texts and error messages in
+// Go files, and the prose of Markdown pages. Each output line has a sentence, its position and its
+// subject. The same seed on the same source gives the same sample. The target is that a reader who
+// does not know the project misunderstands at most 3 of 100.
 package main
 
 import (
@@ -25,7 +26,8 @@ import (
 	"strings"
 )
 
-// sentence is one sentence with its place. about is the declaration, flag or heading to which it belongs.
+// sentence is one sentence with its source position. about is the declaration, flag or heading to
+// which it belongs.
 type sentence struct {
 	file  string
 	line  int
@@ -48,7 +50,7 @@ func main() {
 	}
 }
 
-// draw returns n random sentences, in the order of their places.
+// draw returns n random sentences, in source order.
 func draw(all []sentence, seed uint64, n int) []sentence {
 	drawn := slices.Clone(all)
 	rand.New(rand.NewPCG(seed, 0)).Shuffle(len(drawn), func(i, j int) { drawn[i], drawn[j] = drawn[j], drawn[i] })

@@ -3,7 +3,7 @@
 #
 #   tools/tokens/run.sh [KIND...]      the kinds are those of setup.sh; default: all
 #
-# A token that should work must pass the conformance suite and `hizod check --token`, and carry a cluster. For any other token, Hizo must
+# A token that should work must pass the conformance suite and `hizod check --token`, and support a cluster. For any other token, Hizo must
 # say what it lacks and refuse to start. No test key may remain in either.
 #
 # It needs root. Each kind runs in namespaces of its own, so that its ports, services and changes to system directories end with it.

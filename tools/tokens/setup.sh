@@ -2,7 +2,7 @@
 # One function for each kind of token. run.sh calls it in an empty directory and in namespaces that end with the test.
 #
 # A function makes the tokens n1, n2 and n3 with the PINs in n1.pin, n2.pin and n3.pin. The PINs differ, so a node fails if it opens
-# another node's token. They protect nothing, so they may stand on command lines. A function sets:
+# another node's token. They protect nothing, so it is safe to pass them as arguments. A function sets:
 #
 #   module    the PKCS#11 library; empty for a TPM
 #   packages  the Debian packages whose versions belong to the result

@@ -14,12 +14,12 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// The limits.
+// Limits of the results.
 const (
-	minThroughput = 0.8     // of the requests a second of a client with a login
-	maxSlowdown   = 4       // times its usual p99
+	minThroughput = 0.8     // share of an authenticated client's normal throughput
+	maxSlowdown   = 4       // multiple of its normal p99 latency
 	maxMemory     = 1 << 30 // bytes: the limit of a node in deploy/kubernetes
-	maxGrowth     = 50e6    // bytes of audit log a day
+	maxGrowth     = 50e6    // audit log growth in bytes per day
 )
 
 type options struct {
@@ -64,11 +64,11 @@ func run(ctx context.Context, o options) error {
 		return err
 	}
 	for _, n := range c.Nodes {
-		dummy, err := start(role{Dummy: true}, n.NetnsPrefix()...)
+		runDummy, err := start(role{Dummy: true}, n.NetnsPrefix()...)
 		if err != nil {
 			return err
 		}
-		defer dummy.end()
+		defer runDummy.end()
 	}
 	var failures []error
 	if o.rounds > 0 {

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	callers = 64                     // calls at a time of the client with a login
-	window  = 500 * time.Millisecond // half a round; short, so that other work on the machine hits both halves alike
+	callers = 64                     // concurrent calls of the authenticated client
+	window  = 500 * time.Millisecond // half a round; short, so that background load affects both halves equally
 )
 
 // measureAttack measures one attack and prints its line of the table.
@@ -82,7 +82,7 @@ func measureAttack(ctx context.Context, c *testbed.Cluster, r role, rounds int) 
 	return errors.Join(failures...)
 }
 
-// reveal reveals a value for one window, as often as it can, and returns the time of each call.
+// reveal calls Reveal in a closed loop for one window, and returns the latency of each call.
 func reveal(ctx context.Context, c *testbed.Cluster) ([]time.Duration, error) {
 	var wg sync.WaitGroup
 	var took [callers][]time.Duration
@@ -146,8 +146,9 @@ func sealAndUnseal(ctx context.Context, c *testbed.Cluster) error {
 	return c.AwaitHealthy(ctx)
 }
 
-// growth measures how much the audit log grows while each origin attacks for half of the time, and nobody else calls. It counts the bytes
-// of an export, which has every record and every checkpoint as text, and is larger than what a node stores.
+// growth measures how much the audit log grows while each origin attacks for half of d and there
+// are no other clients. It measures the size of an export, which is text and therefore larger than
+// what a node stores.
 func growth(ctx context.Context, c *testbed.Cluster, d time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, d+2*time.Minute)
 	defer cancel()
@@ -159,7 +160,8 @@ func growth(ctx context.Context, c *testbed.Cluster, d time.Duration) error {
 		return err
 	}
 	for _, origin := range origins {
-		// Handshakes leave the other attacks few connections. False logins alone cause more kinds of records.
+		// The handshake flood leaves few connections for the other attacks, so false logins also
+		// run alone, where they cause more kinds of audit records.
 		for _, attack := range []string{"false-logins", allAttacks} {
 			part, cancel := context.WithTimeout(ctx, d/4)
 			role{Origin: origin, Attack: attack, Port: testbed.ClientPort}.attacker().Run(part)
@@ -182,7 +184,7 @@ func growth(ctx context.Context, c *testbed.Cluster, d time.Duration) error {
 	return nil
 }
 
-// signAuditLog has the members sign all records, which they do for a backup, and returns their number.
+// signAuditLog forces a signed checkpoint by creating a backup, and returns its size in records.
 func signAuditLog(ctx context.Context, c *testbed.Cluster) (uint64, error) {
 	if _, err := c.Admin.Backups().CreateBackup(ctx, &hizov1.CreateBackupRequest{}); err != nil {
 		return 0, err

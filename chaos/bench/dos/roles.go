@@ -15,7 +15,7 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// role is the task of another process of this program: a dummy server, or an attacker.
+// role says what a child process does: it is either a dummy server or an attacker.
 type role struct {
 	Dummy  bool
 	Origin flood.Origin
@@ -39,7 +39,7 @@ func runRole(ctx context.Context, text string) error {
 		return err
 	}
 	if r.Dummy {
-		return dummy()
+		return runDummy()
 	}
 	c := r.attacker()
 	c.Run(ctx)
@@ -49,9 +49,9 @@ func runRole(ctx context.Context, text string) error {
 	return nil
 }
 
-// dummy is the cheapest possible server: it closes every connection. So all work that a node does
-// for an attacker counts against the node.
-func dummy() error {
+// runDummy runs the baseline server, which closes every connection immediately. Comparing a node
+// with it isolates the work that the node does for an attacker.
+func runDummy() error {
 	l, err := net.Listen("tcp", fmt.Sprint(":", dummyPort))
 	for err == nil {
 		var conn net.Conn
@@ -64,10 +64,10 @@ func dummy() error {
 
 type process struct {
 	*exec.Cmd
-	ran time.Duration // without its pauses
+	ran time.Duration // excluding the time it was paused
 }
 
-// start starts a process that may use one core. prefix goes in front of its command line.
+// start starts a child process with GOMAXPROCS=1. prefix is prepended to its command line.
 func start(r role, prefix ...string) (*process, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -90,7 +90,7 @@ func (p *process) during(f func()) {
 	p.ran += time.Since(begun)
 }
 
-// finish stops an attacker, and returns its share of a core.
+// finish stops an attacker, and returns its CPU usage as a fraction of one core.
 func (p *process) finish() (float64, error) {
 	_ = p.Process.Signal(syscall.SIGTERM)
 	_ = p.Process.Signal(syscall.SIGCONT)

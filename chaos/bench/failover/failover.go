@@ -38,12 +38,12 @@ func Run(ctx context.Context, args []string) error {
 	return measure(ctx, o, os.Stdout)
 }
 
-// kind is a way in which leadership ends.
+// kind is one way to take leadership away from the leader.
 type kind struct {
 	id, name string
 	sig      syscall.Signal // 0: the leader transfers leadership and keeps running
 	aim      time.Duration
-	bucket   time.Duration // of the histogram
+	bucket   time.Duration // bucket width of the histogram
 }
 
 var kinds = []kind{
@@ -123,7 +123,7 @@ func histogram(k kind, gaps []time.Duration) string {
 	return b.String()
 }
 
-// Marks of the part of the documentation that this program writes.
+// Markers around the generated part of docs/failover.md.
 const (
 	beginMarker = "<!-- figures of make bench SCENARIO=failover: begin -->\n"
 	endMarker   = "<!-- figures of make bench SCENARIO=failover: end -->\n"

@@ -41,15 +41,16 @@ func TestResultsGoBetweenTheMarkers(t *testing.T) {
 	}
 }
 
-// A leader that hands over answers on for a moment after it was told to: that is not the end of the hand-over.
+// The old leader keeps responding for a moment after it was told to transfer leadership. Those
+// responses must not end the trial.
 func TestLeadershipTransferIsMeasuredToItsEnd(t *testing.T) {
 	from := time.Now()
 	at := func(ms time.Duration) time.Time { return from.Add(ms * time.Millisecond) }
 	w := newTrial(from, 2)
-	w.acked(0, at(-3), at(1)) // was under way
+	w.acked(0, at(-3), at(1)) // already in flight
 	w.acked(0, at(1), at(4))  // by the old leader
 	w.acked(1, at(2), at(5))
-	w.acked(0, at(4), at(65)) // waited for the next one
+	w.acked(0, at(4), at(65)) // waited for the new leader
 	w.gone = at(66)
 	w.acked(1, at(5), at(67))
 	w.acked(0, at(66), at(69))
@@ -57,7 +58,7 @@ func TestLeadershipTransferIsMeasuredToItsEnd(t *testing.T) {
 		t.Errorf("%d writers are awaited, want 1", w.left)
 	}
 	w.acked(1, at(67), at(70))
-	w.acked(0, at(70), at(900)) // of later
+	w.acked(0, at(70), at(900)) // after the trial
 	if w.gap != 60*time.Millisecond || w.stall != 62*time.Millisecond || w.left != 0 {
 		t.Errorf("gap %v, stall %v, %d left", w.gap, w.stall, w.left)
 	}

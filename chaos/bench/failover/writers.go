@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// writers write all the time. Each writer has its own secret, so the number of versions shows how many writes took effect.
+// writers are clients that write continuously. Each has its own secret, so the number of versions
+// shows how many writes took effect.
 type writers struct {
 	c *testbed.Cluster
 
@@ -24,8 +25,9 @@ type writers struct {
 	trial   *trial
 }
 
-// trial measures one trial. It begins when the leader is killed or told to transfer leadership. It ends when every writer has got an answer
-// to a write that it began after the leader was gone. Until then, answers may still come from the old leader.
+// trial holds the measurements of one leader change. It begins when the leader is killed or told to
+// transfer leadership. It ends when every writer has completed a write that it began after the
+// leader was gone, because earlier responses may come from the old leader.
 type trial struct {
 	from, gone time.Time     // gone is zero until the leader is gone
 	last       time.Time     // time of the newest acknowledgement of a write that began after from
@@ -70,7 +72,8 @@ func (w *writers) beginTrial() *trial {
 	return w.trial
 }
 
-// awaitTrial waits for the end of a trial. gone is the time since when the leader has been gone.
+// awaitTrial waits until the trial is complete. gone is the time at which the old leader stopped
+// leading.
 func (w *writers) awaitTrial(t *trial, gone time.Time) (gap, stall time.Duration, err error) {
 	w.mu.Lock()
 	t.gone = gone
@@ -86,7 +89,7 @@ func (w *writers) awaitTrial(t *trial, gone time.Time) (gap, stall time.Duration
 }
 
 func (w *writers) run(ctx context.Context, i int) {
-	// Not Cluster.Client, because the measurement is of a client with the default timeouts.
+	// Cluster.Client shortens the attempt timeout, and this scenario measures the default.
 	c, err := client.New(client.Config{Addrs: w.c.Addrs(), CA: w.c.CA, Token: client.Token(w.c.Token())})
 	if err != nil {
 		w.failed[i] = err

@@ -11,7 +11,7 @@ import (
 	"github.com/hizo/hizo/chaos/bench/internal/harness"
 )
 
-// call is a request with a number.
+// call sends request number i.
 type call func(ctx context.Context, i int) error
 
 func path(i int) string { return fmt.Sprintf("models/%05d", i%secrets) }
@@ -26,8 +26,9 @@ func (b *bench) reveal(ctx context.Context, i int) error {
 	return err
 }
 
-// beside makes calls, at most one in each pause, while work runs. It returns how many milliseconds each call took.
-func beside(ctx context.Context, pause time.Duration, do call, work func() error) (took []float64, err error) {
+// callDuring repeats a call, at most once per pause, while work runs. It returns the latency of
+// each call in milliseconds.
+func callDuring(ctx context.Context, pause time.Duration, do call, work func() error) (took []float64, err error) {
 	done := make(chan error, 1)
 	go func() { done <- work() }()
 	for tick := time.Tick(pause); ; {
@@ -42,28 +43,28 @@ func beside(ctx context.Context, pause time.Duration, do call, work func() error
 	}
 }
 
-// costs has what one call cost the leader, for each round.
+// costs holds the leader's cost per call, with one element for each round.
 type costs struct {
 	micros, kib, perSecond []float64
-	relative               []float64 // its CPU time, divided by that of a follower
+	relative               []float64 // the leader's CPU time divided by a follower's
 }
 
-func (b *bench) round(ctx context.Context, c *costs, n, atOnce int, do call) error {
+func (b *bench) round(ctx context.Context, c *costs, n, concurrency int, do call) error {
 	leader, err := b.AwaitLeader(ctx)
 	if err != nil {
 		return err
 	}
 	follower := b.Nodes[leader.Number%len(b.Nodes)]
-	beside, err5 := follower.CPUTime()
+	callDuring, err5 := follower.CPUTime()
 	spent, err1 := leader.CPUTime()
 	read, err2 := leader.Proc("io", "rchar")
 	begun := time.Now()
-	err = harness.Repeat(ctx, n, atOnce, do)
+	err = harness.Repeat(ctx, n, concurrency, do)
 	c.perSecond = append(c.perSecond, float64(n)/time.Since(begun).Seconds())
 	spentAfter, err3 := leader.CPUTime()
 	readAfter, err4 := leader.Proc("io", "rchar")
 	besideAfter, err6 := follower.CPUTime()
-	c.relative = append(c.relative, float64(spentAfter-spent)/float64(besideAfter-beside))
+	c.relative = append(c.relative, float64(spentAfter-spent)/float64(besideAfter-callDuring))
 	c.micros = append(c.micros, float64((spentAfter-spent).Microseconds())/float64(n))
 	c.kib = append(c.kib, float64(readAfter-read)/1024/float64(n))
 	return errors.Join(err, err1, err2, err3, err4, err5, err6)
@@ -71,15 +72,15 @@ func (b *bench) round(ctx context.Context, c *costs, n, atOnce int, do call) err
 
 const rounds = 7
 
-// cost adds the median cost of a call.
-func (b *bench) cost(ctx context.Context, name string, n, atOnce int, do call) error {
+// cost measures a call in several rounds, and reports its median cost.
+func (b *bench) cost(ctx context.Context, name string, n, concurrency int, do call) error {
 	var c costs
 	for range rounds {
-		if err := b.round(ctx, &c, n, atOnce, do); err != nil {
+		if err := b.round(ctx, &c, n, concurrency, do); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
 	b.add(figure{name: name + ": CPU time", unit: "µs", value: harness.Quantile(c.micros, 0.5), compared: true})
-	b.add(figure{name: name + ": bytes read", unit: "KiB", value: harness.Quantile(c.kib, 0.5), compared: true, least: 4}) // a block of a table
+	b.add(figure{name: name + ": bytes read", unit: "KiB", value: harness.Quantile(c.kib, 0.5), compared: true, least: 4}) // the size of an SSTable block
 	return nil
 }

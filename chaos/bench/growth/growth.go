@@ -37,12 +37,12 @@ func Run(ctx context.Context, args []string) error {
 	return compare(ctx, o)
 }
 
-// figure is one number about one cluster.
+// figure is one measurement of one cluster.
 type figure struct {
 	name, unit string
 	value      float64
-	compared   bool    // the large cluster may have twice the small one's value
-	least      float64 // in that comparison, smaller values count as this
+	compared   bool    // the large cluster's value must be at most twice the small one's
+	least      float64 // smaller values are rounded up to this for the comparison
 	most       float64 // a limit for the large cluster; 0: none
 }
 
@@ -97,7 +97,7 @@ func (b *bench) add(f figure) {
 }
 
 func measure(ctx context.Context, o options, hizod string, records int) ([]figure, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Hour) // the administrator's login lasts that long
+	ctx, cancel := context.WithTimeout(ctx, time.Hour) // the lifetime of the administrator's token
 	defer cancel()
 	defer testbed.RemoveNetwork(o.Nodes)
 	o.Hizod = hizod
@@ -107,7 +107,7 @@ func measure(ctx context.Context, o options, hizod string, records int) ([]figur
 	}
 	defer c.Close()
 	b := &bench{Cluster: c, records: records}
-	if err := b.age(ctx); err != nil {
+	if err := b.populate(ctx); err != nil {
 		return nil, fmt.Errorf("populate the cluster: %w", err)
 	}
 	for _, step := range []struct {
@@ -115,7 +115,7 @@ func measure(ctx context.Context, o options, hizod string, records int) ([]figur
 		do   func(context.Context) error
 	}{
 		{"start", b.start}, {"calls", b.calls}, {"watches", b.watches}, {"audit", b.audit}, {"backup", b.backup},
-		{"return", b.absent}, {"leak", b.leak}, {"policies", b.policies},
+		{"return", b.catchUp}, {"leak", b.leak}, {"policies", b.policies},
 	} {
 		if o.only == "" || strings.Contains(o.only, step.name) {
 			if err := step.do(ctx); err != nil {

@@ -22,9 +22,10 @@ import (
 
 const secrets = 20_000
 
-// age makes a real cluster with secrets and stops it. Then it applies reveals to the leader's state until the log has its size, and
-// starts all nodes from a snapshot of that.
-func (b *bench) age(ctx context.Context) error {
+// populate writes the secrets and stops the cluster. It then applies reveal records directly to the
+// leader's state until the audit log has b.records records, and restarts all nodes from a snapshot
+// of that state.
+func (b *bench) populate(ctx context.Context) error {
 	if _, err := b.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"}); err != nil {
 		return err
 	}
@@ -66,7 +67,7 @@ func (b *bench) fill(ctx context.Context, n *testbed.Node, voters raft.Configura
 		return err
 	}
 	defer func() { err = errors.Join(err, store.Close()) }()
-	var entry fsm.Entry // the real reveals, again and again
+	var entry fsm.Entry // the real reveal records, to be applied repeatedly
 	for r, err := range store.AuditRecords(0, store.AuditSize()) {
 		if err != nil {
 			return err
@@ -106,7 +107,8 @@ func (b *bench) fill(ctx context.Context, n *testbed.Node, voters raft.Configura
 	return point.Persist(sink)
 }
 
-// clone replaces a directory by a copy of another. Tables are hard links, because they never change.
+// clone replaces the directory to with a copy of from. SSTables are hard-linked, because they are
+// immutable.
 func clone(from, to string) error {
 	if err := os.RemoveAll(to); err != nil {
 		return err

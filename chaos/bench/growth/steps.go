@@ -32,11 +32,12 @@ func (b *bench) calls(ctx context.Context) error {
 	return errors.Join(b.cost(ctx, "reveal", 1000, 16, b.reveal), b.cost(ctx, "put", 1000, 16, b.put))
 }
 
-// watches measures puts while the leader has 10 and 2,000 watches of other secrets, in turns. The speed of a machine drifts by more
-// than the 10 % in question. So the ratio measures the leader against a follower, which applies the same puts and has no watches.
+// watches measures puts while the leader has, alternately, 10 and 2,000 watches of other secrets. A
+// machine's speed drifts by more than the 10 % limit, so the leader's CPU time is normalized by
+// that of a follower, which applies the same puts and has no watches.
 func (b *bench) watches(ctx context.Context) error {
 	var tokens []string
-	for _, name := range []string{"w1", "w2", "w3", "w4"} { // one principal may not have that many watches
+	for _, name := range []string{"w1", "w2", "w3", "w4"} { // the number of watches per principal is limited
 		password := []byte(b.Password)
 		_, err1 := b.Admin.Identities().CreateUser(ctx, &hizov1.CreateUserRequest{Name: name, Password: password})
 		_, err2 := b.Admin.Identities().GrantRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: name})
@@ -83,16 +84,17 @@ func (b *bench) watched(ctx context.Context, c *costs, tokens []string, n int) e
 		}
 		return err
 	})
-	// The first puts are not counted, because the leader's heap has to find its new size. Each part outlasts a cycle of the garbage collector.
+	// The first batch of puts is a warm-up that lets the leader's heap size settle. Each batch is
+	// longer than a GC cycle.
 	return errors.Join(err, harness.Repeat(ctx, 17_000, 64, b.put), b.round(ctx, c, 17_000, 64, b.put))
 }
 
 func (b *bench) audit(ctx context.Context) error {
-	verified, err := b.signed(ctx)
+	verified, err := b.awaitCheckpoint(ctx)
 	if err := errors.Join(err, harness.Repeat(ctx, 1000, 64, b.reveal)); err != nil {
 		return err
 	}
-	if _, err := b.signed(ctx); err != nil {
+	if _, err := b.awaitCheckpoint(ctx); err != nil {
 		return err
 	}
 	prove := func(ctx context.Context, i int) error {
@@ -111,7 +113,8 @@ func (b *bench) audit(ctx context.Context) error {
 			}
 		}
 	}
-	// This is the call of `hizo audit verify --state`. The command itself would first have to verify the whole log, which takes minutes.
+	// `hizo audit verify --state` makes this call. The command itself would first have to verify
+	// the whole log, which takes minutes.
 	verify := func(ctx context.Context, _ int) error {
 		_, err := b.ExportSize(ctx, verified)
 		return err
@@ -119,8 +122,8 @@ func (b *bench) audit(ctx context.Context) error {
 	return errors.Join(b.cost(ctx, "verify 1,000 new records", 1, 1, verify), b.cost(ctx, "prove", 50, 1, prove), b.cost(ctx, "search with --until", 2, 1, search))
 }
 
-// signed waits for the next checkpoint, and returns its size.
-func (b *bench) signed(ctx context.Context) (size uint64, err error) {
+// awaitCheckpoint waits for the next audit checkpoint, and returns its size.
+func (b *bench) awaitCheckpoint(ctx context.Context) (size uint64, err error) {
 	first, _ := b.Admin.Audit().LatestCheckpoint(ctx, &hizov1.CheckpointRequest{})
 	err = testbed.Await(ctx, "the next checkpoint", func(ctx context.Context) error {
 		now, err := b.Admin.Audit().LatestCheckpoint(ctx, &hizov1.CheckpointRequest{})
@@ -132,11 +135,12 @@ func (b *bench) signed(ctx context.Context) (size uint64, err error) {
 	return size, err
 }
 
-// backup times reads during backups, which go on for at least half a minute, and then for equally long without one.
+// backup measures read latency during at least 30 s of back-to-back backups, and then for the same
+// time without backups.
 func (b *bench) backup(ctx context.Context) error {
 	const pause = 5 * time.Millisecond
 	begun, made := time.Now(), 0
-	during, err := beside(ctx, pause, b.reveal, func() (err error) {
+	during, err := callDuring(ctx, pause, b.reveal, func() (err error) {
 		for ; err == nil && time.Since(begun) < 30*time.Second; made++ {
 			_, err = b.Admin.Backups().CreateBackup(ctx, &hizov1.CreateBackupRequest{})
 		}
@@ -146,7 +150,7 @@ func (b *bench) backup(ctx context.Context) error {
 		return err
 	}
 	took := time.Since(begun)
-	without, err := beside(ctx, pause, b.reveal, func() error { time.Sleep(took); return nil })
+	without, err := callDuring(ctx, pause, b.reveal, func() error { time.Sleep(took); return nil })
 	b.add(figure{name: "a backup takes", unit: "s", value: took.Seconds() / float64(made)})
 	b.add(figure{name: "reads during a backup: p99.9", unit: "ms", value: harness.Quantile(during, 0.999), compared: true})
 	b.add(figure{name: "reads without a backup: p99.9", unit: "ms", value: harness.Quantile(without, 0.999)})
@@ -155,8 +159,9 @@ func (b *bench) backup(ctx context.Context) error {
 	return err
 }
 
-// absent lets a node return that needs a snapshot, while the log grows by 1 MB a second.
-func (b *bench) absent(ctx context.Context) error {
+// catchUp measures how a node catches up from a snapshot while the Raft log grows by 1 MB per
+// second.
+func (b *bench) catchUp(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
 	leader, err := b.AwaitLeader(ctx)
@@ -176,7 +181,7 @@ func (b *bench) absent(ctx context.Context) error {
 	if err := errors.Join(err, err1, away.Start()); err != nil {
 		return err
 	}
-	if _, err := beside(ctx, 500*time.Millisecond, ballast, func() error { return b.AwaitHealthy(ctx) }); err != nil {
+	if _, err := callDuring(ctx, 500*time.Millisecond, ballast, func() error { return b.AwaitHealthy(ctx) }); err != nil {
 		return err
 	}
 	if installations() == installed {
@@ -192,7 +197,7 @@ func (b *bench) absent(ctx context.Context) error {
 	return errors.Join(err1, err2)
 }
 
-// policies puts 500 policies twice into a cluster that has just started.
+// policies measures the leader's memory after a restart and two writes each of 500 policies.
 func (b *bench) policies(ctx context.Context) error {
 	if _, err := b.Restart(ctx); err != nil {
 		return err
@@ -202,8 +207,8 @@ func (b *bench) policies(ctx context.Context) error {
 	return err
 }
 
-// leak compares the memory after 10 and after 10,000 policy puts. The first writes of any kind fill buffers of the database, whose size
-// is fixed. So puts of secrets come before.
+// leak compares the leader's memory after 10 and after 10,000 policy puts. It writes secrets first,
+// to fill the database's fixed-size buffers.
 func (b *bench) leak(ctx context.Context) error {
 	if _, err := b.Restart(ctx); err != nil {
 		return err
@@ -217,7 +222,8 @@ func (b *bench) leak(ctx context.Context) error {
 	return errors.Join(err1, err2)
 }
 
-// putPolicies makes n puts to so many policies, and returns the memory of the leader in MB.
+// putPolicies spreads n puts over the given number of policy names, and returns the leader's memory
+// in MB.
 func (b *bench) putPolicies(ctx context.Context, n, names int) (float64, error) {
 	if err := harness.Repeat(ctx, n, 1, func(ctx context.Context, i int) error {
 		text := fmt.Sprintf(`permit (principal == Hizo::Workload::"w%d", action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`, i)

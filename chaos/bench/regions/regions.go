@@ -31,8 +31,8 @@ const (
 
 func (r region) String() string { return string(rune('A' + r)) }
 
-// trip returns the time of a round trip between two regions.
-func trip(a, b region) time.Duration {
+// rtt returns the round-trip time between two regions.
+func rtt(a, b region) time.Duration {
 	return time.Millisecond * [4][4]time.Duration{{0, 30, 80, 250}, {30, 0, 150, 250}, {80, 150, 0, 250}, {250, 250, 250, 0}}[a][b]
 }
 
@@ -47,7 +47,7 @@ type bench struct {
 	hizo      string
 	samples   int
 	load      time.Duration
-	workloads int // made so far
+	workloads int // number of workloads created so far
 }
 
 // Run runs the scenario with these command-line arguments.
@@ -76,7 +76,7 @@ func (b *bench) run(ctx context.Context, cfg testbed.Config) (err error) {
 		return err
 	}
 	defer b.Close()
-	if err := b.fill(ctx); err != nil {
+	if err := b.populate(ctx); err != nil {
 		return fmt.Errorf("populate the cluster: %w", err)
 	}
 	nodes := map[netip.Addr]int{}
@@ -86,9 +86,9 @@ func (b *bench) run(ctx context.Context, cfg testbed.Config) (err error) {
 	for _, n := range b.Nodes {
 		wire, err := testbed.NewLatency(n.Number, func(from, to netip.Addr) time.Duration {
 			if receiver, ok := nodes[to]; ok && receiver != n.Number {
-				return 0 // the receiver's wire delays it
+				return 0 // the receiver's link adds the delay
 			}
-			return trip(regionOf(from), regionOf(to)) / 2
+			return rtt(regionOf(from), regionOf(to)) / 2
 		})
 		if err != nil {
 			return err
@@ -104,8 +104,9 @@ func (b *bench) run(ctx context.Context, cfg testbed.Config) (err error) {
 
 func (b *bench) path(name string) string { return filepath.Join(b.Dir, name) }
 
-// fill makes the cluster, with a secret that all workloads may have injected, and the files for hizo.
-func (b *bench) fill(ctx context.Context) error {
+// populate creates a secret that all workloads can inject, and writes the CA and token files for
+// hizo.
+func (b *bench) populate(ctx context.Context) error {
 	if err := b.Admin.Close(); err != nil {
 		return err
 	}
@@ -121,7 +122,8 @@ func (b *bench) fill(ctx context.Context) error {
 	return errors.Join(vault, put, policy, os.WriteFile(b.path("ca"), b.CA, 0o600), os.WriteFile(b.path("token"), []byte(b.Token()), 0o600))
 }
 
-// failOver kills the leader and starts it again. A client in A reveals until that node leads again, and no call may fail.
+// failOver kills the leader and restarts it. A client in region A calls Reveal until that node
+// leads again; any failed call is an error.
 func (b *bench) failOver(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()

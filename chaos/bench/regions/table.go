@@ -20,13 +20,13 @@ import (
 
 const (
 	connecting = 3   // round trips: TCP, TLS, and the settings of HTTP/2
-	limit      = 1.5 // times the round trips that the protocol needs
+	limit      = 1.5 // maximum ratio of the measured latency to the protocol's round trips
 )
 
-// sample does something once, and returns how long it took.
+// sample runs an operation once, and returns its latency.
 type sample func() (time.Duration, error)
 
-// median takes b.samples samples, and more if that takes less than a second.
+// median returns the median of at least b.samples samples, taken over at least one second.
 func (b *bench) median(one sample) (time.Duration, error) {
 	var all []time.Duration
 	for begun := time.Now(); len(all) < b.samples || time.Since(begun) < time.Second; {
@@ -55,7 +55,7 @@ func (b *bench) table(ctx context.Context) error {
 	return errors.Join(slow...)
 }
 
-// row measures from one region. missed are the figures above the limit.
+// row measures from one region. missed has an error for each result above the limit.
 func (b *bench) row(ctx context.Context, r region) (cells []string, missed []error, err error) {
 	connected, err := b.client(r, b.Addrs())
 	if err != nil {
@@ -87,7 +87,7 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 		}
 		took -= c.start
 		trips := c.connections*connecting + c.calls
-		needs := trips*trip(r, regionA) + c.calls*trip(regionA, regionB)
+		needs := trips*rtt(r, regionA) + c.calls*rtt(regionA, regionB)
 		ratio := float64(took) / float64(needs)
 		cells = append(cells, fmt.Sprintf("**%d** (%d+%d = %d, %.2f×)", took.Milliseconds(), trips, c.calls, needs.Milliseconds(), ratio))
 		if ratio < 0.8 && c.start == 0 {
@@ -100,7 +100,7 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 	var rate float64
 	for _, clients := range []int{16, 64} {
 		var took time.Duration
-		if took, rate, err = b.crowd(ctx, r, clients); err != nil {
+		if took, rate, err = b.measureLoad(ctx, r, clients); err != nil {
 			return nil, nil, fmt.Errorf("%d clients: %w", clients, err)
 		}
 		cells = append(cells, fmt.Sprint(took.Milliseconds()))
@@ -149,7 +149,8 @@ func (b *bench) command(ctx context.Context, r region, tokenFile string, args ..
 	}
 }
 
-// job runs a command that logs in. Each sample has a new workload, because the logins of one account are limited.
+// job returns a sample of a command that logs in. Each sample uses a new workload, because logins
+// are rate-limited per account.
 func (b *bench) job(ctx context.Context, r region, command, workloadFlag string, args ...string) sample {
 	return func() (time.Duration, error) {
 		b.workloads++
@@ -168,8 +169,9 @@ func (b *bench) job(ctx context.Context, r region, command, workloadFlag string,
 	}
 }
 
-// crowd has clients with a connection each reveal without a pause. It returns the median, and the reveals a second.
-func (b *bench) crowd(ctx context.Context, r region, clients int) (time.Duration, float64, error) {
+// measureLoad runs closed-loop clients, each on its own connection. It returns the median latency
+// and the reveals per second.
+func (b *bench) measureLoad(ctx context.Context, r region, clients int) (time.Duration, float64, error) {
 	each, errs := make([][]time.Duration, clients), make([]error, clients)
 	var connected, done sync.WaitGroup
 	connected.Add(clients)

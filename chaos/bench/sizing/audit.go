@@ -17,8 +17,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// parts prints where the bytes of an audit record go.
-func (w *world) parts() error {
+// printRecordSize prints the size of an audit record, broken down by key prefix.
+func (w *bench) printRecordSize() error {
 	sizes := map[string]int{}
 	err := w.store.Replicated(func(key, value []byte) error {
 		prefix, _, _ := bytes.Cut(key, []byte("/"))
@@ -46,8 +46,9 @@ func (w *world) parts() error {
 	return err
 }
 
-// searches prints how long the store takes to find the newest 100 records of a question, in the whole log.
-func (w *world) searches() error {
+// printSearchTimes prints how long the store takes to find the newest 100 matches of each query in
+// the whole log.
+func (w *bench) printSearchTimes() error {
 	fmt.Fprint(w.out, "\n| search | rows | median of 5 |\n|---|---:|---:|\n")
 	for _, s := range []struct {
 		name string
@@ -84,8 +85,8 @@ func (w *world) searches() error {
 	return nil
 }
 
-// compare runs this program of another commit, and prints both results.
-func (w *world) compare(grown int64, cpu time.Duration) error {
+// compare runs this scenario with the binary of another commit, and prints both results.
+func (w *bench) compare(grown int64, cpu time.Duration) error {
 	cmd := exec.Command(w.before, "sizing", "-dir", w.dir+"/before", "-secrets", strconv.Itoa(w.secrets), "-records", strconv.Itoa(w.records))
 	cmd.Stderr = os.Stderr
 	table, err := cmd.Output()

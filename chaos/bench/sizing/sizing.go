@@ -51,8 +51,8 @@ func Run(ctx context.Context, args []string) error {
 	return measure(ctx, o)
 }
 
-// world has the state of one node and the source of its records.
-type world struct {
+// bench holds the state machine of one node, and generates the commands for it.
+type bench struct {
 	fsmtest.Builder
 	options
 	store   *fsm.Store
@@ -66,8 +66,9 @@ type world struct {
 	out     io.Writer
 }
 
-// perEntry is the number of records in a log entry of a busy cluster. With one entry every 20 ms that is 3,200 records per second. At this
-// speed, the state still remembers the request ids of all puts at the end, as it would on a busy day.
+// A busy cluster commits an entry of perEntry records every pace milliseconds, or 3,200 records per
+// second. At this rate the state still holds the request IDs of all puts at the end of the run, as
+// it would on a busy day.
 const (
 	perEntry = 64
 	pace     = 20
@@ -78,7 +79,7 @@ func measure(ctx context.Context, o options) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(o.dir)) }()
-	w := &world{options: o, rng: mathrand.New(mathrand.NewPCG(1, 2)), out: os.Stdout}
+	w := &bench{options: o, rng: mathrand.New(mathrand.NewPCG(1, 2)), out: os.Stdout}
 	if o.out != "" {
 		f, err := os.Create(o.out)
 		if err != nil {
@@ -91,7 +92,7 @@ func measure(ctx context.Context, o options) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, w.store.Close()) }()
-	fmt.Fprintf(w.out, "%d processors, %s, %s\n\n", runtime.NumCPU(), runtime.Version(), time.Now().UTC().Format("2006-01-02"))
+	fmt.Fprintf(w.out, "%d CPUs, %s, %s\n\n", runtime.NumCPU(), runtime.Version(), time.Now().UTC().Format("2006-01-02"))
 	fmt.Fprintln(w.out, "| state | on disk | memory, running | memory, after a restart | restart | snapshot | a record applies in | a secret is found in (p50, p99) |")
 	fmt.Fprintln(w.out, "|---|---:|---:|---:|---:|---:|---:|---:|")
 	if err := w.row("empty"); err != nil {
@@ -111,13 +112,13 @@ func measure(ctx context.Context, o options) (err error) {
 		return err
 	}
 	cpu, err := testbed.CPUTime(os.Getpid())
-	if err := errors.Join(err, w.parts(), w.searches()); err != nil || o.before == "" || o.records <= o.secrets {
+	if err := errors.Join(err, w.printRecordSize(), w.printSearchTimes()); err != nil || o.before == "" || o.records <= o.secrets {
 		return err
 	}
 	return w.compare(w.disk-small, cpu)
 }
 
-func (w *world) open() (err error) {
+func (w *bench) open() (err error) {
 	if w.store, err = fsm.Open(fsm.Options{Dir: filepath.Join(w.dir, "state")}); err != nil {
 		return err
 	}
@@ -125,7 +126,7 @@ func (w *world) open() (err error) {
 	return err
 }
 
-func (w *world) begin() error {
+func (w *bench) begin() error {
 	if err := w.open(); err != nil {
 		return err
 	}
@@ -162,7 +163,7 @@ func vault(i int) string { return fmt.Sprintf("team-%d", i%vaults) }
 
 func path(i int) string { return fmt.Sprintf("models/%04d/training/%07d", i%1000, i) }
 
-func (w *world) put(i int) (fsm.Command, error) {
+func (w *bench) put(i int) (fsm.Command, error) {
 	v, p := vault(i), path(i)
 	var password [24]byte
 	rand.Read(password[:])
@@ -181,7 +182,7 @@ func (w *world) put(i int) (fsm.Command, error) {
 	return c, err
 }
 
-func (w *world) read(int) (fsm.Command, error) {
+func (w *bench) read(int) (fsm.Command, error) {
 	i := w.rng.IntN(w.secrets)
 	c := w.Read(fmt.Sprintf("workload/train-%d", i%500), fsm.Ref{Vault: vault(i), Path: path(i)})
 	var err error
@@ -190,11 +191,11 @@ func (w *world) read(int) (fsm.Command, error) {
 }
 
 // sealed encrypts the private part of an audit record: 64 bytes for address, reason, request id and claims.
-func (w *world) sealed() ([]byte, error) {
+func (w *bench) sealed() ([]byte, error) {
 	return envelope.SealAudit(w.ring, 1, []byte("bind"), make([]byte, 64))
 }
 
-func (w *world) fill(ctx context.Context, n int, command func(int) (fsm.Command, error)) error {
+func (w *bench) fill(ctx context.Context, n int, command func(int) (fsm.Command, error)) error {
 	w.spent = 0
 	for i := range n {
 		c, err := command(i)
@@ -213,10 +214,10 @@ func (w *world) fill(ctx context.Context, n int, command func(int) (fsm.Command,
 	return err
 }
 
-func (w *world) add(c fsm.Command) { w.entry = append(w.entry, c) }
+func (w *bench) add(c fsm.Command) { w.entry = append(w.entry, c) }
 
 // flush applies the collected records as one entry.
-func (w *world) flush() error {
+func (w *bench) flush() error {
 	if len(w.entry) == 0 {
 		return nil
 	}
@@ -235,7 +236,7 @@ func (w *world) flush() error {
 }
 
 // row measures the node and prints a row of the table.
-func (w *world) row(what string) error {
+func (w *bench) row(what string) error {
 	running, err := memory()
 	if err != nil {
 		return err
@@ -263,14 +264,14 @@ func (w *world) row(what string) error {
 	if err != nil {
 		return err
 	}
-	p50, p99 := w.find()
+	p50, p99 := w.timeLookups()
 	fmt.Fprintf(w.out, "| %s | %s | %s | %s | %v | %v | %v | %v, %v |\n", what, mib(w.disk), mib(running), mib(after),
 		restart.Round(time.Millisecond), took.Round(time.Millisecond), w.spent.Round(100*time.Nanosecond),
 		p50.Round(100*time.Nanosecond), p99.Round(100*time.Nanosecond))
 	return nil
 }
 
-func (w *world) snapshot() (time.Duration, error) {
+func (w *bench) snapshot() (time.Duration, error) {
 	begun := time.Now()
 	point, err := w.store.Snapshot()
 	if err != nil {
@@ -287,8 +288,8 @@ func (w *world) snapshot() (time.Duration, error) {
 	return time.Since(begun), nil
 }
 
-// find reads random secrets. Most of them are not in a cache.
-func (w *world) find() (p50, p99 time.Duration) {
+// timeLookups measures reads of random secrets, most of which miss the cache.
+func (w *bench) timeLookups() (p50, p99 time.Duration) {
 	took := make([]time.Duration, 10_000)
 	for n := range took {
 		i := w.rng.IntN(max(w.secrets, 1))

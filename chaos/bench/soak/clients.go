@@ -17,7 +17,7 @@ import (
 
 const (
 	vault   = "ml"
-	secrets = 1009 // a prime, so that each kind of request meets all secrets
+	secrets = 1009 // a prime, so that each kind of request cycles through all secrets
 	rotated = "rotated"
 )
 
@@ -53,7 +53,7 @@ func (l *load) put(ctx context.Context, i int) error {
 	return err
 }
 
-// request makes one put for three reveals.
+// request sends request number i. One in four is a put, and the others are reveals.
 func (l *load) request(ctx context.Context, i int) (err error) {
 	begun := time.Now()
 	if i%4 == 0 {
@@ -65,7 +65,7 @@ func (l *load) request(ctx context.Context, i int) (err error) {
 		}
 	}
 	if err == nil {
-		l.answered.Add(1)
+		l.completed.Add(1)
 		l.latency.add(time.Since(begun).Seconds() * 1000)
 	}
 	return err
@@ -100,7 +100,7 @@ func (l *load) job(ctx context.Context, i int) error {
 	return err
 }
 
-// watch follows the vault over a new connection for some changes.
+// watch opens a watch of the vault on a new connection, and closes it after 100 events.
 func (l *load) watch(ctx context.Context, _ int) error {
 	c, err := l.connect(l.admin.CurrentToken)
 	if err != nil {
@@ -128,8 +128,9 @@ func (l *load) export(ctx context.Context, _ int) error {
 	return err
 }
 
-// people logs in with a password, and every sixth time twice at once. The load goes on with the new token, so a run outlasts any token.
-func (l *load) people(ctx context.Context, i int) error {
+// passwordLogin logs the administrator in; every sixth call makes two concurrent logins. The other
+// activities switch to the new token, so a run can be longer than a token's lifetime.
+func (l *load) passwordLogin(ctx context.Context, i int) error {
 	n := 1
 	if i%6 == 5 {
 		n = 2

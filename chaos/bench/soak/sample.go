@@ -19,31 +19,32 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// sample is one node in one period. Sizes are in MB of 1,000,000 bytes, times in milliseconds.
+// sample holds the resource usage of one node in one period. Sizes are in MB (10^6 bytes), times in
+// milliseconds.
 type sample struct {
-	requests          float64 // that the cluster has answered since the run began
+	requests          float64 // completed by the cluster since the start of the run
 	anonymous, peak   float64 // RssAnon: median and maximum
 	mapped            float64 // RssFile
-	runtime           float64 // what Go's runtime has taken from the kernel and not given back
+	runtime           float64 // memory that the Go runtime has obtained from the OS and not released
 	descriptors       float64
 	goroutines        float64
 	disk              float64
 	fast, usual, slow float64 // latency: 10th, 50th and 99th percentile
-	busy              float64 // load average of the machine, for each processor
-	silent            bool    // the node did not answer; only requests, anonymous and peak count
+	busy              float64 // load average of the machine, per CPU
+	unresponsive      bool    // the node did not respond; only requests, anonymous and peak are valid
 }
 
 const heading = "    time node  requests  anon MB  peak MB  Go MB  mapped MB  descriptors  goroutines  disk MB  p10 ms  p50 ms  p99 ms  load"
 
 func (s sample) String() string {
 	memory := fmt.Sprintf("%9.0f %8.0f %8.0f", s.requests, s.anonymous, s.peak)
-	if s.silent {
-		return memory + "  no answer"
+	if s.unresponsive {
+		return memory + "  no response"
 	}
 	return memory + fmt.Sprintf(" %6.0f %10.0f %12.0f %11.0f %8.0f %7.1f %7.1f %7.1f %5.1f", s.runtime, s.mapped, s.descriptors, s.goroutines, s.disk, s.fast, s.usual, s.slow, s.busy)
 }
 
-// readings collects the numbers of one period from several goroutines.
+// readings collects the measurements of one period. It is safe for concurrent use.
 type readings struct {
 	mu   sync.Mutex
 	list []float64
@@ -73,7 +74,8 @@ func observe(ctx context.Context, n *testbed.Node, l *load, period time.Duration
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
-		// The kernel's own maximum includes mapped files. A password hash lasts for several of these ticks.
+		// Poll for the peak, because VmHWM includes mapped files. Hashing a password takes several
+		// ticks.
 		for tick := time.Tick(40 * time.Millisecond); wait(ctx, tick); {
 			if kib, err := n.Proc("status", "RssAnon"); err == nil {
 				memory.add(float64(kib<<10) / 1e6)
@@ -94,28 +96,28 @@ func observe(ctx context.Context, n *testbed.Node, l *load, period time.Duration
 		}
 		wait(ctx, tick)
 		anonymous, took := memory.take(), status.take()
-		s := sample{requests: float64(l.answered.Load()), anonymous: harness.Quantile(anonymous, 0.5), peak: harness.Quantile(anonymous, 1), disk: diskUsed(n.Data())}
+		s := sample{requests: float64(l.completed.Load()), anonymous: harness.Quantile(anonymous, 0.5), peak: harness.Quantile(anonymous, 1), disk: diskUsed(n.Data())}
 		leads, err := s.read(n)
 		name := n.Name
 		if leads {
 			name, took = name+"*", l.latency.take()
 		}
 		s.fast, s.usual, s.slow = harness.Quantile(took, 0.1), harness.Quantile(took, 0.5), harness.Quantile(took, 0.99)
-		s.silent = err != nil || len(took) == 0
+		s.unresponsive = err != nil || len(took) == 0
 		fmt.Printf("%8s %-4s %s\n", time.Since(begun).Round(time.Second), name, s)
 		samples = append(samples, s)
 	}
 	return samples, nil
 }
 
-// read fills in the figures that hold for this moment.
+// read fills in the gauges from the node's metrics and from /proc.
 func (s *sample) read(n *testbed.Node) (leads bool, err error) {
-	answer, err := (&http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DisableCompression: true}}).Get(n.MetricsURL())
+	response, err := (&http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DisableCompression: true}}).Get(n.MetricsURL())
 	if err != nil {
 		return false, err
 	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
 	metric := func(name string) (value float64) {
 		_, rest, _ := strings.Cut(string(text), "\n"+name+" ")
 		_, missing := fmt.Sscan(rest, &value)

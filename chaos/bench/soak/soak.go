@@ -24,10 +24,10 @@ type options struct {
 
 const (
 	nodes    = 3
-	periods  = 60 // of a run; each gives one sample of each node
+	periods  = 60 // per run; each period yields one sample per node
 	restarts = 5
-	// patience is the time that a call gets. It outlasts elections on a busy machine.
-	patience = time.Minute
+	// callTimeout is long enough for an election on a busy machine.
+	callTimeout = time.Minute
 )
 
 // Run runs the scenario with these command-line arguments.
@@ -72,7 +72,8 @@ func run(ctx context.Context, o options) error {
 	return soak(ctx, o, l)
 }
 
-// soak runs the load, and judges the samples. An interrupted run is judged as far as it came, and fails.
+// soak runs the load and evaluates the samples. An interrupted run is evaluated up to that point,
+// and fails.
 func soak(ctx context.Context, o options, l *load) error {
 	running, stop := context.WithTimeout(ctx, o.length)
 	defer stop()
@@ -97,16 +98,17 @@ func soak(ctx context.Context, o options, l *load) error {
 			failures = append(failures, fmt.Errorf("%s: %s", n.Name, finding))
 		}
 		if n.Crashes() > 0 {
-			failures = append(failures, fmt.Errorf("%s ended by itself; see %s", n.Name, n.Path("log")))
+			failures = append(failures, fmt.Errorf("%s exited unexpectedly; see %s", n.Name, n.Path("log")))
 		}
 	}
 	if thirds(samples[0]) == nil {
-		fmt.Printf("\nTrends were NOT checked: that needs %d samples after the first %d requests.\n", leastSamples, warmRequests)
+		fmt.Printf("\nTrends were NOT checked: that needs %d samples after the first %d requests.\n", minSamples, warmRequests)
 	}
 	return errors.Join(failures...)
 }
 
-// restart kills a node and starts it again, several times. It is always the same node, so that the others grow old.
+// restart repeatedly kills and restarts one node. It is always the same node, so that the others
+// accumulate uptime.
 func restart(ctx context.Context, n *testbed.Node, every time.Duration) error {
 	tick := time.Tick(every)
 	for i := 0; i < restarts && wait(ctx, tick); i++ {

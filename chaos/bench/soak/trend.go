@@ -9,25 +9,26 @@ import (
 
 // Limits of a node's anonymous memory, in MB.
 const (
-	mostUsual = 150
-	mostPeak  = 250
+	maxSteadyMB = 150
+	maxPeakMB   = 250
 )
 
 const (
-	// warmRequests fill a node's caches and its log. Until then, growth is no trend.
+	// warmRequests is the number of requests that fill a node's caches and log. Earlier growth is
+	// ignored.
 	warmRequests = 70_000
-	leastSamples = 15
+	minSamples   = 15
 )
 
-// quantity is something that must not keep growing.
+// quantity is a resource whose usage must not keep growing.
 type quantity struct {
 	name string
 	of   func(sample) float64
-	// From one third of the run to the next, it may grow by the sum of these.
-	noise      float64 // in its own unit
-	share      float64 // of its earlier value
-	perRequest float64 // for each request in between
-	waits      bool    // for processors, so it may also grow as the machine's load does
+	// The allowed growth from one third of the run to the next is the sum of these three fields.
+	noise      float64 // absolute amount
+	share      float64 // fraction of the earlier value
+	perRequest float64 // amount per request served in between
+	waits      bool    // includes waiting for a CPU, so the allowance scales with the load average
 }
 
 var quantities = []quantity{
@@ -37,21 +38,22 @@ var quantities = []quantity{
 	{name: "descriptors", of: func(s sample) float64 { return s.descriptors }, noise: 10, perRequest: 1.0 / 10_000},
 	{name: "goroutines", of: func(s sample) float64 { return s.goroutines }, noise: 10},
 	{name: "disk (MB)", of: func(s sample) float64 { return s.disk }, noise: 32, perRequest: 1500 / 1e6},
-	// Other programs on the machine delay many calls. A node that gets slower delays its fastest calls too.
+	// Use p10: other programs on the machine delay many calls, but only a slower node delays the
+	// fastest ones.
 	{name: "latency, p10 (ms)", of: func(s sample) float64 { return s.fast }, noise: 2, share: 0.25, waits: true},
 }
 
-// judge returns what is wrong with the samples of one node.
+// judge returns the limits that the samples of one node violate.
 func judge(samples []sample) (findings []string) {
-	usual, peak := mostMemory(samples)
-	if usual >= mostUsual {
-		findings = append(findings, fmt.Sprintf("anonymous memory stayed at %.0f MB, and the limit is %d", usual, mostUsual))
+	usual, peak := maxMemory(samples)
+	if usual >= maxSteadyMB {
+		findings = append(findings, fmt.Sprintf("anonymous memory stayed at %.0f MB, and the limit is %d", usual, maxSteadyMB))
 	}
-	if peak >= mostPeak {
-		findings = append(findings, fmt.Sprintf("peak of %.0f MB, and the limit is %d", peak, mostPeak))
+	if peak >= maxPeakMB {
+		findings = append(findings, fmt.Sprintf("peak of %.0f MB, and the limit is %d", peak, maxPeakMB))
 	}
-	if last := samples[len(samples)*3/4:]; 2*len(answers(last)) <= len(last) {
-		findings = append(findings, "no answer in half of the last quarter of the run")
+	if last := samples[len(samples)*3/4:]; 2*len(responsive(last)) <= len(last) {
+		findings = append(findings, "no response in half of the last quarter of the run")
 	}
 	parts := thirds(samples)
 	if parts == nil {
@@ -68,7 +70,7 @@ func judge(samples []sample) (findings []string) {
 			}
 			return v[i+1] > allowed
 		}
-		// One step is no trend: the node may have become the leader.
+		// A single increase is not a trend: the node may have become the leader.
 		if grew(0) && grew(1) {
 			findings = append(findings, fmt.Sprintf("trend in %s: %.4g, %.4g, %.4g", q.name, v[0], v[1], v[2]))
 		}
@@ -76,8 +78,9 @@ func judge(samples []sample) (findings []string) {
 	return findings
 }
 
-// mostMemory returns the highest median of five samples in a row, and the highest peak. In a short run, one login can fill a sample.
-func mostMemory(samples []sample) (usual, peak float64) {
+// maxMemory returns the highest median of five consecutive samples, and the highest peak. It takes
+// medians because in a short run one login can dominate a sample.
+func maxMemory(samples []sample) (usual, peak float64) {
 	var all []float64
 	for _, s := range samples {
 		peak = max(peak, s.peak)
@@ -88,15 +91,16 @@ func mostMemory(samples []sample) (usual, peak float64) {
 	return usual, peak
 }
 
-func answers(samples []sample) []sample {
-	return slices.DeleteFunc(slices.Clone(samples), func(s sample) bool { return s.silent })
+func responsive(samples []sample) []sample {
+	return slices.DeleteFunc(slices.Clone(samples), func(s sample) bool { return s.unresponsive })
 }
 
-// thirds divides the samples of the warm node into three parts. It returns nil if they are too few.
+// thirds splits the samples after the warm-up into three parts. It returns nil if there are too
+// few.
 func thirds(samples []sample) [][]sample {
-	warm := slices.DeleteFunc(answers(samples), func(s sample) bool { return s.requests < warmRequests })
+	warm := slices.DeleteFunc(responsive(samples), func(s sample) bool { return s.requests < warmRequests })
 	n := len(warm)
-	if n < leastSamples {
+	if n < minSamples {
 		return nil
 	}
 	return [][]sample{warm[:n/3], warm[n/3 : 2*n/3], warm[2*n/3:]}
@@ -119,7 +123,7 @@ const summaryHeading = "| node | anonymous MB, highest median | peak MB | anonym
 
 // summary returns a node's row of the table, with the figures that judge compares.
 func summary(node string, samples []sample) string {
-	usual, peak := mostMemory(samples)
+	usual, peak := maxMemory(samples)
 	row := fmt.Sprintf("| %s | %.0f | %.0f |", node, usual, peak)
 	for _, q := range quantities {
 		switch v := levels(thirds(samples), q.of); {

@@ -23,7 +23,7 @@ func TestJudge(t *testing.T) {
 		"busier machine":           {func(s *sample, m float64) { s.usual, s.slow, s.fast = m, 50*m, s.fast+m*float64(int(m)%2) }, ""},
 		"overloaded machine":       {func(s *sample, m float64) { s.fast, s.busy = m/2, m/6 }, ""},
 		"slower on a busy machine": {func(s *sample, m float64) { s.fast, s.busy = m/2, 5 }, "trend in latency"},
-		"restarts":                 {func(s *sample, m float64) { s.silent = int(m)%10 == 0 }, ""},
+		"restarts":                 {func(s *sample, m float64) { s.unresponsive = int(m)%10 == 0 }, ""},
 		"short run":                {func(s *sample, m float64) { s.requests, s.anonymous = 100*m, 2*m }, ""},
 		"memory leaks":             {func(s *sample, m float64) { s.anonymous += m }, "trend in anonymous"},
 		"mapping grows":            {func(s *sample, m float64) { s.mapped += 4 * m }, "trend in mapped"},
@@ -33,7 +33,7 @@ func TestJudge(t *testing.T) {
 		"slower and slower":        {func(s *sample, m float64) { s.fast += m / 2 }, "trend in latency"},
 		"large from the start":     {func(s *sample, _ float64) { s.anonymous = 150 }, "anonymous memory stayed"},
 		"one early peak":           {func(s *sample, m float64) { s.peak += 100 * during(m, 2, 3) }, "peak"},
-		"hangs":                    {func(s *sample, m float64) { s.silent = m > 50 }, "no answer"},
+		"hangs":                    {func(s *sample, m float64) { s.unresponsive = m > 50 }, "no response"},
 	} {
 		random := rand.New(rand.NewPCG(1, 2))
 		about := func(v float64) float64 { return v * (1 + random.Float64()/10) }

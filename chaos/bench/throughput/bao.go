@@ -59,7 +59,8 @@ func startBao(ctx context.Context, dir string, o options) (_ *baoCluster, err er
 	return b, b.initialise(ctx, dir, addrs)
 }
 
-// isOpenBao tells the two apart. OpenBao takes its audit devices from the configuration, and Vault by its API.
+// isOpenBao distinguishes OpenBao, whose audit devices are set in the configuration file, from
+// Vault, which uses the API.
 func (b *baoCluster) isOpenBao() bool { return strings.HasPrefix(b.version, "OpenBao") }
 
 func (b *baoCluster) startNode(program, dir, addr string, pki *pki) error {
@@ -130,7 +131,7 @@ func (b *baoCluster) initialise(ctx context.Context, dir string, addrs []string)
 	return nil
 }
 
-// call sends in with POST, or asks with GET if in is nil.
+// call POSTs in as JSON, or sends a GET if in is nil. It decodes the response into out.
 func (b *baoCluster) call(ctx context.Context, client int, addr, path string, in, out any) error {
 	method, body := http.MethodGet, new(bytes.Buffer)
 	if in != nil {

@@ -57,7 +57,7 @@ func startHizo(ctx context.Context, name, program, dir string, o options) (_ *hi
 		put: h.put, read: h.reveal, pids: leaderFirst(pids, leader.Number-1),
 	}
 	if name != hizoBefore {
-		h.http = h.overHTTP(leader.ClientAddr(), c.CA)
+		h.http = h.httpOperations(leader.ClientAddr(), c.CA)
 	}
 	creds := credentials.NewTLS(&tls.Config{RootCAs: pool(c.CA), ServerName: hizov1.ServerName, MinVersion: tls.VersionTLS13})
 	for range connections {

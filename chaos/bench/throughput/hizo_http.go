@@ -12,12 +12,13 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// httpReads are the reads over HTTP, in the order of the report. json is Reveal as JSON, and kv a read by Vault's API. The digit is
-// the version of HTTP.
+// httpReads names the HTTP read operations, in the order of the report. json is Reveal as JSON, and
+// kv is a read through the Vault API. The digit is the HTTP version.
 var httpReads = []string{"json1", "json2", "kv1", "kv2"}
 
-// overHTTP makes the httpReads. With HTTP/1.1 each client has a connection of its own.
-func (h *hizoCluster) overHTTP(leader string, ca []byte) map[string]operation {
+// httpOperations returns the operations named in httpReads. With HTTP/1.1 each client has its own
+// connection.
+func (h *hizoCluster) httpOperations(leader string, ca []byte) map[string]operation {
 	ops := make(map[string]operation)
 	for _, version := range []string{"1", "2"} {
 		var transports []*http.Transport
@@ -37,7 +38,7 @@ func (h *hizoCluster) overHTTP(leader string, ca []byte) map[string]operation {
 	return ops
 }
 
-// fetch makes a request, and checks the value in an answer of either kind.
+// fetch sends a request, and checks the value in the Reveal or KV response.
 func (h *hizoCluster) fetch(ctx context.Context, t *http.Transport, method, url, body string) error {
 	req, err := http.NewRequestWithContext(ctx, method, "https://"+url, strings.NewReader(body))
 	if err != nil {

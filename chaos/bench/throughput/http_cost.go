@@ -24,7 +24,8 @@ var httpAims = []aim{
 	{text: "KV reads a second over HTTP/2, to reveals by gRPC", op: "kv2", base: cell{hizoNow, "read", costClients}, of: rate, least: 0.5},
 }
 
-// costRound measures the cells of httpAims once. Their order is random in each turn, so that none always follows the same other.
+// costRound measures each cell of httpAims once. It shuffles the cells for each time slice, to
+// cancel out order effects.
 func (r *report) costRound(ctx context.Context, out io.Writer) error {
 	now := r.system(hizoNow)
 	cells := []cell{{hizoNow, "read", costClients}}
@@ -53,8 +54,8 @@ func (r *report) costRound(ctx context.Context, out io.Writer) error {
 	return nil
 }
 
-// together returns the rate and the servers' times over samples of the same length. It takes no median, which would leave out work that
-// only some samples have, such as a flush of the database.
+// aggregate returns the mean rate and the mean CPU time per request of samples of equal duration. A
+// median would miss occasional work, such as a memtable flush.
 func aggregate(samples []measurement) (all measurement) {
 	for _, m := range samples {
 		all.rate += m.rate / float64(len(samples))

@@ -20,7 +20,7 @@ type operation func(ctx context.Context, client, i int) error
 type measurement struct {
 	rate     float64 // requests per second
 	p50, p99 time.Duration
-	requests int64 // with those of the warm-up
+	requests int64 // including the warm-up
 
 	leader, follower, client time.Duration // CPU time for one request
 	memory                   float64       // of the largest node afterwards, in MB
@@ -29,7 +29,7 @@ type measurement struct {
 // keyName names the key of request number i of a client.
 func keyName(client, i, keys int) string { return fmt.Sprintf("key-%06d", (client*7919+i)%keys) }
 
-// measure is the function measure, and adds what the processes of the system have used.
+// measure runs the load, and adds the CPU time and memory that the system's processes used.
 func (s *system) measure(ctx context.Context, n int, d time.Duration, op operation) (measurement, error) {
 	var errs []error
 	used := func() (times []time.Duration) {
@@ -54,8 +54,8 @@ func (s *system) measure(ctx context.Context, n int, d time.Duration, op operati
 	return m, errors.Join(errs...)
 }
 
-// measure runs n clients for the time d, after a warm-up of a fifth of d. If one request fails, the whole measurement fails, because errors can
-// be faster than answers.
+// measure runs n clients for the duration d, after a warm-up of d/5. A single failed request fails
+// the measurement, because errors can be faster than successful responses.
 func measure(ctx context.Context, n int, d time.Duration, op operation) (measurement, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -17,7 +17,7 @@ type cell struct {
 	clients    int
 }
 
-// figure takes one number from a measurement.
+// figure extracts one value from a measurement.
 type figure func(measurement) float64
 
 func rate(m measurement) float64         { return m.rate }
@@ -29,10 +29,11 @@ func serversTime(m measurement) float64  { return leaderTime(m) + 2*followerTime
 func clientTime(m measurement) float64   { return m.client.Seconds() * 1e6 }
 func nodeMemory(m measurement) float64   { return m.memory }
 
-// aim is a ratio that Hizo should reach. For rates more is better, for all other figures less.
+// aim is a target for the ratio of a figure of Hizo to that of a baseline. Either least or most is
+// set.
 type aim struct {
 	text        string
-	op          string // of Hizo; empty: that of base
+	op          string // Hizo's operation; empty means base.op
 	base        cell
 	of          figure
 	least, most float64
@@ -72,7 +73,8 @@ func (r *report) figures(c cell, of figure) (xs []float64) {
 	return xs
 }
 
-// ratios compares a system with base in each round, because the speed of a machine changes between rounds.
+// ratios returns a system's ratio to base for each round. Only results of the same round are
+// compared, because a machine's speed drifts.
 func (r *report) ratios(system, op string, base cell, of figure) []float64 {
 	xs := r.figures(cell{system, op, base.clients}, of)
 	for i := range xs {

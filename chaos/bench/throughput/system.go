@@ -20,7 +20,7 @@ const (
 type system struct {
 	name, version string
 	put, read     operation
-	http          map[string]operation // the httpReads; only the present Hizo has them
+	http          map[string]operation // the operations in httpReads; nil for other systems and the older build
 	pids          []int                // the leader first
 }
 
@@ -29,7 +29,7 @@ func leaderFirst(pids []int, leader int) []int {
 	return slices.Concat(pids[leader:], pids[:leader])
 }
 
-// processes are servers that end with this program.
+// processes are the etcd or OpenBao servers. They are killed when this program exits.
 type processes []*exec.Cmd
 
 func (p *processes) start(log, program string, args ...string) error {

@@ -160,7 +160,7 @@ func (r *report) round(ctx context.Context, out io.Writer) error {
 				if !ok {
 					return fmt.Errorf("-ops: %q is none of put, read, %s", name, strings.Join(httpReads, ", "))
 				}
-				syscall.Sync() // so that no system waits for what the one before has left unwritten
+				syscall.Sync() // so that no system pays for the dirty pages of the previous one
 				m, err := s.measure(ctx, n, r.o.duration, op)
 				if err != nil {
 					return fmt.Errorf("%s: %s with %d clients: %w", s.version, name, n, err)

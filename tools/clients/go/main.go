@@ -1,4 +1,4 @@
-// This program is a worker (../README.md) with the Go client of Vault or of OpenBao.
+// This program is a test worker (../README.md) that uses the Go client of Vault or OpenBao.
 package main
 
 import (
@@ -28,10 +28,10 @@ func main() {
 }
 
 func login(c *client, path string, proof object) {
-	answer := must(c.Logical().Write(path, proof))
-	c.SetToken(answer.Auth.ClientToken)
+	response := must(c.Logical().Write(path, proof))
+	c.SetToken(response.Auth.ClientToken)
 	equal(must(must(c.Auth().Token().LookupSelf()).TokenTTL()) > 0, true)
-	watcher := must(c.NewLifetimeWatcher(&watcherInput{Secret: answer}))
+	watcher := must(c.NewLifetimeWatcher(&watcherInput{Secret: response}))
 	go watcher.Start()
 	equal((<-watcher.RenewCh()).Secret.Auth.ClientToken, c.Token())
 }
@@ -67,7 +67,7 @@ func person(c *client, path string) {
 
 	for n := 2; ; time.Sleep(20 * time.Millisecond) {
 		put, err := kv.Put(ctx, path, object{"n": strconv.Itoa(n)}, withCAS(n-1))
-		if e, answered := errors.AsType[*refusal](err); err != nil && (!answered || e.StatusCode == 503 || e.StatusCode == 409) {
+		if e, responded := errors.AsType[*refusal](err); err != nil && (!responded || e.StatusCode == 503 || e.StatusCode == 409) {
 			log.Print("repeating: ", err)
 			continue
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/hizo/hizo/cluster/audit"
 )
 
-// releases has the kinds of calls that release a value, with the actions of their audit records.
+// releases maps the kinds of calls that return a secret value to their audit actions.
 var releases = map[string]string{
 	history.Reveal: "reveal", history.UseOf: "reveal", history.Reread: "reveal", history.RotatedLogin: "reveal",
 	history.Inject: "inject", history.Lease: "lease",
@@ -25,9 +25,10 @@ func done(r audit.Record) bool {
 	return audit.DecisionText(r.Decision) == "allowed" && audit.OutcomeText(r.Outcome) == "ok"
 }
 
-// Trail checks an export of the audit log. It must verify with the trust file and fit the checkpoints that were seen during the run. Each
-// released value must have its own record with the right secret, version and caller.
-func Trail(export []byte, trust string, notes []string, events []history.Event) (records uint64, violations []string) {
+// AuditLog checks an export of the audit log. It must verify against the trust file and be
+// consistent with the checkpoints seen during the run. Each released value must have its own record
+// with the right secret, version and caller.
+func AuditLog(export []byte, trust string, notes []string, events []history.Event) (records uint64, violations []string) {
 	from, err := audit.ParseTrust(trust)
 	if err != nil {
 		return 0, []string{fmt.Sprintf("audit: %v", err)}
@@ -36,7 +37,7 @@ func Trail(export []byte, trust string, notes []string, events []history.Event) 
 	if err != nil {
 		return 0, []string{fmt.Sprintf("audit: %v", err)}
 	}
-	leaves, err := exported(export)
+	leaves, err := exportedLeaves(export)
 	if err != nil {
 		return 0, []string{fmt.Sprintf("audit: %v", err)}
 	}
@@ -44,13 +45,13 @@ func Trail(export []byte, trust string, notes []string, events []history.Event) 
 	if err != nil {
 		return 0, []string{fmt.Sprintf("audit: %v", err)}
 	}
-	violations = append(checkpoints(tree, len(leaves), notes), released(leaves, events)...)
-	return report.Records, append(violations, sessions(leaves)...)
+	violations = append(checkCheckpoints(tree, len(leaves), notes), checkReleases(leaves, events)...)
+	return report.Records, append(violations, checkSessions(leaves)...)
 }
 
-// released checks that each call that returned a value has its own record with the right value and caller.
-func released(leaves [][]byte, events []history.Event) (violations []string) {
-	owner := map[uint64]int{} // call by the number of its record
+// checkReleases checks that each call that returned a value has its own record with the right value and caller.
+func checkReleases(leaves [][]byte, events []history.Event) (violations []string) {
+	owner := map[uint64]int{} // call by the sequence number of its audit record
 	for _, e := range events {
 		action, gives := releases[e.Kind]
 		if !gives || e.Outcome != history.OK || e.Version == 0 && e.Kind != history.Lease {
@@ -73,11 +74,12 @@ func released(leaves [][]byte, events []history.Event) (violations []string) {
 	return violations
 }
 
-// Session is a user of the workload who logs in, logs out and logs in again. In the log there must be no release to this user between a
-// logout and the next login. This check is stronger than one by the times that clients see.
+// Session is the user who repeatedly logs in and out during a run. The audit log must show no
+// release to this user between a logout and the next login. That is a stronger check than comparing
+// the times that clients observe.
 const Session = "user/sec"
 
-func sessions(leaves [][]byte) (violations []string) {
+func checkSessions(leaves [][]byte) (violations []string) {
 	in := false
 	for seq, leaf := range leaves {
 		r, err := audit.ParseLeaf(leaf)
@@ -98,8 +100,8 @@ func sessions(leaves [][]byte) (violations []string) {
 	return violations
 }
 
-// exported returns the leaves of a verified export (docs/audit-format.md).
-func exported(export []byte) (leaves [][]byte, err error) {
+// exportedLeaves returns the leaves of a verified export (docs/audit-format.md).
+func exportedLeaves(export []byte) (leaves [][]byte, err error) {
 	for line := range bytes.Lines(export) {
 		var entry struct {
 			Leaf string `json:"leaf"`
@@ -139,8 +141,9 @@ func treeOf(leaves [][]byte) (tlog.HashReader, error) {
 	return read, nil
 }
 
-// checkpoints checks that all checkpoints of the run belong to this tree. Each must also be consistent with the one before, by a proof.
-func checkpoints(tree tlog.HashReader, size int, notes []string) (violations []string) {
+// checkCheckpoints checks that all checkpoints of the run belong to this tree, and verifies a
+// consistency proof from each one to the next.
+func checkCheckpoints(tree tlog.HashReader, size int, notes []string) (violations []string) {
 	var seen []audit.Checkpoint
 	for _, text := range notes {
 		note, err := audit.ParseNote(text)

@@ -6,10 +6,11 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// Survived checks the versions that were read by their numbers at the end of a run. Each must exist and have the value that was written. If
-// no call was told the number of a version, its value must come from a write with an unknown outcome. reread is the number of versions.
-func Survived(events []history.Event) (reread int, violations []string) {
-	written := map[place]string{}
+// Durability checks the versions that were read back at the end of a run. Each must exist and have
+// the value that was written. The value of a version that no response reported must come from a
+// write with an unknown outcome. reread is the number of versions checked.
+func Durability(events []history.Event) (reread int, violations []string) {
+	written := map[secretVersion]string{}
 	perhaps := map[string]bool{} // keys and values of writes that may have taken effect
 	for _, e := range events {
 		if e.Kind != history.Put && e.Kind != history.CAS {
@@ -17,7 +18,7 @@ func Survived(events []history.Event) (reread int, violations []string) {
 		}
 		switch e.Outcome {
 		case history.OK:
-			written[place{e.Key, e.Version}] = e.Value
+			written[secretVersion{e.Key, e.Version}] = e.Value
 		case history.Unknown:
 			perhaps[e.Key+" "+e.Value] = true
 		}
@@ -27,7 +28,7 @@ func Survived(events []history.Event) (reread int, violations []string) {
 			continue
 		}
 		reread++
-		want, acknowledged := written[place{e.Key, e.Version}]
+		want, acknowledged := written[secretVersion{e.Key, e.Version}]
 		switch {
 		case e.Outcome != history.OK:
 			violations = append(violations, fmt.Sprintf("lost: version %d of %s can't be read at the end: %s", e.Version, e.Key, e.Reason))

@@ -1,4 +1,4 @@
-// These tests take the audit log of a real cluster through months of cluster time: into an archive, and off the nodes.
+// These tests archive and prune the audit log of a real cluster over months of cluster time.
 package retention_test
 
 import (
@@ -26,7 +26,7 @@ import (
 
 const day = 24 * time.Hour
 
-type world struct {
+type fixture struct {
 	*apitest.Cluster
 	t       *testing.T
 	clock   *clustertest.Clock
@@ -35,8 +35,8 @@ type world struct {
 	failure func() string // of the sink, at the leader
 }
 
-func start(t *testing.T, nodes int) *world {
-	w := &world{t: t, clock: new(clustertest.Clock), dir: t.TempDir()}
+func start(t *testing.T, nodes int) *fixture {
+	w := &fixture{t: t, clock: new(clustertest.Clock), dir: t.TempDir()}
 	var engines sync.Map
 	engine := func(id string) *sink.Engine {
 		e, _ := engines.LoadOrStore(id, sink.New(sink.Config{Kinds: sink.Kinds(), Directories: []string{w.dir}, Second: 20 * time.Millisecond}))
@@ -54,7 +54,7 @@ func start(t *testing.T, nodes int) *world {
 	return w
 }
 
-// options takes names and values in turn.
+// options takes alternating names and values.
 func options(pairs ...string) fsm.TargetOptions {
 	m := map[string]string{}
 	for i := 0; i < len(pairs); i += 2 {
@@ -64,13 +64,13 @@ func options(pairs ...string) fsm.TargetOptions {
 }
 
 // request returns a context with a request id of the cluster's time.
-func (w *world) request() context.Context {
+func (w *fixture) request() context.Context {
 	ms := w.clock.Now().UnixMilli()
 	return client.WithRequestID(w.t.Context(), fmt.Sprintf("%08x-%04x%s", ms>>16, ms&0xffff, client.NewRequestID()[13:]))
 }
 
-// put puts the sink "s" in effect.
-func (w *world) put(kind string, archive bool, credential string, pairs ...string) {
+// put configures and activates the sink "s".
+func (w *fixture) put(kind string, archive bool, credential string, pairs ...string) {
 	w.t.Helper()
 	s := &hizov1.Sink{Name: "s", Kind: kind, Archive: archive, Options: options(pairs...).Map()}
 	if archive {
@@ -80,14 +80,14 @@ func (w *world) put(kind string, archive bool, credential string, pairs ...strin
 	check(w.t, err)
 }
 
-func (w *world) keep(d time.Duration) {
+func (w *fixture) keep(d time.Duration) {
 	w.t.Helper()
 	_, err := w.alice.Sinks().SetRetention(w.request(), &hizov1.SetRetentionRequest{KeepSeconds: int64(d / time.Second), Now: true})
 	check(w.t, err)
 }
 
-// resend has the records [from, to) sent again.
-func (w *world) resend(from, to uint64) {
+// resend makes the sink send the records [from, to) again.
+func (w *fixture) resend(from, to uint64) {
 	w.t.Helper()
 	_, err := w.alice.Sinks().Resend(w.request(), &hizov1.ResendRequest{Name: "s", From: from, To: new(to - 1)})
 	check(w.t, err)
@@ -100,10 +100,10 @@ func check(t *testing.T, err error) {
 	}
 }
 
-func (w *world) store() *fsm.Store { return w.Leader().Store() }
+func (w *fixture) store() *fsm.Store { return w.Leader().Store() }
 
 // login gives alice a token that is valid at the cluster's time.
-func (w *world) login() {
+func (w *fixture) login() {
 	w.t.Helper()
 	connect := func(token client.TokenSource) *client.Client {
 		c, err := client.New(client.Config{Addrs: w.Addrs(), CA: w.CA, Clock: w.clock.Now, Token: token})
@@ -116,8 +116,9 @@ func (w *world) login() {
 	w.alice = connect(client.Token(out.GetToken()))
 }
 
-// later waits until the log is signed, and then moves cluster time on. It returns the size of the log before.
-func (w *world) later(d time.Duration) uint64 {
+// later waits until the log is signed, and then advances cluster time. It returns the size of the
+// log before that.
+func (w *fixture) later(d time.Duration) uint64 {
 	w.t.Helper()
 	size := w.store().AuditSize()
 	w.FillLog(w.t, 0, "")
@@ -131,8 +132,8 @@ func (w *world) later(d time.Duration) uint64 {
 	return size
 }
 
-// reach waits for a number, as long as it grows.
-func (w *world) reach(what string, want uint64, number func() uint64) {
+// reach waits until a counter reaches want. It keeps waiting as long as the counter grows.
+func (w *fixture) reach(what string, want uint64, number func() uint64) {
 	w.t.Helper()
 	defer func() {
 		if w.t.Failed() {
@@ -144,7 +145,7 @@ func (w *world) reach(what string, want uint64, number func() uint64) {
 	}
 }
 
-func (w *world) shipped(size uint64) {
+func (w *fixture) shipped(size uint64) {
 	w.t.Helper()
 	w.reach("the sink to get records", size, func() uint64 {
 		next := w.store().SinkCursor("s").Next
@@ -155,7 +156,7 @@ func (w *world) shipped(size uint64) {
 	})
 }
 
-func (w *world) objects(after uint64) (list []fsm.ArchiveObject) {
+func (w *fixture) objects(after uint64) (list []fsm.ArchiveObject) {
 	s, _ := w.store().Sink("s")
 	for o := range w.store().ArchiveObjects(s.ID, after) {
 		list = append(list, o)
@@ -163,13 +164,13 @@ func (w *world) objects(after uint64) (list []fsm.ArchiveObject) {
 	return list
 }
 
-func (w *world) pruned(size uint64) {
+func (w *fixture) pruned(size uint64) {
 	w.t.Helper()
 	w.reach("records to be dropped", size, func() uint64 { return w.store().AuditFirst() })
 }
 
 // held waits for the sink to report a reason, and checks that no record is gone.
-func (w *world) held(reason string) {
+func (w *fixture) held(reason string) {
 	w.t.Helper()
 	defer func() { w.t.Log("the sink says:", w.failure()) }()
 	w.Await("the sink to say "+reason, func() bool { return strings.Contains(w.failure(), reason) || w.store().AuditFirst() > 0 })
@@ -178,7 +179,7 @@ func (w *world) held(reason string) {
 	}
 }
 
-func (w *world) trust() audit.Trust {
+func (w *fixture) trust() audit.Trust {
 	w.t.Helper()
 	trust, err := cluster.TrustOf(w.store())
 	check(w.t, err)
@@ -186,7 +187,7 @@ func (w *world) trust() audit.Trust {
 }
 
 // verify does what `hizo audit verify` does with the live log.
-func (w *world) verify(from audit.State) (audit.Report, error) {
+func (w *fixture) verify(from audit.State) (audit.Report, error) {
 	w.FillLog(w.t, 0, "")
 	chunks, err := w.alice.Audit().Export(w.t.Context(), &hizov1.ExportRequest{From: from.Size})
 	if err != nil {
@@ -206,12 +207,12 @@ func (w *world) verify(from audit.State) (audit.Report, error) {
 	return audit.Verify(r, from)
 }
 
-func (w *world) verifyArchive(from audit.State) (audit.Report, error) {
+func (w *fixture) verifyArchive(from audit.State) (audit.Report, error) {
 	return audit.VerifyArchive(w.t.Context(), os.DirFS(filepath.Join(w.dir, from.Cluster)), from)
 }
 
 // prove checks the cluster's proof of a record.
-func (w *world) prove(seq uint64, state audit.State) {
+func (w *fixture) prove(seq uint64, state audit.State) {
 	w.t.Helper()
 	p, err := w.alice.Audit().Prove(w.t.Context(), &hizov1.ProveRequest{Sequence: seq})
 	check(w.t, err)

@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// cables returns the faults of the network between nodes.
-func cables() []Fault {
+// networkFaults returns the faults of the network between nodes.
+func networkFaults() []Fault {
 	return []Fault{
 		{Name: "isolate-leader", Set: isolateLeader},
 		{Name: "isolate-minority", Set: isolateMinority},
@@ -24,9 +24,9 @@ func cables() []Fault {
 }
 
 // cut drops packets until the fault ends. It counts as effective when it has dropped a packet.
-func (s *Scene) cut(rules []testbed.Rule) (Lift, error) { return s.cutFor(rules, s.Took) }
+func (s *Env) cut(rules []testbed.Rule) (Lift, error) { return s.cutFor(rules, s.CountEffect) }
 
-func (s *Scene) cutFor(rules []testbed.Rule, note func(n int, what string)) (Lift, error) {
+func (s *Env) cutFor(rules []testbed.Rule, note func(n int, what string)) (Lift, error) {
 	before := s.C.Net.Dropped(s.name)
 	return func(context.Context) error {
 		err := s.C.Net.Set(s.name)
@@ -35,8 +35,8 @@ func (s *Scene) cutFor(rules []testbed.Rule, note func(n int, what string)) (Lif
 	}, s.C.Net.Set(s.name, rules...)
 }
 
-// without returns the rules that cut one node off.
-func (s *Scene) without(n *testbed.Node) []testbed.Rule {
+// isolationRules returns the rules that cut one node off.
+func (s *Env) isolationRules(n *testbed.Node) []testbed.Rule {
 	var others []int
 	for _, o := range s.C.Nodes {
 		if o != n {
@@ -46,22 +46,22 @@ func (s *Scene) without(n *testbed.Node) []testbed.Rule {
 	return testbed.Between([]int{n.Number}, others)
 }
 
-func isolateLeader(ctx context.Context, s *Scene) (Lift, error) {
-	return s.cut(s.without(s.leader(ctx)))
+func isolateLeader(ctx context.Context, s *Env) (Lift, error) {
+	return s.cut(s.isolationRules(s.leader(ctx)))
 }
 
-func isolateMinority(_ context.Context, s *Scene) (Lift, error) {
+func isolateMinority(_ context.Context, s *Env) (Lift, error) {
 	list := s.shuffled()
 	few := 1 + s.Rand.IntN((len(list)-1)/2)
 	return s.cut(testbed.Between(list[:few], list[few:]))
 }
 
-func halves(_ context.Context, s *Scene) (Lift, error) {
+func halves(_ context.Context, s *Env) (Lift, error) {
 	list := s.shuffled()
 	return s.cut(testbed.Between(list[:len(list)/2], list[len(list)/2:]))
 }
 
-func oneDirection(_ context.Context, s *Scene) (Lift, error) {
+func oneDirection(_ context.Context, s *Env) (Lift, error) {
 	list := s.shuffled()
 	var rules []testbed.Rule
 	for _, to := range list[1:] {
@@ -70,12 +70,12 @@ func oneDirection(_ context.Context, s *Scene) (Lift, error) {
 	return s.cut(rules)
 }
 
-func onePair(_ context.Context, s *Scene) (Lift, error) {
+func onePair(_ context.Context, s *Env) (Lift, error) {
 	list := s.shuffled()
 	return s.cut(testbed.Between(list[:1], list[1:2]))
 }
 
-func gossipOnly(_ context.Context, s *Scene) (Lift, error) {
+func gossipOnly(_ context.Context, s *Env) (Lift, error) {
 	var rules []testbed.Rule
 	for _, n := range s.C.Nodes {
 		rules = append(rules, testbed.Rule{To: n.Number, Port: testbed.GossipPort, UDP: true})
@@ -83,7 +83,7 @@ func gossipOnly(_ context.Context, s *Scene) (Lift, error) {
 	return s.cut(rules)
 }
 
-func loss(_ context.Context, s *Scene) (Lift, error) {
+func loss(_ context.Context, s *Env) (Lift, error) {
 	var rules []testbed.Rule
 	percent := 5 + s.Rand.IntN(25)
 	for _, n := range s.C.Nodes {
@@ -93,7 +93,7 @@ func loss(_ context.Context, s *Scene) (Lift, error) {
 }
 
 // flapping cuts one node off and connects it again, several times.
-func flapping(ctx context.Context, s *Scene) (Lift, error) {
+func flapping(ctx context.Context, s *Env) (Lift, error) {
 	list := s.shuffled()
 	rules := testbed.Between(list[:1], list[1:])
 	before := s.C.Net.Dropped(s.name)
@@ -113,13 +113,13 @@ func flapping(ctx context.Context, s *Scene) (Lift, error) {
 	})
 	return func(ctx context.Context) error {
 		err := errors.Join(stop(ctx), s.C.Net.Set(s.name))
-		s.Took(s.C.Net.Dropped(s.name)-before, "packets dropped")
+		s.CountEffect(s.C.Net.Dropped(s.name)-before, "packets dropped")
 		return err
 	}, nil
 }
 
 // delayed slows down the connection of one node, or of all.
-func delayed(_ context.Context, s *Scene) (Lift, error) {
+func delayed(_ context.Context, s *Env) (Lift, error) {
 	nodes := s.C.Nodes
 	if s.Rand.IntN(2) == 0 {
 		nodes = []*testbed.Node{s.any()}
@@ -131,7 +131,7 @@ func delayed(_ context.Context, s *Scene) (Lift, error) {
 	lift := func(context.Context) error {
 		var errs []error
 		for _, w := range wires {
-			s.Took(w.Frames(), "frames delayed")
+			s.CountEffect(w.Frames(), "frames delayed")
 			errs = append(errs, w.Close())
 		}
 		return errors.Join(errs...)

@@ -42,7 +42,7 @@ func TestReleased(t *testing.T) {
 		"beyond the log":     {broken: "there are 2", events: []history.Event{given(2, "user/a", 3)}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := strings.Join(released(log, tc.events), "\n")
+			got := strings.Join(checkReleases(log, tc.events), "\n")
 			if (got == "") != (tc.broken == "") || !strings.Contains(got, tc.broken) {
 				t.Errorf("%q", got)
 			}
@@ -66,7 +66,7 @@ func TestRotations(t *testing.T) {
 			for _, a := range strings.Fields(tc.actions) {
 				log = append(log, fsm.AuditRecord{Principal: "node/n1", Action: "rotation." + a, Resource: "v/k"})
 			}
-			_, violations := rotations(leaves(log...))
+			_, violations := checkRotations(leaves(log...))
 			got := strings.Join(violations, "\n")
 			if (got == "") != (tc.broken == "") || !strings.Contains(got, tc.broken) {
 				t.Errorf("%q", got)

@@ -8,18 +8,18 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// world describes the cluster of a seed.
-type world struct {
+// topology describes the cluster of a seed.
+type topology struct {
 	Nodes  int
 	HSM    string
 	Probed bool // hizod with probes
 	Disks  bool // simulated disks
 }
 
-// world returns the cluster of a seed. The seed decides everything that no flag has set.
-func (o options) world(seed uint64) world {
+// topology returns the cluster of a seed. The seed determines every setting that no flag has set.
+func (o options) topology(seed uint64) topology {
 	rng := rand.New(rand.NewPCG(seed, 0x301d))
-	w := world{Nodes: o.nodes, HSM: o.hsm}
+	w := topology{Nodes: o.nodes, HSM: o.hsm}
 	five, probed, disks := rng.IntN(4) == 0, rng.IntN(3) > 0, rng.IntN(2) == 0
 	if w.Nodes == 0 {
 		w.Nodes = 3
@@ -32,7 +32,7 @@ func (o options) world(seed uint64) world {
 	return w
 }
 
-func (w world) config(o options, dir string) testbed.Config {
+func (w topology) config(o options, dir string) testbed.Config {
 	c := testbed.Config{Dir: dir, Hizod: o.hizod, Nodes: w.Nodes, HSM: w.HSM, Probed: w.Probed, Disks: w.Disks}
 	if w.Probed {
 		c.Hizod = o.probed
@@ -40,7 +40,7 @@ func (w world) config(o options, dir string) testbed.Config {
 	return c
 }
 
-func (w world) has() fault.Need {
+func (w topology) has() fault.Need {
 	var has fault.Need
 	if w.Probed {
 		has |= fault.Probes
@@ -54,7 +54,7 @@ func (w world) has() fault.Need {
 	return has
 }
 
-func (w world) String() string {
+func (w topology) String() string {
 	text := fmt.Sprintf("%d nodes, %s", w.Nodes, w.HSM)
 	if w.Probed {
 		text += ", probes"
